@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sys/unix"
 )
@@ -57,6 +58,28 @@ func breakDisk(t *testing.T, file, device string) {
 	}
 }
 
+// addFreePages makes room in a bolt file for all that a test writes. A file that
+// must grow fails before its write: bbolt asks for its size, and a device has none.
+func addFreePages(t *testing.T, file string) {
+	t.Helper()
+	db, err := bbolt.Open(file, 0o600, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := []byte("filler")
+	fill := func(tx *bbolt.Tx) error {
+		b, err := tx.CreateBucket(name)
+		if err != nil {
+			return err
+		}
+		return b.Put(name, make([]byte, 4<<20))
+	}
+	free := func(tx *bbolt.Tx) error { return tx.DeleteBucket(name) }
+	if err := errors.Join(db.Update(fill), db.Update(free), db.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // onlyMatch returns the only file that matches.
 func onlyMatch(t *testing.T, pattern ...string) string {
 	t.Helper()
@@ -77,6 +100,10 @@ func TestDiskFault_LogWriteStopsTheMember(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := testOptions(t, shortDir(t))
 			o.Config.RaftLog = c.log
+			if c.log == "boltdb" {
+				startMember(t, o).checkWorks()
+				addFreePages(t, onlyMatch(t, o.Config.DataDir, "raft", c.file))
+			}
 			m := startMember(t, o)
 			for i := range 20 {
 				if err := m.put(fmt.Sprint(i), 100); err != nil {
