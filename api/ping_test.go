@@ -63,21 +63,33 @@ func responseOf(t *testing.T, data string) string {
 	return frame.String()
 }
 
-func TestPingAcks_TravelWithTheNextResponse(t *testing.T) {
+func TestPingAcks_TravelWithALaterResponse(t *testing.T) {
+	const pause = "" // for half of pingAckDelay
 	one, two := ackOf(t, "ping one"), ackOf(t, "ping two")
-	response, large := responseOf(t, "response"), responseOf(t, strings.Repeat("r", maxJoinedResponse))
+	response, large := responseOf(t, "response"), responseOf(t, strings.Repeat("r", maxPassingBytes))
+	third := responseOf(t, strings.Repeat("r", maxPassingBytes/3))
 	for name, c := range map[string]struct{ write, want []string }{
-		"a response alone":     {[]string{response}, []string{response}},
-		"the next response":    {[]string{one, response, response}, []string{one + response, response}},
-		"a large response":     {[]string{one, large, response}, []string{one, large, response}},
-		"another ping":         {[]string{one, two, response}, []string{one + two, response}},
-		"one written together": {[]string{response + one, response}, []string{response + one, response}},
+		"a response alone":               {[]string{response}, []string{response}},
+		"responses at once":              {[]string{one, response, response}, []string{response, response, one}},
+		"a later response":               {[]string{one, response, pause, response, response}, []string{response, one + response, response}},
+		"many bytes":                     {[]string{one, third, third, third}, []string{third, third, one + third}},
+		"a large response":               {[]string{one, large, response}, []string{one, large, response}},
+		"a part of a response":           {[]string{one, response[:12], response[12:]}, []string{one + response[:12], response[12:]}},
+		"another ping":                   {[]string{one, two, response}, []string{one + two, response}},
+		"another ping behind a response": {[]string{one, response + two}, []string{one + response + two}},
+		"one behind a response":          {[]string{response + one, response}, []string{response + one, response}},
+		"one before a frequent response": {[]string{response, one + response}, []string{response, response, one}},
+		"one before a rare response":     {[]string{response, pause, one + response}, []string{response, one + response}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var to recordingConn
 				acks := newPingAcks(&to)
 				for _, text := range c.write {
+					if text == pause {
+						time.Sleep(pingAckDelay / 2) // the bubble's clock
+						continue
+					}
 					if n, err := acks.write([]byte(text)); n != len(text) || err != nil {
 						t.Errorf("wrote %d of %d bytes, %v", n, len(text), err)
 					}
