@@ -38,9 +38,11 @@ type Delivery struct {
 // Group returns an empty group. The caller closes it.
 func (h *Hub) Group() *Group {
 	g := &Group{hub: h, ready: make(chan struct{}, 1), cursors: make(map[*Cursor]struct{})}
+	current := h.source.Revision()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.groups[g] = struct{}{}
+	h.resumeLocked(current)
 	return g
 }
 

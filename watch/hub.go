@@ -34,6 +34,7 @@ type Hub struct {
 	progressWaiters map[*Group]struct{} // groups that wait until next passes their wantedProgress
 	minWanted       int64               // lower bound of wantedProgress in progressWaiters
 	ended           error               // set when Run returns
+	paused          chan struct{}       // set while Run waits for the first group, which closes it
 
 	matches    []*cursorSet // buffer of dispatchRevision
 	overflowed []*Cursor    // buffer of dispatchRevision
@@ -78,8 +79,15 @@ func (h *Hub) Run(ctx context.Context) error {
 var everything = kv.Range{Key: []byte{0}, End: []byte{0}}
 
 func (h *Hub) follow(ctx context.Context) error {
-	from := h.next // only Run changes it
 	for ctx.Err() == nil {
+		from, paused := h.nextOrPause()
+		if paused != nil {
+			select {
+			case <-paused:
+			case <-ctx.Done():
+			}
+			continue
+		}
 		if err := h.source.Wait(ctx, from); err != nil {
 			return err
 		}
@@ -95,9 +103,29 @@ func (h *Hub) follow(ctx context.Context) error {
 		default:
 			h.dispatch(events, next)
 		}
-		from = next
 	}
 	return ctx.Err()
+}
+
+// nextOrPause returns the next revision to dispatch. If nobody watches, it also returns
+// a channel to wait for, so that writes do not wake the hub.
+func (h *Hub) nextOrPause() (next int64, paused <-chan struct{}) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.groups) == 0 {
+		h.paused = make(chan struct{})
+	}
+	return h.next, h.paused
+}
+
+// resumeLocked lets a paused hub continue after the source's current revision.
+func (h *Hub) resumeLocked(current int64) {
+	if h.paused == nil {
+		return
+	}
+	h.next = max(h.next, current+1)
+	close(h.paused)
+	h.paused = nil
 }
 
 // dispatch adds the events before revision next to the cursors that watch their

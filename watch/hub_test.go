@@ -9,7 +9,10 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -325,5 +328,57 @@ func TestHub_EventCostsOnlyMatchingCursors(t *testing.T) {
 	few, many := allocations(t, 1), allocations(t, 10_000)
 	if few != many {
 		t.Errorf("an event costs %v allocations among few and %v among many", few, many)
+	}
+}
+
+// countedReads counts the reads of the history.
+type countedReads struct {
+	Source
+	reads atomic.Int64
+}
+
+func (s *countedReads) Events(r kv.Range, from, to int64, maxBytes int) ([]kv.Event, int64, error) {
+	s.reads.Add(1)
+	return s.Source.Events(r, from, to, maxBytes)
+}
+
+func TestHub_PausesWhileNobodyWatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var source countedReads
+		h := open(t, func(hub *Hub) { source.Source, hub.source = hub.source, &source })
+		for range 3 {
+			h.write("other=1") // the hub notices that the last watcher has gone
+			synctest.Wait()
+			source.reads.Store(0)
+			unseen := h.write("a=1")
+			synctest.Wait()
+			if n := source.reads.Load(); n != 0 {
+				t.Errorf("the hub read the history %d times for nobody", n)
+			}
+			present, past := h.hub.Watch(key("a"), 0), h.hub.Watch(key("a"), unseen)
+			if rev, synced := present.Progress(); rev != unseen || !synced {
+				t.Errorf("the first watcher is at revision %d, synced: %t; want %d", rev, synced, unseen)
+			}
+			next := fmt.Sprintf("%d a=2", h.write("a=2"))
+			want(t, present, next)
+			want(t, past, fmt.Sprintf("%d a=1", unseen), next)
+			present.Close()
+			past.Close()
+		}
+	})
+}
+
+func TestHub_MissesNoEventWhenItResumes(t *testing.T) {
+	h := open(t, nil)
+	for range 2000 {
+		from := h.write("other=1") + 1
+		var c *Cursor
+		var watching sync.WaitGroup
+		watching.Go(func() { c = h.hub.Watch(key("a"), from) })
+		h.write("a=1")
+		h.write("a=2")
+		watching.Wait()
+		want(t, c, fmt.Sprintf("%d a=1", from), fmt.Sprintf("%d a=2", from+1))
+		c.Close()
 	}
 }
