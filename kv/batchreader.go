@@ -40,14 +40,18 @@ type batchReader struct {
 	generation    uint64           // of the record cache when the iterator was created
 	behind        bool             // something was committed after the iterator was created
 	pending       map[string]pendingVersions
+	mostPending   int            // the most keys that this map has held
 	memtable      *memtableIndex // of the keys committed since flushedIter was created, and possibly more
 
 	seek []byte // buffer for keys
 }
 
-// maxPending is the number of keys above which the map is not reused, because a
-// map never shrinks.
-const maxPending = 4096
+// A map never shrinks, and each commit goes through all of it. So it is not reused after
+// more than maxPending keys, or when it is maxPendingSlack times as large as needed.
+const (
+	maxPending      = 4096
+	maxPendingSlack = 64
+)
 
 func newBatchReader(s *Store) *batchReader {
 	return &batchReader{store: s, stale: make(chan struct{}, 1), quit: make(chan struct{}), memtable: newMemtableIndex()}
@@ -239,8 +243,10 @@ func (b *batchReader) discard() {
 }
 
 func (b *batchReader) discardLocked() {
-	if len(b.pending) > maxPending {
-		b.pending = make(map[string]pendingVersions)
+	keys := len(b.pending)
+	b.mostPending = max(b.mostPending, keys)
+	if keys > maxPending || keys > 0 && b.mostPending > maxPendingSlack*keys {
+		b.pending, b.mostPending = make(map[string]pendingVersions), 0
 		return
 	}
 	clear(b.pending)
