@@ -37,6 +37,7 @@ func TestBlockSize_HasItsOwnPool(t *testing.T) {
 // Readers that release the frames of large records do not see each other's.
 func TestRange_LargeRecordsUseReleasedMemory(t *testing.T) {
 	s := newStore(t)
+	s.recordCache.large.limit = 0 // all reads go to Pebble
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte('a' + i)}, 60<<10+i) }
 	const keys = 8
 	for i := range keys {

@@ -362,8 +362,8 @@ func (s *Store) rangeNewest(key []byte) (Result, error) {
 }
 
 // readNewestVersion reads a key from Pebble at a revision. last reports that
-// there is no newer version. A missing key has no record. A record that is too large
-// for the record cache is added to large.
+// there is no newer version. A missing key has no record. A record above
+// maxCachedRead is added to large.
 func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v version, last bool, err error) {
 	it, err := s.readIter(Range{Key: key})
 	if err != nil {

@@ -20,6 +20,8 @@ import (
 //
 // When the first generation is full, the ring begins. It has these versions too,
 // and keeps them for longer: every commit replaces what it has of its keys.
+// Large records that were read have a place of their own, from which every commit
+// removes its keys.
 type recordCache struct {
 	limit     int   // of one generation
 	ringBytes int64 // size of the ring
@@ -29,6 +31,7 @@ type recordCache struct {
 	current, previous map[string]version
 	bytes             int         // of current
 	ring              *recordRing // nil until it is needed
+	large             largeRecords
 }
 
 // version is one version of a key. Its record is nil if the key is deleted or
@@ -73,12 +76,15 @@ const (
 	// recordCacheOverhead is about what a map entry costs beside key and
 	// record.
 	recordCacheOverhead = 96
-	// maxCachedRead limits the size of records that are cached after a read.
+	// maxCachedRead is the size above which a record that was read counts as large.
 	maxCachedRead = 4 << 10
 )
 
 func newRecordCache(ringBytes int64) *recordCache {
-	return &recordCache{limit: int(min(recordCacheBytes, ringBytes)), ringBytes: ringBytes, current: make(map[string]version)}
+	return &recordCache{
+		limit: int(min(recordCacheBytes, ringBytes)), ringBytes: ringBytes, current: make(map[string]version),
+		large: largeRecords{limit: int(ringBytes / largeRecordShare)},
+	}
 }
 
 // find returns the newest version of a key, if it is cached, and the
@@ -89,12 +95,17 @@ func (c *recordCache) find(key []byte, headOnly bool) (v version, known bool, ge
 	if v, known = c.current[string(key)]; !known {
 		v, known = c.previous[string(key)]
 	}
-	if !known && c.ring != nil {
-		if record := c.ring.get(key, headOnly); record != nil {
-			return version{record.ModRevision(), record}, true, c.generation
-		}
+	if known {
+		return v, true, c.generation
 	}
-	return v, known, c.generation
+	record := c.large.entries[string(key)].record
+	if record == nil && c.ring != nil {
+		record = c.ring.get(key, headOnly)
+	}
+	if record == nil {
+		return version{}, false, c.generation
+	}
+	return version{record.ModRevision(), record}, true, c.generation
 }
 
 // addCommitted adds the newest version of each key in a batch. It is called
@@ -104,6 +115,7 @@ func (c *recordCache) addCommitted(pending map[string]pendingVersions) {
 	defer c.mu.Unlock()
 	for key, w := range pending {
 		c.addLocked(key, w.newest)
+		c.large.remove(key)
 		if c.ring != nil {
 			c.ring.replace([]byte(key), w.newest.record)
 		}
@@ -115,17 +127,12 @@ func (c *recordCache) addCommitted(pending map[string]pendingVersions) {
 // generation has changed since.
 func (c *recordCache) addRead(generation uint64, key []byte, v version) {
 	if len(key)+len(v.record) > maxCachedRead {
+		c.addLargeRead(generation, key, v.record)
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.generation != generation {
-		return
-	}
-	if _, known := c.current[string(key)]; known {
-		return
-	}
-	if _, known := c.previous[string(key)]; known {
+	if !c.unchangedLocked(generation, key) {
 		return
 	}
 	if c.ring != nil && v.record != nil {
@@ -135,6 +142,30 @@ func (c *recordCache) addRead(generation uint64, key []byte, v version) {
 	v.record = bytes.Clone(v.record)
 	c.addLocked(string(key), v)
 	c.rotateLocked()
+}
+
+// addLargeRead copies the record without the lock, for which commits wait.
+func (c *recordCache) addLargeRead(generation uint64, key []byte, record Record) {
+	c.mu.RLock()
+	_, readBefore := c.large.entries[string(key)]
+	c.mu.RUnlock()
+	var kept Record
+	if readBefore {
+		kept = slices.Clip(bytes.Clone(record))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unchangedLocked(generation, key) {
+		c.large.set(string(key), len(record), kept)
+	}
+}
+
+// unchangedLocked reports whether a key that was missing in a generation was certainly
+// not written since.
+func (c *recordCache) unchangedLocked(generation uint64, key []byte) bool {
+	_, current := c.current[string(key)]
+	_, previous := c.previous[string(key)]
+	return c.generation == generation && !current && !previous
 }
 
 func (c *recordCache) addLocked(key string, v version) {
@@ -169,6 +200,7 @@ func (c *recordCache) reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.dropLocked()
+	c.large.reset()
 	if c.ring != nil {
 		c.ring.close()
 		c.ring = nil

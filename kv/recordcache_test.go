@@ -15,11 +15,12 @@ import (
 // Each revision changes one of a few keys, in turn, and some revisions delete
 // theirs. So the expected result follows from the revision in the response.
 func TestRecordCache_ReadsMatchTheRevision(t *testing.T) {
-	t.Run("with a ring", func(t *testing.T) { testReadsOfRevisions(t, 1<<10) })
-	t.Run("without a ring", func(t *testing.T) { testReadsOfRevisions(t, 0) })
+	t.Run("with a ring", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, 5) })
+	t.Run("without a ring", func(t *testing.T) { testReadsOfRevisions(t, 0, 5) })
+	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, maxCachedRead) })
 }
 
-func testReadsOfRevisions(t *testing.T, ringBytes int64) {
+func testReadsOfRevisions(t *testing.T, ringBytes int64, valueBytes int) {
 	const keys, revisions = 7, 3000
 	name := func(i int64) []byte { return fmt.Append(nil, "key", i) }
 	deletes := func(rev int64) bool { return rev%5 == 0 }
@@ -62,7 +63,7 @@ func testReadsOfRevisions(t *testing.T, ringBytes int64) {
 			txn.Put(key, nil, 0)
 			txn.Delete(Range{Key: key}, false)
 		} else {
-			txn.Put(key, []byte("value"), 0)
+			txn.Put(key, make([]byte, valueBytes), 0)
 		}
 		txn.End()
 		if err := b.Commit(uint64(rev)); err != nil {

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+// largeRecords are the newest records above maxCachedRead that are read repeatedly.
+// Readers share them without a copy. The record cache's lock guards them.
+//
+// The first read only reserves room, and the second fills it. So a client that reads
+// more than fits causes few copies that nobody uses.
+type largeRecords struct {
+	limit, bytes int
+	entries      map[string]largeRecord
+}
+
+type largeRecord struct {
+	bytes  int
+	record Record // nil after the first read
+}
+
+// largeRecordShare is the size of the ring, compared to that of all large records.
+const largeRecordShare = 4
+
+// set reserves room for a key's record of that size, in place of random others, and
+// keeps the record unless it is nil.
+func (l *largeRecords) set(key string, size int, record Record) {
+	size += len(key) + recordCacheOverhead
+	if size > l.limit {
+		return
+	}
+	l.remove(key)
+	for other := range l.entries {
+		if l.bytes+size <= l.limit {
+			break
+		}
+		l.remove(other)
+	}
+	if l.entries == nil {
+		l.entries = make(map[string]largeRecord)
+	}
+	l.entries[key] = largeRecord{size, record}
+	l.bytes += size
+}
+
+func (l *largeRecords) remove(key string) {
+	if e, known := l.entries[key]; known {
+		l.bytes -= e.bytes
+		delete(l.entries, key)
+	}
+}
+
+func (l *largeRecords) reset() { l.entries, l.bytes = nil, 0 }
