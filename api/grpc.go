@@ -143,13 +143,10 @@ type serverHandle struct {
 	pending  sync.WaitGroup // connections handed off and not yet accepted by gRPC; added to under mu until draining
 }
 
-// networkReadBuffer holds the frames of a small request. Each connection keeps its
-// buffer while it is idle. TLS returns at most one record at a time from a buffer of
-// its own, and large frames bypass this one, so gRPC's 32 KB save nothing.
-const networkReadBuffer = 2 << 10
-
+// newNetworkServer returns a server without read buffers: each connection would keep one
+// while it is idle, and TLS has its own.
 func (s *Server) newNetworkServer(maxRequest int) *serverHandle {
-	return s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.ReadBufferSize(networkReadBuffer), grpc.WriteBufferSize(tlsconn.MaxJoined))
+	return s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.ReadBufferSize(0), grpc.WriteBufferSize(tlsconn.MaxJoined))
 }
 
 func (s *Server) newSocketServer(maxRequest int) *serverHandle {

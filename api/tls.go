@@ -12,7 +12,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -93,13 +92,15 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		s.refuseTLS(raw, err)
 		return
 	}
+	certificate := handshake.PeerCertificates[0]
+	c.Shrink()
 	from := &caller{
-		identity: state.Identity{Name: handshake.PeerCertificates[0].Subject.CommonName},
+		identity: state.Identity{Name: certificate.Subject.CommonName},
 		usage:    s.admission.newUsage(&s.admission.network, 1),
 		remote:   raw.RemoteAddr().String(), uid: -1,
 	}
 	accepted := &conn{Conn: c, caller: from}
-	if !s.trackTLS(accepted, raw, handshake.PeerCertificates[0]) {
+	if !s.trackTLS(accepted, raw, certificate) {
 		s.refuseTLS(raw, errRevoked)
 		_ = accepted.Close()
 		return
@@ -185,75 +186,4 @@ func refusalReason(err error) string {
 		return "closed"
 	}
 	return "protocol"
-}
-
-// tlsConns are the open TLS connections by client certificate, so that they can
-// be closed when the certificate is revoked.
-type tlsConns struct {
-	mu  sync.Mutex
-	all map[*conn]tlsConn // under mu
-}
-
-type tlsConn struct {
-	raw         net.Conn // under TLS
-	certificate *x509.Certificate
-}
-
-func (t *tlsConns) add(c *conn, added tlsConn) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.all == nil {
-		t.all = map[*conn]tlsConn{}
-	}
-	t.all[c] = added
-}
-
-func (t *tlsConns) remove(c *conn) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.all, c)
-}
-
-// revoked returns the connections whose certificate was revoked.
-func (t *tlsConns) revoked(revoked func(*x509.Certificate) bool) []net.Conn {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var found []net.Conn
-	for _, candidate := range t.all {
-		if revoked(candidate.certificate) {
-			found = append(found, candidate.raw)
-		}
-	}
-	return found
-}
-
-// revokedError refuses a certificate that was revoked during its handshake. Its
-// reason is the one that the handshake itself gives.
-type revokedError struct{}
-
-func (revokedError) Error() string  { return "tls: the client certificate was revoked" }
-func (revokedError) Reason() string { return "revoked" }
-
-var errRevoked = revokedError{}
-
-// trackTLS registers a connection. It returns false if the certificate was
-// revoked since it was checked: CloseRevoked may have run before the connection
-// was registered.
-func (s *Server) trackTLS(c *conn, raw net.Conn, certificate *x509.Certificate) bool {
-	if s.config.CertificateRevoked == nil {
-		return true
-	}
-	c.onClose = func() { s.tlsConns.remove(c) }
-	s.tlsConns.add(c, tlsConn{raw, certificate})
-	return !s.config.CertificateRevoked(certificate)
-}
-
-// CloseRevoked closes the TLS connections whose certificates were revoked, with
-// their requests and streams. Call it whenever Config.CertificateRevoked
-// changes its answer for a certificate; new connections are refused by the
-// handshake.
-func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
-	for _, raw := range s.tlsConns.revoked(revoked) {
-		_ = raw.Close() // without a TLS close_notify, which could wait for a client that hangs
-	}
 }

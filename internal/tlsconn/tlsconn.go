@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package tlsconn makes TLS connections that send large writes quickly.
+// Package tlsconn makes TLS connections that send large writes quickly, and take little
+// memory while they are idle.
 //
 // TLS divides a write into records of 16 KB and gives them to the kernel one by one. With
 // large answers, the kernel then spends as much time on them as encryption takes. A

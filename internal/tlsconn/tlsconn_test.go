@@ -64,13 +64,13 @@ func pair(t *testing.T) (server, client *Conn, under *countingConn) {
 		t.Fatal(err)
 	}
 	under = &countingConn{Conn: accepted, closed: make(chan struct{})}
-	server = Server(under, &tls.Config{Certificates: web.TLS.Certificates, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	server = Server(under, &tls.Config{Certificates: web.TLS.Certificates, ClientAuth: tls.RequireAnyClientCert, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if Raw(hello.Conn) != under {
 			t.Errorf("a hook finds the connection %T", Raw(hello.Conn))
 		}
 		return nil, nil
 	}})
-	client = Client(dialed, &tls.Config{InsecureSkipVerify: true})
+	client = Client(dialed, &tls.Config{InsecureSkipVerify: true, Certificates: web.TLS.Certificates})
 	t.Cleanup(func() { _, _ = accepted.Close(), dialed.Close() })
 	var both errgroup.Group
 	both.Go(server.Handshake)
