@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/stack"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -45,7 +47,7 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 	latency := s.metrics.durations(name)
 	handle = traced(s, service, name, handle)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		growStack()
+		stack.Grow()
 		c := call{start: time.Now()}
 		m.started.Inc()
 		received := new(sizedRequest[R, P])

@@ -27,9 +27,14 @@ const (
 	sendMethod  = "/" + callService + "/Send"
 )
 
+// callWorkers handle one call after another, so that their stacks have grown already.
+// Further calls get their own goroutine.
+const callWorkers = 4
+
 func newMemberServer(s Services) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(acceptedCredentials{}),
+		grpc.NumStreamWorkers(callWorkers),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes),
 		grpc.InitialWindowSize(flowControlWindow), grpc.InitialConnWindowSize(flowControlWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),

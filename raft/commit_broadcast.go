@@ -10,6 +10,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/internal/stack"
 )
 
 // How followers learn the commit index.
@@ -221,6 +223,7 @@ func (t *transport) sendCommitLocked(id hraft.ServerID, f *follower, now bool) {
 // sendCommits returns when the follower has the newest commit index, or refuses
 // the message: hraft finds out why, and sends what it lacks.
 func (t *transport) sendCommits(id hraft.ServerID, f *follower) {
+	stack.Grow()
 	for {
 		t.followersMu.Lock()
 		newest, term := f.newest(t.waitingCalls[id] > 0)
