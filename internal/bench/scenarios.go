@@ -125,14 +125,25 @@ func (b bench) runScenarios(ctx context.Context, all []scenario, report *report)
 			continue
 		}
 		for round := range b.rounds {
-			for _, c := range b.contenders {
-				if c.name == floorTLS && !sc.floor {
-					continue
-				}
-				if err := b.runScenario(ctx, sc, c, round, report); err != nil {
-					return fmt.Errorf("%s: %w", c.name, err)
-				}
+			if err := b.runRound(ctx, sc, round, report); err != nil {
+				return err
 			}
+		}
+	}
+	return nil
+}
+
+func (b bench) runRound(ctx context.Context, sc scenario, round int, report *report) error {
+	contenders := b.contenders
+	if !sc.floor {
+		contenders = b.dataContenders()
+	}
+	if len(contenders) > 1 && sc.takesTurns() {
+		return b.runInTurns(ctx, sc, contenders, round, report)
+	}
+	for _, c := range contenders {
+		if err := b.runScenario(ctx, sc, c, round, report); err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
 		}
 	}
 	return nil
@@ -192,16 +203,23 @@ func (b bench) runScenario(ctx context.Context, sc scenario, c contender, round 
 		return err
 	}
 	defer s.close()
-	if err := sc.prepare(ctx, s); err != nil {
-		return fmt.Errorf("prepare: %w", err)
-	}
-	if err := s.waitApplied(ctx); err != nil {
-		return fmt.Errorf("prepare: %w", err)
+	if err := s.prepare(ctx, sc); err != nil {
+		return err
 	}
 	for _, w := range sc.workloads {
 		if err := b.measure(ctx, s, w, round, report); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func (s *session) prepare(ctx context.Context, sc scenario) error {
+	if err := sc.prepare(ctx, s); err != nil {
+		return fmt.Errorf("prepare: %w", err)
+	}
+	if err := s.waitApplied(ctx); err != nil {
+		return fmt.Errorf("prepare: %w", err)
 	}
 	return nil
 }
@@ -215,10 +233,14 @@ func (b bench) measure(ctx context.Context, s *session, w workload, round int, r
 	if err != nil {
 		return fmt.Errorf("%s: %w", w.name, err)
 	}
+	b.record(s, w, got, round, report)
+	return nil
+}
+
+func (b bench) record(s *session, w workload, got stats, round int, report *report) {
 	report.add(w, s.member.name, got)
 	fmt.Fprintf(b.log, "round %d  %-43s %-10s %9.0f/s  p50 %7.2f ms  p99 %7.2f ms  CPU %8.1f µs/op  other CPU %2.0f %%\n",
 		round+1, w.name, s.member.name, got.Throughput, got.P50, got.P99, got.CPU, 100*got.OtherCPU)
-	return nil
 }
 
 // clusterScenarios spread clients over all members. A single client is connected to
