@@ -31,7 +31,7 @@ const (
 	timerSlack    = 2_000_000 // ns
 )
 
-// floor is the least that a server with etcd's API, mutual TLS and grpc-go has to do.
+// floor is a server with etcd's API, mutual TLS and grpc-go, but without raft or a store.
 // It syncs puts to a file, in a cluster also to a follower's, and sends their events.
 // Its answers are prepared: a get has the value of the last put, a range always the same
 // keys.

@@ -4,7 +4,7 @@
 // and results are in docs/performance.md.
 //
 // A contender is a way to run a server: cleat over mutual TLS, etcd over mutual
-// TLS, etcd in plaintext, and the floor, the least that such a server has to do.
+// TLS, etcd in plaintext, and the floor, a server without raft or a store.
 //
 //	scenario    a fresh cluster of one contender, its connections and its data
 //	workload    what clients do there, a row in the tables

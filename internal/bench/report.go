@@ -58,7 +58,7 @@ type result struct {
 }
 
 // A comparison has the ratios of cleat's medians to etcd's. The floor's ratios show
-// the limit for any gRPC server with mutual TLS.
+// what gRPC, mutual TLS and the disk leave to gain.
 type comparison struct {
 	Workload        string  `json:"measure"`
 	Throughput      float64 `json:"throughput_to_etcd_mtls"`

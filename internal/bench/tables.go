@@ -27,7 +27,7 @@ func (r *report) tables() (all []table) {
 	return all
 }
 
-const floorNote = "The floor is the least that a server with etcd's API, mutual TLS and grpc-go has to do: it syncs puts to a file, in a cluster also to a follower's, sends their events and answers from memory."
+const floorNote = "The floor is a server with etcd's API, mutual TLS and grpc-go, but without raft or a store: it syncs puts to a file, in a cluster also to a follower's, sends their events and answers from memory."
 
 func (r *report) ratioTable() table {
 	t := table{title: "Ratios",
