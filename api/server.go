@@ -129,6 +129,7 @@ type Server struct {
 	admission *admission
 	streams   streams
 	tlsConns  tlsConns
+	garbage   handshakeGarbage
 	health    *health.Server
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -42,7 +43,12 @@ type helloConn struct {
 // listener can no longer be used.
 func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
 	config = withALPN(config)
-	return s.serve(l, func(c net.Conn) { s.acceptTLS(c, config) })
+	return s.serve(l, func(c net.Conn) {
+		s.acceptTLS(c, config)
+		if s.garbage.due(s.admission.openConns()) {
+			runtime.GC()
+		}
+	})
 }
 
 // withALPN returns a copy of the configuration that negotiates our protocols

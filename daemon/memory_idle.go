@@ -24,7 +24,7 @@ const (
 	// unmapTicks is the number of intervals after which an idle process unmaps the
 	// program's pages again: whatever happens now and then has mapped some.
 	unmapTicks = 60
-	// minUnusedMemory, and a quarter of what is in use, must be unused: each
+	// minUnusedMemory, and a sixteenth of what is in use, must be unused: each
 	// collection reads everything that is in use.
 	minUnusedMemory = 4 << 20
 )
@@ -49,7 +49,7 @@ func readHeapUse() heapUse {
 // wasted reports whether a member that last used the heap as before is idle and holds
 // much unused memory.
 func (u heapUse) wasted(before heapUse) bool {
-	return u.idle(before) && u.resident > u.live+max(minUnusedMemory, u.live/4)
+	return u.idle(before) && u.resident > u.live+max(minUnusedMemory, u.live/16)
 }
 
 func (u heapUse) idle(before heapUse) bool { return u.allocated-before.allocated <= idleAllocation }

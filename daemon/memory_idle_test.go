@@ -13,8 +13,8 @@ func TestHeapUse_WastedByIdleMembersOnly(t *testing.T) {
 		"garbage after a start":     {heapUse{allocated: 101 * mb, live: 6 * mb, resident: 16 * mb}, true},
 		"under load":                {heapUse{allocated: 200 * mb, live: 6 * mb, resident: 16 * mb}, false},
 		"little garbage":            {heapUse{allocated: 101 * mb, live: 6 * mb, resident: 9 * mb}, false},
-		"little garbage for a heap": {heapUse{allocated: 101 * mb, live: 400 * mb, resident: 480 * mb}, false},
-		"much garbage for a heap":   {heapUse{allocated: 101 * mb, live: 400 * mb, resident: 600 * mb}, true},
+		"little garbage for a heap": {heapUse{allocated: 101 * mb, live: 400 * mb, resident: 420 * mb}, false},
+		"much garbage for a heap":   {heapUse{allocated: 101 * mb, live: 400 * mb, resident: 440 * mb}, true},
 	} {
 		if got := c.use.wasted(heapUse{allocated: 100 * mb}); got != c.want {
 			t.Errorf("%s: wasted is %t", name, got)
