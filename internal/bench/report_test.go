@@ -50,12 +50,12 @@ func sampleReport() *report {
 	}
 	put, keys := workload{name: "put, <1> client", unit: "puts"}, workload{name: "range", unit: "ranges"}
 	// In the order of a run: by contender, then by workload.
-	r.add(put, cleatTLS, stats{3000, 0.5, 2.25, 40, 61e6, 0.02})
-	r.add(keys, cleatTLS, stats{80, 10, 20, 2000, 61e6, 0.02})
-	r.add(put, etcdTLS, stats{1000, 1.5, 4, 160, 80e6, 0.02})
-	r.add(keys, etcdTLS, stats{20, 40, 90.5, 10000, 80e6, 0.02})
-	r.add(put, etcdPlain, stats{2000, 1, 3, 80, 70e6, 0.02})
-	r.add(put, floorTLS, stats{12345, 0.1, 0.2, 10, 30e6, 0.02})
+	r.add(put, cleatTLS, stats{3000, 0.5, 2.25, 40, 61e6, 0.02, 55})
+	r.add(keys, cleatTLS, stats{80, 10, 20, 2000, 61e6, 0.02, 0})
+	r.add(put, etcdTLS, stats{1000, 1.5, 4, 160, 80e6, 0.02, 0})
+	r.add(keys, etcdTLS, stats{20, 40, 90.5, 10000, 80e6, 0.02, 0})
+	r.add(put, etcdPlain, stats{2000, 1, 3, 80, 70e6, 0.02, 0})
+	r.add(put, floorTLS, stats{12345, 0.1, 0.2, 10, 30e6, 0.02, 0})
 	r.sort([]scenario{{workloads: []workload{put, keys}}})
 	r.computeRatios()
 	return r

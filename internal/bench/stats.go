@@ -24,6 +24,7 @@ type stats struct {
 	CPU        float64 `json:"server_cpu_us_per_op"`
 	Memory     float64 `json:"rss_bytes"`
 	OtherCPU   float64 `json:"cpu_share_of_others"` // see usage
+	ClientCPU  float64 `json:"client_cpu_us_per_op"`
 }
 
 func (p measurement) stats() stats {
@@ -36,6 +37,7 @@ func (p measurement) stats() stats {
 		CPU:        float64(p.cpu.Microseconds()) / max(n, 1),
 		Memory:     float64(p.memory),
 		OtherCPU:   p.otherCPU,
+		ClientCPU:  float64(p.clientCPU.Microseconds()) / max(n, 1),
 	}
 }
 

@@ -58,7 +58,7 @@ func (r *report) ratioTable() table {
 func (r *report) resultTable() table {
 	t := table{title: "Results",
 		note: "Other CPU: the share of the machine's CPU time that other processes used. Rounds with 8 % or more are left out; if all have it, the result is marked as noisy.",
-		head: []string{"workload", "contender", "throughput/s", "p50 ms", "p99 ms", "CPU µs/op", "RSS MB", "other CPU"}}
+		head: []string{"workload", "contender", "throughput/s", "p50 ms", "p99 ms", "CPU µs/op", "RSS MB", "other CPU", "clients' CPU µs/op"}}
 	if r.Members > 1 {
 		t.note = fmt.Sprintf("CPU and RSS are sums over %d members. Clients are spread over all of them. ", r.Members) + t.note
 	}
@@ -68,7 +68,7 @@ func (r *report) resultTable() table {
 	for _, each := range r.Results {
 		m := each.Median
 		t.rows = append(t.rows, []string{each.Workload, each.Contender, throughputCell(m.Throughput, each.Unit),
-			latencyCell(m.P50), latencyCell(m.P99), formatFloat(m.CPU, 1), formatFloat(m.Memory/1e6, 0), noiseCell(m.OtherCPU)})
+			latencyCell(m.P50), latencyCell(m.P99), formatFloat(m.CPU, 1), formatFloat(m.Memory/1e6, 0), noiseCell(m.OtherCPU), clientCell(m.ClientCPU)})
 	}
 	return t
 }
@@ -176,6 +176,13 @@ func latencyCell(v float64) string {
 		return "–"
 	}
 	return formatFloat(v, 2)
+}
+
+func clientCell(cpu float64) string {
+	if cpu == 0 {
+		return "–"
+	}
+	return formatFloat(cpu, 1)
 }
 
 func ratioCell(v float64) string {

@@ -36,7 +36,7 @@ func TestTargets_NameExistingWorkloads(t *testing.T) {
 		for _, sc := range all {
 			for _, m := range sc.workloads {
 				for _, c := range []string{cleatTLS, etcdTLS, etcdPlain} {
-					r.add(m, c, stats{1, 1, 1, 1, 1, 0})
+					r.add(m, c, stats{1, 1, 1, 1, 1, 0, 1})
 				}
 			}
 		}

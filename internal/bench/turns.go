@@ -82,6 +82,7 @@ func (b bench) measureInTurns(ctx context.Context, sessions []*session, w worklo
 			total.untimed += m.untimed
 			total.elapsed += m.elapsed
 			total.cpu += m.cpu
+			total.clientCPU += m.clientCPU
 			total.otherCPU += m.otherCPU / float64(turns)
 			total.memory = m.memory
 		}

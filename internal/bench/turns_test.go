@@ -27,14 +27,14 @@ func TestTurns_ShareAMachineThatSlowsDown(t *testing.T) {
 		if calls++; calls > 10 {
 			operations = 100
 		}
-		return measurement{usage: usage{elapsed: s.window, cpu: s.window / 2}, latencies: make([]time.Duration, operations)}, nil
+		return measurement{usage: usage{elapsed: s.window, cpu: s.window / 2, clientCPU: s.window / 4}, latencies: make([]time.Duration, operations)}, nil
 	}
 	totals, err := b.measureInTurns(t.Context(), []*session{{}, {}}, workload{run: run})
 	if err != nil || len(totals) != 2 {
 		t.Fatalf("%d results, %v", len(totals), err)
 	}
 	for _, total := range totals {
-		if got, want := total.stats(), (stats{Throughput: 1000, CPU: 500}); got != want {
+		if got, want := total.stats(), (stats{Throughput: 1000, CPU: 500, ClientCPU: 250}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}

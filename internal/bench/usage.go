@@ -20,7 +20,7 @@ type meter struct {
 	pids    []int // of the members
 	start   time.Time
 	members time.Duration
-	known   time.Duration // of members and this process
+	client  time.Duration // of this process
 	machine time.Duration // of all processes
 }
 
@@ -30,6 +30,8 @@ type usage struct {
 	cpu      time.Duration
 	otherCPU float64 // share of the machine's CPU time, 0 to 1, that neither members nor this process used
 	memory   int64   // resident bytes at the end
+
+	clientCPU time.Duration // of this process
 }
 
 func startMeter(pids ...int) (meter, error) {
@@ -46,7 +48,7 @@ func startMeter(pids ...int) (meter, error) {
 		return meter{}, err
 	}
 	machine, err := parseMachineCPU(raw)
-	return meter{pids, time.Now(), members, members + client, machine}, err
+	return meter{pids, time.Now(), members, client, machine}, err
 }
 
 func (m meter) stop() (usage, error) {
@@ -56,14 +58,17 @@ func (m meter) stop() (usage, error) {
 	}
 	memory, err := sum(m.pids, residentMemory)
 	elapsed := now.start.Sub(m.start)
-	other := (now.machine - m.machine) - (now.known - m.known)
+	members, client := now.members-m.members, now.client-m.client
+	other := now.machine - m.machine - members - client
 	share := float64(other) / float64(elapsed*time.Duration(runtime.NumCPU()))
-	return usage{elapsed, now.members - m.members, max(share, 0), memory}, err
+	return usage{elapsed, members, max(share, 0), memory, client}, err
 }
 
 // scaledTo corrects for a meter that started or stopped some milliseconds late.
 func (u usage) scaledTo(window time.Duration) usage {
-	u.cpu = time.Duration(float64(u.cpu) * ratio(float64(window), float64(u.elapsed)))
+	factor := ratio(float64(window), float64(u.elapsed))
+	u.cpu = time.Duration(float64(u.cpu) * factor)
+	u.clientCPU = time.Duration(float64(u.clientCPU) * factor)
 	u.elapsed = window
 	return u
 }

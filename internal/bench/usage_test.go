@@ -79,14 +79,14 @@ func TestMeter_SeparatesOtherProcesses(t *testing.T) {
 	for time.Since(m.start) < 100*time.Millisecond {
 	}
 	got, err := m.stop()
-	if err != nil || got.cpu == 0 || got.elapsed < 100*time.Millisecond || got.otherCPU > 1.2 {
+	if err != nil || got.cpu == 0 || got.clientCPU == 0 || got.elapsed < 100*time.Millisecond || got.otherCPU > 1.2 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
 
 func TestUsage_ScalesToTheWindow(t *testing.T) {
-	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, memory: 7}.scaledTo(time.Second)
-	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.memory != 7 {
+	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, clientCPU: 90 * time.Millisecond, memory: 7}.scaledTo(time.Second)
+	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.clientCPU.Round(time.Millisecond) != 100*time.Millisecond || got.memory != 7 {
 		t.Errorf("%+v", got)
 	}
 }
