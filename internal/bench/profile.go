@@ -28,7 +28,7 @@ type layer struct {
 
 var layers = []layer{
 	{"garbage collector", regexp.MustCompile(`runtime\.(gcBgMarkWorker|gcAssistAlloc|bgsweep|bgscavenge)`)},
-	{"Pebble: flushes and compactions", regexp.MustCompile(`pebble/v2\.\(\*DB\)\.(flush|compact|runCompaction)`)},
+	{"Pebble: flushes and compactions", regexp.MustCompile(`pebble/v2\.\(\*DB\)\.(flush|compact|runCompaction)|sstable/blob\.\(\*FileWriter\)`)},
 	{"apply: read the previous revision", regexp.MustCompile(`kv\.\(\*batchReader\)\.latest`)},
 	{"apply: write to the memtable", regexp.MustCompile(`pebble/v2\.\(\*(DB|commitPipeline|memTable)\)`)},
 	{"apply: other", regexp.MustCompile(`cleat/raft\.\(\*applier\)\.ApplyBatch`)},
@@ -49,9 +49,10 @@ type layerStats struct {
 	CPU      map[string][]float64 `json:"cpu_us_per_op"` // by layer, then by round
 }
 
-// profileWorkloads runs the standard workloads while cleat profiles itself.
+// profileWorkloads runs the standard workloads, and those with large values, while cleat
+// profiles itself.
 func (b bench) profileWorkloads(ctx context.Context, r *report) error {
-	all := memberScenarios(b.leases)
+	all := b.scenarios()
 	for i := range all {
 		for j, w := range all[i].workloads {
 			all[i].workloads[j].run = func(ctx context.Context, s *session) (measurement, error) { return s.profileWorkload(ctx, w, r) }

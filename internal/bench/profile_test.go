@@ -22,7 +22,10 @@ Duration: 6s, Total samples = 100ms (1.6%)
       10ms   runtime.memmove
              github.com/cockroachdb/pebble/v2.(*DB).compact.func1.1
 -----------+-------------------------------------------------------
-      30ms   github.com/cockroachdb/pebble/v2.(*Iterator).SeekPrefixGE
+      10ms   syscall.write
+             github.com/cockroachdb/pebble/v2/sstable/blob.(*FileWriter).drainWriteQueue
+-----------+-------------------------------------------------------
+      20ms   github.com/cockroachdb/pebble/v2.(*Iterator).SeekPrefixGE
              github.com/cleatd/cleat/kv.(*batchReader).latest
              github.com/cleatd/cleat/raft.(*applier).ApplyBatch
 -----------+-------------------------------------------------------
@@ -32,7 +35,7 @@ Duration: 6s, Total samples = 100ms (1.6%)
 		t.Fatal(err)
 	}
 	want := map[string]float64{
-		"gRPC, TLS and kernel: write": 0.6, "Pebble: flushes and compactions": 0.1, "apply: read the previous revision": 0.3,
+		"gRPC, TLS and kernel: write": 0.6, "Pebble: flushes and compactions": 0.2, "apply: read the previous revision": 0.2,
 	}
 	for _, l := range layers {
 		if math.Abs(got[l.name]-want[l.name]) > 0.001 {

@@ -38,6 +38,8 @@ func (s settings) scenarios() []scenario {
 		return clusterScenarios()
 	case s.mode == "scale":
 		return s.axes.scenarios()
+	case s.mode == "layers":
+		return append(memberScenarios(s.leases), axes{Values: aimedAxes.Values}.scenarios()...)
 	case s.mode == "aims":
 		return slices.Concat(aimedClusterScenarios(), memberScenarios(s.leases), aimedAxes.scenarios())
 	}
