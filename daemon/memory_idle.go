@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -54,6 +55,13 @@ func (u heapUse) wasted(before heapUse) bool {
 
 func (u heapUse) idle(before heapUse) bool { return u.allocated-before.allocated <= idleAllocation }
 
+// freeUnusedMemory collects twice: buffers in pools survive the first collection, and
+// each one only halves a stack that is too large.
+func freeUnusedMemory() {
+	runtime.GC()
+	debug.FreeOSMemory()
+}
+
 // returnMemory gives unused memory back while this process is idle, and the pages of
 // the program's file when it becomes idle and from time to time.
 func (d *Daemon) returnMemory(ctx context.Context) error {
@@ -68,7 +76,7 @@ func (d *Daemon) returnMemory(ctx context.Context) error {
 		}
 		use := readHeapUse()
 		if use.wasted(last) {
-			debug.FreeOSMemory()
+			freeUnusedMemory()
 		}
 		if !use.idle(last) {
 			idleTicks = 0

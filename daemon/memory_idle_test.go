@@ -2,7 +2,10 @@
 
 package daemon
 
-import "testing"
+import (
+	"sync"
+	"testing"
+)
 
 func TestHeapUse_WastedByIdleMembersOnly(t *testing.T) {
 	const mb = 1 << 20
@@ -28,5 +31,16 @@ func TestHeapUse_IsRead(t *testing.T) {
 	after := readHeapUse()
 	if after.allocated-before.allocated < uint64(len(kept)) || after.resident < uint64(len(kept)) || before.live == 0 && after.live > after.resident {
 		t.Errorf("after %d more bytes: %+v, before: %+v", len(kept), after, before)
+	}
+}
+
+func TestFreeUnusedMemory_EmptiesPools(t *testing.T) {
+	var pool sync.Pool
+	for range 100 { // the race detector drops some
+		pool.Put(new([1 << 10]byte))
+	}
+	freeUnusedMemory()
+	if pool.Get() != nil {
+		t.Error("a pool has kept a buffer")
 	}
 }
