@@ -99,7 +99,7 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		return
 	}
 	certificate := handshake.PeerCertificates[0]
-	c.Shrink()
+	c.Shrink(raw)
 	from := &caller{
 		identity: state.Identity{Name: certificate.Subject.CommonName},
 		usage:    s.admission.newUsage(&s.admission.network, 1),

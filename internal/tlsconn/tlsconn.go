@@ -19,8 +19,9 @@ import (
 type Conn struct {
 	*tls.Conn
 	raw     *joiner
-	writing sync.Mutex  // held by each write, so that no other bytes get into a large one
-	sending atomic.Bool // a large write waits for the kernel
+	reader  *pooledReader // nil before Shrink
+	writing sync.Mutex    // held by each write, so that no other bytes get into a large one
+	sending atomic.Bool   // a large write waits for the kernel
 }
 
 const (
