@@ -8,6 +8,9 @@
 // member with a single client. It also takes the processor from threads that sync a
 // file, which must then wait for another one. With more slack, members serve a lone
 // client faster, and a cluster writes more.
+//
+// A thread that syncs a file then keeps its processor for longer, while a core is idle.
+// So on small machines the program gets one processor more than there are cores.
 package timerslack
 
 import (
@@ -21,6 +24,10 @@ import (
 const (
 	slack         = 2_000_000 // ns
 	kernelDefault = 50_000
+
+	// fewCores is the largest machine that gets a spare processor. Setting GOMAXPROCS on
+	// larger ones would keep Go from following the CPU limit of the control group.
+	fewCores = 2
 
 	// executed in the environment says that the program was executed again. The
 	// slack alone does not: a sandbox may forget it.
@@ -37,9 +44,8 @@ func init() {
 		return
 	}
 	_ = os.Unsetenv(executed) // fails only for invalid names
-	if runtime.GOMAXPROCS(0) == 1 && os.Getenv("GOMAXPROCS") == "" {
-		// While a thread syncs a file, others would wait for the slack.
-		runtime.GOMAXPROCS(2)
+	if os.Getenv("GOMAXPROCS") == "" && runtime.NumCPU() <= fewCores {
+		runtime.GOMAXPROCS(runtime.NumCPU() + 1)
 	}
 }
 

@@ -14,10 +14,15 @@ import (
 
 const printSlack = "TIMERSLACK_TEST"
 
-// TestMain lets the test binary print the slack of a new thread and its arguments.
+// TestMain lets the test binary print the slack of a new thread and its arguments, or
+// its number of processors.
 func TestMain(m *testing.M) {
 	if os.Getenv(printSlack) == "" {
 		os.Exit(m.Run())
+	}
+	if os.Getenv(printSlack) == "processors" {
+		println(runtime.GOMAXPROCS(0))
+		return
 	}
 	done := make(chan struct{})
 	go func() {
@@ -50,5 +55,50 @@ func TestInit_SetsTheSlackOfAllThreads(t *testing.T) {
 				t.Errorf("printed %q, %v, want %q", out, err, c.want)
 			}
 		})
+	}
+}
+
+func TestInit_AddsASpareProcessor(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		cores   int
+		setting string
+		want    string
+	}{
+		{"one core", 1, "", "2\n"},
+		{"two cores", 2, "", "3\n"},
+		{"set by others", 1, "1", "1\n"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			runtime.LockOSThread() // and never unlock: the thread ends with its slack and cores
+			if err := unix.Prctl(unix.PR_SET_TIMERSLACK, kernelDefault, 0, 0, 0); err != nil {
+				t.Fatal(err)
+			}
+			limitCores(t, c.cores)
+			cmd := exec.Command(os.Args[0])
+			cmd.Env = append(os.Environ(), printSlack+"=processors", "GOMAXPROCS="+c.setting)
+			out, err := cmd.CombinedOutput()
+			if err != nil || string(out) != c.want {
+				t.Errorf("printed %q, %v, want %q", out, err, c.want)
+			}
+		})
+	}
+}
+
+// limitCores lets this thread, and the processes that it starts, run on n cores.
+func limitCores(t *testing.T, n int) {
+	t.Helper()
+	var cores unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &cores); err != nil {
+		t.Fatal(err)
+	}
+	if cores.Count() < n {
+		t.Skipf("needs %d cores", n)
+	}
+	for core := 0; cores.Count() > n; core++ {
+		cores.Clear(core)
+	}
+	if err := unix.SchedSetaffinity(0, &cores); err != nil {
+		t.Fatal(err)
 	}
 }

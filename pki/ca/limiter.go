@@ -70,7 +70,7 @@ type limiter struct {
 
 func newLimiter(refused *prometheus.CounterVec) *limiter {
 	return &limiter{
-		slots: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/4)), refused: refused,
+		slots: make(chan struct{}, max(1, cores()/4)), refused: refused,
 		clients: make(map[netip.Addr]*clientUsage),
 	}
 }
@@ -99,7 +99,7 @@ func (l *limiter) admit(from netip.Addr, now time.Time) bool {
 	defer l.mu.Unlock()
 	usage := l.clientLocked(from, now)
 	if l.connections >= maxConnections || usage == nil || usage.connections >= maxConnectionsPerClient || !usage.handshakes.take(now, handshakesPerClient, clientBurst) ||
-		!l.handshakes.take(now, handshakesPerCore*float64(runtime.GOMAXPROCS(0)), totalBurst) {
+		!l.handshakes.take(now, handshakesPerCore*float64(cores()), totalBurst) {
 		l.refused.WithLabelValues("connection").Inc()
 		return false
 	}
@@ -154,3 +154,6 @@ func (s *Server) limitRate(next http.Handler) http.Handler {
 		next.ServeHTTP(w, r)
 	})
 }
+
+// cores does not count the spare processor that cleatd has on small machines.
+func cores() int { return min(runtime.GOMAXPROCS(0), runtime.NumCPU()) }
