@@ -135,7 +135,11 @@ func (r *report) targetTable() table {
 			if each.upperLimit {
 				sign, missed = "≤ ", got > limit
 			}
-			cells = append(cells, ratioCell(got), sign+ratioCell(limit))
+			cell := ratioCell(got)
+			if missed && cell == ratioCell(limit) { // rounding would hide the miss
+				cell = formatFloat(got, 3) + " ×"
+			}
+			cells = append(cells, cell, sign+ratioCell(limit))
 			if got == 0 { // not measured
 				continue
 			}

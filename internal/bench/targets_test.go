@@ -29,6 +29,16 @@ func TestTargets_MustBeReachedAgainstBothEtcds(t *testing.T) {
 	}
 }
 
+func TestTargets_ShowANarrowMiss(t *testing.T) {
+	r, w := &report{Aims: true}, workload{name: "put, 1 client"}
+	r.add(w, cleatTLS, stats{P50: 0.603})
+	r.add(w, etcdTLS, stats{P50: 1})
+	want := []string{"put, 1 client: p50", "0.603 ×", "≤ 0.60 ×", "no"}
+	if rows := r.targetTable().rows; len(rows) != 1 || !slices.Equal(rows[0], want) {
+		t.Errorf("got %q, want %q", rows, want)
+	}
+}
+
 // A target for an unknown workload would never be missed.
 func TestTargets_NameExistingWorkloads(t *testing.T) {
 	for members, all := range map[int][]scenario{1: memberScenarios(100_000), 3: clusterScenarios()} {
