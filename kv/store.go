@@ -135,7 +135,7 @@ func Open(o Options) (*Store, error) {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
-	s.blobFS = &blobFS{FS: stepFS{o.FS, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
+	s.blobFS = &blobFS{FS: stepFS{bufferedFS{o.FS}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
 	o.FS = s.blobFS
 	if err := checkFiles(o.FS, o.Dir); err != nil {
 		return nil, asDamaged(fmt.Errorf("open the store in %s: %w", o.Dir, err))
