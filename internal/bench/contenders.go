@@ -7,11 +7,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -128,14 +130,26 @@ func floorCommand(c credentials) func(*member) (*exec.Cmd, error) {
 	}
 }
 
-// unusedAddress returns a loopback address with a free port. The port must be
-// known before the start, because a restarted member keeps it.
+// Members listen on ports below 32768. From there on the kernel hands out ports, to
+// clients too, and could take one before its member has started or while it restarts.
+const firstPort, portCount = 31_000, 1_768
+
+// portsTried counts on from a random start, so that concurrent runs hardly meet.
+var (
+	portsTried atomic.Int64
+	portOffset = rand.Int64N(portCount)
+)
+
+// unusedAddress returns a loopback address with a free port, another one with each call.
+// The port must be known before the start, because a restarted member keeps it.
 func unusedAddress() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
+	for range portCount {
+		address := fmt.Sprint("127.0.0.1:", firstPort+(portOffset+portsTried.Add(1))%portCount)
+		if l, err := net.Listen("tcp", address); err == nil {
+			return address, l.Close()
+		}
 	}
-	return l.Addr().String(), l.Close()
+	return "", fmt.Errorf("none of %d ports from %d on is free", portCount, firstPort)
 }
 
 // readyTimeout limits each wait for a server. etcd takes two minutes to start
