@@ -108,6 +108,20 @@ func after(run runFunc) func(context.Context, *session) error {
 	}
 }
 
+// sustainedWindows is how many windows a sustained workload is measured for.
+const sustainedWindows = 8
+
+// sustained measures a workload for longer. The members of a cluster merge their files
+// at the same moment, about every 15 seconds: one window would see nothing else, or none
+// of it.
+func sustained(run runFunc) runFunc {
+	return func(ctx context.Context, s *session) (measurement, error) {
+		longer := *s
+		longer.window *= sustainedWindows
+		return run(ctx, &longer)
+	}
+}
+
 // unless skips the preparation for one contender.
 func unless(name string, prepare func(context.Context, *session) error) func(context.Context, *session) error {
 	return func(ctx context.Context, s *session) error {
@@ -257,7 +271,7 @@ func clusterScenarios() []scenario {
 			{"put + get, 1 client at a follower", "pairs", atFollower(readYourWrites)},
 		}},
 		{clusterConnections, true, after(puts(1000)), []workload{
-			{"put, 1,000 clients", "puts", puts(1000)},
+			{"put, 1,000 clients", "puts", sustained(puts(1000))},
 		}},
 		{clusterConnections, false, small, []workload{
 			{"get linearizable, 1 client at the leader", "gets", gets(1)},
