@@ -4,6 +4,7 @@ package session
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -239,6 +240,7 @@ func TestSnapshotStatus_PrintsWhatEtcdutlPrints(t *testing.T) {
 			}
 		}
 	}
+	ours.awaitTimes()
 	dir := t.TempDir()
 	got := mustRun(t, cleatctl, append(ours.flags, "snapshot", "save", filepath.Join(dir, "a"))...)
 	want := mustRun(t, etcdctl, append(ours.flags, "snapshot", "save", filepath.Join(dir, "b"))...)
@@ -257,6 +259,21 @@ func TestSnapshotStatus_PrintsWhatEtcdutlPrints(t *testing.T) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 2 {
 		t.Errorf("files in the directory: %v, %v", left, err)
 	}
+}
+
+// awaitTimes returns when the leader has recorded the time of the last write, which takes
+// up to a second. Until then a snapshot has the present time in its place.
+func (s store) awaitTimes() {
+	s.t.Helper()
+	var last []byte
+	testprocess.Eventually(s.t, "two equal snapshots", func() error {
+		next, err := os.ReadFile(s.saveSnapshot())
+		if err == nil && !slices.Equal(next, last) {
+			err = errors.New("the snapshot has changed")
+		}
+		last = next
+		return err
+	})
 }
 
 func TestRestore_RefusesOtherFiles(t *testing.T) {
