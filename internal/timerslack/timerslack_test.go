@@ -3,6 +3,7 @@
 package timerslack
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"runtime"
@@ -59,6 +60,7 @@ func TestInit_SetsTheSlackOfAllThreads(t *testing.T) {
 }
 
 func TestInit_AddsASpareProcessor(t *testing.T) {
+	most := min(2, runtime.NumCPU())
 	for _, c := range []struct {
 		name    string
 		cores   int
@@ -66,7 +68,7 @@ func TestInit_AddsASpareProcessor(t *testing.T) {
 		want    string
 	}{
 		{"one core", 1, "", "2\n"},
-		{"two cores", 2, "", "3\n"},
+		{"up to two cores", most, "", fmt.Sprintln(most + 1)},
 		{"set by others", 1, "1", "1\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -91,9 +93,6 @@ func limitCores(t *testing.T, n int) {
 	var cores unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &cores); err != nil {
 		t.Fatal(err)
-	}
-	if cores.Count() < n {
-		t.Skipf("needs %d cores", n)
 	}
 	for core := 0; cores.Count() > n; core++ {
 		cores.Clear(core)
