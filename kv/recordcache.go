@@ -147,10 +147,10 @@ func (c *recordCache) addRead(generation uint64, key []byte, v version) {
 // addLargeRead copies the record without the lock, for which commits wait.
 func (c *recordCache) addLargeRead(generation uint64, key []byte, record Record) {
 	c.mu.RLock()
-	_, readBefore := c.large.entries[string(key)]
+	wanted := c.large.wants(string(key), len(record))
 	c.mu.RUnlock()
 	var kept Record
-	if readBefore {
+	if wanted {
 		kept = slices.Clip(bytes.Clone(record))
 	}
 	c.mu.Lock()

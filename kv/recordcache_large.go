@@ -2,11 +2,11 @@
 
 package kv
 
-// largeRecords are the newest records above maxCachedRead that are read repeatedly.
+// largeRecords are the newest records above maxCachedRead that were read.
 // Readers share them without a copy. The record cache's lock guards them.
 //
-// The first read only reserves room, and the second fills it. So a client that reads
-// more than fits causes few copies that nobody uses.
+// Once they have filled their limit, a first read only reserves room, and the second
+// fills it. So a client that reads more than fits causes few copies that nobody uses.
 type largeRecords struct {
 	limit, bytes int
 	entries      map[string]largeRecord
@@ -14,16 +14,26 @@ type largeRecords struct {
 
 type largeRecord struct {
 	bytes  int
-	record Record // nil after the first read
+	record Record // nil while the room is only reserved
 }
 
 // largeRecordShare is the size of the ring, compared to that of all large records.
 const largeRecordShare = 4
 
+func largeEntryBytes(key string, recordBytes int) int {
+	return len(key) + recordBytes + recordCacheOverhead
+}
+
+// wants reports whether a key's record of that size is worth a copy.
+func (l *largeRecords) wants(key string, size int) bool {
+	_, reserved := l.entries[key]
+	return reserved || l.bytes+largeEntryBytes(key, size) <= l.limit
+}
+
 // set reserves room for a key's record of that size, in place of random others, and
 // keeps the record unless it is nil.
 func (l *largeRecords) set(key string, size int, record Record) {
-	size += len(key) + recordCacheOverhead
+	size = largeEntryBytes(key, size)
 	if size > l.limit {
 		return
 	}

@@ -12,16 +12,27 @@ func largeVersion(key []byte, rev int64) version {
 	return version{rev, NewRecord(key, bytes.Repeat([]byte("v"), maxCachedRead), rev, rev, 1, 0)}
 }
 
-func TestLargeRecords_AreCachedFromTheSecondRead(t *testing.T) {
-	c, key := newRecordCache(1<<20), []byte("key")
-	for _, want := range []bool{false, true} {
+func TestLargeRecords_AreCachedFromTheFirstReadUntilFullThenFromTheSecond(t *testing.T) {
+	const fitting = 4
+	c := newRecordCache(largeRecordShare * (fitting + 1) * maxCachedRead)
+	cachedAfterRead := func(i int) bool {
+		key := fmt.Append(nil, "key", i)
 		read := largeVersion(key, 2)
 		c.addRead(c.generation, key, read)
 		clear(read.record) // its frame is reused
 		v, known, _ := c.find(key, false)
-		if known != want || known && !bytes.Equal(v.record, largeVersion(key, 2).record) {
-			t.Errorf("cached: %t, want %t, with the record as it was read", known, want)
+		if known && !bytes.Equal(v.record, largeVersion(key, 2).record) {
+			t.Errorf("%s is not cached as it was read", key)
 		}
+		return known
+	}
+	for i := range 2 * fitting {
+		if got, want := cachedAfterRead(i), i < fitting; got != want {
+			t.Errorf("key%d is cached after one read: %t, want %t", i, got, want)
+		}
+	}
+	if !cachedAfterRead(2*fitting - 1) {
+		t.Error("the last key is not cached after two reads")
 	}
 }
 
