@@ -24,6 +24,17 @@ var (
 	maxMemory = int64(700 << 20)
 )
 
+// joinFlags are the flags of both members. Their caches may fill a share of the
+// machine's memory, so with more data than maxMemory they get a share of 1 GiB. That is
+// above maxMemory, so the garbage collector does not help to keep it.
+func joinFlags() []string {
+	flags := []string{"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"}
+	if int64(*keys)*int64(*valueBytes) > maxMemory {
+		flags = append(flags, fmt.Sprint("--memory-bytes=", 1<<30))
+	}
+	return flags
+}
+
 // batchKeys is the number of keys in a transaction, the most that etcd allows.
 const batchKeys = 128
 
@@ -31,9 +42,8 @@ const batchKeys = 128
 // because the log was compacted, kills it several times while it catches up,
 // and keeps writing to the cluster.
 func TestJoin_SurvivesKillsWhileCatchingUp(t *testing.T) {
-	reachable := []string{"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"}
 	rng := newRand(t)
-	leader, joining := newMember(t, reachable...), newMember(t, append(reachable, "--name=two")...)
+	leader, joining := newMember(t, joinFlags()...), newMember(t, append(joinFlags(), "--name=two")...)
 	leaderProcess := leader.start(t)
 	leaderClient := leaderProcess.newClient(t)
 	defer leaderClient.Close()
