@@ -41,6 +41,9 @@ func (d *Daemon) openRaft() error {
 	}
 	var err error
 	d.node, err = raft.Open(c, replica.Machine{Machine: d.machine})
+	if errors.Is(err, raft.ErrRecovering) {
+		return d.adviseToFinishRecovery(err)
+	}
 	if err != nil {
 		return d.adviseOnDataDir(err)
 	}

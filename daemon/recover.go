@@ -31,8 +31,9 @@ type RecoverResult struct {
 
 // Recover turns a stopped member into a new cluster of one, after the majority
 // of its cluster is permanently lost. Writes that the member has not received
-// are lost. Recover can be interrupted and repeated. Errors that the
-// administrator can fix wrap ErrConfig.
+// are lost. Recover can be interrupted and repeated; a member that it has begun
+// to change does not start until then. Errors that the administrator can fix
+// wrap ErrConfig.
 func Recover(o Options) (r RecoverResult, err error) {
 	file := filepath.Join(o.Config.DataDir, "member.json")
 	if _, err := os.Stat(file); err != nil {
@@ -98,6 +99,14 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 		}
 	}
 	return err
+}
+
+// adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
+// before one of the two steps.
+func (d *Daemon) adviseToFinishRecovery(err error) error {
+	return fmt.Errorf("%w: data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
+		"if the old cluster has its majority again, instead remove this member there, move the directory away and join again",
+		ErrConfig, d.dir.path, err)
 }
 
 // memberRecorder records the members before the last entry. The last entry of a

@@ -167,3 +167,35 @@ func TestRecover_DiskFault(t *testing.T) {
 		}
 	}
 }
+
+// The store fails while the log is applied, so it may have kept any part of it.
+func TestRecover_UnfinishedRecoveryRefusesTheStart(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	cluster := m.d.dir.clusterID()
+	if err := errors.Join(m.put("k", 100), m.shutdown()); err != nil {
+		t.Fatal(err)
+	}
+	o.faults.state = failingFS(".sst", syscall.ENOSPC)
+	if _, err := Recover(o); err == nil {
+		t.Fatal("the recovery did not fail")
+	}
+	o = copyOptions(t, o) // the failed store keeps its lock
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover --force-new-cluster") {
+		t.Fatalf("open: %v", err)
+	}
+	if _, err := Recover(o); err != nil {
+		t.Fatal(err)
+	}
+	startMember(t, o).goesOn(cluster)
+}
+
+// copyOptions returns options for a copy of a stopped member's data directory.
+func copyOptions(t *testing.T, o Options) Options {
+	t.Helper()
+	next := testOptions(t, shortDir(t))
+	if err := os.CopyFS(next.Config.DataDir, os.DirFS(o.Config.DataDir)); err != nil {
+		t.Fatal(err)
+	}
+	return next
+}

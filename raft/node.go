@@ -95,6 +95,9 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := n.finishRecovery(); err != nil {
+		return nil, err
+	}
 	if err := n.openRaft(stable); err != nil {
 		return nil, err
 	}

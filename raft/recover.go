@@ -5,16 +5,28 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 
 	hraft "github.com/hashicorp/raft"
 )
 
+// ErrRecovering is the error of Open after a [Recover] that did not finish. Only
+// another Recover makes the directory usable.
+var ErrRecovering = errors.New("raft: unfinished recovery")
+
+// recoveringFile exists from before a recovery applies its first entry until
+// the new cluster is durable. It contains the first snapshot of that cluster.
+const recoveringFile = "recovering"
+
+func recoveringPath(c *Config) string { return filepath.Join(c.Dir, recoveringFile) }
+
 // Recovery is the result of [Recover].
 type Recovery struct {
-	Applied uint64   // the last entry that the machine had applied before
-	Last    uint64   // the last entry of the log; it is applied now, committed or not
-	Index   uint64   // of the command that begins the new cluster
-	Others  []Member // the other members in this member's newest configuration
+	Applied  uint64   // the last entry that the machine had applied before
+	Last     uint64   // the last entry of the log; it is applied now, committed or not
+	LastTerm uint64   // the term of that entry
+	Index    uint64   // of the command that begins the new cluster
+	Others   []Member // the other members in this member's newest configuration
 }
 
 // Recover makes a stopped member the only one of its cluster, when the majority
@@ -24,9 +36,10 @@ type Recovery struct {
 // cluster, so that the other members cannot rejoin if they come back. The log
 // is empty afterwards: new members begin with a checkpoint.
 //
-// It may be interrupted at any point: then either nothing has changed, or the
-// next Open completes it. It uses Dir, Member, LogStore, Address and Logger of
-// the configuration.
+// It may fail or be interrupted at any point. Then nothing has changed, or the
+// next Open completes it, or Open fails with ErrRecovering until Recover is
+// repeated. It uses Dir, Member, LogStore, Address and Logger of the
+// configuration.
 func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) {
 	c.Bootstrap, c.Network, c.Registerer = false, nil, nil
 	if err := c.complete(); err != nil {
@@ -43,7 +56,7 @@ func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) 
 		return r, fmt.Errorf("raft: %w", err)
 	}
 	r.Applied = machine.AppliedIndex()
-	servers, err := n.replay(&r)
+	servers, err := n.inspectLog(&r)
 	if err != nil {
 		return r, err
 	}
@@ -58,8 +71,15 @@ func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) 
 	}
 	r.Index = r.Last + 1
 	snapshot := newSnapshotMeta(r.Index, max(term, 1), hraft.Configuration{Servers: []hraft.Server{self}}, r.Index)
-	if err := c.Disk.WriteFile(n.installation.intentPath, encodeSnapshot(snapshot)); err != nil {
-		return r, fmt.Errorf("raft: write %s: %w", n.installation.intentPath, err)
+	// Both files come before the first entry is applied, because the machine may
+	// flush at any time.
+	for _, path := range []string{n.installation.intentPath, recoveringPath(&c)} {
+		if err := c.Disk.WriteFile(path, encodeSnapshot(snapshot)); err != nil {
+			return r, fmt.Errorf("raft: write %s: %w", path, err)
+		}
+	}
+	if err := n.applyLog(r.Applied+1, r.Last); err != nil {
+		return r, err
 	}
 	if err := n.applyOne(Entry{Index: r.Index, Term: snapshot.Term, Commands: [][]byte{command}}); err != nil {
 		return r, err
@@ -70,19 +90,19 @@ func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) 
 	if err := n.installation.resume(n.log, n.snapshots, machine.AppliedIndex()); err != nil {
 		return r, fmt.Errorf("raft: %w", err)
 	}
-	return r, nil
+	return r, n.finishRecovery()
 }
 
-// replay applies the entries that the machine lacks, and returns the members in
-// the newest configuration.
-func (n *Node) replay(r *Recovery) ([]hraft.Server, error) {
+// inspectLog sets the end of the log in r, and returns the members in the
+// newest configuration.
+func (n *Node) inspectLog(r *Recovery) ([]hraft.Server, error) {
 	var servers []hraft.Server
 	snapshots, err := n.snapshots.List()
 	if err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
 	for _, m := range snapshots {
-		r.Last, servers = m.Index, m.Configuration.Servers
+		r.Last, r.LastTerm, servers = m.Index, m.Term, m.Configuration.Servers
 	}
 	last, err := n.log.LastIndex()
 	if err != nil {
@@ -93,30 +113,72 @@ func (n *Node) replay(r *Recovery) ([]hraft.Server, error) {
 		if err := n.log.GetLog(index, &l); err != nil {
 			return nil, fmt.Errorf("raft: %w", err)
 		}
-		r.Last = index
+		r.Last, r.LastTerm = index, l.Term
 		if l.Type == hraft.LogConfiguration {
 			servers = hraft.DecodeConfiguration(l.Data).Servers
-		}
-		if l.Type != hraft.LogCommand || index <= r.Applied {
-			continue
-		}
-		commands, err := appendGroup(nil, l.Data)
-		if err != nil {
-			return nil, fmt.Errorf("raft: apply entry %d: %w", index, err)
-		}
-		if len(commands) == 0 {
-			continue
-		}
-		if err := n.applyOne(Entry{Index: index, Term: l.Term, Commands: commands}); err != nil {
-			return nil, err
 		}
 	}
 	return servers, nil
 }
 
+// applyLog applies the entries from first to last, committed or not.
+func (n *Node) applyLog(first, last uint64) error {
+	for index := first; index <= last; index++ {
+		e, err := n.readEntry(index)
+		if err != nil {
+			return err
+		}
+		if len(e.Commands) == 0 {
+			continue
+		}
+		if err := n.applyOne(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readEntry reads an entry of the log. Barriers and configurations have no
+// commands.
+func (n *Node) readEntry(index uint64) (Entry, error) {
+	var l hraft.Log
+	err := n.log.GetLog(index, &l)
+	if err != nil {
+		return Entry{}, fmt.Errorf("raft: %w", err)
+	}
+	e := Entry{Index: index, Term: l.Term}
+	if l.Type != hraft.LogCommand {
+		return e, nil
+	}
+	if e.Commands, err = appendGroup(nil, l.Data); err != nil {
+		return Entry{}, fmt.Errorf("raft: decode entry %d: %w", index, err)
+	}
+	return e, nil
+}
+
 func (n *Node) applyOne(e Entry) error {
 	if results := n.machine.Apply([]Entry{e}); len(results) != len(e.Commands) {
 		return fmt.Errorf("raft: apply entry %d: the machine answered %d of %d commands", e.Index, len(results), len(e.Commands))
+	}
+	return nil
+}
+
+// finishRecovery removes recoveringFile if the machine belongs to the new
+// cluster. Otherwise the machine may have entries that the old cluster never
+// committed, and the member must not return there.
+func (n *Node) finishRecovery() error {
+	path := recoveringPath(&n.config)
+	snapshot, err := readSnapshot(n.config.Disk, path)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrRecovering, err)
+	case snapshot == nil:
+		return nil
+	case n.machine.AppliedIndex() < snapshot.Index:
+		return fmt.Errorf("%w: the state may contain entries that were never committed", ErrRecovering)
+	}
+	if err := n.config.Disk.Remove(path); err != nil {
+		return fmt.Errorf("raft: remove %s: %w", path, err)
 	}
 	return nil
 }

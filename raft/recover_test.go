@@ -3,11 +3,14 @@
 package raft
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -43,7 +46,7 @@ func (c *cluster) recover(with func(*Config), step func() error) (Recovery, erro
 	o.Member, o.Address = 3, address(3)
 	c.with(&o)
 	with(&o)
-	return Recover(o, b, []byte("another cluster"))
+	return Recover(o, flushingMachine{b}, []byte("another cluster"))
 }
 
 func TestRecover_MakesASurvivorAClusterOfOne(t *testing.T) {
@@ -82,38 +85,110 @@ func TestRecover_MakesASurvivorAClusterOfOne(t *testing.T) {
 	}
 }
 
-// The recovery crashes at each write. The member is then either unchanged or
-// recovered, and can be recovered again.
-func TestRecover_MayCrashAtAnyWrite(t *testing.T) {
+// uncommittedTail returns a stopped cluster of three. The log of member 3 ends
+// with the command "uncommitted", which no other member has, and its machine has
+// persisted the returned commands.
+func uncommittedTail(t *testing.T, kind string) (c *cluster, committed []string) {
+	t.Helper()
+	c = newCluster(t)
+	c.with = func(o *Config) { steady(o); o.LogStore = kind }
+	c.startVoters()
+	committed = []string{"one", "two"}
+	for _, line := range committed {
+		c.members[1].write(t, line)
+	}
+	c.agree(t, committed...)
+	eventually(t, func() error { return c.members[1].TransferLeadership(timeout(t), 3) })
+	m := c.members[3]
+	m.sync(t)
+	c.kill(1)
+	c.kill(2)
+	before := m.Status().Last
+	ctx, cancel := context.WithCancel(t.Context())
+	var proposal sync.WaitGroup
+	proposal.Go(func() { _, _ = m.Propose(ctx, []byte("uncommitted")) }) // it has no quorum
+	eventually(t, func() error {
+		if m.Status().Last == before {
+			return errors.New("the proposal is not in the log")
+		}
+		return m.log.sync()
+	})
+	cancel()
+	proposal.Wait()
+	c.kill(3)
+	if err := m.state.Persist(0); err != nil {
+		t.Fatal(err)
+	}
+	return c, committed
+}
+
+// flushingMachine persists every entry at once, as a store may.
+type flushingMachine struct{ *testMachine }
+
+func (m flushingMachine) Apply(entries []Entry) [][]byte {
+	results := m.testMachine.Apply(entries)
+	if m.Persist(0) != nil {
+		return nil
+	}
+	return results
+}
+
+// The recovery crashes before and after each write. The member is then
+// unchanged, recovered or refused, and can be recovered again.
+func TestRecover_NeverReturnsUncommittedEntriesToTheOldCluster(t *testing.T) {
 	for _, kind := range logStores {
 		t.Run(kind, func(t *testing.T) {
-			c, lines := lostMajority(t, func(o *Config) { o.LogStore = kind })
-			for steps := 0; ; steps++ {
-				p := &crasher{writes: steps}
-				_, err := c.recover(p.faults, p.write)
-				if err != nil && !errors.Is(err, errCrash) {
-					t.Fatalf("%d steps: %v", steps, err)
-				}
-				m := c.start(3) // works in either case
-				if len(m.Members()) == 1 {
-					m.sync(t)
-					got := m.state.commands()
-					if len(got) <= len(lines) || !slices.Equal(got[:len(lines)], lines) {
-						t.Fatalf("%d steps: recovered with %d commands, want %d and the recoveries", steps, len(got), len(lines))
-					}
-				} else if got := m.state.commands(); slices.Contains(got, "another cluster") {
-					t.Fatalf("%d steps: the state is recovered and the log is not", steps)
-				}
-				c.kill(3)
-				if err == nil {
-					break
-				}
-			}
-			if _, err := c.recover(func(*Config) {}, nil); err != nil {
+			c, committed := uncommittedTail(t, kind)
+			dir, original := filepath.Join(c.dir, address(3)), t.TempDir()
+			if err := os.CopyFS(original, os.DirFS(dir)); err != nil {
 				t.Fatal(err)
 			}
-			c.start(3)
-			c.members[3].write(t, "goes on")
+			outcomes := map[string]int{}
+			for steps, err := 0, errCrash; err != nil; steps++ {
+				if err := errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(original))); err != nil {
+					t.Fatal(err)
+				}
+				p := &crasher{writes: steps}
+				_, err = c.recover(p.faults, p.write)
+				outcome := c.startAfterRecovery(committed)
+				if outcomes[outcome]++; steps > 100 || err == nil && outcome != "recovered" {
+					t.Fatalf("%d steps: %v, and the member is %s", steps, err, outcome)
+				}
+				if outcome == "recovered" {
+					continue
+				}
+				if _, err := c.recover(func(*Config) {}, nil); err != nil {
+					t.Fatalf("%d steps: repeat: %v", steps, err)
+				}
+				if again := c.startAfterRecovery(committed); again != "recovered" {
+					t.Fatalf("%d steps: the member is %s after the repetition", steps, again)
+				}
+			}
+			if len(outcomes) != 3 {
+				t.Errorf("outcomes %v, want all three", outcomes)
+			}
 		})
 	}
+}
+
+// startAfterRecovery starts and stops member 3, and checks its state.
+func (c *cluster) startAfterRecovery(committed []string) (outcome string) {
+	c.t.Helper()
+	m, err := c.tryStart(3)
+	if errors.Is(err, ErrRecovering) {
+		return "refused"
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer c.kill(3)
+	outcome, want := "unchanged", committed
+	if len(m.Members()) == 1 {
+		m.sync(c.t)
+		outcome, want = "recovered", slices.Concat(committed, []string{"uncommitted", "another cluster"})
+	}
+	if got := m.state.commands(); !slices.Equal(got, want) {
+		c.t.Fatalf("a member of %d has applied %q, want %q", len(m.Members()), got, want)
+	}
+	return outcome
 }
