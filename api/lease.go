@@ -94,6 +94,13 @@ func (s *Server) timeToLive(ctx context.Context, id state.Identity, r *pb.LeaseT
 }
 
 func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {
+	leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
+	defer cancel()
+	if s.config.Node.Status().Leader != 0 {
+		// A deposed leader or a lagging follower lacks new leases. Without a quorum
+		// the list is this member's own, as in etcd.
+		_ = s.config.Node.AwaitReadIndex(leaderCtx)
+	}
 	id, err := s.identify(ctx, c.caller)
 	if err != nil {
 		return nil, err
@@ -102,7 +109,7 @@ func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesReque
 	if err != nil {
 		return nil, err
 	}
-	s.sortByExpiry(ctx, leases)
+	s.sortByExpiry(leaderCtx, leases)
 	reply := &pb.LeaseLeasesResponse{Header: s.encode.header(s.revision())}
 	for _, l := range leases {
 		reply.Leases = append(reply.Leases, &pb.LeaseStatus{ID: l.ID})

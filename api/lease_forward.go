@@ -75,24 +75,46 @@ func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byt
 // renewLease resets a lease to its full TTL, on whichever member its clock
 // runs.
 func (s *Server) renewLease(ctx context.Context, id int64) (ttl int64, err error) {
-	ttl, err = s.config.LeaseKeeper.Renew(ctx, id)
-	if errors.Is(err, lease.ErrNotLeading) && s.config.ForwardToLeader != nil {
-		return s.forwardLease(ctx, forwardRenew, id)
-	}
-	return ttl, err
+	return s.askKeeper(ctx, forwardRenew, id, func() (int64, error) { return s.config.LeaseKeeper.Renew(ctx, id) })
 }
 
 func (s *Server) remainingTTL(ctx context.Context, id int64) (time.Duration, error) {
-	left, err := s.config.LeaseKeeper.Remaining(id)
-	if errors.Is(err, lease.ErrNotLeading) && s.config.ForwardToLeader != nil {
-		nanos, err := s.forwardLease(ctx, forwardRemaining, id)
-		return time.Duration(nanos), err
-	}
-	return left, err
+	nanos, err := s.askKeeper(ctx, forwardRemaining, id, func() (int64, error) {
+		left, err := s.config.LeaseKeeper.Remaining(id)
+		return int64(left), err
+	})
+	return time.Duration(nanos), err
 }
 
-// expiryOrderTimeout limits how long a list of leases waits for the leader.
-const expiryOrderTimeout = time.Second
+// askKeeper asks this member's lease keeper, and the leader's if that is another.
+//
+// A client gives up a lease that is reported as gone, so only a linearizable read
+// of the lease table leads to [lease.ErrNotFound]. A keeper alone may miss a live
+// lease: a follower can apply a grant before the leader does, and a leader of an
+// older version responds without confirming its leadership.
+func (s *Server) askKeeper(ctx context.Context, kind byte, id int64, local func() (int64, error)) (int64, error) {
+	for {
+		value, err := local()
+		if errors.Is(err, lease.ErrNotLeading) && s.config.ForwardToLeader != nil {
+			value, err = s.forwardLease(ctx, kind, id)
+		}
+		if !errors.Is(err, lease.ErrNotFound) {
+			return value, err
+		}
+		if err := s.config.Node.AwaitReadIndex(ctx); err != nil {
+			return 0, err
+		}
+		if _, live := s.config.Machine.Leases().Lookup(id); !live {
+			return 0, lease.ErrNotFound
+		}
+		if err := awaitKeeper(ctx); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// listLeaderTimeout limits how long a list of leases waits for the leader.
+const listLeaderTimeout = time.Second
 
 // sortByExpiry sorts leases by the leader's clocks. A list of leases needs no
 // leader: without one, they are in the order in which the next leader would let
@@ -117,8 +139,6 @@ func (s *Server) sortByExpiry(ctx context.Context, leases []lease.Lease) {
 }
 
 func (s *Server) forwardByExpiry(ctx context.Context) ([]int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, expiryOrderTimeout)
-	defer cancel()
 	response, err := s.config.ForwardToLeader(ctx, []byte{forwardByExpiry, 0})
 	if err != nil {
 		return nil, err
@@ -138,8 +158,18 @@ func (s *Server) forwardByExpiry(ctx context.Context) ([]int64, error) {
 }
 
 // forwardRetryDelay is the delay before asking a leader again whose lease
-// clocks have not started.
+// clocks have not started, or lack a lease.
 const forwardRetryDelay = 10 * time.Millisecond
+
+// awaitKeeper waits before the next request to the leader's lease keeper.
+func awaitKeeper(ctx context.Context) error {
+	select {
+	case <-time.After(forwardRetryDelay):
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("%w: %w", lease.ErrNotLeading, ctx.Err())
+	}
+}
 
 func (s *Server) forwardLease(ctx context.Context, kind byte, id int64) (int64, error) {
 	request := binary.AppendVarint([]byte{kind}, id)
@@ -161,10 +191,8 @@ func (s *Server) forwardLease(ctx context.Context, kind byte, id int64) (int64, 
 		case response[0] != forwardedNotLeading:
 			return 0, fmt.Errorf("%w: unknown outcome %d", errMalformedForward, response[0])
 		}
-		select {
-		case <-time.After(forwardRetryDelay):
-		case <-ctx.Done():
-			return 0, fmt.Errorf("%w: %w", lease.ErrNotLeading, ctx.Err())
+		if err := awaitKeeper(ctx); err != nil {
+			return 0, err
 		}
 	}
 }

@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/raft"
 )
 
 // followerKeeper is the lease keeper of a member that does not lead.
@@ -55,6 +57,35 @@ func TestLeaseForward_RenewsAtTheLeader(t *testing.T) {
 		if r, err := stream.Recv(); err != nil || r.TTL != c.want {
 			t.Errorf("renewed: %v, %v, want a TTL of %d", r, err, c.want)
 		}
+	}
+}
+
+// A lease is gone only if the replicated table says so, whatever a leader responds.
+func TestLeaseForward_ReportsNoLiveLeaseAsGone(t *testing.T) {
+	var leader LeaseKeeper
+	var requests atomic.Int64
+	s := startServer(t, func(c *Config) {
+		leader, c.LeaseKeeper = c.LeaseKeeper, followerKeeper{}
+		c.ForwardToLeader = func(ctx context.Context, request []byte) ([]byte, error) {
+			if requests.Add(1)%2 == 1 {
+				return []byte{forwardedNotFound}, nil
+			}
+			return HandleForwardedLease(ctx, leader, request)
+		}
+	})
+	leases := pb.NewLeaseClient(s.dial(t))
+	if _, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 100}); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7}); err != nil || r.TTL != 100 {
+		t.Errorf("remaining: %v, %v", r, err)
+	}
+	if ttl, err := s.renewLease(t.Context(), 7); err != nil || ttl != 100 {
+		t.Errorf("renewed: %d, %v", ttl, err)
+	}
+	s.node.fail(nodeFaults{sync: raft.ErrNoLeader})
+	if _, err := s.renewLease(t.Context(), 8); !errors.Is(err, raft.ErrNoLeader) {
+		t.Errorf("an unknown lease without a quorum: %v", err)
 	}
 }
 

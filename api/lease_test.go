@@ -3,6 +3,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"math"
 	"testing"
@@ -10,6 +11,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 func TestLeaseGrant_ProposesAFixedIDAndTTL(t *testing.T) {
@@ -86,5 +90,21 @@ func TestLease_ThroughEtcdsClient(t *testing.T) {
 	}
 	if gone, err := c.Get(ctx, "a"); err != nil || gone.Count != 0 {
 		t.Fatalf("got %v, %v", gone, err)
+	}
+}
+
+func TestLeaseLeases_HasAllCommittedGrantsWhileThereIsAQuorum(t *testing.T) {
+	s := startServer(t, nil)
+	leases := pb.NewLeaseClient(s.dial(t))
+	catchUp := func(ctx context.Context) error {
+		s.node.fail(nodeFaults{})
+		_, err := s.node.Propose(ctx, state.LeaseGrantCommand(state.Identity{Root: true}, &pb.LeaseGrantRequest{ID: 7, TTL: 100}))
+		return err
+	}
+	for _, faults := range []nodeFaults{{hold: catchUp}, {sync: raft.ErrNoLeader}, {leaderOff: true}} {
+		s.node.fail(faults)
+		if r, err := leases.LeaseLeases(t.Context(), &pb.LeaseLeasesRequest{}); err != nil || len(r.Leases) != 1 {
+			t.Errorf("with %+v: %v, %v", faults, r, err)
+		}
 	}
 }

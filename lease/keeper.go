@@ -26,6 +26,9 @@ const (
 
 	minBackOff = 100 * time.Millisecond
 	maxBackOff = 5 * time.Second
+
+	// confirmTimeout limits how long Remaining waits for the quorum.
+	confirmTimeout = 5 * time.Second
 )
 
 // KeeperOptions configure a [Keeper]. Logger and Registerer may be nil.
@@ -141,21 +144,40 @@ func (k *Keeper) end(s *clocks) {
 	close(s.ended)
 }
 
-// Remaining returns the remaining time of a lease. It fails with [ErrNotFound]
-// or [ErrNotLeading].
+// Remaining returns the remaining time of a lease. It confirms the leadership,
+// because the clocks of a deposed leader run out while its successor renews the
+// leases. It fails with [ErrNotFound] or [ErrNotLeading].
 func (k *Keeper) Remaining(id int64) (time.Duration, error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	c, now, err := k.clockLocked(id)
-	if err != nil {
+	left, term, err := k.remaining(id)
+	ctx, cancel := context.WithTimeout(context.Background(), confirmTimeout)
+	defer cancel()
+	err = k.confirmed(ctx, term, err)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return 0, ErrNotLeading
+	case err != nil:
 		return 0, err
 	}
-	return time.Duration(max(c.deadline-now, 0)), nil
+	return left, nil
+}
+
+func (k *Keeper) remaining(id int64) (left time.Duration, term uint64, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.clocks == nil {
+		return 0, 0, ErrNotLeading
+	}
+	c, now := k.clockLocked(id)
+	if c == nil {
+		return 0, k.clocks.term, ErrNotFound
+	}
+	return time.Duration(max(c.deadline-now, 0)), k.clocks.term, nil
 }
 
 // ByExpiry returns the IDs of all leases in the order in which they expire. Those
-// that expire at the same time are in the order of their grants. It fails with
-// [ErrNotLeading].
+// that expire at the same time are in the order of their grants. It does not
+// confirm the leadership, so the result must not decide which leases exist. It
+// fails with [ErrNotLeading].
 func (k *Keeper) ByExpiry() ([]int64, error) {
 	type expiry struct {
 		lease    Lease
@@ -182,18 +204,12 @@ func (k *Keeper) ByExpiry() ([]int64, error) {
 	return ids, nil
 }
 
-// clockLocked returns a lease's clock after applying the table's changes, and a
-// moment after them: a renewed lease expires after those granted before.
-func (k *Keeper) clockLocked(id int64) (*clock, moment, error) {
-	if k.clocks == nil {
-		return nil, 0, ErrNotLeading
-	}
+// clockLocked returns a lease's clock, or nil, after applying the table's
+// changes, and a moment after them: a renewed lease expires after those granted
+// before. The keeper must be running.
+func (k *Keeper) clockLocked(id int64) (*clock, moment) {
 	k.clocks.applyChanges(k.now())
-	c := k.clocks.byID[id]
-	if c == nil {
-		return nil, 0, ErrNotFound
-	}
-	return c, k.now(), nil
+	return k.clocks.byID[id], k.now()
 }
 
 func (k *Keeper) now() moment { return moment(time.Since(k.epoch)) }

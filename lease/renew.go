@@ -4,6 +4,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"fmt"
 )
 
@@ -17,18 +18,16 @@ import (
 //
 // A member that was suspended or disconnected may believe that it still leads.
 // So it confirms its leadership after the renewal: then any later leader starts
-// with the whole TTL.
+// with the whole TTL. It also confirms it before it returns [ErrNotFound],
+// because a later leader may have granted the lease.
 //
 // Renew fails with [ErrNotLeading] if this member does not lead or loses its
 // leadership, and with ctx's error.
 func (k *Keeper) Renew(ctx context.Context, id int64) (ttl int64, err error) {
 	for {
 		renewed, pending, err := k.renew(ctx, id)
-		if pending == nil && err == nil {
-			return renewed.ttl, k.confirm(ctx, renewed.term)
-		}
 		if pending == nil {
-			return 0, err
+			return renewed.ttl, k.confirmed(ctx, renewed.term, err)
 		}
 		select {
 		case <-pending.done:
@@ -38,16 +37,22 @@ func (k *Keeper) Renew(ctx context.Context, id int64) (ttl int64, err error) {
 			return 0, ctx.Err()
 		}
 		if pending.expiry {
-			return 0, ErrNotFound
+			return 0, k.confirmed(ctx, renewed.term, ErrNotFound)
 		}
 	}
 }
 
-func (k *Keeper) confirm(ctx context.Context, term uint64) error {
+// confirmed returns the outcome of a request about a lease. Success and
+// [ErrNotFound] come from the clocks of a term, and hold only if this member
+// still leads in it.
+func (k *Keeper) confirmed(ctx context.Context, term uint64, outcome error) error {
+	if outcome != nil && !errors.Is(outcome, ErrNotFound) {
+		return outcome
+	}
 	err := k.options.ConfirmLeadership(ctx, term)
 	switch {
 	case err == nil:
-		return nil
+		return outcome
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
@@ -69,26 +74,27 @@ type renewalWait struct {
 
 func (k *Keeper) renew(ctx context.Context, id int64) (renewal, *renewalWait, error) {
 	k.mu.Lock()
-	c, now, err := k.clockLocked(id)
-	if err != nil {
-		k.mu.Unlock()
-		return renewal{}, nil, err
-	}
 	defer k.mu.Unlock()
 	s := k.clocks
+	if s == nil {
+		return renewal{}, nil, ErrNotLeading
+	}
+	c, now := k.clockLocked(id)
 	switch {
+	case c == nil:
+		return renewal{term: s.term}, nil, ErrNotFound
 	case c.deadline <= now:
 		if c.removed == nil {
 			c.removed = make(chan struct{})
 		}
-		return renewal{}, &renewalWait{c.removed, s.ended, true}, nil
+		return renewal{term: s.term}, &renewalWait{c.removed, s.ended, true}, nil
 	case c.proposal != nil:
 		return renewal{}, &renewalWait{c.proposal, s.ended, false}, nil
 	}
 	c.reset(now, c.lease.TTL)
 	if c.checkpointed {
 		if err := k.undoCheckpointLocked(ctx, c); err != nil {
-			return renewal{}, nil, err
+			return renewal{term: s.term}, nil, err
 		}
 	}
 	k.metrics.renewed.Inc()

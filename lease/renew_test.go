@@ -124,6 +124,27 @@ func TestRenew_FailsWithoutConfirmedLeadership(t *testing.T) {
 	})
 }
 
+// The successor of a deposed leader grants and renews leases that it does not know of.
+func TestKeeper_SaysNothingAboutALeaseWithoutConfirmedLeadership(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *member) {
+		const known, unknown = 1, 2
+		m.grant(known, 10)
+		defer m.lead()()
+		m.deposed = errors.New("another leads")
+		_, err := m.renew(unknown)
+		wantErr(t, err, ErrNotLeading)
+		for _, id := range []int64{known, unknown} {
+			_, err = m.keeper.Remaining(id)
+			wantErr(t, err, ErrNotLeading)
+		}
+		m.deposed = nil
+		_, err = m.renew(unknown)
+		wantErr(t, err, ErrNotFound)
+		_, err = m.keeper.Remaining(unknown)
+		wantErr(t, err, ErrNotFound)
+	})
+}
+
 func TestRenew_EndsWhenLeadershipIsLost(t *testing.T) {
 	inBubble(t, func(t *testing.T, m *member) {
 		m.grant(1, 10)
