@@ -16,8 +16,9 @@ import (
 // before. The proxies of a machine share one. The zero value is ready for use, and
 // methods may be called concurrently.
 type Answered struct {
-	mu     sync.Mutex // guards the field below
-	newest answeredState
+	mu      sync.Mutex // guards the fields below
+	cluster uint64     // of the last response
+	newest  answeredState
 }
 
 // answeredState includes all changes up to a revision, and all that the cluster had
@@ -41,6 +42,17 @@ func (a *Answered) note(revision int64) {
 	a.newest.revision = max(a.newest.revision, revision)
 }
 
+// noteFrom is note for a response of a member. The revisions of two clusters cannot be
+// compared, so a change of the cluster is a restart.
+func (a *Answered) noteFrom(cluster uint64, revision int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.cluster != cluster && a.cluster != 0 {
+		a.newest = answeredState{time: time.Now()}
+	}
+	a.cluster, a.newest.revision = cluster, max(a.newest.revision, revision)
+}
+
 func (a *Answered) state() answeredState {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -60,7 +72,7 @@ func (a *Answered) restart() {
 func (a *Answered) noteResponse(method string, m *message) {
 	if beginsWithHeader[method] {
 		if h := headerOf(m.start(maxHeaderBytes)); h != nil {
-			a.note(h.Revision)
+			a.noteFrom(h.ClusterId, h.Revision)
 			return
 		}
 	}

@@ -150,7 +150,7 @@ func (s *readSession) runChecks(ctx context.Context) error {
 // member makes sure that it has all changes that are committed.
 func (s *readSession) check(ctx context.Context) error {
 	newest, began := s.proxy.answered.state(), time.Now()
-	now, err := s.authStatus(ctx)
+	now, err := s.proxy.authStatus(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer s.notify()
@@ -178,10 +178,11 @@ func (s *readSession) check(ctx context.Context) error {
 	return nil
 }
 
-func (s *readSession) authStatus(ctx context.Context) (*pb.AuthStatusResponse, error) {
+// authStatus is a linearizable read that every user may make.
+func (p *Proxy) authStatus(ctx context.Context) (*pb.AuthStatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxStaleness)
 	defer cancel()
-	reply, err := s.proxy.ask(ctx, pb.Auth_AuthStatus_FullMethodName, new(pb.AuthStatusRequest))
+	reply, err := p.ask(ctx, pb.Auth_AuthStatus_FullMethodName, new(pb.AuthStatusRequest))
 	if err != nil {
 		return nil, err
 	}

@@ -164,6 +164,18 @@ func TestReadSession_AnswersNothingOlderThanProgramsHaveSeen(t *testing.T) {
 	})
 }
 
+// The session's member may outlive its cluster, whose successor has lower revisions.
+func TestReadSession_AnswersNothingFromBeforeAResponseOfAnotherCluster(t *testing.T) {
+	reading(t, func(m *clockedMember, p *Proxy, read func() *pb.RangeResponse) {
+		p.answered.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: m.header()}))
+		m.hangs = true
+		p.answered.noteResponse(pb.KV_Put_FullMethodName, encoded(t, &pb.PutResponse{Header: &pb.ResponseHeader{ClusterId: 8, Revision: 2}}))
+		if r := read(); r != nil {
+			t.Errorf("got %v, want a request to the member", r)
+		}
+	})
+}
+
 // Reads cause few requests, and none while there are no reads.
 func TestReadSession_AsksTheMemberOnlyForReads(t *testing.T) {
 	reading(t, func(m *clockedMember, p *Proxy, read func() *pb.RangeResponse) {

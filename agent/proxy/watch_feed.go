@@ -40,8 +40,8 @@ func (k feedKey) create(start int64, progress bool) *pb.WatchRequest {
 	return createRequest(r)
 }
 
-// feed is one watch of the member, for any number of cursors. The hub's lock
-// guards all of it.
+// feed is one watch of the member, for one or more cursors. It is removed with its
+// last cursor, and never used again. The hub's lock guards all of it.
 type feed struct {
 	key     feedKey
 	cursors map[*cursor]bool
@@ -138,10 +138,14 @@ type buffer struct {
 }
 
 // add appends a response to a feed. If there is too much to keep, it drops the
-// oldest batches of any feed: their cursors have not read for long.
-func (b *buffer) add(f *feed, r *watchResponse) {
+// oldest batches of any feed: their cursors have not read for long. It returns
+// the feeds that have lost cursors.
+func (b *buffer) add(f *feed, r *watchResponse) (shortened []*feed) {
 	added := &batch{watchResponse: r, feed: f, after: f.last, unread: len(f.cursors)}
 	f.last = max(f.last, r.lastRevision())
+	if len(r.events) == 0 {
+		f.last = max(f.last, r.revision)
+	}
 	f.batches = append(f.batches, added)
 	added.place = b.batches.PushBack(added)
 	b.bytes += r.size()
@@ -150,8 +154,11 @@ func (b *buffer) add(f *feed, r *watchResponse) {
 	}
 	b.release(f)
 	for b.bytes > b.limit {
-		b.dropFirst(b.batches.Front().Value.(*batch).feed)
+		oldest := b.batches.Front().Value.(*batch).feed
+		b.dropFirst(oldest)
+		shortened = append(shortened, oldest)
 	}
+	return shortened
 }
 
 // release frees the first batches of a feed that all cursors have read.
@@ -177,8 +184,9 @@ func (b *buffer) read(c *cursor) *batch {
 
 // dropFirst takes a feed's first batch from the cursors that have not read it.
 func (b *buffer) dropFirst(f *feed) {
+	first := f.firstBatch // it moves when the last of them is lost
 	for c := range f.cursors {
-		if c.next == f.firstBatch {
+		if c.next == first {
 			b.lose(c)
 		}
 	}

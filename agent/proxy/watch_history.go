@@ -4,21 +4,23 @@ package proxy
 
 import "context"
 
-// A watcher that begins in the past, or that has read too slowly, has a stream of
-// its own to the member until it has caught up with its feed:
+// A watcher that begins in the past or in the future, or that has read too slowly, has
+// a stream of its own to the member until it is level with its feed:
 //
 //	events, events, … ── progress: all up to revision R ── does the cursor have all after R? ── feed
 //	                                    ▲                                   │ no
 //	                                    └────────── ask again ──────────────┘
 //
 // The reader waits for the program before it receives more from the member, so
-// flow control bounds its memory.
+// flow control bounds its memory. The member sends no progress before the start
+// revision, so a watcher waits here for a start in the future.
 type historyReader struct {
-	stream *watchStream
-	target *watcher
-	key    feedKey
-	next   int64   // the first revision that the watcher has not got
-	cursor *cursor // paused
+	stream   *watchStream
+	target   *watcher
+	key      feedKey
+	timeline *timeline
+	next     int64   // the first revision that the watcher has not got
+	cursor   *cursor // paused
 }
 
 // historyEvent is what a reader of history has for the handler of its stream.
@@ -34,7 +36,7 @@ type historyEvent struct {
 func (w *watchStream) readHistory(target *watcher) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	target.history = cancel
-	r := &historyReader{stream: w, target: target, key: target.key, next: target.next, cursor: target.cursor}
+	r := &historyReader{stream: w, target: target, key: target.key, timeline: target.timeline, next: target.next, cursor: target.cursor}
 	target.cursor = nil
 	w.proxy.group.Go(func() {
 		defer cancel()
@@ -65,8 +67,9 @@ func (w *watchStream) deliverHistory(e historyEvent) error {
 		// The ID stays in use until the program cancels it.
 		delete(w.active, e.target)
 		w.askProgress()
-		e.response.created = false // that was said before
-		return w.send(e.response.encode(e.target.id, nil, false))
+		end := *e.response
+		end.created = false // that was said before
+		return w.send(end.encode(e.target.id, nil, false))
 	}
 	return w.sendEvents(e.target, e.response)
 }
@@ -102,9 +105,13 @@ func (r *historyReader) emit(ctx context.Context, e historyEvent) error {
 
 // read returns nil when the watcher has caught up or has ended.
 func (r *historyReader) read(ctx context.Context, retry *retry) error {
+	h := r.stream.hub
+	if end := h.endOf(r.timeline); end != nil {
+		return r.end(ctx, end)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream
-	up, err := r.stream.proxy.openWatch(ctx, r.stream.hub.requiresLeader)
+	up, err := r.stream.proxy.openMemberWatch(ctx, h, r.timeline)
 	if err != nil {
 		return err
 	}
@@ -112,16 +119,17 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 	_ = sendWatchRequest(up, r.key.create(r.next, false))
 	_ = sendWatchRequest(up, progressRequest())
 	for {
-		response, err := r.stream.proxy.receiveWatch(up)
+		response, err := up.receive(ctx)
 		if err != nil {
 			return err
 		}
 		retry.succeeded()
-		r.stream.proxy.answered.note(response.revision)
+		if err := h.observe(r.timeline, response); err != nil {
+			return err
+		}
 		switch {
 		case response.canceled:
-			r.stream.hub.detach(r.cursor)
-			return r.emit(ctx, historyEvent{response: response})
+			return r.end(ctx, response)
 		case response.id == allWatchers:
 			r.next = max(r.next, response.revision+1)
 			if done, err := r.join(ctx); done || err != nil {
@@ -135,6 +143,12 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 			r.next = response.lastRevision() + 1
 		}
 	}
+}
+
+// end cancels the watcher with a response.
+func (r *historyReader) end(ctx context.Context, response *watchResponse) error {
+	r.stream.hub.detach(r.cursor)
+	return r.emit(ctx, historyEvent{response: response})
 }
 
 // join hands the watcher over to its cursor if that has all that follows.
@@ -152,9 +166,8 @@ func (r *historyReader) join(ctx context.Context) (done bool, err error) {
 	r.cursor = cursor
 	select {
 	case answer := <-reply:
-		if answer.canceled { // the rights have changed
-			r.stream.hub.detach(r.cursor)
-			return true, r.emit(ctx, historyEvent{response: answer})
+		if answer.response.canceled { // the rights have changed
+			return true, r.end(ctx, answer.response)
 		}
 		return false, nil
 	case <-ctx.Done():

@@ -22,7 +22,8 @@ import (
 // are cancelled at once, because the feed has the same events.
 //
 // The hub never waits for a watcher. What a slow one has not read is dropped in
-// the end, and the watcher asks the member for it (watch_history.go).
+// the end, and the watcher asks the member for it (watch_history.go). No feed or
+// watcher outlives a restore of the cluster (watch_timeline.go).
 type hub struct {
 	requiresLeader bool // the member ends the stream if there is no leader
 
@@ -30,8 +31,8 @@ type hub struct {
 	feeds    map[feedKey]*feed
 	buffer   buffer
 	inboxes  map[*inbox]bool
-	newest   *watchResponse // the response with the highest revision, for its header
-	creating []*creation    // without an answer; in the order of the requests
+	timeline *timeline   // of the feeds
+	creating []*creation // without an answer; in the order of the requests
 
 	// Of the current stream to the member.
 	open     map[int64]*feed // by watch ID
@@ -48,8 +49,15 @@ type hub struct {
 type creation struct {
 	feed    *feed
 	request *pb.WatchRequest
-	cursor  *cursor             // nil if the feed continues on a new stream
-	reply   chan *watchResponse // gets the answer, unless cursor is nil
+	cursor  *cursor           // nil if the feed continues on a new stream
+	reply   chan confirmation // gets the answer, unless cursor is nil
+}
+
+// confirmation is the member's response to a creation.
+type confirmation struct {
+	response *watchResponse
+	timeline *timeline
+	current  *watchResponse // the newest header at that time; a member that lags sends an older one
 }
 
 // maxBufferedBytes limits the events that slow watchers of a hub have not read.
@@ -58,7 +66,7 @@ const maxBufferedBytes = 32 << 20
 func newHub(requiresLeader bool) *hub {
 	return &hub{
 		requiresLeader: requiresLeader, feeds: map[feedKey]*feed{}, buffer: buffer{limit: maxBufferedBytes}, inboxes: map[*inbox]bool{},
-		open: map[int64]*feed{}, queued: make(chan struct{}, 1), used: make(chan struct{}, 1),
+		timeline: new(timeline), open: map[int64]*feed{}, queued: make(chan struct{}, 1), used: make(chan struct{}, 1),
 	}
 }
 
@@ -84,7 +92,7 @@ func (h *hub) leave(i *inbox) {
 // attach asks the member for a watch and attaches a paused cursor to its feed.
 // The answer says whether the watcher may begin, and at which revision. start is
 // 0, or a negative number that the member refuses.
-func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*cursor, <-chan *watchResponse) {
+func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*cursor, <-chan confirmation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f := h.feeds[key]
@@ -94,7 +102,7 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 	}
 	c := &cursor{inbox: i, owner: owner}
 	f.attach(c)
-	asked := &creation{feed: f, request: key.create(start, true), cursor: c, reply: make(chan *watchResponse, 1)}
+	asked := &creation{feed: f, request: key.create(start, true), cursor: c, reply: make(chan confirmation, 1)}
 	h.creating = append(h.creating, asked)
 	h.send(asked.request)
 	signal(h.used)
@@ -110,15 +118,8 @@ func (h *hub) detach(c *cursor) {
 }
 
 func (h *hub) removeIfUnused(f *feed) {
-	if len(f.cursors) > 0 {
-		return
-	}
-	if h.feeds[f.key] == f {
-		delete(h.feeds, f.key)
-	}
-	if f.open {
-		h.send(cancelRequest(f.id))
-		h.closeFeed(f)
+	if len(f.cursors) == 0 {
+		h.removeFeed(f)
 	}
 }
 
@@ -132,13 +133,14 @@ func (h *hub) closeFeed(f *feed) {
 	}
 }
 
-// removeFeed removes a feed that the member has ended. Its watchers ask the member
-// themselves, and learn the reason.
+// removeFeed removes a feed. Watchers that it still has ask the member themselves, and
+// learn the reason.
 func (h *hub) removeFeed(f *feed) {
 	for c := range f.cursors {
 		h.buffer.lose(c)
 	}
 	if f.open {
+		h.send(cancelRequest(f.id)) // after a compaction too, to free the ID
 		h.closeFeed(f)
 	}
 	if h.feeds[f.key] == f {
@@ -217,6 +219,13 @@ func (h *hub) takeUntil(c *cursor, revision int64) (delivery, bool) {
 	return h.read(c, revision)
 }
 
+// hasReached reports whether a cursor's feed has received all events up to a revision.
+func (h *hub) hasReached(c *cursor, revision int64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !c.lost && c.feed.last >= revision
+}
+
 // read reads from a cursor that is in use. until is 0 or a revision after which
 // nothing is read.
 func (h *hub) read(c *cursor, until int64) (delivery, bool) {
@@ -229,7 +238,7 @@ func (h *hub) read(c *cursor, until int64) (delivery, bool) {
 	case !c.feed.cursors[c] || len(c.unread()) == 0:
 		return delivery{}, false
 	}
-	if next := c.unread()[0]; until > 0 && len(next.events) > 0 && next.events[0].revision > until {
+	if until > 0 && c.unread()[0].after >= until {
 		return delivery{}, false
 	}
 	b := h.buffer.read(c)
@@ -267,15 +276,11 @@ func (h *hub) refreshProgress() {
 	h.send(progressRequest())
 }
 
-// header returns the response with the newest header that the member has sent, or
-// r if that is newer.
-func (h *hub) header(r *watchResponse) *watchResponse {
+// header returns the newest header that the member has sent. There must be one.
+func (h *hub) header() []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.newest == nil || r != nil && r.revision >= h.newest.revision {
-		return r
-	}
-	return h.newest
+	return h.timeline.newest.header
 }
 
 func (h *hub) send(r *pb.WatchRequest) {
@@ -304,7 +309,7 @@ func (h *hub) fail(err error) {
 func (h *hub) awaitUse(ctx context.Context) error {
 	for {
 		h.mu.Lock()
-		needed := len(h.feeds) > 0
+		needed := len(h.feeds) > 0 || len(h.creating) > 0
 		h.mu.Unlock()
 		if needed {
 			return nil

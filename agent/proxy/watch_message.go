@@ -26,6 +26,7 @@ const (
 	watchFragment        = 7
 	watchEvents          = 11
 
+	headerCluster  = 1
 	headerRevision = 3
 	eventType      = 1
 	eventKV        = 2
@@ -44,6 +45,7 @@ const allWatchers = -1
 // their encoding, so that many watchers can be sent the same bytes.
 type watchResponse struct {
 	header          []byte // the whole field
+	cluster         uint64 // of the header
 	revision        int64  // of the header
 	id              int64
 	created         bool
@@ -70,7 +72,10 @@ func parseWatchResponse(b []byte) (*watchResponse, error) {
 		case watchHeader:
 			r.header = bytes.Clone(field) // the response outlives b
 			return eachField(value, func(number protowire.Number, varint uint64, _, _ []byte) error {
-				if number == headerRevision {
+				switch number {
+				case headerCluster:
+					r.cluster = varint
+				case headerRevision:
 					r.revision = int64(varint)
 				}
 				return nil
@@ -138,6 +143,11 @@ func eachField(b []byte, visit func(number protowire.Number, varint uint64, valu
 		b = b[tag+size:]
 	}
 	return nil
+}
+
+// headerOnly returns a response with the same header and nothing else.
+func (r *watchResponse) headerOnly() *watchResponse {
+	return &watchResponse{header: r.header, cluster: r.cluster, revision: r.revision}
 }
 
 // lastRevision is that of the last event, or 0.

@@ -33,7 +33,8 @@ type watchStream struct {
 
 	creating      *newWatcher       // waits for the member's answer; later requests wait too
 	history       chan historyEvent // from watchers that read history
-	wantsProgress bool              // the program has asked, and got no answer yet
+	wantsProgress bool              // the program has made a request that the hub does not know of
+	askedProgress bool              // the hub owes a response
 }
 
 // watcher is one watch of a program. Only the handler of its stream uses it.
@@ -43,16 +44,22 @@ type watcher struct {
 	fragment bool // accepts one revision in several responses
 	progress bool // wants progress notifications
 
-	cursor  *cursor // owned by the reader of history while there is one
-	next    int64   // the first revision that it has not been sent
-	history context.CancelFunc
+	timeline *timeline
+	cursor   *cursor // owned by the reader of history while there is one
+	next     int64   // no event or progress that it is sent leads back before this revision
+	history  context.CancelFunc
 }
+
+// isPast reports whether progress at a revision would lead the watcher back. Clients
+// resume after the last progress, so they would get events twice, or from before their
+// start.
+func (w *watcher) isPast(revision int64) bool { return w.next > revision+1 }
 
 // newWatcher is a watcher that the member has not confirmed.
 type newWatcher struct {
 	*watcher
 	request *pb.WatchCreateRequest
-	reply   <-chan *watchResponse
+	reply   <-chan confirmation
 }
 
 // serveWatch shares the member's watches between programs. A program with a token
@@ -105,7 +112,7 @@ func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error
 // run is the sender.
 func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error) error {
 	for {
-		next, reply := requests, (<-chan *watchResponse)(nil)
+		next, reply := requests, (<-chan confirmation)(nil)
 		if w.creating != nil {
 			next, reply = nil, w.creating.reply
 		}
@@ -183,29 +190,28 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) {
 const errDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 
 // created passes the member's answer on, and starts the watcher.
-func (w *watchStream) created(r *watchResponse) error {
+func (w *watchStream) created(c confirmation) error {
 	target, request := w.creating.watcher, w.creating.request
 	w.creating = nil
-	if r.canceled {
+	if c.response.canceled {
 		w.hub.detach(target.cursor)
-		return w.send(r.encode(allWatchers, nil, false))
+		return w.send(c.response.encode(allWatchers, nil, false))
 	}
-	current := w.hub.header(r) // after a change of the member, r may be older
-	answer := &watchResponse{header: current.header, created: true}
+	answer := &watchResponse{header: c.current.header, created: true}
 	if !w.assignID(target, request.WatchId) {
 		w.hub.detach(target.cursor)
 		answer.canceled, answer.cancelReason = true, errDuplicateID
 		return w.send(answer.encode(allWatchers, nil, false))
 	}
-	target.next = request.StartRevision
+	target.timeline, target.next = c.timeline, request.StartRevision
 	if target.next == 0 {
-		target.next = current.revision + 1
+		target.next = c.current.revision + 1
 	}
 	w.watchers[target.id], w.active[target] = target, true
 	if err := w.send(answer.encode(target.id, nil, false)); err != nil {
 		return err
 	}
-	if !w.hub.resume(target.cursor, target.next) {
+	if inFuture := target.next > c.current.revision+1; inFuture || !w.hub.resume(target.cursor, target.next) {
 		w.readHistory(target)
 	}
 	return nil
@@ -235,7 +241,7 @@ func (w *watchStream) cancel(id int64) error {
 		w.stop(target)
 	}
 	w.askProgress()
-	answer := &watchResponse{header: w.hub.header(nil).header, canceled: true}
+	answer := &watchResponse{header: w.hub.header(), canceled: true}
 	return w.send(answer.encode(id, nil, false))
 }
 
@@ -270,9 +276,10 @@ func (w *watchStream) deliverTo(d delivery) error {
 // A response without events is a progress notification.
 func (w *watchStream) sendEvents(target *watcher, r *watchResponse) error {
 	if len(r.events) == 0 {
-		if !target.progress {
+		if !target.progress || target.isPast(r.revision) {
 			return nil
 		}
+		target.next = r.revision + 1
 		return w.send(r.encode(target.id, nil, false))
 	}
 	first := r.since(target.next)
@@ -297,34 +304,49 @@ func (w *watchStream) askProgress() {
 		}
 	}
 	if len(w.active) == 0 {
-		w.wantsProgress = false
+		w.wantsProgress, w.askedProgress = false, false
 	}
-	if w.wantsProgress {
+	// With one request at a time, no response is older than the request that it answers.
+	if w.wantsProgress && !w.askedProgress {
+		w.wantsProgress, w.askedProgress = false, true
 		w.hub.askProgress(w.inbox)
 	}
 }
 
-// answerProgress first sends all events up to the revision of the answer.
+// answerProgress passes the hub's response on if it holds for all watchers. Otherwise
+// it asks again.
 func (w *watchStream) answerProgress(r *watchResponse) error {
-	if !w.wantsProgress {
+	if !w.askedProgress {
 		return nil
 	}
+	w.askedProgress = false
+	defer w.askProgress()
 	for target := range w.active {
-		for target.history == nil {
-			d, found := w.hub.takeUntil(target.cursor, r.revision)
-			if !found {
-				break
-			}
-			if err := w.deliverTo(d); err != nil {
-				return err
-			}
-		}
-		if target.history != nil {
-			return nil // asked again when it has caught up
+		if level, err := w.advance(target, r.revision); err != nil || !level {
+			w.wantsProgress = true
+			return err
 		}
 	}
-	w.wantsProgress = false
+	for target := range w.active {
+		target.next = r.revision + 1
+	}
 	return w.send(r.encode(allWatchers, nil, false))
+}
+
+// advance sends a watcher its feed's events up to a revision. It reports whether the
+// watcher then has all of them, and nothing later.
+func (w *watchStream) advance(target *watcher, revision int64) (level bool, err error) {
+	for target.history == nil {
+		reached := w.hub.hasReached(target.cursor, revision) // before the last read, or a batch may come in between
+		d, found := w.hub.takeUntil(target.cursor, revision)
+		if !found {
+			return reached && !target.isPast(revision), nil
+		}
+		if err := w.deliverTo(d); err != nil {
+			return false, err
+		}
+	}
+	return false, nil
 }
 
 func (w *watchStream) send(m *message) error { return w.down.SendMsg(m) }

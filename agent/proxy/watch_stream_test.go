@@ -287,6 +287,10 @@ func TestWatch_ProgressFollowsTheEvents(t *testing.T) {
 		if err := w.stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), StartRevision: start})); err != nil {
 			t.Fatal(err)
 		}
+		// A watcher from now on is owed only the writes after its confirmation.
+		if start == 0 && !w.receive().Created {
+			t.Fatal("the watcher was not created")
+		}
 	}
 	for range 20 {
 		written := m.writeRandomly(t, random, 5)

@@ -10,11 +10,9 @@ import (
 	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -45,28 +43,22 @@ func (p *Proxy) watchMember(h *hub, retry *retry) error {
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer cancel()
-	up, err := p.openWatch(ctx, h.requiresLeader)
+	up, err := p.openMemberWatch(ctx, h, h.currentTimeline())
 	if err != nil {
 		return err
 	}
 	h.restart()
 	sender.Go(func() { h.sendRequests(ctx, up) })
 	for {
-		r, err := p.receiveWatch(up)
+		r, err := up.receive(ctx)
 		if err != nil {
 			return err
 		}
 		retry.succeeded()
-		p.answered.note(r.revision)
-		h.receive(r)
+		if err := h.receive(up.timeline, r); err != nil {
+			return err
+		}
 	}
-}
-
-func (p *Proxy) openWatch(ctx context.Context, requiresLeader bool) (grpc.ClientStream, error) {
-	if requiresLeader {
-		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	}
-	return p.conn.NewStream(ctx, anyStream, pb.Watch_Watch_FullMethodName, append(callOptions[:len(callOptions):len(callOptions)], grpc.WaitForReady(true))...)
 }
 
 // restart prepares the requests for a new stream: feeds continue after their last
@@ -122,32 +114,28 @@ func (h *hub) sendRequests(ctx context.Context, up grpc.ClientStream) {
 	}
 }
 
-// receive handles a response of the member.
-func (h *hub) receive(r *watchResponse) {
+// receive handles a response of the member. It fails with errHistory if the
+// response's timeline has ended.
+func (h *hub) receive(t *timeline, r *watchResponse) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.newest == nil || r.revision >= h.newest.revision {
-		h.newest = &watchResponse{header: r.header, revision: r.revision}
+	if err := t.observe(r); err != nil {
+		return err
 	}
-	if r.created {
+	switch f := h.open[r.id]; {
+	case r.created:
 		h.receiveCreated(r)
-		return
-	}
-	if r.id == allWatchers {
+	case r.id == allWatchers:
 		h.receiveProgress(r)
-		return
-	}
-	f := h.open[r.id]
-	switch {
 	case f == nil: // cancelled
 	case r.canceled:
 		h.removeFeed(f)
 	default:
-		h.buffer.add(f, r)
-		if len(r.events) == 0 {
-			f.last = max(f.last, r.revision)
+		for _, shortened := range h.buffer.add(f, r) {
+			h.removeIfUnused(shortened)
 		}
 	}
+	return nil
 }
 
 func (h *hub) receiveCreated(r *watchResponse) {
@@ -157,7 +145,7 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	c := h.creating[0]
 	h.creating = h.creating[1:]
 	if c.reply != nil {
-		c.reply <- r
+		c.reply <- confirmation{response: r, timeline: h.timeline, current: h.timeline.newest}
 	}
 	f := c.feed
 	switch {
@@ -166,6 +154,10 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	case r.canceled:
 	case f.open || len(f.cursors) == 0:
 		h.send(cancelRequest(r.id))
+	case f.started && c.cursor != nil:
+		// A watch from now on would leave a gap after the feed's last revision.
+		h.send(cancelRequest(r.id))
+		h.removeFeed(f)
 	default:
 		f.open, f.id = true, r.id
 		h.open[r.id] = f

@@ -69,6 +69,20 @@ func TestHub_ContinuesAfterACompactionThatRemovedNothingOfItsRange(t *testing.T)
 	}
 }
 
+func TestHub_RemovesAFeedWhoseWatchersHaveAllFallenBehind(t *testing.T) {
+	h := newHub(false)
+	h.buffer.limit = 0
+	c, _ := h.attach(feedKey{key: "k"}, h.join(), nil, 0)
+	for _, r := range []*watchResponse{{created: true, revision: 1}, {revision: 2, events: []watchedEvent{{revision: 2}}}} {
+		if err := h.receive(h.timeline, r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !c.lost || len(h.feeds) > 0 || len(h.open) > 0 {
+		t.Errorf("cursor lost: %t; %d feeds, of which %d are open", c.lost, len(h.feeds), len(h.open))
+	}
+}
+
 var readA = &authpb.Permission{PermType: authpb.Permission_READ, Key: []byte("a")}
 
 // addAlice enables authentication. alice may read the key a, and conn acts as her.
