@@ -77,9 +77,7 @@ func (b *batchReader) run() {
 		if !b.store.filters.update(b.store.db) {
 			again = time.After(statisticsDelay)
 		}
-		b.mu.Lock()
-		b.closeItersLocked()
-		b.mu.Unlock()
+		b.releaseFlushed()
 		select {
 		case <-b.stale:
 		case <-again:

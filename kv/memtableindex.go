@@ -2,7 +2,10 @@
 
 package kv
 
-import "hash/maphash"
+import (
+	"hash/maphash"
+	"slices"
+)
 
 // memtableIndex tells which keys Pebble's memtables may contain. Most keys that
 // are put are new, and for them a look-up can skip the memtables, whose skip
@@ -74,6 +77,18 @@ func bloomPositions(hash uint64) (at, step uint64) { return hash % (partKeys * p
 // flushed log entry.
 func (m *memtableIndex) dropFlushed(index uint64) {
 	for len(m.parts) > 0 && m.parts[0].last <= index {
-		m.parts = m.parts[1:]
+		m.parts = slices.Delete(m.parts, 0, 1) // a reslice would keep its bits reachable
+	}
+}
+
+// releaseFlushed closes the iterators and drops the flushed parts of the memtable
+// index. It runs after every flush, so the index shrinks even if no look-up needs it.
+func (b *batchReader) releaseFlushed() {
+	index, err := b.store.flushedIndex() // first, so that the next flushedIter sees at least this
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closeItersLocked()
+	if err == nil { // otherwise the store has failed, and has reported it
+		b.memtable.dropFlushed(index)
 	}
 }

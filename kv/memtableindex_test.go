@@ -75,3 +75,22 @@ func TestMemtableIndex_DropsFlushedKeys(t *testing.T) {
 		t.Errorf("%d parts are left when all is flushed", len(u.parts))
 	}
 }
+
+// The record cache serves every look-up of these puts, so none reads the index.
+func TestMemtableIndex_ShrinksWithoutLookUps(t *testing.T) {
+	s := newStore(t)
+	for index := range uint64(3) {
+		put(t, s, index+1, "key", "value")
+	}
+	if err := s.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, func() error {
+		s.batchReader.mu.Lock()
+		defer s.batchReader.mu.Unlock()
+		if parts := len(s.batchReader.memtable.parts); parts > 0 {
+			return fmt.Errorf("%d parts are left when all is flushed", parts)
+		}
+		return nil
+	})
+}
