@@ -1,0 +1,192 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Slice is a part of the store that members hash to compare their data. A pass
+// over the store begins with the zero Cursor and ends at StageDone. Each slice of
+// a pass may have newer revisions than the one before, so the pass continues
+// across compactions.
+//
+// A slice covers only what a compaction at Compacted keeps, up to Revision. So its
+// hash does not depend on later writes, or on how far the compactor has come.
+//
+// What is hashed and what it costs is part of the protocol between members.
+type Slice struct {
+	From      Cursor
+	Compacted int64 // at least the compact revision of the store
+	Revision  int64 // at most the revision of the store
+
+	// Horizon is the revision at the start of the pass. Of later versions only key
+	// and revision are hashed. That is far cheaper than writing them, so writers
+	// that append keys cannot keep the pass from ending.
+	Horizon int64
+
+	// Cost ends the slice. Each entry costs 1, and a record that is read costs
+	// recordCost more. Each bytesPerCost bytes add 1.
+	Cost int64
+}
+
+const (
+	recordCost   = 8
+	bytesPerCost = 128
+)
+
+// Cursor is the position of an entry in a pass.
+type Cursor struct {
+	Stage Stage
+	Key   string // in StageKeys
+	Main  int64
+	Sub   uint32 // in StageHistory
+}
+
+// Stage is a part of a pass.
+type Stage uint8
+
+// The stages, in their order. The history comes first, because compactions remove
+// it.
+const (
+	StageHistory Stage = iota // the changes after Compacted up to Horizon, in order
+	StageKeys                 // the versions, by key and newest first
+	StageDone
+)
+
+// HashSlice returns the checksum of a slice, and where the next slice begins. Both
+// are the same on every member with the same data. It fails with ErrCompacted or
+// ErrFuture if the store does not have the slice's revisions. It reads one view of
+// the store and does not block writers.
+func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
+	v, err := s.View()
+	if err != nil {
+		return 0, next, err
+	}
+	defer func() { err = errors.Join(err, v.Close()) }()
+	switch {
+	case v.compacted > slice.Compacted:
+		return 0, next, ErrCompacted
+	case v.revision < max(slice.Revision, slice.Compacted, slice.Horizon):
+		return 0, next, ErrFuture
+	}
+	h := sliceHasher{Slice: slice}
+	space, walk := byte(spaceHistory), h.walkHistory
+	if slice.From.Stage != StageHistory {
+		space, walk = spaceKeys, h.walkKeys
+	}
+	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{space, 0}, UpperBound: []byte{space + 1, 0}})
+	if err != nil {
+		return 0, next, s.readFailed(err)
+	}
+	next, err = walk(it)
+	if err = errors.Join(err, it.Close()); err != nil {
+		return 0, next, s.readFailed(err)
+	}
+	// Members that differ in the next entry would otherwise agree, and one of them
+	// would skip that entry.
+	h.add([]byte(next.Key), next.Main, int64(next.Sub), int64(next.Stage))
+	return h.sum.crc, next, nil
+}
+
+type sliceHasher struct {
+	Slice
+	sum    checksum
+	spent  int64  // of Cost
+	header []byte // buffer for add
+}
+
+// full is false before the first entry, so that every slice advances.
+func (h *sliceHasher) full() bool { return h.spent > 0 && h.spent >= h.Cost }
+
+func (h *sliceHasher) add(data []byte, numbers ...int64) {
+	h.header = binary.AppendUvarint(h.header[:0], uint64(len(data)))
+	for _, n := range numbers {
+		h.header = binary.AppendVarint(h.header, n)
+	}
+	h.sum.add(h.header)
+	h.sum.add(data)
+	h.spent += int64(len(data) / bytesPerCost)
+}
+
+func (h *sliceHasher) walkHistory(it *pebble.Iterator) (next Cursor, err error) {
+	from := revision{h.From.Main, h.From.Sub}
+	if from.main <= h.Compacted {
+		from = revision{main: h.Compacted + 1}
+	}
+	for ok := it.SeekGE(historyKey(from)); ok; ok = it.Next() {
+		at, err := decodeHistoryKey(it.Key())
+		if err != nil {
+			return next, err
+		}
+		if at.main > h.Horizon {
+			break
+		}
+		if h.full() {
+			return Cursor{Stage: StageHistory, Main: at.main, Sub: at.sub}, nil
+		}
+		value, err := it.ValueAndErr()
+		if err != nil {
+			return next, err
+		}
+		key, deleted, err := decodeHistory(value)
+		if err != nil {
+			return next, err
+		}
+		h.add(key, int64(encodeVersion(at.main, deleted)), int64(at.sub))
+		h.spent++
+	}
+	return Cursor{Stage: StageKeys}, it.Error()
+}
+
+func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
+	seek := appendPrefix(nil, []byte(h.From.Key))
+	if h.From.Main > 0 {
+		// If a compaction has passed the cursor, it keeps the newest version at
+		// Compacted, which may lie before the cursor.
+		seek = appendVersionedKey(nil, []byte(h.From.Key), seekVersion(max(h.From.Main, h.Compacted)))
+	}
+	for ok := it.SeekGE(seek); ok; {
+		key, main, deleted, err := decodeVersionedKey(it.Key())
+		if err != nil {
+			return next, err
+		}
+		if main <= h.Revision && (main > h.Compacted || !deleted) {
+			if h.full() {
+				return Cursor{Stage: StageKeys, Key: string(key), Main: main}, nil
+			}
+			if err := h.addVersion(it, key, main, deleted); err != nil {
+				return next, err
+			}
+		}
+		if main > h.Compacted {
+			ok = it.Next()
+		} else {
+			ok = it.NextPrefix() // the older versions are compacted
+		}
+	}
+	return Cursor{Stage: StageDone}, it.Error()
+}
+
+// addVersion adds the version under the iterator.
+func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, deleted bool) error {
+	h.add(key, int64(encodeVersion(main, deleted)))
+	h.spent++
+	if deleted || main > h.Horizon {
+		return nil
+	}
+	value, err := it.ValueAndErr()
+	if err != nil {
+		return err
+	}
+	sub, record, err := decodeVersionedValue(value)
+	if err != nil {
+		return err
+	}
+	h.add(record, int64(sub))
+	h.spent += recordCost
+	return nil
+}
