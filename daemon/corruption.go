@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -24,24 +23,37 @@ import (
 // The corruption check, etcd's periodic check with --corrupt-check-time. All
 // members apply the same log, so their data must be equal. A broken disk or a
 // bug can make one differ, and nobody would notice. The leader therefore has all
-// members hash their history up to one revision and compares the hashes. If the
-// same members differ twice in a row, it raises the CORRUPT alarm, and all
-// writes are refused until an administrator disarms it.
+// members hash their data, slice by slice, and compares the hashes. If the same
+// members differ twice in a row, it raises the CORRUPT alarm, and all writes are
+// refused until an administrator disarms it.
+//
+// A comparison is complete if every member has hashed every slice. Only a
+// complete one counts in the metrics.
 
-// hashCPUShare is the share of one core that a member spends on hashing. Data
-// that has not changed since the last check is not hashed again.
-const hashCPUShare = 0.05
+const (
+	// hashCPUShare is the share of one core that a member spends on hashing.
+	hashCPUShare = 0.05
+	// hashTimeout bounds a request for one hash, with the member's wait for the
+	// revision.
+	hashTimeout = 30 * time.Second
+	// unchangedHashInterval is the least time between two comparisons of data that
+	// no write has changed. The alert CleatCorruptionCheckStale allows for it.
+	unchangedHashInterval = 4 * time.Hour
+)
 
 type corruptionMetrics struct {
 	checks    prometheus.Counter
 	seconds   prometheus.Counter
 	divergent prometheus.Gauge
+
+	mu       sync.Mutex
+	compared time.Time // guarded by mu; see age
 }
 
 func newCorruptionMetrics(r prometheus.Registerer) *corruptionMetrics {
 	c := &corruptionMetrics{
 		checks: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "cleat_hash_comparisons_total", Help: "Corruption checks that this member has made as the leader.",
+			Name: "cleat_hash_comparisons_total", Help: "Complete comparisons of the data of all members that this member has made as the leader.",
 		}),
 		seconds: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_hash_seconds_total", Help: "Time this member has spent on hashing its data for corruption checks.",
@@ -49,9 +61,33 @@ func newCorruptionMetrics(r prometheus.Registerer) *corruptionMetrics {
 		divergent: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "cleat_divergent_members", Help: "Members whose data differed from the majority's in the last corruption check of this member.",
 		}),
+		compared: time.Now(),
 	}
 	r.MustRegister(c.checks, c.seconds, c.divergent)
 	return c
+}
+
+// age returns the time since the last complete comparison, by any leader. It is
+// at most the time since this member started, or since no comparison was due.
+func (c *corruptionMetrics) age() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Since(c.compared)
+}
+
+func (c *corruptionMetrics) resetAge() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.compared = time.Now()
+}
+
+// comparisonAge is the age to export: zero while no comparison is due.
+func (d *Daemon) comparisonAge() time.Duration {
+	if d.config().HashInterval == 0 || len(d.node.Members()) < 2 {
+		d.corruption.resetAge()
+		return 0
+	}
+	return d.corruption.age()
 }
 
 // historyHash is the hash of a member's history. Only hashes with the same
@@ -72,38 +108,92 @@ func (d *Daemon) checkCorruptionPeriodically(ctx context.Context, c *settings.Co
 	}
 	tick := time.NewTicker(c.HashInterval)
 	defer tick.Stop()
-	var checked, suspects string // the state of the last complete check, and the members that differed
+	var checked string // the state at the start of the last complete comparison
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
 		}
-		members := d.node.Members()
+		members := d.memberIDs()
+		if len(members) < 2 {
+			d.corruption.resetAge()
+			continue
+		}
 		now := fmt.Sprint(d.store.Revision(), d.store.Compacted(), members)
-		if now == checked || len(members) < 2 {
+		if now == checked && d.corruption.age() < unchangedHashInterval {
 			continue
 		}
-		hashes, all := d.hashMembers(ctx)
-		if ctx.Err() != nil {
-			return nil
+		checked = ""
+		if round := (&comparison{Daemon: d, members: members}); round.run(ctx) {
+			checked = now
 		}
-		d.corruption.checks.Inc()
-		wrong := findDivergent(hashes)
-		d.corruption.divergent.Set(float64(len(wrong)))
-		if len(wrong) == 0 {
-			suspects = ""
-			if all {
-				checked = now
-			}
-			continue
+	}
+}
+
+// comparison is one round of the corruption check.
+type comparison struct {
+	*Daemon
+	members    []uint64 // those that have hashed everything so far
+	divergent  []uint64 // those that have differed twice in a row
+	incomplete bool     // a member was skipped
+}
+
+// run compares the members' data. It returns true if all of them have the same.
+func (c *comparison) run(ctx context.Context) (equal bool) {
+	if c.machine.Format() >= sliceFormat {
+		c.compareSlices(ctx, sliceCost)
+	} else {
+		c.compareHistories(ctx)
+	}
+	return c.finish(ctx)
+}
+
+// finish records the result of a complete comparison.
+func (c *comparison) finish(ctx context.Context) (equal bool) {
+	if c.incomplete || len(c.members) < 2 || ctx.Err() != nil {
+		return false
+	}
+	c.corruption.divergent.Set(float64(len(c.divergent)))
+	c.corruption.resetAge()
+	c.corruption.checks.Inc()
+	c.announceCompletion(ctx)
+	return len(c.divergent) == 0
+}
+
+// confirm compares the hashes that hash returns. If members differ, it calls hash
+// again before it raises the alarm, because a false alarm would stop all writes.
+func (c *comparison) confirm(ctx context.Context, hash func() map[uint64]historyHash) {
+	suspects := findDivergent(hash())
+	if !slices.ContainsFunc(suspects, func(id uint64) bool { return !slices.Contains(c.divergent, id) }) {
+		return
+	}
+	c.log.Warn("data of members differs; checking again before raising an alarm", "members", hexIDs(suspects))
+	hashes := hash()
+	wrong := findDivergent(hashes)
+	if len(wrong) == 0 || ctx.Err() != nil {
+		return
+	}
+	if !slices.Equal(wrong, suspects) {
+		c.incomplete = true // neither equal nor confirmed
+		return
+	}
+	c.divergent = slices.Compact(slices.Sorted(slices.Values(append(c.divergent, wrong...))))
+	c.corruption.divergent.Set(float64(len(c.divergent)))
+	c.raiseCorrupt(ctx, wrong, hashes)
+}
+
+// skip continues the comparison without the members that have failed.
+func (c *comparison) skip(ctx context.Context, failed map[uint64]error) {
+	for id, err := range failed {
+		c.members = slices.DeleteFunc(c.members, func(member uint64) bool { return member == id })
+		if !slices.Contains(c.memberIDs(), id) {
+			continue // it was removed
 		}
-		if found := fmt.Sprint(wrong); suspects != found { // a false alarm would stop all writes
-			suspects = found
-			d.log.Warn("data of members differs; checking again before raising an alarm", "members", hexIDs(wrong))
-			continue
+		c.incomplete = true
+		if ctx.Err() == nil && !errors.Is(err, raft.ErrUnreachable) {
+			c.log.Info("member skipped in the corruption check", "member", hexID(id), "cause", err)
 		}
-		d.raiseCorrupt(ctx, wrong, hashes)
 	}
 }
 
@@ -137,57 +227,47 @@ func hexIDs(ids []uint64) []string {
 	return out
 }
 
-// hashMembers has every member hash its history up to this member's revision. It
-// returns whether all members have answered with comparable hashes.
-func (d *Daemon) hashMembers(ctx context.Context) (found map[uint64]historyHash, all bool) {
-	revision, members := d.store.Revision(), d.node.Members()
-	found = make(map[uint64]historyHash)
-	var mu sync.Mutex // guards found
+// askMembers calls ask for all members concurrently.
+func askMembers[T any](members []uint64, ask func(member uint64) (T, error)) (results map[uint64]T, failed map[uint64]error) {
+	results, failed = make(map[uint64]T), make(map[uint64]error)
+	var mu sync.Mutex // guards results and failed
 	var asking sync.WaitGroup
-	for _, m := range members {
+	for _, member := range members {
 		asking.Go(func() {
-			hash, known, err := d.hashMember(ctx, m.ID, revision)
-			if err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrUnreachable) {
-				d.log.Info("member skipped in the corruption check", "member", hexID(m.ID), "cause", err)
-			}
-			if err != nil || !known {
-				return
-			}
+			result, err := ask(member)
 			mu.Lock()
 			defer mu.Unlock()
-			found[m.ID] = hash
+			if err != nil {
+				failed[member] = err
+				return
+			}
+			results[member] = result
 		})
 	}
 	asking.Wait()
-	compacted := make(map[int64]bool)
-	for _, hash := range found {
-		compacted[hash.compacted] = true
-	}
-	return found, len(found) == len(members) && len(compacted) == 1
+	return results, failed
 }
 
-// hashMember has one member hash its history in parts, with pauses between them.
-// One call for the whole history could exceed the timeout of the connection. It
-// returns false if the revision has been compacted meanwhile.
-func (d *Daemon) hashMember(ctx context.Context, member uint64, revision int64) (historyHash, bool, error) {
-	var so hashState
-	for !so.Done {
-		answer, err := d.node.Request(ctx, member, append([]byte{requestHash}, so.request(revision)...))
-		if err != nil || len(answer) == 0 {
-			return historyHash{}, false, err
-		}
-		if so, err = parseHashState(answer); err != nil {
-			return historyHash{}, false, err
-		}
-		rest := time.NewTimer(time.Duration(float64(so.took) * (1 - hashCPUShare) / hashCPUShare))
-		select {
-		case <-rest.C:
-		case <-ctx.Done():
-			rest.Stop()
-			return historyHash{}, false, ctx.Err()
-		}
+// requestHash sends a request to a member's answerHash. An empty response stands
+// for kv.ErrCompacted.
+func (d *Daemon) requestHash(ctx context.Context, member uint64, request []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, hashTimeout)
+	defer cancel()
+	response, err := d.node.Request(ctx, member, append([]byte{requestHash}, request...))
+	if err == nil && len(response) == 0 {
+		return nil, kv.ErrCompacted
 	}
-	return historyHash{so.Hash, so.Compacted}, true, nil
+	return response, err
+}
+
+// throttleHashing waits so long that hashing for took stays within hashCPUShare.
+func throttleHashing(ctx context.Context, took time.Duration) error {
+	select {
+	case <-time.After(time.Duration(float64(took) * (1 - hashCPUShare) / hashCPUShare)):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // findDivergent returns the members whose hash differs from the majority's.
@@ -229,72 +309,4 @@ func minority(groups map[uint32][]uint64) []uint64 {
 		}
 	}
 	return rest
-}
-
-// answerHash hashes the next part of this member's history up to a revision, for
-// which it waits. The answer is empty if the revision has been compacted.
-func (d *Daemon) answerHash(ctx context.Context, request []byte) ([]byte, error) {
-	revision, n := binary.Varint(request)
-	if n <= 0 {
-		return nil, fmt.Errorf("daemon: malformed hash request of %d bytes", len(request))
-	}
-	so, err := parseHashState(request[n:])
-	if err != nil {
-		return nil, err
-	}
-	if err := d.store.Wait(ctx, revision); err != nil {
-		return nil, err
-	}
-	began := time.Now()
-	so.HashProgress, err = d.store.ContinueHash(revision, so.HashProgress)
-	if errors.Is(err, kv.ErrCompacted) {
-		return nil, nil
-	}
-	so.took = time.Since(began)
-	d.corruption.seconds.Add(so.took.Seconds())
-	return so.append(nil), err
-}
-
-// hashState is the progress of a member's hash and the duration of the last
-// part. It travels with every request and answer, so that the hashing member
-// keeps no state.
-type hashState struct {
-	kv.HashProgress
-	took time.Duration
-}
-
-func (h hashState) request(revision int64) []byte {
-	return h.append(binary.AppendVarint(nil, revision))
-}
-
-func (h hashState) append(b []byte) []byte {
-	done := byte(0)
-	if h.Done {
-		done = 1
-	}
-	b = binary.BigEndian.AppendUint32(append(b, done), h.Hash)
-	for _, n := range []int64{h.Compacted, h.Next, int64(h.took)} {
-		b = binary.AppendVarint(b, n)
-	}
-	return b
-}
-
-func parseHashState(b []byte) (h hashState, err error) {
-	malformed := fmt.Errorf("daemon: malformed hash state of %d bytes", len(b))
-	if len(b) < 5 {
-		return h, malformed
-	}
-	h.Done, h.Hash = b[0] == 1, binary.BigEndian.Uint32(b[1:])
-	b = b[5:]
-	for _, to := range []*int64{&h.Compacted, &h.Next, (*int64)(&h.took)} {
-		value, n := binary.Varint(b)
-		if n <= 0 {
-			return h, malformed
-		}
-		*to, b = value, b[n:]
-	}
-	if len(b) != 0 {
-		return h, malformed
-	}
-	return h, nil
 }

@@ -4,14 +4,20 @@ package daemon
 
 import (
 	"errors"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -80,4 +86,141 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.dir.memberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
 		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.dir.memberID())
 	}
+}
+
+// startThreeUnchecked starts three members whose corruption check the test runs
+// itself. The leader is the first.
+func startThreeUnchecked(t *testing.T) []*testMember {
+	t.Helper()
+	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
+	testprocess.Eventually(t, "a leader with the newest format", func() error {
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.memberID() })
+		if at < 0 || members[at].d.machine.Format() < sliceFormat {
+			return errors.New("there is none")
+		}
+		members[0], members[at] = members[at], members[0]
+		return nil
+	})
+	return members
+}
+
+func (m *testMember) newComparison() *comparison {
+	return &comparison{Daemon: m.d, members: m.d.memberIDs()}
+}
+
+// diverge restarts a follower with a value of a new key that no other member has.
+// Its revision and its log stay the same as theirs.
+func (m *testMember) diverge(leader *testMember, key string) {
+	m.t.Helper()
+	o := m.restartOptions()
+	_, err := m.client.Get(testContext(m.t), key) // it has applied everything
+	if err = errors.Join(err, m.shutdown()); err != nil {
+		m.t.Fatal(err)
+	}
+	store, err := kv.Open(kv.Options{Dir: filepath.Join(o.Config.DataDir, "state")})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	b := store.NewBatch()
+	txn := b.Begin()
+	txn.Put([]byte(key), []byte("only here"), 0)
+	txn.End()
+	err = b.Commit(store.AppliedIndex())
+	b.Close()
+	if err = errors.Join(err, store.Close()); err != nil {
+		m.t.Fatal(err)
+	}
+	missing := clientv3.Compare(clientv3.Version(key), "=", 0)
+	if _, err := leader.client.Txn(testContext(m.t)).If(missing).Then(clientv3.OpPut(key, "for all")).Commit(); err != nil {
+		m.t.Fatal(err)
+	}
+	id := startMember(m.t, o).d.dir.memberID()
+	testprocess.Eventually(m.t, "the leader reaches the member", func() error {
+		_, err := leader.d.requestHash(testContext(m.t), id, appendSlice([]byte(slicePrefix), kv.Slice{Compacted: leader.d.store.Revision()}))
+		return err
+	})
+}
+
+func metricValue(t *testing.T, m prometheus.Metric) float64 {
+	t.Helper()
+	var v dto.Metric
+	if err := m.Write(&v); err != nil {
+		t.Fatal(err)
+	}
+	return v.GetCounter().GetValue() + v.GetGauge().GetValue()
+}
+
+// backdateComparison makes the member's last complete comparison a day old.
+func (m *testMember) backdateComparison() {
+	m.d.corruption.mu.Lock()
+	defer m.d.corruption.mu.Unlock()
+	m.d.corruption.compared = time.Now().Add(-24 * time.Hour)
+}
+
+func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
+	members := startThreeUnchecked(t)
+	leader := members[0]
+	for _, m := range members {
+		m.backdateComparison()
+	}
+	if !leader.newComparison().run(testContext(t)) {
+		t.Fatal("three equal members differ")
+	}
+	for i, m := range members {
+		if age := m.d.comparisonAge(); age >= 24*time.Hour {
+			t.Errorf("member %d reports the age %v after a complete comparison", i, age)
+		}
+	}
+
+	leader.backdateComparison()
+	if err := members[2].shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	histories := leader.newComparison()
+	histories.compareHistories(testContext(t))
+	if histories.finish(testContext(t)) || leader.newComparison().run(testContext(t)) {
+		t.Error("a comparison without one member found all equal")
+	}
+	if checks, age := metricValue(t, leader.d.corruption.checks), leader.d.comparisonAge(); checks != 1 || age < 24*time.Hour {
+		t.Errorf("%v comparisons, the last %v ago; want only the first", checks, age)
+	}
+}
+
+func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
+	sole := startMember(t, testOptions(t, shortDir(t)))
+	disabled := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 0 })[0]
+	for name, m := range map[string]*testMember{"a sole member": sole, "a disabled check": disabled} {
+		m.backdateComparison()
+		if age := m.d.comparisonAge(); age != 0 {
+			t.Errorf("%s has the age %v", name, age)
+		}
+	}
+}
+
+// This is the check of a cluster in which older versions may run.
+func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
+	members := startThreeUnchecked(t)
+	for _, want := range [][]uint64{nil, {members[1].d.dir.memberID()}} {
+		if want != nil {
+			members[1].diverge(members[0], "k")
+		}
+		c := members[0].newComparison()
+		c.compareHistories(testContext(t))
+		if alarms := members[0].d.machine.Alarms(); c.incomplete || !slices.Equal(c.divergent, want) || len(alarms) != len(want) {
+			t.Errorf("incomplete: %v, divergent: %x, alarms: %v; want %x", c.incomplete, c.divergent, alarms, want)
+		}
+	}
+}
+
+func FuzzParseHashState(f *testing.F) {
+	f.Add(hashState{took: time.Second}.append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		h, err := parseHashState(b)
+		if err != nil {
+			return
+		}
+		if again, err := parseHashState(h.append(nil)); err != nil || again != h {
+			t.Errorf("%+v became %+v, %v", h, again, err)
+		}
+	})
 }

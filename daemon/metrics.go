@@ -33,8 +33,11 @@ var (
 	descQuota   = describe("etcd_server_quota_backend_bytes", "The storage quota in bytes; absent without a quota.")
 	descFree    = describe("cleat_disk_free_bytes", "Free disk space in the data directory.")
 	descReserve = describe("cleat_disk_reserve_bytes", "Free disk space below which this member refuses writes.")
-	descFDs     = describe("os_fd_used", "Open file descriptors.")
-	descFDLimit = describe("os_fd_limit", "Limit of open file descriptors.")
+	descHashAge = describe("cleat_hash_comparison_age_seconds",
+		"Time since the data of all members was last compared completely, or since this member started; 0 for a sole member and with hash-interval 0.")
+	descHashInterval = describe("cleat_hash_interval_seconds", "The setting hash-interval; 0 if the corruption check is disabled.")
+	descFDs          = describe("os_fd_used", "Open file descriptors.")
+	descFDLimit      = describe("os_fd_limit", "Limit of open file descriptors.")
 )
 
 func describe(name, help string, labels ...string) *prometheus.Desc {
@@ -45,6 +48,7 @@ func describe(name, help string, labels ...string) *prometheus.Desc {
 func (m memberMetrics) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descID, descVersion, descCluster, descGo, descBuild, descAlarm, descKnown, descRefused, descQuota, descFree, descReserve, descFDs, descFDLimit,
+		descHashAge, descHashInterval,
 	} {
 		out <- d
 	}
@@ -86,6 +90,8 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 		send(descFree, float64(free))
 		send(descReserve, float64(reserveBytes(m.config().ReserveBytes, total)))
 	}
+	send(descHashAge, m.comparisonAge().Seconds())
+	send(descHashInterval, m.config().HashInterval.Seconds())
 	m.files(send)
 }
 

@@ -156,7 +156,9 @@ others. Store large data elsewhere, and a reference to it here.`,
 messages.`,
 	"election-timeout": `Increase it if members on slow disks or networks start unnecessary elections; decrease it to replace a failed leader
 sooner. Use the same value on all members. The minimum TTL of leases is 1.5 times this value, and at least 2 s.`,
-	"hash-interval": `If the data of the members differs, the CORRUPT alarm is raised, as in etcd.`,
+	"hash-interval": `If the data of the members differs, the CORRUPT alarm is raised, as in etcd. A comparison of a large
+store takes longer than the interval, and continues across compactions. Data that has not changed is compared at most every
+4 hours. The metric cleat_hash_comparison_age_seconds is the time since the last complete comparison.`,
 	"cert-ttl": `A shorter lifetime limits how long a stolen private key of a member can be used. A member that was down for longer issues
 itself a new certificate when it starts.`,
 	"raft-log": `wal needs one disk write where boltdb needs two. boltdb is a single file that bbolt's tools can read.`,

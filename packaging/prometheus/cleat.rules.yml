@@ -48,6 +48,18 @@ groups:
         annotations:
           summary: "The data of cleat member {{ $labels.server_id }} differs from the other members: writes are refused."
           description: "Remove the member, or verify its data; then run cleatctl alarm disarm."
+      - alert: CleatCorruptionCheckStale
+        # The leader's setting decides whether the check runs. The age is 0 for a sole
+        # member and a disabled check. Unchanged data is compared every 4 hours.
+        expr: |
+          max by (job) (
+            cleat_hash_comparison_age_seconds{job="cleat"} > 12 * 3600 + 2 * cleat_hash_interval_seconds{job="cleat"}
+              and etcd_server_is_leader{job="cleat"} == 1)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of the cleat members has not been compared for {{ $value | humanizeDuration }}: corruption would go unnoticed."
+          description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
       - alert: CleatRefusedStart
         expr: max by (job, server_id, reason) (cleat_refused_starts{job="cleat"}) > 0
         labels: {severity: warning}

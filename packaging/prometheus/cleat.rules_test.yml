@@ -32,6 +32,42 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: the corruption check has stopped, and the leader changes
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x20 0x40'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="b"}', values: '0x20 1x40'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="a"}', values: '43200+60x50 0+60x9'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="b"}', values: '43200+60x50 0+60x9'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="a"}', values: '60x60'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="b"}', values: '60x60'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
+      - eval_time: 40m
+        alertname: CleatCorruptionCheckStale
+        exp_alerts:
+          - exp_labels: {job: cleat, severity: warning}
+            exp_annotations:
+              summary: "The data of the cleat members has not been compared for 12h 40m 0s: corruption would go unnoticed."
+              description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
+      - {eval_time: 55m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
+  - name: no comparison is due
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="cleat", instance="sole"}', values: '1x60'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="sole"}', values: '0x60'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="sole"}', values: '60x60'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="disabled"}', values: '1x60'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="disabled"}', values: '0x60'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="disabled"}', values: '0x60'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="daily"}', values: '1x60'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="daily"}', values: '86400+60x60'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="daily"}', values: '86400x60'}
+      - {series: 'etcd_server_is_leader{job="cleat", instance="follower of an older version"}', values: '0x60'}
+      - {series: 'cleat_hash_comparison_age_seconds{job="cleat", instance="follower of an older version"}', values: '86400+60x60'}
+      - {series: 'cleat_hash_interval_seconds{job="cleat", instance="follower of an older version"}', values: '60x60'}
+    alert_rule_test:
+      - {eval_time: 50m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
   - name: five members, one down, then two
     interval: 1m
     input_series:

@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cleatd/cleat/kv"
+)
+
+var (
+	comparedKeys       = flag.Int("compared-keys", 2000, "how many keys the corruption check compares under compactions")
+	comparedValue      = flag.Int("compared-value", 16, "the size of their values in bytes")
+	compactionInterval = flag.Duration("compaction-interval", 5*time.Millisecond, "the time between those compactions")
+)
+
+// fill writes keys in a scattered order.
+func (m *testMember) fill(keys, size int) {
+	m.t.Helper()
+	const perTxn = 100
+	group, ctx := errgroup.WithContext(m.t.Context())
+	group.SetLimit(8)
+	for from := 0; from < keys; from += perTxn {
+		group.Go(func() error {
+			var puts []clientv3.Op
+			for i := from; i < min(from+perTxn, keys); i++ {
+				key := fmt.Sprintf("%08x", uint32(i)*2654435761)
+				puts = append(puts, clientv3.OpPut(key, randomValue(key, size)))
+			}
+			_, err := m.client.Txn(ctx).Then(puts...).Commit()
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+// compactContinually writes and compacts up to that write until stop, which
+// returns the number of compactions.
+func (m *testMember) compactContinually(interval time.Duration) (stop func() int) {
+	ctx, cancel := context.WithCancel(m.t.Context())
+	var running sync.WaitGroup
+	compactions := 0
+	running.Go(func() {
+		for ctx.Err() == nil {
+			r, err := m.client.Put(ctx, "k", "v")
+			if err == nil {
+				_, err = m.client.Compact(ctx, r.Header.Revision)
+			}
+			if err == nil { // the CORRUPT alarm refuses both
+				compactions++
+			}
+			select {
+			case <-time.After(interval):
+			case <-ctx.Done():
+			}
+		}
+	})
+	return func() int {
+		cancel()
+		running.Wait()
+		return compactions
+	}
+}
+
+// The second comparison has to reach the last key to find the difference.
+func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
+	members := startThreeUnchecked(t)
+	leader := members[0]
+	leader.fill(*comparedKeys, *comparedValue)
+	cost := min(int64(*comparedKeys/10), sliceCost) // a small store has many slices too
+	for _, want := range [][]uint64{nil, {members[1].d.dir.memberID()}} {
+		if want != nil {
+			members[1].diverge(leader, "the last key")
+		}
+		began, hashing := time.Now(), metricValue(t, leader.d.corruption.seconds)
+		stop := leader.compactContinually(*compactionInterval)
+		c := leader.newComparison()
+		c.compareSlices(t.Context(), cost)
+		t.Logf("%d keys compared in %v under %d compactions; the leader hashed for %.2f s",
+			*comparedKeys, time.Since(began).Round(time.Millisecond), stop(), metricValue(t, leader.d.corruption.seconds)-hashing)
+		if alarms := leader.d.machine.Alarms(); c.incomplete || !slices.Equal(c.divergent, want) || len(alarms) != len(want) {
+			t.Fatalf("incomplete: %v, divergent: %x, alarms: %v; want %x", c.incomplete, c.divergent, alarms, want)
+		}
+	}
+}
+
+func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
+	members := startThreeUnchecked(t)
+	options := members[2].restartOptions()
+	if err := members[2].shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	c := members[0].newComparison()
+	hashed := make(chan int)
+	go func() { hashed <- len(c.hashSlice(testContext(t), kv.Slice{Cost: sliceCost}, testTimeout)) }()
+	startMember(t, options)
+	if n := <-hashed; n != 3 || c.incomplete {
+		t.Errorf("%d members have hashed the slice; incomplete: %v", n, c.incomplete)
+	}
+}
+
+func FuzzParseSlice(f *testing.F) {
+	f.Add(appendSlice(nil, kv.Slice{From: kv.Cursor{Stage: kv.StageKeys, Key: "k", Main: 3}, Compacted: -1, Revision: 5, Horizon: 4, Cost: 9}))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if s, err := parseSlice(b); err == nil {
+			if again, err := parseSlice(appendSlice(nil, s)); err != nil || again != s {
+				t.Errorf("%+v became %+v, %v", s, again, err)
+			}
+		}
+		if h, err := parseSliceHash(b); err == nil {
+			if again, err := parseSliceHash(h.append(nil)); err != nil || again != h {
+				t.Errorf("%+v became %+v, %v", h, again, err)
+			}
+		}
+	})
+}
