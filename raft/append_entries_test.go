@@ -41,15 +41,26 @@ func TestAppendEntries_RoundTrip(t *testing.T) {
 	}
 }
 
-// hraft may let a deposed leader send what the next one has written. Nothing is sent or
-// stored then.
+// hraft's goroutines may finish a message after the next leader has overwritten the log.
+// Its entries need not be of a newer term for that (figure 8 of the raft paper).
+func TestAppendEntries_OfAnEarlierTermAreNotSent(t *testing.T) {
+	request := someEntries()
+	f := &scriptedFollower{accepts: true}
+	deposed := &transport{
+		streams: newStreams(f, "a"), timeout: time.Minute, addresses: new(announcedAddresses),
+		firstUnsynced: func() uint64 { return math.MaxUint64 }, currentTerm: func() uint64 { return request.Term + 1 },
+	}
+	defer deposed.streams.Close()
+	if err := deposed.AppendEntries("b", "b", request, new(hraft.AppendEntriesResponse)); !errors.Is(err, errDeposed) || len(f.got) > 0 {
+		t.Errorf("sent %q: %v, want nothing and %v", f.got, err, errDeposed)
+	}
+}
+
+// An older version may send them.
 func TestAppendEntries_OfANewerTermAreRefused(t *testing.T) {
 	request := someEntries()
 	request.Entries[1].Term++
-	peer := &transport{firstUnsynced: func() uint64 { return math.MaxUint64 }}
-	if err := peer.AppendEntries("b", "b", request, new(hraft.AppendEntriesResponse)); !errors.Is(err, errDeposed) {
-		t.Errorf("send: %v, want %v", err, errDeposed)
-	}
+	peer := new(transport)
 	if reply, err := peer.answer(request, nil); !errors.Is(err, errDeposed) || reply.Success {
 		t.Errorf("receive: %+v, %v, want %v", reply, err, errDeposed)
 	}

@@ -30,7 +30,7 @@ type applier struct {
 	install func() (*hraft.SnapshotMeta, error)
 
 	awaitSynced func(first, last uint64) (uint64, error) // raftLog.awaitSynced
-	onCommit    func(index uint64)                       // if set, called before entries are applied
+	onCommit    func(position)                           // if set, called before entries are applied
 	onResults   func(Entry, [][]byte)                    // called with the results of each entry
 
 	mu            sync.Mutex // held while entries are applied; protects what follows
@@ -90,8 +90,9 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.fail(err)
 		return false
 	}
+	newest := position{logs[len(logs)-1].Index, logs[len(logs)-1].Term}
 	if a.onCommit != nil {
-		a.onCommit(logs[len(logs)-1].Index)
+		a.onCommit(newest)
 	}
 	var results [][]byte
 	if len(a.entries) > 0 {
@@ -111,9 +112,8 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.onResults(e, results[first:first+len(e.Commands)])
 		first += len(e.Commands)
 	}
-	newest := logs[len(logs)-1]
-	a.last = position{newest.Index, newest.Term}
-	a.progress.advance(newest.Index)
+	a.last = newest
+	a.progress.advance(newest.index)
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
 	}

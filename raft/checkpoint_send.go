@@ -98,7 +98,6 @@ func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	meta.Size = tokenSize
 	n.sendingCheckpoints.Add(1)
 	out := &outgoingCheckpoint{checkpoint: c, index: meta.Index, closed: func() { n.sendingCheckpoints.Add(-1) }}
-	out.Reset(make([]byte, tokenSize))
 	return meta, out, nil
 }
 

@@ -19,8 +19,10 @@ import (
 // hraft sends it with the next entries, or when its CommitTimeout has passed;
 // with a short timeout it would send all the time. A caller at a follower waits
 // for it, because the follower applies an entry only then. So the leader
-// broadcasts the commit index here, in a message that hraft itself might send:
-// an AppendEntries without entries, after the last one that the follower has.
+// broadcasts a commit notice here: an AppendEntries without entries, whose previous
+// entry is the committed entry itself. A follower accepts it only if its log has
+// that index and term, and with it all earlier entries. So a notice is true
+// whenever it arrives. The records of followers below decide only when one is sent.
 //
 // The message costs every member about as much as an entry. So it is delayed
 // while the next entries will probably carry the index as soon: while proposals
@@ -34,17 +36,22 @@ import (
 const commitDelay = 2 * time.Millisecond
 
 // broadcastCommit is called for each commit, before it is applied.
-func (n *Node) broadcastCommit(index uint64) {
-	if l, _ := n.leadership.current(); l != nil && !n.queue.hasQueued() {
-		n.transport.broadcastCommit(index, time.Now())
+func (n *Node) broadcastCommit(committed position) {
+	l, _ := n.leadership.current()
+	if l == nil {
+		return
+	}
+	n.transport.noteCommitted(committed)
+	if !n.queue.hasQueued() {
+		n.transport.broadcastCommit(time.Now())
 		runtime.Gosched() // the message goes first: applying takes longer
 	}
 }
 
 // sendCommitTo sends the commit index to a follower that waits for it.
-func (n *Node) sendCommitTo(member, index uint64) {
+func (n *Node) sendCommitTo(member uint64) {
 	if n.transport != nil && !n.queue.hasQueued() {
-		n.transport.sendCommitTo(serverID(member), index)
+		n.transport.sendCommitTo(serverID(member))
 	}
 }
 
@@ -54,19 +61,24 @@ type follower struct {
 	address    hraft.ServerAddress
 	header     hraft.AppendEntriesRequest // of the last message: term and leader
 	matchIndex uint64                     // of the last entry that is the same in both logs
-	matchTerm  uint64                     // of that entry
 	sentIndex  uint64                     // of the last entry that was sent, and perhaps not confirmed; 0: none
-	sentTerm   uint64                     // of that entry
 	sentCommit uint64                     // the commit index that it was sent
-	commit     uint64                     // the commit index that it should know
+	commit     position                   // the committed entry that it should know of
 	sending    bool                       // sendCommits runs for it
 
-	accepted     time.Time   // when it last accepted a message of hraft that was no heartbeat
+	accepted     time.Time   // when it last accepted an AppendEntries other than a heartbeat
 	heartbeatDue *time.Timer // of the last heartbeat; nil: there was none
 }
 
+// noteCommitted notes an entry that is committed and that this member has fsynced.
+func (t *transport) noteCommitted(committed position) {
+	t.followersMu.Lock()
+	defer t.followersMu.Unlock()
+	t.committed = committed
+}
+
 // broadcastCommit sends the commit index to all followers. It does not wait.
-func (t *transport) broadcastCommit(commit uint64, now time.Time) {
+func (t *transport) broadcastCommit(now time.Time) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	if t.delaying = now.Sub(t.lastCommit) < commitDelay; t.delaying && !t.flushPending {
@@ -75,7 +87,7 @@ func (t *transport) broadcastCommit(commit uint64, now time.Time) {
 	}
 	t.lastCommit = now
 	for id, f := range t.followers {
-		f.commit = max(f.commit, commit)
+		f.commit = t.committed
 		t.sendCommitLocked(id, f, t.waitingCalls[id] > 0)
 	}
 }
@@ -103,11 +115,11 @@ func (t *transport) flushCommits() {
 }
 
 // sendCommitTo sends the commit index to one follower without delay.
-func (t *transport) sendCommitTo(id hraft.ServerID, commit uint64) {
+func (t *transport) sendCommitTo(id hraft.ServerID) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	if f := t.followers[id]; f != nil {
-		f.commit = max(f.commit, commit)
+		f.commit = t.committed
 		t.sendCommitLocked(id, f, true)
 	}
 }
@@ -129,6 +141,9 @@ func (t *transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	f := t.followers[id]
+	if f != nil && f.header.Term > args.Term { // a late reply to an earlier leadership
+		return
+	}
 	if !accepted {
 		if f != nil && f.heartbeatDue != nil {
 			f.heartbeatDue.Reset(0)
@@ -137,7 +152,7 @@ func (t *transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 		return
 	}
 	if f == nil || f.header.Term != args.Term {
-		f = new(follower)
+		f = &follower{commit: t.committed}
 		t.followers[id] = f
 	}
 	if f.accepted = time.Now(); f.heartbeatDue != nil {
@@ -145,7 +160,7 @@ func (t *transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 	}
 	f.address, f.header = at, *args
 	f.header.Entries = nil
-	f.matchIndex, f.matchTerm = lastEntry(args)
+	f.matchIndex, _ = lastEntry(args)
 	f.sentIndex = 0
 	f.sentCommit = max(f.sentCommit, args.LeaderCommitIndex)
 	t.sendCommitLocked(id, f, t.waitingCalls[id] > 0)
@@ -160,7 +175,7 @@ func (t *transport) noteSent(id hraft.ServerID, args *hraft.AppendEntriesRequest
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
 	if f := t.followers[id]; f != nil && f.header.Term == args.Term && len(args.Entries) > 0 {
-		f.sentIndex, f.sentTerm = lastEntry(args)
+		f.sentIndex, _ = lastEntry(args)
 		f.sentCommit = max(f.sentCommit, args.LeaderCommitIndex)
 		t.sendCommitLocked(id, f, t.waitingCalls[id] > 0)
 	}
@@ -175,13 +190,14 @@ func lastEntry(args *hraft.AppendEntriesRequest) (index, term uint64) {
 	return args.PrevLogEntry, args.PrevLogTerm
 }
 
-// newest returns index and term of the newest entry up to which a follower may learn
-// the commit index.
-func (f *follower) newest(callersWait bool) (index, term uint64) {
-	if callersWait && f.sentIndex > f.matchIndex {
-		return f.sentIndex, f.sentTerm
+// needsNotice reports whether a follower does not know of the committed entry, and
+// will probably accept a notice.
+func (f *follower) needsNotice(callersWait bool) bool {
+	has := f.matchIndex
+	if callersWait {
+		has = max(has, f.sentIndex)
 	}
-	return f.matchIndex, f.matchTerm
+	return f.sentCommit < f.commit.index && f.commit.index <= has
 }
 
 // awaitReplicated returns when a follower has confirmed, in this leader's term,
@@ -212,8 +228,7 @@ func (t *transport) awaitReplicated(ctx context.Context, id hraft.ServerID, term
 // sendCommitLocked starts sending if the follower lacks a commit index that it
 // can use, unless that is delayed.
 func (t *transport) sendCommitLocked(id hraft.ServerID, f *follower, now bool) {
-	newest, _ := f.newest(t.waitingCalls[id] > 0)
-	if f.sending || min(f.commit, newest) <= f.sentCommit || t.delaying && !now {
+	if f.sending || !f.needsNotice(t.waitingCalls[id] > 0) || t.delaying && !now {
 		return
 	}
 	f.sending = true
@@ -226,16 +241,14 @@ func (t *transport) sendCommits(id hraft.ServerID, f *follower) {
 	stack.Grow()
 	for {
 		t.followersMu.Lock()
-		newest, term := f.newest(t.waitingCalls[id] > 0)
-		early := newest > f.matchIndex
-		commit := min(f.commit, newest, t.firstUnsynced()-1)
-		if commit <= f.sentCommit || t.followers[id] != f {
+		if !f.needsNotice(t.waitingCalls[id] > 0) || t.followers[id] != f {
 			f.sending = false
 			t.followersMu.Unlock()
 			return
 		}
-		address, message := f.address, f.header
-		message.PrevLogEntry, message.PrevLogTerm, message.LeaderCommitIndex = newest, term, commit
+		address, message, commit := f.address, f.header, f.commit
+		early := commit.index > f.matchIndex
+		message.PrevLogEntry, message.PrevLogTerm, message.LeaderCommitIndex = commit.index, commit.term, commit.index
 		t.followersMu.Unlock()
 
 		var reply hraft.AppendEntriesResponse
@@ -245,7 +258,7 @@ func (t *transport) sendCommits(id hraft.ServerID, f *follower) {
 		t.followersMu.Lock()
 		switch {
 		case err == nil && reply.Success:
-			f.sentCommit = max(f.sentCommit, commit)
+			f.sentCommit = max(f.sentCommit, commit.index)
 		case err == nil && early:
 			f.sentIndex = 0
 		case t.followers[id] == f:

@@ -237,7 +237,7 @@ func (n *Node) handleReadIndex(ctx context.Context, from uint64, body []byte) ([
 			return nil, err
 		}
 	}
-	n.sendCommitTo(from, index)
+	n.sendCommitTo(from)
 	return encodeNumber(index), nil
 }
 

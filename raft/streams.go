@@ -247,6 +247,9 @@ func isBroken(err error) bool {
 // exchange sends entries and waits for the reply. Between the two it calls sent, if
 // that is set.
 func (t *transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, sent func()) error {
+	if err := t.checkTerm(request.Term); err != nil {
+		return err
+	}
 	return retryBroken(func() error { return t.exchangeOnce(target, request, reply, sent) })
 }
 

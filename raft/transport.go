@@ -48,6 +48,12 @@ func (n *Node) openTransport() hraft.Transport {
 		followers:      map[hraft.ServerID]*follower{},
 		waitingCalls:   map[hraft.ServerID]int{},
 	}
+	t.currentTerm = func() uint64 {
+		if r := t.raft.Load(); r != nil {
+			return r.CurrentTerm()
+		}
+		return 0
+	}
 	s.serve = t.serveEntries // set before hraft's transport accepts streams
 	t.NetworkTransport = hraft.NewNetworkTransportWithConfig(&hraft.NetworkTransportConfig{
 		Stream: s, MaxPool: streamPool, Timeout: t.timeout,
@@ -95,8 +101,11 @@ func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * e
 //   - A checkpoint is sent before the message to install it
 //     (checkpoint_send.go).
 //   - Nothing is sent while a log write hangs (slow_disk.go).
-//   - A deposed leader sends no entries of the next one (fromDeposedLeader).
+//   - A deposed leader sends nothing once it knows a later term (checkTerm).
 //   - Votes wait until this member may take part in elections (awaitMayVote).
+//
+// It delays, drops, repeats and shortens hraft's messages, which raft tolerates.
+// It derives no commit index from its own records.
 type transport struct {
 	*hraft.NetworkTransport
 	self           hraft.ServerID
@@ -112,6 +121,7 @@ type transport struct {
 	log            *slog.Logger
 	sendCheckpoint func(id hraft.ServerID, address string, c *outgoingCheckpoint) error
 	firstUnsynced  func() uint64 // raftLog.firstUnsynced
+	currentTerm    func() uint64 // 0 until hraft is started
 	lastHeartbeat  atomic.Int64  // when the transport answered one itself, in Unix nanoseconds
 
 	unreachableMu sync.Mutex
@@ -125,6 +135,7 @@ type transport struct {
 	followersMu  sync.Mutex // protects what follows: see commit_broadcast.go
 	followers    map[hraft.ServerID]*follower
 	waitingCalls map[hraft.ServerID]int // calls of a follower that wait for a commit
+	committed    position               // the newest entry that this member has seen committed as the leader
 	replicated   chan struct{}          // if set, closed when a follower has accepted a message
 	lastCommit   time.Time
 	delaying     bool        // the last two commits were less than commitDelay apart
@@ -146,12 +157,23 @@ func (t *transport) target(id hraft.ServerID, address hraft.ServerAddress) hraft
 	return hraft.ServerAddress(string(id) + "@" + t.addresses.resolve(id, string(address)))
 }
 
-var errDeposed = errors.New("raft: the sender no longer leads: its entries are of a newer term than its message")
+var errDeposed = errors.New("raft: the sender no longer leads in the term of its message")
 
-// fromDeposedLeader reports whether a message has entries of a newer term than its own.
-// After a failure, hraft sends once more without looking whether this member still leads.
-// By then its log may have entries of the next leader. The receiver would store them
-// without ever having known their term, and could not start again.
+// checkTerm refuses a finished message of an earlier term. hraft's goroutines for
+// replication outlive their leadership, and read a message's entries and commit index
+// one by one. If the next leader overwrites the log meanwhile, the message joins two
+// logs, and its receiver would commit entries that no majority has. The term rises
+// before the log changes, so a message that passes was read from one log.
+func (t *transport) checkTerm(term uint64) error {
+	if t.currentTerm() != term {
+		return errDeposed
+	}
+	return nil
+}
+
+// fromDeposedLeader reports whether a message has entries of a newer term than its own,
+// as a version without checkTerm may send it. The receiver would store them without ever
+// having known their term, and could not start again.
 func fromDeposedLeader(args *hraft.AppendEntriesRequest) bool {
 	_, term := lastEntry(args)
 	return term > args.Term
@@ -160,15 +182,13 @@ func fromDeposedLeader(args *hraft.AppendEntriesRequest) bool {
 func (t *transport) AppendEntries(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	trimRequest(args, t.firstUnsynced())
-	if fromDeposedLeader(args) {
-		return errDeposed
-	}
 	if isHeartbeat(args) {
 		t.awaitSilence(id, args.Term)
 	}
 	t.awaitUnmuted()
 	err := t.exchange(t.target(id, a), args, resp, func() { t.noteSent(id, args) })
 	switch {
+	case errors.Is(err, errDeposed): // says nothing about the member
 	case isHeartbeat(args):
 		t.noteReachable(id, err)
 	case err != nil:
@@ -271,9 +291,15 @@ func (t *transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	if !ok { // this member is installing a checkpoint itself
 		return errNothingApplied
 	}
+	if err := t.checkTerm(args.Term); err != nil {
+		return err
+	}
 	err := t.sendCheckpoint(id, t.addresses.resolve(id, string(a)), c)
 	if err == nil {
-		err = retryBroken(func() error { return t.NetworkTransport.InstallSnapshot(id, t.target(id, a), args, resp, c) })
+		err = retryBroken(func() error {
+			c.Reset(make([]byte, tokenSize)) // each attempt reads it
+			return t.NetworkTransport.InstallSnapshot(id, t.target(id, a), args, resp, c)
+		})
 	}
 	if err != nil {
 		err = errors.Join(err, c.Close()) // an unreachable member gets a newer one later
