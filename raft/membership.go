@@ -10,7 +10,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-// promoteLag is how many entries a learner may lack when it becomes a voter.
+// promoteLag is how many entries a learner may lack when its promotion begins.
 const promoteLag = 1000
 
 // changeKind is a kind of configuration change. The leader makes one at a time.
@@ -220,8 +220,10 @@ func (n *Node) changeAddress(ctx context.Context, s hraft.Server, known bool, ad
 	return add(s.ID, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
 }
 
-// checkCaughtUp returns nil if a learner has nearly all of the log. The learner
-// itself is asked, so that a member that is down does not become a voter.
+// checkCaughtUp returns nil once a learner has acknowledged everything that is
+// committed now, within two election timeouts. The next commit may need its vote,
+// and a number of entries says nothing about their size. A learner that is down,
+// far behind or in need of a checkpoint is refused without waiting.
 func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	if s.Suffrage == hraft.Voter {
 		return fmt.Errorf("%w: %s has a vote already", ErrWrongMember, s.ID)
@@ -232,8 +234,9 @@ func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s does not answer: %v", ErrLearnerNotReady, s.ID, err)
 	}
-	if commit := n.commitIndex(); last+promoteLag < commit {
-		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, commit)
+	own := n.Status()
+	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.awaitReplicated(ctx, s.ID, own.Term, own.Commit) != nil {
+		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, own.Commit)
 	}
 	return nil
 }

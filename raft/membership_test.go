@@ -110,3 +110,36 @@ func TestRemove_OfTheLeader(t *testing.T) {
 	c.leader().write(t, "x")
 	c.agree(t, "x")
 }
+
+// Both learners lack only a few entries, but these may be gigabytes.
+func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
+	for name, delay := range map[string]func(*testing.T, *cluster) (release func()){
+		"it waits for a checkpoint": func(t *testing.T, c *cluster) func() {
+			truncateLog(t, c.members[1], 1)
+			two := c.start(2)
+			two.receiveSlot <- struct{}{}
+			return func() { <-two.receiveSlot }
+		},
+		"it waits for entries": func(_ *testing.T, c *cluster) func() {
+			two := c.start(2)
+			two.transport.acquireLog()
+			return two.transport.releaseLog
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t)
+			c.with = smallLog
+			one := c.start(1)
+			release := delay(t, c)
+			if err := one.AddLearner(timeout(t), 2, address(2)); err != nil {
+				t.Fatal(err)
+			}
+			if err := one.Promote(timeout(t), 2); !errors.Is(err, ErrLearnerNotReady) {
+				t.Fatalf("promote: %v, want %v", err, ErrLearnerNotReady)
+			}
+			release()
+			c.promote(2)
+			one.write(t, "x")
+		})
+	}
+}
