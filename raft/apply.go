@@ -59,6 +59,23 @@ type localGroup struct {
 	term        uint64
 }
 
+// locate reads term and configuration up to the machine's index from the log, at
+// start. A leader may need them for a checkpoint before it can commit anything.
+func (a *applier) locate(log *raftLog, applied uint64) error {
+	for a.last.index < applied {
+		var l hraft.Log
+		if err := log.GetLog(a.last.index+1, &l); err != nil {
+			return err
+		}
+		if l.Type == hraft.LogConfiguration {
+			a.configurationIndex.Store(l.Index)
+			a.configuration = hraft.DecodeConfiguration(l.Data)
+		}
+		a.last = position{l.Index, l.Term}
+	}
+	return nil
+}
+
 // ApplyBatch applies committed entries and answers the proposals in them. Its
 // own result means nothing to hraft.
 //
@@ -112,7 +129,9 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.onResults(e, results[first:first+len(e.Commands)])
 		first += len(e.Commands)
 	}
-	a.last = newest
+	if newest.index >= a.last.index { // hraft applies entries from before the start again
+		a.last = newest
+	}
 	a.progress.advance(newest.index)
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
@@ -152,8 +171,10 @@ func (a *applier) decode(logs []*hraft.Log) error {
 // setConfiguration notes a committed configuration. A new member also applies
 // older ones, which do not contain it yet.
 func (a *applier) setConfiguration(c hraft.Configuration, index uint64) {
-	a.configurationIndex.Store(index)
-	a.configuration = c
+	if index >= a.configurationIndex.Load() {
+		a.configurationIndex.Store(index)
+		a.configuration = c
+	}
 	for _, s := range c.Servers {
 		if s.ID == a.id {
 			a.wasMember = true

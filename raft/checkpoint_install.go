@@ -86,6 +86,17 @@ func (i *installation) discard() error {
 	return i.discardLocked()
 }
 
+// decline closes the held checkpoint if it is the one at index, which this member
+// does not need.
+func (i *installation) decline(index uint64) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.prepared == nil || i.meta != nil || i.prepared.Index() != index {
+		return nil
+	}
+	return i.discardLocked()
+}
+
 func (i *installation) discardLocked() error {
 	if i.prepared == nil {
 		return nil
@@ -109,6 +120,14 @@ func (i *installation) removeIntent() error {
 func (i *installation) finish() error {
 	if err := i.disk.Rename(i.intentPath, i.donePath); err != nil {
 		return fmt.Errorf("rename %s: %w", i.intentPath, err)
+	}
+	return nil
+}
+
+// logEmptied notes that the log is about to be empty after a snapshot.
+func (i *installation) logEmptied(meta *hraft.SnapshotMeta) error {
+	if err := i.disk.WriteFile(i.donePath, encodeSnapshot(meta)); err != nil {
+		return fmt.Errorf("write %s: %w", i.donePath, err)
 	}
 	return nil
 }
@@ -211,9 +230,10 @@ func (i *installation) resume(log *raftLog, snapshots *snapshotStore, applied ui
 	if err != nil {
 		return err
 	}
+	continued, err := continues(log, first, last, installing)
 	switch {
-	case installing == nil:
-	case applied < installing.Index || last > installing.Index: // not installed; or long ago, and the log has newer entries
+	case err != nil || installing == nil:
+	case applied < installing.Index || continued: // not installed; or long ago, and the log has newer entries
 		err = i.removeIntent()
 	default:
 		if err = snapshots.writeIfNewer(installing); err == nil {
@@ -224,10 +244,13 @@ func (i *installation) resume(log *raftLog, snapshots *snapshotStore, applied ui
 		return err
 	}
 	installed, err := readSnapshot(i.disk, i.donePath)
-	switch {
-	case err != nil || installed == nil:
+	if err != nil || installed == nil {
 		return err
-	case last > installed.Index: // the log has entries after the checkpoint
+	}
+	if continued, err = continues(log, first, last, installed); err != nil {
+		return err
+	}
+	if continued {
 		return i.logStarted()
 	}
 	i.emptyLogExpected = true
@@ -235,4 +258,19 @@ func (i *installation) resume(log *raftLog, snapshots *snapshotStore, applied ui
 		return nil
 	}
 	return log.DeleteRange(first, last)
+}
+
+// continues reports whether the log from first to last has entries that follow a
+// checkpoint. A former leader's log may be longer than the checkpoint that replaces
+// it, but has another term at its index.
+func continues(log *raftLog, first, last uint64, checkpoint *hraft.SnapshotMeta) (bool, error) {
+	if checkpoint == nil || last <= checkpoint.Index {
+		return false, nil
+	}
+	if first > checkpoint.Index {
+		return true, nil
+	}
+	var l hraft.Log
+	err := log.GetLog(checkpoint.Index, &l)
+	return l.Term == checkpoint.Term, err
 }

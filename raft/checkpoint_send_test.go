@@ -4,6 +4,7 @@ package raft
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,4 +30,34 @@ func TestCheckpoint_SendingYieldsToWrites(t *testing.T) {
 		leader.lastCommit = time.Now().Add(-time.Second)
 		check("nobody writes any more", t.Context(), time.Millisecond, 0)
 	})
+}
+
+// One member is far behind, one is lost, and the third restarts with a machine that is
+// ahead of its snapshot. It cannot commit before the follower has a checkpoint.
+func TestCheckpoint_ComesFromALeaderThatHasCommittedNothing(t *testing.T) {
+	c := newCluster(t)
+	c.with = smallLog
+	c.startVoters()
+	c.agree(t)
+	last := c.members[3].Status().Last
+	c.kill(3)
+	truncateLog(t, c.members[1], last)
+	c.kill(1)
+	one := c.start(1, func(o *Config) { o.SnapshotBytes = 1 << 30 })
+	c.join(4) // the checkpoint has a configuration that the snapshot lacks
+	one.write(t, "before")
+	for _, id := range []uint64{4, 2, 1} {
+		c.kill(id)
+	}
+	if err := one.state.Persist(0); err != nil {
+		t.Fatal(err)
+	}
+	one, three := c.start(1), c.start(3)
+	if _, err := one.Propose(timeout(t), []byte("after")); err != nil && !errors.Is(err, ErrUnknown) {
+		t.Fatal(err)
+	}
+	c.agree(t, "before")
+	if members := three.Members(); len(members) != 4 {
+		t.Errorf("the follower knows the members %v, want 4", members)
+	}
 }

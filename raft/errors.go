@@ -28,6 +28,9 @@ var (
 	// ErrDamaged: a file of the directory is missing or damaged. Opening it
 	// again gives the same error.
 	ErrDamaged = errors.New("raft: damaged directory")
+	// ErrDiverged: this member has applied entries that the other members have
+	// not. It must be replaced.
+	ErrDiverged = errors.New("raft: this member has diverged from the cluster")
 	// ErrFormat: a newer program has written the directory. Nothing is damaged.
 	ErrFormat = errors.New("raft: unknown format")
 	// ErrLearnerNotReady: the learner lacks too much of the log to become a

@@ -196,13 +196,18 @@ func (n *Node) openRaft(stable *voteStore) error {
 	for _, m := range snapshots {
 		n.applier.setConfiguration(m.Configuration, m.ConfigurationIndex)
 		n.applier.last = position{m.Index, m.Term}
+		n.snapshots.newest.Store(&position{m.Index, m.Term})
 	}
+	if err := n.applier.locate(n.log, applied); err != nil {
+		return damaged(fmt.Errorf("raft: %w", err))
+	}
+	log := &guardedLog{raftLog: n.log, snapshots: n.snapshots, applied: n.progress.applied.Load}
 	h := n.config.hraftConfig()
 	h.NotifyCh = n.elections
 	// checkConsistency has refused a machine that is older than the newest
 	// snapshot, so there is never a state to restore from it.
 	h.NoSnapshotRestoreOnStart = true
-	transport := n.openTransport()
+	transport := n.openTransport(log)
 	if n.transport != nil {
 		n.applier.onCommit = n.broadcastCommit
 	}
@@ -213,7 +218,7 @@ func (n *Node) openRaft(stable *voteStore) error {
 	}
 	n.opened = true                                // before hraft's goroutines begin
 	err = logstore.CatchPanic(func() (err error) { // hraft panics when it cannot save its term
-		n.raft, err = hraft.NewRaft(h, n.applier, n.log, stable, n.snapshots, transport)
+		n.raft, err = hraft.NewRaft(h, n.applier, log, stable, n.snapshots, transport)
 		return err
 	})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -33,6 +34,16 @@ type snapshotStore struct {
 
 	openCheckpoint func() (*hraft.SnapshotMeta, io.ReadCloser, error)
 	installation   *installation
+
+	newest atomic.Pointer[position] // set by write and when the member starts; nil: no snapshot
+}
+
+// newestPosition returns the last entry that the newest snapshot covers, or zeros.
+func (s *snapshotStore) newestPosition() position {
+	if p := s.newest.Load(); p != nil {
+		return *p
+	}
+	return position{}
 }
 
 const snapshotSuffix = ".label"
@@ -117,6 +128,7 @@ func (s *snapshotStore) write(m *hraft.SnapshotMeta) error {
 	if err := s.disk.WriteFile(path, encodeSnapshot(m)); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
 	}
+	s.newest.Store(&position{m.Index, m.Term})
 	for _, name := range old {
 		if name == m.ID+snapshotSuffix {
 			continue

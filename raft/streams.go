@@ -324,6 +324,12 @@ func (t *transport) answer(request *hraft.AppendEntriesRequest, replies chan hra
 		timer := time.NewTimer(t.leaderTimeout / heartbeatWaitFraction)
 		defer timer.Stop()
 		busy = timer.C
+	} else {
+		if !t.acquireLog() {
+			return nil, net.ErrClosed
+		}
+		defer t.releaseLog()
+		t.skipSnapshotted(request)
 	}
 	for {
 		select {
@@ -353,6 +359,10 @@ func (t *transport) receive() {
 	for {
 		select {
 		case rpc := <-t.NetworkTransport.Consumer():
+			if request, ok := rpc.Command.(*hraft.InstallSnapshotRequest); ok {
+				t.work.Go(func() { rpc.Respond(t.installSnapshot(request, rpc.Reader)) })
+				continue
+			}
 			if !isVoteRequest(rpc) || t.votes() {
 				t.deliver(rpc)
 				continue

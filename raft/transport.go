@@ -24,7 +24,7 @@ const (
 
 // openTransport returns hraft's transport. A member without a network gets
 // hraft's own for one process, which carries nothing; its address is its id.
-func (n *Node) openTransport() hraft.Transport {
+func (n *Node) openTransport(entries *guardedLog) hraft.Transport {
 	c := &n.config
 	if c.Network == nil {
 		_, t := hraft.NewInmemTransport(hraft.ServerAddress(n.id))
@@ -38,6 +38,8 @@ func (n *Node) openTransport() hraft.Transport {
 		leaderTimeout:  cmp.Or(c.faults.leaderTimeout, c.ElectionTimeout),
 		silence:        time.Duration(silenceFactor * float64(c.ElectionTimeout/commitFraction)),
 		inbox:          make(chan hraft.RPC),
+		entries:        entries,
+		logSlot:        make(chan struct{}, 1),
 		mayVote:        c.MayVote,
 		addresses:      &n.addresses,
 		sendCheckpoint: n.sendCheckpoint,
@@ -100,6 +102,7 @@ func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * e
 //     (streams.go).
 //   - A checkpoint is sent before the message to install it
 //     (checkpoint_send.go).
+//   - Messages are matched against the snapshot, too (snapshot_match.go).
 //   - Nothing is sent while a log write hangs (slow_disk.go).
 //   - A deposed leader sends nothing once it knows a later term (checkTerm).
 //   - Votes wait until this member may take part in elections (awaitMayVote).
@@ -115,7 +118,9 @@ type transport struct {
 	silence        time.Duration // after which a follower gets a heartbeat
 	raft           atomic.Pointer[hraft.Raft]
 	inbox          chan hraft.RPC  // messages of other members, for hraft
-	work           sync.WaitGroup  // receive, and votes that it delays
+	entries        *guardedLog     // hraft's log
+	logSlot        chan struct{}   // holds one: hraft handles a message that may change the log
+	work           sync.WaitGroup  // receive, and the messages that it handles apart
 	mayVote        <-chan struct{} // Config.MayVote
 	addresses      *announcedAddresses
 	log            *slog.Logger

@@ -65,7 +65,7 @@ func TestTransport_HoldsEntriesForAnUnreachableMember(t *testing.T) {
 	var back atomic.Bool
 	returned := make(chan bool)
 	go func() {
-		args := &hraft.AppendEntriesRequest{PrevLogEntry: 1}
+		args := &hraft.AppendEntriesRequest{Term: leader.Status().Term, PrevLogEntry: 1}
 		_ = leader.transport.AppendEntries(away.id, hraft.ServerAddress(away.config.Address), args, &hraft.AppendEntriesResponse{})
 		returned <- back.Load()
 	}()

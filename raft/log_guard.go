@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// guardedLog is the log as hraft sees it. It stops the member instead of
+// carrying out a write that raft never makes:
+//
+//   - The entries after the snapshot have no gaps, and their terms do not fall.
+//   - An applied entry is not overwritten.
+type guardedLog struct {
+	*raftLog
+	snapshots *snapshotStore
+	applied   func() uint64
+
+	tail      position    // the last entry that StoreLogs stored; only hraft's main loop uses it
+	rewinding atomic.Bool // see transport.rewindLastIndex
+}
+
+func (g *guardedLog) StoreLog(l *hraft.Log) error { return g.StoreLogs([]*hraft.Log{l}) }
+
+func (g *guardedLog) StoreLogs(logs []*hraft.Log) error {
+	if g.rewinding.Load() {
+		return nil
+	}
+	previous, err := g.lastPosition()
+	if err != nil {
+		return g.failWrite(err)
+	}
+	for _, l := range logs {
+		if l.Index != previous.index+1 || l.Term < previous.term {
+			return g.failWrite(fmt.Errorf("raft log %s: entry %d of term %d cannot follow entry %d of term %d",
+				g.path, l.Index, l.Term, previous.index, previous.term))
+		}
+		previous = position{l.Index, l.Term}
+	}
+	g.tail = previous
+	return g.raftLog.StoreLogs(logs)
+}
+
+// lastPosition returns the last entry, or the snapshot if the log is empty.
+func (g *guardedLog) lastPosition() (position, error) {
+	last, err := g.LastIndex()
+	switch {
+	case err != nil:
+		return position{}, fmt.Errorf("read raft log %s: %w", g.path, err)
+	case last == 0:
+		return g.snapshots.newestPosition(), nil
+	case last == g.tail.index:
+		return g.tail, nil
+	}
+	var l hraft.Log
+	err = g.raftLog.GetLog(last, &l)
+	return position{l.Index, l.Term}, err
+}
+
+func (g *guardedLog) GetLog(index uint64, l *hraft.Log) error {
+	if g.rewinding.Load() {
+		*l = hraft.Log{Index: index, Type: hraft.LogNoop} // term 0 conflicts with every entry
+		return nil
+	}
+	return g.raftLog.GetLog(index, l)
+}
+
+func (g *guardedLog) DeleteRange(first, last uint64) error {
+	if g.rewinding.Load() {
+		return nil
+	}
+	oldest, err := g.FirstIndex()
+	if err != nil {
+		return g.failWrite(fmt.Errorf("read raft log %s: %w", g.path, err))
+	}
+	if first <= oldest && first <= g.snapshots.newestPosition().index { // the snapshot replaces them
+		return g.raftLog.DeleteRange(first, last)
+	}
+	if applied := g.applied(); first <= applied {
+		return g.failWrite(fmt.Errorf("%w: the leader's log differs from entry %d on, and this member has applied entry %d",
+			ErrDiverged, first, applied))
+	}
+	if first <= oldest {
+		if err := g.expectEmpty(); err != nil {
+			return g.failWrite(err)
+		}
+	}
+	return g.raftLog.DeleteRange(first, last)
+}
+
+// expectEmpty prepares for a new leader that overwrites all entries after the
+// snapshot. Otherwise a crash before its entries are written would look like a
+// lost log.
+func (g *guardedLog) expectEmpty() error {
+	newest, err := g.snapshots.List()
+	if err == nil {
+		err = g.sync()
+	}
+	if err != nil || len(newest) == 0 {
+		return err
+	}
+	g.started = false
+	return g.snapshots.installation.logEmptied(newest[0])
+}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
+)
+
+func TestGuardedLog_RefusesGapsAndFallingTerms(t *testing.T) {
+	for name, x := range map[string]struct {
+		last    uint64 // of the log after a checkpoint at entry 10 of term 2
+		entries []position
+	}{
+		"a gap after the snapshot":          {10, []position{{12, 2}}},
+		"an entry that the snapshot covers": {10, []position{{10, 2}}},
+		"a term below the snapshot's":       {10, []position{{11, 1}}},
+		"a gap after the log":               {12, []position{{14, 2}}},
+		"a term below the log's":            {12, []position{{13, 1}}},
+		"a gap within a write":              {12, []position{{13, 2}, {15, 2}}},
+		"a falling term within a write":     {12, []position{{13, 3}, {14, 2}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newScriptedLeader(t, logstore.BoltDB) // which checks nothing itself
+			l.mustInstall(10)
+			l.mustSend(10, x.last, 10)
+			var logs []*hraft.Log
+			for _, p := range x.entries {
+				logs = append(logs, &hraft.Log{Index: p.index, Term: p.term})
+			}
+			if err := l.members[2].transport.entries.StoreLogs(logs); err == nil {
+				t.Fatal("stored")
+			}
+			if err := <-l.members[2].fatal; !strings.Contains(err.Error(), "cannot follow") {
+				t.Errorf("stopped with %v", err)
+			}
+			l.kill(2)
+			l.start(2)
+			l.wantLog(x.last)
+		})
+	}
+}
+
+func TestGuardedLog_KeepsAppliedEntries(t *testing.T) {
+	withEachLogStore(t, func(t *testing.T, l *scriptedLeader) {
+		m := l.members[2]
+		l.mustSend(0, 8, 6)
+		if err := m.awaitApplied(timeout(t), 6); err != nil {
+			t.Fatal(err)
+		}
+		l.overwrite(7)
+		l.mustSend(6, 8, 6)
+		l.overwrite(6)
+		if l.send(5, 9, 6) {
+			t.Fatal("an applied entry was overwritten")
+		}
+		if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+			t.Errorf("stopped with %v, want %v", err, ErrDiverged)
+		}
+		if last, err := m.log.LastIndex(); last != 8 || err != nil {
+			t.Errorf("the log ends at %d, %v, want 8", last, err)
+		}
+	})
+}
+
+func TestGuardedLog_MayCrashWhileAllEntriesAreOverwritten(t *testing.T) {
+	crashAtEachWrite(t, func(l *scriptedLeader) {
+		l.mustInstall(10)
+		l.mustSend(10, 12, 10)
+		l.overwrite(11)
+	}, func(l *scriptedLeader) {
+		l.send(10, 13, 10)
+	}, func(l *scriptedLeader) {
+		l.mustSend(10, 13, 10)
+		l.wantLog(13)
+	})
+}

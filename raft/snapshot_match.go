@@ -1,0 +1,169 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// How a follower matches messages against its snapshot.
+//
+// hraft's follower breaks three rules of raft here, and the transport corrects them
+// before and after it passes a message on:
+//
+//   - It finds a previous entry only in its log, so it refuses a repeated message that
+//     follows the snapshot (skipSnapshotted).
+//   - It installs a snapshot whose last entry it has, and so discards later entries
+//     that it has acknowledged (installSnapshot).
+//   - It keeps its last index when an installation clears the log (rewindLastIndex).
+//
+// Each correction depends on the log as it is, so messages that change the log take
+// turns (logSlot). hraft's main loop handles one at a time in any case.
+
+// acquireLog returns false if the transport is closed.
+func (t *transport) acquireLog() bool {
+	select {
+	case t.logSlot <- struct{}{}:
+		return true
+	case <-t.closed:
+		return false
+	}
+}
+
+// releaseLog keeps the slot once the transport is closed, because hraft may still be
+// handling the last message.
+func (t *transport) releaseLog() {
+	select {
+	case <-t.closed:
+	default:
+		<-t.logSlot
+	}
+}
+
+// skipSnapshotted removes the part of a request that the snapshot covers, unless
+// the log still has the previous entry. That part is committed, so every leader
+// that hraft accepts has the same entries.
+func (t *transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
+	snapshot := t.entries.snapshots.newestPosition()
+	if snapshot.index == 0 || request.PrevLogEntry > snapshot.index {
+		return
+	}
+	if first, err := t.entries.FirstIndex(); err != nil || first != 0 && first <= request.PrevLogEntry {
+		return
+	}
+	index, term, entries := request.PrevLogEntry, request.PrevLogTerm, request.Entries
+	for len(entries) > 0 && entries[0].Index <= snapshot.index {
+		index, term, entries = entries[0].Index, entries[0].Term, entries[1:]
+	}
+	if term > snapshot.term || index == snapshot.index && term != snapshot.term {
+		return // another history: hraft refuses it
+	}
+	request.PrevLogEntry, request.PrevLogTerm, request.Entries = 0, 0, entries // hraft checks no entry 0
+	if request.LeaderCommitIndex <= snapshot.index {
+		request.LeaderCommitIndex = 0
+	}
+}
+
+// installSnapshot passes an InstallSnapshot on to hraft, unless this member has the
+// checkpoint's last entry. Then the message says only that this entry is committed.
+func (t *transport) installSnapshot(request *hraft.InstallSnapshotRequest, data io.Reader) (*hraft.InstallSnapshotResponse, error) {
+	reply := &hraft.InstallSnapshotResponse{RPCHeader: t.header()}
+	token, err := io.ReadAll(io.LimitReader(data, tokenSize)) // here, so that hraft waits for no network
+	if err != nil {
+		return reply, err
+	}
+	if !t.acquireLog() {
+		return reply, net.ErrClosed
+	}
+	defer t.releaseLog()
+	checkpoint := position{request.LastLogIndex, request.LastLogTerm}
+	notice := &hraft.AppendEntriesRequest{
+		RPCHeader: request.RPCHeader, Term: request.Term,
+		PrevLogEntry: checkpoint.index, PrevLogTerm: checkpoint.term, LeaderCommitIndex: checkpoint.index,
+	}
+	t.skipSnapshotted(notice)
+	matched, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: notice})
+	if err != nil {
+		return reply, err
+	}
+	if reply.Term, reply.Success = matched.Term, matched.Success; matched.Success || matched.Term > request.Term {
+		return reply, t.entries.snapshots.installation.decline(checkpoint.index)
+	}
+	installed, err := ask[hraft.InstallSnapshotResponse](t, hraft.RPC{Command: request, Reader: bytes.NewReader(token)})
+	if err != nil {
+		return reply, err
+	}
+	if installed.Success {
+		err = t.checkInstalled(checkpoint, matched.LastLog)
+	}
+	return installed, err
+}
+
+// checkInstalled makes sure that the log ends with an installed checkpoint. Before
+// the installation it ended at formerLast.
+func (t *transport) checkInstalled(checkpoint position, formerLast uint64) error {
+	if formerLast >= checkpoint.index {
+		if err := t.rewindLastIndex(checkpoint); err != nil {
+			return err
+		}
+	}
+	stored, err := t.entries.LastIndex()
+	if err == nil && stored != 0 {
+		err = fmt.Errorf("the log still ends at entry %d", stored)
+	}
+	if r := t.raft.Load(); r != nil && r.LastIndex() != checkpoint.index {
+		err = fmt.Errorf("raft claims entry %d", r.LastIndex())
+	}
+	if err != nil {
+		return t.entries.failWrite(fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.index, err))
+	}
+	return nil
+}
+
+// rewindLastIndex makes the checkpoint hraft's last entry. hraft lowers its last
+// index only when an entry conflicts with its log. So it gets the checkpoint's last
+// entry in a message from nobody, while the log reports a conflict and writes nothing.
+//
+// Until then hraft may campaign with its former last entry. It cannot win, because
+// that log lacked a committed entry.
+func (t *transport) rewindLastIndex(checkpoint position) error {
+	t.entries.rewinding.Store(true)
+	for {
+		request := &hraft.AppendEntriesRequest{
+			RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}, Term: max(t.currentTerm(), checkpoint.term),
+			Entries: []*hraft.Log{{Index: checkpoint.index, Term: checkpoint.term, Type: hraft.LogNoop}},
+		}
+		reply, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request})
+		if err != nil {
+			return err // the member is stopping, and the entry must not be written later
+		}
+		if reply.Term <= request.Term {
+			t.entries.rewinding.Store(false)
+			return nil
+		}
+	}
+}
+
+// ask passes a message to hraft and waits for the reply, or until the transport is
+// closed.
+func ask[Reply any](t *transport, rpc hraft.RPC) (*Reply, error) {
+	replies := make(chan hraft.RPCResponse, 1)
+	rpc.RespChan = replies
+	select {
+	case t.inbox <- rpc:
+	case <-t.closed:
+		return nil, net.ErrClosed
+	}
+	select {
+	case r := <-replies:
+		reply, _ := r.Response.(*Reply) // nil with an error
+		return reply, r.Error
+	case <-t.closed:
+		return nil, net.ErrClosed
+	}
+}
