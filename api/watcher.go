@@ -49,15 +49,17 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 			Created: true, Canceled: true, CancelReason: err.Error(),
 		})
 	}
-	from := r.StartRevision
-	if from == 0 {
-		from = revision + 1
+	// The cursor exists before the response is sent, so that a compaction in
+	// between does not cancel it.
+	created.cursor = w.group.Watch(rangeOf(r), r.StartRevision)
+	if r.StartRevision == 0 {
+		revision = created.cursor.Start() - 1
 	}
 	err = w.send(&pb.WatchResponse{Header: w.server.encode.header(revision), WatchId: created.id, Created: true})
 	if err != nil {
+		created.cursor.Close()
 		return err
 	}
-	created.cursor = w.group.Watch(rangeOf(r), from)
 	w.watchers[created.id], w.active[created.cursor] = created, created
 	if created.progress {
 		w.startProgressTicker()

@@ -5,6 +5,7 @@ package kv
 import (
 	"sort"
 	"sync"
+	"sync/atomic"
 )
 
 // Event is one change of one key. A deletion's record has only the key and the
@@ -15,9 +16,12 @@ type Event struct {
 }
 
 // eventCache holds the most recent events in whole revisions, up to a size
-// limit. It always keeps the newest revision.
+// limit. It always keeps the newest revision. It keeps retained revisions beyond
+// the limit: those of the newest batch, and older ones up to retainedFactor times
+// the limit.
 type eventCache struct {
-	limit int
+	limit    int
+	retained atomic.Int64 // the first retained revision; zero: none
 
 	mu        sync.RWMutex
 	first     int64            // the oldest revision from which all events are here
@@ -25,6 +29,8 @@ type eventCache struct {
 	revisions []cachedRevision // in order; a revision without events is left out
 	bytes     int
 }
+
+const retainedFactor = 4
 
 type cachedRevision struct {
 	main   int64
@@ -54,6 +60,7 @@ func (s *Store) resetEvents(next int64) {
 func (c *eventCache) append(events []Event, last int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	older, olderBytes := len(c.revisions), c.bytes
 	for len(events) > 0 {
 		main := events[0].Record.ModRevision()
 		n := 1
@@ -68,8 +75,12 @@ func (c *eventCache) append(events []Event, last int64) {
 		events = events[n:]
 	}
 	c.next = last + 1
-	drop := 0
+	drop, retained := 0, c.retained.Load()
 	for c.bytes > c.limit && drop < len(c.revisions)-1 {
+		if retained > 0 && c.revisions[drop].main >= retained && (drop >= older || olderBytes <= retainedFactor*c.limit) {
+			break
+		}
+		olderBytes -= c.revisions[drop].bytes
 		c.bytes -= c.revisions[drop].bytes
 		c.first = c.revisions[drop].main + 1
 		c.revisions[drop] = cachedRevision{}

@@ -70,6 +70,19 @@ func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, n
 	return events, next, nil
 }
 
+// RecentEvents is [Store.Events] from memory only, for a reader that was
+// following the history before a compaction: it also returns compacted events.
+// ok is false if the event cache does not have revision from.
+func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
+	events, next, ok = s.events.read(r, from, min(to, s.Revision()), maxBytes)
+	return events, next, ok && next > from
+}
+
+// RetainEvents asks the event cache to keep the revisions from a revision on,
+// because a reader has yet to read them; zero means none. The cache exceeds its
+// size for them by the newest batch and a constant factor at most.
+func (s *Store) RetainEvents(from int64) { s.events.retained.Store(from) }
+
 // changesByRevision reads the changes of r in [from, to] with their records. It
 // stops between two revisions once it has about maxBytes.
 func (s *Store) changesByRevision(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {

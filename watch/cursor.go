@@ -14,6 +14,8 @@ type Cursor struct {
 	group *Group
 	keys  kv.Range
 	start int64
+	// compacted: start was compacted when the cursor was created.
+	compacted bool
 
 	// Hub.mu guards this field and all below.
 	closed bool
@@ -47,6 +49,9 @@ func (h *Hub) Watch(r kv.Range, from int64) *Cursor {
 	g.single = true
 	return g.Watch(r, from)
 }
+
+// Start returns the first revision that the cursor watches.
+func (c *Cursor) Start() int64 { return c.start }
 
 // Next returns the next events and waits until there is at least one. Only
 // cursors of [Hub.Watch] have it, for one caller at a time; the cursors of a

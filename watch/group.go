@@ -43,6 +43,7 @@ func (h *Hub) Group() *Group {
 	defer h.mu.Unlock()
 	h.groups[g] = struct{}{}
 	h.resumeLocked(current)
+	h.retainLocked()
 	return g
 }
 
@@ -50,10 +51,11 @@ func (h *Hub) Group() *Group {
 // events may be delivered before Watch returns.
 func (g *Group) Watch(r kv.Range, from int64) *Cursor {
 	h := g.hub
+	compacted := from != 0 && from < h.source.Compacted() && !emptyRange(r)
 	if from == 0 {
 		from = h.source.Revision() + 1
 	}
-	c := &Cursor{group: g, keys: r, start: from, next: from}
+	c := &Cursor{group: g, keys: r, start: from, compacted: compacted, next: from}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if g.ended != nil {
@@ -95,6 +97,9 @@ func (g *Group) Take() (Delivery, bool) {
 		}
 		if h.ended != nil {
 			return h.failLocked(c, h.ended), true
+		}
+		if c.compacted {
+			return h.failLocked(c, h.historyError(kv.ErrCompacted, c.start)), true
 		}
 		if h.tryAttachLocked(c); !c.synced() {
 			return h.readHistoryLocked(c)
@@ -179,7 +184,7 @@ func (g *Group) wake() {
 // history. The part that it still has to read is then limited, however fast new
 // revisions come.
 func (h *Hub) tryAttachLocked(c *Cursor) {
-	if c.set == nil && (c.nearEnd || h.next-c.next <= h.limits.attachDistance) {
+	if c.set == nil && !c.compacted && (c.nearEnd || h.next-c.next <= h.limits.attachDistance) {
 		h.attachLocked(c)
 	}
 }
@@ -193,7 +198,7 @@ func (h *Hub) readHistoryLocked(c *Cursor) (Delivery, bool) {
 	}
 	from, to := c.next, min(end, c.next+h.limits.scanRevisions)-1
 	h.mu.Unlock()
-	read, next, err := h.source.Events(c.keys, from, to, h.limits.batch)
+	read, next, err := h.events(c.keys, from, to)
 	events := newEvents(h.source, read)
 	h.mu.Lock()
 	if c.closed {

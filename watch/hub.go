@@ -17,6 +17,7 @@ import (
 // concurrently.
 type Hub struct {
 	source  Source
+	recent  recentSource
 	log     *slog.Logger
 	limits  limits
 	metrics metrics
@@ -45,6 +46,7 @@ type Hub struct {
 func NewHub(source Source, o Options) *Hub {
 	h := &Hub{
 		source:          source,
+		recent:          noRecentEvents{},
 		log:             o.Logger,
 		limits:          defaultLimits(),
 		next:            source.Revision() + 1,
@@ -57,6 +59,9 @@ func NewHub(source Source, o Options) *Hub {
 	if h.log == nil {
 		h.log = slog.New(slog.DiscardHandler)
 	}
+	if recent, ok := source.(recentSource); ok {
+		h.recent = recent
+	}
 	h.metrics = newMetrics(o.Registerer, h)
 	return h
 }
@@ -68,6 +73,7 @@ func (h *Hub) Run(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.ended = fmt.Errorf("%w: %w", ErrStopped, err)
+	h.retainLocked()
 	for g := range h.groups {
 		for c := range g.cursors {
 			g.enqueueLocked(c)
@@ -91,7 +97,7 @@ func (h *Hub) follow(ctx context.Context) error {
 		if err := h.source.Wait(ctx, from); err != nil {
 			return err
 		}
-		events, next, err := h.source.Events(everything, from, h.source.Revision(), h.limits.batch)
+		events, next, err := h.events(everything, from, h.source.Revision())
 		switch {
 		case errors.Is(err, kv.ErrCompacted):
 			next = h.source.Compacted()
@@ -107,6 +113,28 @@ func (h *Hub) follow(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// events reads a batch of the history, from memory if it is compacted.
+func (h *Hub) events(r kv.Range, from, to int64) ([]kv.Event, int64, error) {
+	events, next, err := h.source.Events(r, from, to, h.limits.batch)
+	if !errors.Is(err, kv.ErrCompacted) {
+		return events, next, err
+	}
+	if events, next, ok := h.recent.RecentEvents(r, from, to, h.limits.batch); ok {
+		return events, next, nil
+	}
+	return nil, 0, err
+}
+
+// retainLocked asks the source to keep the events that the hub has yet to
+// dispatch.
+func (h *Hub) retainLocked() {
+	if len(h.groups) == 0 || h.ended != nil {
+		h.recent.RetainEvents(0)
+		return
+	}
+	h.recent.RetainEvents(h.next)
+}
+
 // nextOrPause returns the next revision to dispatch. If nobody watches, it also returns
 // a channel to wait for, so that writes do not wake the hub.
 func (h *Hub) nextOrPause() (next int64, paused <-chan struct{}) {
@@ -115,6 +143,7 @@ func (h *Hub) nextOrPause() (next int64, paused <-chan struct{}) {
 	if len(h.groups) == 0 {
 		h.paused = make(chan struct{})
 	}
+	h.retainLocked()
 	return h.next, h.paused
 }
 

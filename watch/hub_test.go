@@ -251,10 +251,16 @@ func TestHub_StopEndsItsCursors(t *testing.T) {
 	wantEnd(t, hub.Watch(key("k"), 1), kv.ErrClosed)
 }
 
-// If the hub is late for a compaction, cursors that miss events fail. One that
-// starts later continues.
+// openUncached opens a store that keeps only its newest batch in memory.
+func openUncached(t testing.TB) *fixture {
+	t.Helper()
+	return openStore(t, kv.Options{Dir: "store", FS: vfs.NewMem(), EventCacheBytes: 1}, nil)
+}
+
+// If the hub is so late for a compaction that events have left the cache, cursors
+// that miss events fail. One that starts later continues.
 func TestHub_BehindACompactionFailsOnlyCursorsThatMissEvents(t *testing.T) {
-	h := open(t, nil)
+	h := openUncached(t)
 	late := NewHub(h.store, Options{})
 	present, future, modelEvent := late.Watch(key("k"), 0), late.Watch(key("k"), 9), late.Watch(key("k"), 8)
 	for rev := range 9 {
@@ -274,7 +280,7 @@ func TestHub_BehindACompactionFailsOnlyCursorsThatMissEvents(t *testing.T) {
 // has no watchers yet.
 func TestHub_BehindACompactionWarnsOnlyAboutWatchers(t *testing.T) {
 	for _, watched := range []bool{false, true} {
-		h := open(t, nil)
+		h := openUncached(t)
 		var log bytes.Buffer
 		late := NewHub(h.store, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		if watched {

@@ -9,7 +9,9 @@
 //
 // A cursor receives every event of its range from its start on, exactly once
 // and in order, with all events of a revision in one [Batch]; or it fails
-// because a compaction removed some of them.
+// because a compaction removed some of them. That happens only if its start was
+// compacted when it was created, or if it is so far behind that the events have
+// left the store's memory.
 //
 //	           dispatch                 Take
 //	history ──────────────► pending ────────────► watcher     attached
@@ -67,6 +69,25 @@ type Source interface {
 	Events(r kv.Range, from, to int64, maxBytes int) (events []kv.Event, next int64, err error)
 	Range(r kv.Range, o kv.ReadOptions) (kv.Result, error)
 }
+
+// recentSource is a Source that keeps recent events in memory, even if they are
+// compacted. The hub reads events after their commit, so without it a compaction
+// could overtake watchers that are up to date.
+type recentSource interface {
+	RecentEvents(r kv.Range, from, to int64, maxBytes int) (events []kv.Event, next int64, ok bool)
+	RetainEvents(from int64)
+}
+
+var _ recentSource = (*kv.Store)(nil)
+
+// noRecentEvents is the recentSource of a Source that keeps none.
+type noRecentEvents struct{}
+
+func (noRecentEvents) RecentEvents(kv.Range, int64, int64, int) ([]kv.Event, int64, bool) {
+	return nil, 0, false
+}
+
+func (noRecentEvents) RetainEvents(int64) {}
 
 // Options configure a [Hub]. Both may be nil.
 type Options struct {
