@@ -135,6 +135,7 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 			if done, err := r.join(ctx); done || err != nil {
 				return err
 			}
+			retry.wait(ctx)                             // the member may lag behind the feed
 			_ = sendWatchRequest(up, progressRequest()) // as above
 		case len(response.events) > 0:
 			if err := r.emit(ctx, historyEvent{response: response}); err != nil {

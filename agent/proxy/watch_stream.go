@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -35,6 +36,7 @@ type watchStream struct {
 	history       chan historyEvent // from watchers that read history
 	wantsProgress bool              // the program has made a request that the hub does not know of
 	askedProgress bool              // the hub owes a response
+	retryProgress <-chan time.Time  // delays the next request after a response that did not hold; may be nil
 }
 
 // watcher is one watch of a program. Only the handler of its stream uses it.
@@ -126,6 +128,9 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 			err = w.deliver()
 		case e := <-w.history:
 			err = w.deliverHistory(e)
+		case <-w.retryProgress:
+			w.retryProgress = nil
+			w.askProgress()
 		case err := <-broken:
 			return err
 		case <-w.ctx.Done():
@@ -307,14 +312,14 @@ func (w *watchStream) askProgress() {
 		w.wantsProgress, w.askedProgress = false, false
 	}
 	// With one request at a time, no response is older than the request that it answers.
-	if w.wantsProgress && !w.askedProgress {
+	if w.wantsProgress && !w.askedProgress && w.retryProgress == nil {
 		w.wantsProgress, w.askedProgress = false, true
 		w.hub.askProgress(w.inbox)
 	}
 }
 
 // answerProgress passes the hub's response on if it holds for all watchers. Otherwise
-// it asks again.
+// it asks again after a delay, because the member may lag for long.
 func (w *watchStream) answerProgress(r *watchResponse) error {
 	if !w.askedProgress {
 		return nil
@@ -323,7 +328,7 @@ func (w *watchStream) answerProgress(r *watchResponse) error {
 	defer w.askProgress()
 	for target := range w.active {
 		if level, err := w.advance(target, r.revision); err != nil || !level {
-			w.wantsProgress = true
+			w.wantsProgress, w.retryProgress = true, time.After(minRetryDelay)
 			return err
 		}
 	}
