@@ -31,6 +31,7 @@ type Node struct {
 	closers     []io.Closer // what Open opened, oldest first
 	applier     *applier
 	progress    *progress
+	replayTo    atomic.Uint64 // see replay.go; zero: nothing to replay
 
 	queue         *proposalQueue
 	submitted     chan submission // to handleRefusals
@@ -96,6 +97,9 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 		return nil, err
 	}
 	if err := n.finishRecovery(); err != nil {
+		return nil, err
+	}
+	if err := n.beginReplay(); err != nil {
 		return nil, err
 	}
 	if err := n.openRaft(stable); err != nil {

@@ -41,8 +41,10 @@ func (n *Node) AwaitReadIndex(ctx context.Context) error {
 	err := n.waitReadIndex(ctx)
 	if err != nil {
 		n.metrics.readsFailed.Inc()
+		return err
 	}
-	return err
+	n.endReplay()
+	return nil
 }
 
 func (n *Node) waitReadIndex(ctx context.Context) error {

@@ -66,6 +66,9 @@ func (n *Node) stop(ctx context.Context) error {
 	if err := withTimeout(stopTimeout, func() error { n.work.Wait(); return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
+	if err := n.noteCleanStop(); err != nil {
+		n.config.Logger.Warn("raft: clean stop not recorded", "err", err)
+	}
 	n.metrics.unregister()
 	if err := n.closeFiles(); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)

@@ -16,6 +16,11 @@ type Status struct {
 	Commit, Applied uint64 // indexes; Applied is at least the machine's AppliedIndex
 	First, Last     uint64 // indexes in the log
 	Learner         bool   // has no vote, or none yet
+
+	// Replaying: the machine may lack entries that this member had applied before
+	// it was started. It ends, for good, when they are applied again or
+	// AwaitReadIndex succeeds. Both need a leader.
+	Replaying bool
 }
 
 // Status never waits.
@@ -24,6 +29,7 @@ func (n *Node) Status() Status {
 	s := Status{
 		Member: n.config.Member, Leader: memberOf(leader), Term: n.raft.CurrentTerm(),
 		Commit: n.commitIndex(), Applied: n.progress.applied.Load(), Last: n.raft.LastIndex(),
+		Replaying: n.replaying(),
 	}
 	if first, err := n.log.FirstIndex(); err == nil { // it fails once the log is closed
 		s.First = first

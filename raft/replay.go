@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+)
+
+// After a crash the machine has the state of its last flush, which may be older
+// than what the member has served. The log has the rest, but only a leader knows
+// how much of it is committed. Until then the member is replaying, and
+// Status.Replaying says so.
+//
+// A member applies only what its own log has. So Open takes the last entry with
+// commands as the limit of what was served, and the replay ends when that index
+// is applied. If the entry was never committed, the index may stay unused; the
+// first read index then ends the replay.
+//
+// After a clean stop the log may end with entries that were never applied.
+// Shutdown records that in stoppedFile, and Open removes the file before
+// anything is applied.
+const stoppedFile = "stopped"
+
+func stoppedPath(c *Config) string { return filepath.Join(c.Dir, stoppedFile) }
+
+// beginReplay sets replayTo, unless the machine has all that was served.
+func (n *Node) beginReplay() error {
+	unapplied, note, err := n.lastUnapplied()
+	if err != nil {
+		return damaged(err)
+	}
+	path := stoppedPath(&n.config)
+	stopped, err := n.config.Disk.ReadFile(path)
+	if err == nil {
+		err = n.config.Disk.Remove(path)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("raft: consume %s: %w", path, err)
+	}
+	if string(stopped) != note {
+		n.replayTo.Store(unapplied)
+	}
+	return nil
+}
+
+// replaying reports whether the machine may be behind what this member served
+// before it was started.
+func (n *Node) replaying() bool { return n.progress.applied.Load() < n.replayTo.Load() }
+
+// endReplay is called when this member has applied a read index.
+func (n *Node) endReplay() {
+	if n.replayTo.Load() != 0 { // every read comes here, and a load is cheaper than a store
+		n.replayTo.Store(0)
+	}
+}
+
+// noteCleanStop writes stoppedFile if the next Open needs it. Nothing may be
+// applied any more.
+func (n *Node) noteCleanStop() error {
+	if n.replaying() || n.failed() != nil {
+		return nil
+	}
+	unapplied, note, err := n.lastUnapplied()
+	if err != nil || unapplied == 0 {
+		return err
+	}
+	return n.config.Disk.WriteFile(stoppedPath(&n.config), []byte(note))
+}
+
+// lastUnapplied returns the index of the last entry with commands that the
+// machine lacks, or zero. The note is the content of stoppedFile for this
+// machine and log. It differs if the machine loses entries after the stop.
+func (n *Node) lastUnapplied() (index uint64, note string, err error) {
+	applied := n.machine.AppliedIndex()
+	last, err := n.log.LastIndex()
+	if err != nil {
+		return 0, "", fmt.Errorf("raft: read log %s: %w", n.log.path, err)
+	}
+	for index := last; index > applied; index-- {
+		e, err := n.readEntry(index)
+		if err != nil {
+			return 0, "", err
+		}
+		if len(e.Commands) > 0 {
+			return index, fmt.Sprintf("applied %d, last command %d of term %d\n", applied, index, e.Term), nil
+		}
+	}
+	return 0, "", nil
+}
