@@ -7,6 +7,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -91,6 +92,16 @@ func TestKeep_OneForEachPeriod(t *testing.T) {
 	}
 	if surplus := (Keep{}).Surplus(all); len(surplus) != len(all)-1 {
 		t.Errorf("the newest goes, too: %v", surplus)
+	}
+}
+
+func TestKeep_HighestRevisionStays(t *testing.T) {
+	var all []Backup
+	for minute, revision := range []int64{5, 102, 102, 11, 11} {
+		all = append(all, Backup{Time: noon.Add(time.Duration(minute) * time.Minute), Revision: revision})
+	}
+	if got, want := (Keep{Hourly: 1}).Surplus(all), []Backup{all[0], all[1], all[3]}; !slices.Equal(got, want) {
+		t.Errorf("surplus %v, want %v", got, want)
 	}
 }
 

@@ -32,12 +32,18 @@ func ParseKeep(text string) (k Keep, err error) {
 	return k, nil
 }
 
-// Surplus returns the backups that need not be kept. They are sorted, the oldest first,
-// and the newest always stays.
+// Surplus returns the backups that need not be kept. They are sorted, the oldest first.
+// The newest always stays, and so does the one with the highest revision.
 func (k Keep) Surplus(all []Backup) []Backup {
 	stays := map[string]bool{}
 	if len(all) > 0 {
-		stays[all[len(all)-1].Name()] = true
+		highest := all[0]
+		for _, b := range all {
+			if b.Revision >= highest.Revision {
+				highest = b
+			}
+		}
+		stays[all[len(all)-1].Name()], stays[highest.Name()] = true, true
 	}
 	for _, class := range []struct {
 		count  int
