@@ -1336,9 +1336,11 @@ func (x *RecoverRequest) GetForceNewCluster() bool {
 type RecoverResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	MemberId      uint64                 `protobuf:"fixed64,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
-	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`       // of this member's data
-	Unconfirmed   uint64                 `protobuf:"varint,3,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // log entries that may not be committed; they will be applied
-	Removed       []*Member              `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`          // the other members of the old cluster
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                 // of this member's data
+	Unconfirmed   uint64                 `protobuf:"varint,3,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`           // log entries that may not be committed; they will be applied
+	Removed       []*Member              `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`                    // the other members of the old cluster
+	LastTerm      uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"` // of the last entry of this member's log
+	LastIndex     uint64                 `protobuf:"varint,6,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1399,6 +1401,20 @@ func (x *RecoverResponse) GetRemoved() []*Member {
 		return x.Removed
 	}
 	return nil
+}
+
+func (x *RecoverResponse) GetLastTerm() uint64 {
+	if x != nil {
+		return x.LastTerm
+	}
+	return 0
+}
+
+func (x *RecoverResponse) GetLastIndex() uint64 {
+	if x != nil {
+		return x.LastIndex
+	}
+	return 0
 }
 
 type ReloadRequest struct {
@@ -3638,11 +3654,18 @@ func (x *Certificate) GetSerial() string {
 type Raft struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// leader is 0 if none is known.
-	Leader        uint64 `protobuf:"fixed64,1,opt,name=leader,proto3" json:"leader,omitempty"`
-	Term          uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	Applied       uint64 `protobuf:"varint,3,opt,name=applied,proto3" json:"applied,omitempty"`
-	Commit        uint64 `protobuf:"varint,4,opt,name=commit,proto3" json:"commit,omitempty"`
-	Learner       bool   `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
+	Leader  uint64 `protobuf:"fixed64,1,opt,name=leader,proto3" json:"leader,omitempty"`
+	Term    uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	Applied uint64 `protobuf:"varint,3,opt,name=applied,proto3" json:"applied,omitempty"`
+	Commit  uint64 `protobuf:"varint,4,opt,name=commit,proto3" json:"commit,omitempty"`
+	Learner bool   `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
+	// The last entry of the log, committed or not; 0 if unknown. Of two logs, the
+	// one with the higher term is newer, and within a term the longer one.
+	LastTerm  uint64 `protobuf:"varint,6,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	LastIndex uint64 `protobuf:"varint,7,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	// replaying is true while the database may be older than what the member
+	// served before a crash.
+	Replaying     bool `protobuf:"varint,8,opt,name=replaying,proto3" json:"replaying,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3708,6 +3731,27 @@ func (x *Raft) GetCommit() uint64 {
 func (x *Raft) GetLearner() bool {
 	if x != nil {
 		return x.Learner
+	}
+	return false
+}
+
+func (x *Raft) GetLastTerm() uint64 {
+	if x != nil {
+		return x.LastTerm
+	}
+	return 0
+}
+
+func (x *Raft) GetLastIndex() uint64 {
+	if x != nil {
+		return x.LastIndex
+	}
+	return 0
+}
+
+func (x *Raft) GetReplaying() bool {
+	if x != nil {
+		return x.Replaying
 	}
 	return false
 }
@@ -6150,12 +6194,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x13LogOutAgentResponse\x12\x14\n" +
 	"\x05users\x18\x01 \x03(\tR\x05users\"<\n" +
 	"\x0eRecoverRequest\x12*\n" +
-	"\x11force_new_cluster\x18\x01 \x01(\bR\x0fforceNewCluster\"\x9e\x01\n" +
+	"\x11force_new_cluster\x18\x01 \x01(\bR\x0fforceNewCluster\"\xda\x01\n" +
 	"\x0fRecoverResponse\x12\x1b\n" +
 	"\tmember_id\x18\x01 \x01(\x06R\bmemberId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12 \n" +
 	"\vunconfirmed\x18\x03 \x01(\x04R\vunconfirmed\x120\n" +
-	"\aremoved\x18\x04 \x03(\v2\x16.cleat.admin.v1.MemberR\aremoved\"\x0f\n" +
+	"\aremoved\x18\x04 \x03(\v2\x16.cleat.admin.v1.MemberR\aremoved\x12\x1b\n" +
+	"\tlast_term\x18\x05 \x01(\x04R\blastTerm\x12\x1d\n" +
+	"\n" +
+	"last_index\x18\x06 \x01(\x04R\tlastIndex\"\x0f\n" +
 	"\rReloadRequest\"v\n" +
 	"\x0eReloadResponse\x121\n" +
 	"\achanged\x18\x01 \x03(\v2\x17.cleat.admin.v1.SettingR\achanged\x121\n" +
@@ -6325,13 +6372,17 @@ const file_admin_proto_rawDesc = "" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x129\n" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\tR\x06serial\"~\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xd8\x01\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
 	"\aapplied\x18\x03 \x01(\x04R\aapplied\x12\x16\n" +
 	"\x06commit\x18\x04 \x01(\x04R\x06commit\x12\x18\n" +
-	"\alearner\x18\x05 \x01(\bR\alearner\"\xa6\x01\n" +
+	"\alearner\x18\x05 \x01(\bR\alearner\x12\x1b\n" +
+	"\tlast_term\x18\x06 \x01(\x04R\blastTerm\x12\x1d\n" +
+	"\n" +
+	"last_index\x18\a \x01(\x04R\tlastIndex\x12\x1c\n" +
+	"\treplaying\x18\b \x01(\bR\treplaying\"\xa6\x01\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vsize_in_use\x18\x02 \x01(\x03R\tsizeInUse\x12\x1a\n" +

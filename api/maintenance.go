@@ -66,6 +66,9 @@ func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, 
 	if raft.Leader == 0 {
 		reply.Errors = append(reply.Errors, "etcdserver: no leader")
 	}
+	if raft.Replaying {
+		reply.Errors = append(reply.Errors, replayingText)
+	}
 	for _, a := range s.alarms() {
 		reply.Errors = append(reply.Errors, a.String())
 	}
@@ -133,7 +136,10 @@ func (s *Server) defragment(context.Context, call, *pb.DefragmentRequest) (any, 
 	return &pb.DefragmentResponse{}, nil
 }
 
-func (s *Server) hashKV(_ context.Context, _ call, r *pb.HashKVRequest) (any, error) {
+func (s *Server) hashKV(ctx context.Context, _ call, r *pb.HashKVRequest) (any, error) {
+	if err := s.awaitReplay(ctx); err != nil {
+		return nil, err
+	}
 	h, err := s.config.Machine.Store().HashKV(r.Revision)
 	if err != nil {
 		return nil, err
@@ -146,7 +152,10 @@ func (s *Server) hashKV(_ context.Context, _ call, r *pb.HashKVRequest) (any, er
 
 // hash serves tests that compare members. The members' files differ, so it
 // hashes their keys.
-func (s *Server) hash(context.Context, call, *pb.HashRequest) (any, error) {
+func (s *Server) hash(ctx context.Context, _ call, _ *pb.HashRequest) (any, error) {
+	if err := s.awaitReplay(ctx); err != nil {
+		return nil, err
+	}
 	start := time.Now()
 	h, err := s.config.Machine.Store().HashKV(0)
 	if err != nil {

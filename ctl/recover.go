@@ -17,12 +17,14 @@ func recoverCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "recover",
 		Usage: "Start a new cluster from this member when the quorum is lost for good",
-		Description: `Use this only if most members are lost for good. The member must be running and must
-have no leader; the command uses its Unix socket. The member becomes the only member
-of a new cluster and keeps all of its data.
+		Description: `Use this only if most members are lost for good. The member must be running; the
+command uses its Unix socket. It first tries for some seconds to commit an entry, and
+refuses if that succeeds. Otherwise the member becomes the only member of a new cluster
+and keeps all of its data.
 
-If several members are left, choose the one with the highest revision, which
-"cleatctl status" shows. Writes that only the other members have stored are lost.
+If several members are left, choose the one with the newest log, which "cleatctl status"
+shows: the highest term, then the highest index. The command refuses if it reaches a
+member with a newer log. Writes that only the other members have stored are lost.
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
 
@@ -68,6 +70,9 @@ func recoverMember(c *cli.Context) error {
 	}
 	return s.out.print(answer{json: form, simple: func(p *printer) {
 		p.linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())
+		if reply.GetLastIndex() > 0 {
+			p.linef("Its log ended at term %d, index %d", reply.GetLastTerm(), reply.GetLastIndex())
+		}
 		if n := reply.GetUnconfirmed(); n > 0 {
 			p.linef("The last %d log entries were applied without confirmation by a quorum", n)
 		}

@@ -23,8 +23,9 @@ func statusCommand() *cli.Command {
 		Name:  "status",
 		Usage: "Show the state of the cluster and what to do about problems",
 		Description: `Uses the Unix socket; this machine's member asks the others. REACHED shows whether a
-member answered, and BEHIND how many log entries it has not applied yet. An agent shows
-its cluster, its users, and the member to which each is connected.
+member answered, and BEHIND how many log entries it has not applied yet. Without a leader,
+LOG ENDS AT shows each member's last log entry, by which the member to recover is chosen.
+An agent shows its cluster, its users, and the member to which each is connected.
 
 The exit code is 1 if there is a fault: something that is broken or soon will be.
 Warnings can wait and do not change the exit code.
@@ -89,7 +90,11 @@ func (p *printer) memberTable(s *admin.StatusResponse) {
 		return
 	}
 	lines := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(lines, "MEMBER\tID\tROLE\tREACHED\tVERSION\tBEHIND\tDATABASE\tDISK FREE")
+	header, leaderless := "MEMBER\tID\tROLE\tREACHED\tVERSION\tBEHIND\tDATABASE\tDISK FREE", s.GetRaft().GetLeader() == 0
+	if leaderless {
+		header += "\tLOG ENDS AT"
+	}
+	fmt.Fprintln(lines, header)
 	for _, m := range s.GetMembers() {
 		row := []string{m.GetName(), fmt.Sprintf("%x", m.GetId()), cluster.Role(s, m)}
 		if own := m.GetStatus(); own == nil {
@@ -102,6 +107,9 @@ func (p *printer) memberTable(s *admin.StatusResponse) {
 			row = append(row, reached, own.GetVersion(), humanize.Comma(cluster.Lag(s, own)),
 				humanize.Bytes(uint64(own.GetDatabase().GetSize())), humanize.Bytes(own.GetSpace().GetFree()))
 		}
+		if leaderless {
+			row = append(row, logEnd(m.GetStatus().GetRaft()))
+		}
 		fmt.Fprintln(lines, strings.Join(row, "\t"))
 	}
 	_ = lines.Flush() // print reports a failure
@@ -113,10 +121,16 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 	p.linef("member        %s, ID %x, cluster %x", s.GetName(), s.GetMemberId(), s.GetClusterId())
 	p.linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
 	p.linef("raft          %s, term %d, applied %d of %d", raftRole(s), s.GetRaft().GetTerm(), s.GetRaft().GetApplied(), s.GetRaft().GetCommit())
+	if s.GetRaft().GetLastIndex() > 0 {
+		p.linef("log           ends at %s", logEnd(s.GetRaft()))
+	}
 	d := s.GetDatabase()
 	compacted := "never compacted"
 	if d.GetCompacted() >= 0 {
 		compacted = fmt.Sprintf("compacted up to %d", d.GetCompacted())
+	}
+	if s.GetRaft().GetReplaying() {
+		compacted += "; MAY BE OUTDATED: the log is not replayed yet"
 	}
 	p.linef("revision      %d, %s", d.GetRevision(), compacted)
 	if d.GetSource() != 0 {
@@ -162,6 +176,13 @@ func raftRole(s *admin.StatusResponse) string {
 		role = "learner"
 	}
 	return fmt.Sprintf("%s of %x", role, s.GetRaft().GetLeader())
+}
+
+func logEnd(r *admin.Raft) string {
+	if r.GetLastIndex() == 0 {
+		return "?"
+	}
+	return fmt.Sprintf("term %d, index %d", r.GetLastTerm(), r.GetLastIndex())
 }
 
 func diskSpace(s *admin.Space) string {

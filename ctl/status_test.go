@@ -66,6 +66,24 @@ func TestStatus_ListsMembersAndFailsOnAFault(t *testing.T) {
 	}
 }
 
+func TestStatus_ShowsTheLogsWithoutALeader(t *testing.T) {
+	s := threeMembers()
+	s.Raft = &admin.Raft{Term: 4, Applied: 11, LastTerm: 4, LastIndex: 121, Replaying: true}
+	s.Members[0].Status.Raft = s.Raft
+	s.Members[1].Status.Raft = &admin.Raft{Term: 4, Applied: 90, LastTerm: 3, LastIndex: 90}
+	s.Members[2].Status = nil
+	_, stdout, _ := cleatctl(t, "status", "--socket", (&fakeAdmin{status: s}).open(t))
+	for _, want := range []string{
+		"DISK FREE  LOG ENDS AT\n", "GB     term 4, index 121\n", "GB     term 3, index 90\n",
+		"log           ends at term 4, index 121\n", "; MAY BE OUTDATED: the log is not replayed yet\n",
+		"one (1) has not replayed its log",
+	} {
+		if !strings.Contains(stdout, want) {
+			t.Errorf("no %q in\n%s", want, stdout)
+		}
+	}
+}
+
 func TestStatus_DescribesThisMember(t *testing.T) {
 	now := time.Now()
 	o := &fakeAdmin{status: &admin.StatusResponse{

@@ -26,6 +26,7 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 	return adminserver.New(adminserver.Config{
 		Authority: d.pki,
 		Node:      d.node,
+		LogEnd:    d.node.LogEnd,
 		Store:     d.store,
 		Listeners: d.listenAddresses,
 		Disk:      d.diskStatus,

@@ -27,6 +27,11 @@ func (d *Daemon) snapshot(ctx context.Context) (api.Snapshot, error) {
 
 // takeSnapshot also returns the snapshot's revision.
 func (d *Daemon) takeSnapshot(ctx context.Context) (_ *pacedSnapshot, revision int64, err error) {
+	if d.node.Status().Replaying && !d.catchUp(ctx) && d.node.Status().Replaying {
+		return nil, 0, status.Errorf(codes.FailedPrecondition,
+			"cleat: this member has not replayed its log since a crash, so revision %d may be older than what it has served: "+
+				"use another member, or start those that are down; if most members are lost for good, run cleatctl recover first", d.store.Revision())
+	}
 	select {
 	case d.snapshotSlot <- struct{}{}:
 		defer func() { <-d.snapshotSlot }()
@@ -52,6 +57,18 @@ func (d *Daemon) takeSnapshot(ctx context.Context) (_ *pacedSnapshot, revision i
 		return nil, 0, err
 	}
 	return &pacedSnapshot{Snapshot: saved, pacer: pace}, revision, nil
+}
+
+// catchUpTimeout is shorter than the default timeout of etcdctl and cleatctl, so
+// that they show the reason of a refusal.
+const catchUpTimeout = 3 * time.Second
+
+// catchUp waits until this member has all that the cluster has committed. It
+// returns false if that takes too long, as it does without a quorum.
+func (d *Daemon) catchUp(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	return d.node.AwaitReadIndex(ctx) == nil
 }
 
 // Writing and sending a snapshot would take all cores from other requests. It

@@ -9,10 +9,13 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/backup"
@@ -131,6 +134,9 @@ func (d *Daemon) runBackups(ctx context.Context) error {
 				return store.List(ctx)
 			},
 			save: func(ctx context.Context) error {
+				if d.node.Status().Replaying { // not a failure; afterwards the backup may not be due any more
+					return d.node.AwaitReadIndex(ctx)
+				}
 				_, err := d.saveBackup(ctx, c, new(atomic.Int64), new(atomic.Int64))
 				return err
 			},
@@ -151,7 +157,7 @@ func (d *Daemon) noteBackupFailure(err error) {
 		d.backupFailure.Store(nil)
 		return
 	}
-	why := err.Error()
+	why := status.Convert(err).Message()
 	d.backupFailure.Store(&why)
 }
 
@@ -195,6 +201,9 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 	if err != nil {
 		return archive.Backup{}, err
 	}
+	if err := d.checkNotBehindBackups(ctx, store); err != nil {
+		return archive.Backup{}, err
+	}
 	began := time.Now()
 	snapshot, revision, err := d.takeSnapshot(ctx)
 	if err != nil {
@@ -214,6 +223,27 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 	deleted, err := archive.Prune(ctx, store, keep)
 	d.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err
+}
+
+// checkNotBehindBackups refuses a backup that would have a later time but a lower
+// revision than an existing one, because a restore takes the latest. That happens
+// to a member that is cut off from others with which it shares the store. If a
+// quorum confirms the lower revision, the cluster itself was set back, and its
+// backups continue.
+func (d *Daemon) checkNotBehindBackups(ctx context.Context, store archive.Store) error {
+	all, _ := store.List(ctx) // Save or Prune reports the failure, with advice
+	for _, b := range slices.Backward(all) {
+		if b.Revision <= d.store.Revision() {
+			continue
+		}
+		if d.catchUp(ctx) {
+			return nil
+		}
+		return status.Errorf(codes.FailedPrecondition,
+			"cleat: this member is at revision %d, behind the backup %s, and cannot catch up: use another member, or start those that are down",
+			d.store.Revision(), b.Name())
+	}
+	return nil
 }
 
 // fetchBackup opens a backup. It fetches one from a bucket into the data directory, as

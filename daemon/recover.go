@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
@@ -25,6 +26,7 @@ import (
 type RecoverResult struct {
 	Cluster, Member uint64 // IDs of the new cluster and of its only member
 	Revision        int64
+	Log             raft.LogEnd    // of the old cluster; zero if an interrupted recovery had applied it
 	Unconfirmed     uint64         // applied entries that were not known to be committed
 	Removed         []state.Member // the members of the old cluster except this one
 }
@@ -56,6 +58,23 @@ func Recover(o Options) (r RecoverResult, err error) {
 		return r, d.adviseToRepeat(err)
 	}
 	return recovered, nil
+}
+
+// ReadLogEnd returns the end of a stopped member's log, by which the member to
+// recover is chosen. It leaves the member as it is.
+func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
+	dir := &dataDir{path: o.Config.DataDir}
+	if _, err := os.Stat(filepath.Join(dir.path, "member.json")); err != nil {
+		return raft.LogEnd{}, err
+	}
+	if dir.lock, err = lockFile(filepath.Join(dir.path, "LOCK")); err != nil {
+		return raft.LogEnd{}, err
+	}
+	defer func() { err = errors.Join(err, dir.Close()) }()
+	if err := dir.load(o.Config.RaftLog); err != nil {
+		return raft.LogEnd{}, err
+	}
+	return raft.ReadLogEnd(raft.Config{Dir: filepath.Join(dir.path, "raft"), Member: dir.memberID(), LogStore: o.Config.RaftLog, Logger: o.Logger})
 }
 
 // recoverDir recovers the member while only its data directory is open.
@@ -92,6 +111,7 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 	done, err := raft.Recover(raft.Config{
 		Dir: filepath.Join(d.dir.path, "raft"), Member: r.Member, LogStore: d.config().RaftLog, Logger: d.log,
 	}, recorder, state.RecoverCommand(r.Cluster, r.Member))
+	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
 	for _, m := range recorder.members {
 		if m.ID != r.Member {
@@ -139,16 +159,33 @@ func (d *dataDir) setCluster(cluster uint64) error {
 
 // recoverRunning recovers a running member that has lost its quorum. When it
 // returns, the member restarts as a new cluster.
-func (d *Daemon) recoverRunning(_ context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
 	if !r.ForceNewCluster {
 		return nil, status.Error(codes.InvalidArgument, "a recovery loses writes that this member has not received: it must be forced")
 	}
-	s := d.node.Status()
-	if s.Leader != 0 {
-		return nil, status.Errorf(codes.FailedPrecondition,
-			"the cluster has a leader, member %s, and needs no recovery; remove lost members with cleatctl member remove", hexID(s.Leader))
+	commits, err := d.canCommit(ctx)
+	if err != nil {
+		return nil, err
 	}
-	reply := &admin.RecoverResponse{MemberId: d.dir.memberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last)}
+	s := d.node.Status()
+	if commits {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexID(s.Leader))
+	}
+	end, err := d.node.LogEnd()
+	if err != nil {
+		return nil, err
+	}
+	if err := checkNewestLog(end, d.memberStatuses(ctx, nil)); err != nil {
+		return nil, err
+	}
+	if err := ctx.Err(); err != nil { // the checks above were cut short
+		return nil, status.FromContextError(err).Err()
+	}
+	reply := &admin.RecoverResponse{
+		MemberId: d.dir.memberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
+		LastTerm: end.Term, LastIndex: end.Index,
+	}
 	for _, m := range d.machine.Members() {
 		if m.ID != d.dir.memberID() {
 			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: m.Learner})
@@ -161,4 +198,56 @@ func (d *Daemon) recoverRunning(_ context.Context, r *admin.RecoverRequest) (*ad
 	default:
 		return nil, status.Error(codes.Aborted, "this member is already restarting")
 	}
+}
+
+// canCommit reports whether the cluster commits an entry in the time that a write
+// may take, which includes an election. A leader alone does not prove that: its
+// followers may vote and yet be unable to append. The command changes nothing.
+func (d *Daemon) canCommit(ctx context.Context) (bool, error) {
+	timeout := d.config().RequestTimeout()
+	if end, bounded := ctx.Deadline(); bounded {
+		timeout = min(timeout, time.Until(end)/2)
+	}
+	probe, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	before := d.node.Status().Commit
+	for {
+		_, err := d.node.Propose(probe, state.FormCommand(d.dir.clusterID()))
+		switch {
+		case err == nil, d.node.Status().Commit > before: // this member may be slow to apply
+			return true, nil
+		case errors.Is(err, raft.ErrStopped):
+			return false, status.Error(codes.Aborted, "this member is stopping")
+		}
+		select {
+		case <-probe.Done():
+			return false, nil
+		case <-time.After(d.config().ElectionTimeout):
+		}
+	}
+}
+
+// checkNewestLog refuses a recovery from a log that ends at own if another member
+// has a newer one. A member that does not report its log has at least what it has
+// applied.
+func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
+	var best *admin.MemberStatus
+	var newest raft.LogEnd
+	for _, m := range members {
+		r := m.GetStatus().GetRaft()
+		end := raft.LogEnd{Term: r.GetLastTerm(), Index: r.GetLastIndex()}
+		if end.Index == 0 {
+			end = raft.LogEnd{Term: own.Term, Index: r.GetApplied()}
+		}
+		if end.Compare(own) > 0 && end.Compare(newest) > 0 {
+			best, newest = m, end
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"member %s (%s) has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
+			"recover that member, or stop it to recover this one and lose the difference",
+		best.Name, hexID(best.Id), newest.Term, newest.Index, own.Term, own.Index)
 }

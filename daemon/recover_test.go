@@ -8,15 +8,21 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // goesOn checks that a recovered member is a new cluster with its data, which
@@ -198,4 +204,100 @@ func copyOptions(t *testing.T, o Options) Options {
 		t.Fatal(err)
 	}
 	return next
+}
+
+// The member that has crashed has the newer log, and no higher revision.
+func TestRecover_ChoosesTheNewestLog(t *testing.T) {
+	members := startThree(t)
+	cluster := members[0].d.dir.clusterID()
+	fourth := startMember(t, advertisedOptions(t, "four")) // two of four are no quorum
+	fourth.join(members[0].invite(&admin.InviteRequest{}))
+	fourth.awaitVoter()
+	if err := errors.Join(fourth.put("k", 10), fourth.shutdown()); err != nil {
+		t.Fatal(err)
+	}
+	served := crashAfterPuts(t, members, 5)
+	older, olderErr := ReadLogEnd(fourth.restartOptions())
+	newer, newerErr := ReadLogEnd(members[0].restartOptions())
+	if err := errors.Join(olderErr, newerErr); err != nil || newer.Compare(older) <= 0 {
+		t.Fatalf("the stopped members' logs end at %+v and %+v: %v", older, newer, err)
+	}
+
+	one, fourth := startMember(t, members[0].restartOptions()), startMember(t, fourth.restartOptions())
+	_, err := fourth.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "member one") {
+		t.Fatalf("recover the member with the older log: %v", err)
+	}
+	r, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
+	if err != nil || r.LastTerm != newer.Term || r.LastIndex != newer.Index {
+		t.Fatalf("recover: %v, %v, want %+v", r, err, newer)
+	}
+	one.goesOn(cluster)
+	if r, err := one.client.Get(testContext(t), "4"); err != nil || len(r.Kvs) != 1 || r.Kvs[0].ModRevision != served {
+		t.Errorf("the last write: %v, %v", r, err)
+	}
+}
+
+func TestCheckNewestLog_ComparesTermThenIndex(t *testing.T) {
+	for name, c := range map[string]struct {
+		other   *admin.Raft
+		refused bool
+	}{
+		"unreachable":                  {nil, false},
+		"equal":                        {&admin.Raft{LastTerm: 3, LastIndex: 10}, false},
+		"longer in an older term":      {&admin.Raft{LastTerm: 2, LastIndex: 99}, false},
+		"longer":                       {&admin.Raft{LastTerm: 3, LastIndex: 11}, true},
+		"shorter in a newer term":      {&admin.Raft{LastTerm: 4, LastIndex: 9}, true},
+		"an older version, behind":     {&admin.Raft{Term: 9, Applied: 10}, false},
+		"an older version, far beyond": {&admin.Raft{Applied: 11}, true},
+	} {
+		err := checkNewestLog(raft.LogEnd{Term: 3, Index: 10}, []*admin.MemberStatus{{Status: &admin.StatusResponse{Raft: c.other}}})
+		if (err != nil) != c.refused {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// hangingDisk blocks the writes of the raft log while its lock is held.
+type hangingDisk struct {
+	logstore.Disk
+	hang *sync.RWMutex
+}
+
+func (d hangingDisk) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	f, err := d.Disk.Create(dir, name, size)
+	return hangingFile{f, d.hang}, err
+}
+
+type hangingFile struct {
+	types.WritableFile
+	hang *sync.RWMutex
+}
+
+func (f hangingFile) Sync() error {
+	f.hang.RLock()
+	defer f.hang.RUnlock()
+	return f.WritableFile.Sync()
+}
+
+// The follower responds to heartbeats, but appends nothing.
+func TestRecover_LeaderThatCannotCommit(t *testing.T) {
+	var hang sync.RWMutex
+	o := advertisedOptions(t, "two")
+	o.faults.raft = func(c *raft.Config) { c.Disk = hangingDisk{new(logstore.OS), &hang} }
+	o.Config.ElectionTimeout = time.Minute // it never becomes the leader
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, o)
+	cluster := one.d.dir.clusterID()
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	if err := one.put("k", 10); err != nil {
+		t.Fatal(err)
+	}
+	hang.Lock()
+	defer hang.Unlock()
+	testprocess.Eventually(t, "the recovery is accepted", func() error { // an entry may have been in flight
+		_, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
+		return err
+	})
+	one.goesOn(cluster)
 }

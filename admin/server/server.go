@@ -46,7 +46,11 @@ type Config struct {
 	Quota     func() int64          // storage quota in bytes; 0: none
 	Source    func() uint64         // the cluster that this one follows; 0: none
 	Alarms    func() []*admin.Alarm // the raised alarms
-	Refused   func() []*admin.RefusedIncarnation
+
+	// LogEnd returns the end of the raft log. If nil, it is unknown.
+	LogEnd func() (raft.LogEnd, error)
+
+	Refused func() []*admin.RefusedIncarnation
 	// BackupFailure returns why the last backup failed, or nothing.
 	BackupFailure func() string
 	Metrics       prometheus.Gatherer

@@ -48,6 +48,7 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 		Certificates: certificates(c.Authority),
 		Raft: &admin.Raft{
 			Leader: agreed.Leader, Term: agreed.Term, Applied: agreed.Applied, Commit: agreed.Commit, Learner: agreed.Learner,
+			Replaying: agreed.Replaying,
 		},
 		Database: &admin.Database{
 			Size: total, SizeInUse: inUse, Revision: c.Store.Revision(), Compacted: c.Store.Compacted(), Quota: c.quotaBytes(),
@@ -60,6 +61,10 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 	}
 	if step := c.Authority.RotationStep(); step != "" {
 		own.Rotation = string(step)
+	}
+	if c.LogEnd != nil {
+		end, _ := c.LogEnd() // zero means unknown, and the rest of the status is still of use
+		own.Raft.LastTerm, own.Raft.LastIndex = end.Term, end.Index
 	}
 	if c.Source != nil {
 		own.Database.Source = c.Source()

@@ -100,6 +100,10 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	if lag := cluster.Lag(s, own); lag > maxLag {
 		f.add(Warning, "lag", "if it does not catch up, its disk or network is too slow: run cleatctl doctor on its machine", "%s is %s log entries behind", name, humanize.Comma(lag))
 	}
+	if own.GetRaft().GetReplaying() {
+		f.add(Warning, "replay", "it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",
+			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
+	}
 	f.space(name, own)
 	if why := own.GetBackupFailure(); why != "" {
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)

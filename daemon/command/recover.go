@@ -24,10 +24,13 @@ func (b Build) recoverCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `A cluster that has permanently lost its majority accepts no writes any more. This
 command turns one of the remaining members, which must be stopped, into the only
-member of a new cluster with all of its data. Choose the member with the highest
-revision: cleatctl status shows it. Writes that this member had not received are
-lost. The new cluster refuses the old members: empty their data directories and
-invite them again.
+member of a new cluster with all of its data. Writes that this member had not
+received are lost. The new cluster refuses the old members: empty their data
+directories and invite them again.
+
+Choose the member with the newest log: the highest term, and within that term the
+highest index. Without --force-new-cluster the command shows both and changes
+nothing; cleatctl status shows them for running members.
 
 Example:
   systemctl stop cleatd; cleatd recover --force-new-cluster; systemctl start cleatd`,
@@ -45,14 +48,15 @@ func (b Build) recoverMember(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if !c.Bool(forceFlag) {
-		return fmt.Errorf("%w: recover turns the member in %s into a new cluster, and writes that it has not received are lost; "+
-			"if the majority is permanently lost, confirm with --%s", daemon.ErrConfig, config.DataDir, forceFlag)
-	}
-	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
 	level := new(slog.LevelVar)
 	level.Set(max(config.LogLevel, slog.LevelError))
-	r, err := daemon.Recover(daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version})
+	o := daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version}
+	if !c.Bool(forceFlag) {
+		return fmt.Errorf("%w: recover turns the member in %s into a new cluster, and writes that it has not received are lost; "+
+			"%s; if the majority is permanently lost, confirm with --%s", daemon.ErrConfig, config.DataDir, describeLog(o), forceFlag)
+	}
+	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
+	r, err := daemon.Recover(o)
 	if err != nil {
 		return err
 	}
@@ -60,8 +64,20 @@ func (b Build) recoverMember(c *cli.Context) error {
 	return nil
 }
 
+// describeLog returns what an operator compares between stopped members.
+func describeLog(o daemon.Options) string {
+	end, err := daemon.ReadLogEnd(o)
+	if err != nil {
+		return fmt.Sprintf("its log cannot be read (%v)", err)
+	}
+	return fmt.Sprintf("its log ends at term %d, index %d: choose the member with the highest term, then the highest index", end.Term, end.Index)
+}
+
 func printRecovered(w io.Writer, r daemon.RecoverResult) {
 	fmt.Fprintf(w, "Member %016x is now the only member of the new cluster %016x, at revision %d. Start it.\n", r.Member, r.Cluster, r.Revision)
+	if r.Log.Index > 0 {
+		fmt.Fprintf(w, "Its log ended at term %d, index %d.\n", r.Log.Term, r.Log.Index)
+	}
 	if r.Unconfirmed > 0 {
 		fmt.Fprintf(w, "It applied the last %d entries of its log, which may not have been committed.\n", r.Unconfirmed)
 	}

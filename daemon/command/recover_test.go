@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
 func TestPrintRecovered_NamesPossibleLoss(t *testing.T) {
 	const want = `Member 0000000000000abc is now the only member of the new cluster 0000000000000def, at revision 7. Start it.
+Its log ended at term 3, index 9.
 It applied the last 2 entries of its log, which may not have been committed.
 Writes that it had not received are lost. These members are no longer part of the cluster;
 empty their data directories before they join again:
@@ -20,7 +22,7 @@ empty their data directories before they join again:
 `
 	output := new(strings.Builder)
 	printRecovered(output, daemon.RecoverResult{
-		Cluster: 0xdef, Member: 0xabc, Revision: 7, Unconfirmed: 2,
+		Cluster: 0xdef, Member: 0xabc, Revision: 7, Unconfirmed: 2, Log: raft.LogEnd{Term: 3, Index: 9},
 		Removed: []state.Member{{ID: 1, Name: "one"}, {ID: 2, Name: "two"}},
 	})
 	if output.String() != want {

@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const replayingText = "cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; " +
+	"it needs a quorum: use another member, or start those that are down"
+
+// errReplaying is Unavailable, so that clients try another member.
+var errReplaying = status.Error(codes.Unavailable, replayingText)
+
+// replayTimeout is how long a request waits for the replay. It is short, because
+// the client may know a member that can respond.
+const replayTimeout = time.Second
+
+// awaitReplay returns nil once the local state includes everything that this
+// member served before it was started. Requests that read the state without a
+// read index call it first.
+func (s *Server) awaitReplay(ctx context.Context) error {
+	if !s.config.Node.Status().Replaying {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
+	defer cancel()
+	if s.config.Node.AwaitReadIndex(ctx) != nil && s.config.Node.Status().Replaying {
+		return errReplaying
+	}
+	return nil
+}
