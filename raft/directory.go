@@ -16,7 +16,7 @@ import (
 // The directory:
 //
 //	stable.db          term and vote (vote_store.go)
-//	wal/ or log.db     the log, by raft-wal or raft-boltdb (package logstore)
+//	wal/ or log.db     the log, by raft-wal or in a bolt file (package logstore)
 //	labels/*.label     the snapshot (snapshot.go)
 //	installing         the checkpoint that is being installed (checkpoint_install.go)
 //	installed          the checkpoint after which the log is still empty
@@ -109,7 +109,7 @@ func checkConsistency(c *Config, log *raftLog, stable *voteStore, snapshots *sna
 	if err := t.check(c, log.path); err != nil {
 		return err
 	}
-	return verifyEntries(log, t)
+	return logstore.CatchPanic(func() error { return verifyEntries(log, t) }) // raft-wal's decoder may panic
 }
 
 // check compares the indexes. Each case would lose data without an error.

@@ -200,7 +200,7 @@ func TestLog_NamesTheSegmentThatCannotBeCreated(t *testing.T) {
 	}
 }
 
-// The last write is torn at random places. The entry is lost, and the log ends
+// The last write is torn at random sectors. The entry is lost, and the log ends
 // before it.
 func TestLog_DropsATornWrite(t *testing.T) {
 	dir := t.TempDir()
@@ -212,7 +212,7 @@ func TestLog_DropsATornWrite(t *testing.T) {
 	segment := segmentOf(t, dir)
 	before := read(t, segment)
 	m = open(t, dir)
-	m.write(t, "line 20 "+strings.Repeat("x", 500))
+	m.write(t, "line 20 "+strings.Repeat("x", 3000))
 	m.stop(t)
 	after := read(t, segment)
 
@@ -223,7 +223,7 @@ func TestLog_DropsATornWrite(t *testing.T) {
 	to := len(bytes.TrimRight(after, "\x00"))
 	chance := rand.New(rand.NewPCG(1, 2))
 	for range 12 {
-		cut := from + chance.IntN(to-from)
+		cut := max(from, (from+chance.IntN(to-from))&^511)
 		overwrite(t, segment, from, append(bytes.Clone(after[from:cut]), make([]byte, 4<<10+to-cut)...))
 		m := open(t, dir)
 		m.sync(t)

@@ -104,6 +104,27 @@ func (f *dataFile) Sync() error {
 	return nil
 }
 
+// dataEnd returns an offset after which the file has only holes. Reading those would
+// fill the page cache with large folios.
+func (f *dataFile) dataEnd() int64 {
+	end := f.size
+	_ = f.raw.Control(func(fd uintptr) { // after any error the whole file is read
+		for hole := int64(0); ; {
+			data, err := unix.Seek(int(fd), hole, unix.SEEK_DATA)
+			if err == unix.ENXIO {
+				end = hole
+			}
+			if err == nil {
+				hole, err = unix.Seek(int(fd), data, unix.SEEK_HOLE)
+			}
+			if err != nil || hole <= data {
+				return
+			}
+		}
+	})
+	return end
+}
+
 func datasync(fd int) error {
 	for {
 		if err := unix.Fdatasync(fd); err != unix.EINTR {

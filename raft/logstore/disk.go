@@ -8,7 +8,6 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/types"
 
 	"github.com/cleatd/cleat/internal/durable"
@@ -86,6 +85,12 @@ func (*OS) Remove(path string) error { return durable.Remove(path) }
 
 func (*OS) SyncDir(path string) error { return durable.SyncDir(path) }
 
-func (*OS) OpenStable(path string) (StableStore, error) { return OpenBolt(path) }
+func (*OS) OpenStable(path string) (StableStore, error) {
+	s, err := openBoltStore(path)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
 
-func (*OS) NewMetaStore() types.MetaStore { return &metadb.BoltMetaDB{} }
+func (*OS) NewMetaStore() types.MetaStore { return new(boltMeta) }

@@ -3,13 +3,14 @@
 // Package logstore opens the files in which package raft keeps its log, its
 // term and its vote.
 //
-//	raft → Open     → raft-wal (wal.go) or raft-boltdb → segments or one bolt file
-//	     → OpenBolt → raft-boltdb                      → term and vote
+//	raft → Open       → raft-wal (wal.go) or bbolt (bolt.go) → segments or one bolt file
+//	     → OpenStable → bbolt                                → term and vote
 //
 // The invariant: an entry whose write returned nil is on the disk, and is read
 // again after any crash. Both libraries break it in places, or stop the process
 // instead of returning an error. This package corrects that, with the reason
-// beside each correction. Package raft adds the checksums, and stops the member
+// beside each correction. A corrupt file is refused and left as it is (segment.go,
+// boltfile.go). Package raft adds the checksums of entries, and stops the member
 // after a failed write.
 package logstore
 
@@ -55,37 +56,43 @@ func Open(o Options) (Store, error) {
 	if o.Disk == nil {
 		o.Disk = new(OS)
 	}
-	if o.Kind == BoltDB {
-		return OpenBolt(o.Path)
+	if o.Kind != BoltDB {
+		return openWAL(o)
 	}
-	return openWAL(o)
+	s, err := openBoltStore(o.Path)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
 }
 
 // lockTimeout is how long another process may hold a bolt file.
 const lockTimeout = time.Second
 
-// OpenBolt opens a bolt file, which can hold a log as well as term and vote.
+// OpenBolt opens a bolt file with raft-boltdb, as older versions do: it neither
+// verifies nor writes the file's checksum. [Open] and [OS.OpenStable] do both.
 func OpenBolt(path string) (*raftboltdb.BoltStore, error) {
 	var s *raftboltdb.BoltStore
 	err := CatchPanic(func() (err error) {
-		s, err = raftboltdb.New(raftboltdb.Options{
-			Path: path,
-			BoltOptions: &bbolt.Options{
-				Timeout:        lockTimeout,
-				FreelistType:   bbolt.FreelistMapType,
-				NoFreelistSync: true,
-			},
-			MsgpackUseNewTimeFormat: true,
-		})
+		s, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions(), MsgpackUseNewTimeFormat: true})
 		return err
 	})
-	if errors.Is(err, bbolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("open %s: in use by another process, which must be stopped first: %w", path, err)
+	return s, openError(path, err)
+}
+
+func boltOptions() *bbolt.Options {
+	return &bbolt.Options{Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoFreelistSync: true}
+}
+
+// openError names the bolt file that could not be opened.
+func openError(path string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, bbolterrors.ErrTimeout):
+		return fmt.Errorf("open %s: in use by another process, which must be stopped first: %w", path, err)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("open %s: %w", path, err)
-	}
-	return s, nil
+	return fmt.Errorf("open %s: %w", path, err)
 }
 
 // CatchPanic returns a panic of do as an error, and so a read beyond the end of

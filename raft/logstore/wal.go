@@ -34,7 +34,7 @@ func openWAL(o Options) (Store, error) {
 		return nil, fmt.Errorf("make raft log: %w", err)
 	}
 	w := &walStore{meta: o.Disk.NewMetaStore(), rotation: &rotation{}}
-	files := segmentFiles{segment.NewFiler(o.Path, o.Disk), o.Disk, o.Path, w.rotation}
+	files := segmentFiles{segment.NewFiler(o.Path, tailDisk{o.Disk}), o.Disk, o.Path, w.rotation}
 	err := CatchPanic(func() (err error) {
 		w.WAL, err = wal.Open(o.Path,
 			wal.WithLogger(o.Logger),
@@ -198,7 +198,7 @@ func (s segmentFiles) Open(info types.SegmentInfo) (types.SegmentReader, error) 
 // the index that it needs to read one, so its entries are found by reading all
 // of it, as in the segment that is still written to.
 func (s segmentFiles) openTruncated(info types.SegmentInfo) (types.SegmentReader, error) {
-	w, err := s.Filer.RecoverTail(info)
+	w, err := segment.NewFiler(s.path, s.disk).RecoverTail(info) // not as a tail: its last entry is known
 	if err != nil {
 		return nil, s.named(info, err)
 	}
@@ -260,7 +260,26 @@ func (m metaStore) Load(dir string) (state types.PersistentState, err error) {
 	if err != nil {
 		return state, fmt.Errorf("%s: %w", filepath.Join(dir, metadb.FileName), err)
 	}
+	if err := m.checkComplete(state); err != nil {
+		return state, err
+	}
 	return m.finishRotation(state)
+}
+
+// checkComplete refuses a list that is older than the segments: raft-wal would
+// delete those that it lacks. A segment is listed before it is created.
+func (m metaStore) checkComplete(state types.PersistentState) error {
+	segments, err := m.files.List()
+	if err != nil {
+		return err
+	}
+	for id, base := range segments {
+		if id >= state.NextSegmentID {
+			return fmt.Errorf("%s has lost writes: it does not know the segment %s",
+				filepath.Join(m.path, metadb.FileName), segment.FileName(types.SegmentInfo{ID: id, BaseIndex: base}))
+		}
+	}
+	return nil
 }
 
 // finishRotation finishes a rotation that a crash interrupted.
@@ -268,12 +287,11 @@ func (m metaStore) Load(dir string) (state types.PersistentState, err error) {
 // When a segment is full raft-wal writes its index with the last entries, and
 // adds the next segment to the list a moment later. After a crash in between it
 // opens the full segment as the one to write to, and then refuses every write,
-// now and after each restart, because the segment is sealed. It takes for
-// sealed even a segment whose last write, with the index, is torn.
+// now and after each restart, because the segment is sealed.
 //
-// So the next segment is listed here, before raft-wal looks. The index may be
-// torn, so it is not used: see openTruncated. A full segment is larger than its
-// limit; smaller ones need not be read.
+// So the next segment is listed here, before raft-wal looks. The full one is read
+// without its index: see openTruncated. A full segment is larger than its limit;
+// smaller ones need not be read.
 func (m metaStore) finishRotation(state types.PersistentState) (types.PersistentState, error) {
 	if len(state.Segments) == 0 {
 		return state, nil
@@ -288,11 +306,8 @@ func (m metaStore) finishRotation(state types.PersistentState) (types.Persistent
 		return state, err
 	}
 	sealed, last, err := m.files.sealed(*current)
-	switch {
-	case err != nil || !sealed:
+	if err != nil || !sealed {
 		return state, err
-	case last < current.BaseIndex: // not even its first write is whole
-		return state, m.files.disk.Remove(path)
 	}
 	now := time.Now()
 	current.SealTime, current.MaxIndex, current.IndexStart = now, last, 0

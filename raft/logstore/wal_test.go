@@ -233,7 +233,7 @@ func TestClose_BesideReads(t *testing.T) {
 	}
 }
 
-// tearEnd damages the end of the last write, which contains the segment's
+// tearEnd undoes the last sector of the last write, which contains the segment's
 // index.
 func tearEnd(t *testing.T, file string) {
 	t.Helper()
@@ -241,7 +241,7 @@ func tearEnd(t *testing.T, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	data[len(data)-20] ^= 0xff
+	clear(data[(len(data)-1)/sectorBytes*sectorBytes:])
 	if err := os.WriteFile(file, data, 0o600); err != nil {
 		t.Fatal(err)
 	}

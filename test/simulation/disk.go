@@ -275,8 +275,8 @@ func (f *file) WriteAt(b []byte, offset int64) (int, error) {
 		f.data = append(f.data, make([]byte, end-len(f.data))...)
 	}
 	for done := 0; done < len(b); { // a crash may tear a write between two sectors
-		n := min(len(b)-done, sectorBytes)
 		at := int(offset) + done
+		n := min(len(b)-done, sectorBytes-at%sectorBytes)
 		f.undo = append(f.undo, write{offset: at, old: slices.Clone(f.data[at : at+n])})
 		copy(f.data[at:], b[done:done+n])
 		done += n

@@ -1,0 +1,191 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+var everyBit = flag.Bool("every-bit", false, "flip each bit of each byte of the raft directory, unused ones included")
+
+// The state has applied nothing, so it cannot tell that entries are missing.
+func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
+	for _, kind := range logStores {
+		t.Run(kind, func(t *testing.T) {
+			d := smallDirectory(t, kind)
+			want, err := d.content()
+			if err != nil {
+				t.Fatal(err)
+			}
+			for path, data := range d.files(t) {
+				if kind != logStores[0] && path != logPath(&d.config) && !*everyBit {
+					continue // the other files are the same with both stores
+				}
+				flips, refused := 0, 0
+				for _, bit := range bitsToFlip(data) {
+					flips++
+					if d.refusesFlip(t, path, data, bit, want) {
+						refused++
+					}
+				}
+				t.Logf("%s: %d of %d flips refused", filepath.Base(path), refused, flips)
+			}
+		})
+	}
+}
+
+// bitsToFlip returns one bit of each byte, except in the long runs of zeros that
+// fill pages and segments.
+func bitsToFlip(data []byte) (bits []int) {
+	for at := range data {
+		near := data[max(at-12, 0):min(at+12, len(data))]
+		for bit := range 8 {
+			if *everyBit || bit == (at+at/8)%8 && len(bytes.Trim(near, "\x00")) > 0 {
+				bits = append(bits, 8*at+bit)
+			}
+		}
+	}
+	return bits
+}
+
+// storedDirectory is the raft directory of a stopped member.
+type storedDirectory struct {
+	config  Config
+	machine Machine
+}
+
+// smallDirectory has a vote, a log whose end was replaced, and a snapshot.
+func smallDirectory(t *testing.T, kind string) *storedDirectory {
+	t.Helper()
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := t.TempDir()
+	check(os.WriteFile(machinePath(dir), []byte(`{"Index": 1}`), 0o600))
+	machine, err := openTestMachine(machinePath(dir))
+	check(err)
+	d := &storedDirectory{config(dir), machine}
+	d.config.LogStore, d.config.SegmentBytes = kind, 4096
+	empty, err := openTestMachine(machinePath(t.TempDir()))
+	check(err, d.config.complete())
+	n := newNode(d.config, empty)
+	votes, err := n.openFiles()
+	check(err)
+	write := func(term uint64, indexes ...uint64) {
+		var logs []*hraft.Log
+		for _, index := range indexes {
+			logs = append(logs, &hraft.Log{Index: index, Term: term, Type: hraft.LogNoop, Data: fmt.Appendf(nil, "entry %d", index)})
+		}
+		check(n.log.StoreLogs(logs))
+	}
+	write(1, 1)
+	write(1, 2, 3)
+	check(n.log.DeleteRange(3, 3))
+	write(2, 3)
+	write(2, 4, 5)
+	write(2, 6)
+	check(n.snapshots.write(newSnapshotMeta(1, 1, hraft.Configuration{}, 0)))
+	check(votes.SetUint64(keyTerm, 3), votes.SetUint64(keyVoteTerm, 3), votes.Set(keyVoteCandidate, []byte("candidate")), n.closeFiles())
+	return d
+}
+
+func (d *storedDirectory) files(t *testing.T) map[string][]byte {
+	t.Helper()
+	files := map[string][]byte{}
+	err := filepath.WalkDir(d.config.Dir, func(path string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() {
+			files[path] = read(t, path)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+// content opens the directory as a start does, and describes what a member must
+// not lose.
+func (d *storedDirectory) content() (_ string, err error) {
+	n := newNode(d.config, d.machine)
+	defer func() { err = errors.Join(err, n.closeFiles()) }()
+	votes, err := n.openFiles()
+	if err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	for _, key := range [][]byte{keyTerm, keyVoteTerm, keyVoteCandidate, keyMember} {
+		value, err := votes.Get(key)
+		fmt.Fprintf(&b, "%s: %x %v\n", key, value, err)
+	}
+	snapshots, err := n.snapshots.List()
+	for _, s := range snapshots {
+		fmt.Fprintf(&b, "snapshot: %+v\n", *s)
+	}
+	first, firstErr := n.log.FirstIndex()
+	last, lastErr := n.log.LastIndex()
+	fmt.Fprintln(&b, "log:", first, last, errors.Join(err, firstErr, lastErr))
+	for index := d.machine.AppliedIndex() + 1; index <= last; index++ {
+		var l hraft.Log
+		err := n.log.GetLog(index, &l)
+		fmt.Fprintf(&b, "entry %d: %d %v %q %v\n", l.Index, l.Term, l.Type, l.Data, err)
+	}
+	return b.String(), nil
+}
+
+// refusesFlip opens the directory with one bit flipped in a file with the data.
+func (d *storedDirectory) refusesFlip(t *testing.T, path string, data []byte, bit int, want string) bool {
+	t.Helper()
+	flip := func() {
+		data[bit/8] ^= 1 << (bit % 8)
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		if err == nil {
+			_, err = f.WriteAt(data, 0)
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	flip()
+	defer flip()
+	got, err := d.content()
+	switch where := fmt.Sprintf("bit %d of byte %d of %s", bit%8, bit/8, path); {
+	case err == nil && got != want:
+		t.Fatalf("%s: the member starts with\n%swant\n%s", where, got, want)
+	case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrFormat):
+		t.Fatalf("%s: %v is not ErrDamaged", where, err)
+	case err != nil && !bytes.Equal(read(t, path), data):
+		t.Fatalf("%s: the refused file was changed", where)
+	}
+	return err != nil
+}
+
+func TestDirectory_RefusesAFlippedBitInTheNotesOfAnInstallation(t *testing.T) {
+	d := smallDirectory(t, logStores[0])
+	for _, name := range []string{installingFile, installedFile} {
+		path, data := filepath.Join(d.config.Dir, name), encodeSnapshot(newSnapshotMeta(1, 1, hraft.Configuration{}, 0))
+		if err := os.WriteFile(path, data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for bit := range 8 * len(data) {
+			d.refusesFlip(t, path, data, bit, "a refusal")
+		}
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package logstore
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft-wal/types"
+)
+
+// tailDisk gives raft-wal the segment that it appends to as a tailFile.
+type tailDisk struct{ Disk }
+
+func (d tailDisk) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	f, err := d.Disk.Create(dir, name, size)
+	if err != nil {
+		return nil, err
+	}
+	return &tailFile{WritableFile: f}, nil
+}
+
+// OpenWriter refuses a corrupt segment.
+func (d tailDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
+	f, err := d.Disk.OpenWriter(dir, name)
+	if err != nil {
+		return nil, err
+	}
+	t := &tailFile{WritableFile: f}
+	s, err := d.read(f, filepath.Join(dir, name))
+	if err == nil {
+		err = t.findEnd(s)
+	}
+	// A killed process may have left its last batch in the page cache. The member
+	// must not acknowledge it, or write the next one, before it is durable.
+	if err == nil {
+		err = f.Sync()
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return t, nil
+}
+
+func (d tailDisk) read(f types.WritableFile, path string) (s segmentData, err error) {
+	if _, err := fmt.Sscanf(filepath.Base(path), "%020d-", &s.base); err != nil {
+		return s, err
+	}
+	size, err := d.Size(path)
+	if err != nil {
+		return s, err
+	}
+	if sparse, ok := f.(*dataFile); ok {
+		size = sparse.dataEnd()
+	}
+	s.data = make([]byte, size)
+	if n, err := f.ReadAt(s.data, 0); n < len(s.data) {
+		return s, err
+	}
+	return s, nil
+}
+
+// tailFile is the last segment. It stamps each batch (segment.go), and hides a torn
+// one from raft-wal. The torn batch is erased only before the next write, so a start
+// that is refused for another reason leaves the file as it was.
+type tailFile struct {
+	types.WritableFile
+	tornStart, tornEnd int64
+	torn               atomic.Bool // those bytes are not erased yet
+}
+
+func (t *tailFile) findEnd(s segmentData) error {
+	end, err := s.findEnd()
+	if err != nil {
+		return err
+	}
+	last := len(s.data)
+	for last > end && isZero(s.data[max(end, last-blockBytes):last]) {
+		last -= blockBytes
+	}
+	t.tornStart, t.tornEnd = int64(end), int64(last)
+	t.torn.Store(last > end)
+	return nil
+}
+
+func (t *tailFile) ReadAt(b []byte, offset int64) (int, error) {
+	n, err := t.WritableFile.ReadAt(b, offset)
+	if t.torn.Load() && (err == nil || err == io.EOF) {
+		clear(b[min(max(t.tornStart-offset, 0), int64(n)):n])
+	}
+	return n, err
+}
+
+// WriteAt writes one whole batch.
+func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
+	if t.torn.Load() {
+		if _, err := t.WritableFile.WriteAt(make([]byte, t.tornEnd-t.tornStart), t.tornStart); err != nil {
+			return 0, err
+		}
+		if err := t.Sync(); err != nil {
+			return 0, err
+		}
+		t.torn.Store(false)
+	}
+	stampBatch(b, offset)
+	return t.WritableFile.WriteAt(b, offset)
+}
