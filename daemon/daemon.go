@@ -182,7 +182,7 @@ func (d *Daemon) runSteps(steps []step) error {
 	for _, s := range steps {
 		d.startProgress.step.Store(&s.name)
 		if err := s.do(); err != nil {
-			return d.adviseOnFullDisk(fmt.Errorf("%s: %w", s.name, d.adviseOnFormat(err)))
+			return d.adviseOnFullDisk(fmt.Errorf("%s: %w", s.name, d.adviseOnContent(err)))
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ package daemon
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -20,6 +21,8 @@ import (
 func (d *Daemon) adviseOnDisk(err error) error {
 	var errno syscall.Errno
 	switch {
+	case errors.Is(err, ErrConfig):
+		return err
 	case isDiskFull(err):
 		return d.adviseOnFullDisk(err)
 	case errors.As(err, &errno):
@@ -34,12 +37,45 @@ func (d *Daemon) adviseOnDisk(err error) error {
 // can succeed. They wrap ErrConfig, so that systemd does not restart the member.
 func (d *Daemon) adviseOnDataDir(err error) error {
 	switch {
+	case errors.Is(err, ErrConfig):
+		return err
 	case errors.Is(err, raft.ErrWrongMember):
 		return fmt.Errorf("%w: data directory %s: member.json names another member than the raft log: %w", ErrConfig, d.dir.path, err)
-	case errors.Is(err, kv.ErrDamaged), errors.Is(err, raft.ErrDamaged):
-		return fmt.Errorf("%w: data directory %s: %w; move the directory away and start with an empty one: "+
-			"in a cluster, remove this member and join again; a single member needs a snapshot (man cleatd-restore)",
-			ErrConfig, d.dir.path, err)
+	case isAny(err, kv.ErrDamaged, raft.ErrDamaged):
+		return fmt.Errorf("%w: data directory %s: %w; %s", ErrConfig, d.dir.path, err, d.recoverySteps(err))
+	}
+	return d.adviseOnFormat(err)
+}
+
+// recoverySteps tells how to replace a corrupt data directory. It gives the steps for
+// both cases if the member cannot know whether there are others.
+func (d *Daemon) recoverySteps(cause error) string {
+	rejoin := fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and join again with the printed command",
+		hexID(d.dir.memberID()))
+	restore := "restore the newest snapshot or backup with cleatd restore (man cleatd-restore)"
+	var steps string
+	switch {
+	case d.node != nil && d.hasPeers():
+		steps = rejoin
+	case d.node != nil, d.listeners != nil && d.peerAddress() == "" && d.dir.member.Joined == nil:
+		steps = restore
+	default:
+		steps = "in a cluster, " + rejoin + "; for a single member, " + restore
+	}
+	steps = "to recover, move the directory away and keep it, then " + steps
+	if !errors.Is(cause, kv.ErrCorruptFile) {
+		return steps
+	}
+	state := filepath.Join(d.dir.path, "state")
+	return fmt.Sprintf("%s; if this is the last copy of the data, rename %s to %s and start cleatd to save what is readable",
+		steps, filepath.Join(state, kv.CorruptFile), filepath.Join(state, kv.SalvageFile))
+}
+
+// adviseOnContent is adviseOnDataDir for an error of any origin, in which
+// raft.ErrWrongMember need not be about the directory.
+func (d *Daemon) adviseOnContent(err error) error {
+	if isAny(err, kv.ErrDamaged, raft.ErrDamaged) {
+		return d.adviseOnDataDir(err)
 	}
 	return d.adviseOnFormat(err)
 }
@@ -68,6 +104,8 @@ func (d *Daemon) adviseToRepeat(err error) error {
 	switch {
 	case errors.Is(err, ErrConfig):
 		return err
+	case errors.Is(err, kv.ErrCorruptFile):
+		return d.adviseOnDataDir(err)
 	case isDiskFull(err):
 		return fmt.Errorf("%w; free space on the disk of %s and run the same command again", err, d.config().DataDir)
 	case errors.As(err, &errno):

@@ -14,6 +14,9 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -112,8 +115,8 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 		"the options":                    {"wal", "state/OPTIONS-*", afterEach("block_size_threshold"), "invalid"},
 		"the head of a segment":          {"wal", "raft/wal/*.wal", byteAt(0), "segment"},
 		"an entry above the label":       {"wal", "raft/wal/*.wal", byteAt(95), "does not match its checksum"},
-		"the last entry":                 {"wal", "raft/wal/*.wal", byteAt(100), "ends at entry"},
-		"the list of segments":           {"wal", "raft/wal/wal-meta.db", afterEach(`"CreateTime":"20`), "WAL is corrupt"},
+		"the last entry":                 {"wal", "raft/wal/*.wal", byteAt(100), "corrupt in the write"},
+		"the list of segments":           {"wal", "raft/wal/wal-meta.db", afterEach(`"CreateTime":"20`), "does not match its checksum"},
 		"the list of segments, its page": {"wal", "raft/wal/wal-meta.db", afterEach("wal-m"), ""},
 		"an entry in boltdb":             {"boltdb", "raft/log.db", afterEach(randomValue("44", 20)), "does not match its checksum"},
 		"the term":                       {"wal", "raft/stable.db", afterEach("Current"), ""},
@@ -183,7 +186,7 @@ func TestDamage_HarmlessBytesAreIgnored(t *testing.T) {
 
 // Blocks are checked when they are read, because reading all files at every
 // start would take minutes. The client gets an error instead of a wrong value,
-// and the member stops.
+// and the member stops until an operator salvages it.
 func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 	const keys, size = 200, 4 << 10
 	o := testOptions(t, shortDir(t))
@@ -216,6 +219,67 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 	for _, want := range []string{filepath.Dir(file), number} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the member ended with %v, want %s", err, want)
+		}
+	}
+	_, again := Open(t.Context(), o)
+	for _, err := range []error{err, again} {
+		if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd restore") || strings.Contains(err.Error(), "member remove") {
+			t.Errorf("%v is not the advice for a single member", err)
+		}
+	}
+	state := filepath.Dir(file)
+	if err := os.Rename(filepath.Join(state, kv.CorruptFile), filepath.Join(state, kv.SalvageFile)); err != nil {
+		t.Fatal(err)
+	}
+	m = startMember(t, o)
+	lost := 0
+	for i := range keys {
+		if _, err := pb.NewKVClient(m.grpcConn()).Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, i)}); err != nil {
+			lost++
+		}
+	}
+	if lost == 0 || lost > keys/10 {
+		t.Errorf("%d of %d keys cannot be salvaged", lost, keys)
+	}
+}
+
+func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
+	m := startThree(t)[0]
+	remove := "cleatctl member remove " + hexID(m.d.dir.memberID())
+	m.d.fail(kv.ErrDamaged)
+	if err := m.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), remove) || strings.Contains(err.Error(), "restore") {
+		t.Errorf("the member exited with %v", err)
+	}
+}
+
+// The names of JSON's fields are not case-sensitive, so some flips change nothing.
+func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	want := m.d.dir.member
+	if err := m.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(o.Config.DataDir, "member.json")
+	whole, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for at := range whole {
+		flipped := bytes.Clone(whole)
+		flipped[at] ^= 1 << (at % 8)
+		write(t, file, string(flipped))
+		d, err := Open(t.Context(), o)
+		if err != nil {
+			if !errors.Is(err, ErrConfig) {
+				t.Errorf("%s: %v is not ErrConfig", flipped, err)
+			}
+			continue
+		}
+		got := d.dir.member
+		got.Cluster, got.Member = hexID(d.dir.clusterID()), hexID(d.dir.memberID())
+		if err := d.Close(); err != nil || got != want {
+			t.Errorf("%s: started as %+v, %v", flipped, got, err)
 		}
 	}
 }

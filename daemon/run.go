@@ -60,7 +60,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 			d.log.Info("stopping", "reason", context.Cause(ctx))
 			return restart{}, nil
 		case err := <-d.fatal:
-			return restart{}, d.adviseOnDisk(d.adviseOnFormat(err))
+			return restart{}, d.adviseOnDisk(d.adviseOnContent(err))
 		case next := <-d.restarts:
 			return next, nil
 		case <-d.sighup:

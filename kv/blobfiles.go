@@ -73,7 +73,7 @@ func (r *blobFS) check(name string) error {
 	}
 	_, err = blob.NewFileReader(context.Background(), file, blob.FileReaderOptions{})
 	if pebble.IsCorruptionError(err) {
-		err = damagedError{fmt.Errorf("damaged file %s: %v", name, err)} // not %w: Pebble panics over a corruption error
+		err = corruptFileError{fmt.Errorf("corrupt file %s: %v", name, err)} // not %w: Pebble panics over a corruption error
 	}
 	return errors.Join(err, file.Close())
 }
@@ -115,7 +115,7 @@ func (f blobReader) ReadAt(p []byte, at int64) (int, error) {
 		err = f.verifyBlock(p, at)
 	}
 	if err != nil {
-		f.fs.halt(asDamaged(fmt.Errorf("rewrite %s: %w", f.name, err)))
+		f.fs.halt(asCorruptFile(fmt.Errorf("rewrite %s: %w", f.name, err)))
 	}
 	return n, err
 }
@@ -131,17 +131,20 @@ func (f blobReader) verifyBlock(p []byte, at int64) error {
 
 var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 
-// nameDamagedBlob adds the path to the error of a damaged blob file, for which
-// Pebble gives only the number.
+// nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
+// the path of a blob file, for which Pebble gives only the number.
 func (s *Store) nameDamagedBlob(err error) error {
-	if !pebble.IsCorruptionError(err) || pebble.ExtractDataCorruptionInfo(err) != nil {
+	if !pebble.IsCorruptionError(err) {
 		return err
+	}
+	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
+		return asCorruptFile(fmt.Errorf("corrupt file %s: %w", info.Path, err))
 	}
 	damaged := "a file in " + s.dir
 	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {
 		damaged = path.Join(s.dir, number[1]+".blob")
 	}
-	return damagedError{fmt.Errorf("%s is damaged: %w", damaged, err)}
+	return asCorruptFile(fmt.Errorf("%s is corrupt: %w", damaged, err))
 }
 
 // haltingFile is a file whose failed writes stop the store.

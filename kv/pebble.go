@@ -53,12 +53,13 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 		L0CompactionThreshold:       2 * l0CompactionFiles,                                           // Pebble counts each file twice
 		L0StopWritesThreshold:       1000,                                                            // throttle limits writers instead
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) }, // more than one if compactions are behind
+		DisableAutomaticCompactions: s.corruption.salvaging,
 		MaxOpenFiles:                1000,
 		Logger:                      pebbleLogger{s},
 		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { _ = s.fail(fmt.Errorf("background: %w", s.nameDamagedBlob(err))) },
+			BackgroundError: func(err error) { _ = s.failRead(fmt.Errorf("background: %w", s.nameDamagedBlob(err))) },
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
-				_ = s.fail(fmt.Errorf("damaged file %s: %w", i.Path, i.Details))
+				_ = s.failRead(asCorruptFile(fmt.Errorf("corrupt file %s: %w", i.Path, i.Details)))
 			},
 			FlushBegin: func(i pebble.FlushInfo) { s.noteFlush(i, int(memtable)) },
 			FlushEnd: func(i pebble.FlushInfo) {

@@ -84,6 +84,7 @@ type Store struct {
 	throttle    throttle
 	filters     bloomFilters
 	blobFS      *blobFS
+	corruption  corruptionNote
 
 	// Written only by Commit, in this order: data, recordCache, compacted,
 	// revision.
@@ -135,9 +136,10 @@ func Open(o Options) (*Store, error) {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
+	s.corruption.fs, s.corruption.dir = o.FS, o.Dir
 	s.blobFS = &blobFS{FS: stepFS{bufferedFS{o.FS}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
 	o.FS = s.blobFS
-	if err := checkFiles(o.FS, o.Dir); err != nil {
+	if err := cmp.Or(checkFiles(o.FS, o.Dir), s.corruption.check()); err != nil {
 		return nil, asDamaged(fmt.Errorf("open the store in %s: %w", o.Dir, err))
 	}
 	db, err := s.openPebble(o)
@@ -147,7 +149,7 @@ func Open(o Options) (*Store, error) {
 	s.db, s.fs = db, o.FS
 	err = s.loadMeta()
 	if err == nil {
-		err = s.fs.RemoveAll(s.restorePath()) // left by a crash
+		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.corruption.removeObsolete()) // the first is left by a crash
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the store in %s: %w", o.Dir, err), db.Close())
@@ -158,7 +160,10 @@ func Open(o Options) (*Store, error) {
 	s.metrics = newMetrics(o.Registerer, s)
 	s.batchReader.running.Go(s.batchReader.run)
 	var left []*compaction
-	if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
+	if s.corruption.salvaging {
+		s.logger().Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
+			"path", s.fs.PathJoin(o.Dir, SalvageFile))
+	} else if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
 		left = append(left, newCompaction(rev, s.previousCompacted))
 		s.newestCompaction.Store(left[0])
 	}
@@ -381,8 +386,14 @@ func (s *Store) halt(cause error) {
 	select {}
 }
 
-// fail reports the first failure to Fatal and makes all later writes fail.
+// fail reports the first failure to Fatal and makes all later writes fail. It
+// records a corrupt file first.
 func (s *Store) fail(cause error) error {
+	if errors.Is(cause, ErrCorruptFile) {
+		if err := s.corruption.record(cause); err != nil {
+			s.logger().Error("cannot record the corruption; the next start will not know of it", "cause", err)
+		}
+	}
 	err := fmt.Errorf("%w: %w", ErrFailed, cause)
 	if s.failure.CompareAndSwap(nil, &err) {
 		close(s.failed)
@@ -404,5 +415,5 @@ func (s *Store) readFailed(cause error) error {
 	if errors.Is(cause, pebble.ErrClosed) {
 		return ErrClosed
 	}
-	return s.fail(fmt.Errorf("read: %w", s.nameDamagedBlob(cause)))
+	return s.failRead(fmt.Errorf("read: %w", s.nameDamagedBlob(cause)))
 }

@@ -1,0 +1,168 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+)
+
+const storedKeys = 2000
+
+// storedFiles returns a closed store with one table and one blob file.
+func storedFiles(t *testing.T) *vfs.MemFS {
+	t.Helper()
+	fs := vfs.NewCrashableMem()
+	s := open(t, fs)
+	for i := range uint64(storedKeys) {
+		put(t, s, i+1, fmt.Sprintf("key%04d", i), strings.Repeat(fmt.Sprint(i), 20))
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return fs
+}
+
+func readEverything(s *Store) error {
+	_, err := s.Range(everything, ReadOptions{})
+	return err
+}
+
+func TestCorruption_IsRecordedBeforeItIsReported(t *testing.T) {
+	for name, find := range map[string]func(*Store) error{
+		"a read": readEverything,
+		"a hash": func(s *Store) error { _, err := s.HashKV(0); return err },
+		"a checkpoint": func(s *Store) error {
+			c, err := s.Checkpoint()
+			if err != nil {
+				return err
+			}
+			_, err = c.WriteTo(io.Discard)
+			return errors.Join(err, c.Close())
+		},
+	} {
+		for _, kind := range []string{".sst", ".blob"} {
+			t.Run(name+" of "+kind, func(t *testing.T) { checkRecorded(t, kind, find) })
+		}
+	}
+	t.Run("a Pebble compaction", func(t *testing.T) {
+		checkRecorded(t, ".sst", func(s *Store) error {
+			if err := s.db.DeleteRange([]byte{spaceKeys, 0}, []byte{spaceKeys, 1, 0}, pebble.NoSync); err != nil {
+				return err
+			}
+			return s.db.Compact(context.Background(), []byte{0, 0}, []byte{0xff, 0}, false)
+		})
+	})
+}
+
+// checkRecorded cuts the power when Fatal is called.
+func checkRecorded(t *testing.T, kind string, find func(*Store) error) {
+	fs := storedFiles(t)
+	file := damageOnly(t, fs, kind, 100)
+	crashed := make(chan vfs.FS, 1)
+	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) {
+		if !errors.Is(err, ErrCorruptFile) || !errors.Is(err, ErrDamaged) {
+			t.Errorf("Fatal got %v", err)
+		}
+		crashed <- fs.CrashClone(vfs.CrashCloneCfg{})
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := find(s); !errors.Is(err, ErrCorruptFile) && !pebble.IsCorruptionError(err) {
+		t.Fatalf("the corruption was not found: %v", err)
+	}
+	if _, err := Open(Options{Dir: "db", FS: <-crashed}); !errors.Is(err, ErrCorruptFile) || !strings.Contains(err.Error(), file) {
+		t.Errorf("the next open: %v, want that %s is corrupt", err, file)
+	}
+}
+
+func TestCorruption_IsNotAnIOError(t *testing.T) {
+	for _, kind := range []string{".sst", ".blob"} {
+		fs := storedFiles(t)
+		var broken atomic.Bool
+		s, err := Open(Options{Dir: "db", FS: errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if broken.Load() && op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, kind) {
+				return syscall.EIO
+			}
+			return nil
+		}))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		broken.Store(true)
+		if err := readEverything(s); !errors.Is(err, syscall.EIO) || errors.Is(err, ErrDamaged) {
+			t.Errorf("read of %s: %v", kind, err)
+		}
+		_ = s.Close() // it has failed
+		s = open(t, fs)
+		if err := errors.Join(readEverything(s), s.Close()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
+	for _, kind := range []string{".sst", ".blob"} {
+		fs := storedFiles(t)
+		damageOnly(t, fs, kind, 100)
+		s, err := Open(Options{Dir: "db", FS: fs})
+		if err != nil || readEverything(s) == nil {
+			t.Fatalf("open: %v, or the corruption was not found", err)
+		}
+		_ = s.Close() // it has failed
+		if err := fs.Rename("db/"+CorruptFile, "db/"+SalvageFile); err != nil {
+			t.Fatal(err)
+		}
+		s = open(t, fs)
+		lost := 0
+		for i := range storedKeys {
+			r, err := s.Range(Range{Key: fmt.Appendf(nil, "key%04d", i)}, ReadOptions{})
+			if err != nil {
+				lost++
+			} else if len(r.Records) != 1 {
+				t.Fatalf("%s: key %d is missing without an error", kind, i)
+			}
+		}
+		if err := s.Close(); err != nil || lost == 0 || lost > storedKeys/2 {
+			t.Errorf("%s: %d keys cannot be read; close: %v", kind, lost, err)
+		}
+	}
+}
+
+// An older version ignores the note, and may install a checkpoint.
+func TestCorruption_IsForgottenWithItsFile(t *testing.T) {
+	fs := storedFiles(t)
+	note := corruptionNote{fs: fs, dir: "db"}
+	if err := note.write("999999.sst\nchecksum mismatch\n"); err != nil {
+		t.Fatal(err)
+	}
+	if err := open(t, fs).Close(); err != nil || !note.isGone(CorruptFile) {
+		t.Errorf("close: %v, or the note is still there", err)
+	}
+}
+
+func FuzzCorruptionNote(f *testing.F) {
+	f.Add("000004.sst\nchecksum mismatch\n")
+	f.Add("")
+	f.Fuzz(func(t *testing.T, text string) {
+		note := corruptionNote{fs: vfs.NewMem(), dir: "/"}
+		if err := note.write(text); err != nil {
+			t.Fatal(err)
+		}
+		if err := note.check(); errors.Is(err, ErrCorruptFile) == (len(note.obsolete) > 0) {
+			t.Errorf("%v, obsolete: %q", err, note.obsolete)
+		}
+	})
+}
