@@ -25,10 +25,11 @@ func (d *Daemon) openRaft() error {
 		Bootstrap:       d.machine.AppliedIndex() == 0 && d.dir.member.Joined == nil,
 		ElectionTimeout: d.config().ElectionTimeout,
 		HandleRequest:   d.answerRequest,
+		DigestAt:        d.machine.DigestAt,
 		Removed:         d.onRemoved,
 		Logger:          d.log,
 		Registerer:      d.registry,
-		Fatal:           d.fail,
+		Fatal:           func(err error) { d.fail(d.adviseOnDivergence(err)) },
 	}
 	d.incarnations = newIncarnations(d.peerAddress())
 	c.MayVote = d.incarnations.mayVote
@@ -51,6 +52,16 @@ func (d *Daemon) openRaft() error {
 	// The log syncs its files but not their directory. Without that, a power loss
 	// could remove a file with acknowledged entries.
 	return d.dir.syncLogDir()
+}
+
+// adviseOnDivergence adds advice to the error of a member that has applied another
+// history. It wraps ErrConfig, because a restart does not help.
+func (d *Daemon) adviseOnDivergence(err error) error {
+	if !errors.Is(err, raft.ErrDiverged) {
+		return err
+	}
+	return fmt.Errorf("%w: %w; keep a copy of %s, run `cleatctl member remove %x` on another member, and join again with an empty data directory",
+		ErrConfig, err, d.dir.path, d.dir.memberID())
 }
 
 // The first byte of a request between members that does not go through the log.

@@ -19,6 +19,8 @@ import (
 //	propose       a group (propose.go)       count × (code | index | result or error's text,
 //	                                         or position in the entry: forward_results.go)
 //	read index    caller's term              read index
+//	read point    caller's term              read index | index | digest (digest.go)
+//	digest        lowest | highest index     index, or 0 if it is not known | digest
 //	term          –                          member's term
 //	announce      caller's address           announceReply
 //	last index    –                          index of the last entry in the log
@@ -38,6 +40,8 @@ const (
 	callTransfer
 	callRequest
 	callWriteLatency
+	callReadPoint
+	callDigest
 )
 
 // wireErrors are the errors that callers at other members can test for. The
@@ -171,6 +175,8 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 		return encodeNumber(n.raft.LastIndex()), nil
 	case callWriteLatency:
 		return encodeNumber(uint64(max(n.log.latency.recentMean(), n.log.writeAge()))), nil
+	case callDigest:
+		return n.handleDigest(ctx, body)
 	case callAnnounce:
 		return n.handleAnnouncement(ctx, from, string(body))
 	case callRequest:
@@ -182,8 +188,8 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	switch kind {
 	case callPropose:
 		return n.handleProposals(ctx, from, body)
-	case callReadIndex:
-		return n.handleReadIndex(ctx, from, body)
+	case callReadIndex, callReadPoint:
+		return n.handleReadIndex(ctx, from, kind, body)
 	case callChange:
 		return n.handleChange(ctx, body)
 	case callTransfer:

@@ -74,6 +74,11 @@ type Config struct {
 	// Until then it only receives entries.
 	MayVote <-chan struct{}
 
+	// DigestAt returns a hash of all commands up to an applied entry, which members
+	// compare (digest.go); zero if the machine keeps none there. It returns false if
+	// it no longer knows that entry. It may be called concurrently; nil: always zero.
+	DigestAt func(index uint64) (digest uint32, ok bool)
+
 	// ElectionTimeout is how long a follower waits for a silent leader before
 	// it starts an election; 500 ms if zero. It is elected if a majority has
 	// not heard from the leader for as long.
@@ -128,6 +133,9 @@ func (c *Config) complete() error {
 	}
 	if c.Fatal == nil {
 		c.Fatal = func(error) {}
+	}
+	if c.DigestAt == nil {
+		c.DigestAt = func(uint64) (uint32, bool) { return 0, true }
 	}
 	if c.Removed == nil {
 		c.Removed = func() {}

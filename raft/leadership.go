@@ -14,7 +14,9 @@ import (
 
 // leadership is one period in which this member leads.
 type leadership struct {
-	term  uint64        // of the barrier entry that began it; valid once ready is closed
+	term  uint64 // of the barrier entry that began it; valid once ready is closed
+	index uint64 // of that entry
+	began time.Time
 	ready chan struct{} // closed when that entry has been applied
 	lost  chan struct{} // closed when the period is over
 }
@@ -53,15 +55,15 @@ func (t *leadershipTracker) begin() *leadership {
 	t.end()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.held = &leadership{ready: make(chan struct{}), lost: make(chan struct{})}
+	t.held = &leadership{began: time.Now(), ready: make(chan struct{}), lost: make(chan struct{})}
 	t.notifyLocked()
 	return t.held
 }
 
-func (t *leadershipTracker) ready(l *leadership, term uint64) {
+func (t *leadershipTracker) ready(l *leadership, barrier position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l.term = term
+	l.index, l.term = barrier.index, barrier.term
 	close(l.ready)
 	t.notifyLocked()
 }
@@ -121,7 +123,7 @@ func (n *Node) becomeLeader() {
 		out := n.proposeHere(context.Background(), nil, true)
 		switch {
 		case out.err == nil:
-			n.leadership.ready(l, out.term)
+			n.leadership.ready(l, position{out.index, out.term})
 			return
 		case !errors.Is(out.err, ErrNoLeader), n.raft.State() != hraft.Leader, len(n.elections) > 0:
 			return // leadership was lost, which hraft reports next, or the node is stopping

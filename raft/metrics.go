@@ -80,6 +80,12 @@ func (n *Node) gauges() []prometheus.Collector {
 			func() float64 { return float64(n.progress.applied.Load()) }),
 		gauge("etcd_server_proposals_pending", "Proposals that wait for an answer.",
 			func() float64 { return float64(n.queue.pending()) }),
+		gauge("cleat_raft_leader_uncommitted_seconds", "Time for which this member has led without committing an entry of its term; 0 otherwise.", func() float64 {
+			if l, _ := n.leadership.current(); l != nil && !l.isReady() {
+				return time.Since(l.began).Seconds()
+			}
+			return 0
+		}),
 		gauge("cleat_raft_log_bytes", "Bytes written to the raft log since the last snapshot.",
 			func() float64 { return float64(n.log.bytesSinceSnapshot()) }),
 		gauge("cleat_raft_log_write_seconds", "Duration so far of the current raft log write; 0 if there is none.",

@@ -42,6 +42,10 @@ type Node struct {
 	lastConfirmer atomic.Uint64 // the member that last confirmed this one's leadership
 	isSoleVoter   func() bool   // soleVoter, or a test's function
 
+	comparisons      *readBatches  // of digests
+	confirmedDigest  atomic.Uint64 // the index up to which others have confirmed this member's digest
+	lastDisagreement atomic.Int64  // when one was logged, in Unix nanoseconds
+
 	transport          *transport // nil without a network
 	addresses          announcedAddresses
 	changeSlot         chan struct{} // holds one: a configuration change is in progress
@@ -116,7 +120,7 @@ func newNode(config Config, machine Machine) *Node {
 	n := &Node{
 		config: config, id: serverID(config.Member), machine: machine, progress: &progress{},
 		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), forwarder: newForwarder(),
-		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(),
+		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(), comparisons: newReadBatches(),
 		elections: make(chan bool, 16), leaderChanges: make(chan hraft.Observation, 16),
 		changeSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
 		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1),
@@ -267,6 +271,8 @@ func (n *Node) start() {
 		return
 	}
 	n.calls.Go(func() { n.remoteReads.serve(n.stopping, n.remoteReadIndex) })
+	n.calls.Go(func() { n.comparisons.serve(n.stopping, n.compareApplied) })
+	n.calls.Go(n.compareRegularly)
 	n.calls.Go(n.forwardQueued)
 	n.calls.Go(n.announceUntilKnown)
 	n.calls.Go(n.watchLogWrites)

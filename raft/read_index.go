@@ -32,6 +32,8 @@ import (
 // with a voter in the same term the leader of three members has its majority,
 // and asks nobody else.
 //
+// Other members have also confirmed what this one has applied (digest.go).
+//
 // It waits for a leader as long as ctx allows, and fails with ErrNoLeader or
 // ErrStopped.
 func (n *Node) AwaitReadIndex(ctx context.Context) error {
@@ -53,25 +55,34 @@ func (n *Node) waitReadIndex(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		var index uint64
+		var at readPoint
 		if l != nil { // step 1 is done
-			index, err = n.readIndex(ctx, l) // steps 2 and 3
+			at, err = n.readIndex(ctx, l) // steps 2 and 3
 		} else {
-			index, err = n.awaitBatch(ctx, n.remoteReads.join())
+			at, err = n.awaitBatch(ctx, n.remoteReads.join())
 		}
 		if err == nil {
-			return n.awaitApplied(ctx, index) // step 4
+			err = n.awaitApplied(ctx, at.index) // step 4
 		}
-		if !n.awaitRetry(ctx, err) {
+		if err == nil {
+			err = n.checkLeaderDigest(ctx, at.leaders)
+		}
+		if err == nil || !n.awaitRetry(ctx, err) {
 			return err
 		}
 	}
 }
 
-func (n *Node) readIndex(ctx context.Context, l *leadership) (uint64, error) {
+// readPoint is what a linearizable read waits for.
+type readPoint struct {
+	index   uint64
+	leaders indexedDigest // at or below index; zero at the leader itself
+}
+
+func (n *Node) readIndex(ctx context.Context, l *leadership) (readPoint, error) {
 	index := n.commitIndex()
 	if n.raft.State() == hraft.Leader && n.raft.CurrentTerm() == l.term && n.isSoleVoter() {
-		return index, nil
+		return readPoint{index: index}, nil
 	}
 	return n.awaitBatch(ctx, n.localReads.join())
 }
@@ -96,14 +107,14 @@ func (n *Node) ConfirmLeadership(ctx context.Context, term uint64) error {
 	return fmt.Errorf("%w: %s does not lead in term %d", ErrNoLeader, n.id, term)
 }
 
-func (n *Node) awaitBatch(ctx context.Context, r *readBatch) (uint64, error) {
+func (n *Node) awaitBatch(ctx context.Context, r *readBatch) (readPoint, error) {
 	select {
 	case <-r.done:
-		return r.index, r.err
+		return r.point, r.err
 	case <-n.stopping:
-		return 0, n.stoppedError()
+		return readPoint{}, n.stoppedError()
 	case <-ctx.Done():
-		return 0, fmt.Errorf("raft: wait for the read index: %w", ctx.Err())
+		return readPoint{}, fmt.Errorf("raft: wait for the read index: %w", ctx.Err())
 	}
 }
 
@@ -129,18 +140,18 @@ func (n *Node) awaitApplied(ctx context.Context, index uint64) error {
 // hraft's own VerifyLeader counts replies to heartbeats that were sent earlier:
 // a leader whose process was paused could read such a reply and take it for a
 // confirmation.
-func (n *Node) confirmReadIndex() (uint64, error) {
+func (n *Node) confirmReadIndex() (readPoint, error) {
 	l, _ := n.leadership.current()
 	if !l.isReady() {
-		return 0, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
+		return readPoint{}, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
+	}
+	if err := n.compareDigests(l.index); err != nil {
+		return readPoint{}, err
 	}
 	index := n.commitIndex()
 	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
 	defer cancel()
-	if err := n.confirmTerm(ctx, l.term); err != nil {
-		return 0, err
-	}
-	return index, nil
+	return readPoint{index: index}, n.confirmTerm(ctx, l.term)
 }
 
 // hedgeDelay is how long confirmTerm waits for a voter before it asks the
@@ -228,36 +239,58 @@ func (n *Node) readIndexFor(l *leadership, from uint64, body []byte) (index uint
 	return index, inTerm > voters/2
 }
 
-func (n *Node) handleReadIndex(ctx context.Context, from uint64, body []byte) ([]byte, error) {
+func (n *Node) handleReadIndex(ctx context.Context, from uint64, kind byte, body []byte) ([]byte, error) {
 	l, err := n.requireLeadership(ctx)
 	if err != nil {
 		return nil, err
 	}
 	index, ok := n.readIndexFor(l, from, body)
 	if !ok {
-		if index, err = n.readIndex(ctx, l); err != nil {
+		at, err := n.readIndex(ctx, l)
+		if err != nil {
 			return nil, err
 		}
+		index = at.index
 	}
 	n.sendCommitTo(from)
-	return encodeNumber(index), nil
+	if kind == callReadIndex {
+		return encodeNumber(index), nil
+	}
+	own := n.digestAt(min(index, n.progress.applied.Load()))
+	if own.index == 0 {
+		return nil, fmt.Errorf("%w: %s no longer knows its digest at entry %d", ErrNoLeader, n.id, index)
+	}
+	return appendDigest(encodeNumber(index), own), nil
 }
 
-// remoteReadIndex asks the leader for the read index.
-func (n *Node) remoteReadIndex() (uint64, error) {
+// remoteReadIndex asks the leader for the read index, and for its digest if this
+// member has one: only then does the leader know that call for certain.
+func (n *Node) remoteReadIndex() (readPoint, error) {
 	leader := n.leader()
 	if leader == 0 || leader == n.config.Member {
-		return 0, fmt.Errorf("%w: no other member leads", ErrNoLeader)
+		return readPoint{}, fmt.Errorf("%w: no other member leads", ErrNoLeader)
+	}
+	kind := callReadIndex
+	if n.digestAt(n.machine.AppliedIndex()).digest != 0 {
+		kind = callReadPoint
 	}
 	ctx, cancel := context.WithTimeout(n.callCtx, 2*n.config.ElectionTimeout)
 	defer cancel()
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
-	index, err := n.callNumber(ctx, leader, callReadIndex, encodeNumber(n.raft.CurrentTerm()))
+	reply, err := n.call(ctx, leader, kind, encodeNumber(n.raft.CurrentTerm()))
 	if err != nil {
-		return 0, fmt.Errorf("%w: %w", ErrNoLeader, err)
+		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	return index, nil
+	r := decoder{rest: reply}
+	at := readPoint{index: r.uvarint()}
+	if kind == callReadPoint {
+		at.leaders = r.digest()
+	}
+	if r.bad || len(r.rest) != 0 || at.leaders.index > at.index {
+		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, errMessage)
+	}
+	return at, nil
 }
 
 // readBatches lets concurrent readers share one request for a read index.
@@ -269,8 +302,8 @@ type readBatches struct {
 }
 
 type readBatch struct {
-	done  chan struct{} // closed when index and err are set
-	index uint64
+	done  chan struct{} // closed when point and err are set
+	point readPoint
 	err   error
 }
 
@@ -300,7 +333,7 @@ func (r *readBatches) take() *readBatch {
 }
 
 // serve makes one request after another until stop is closed.
-func (r *readBatches) serve(stop <-chan struct{}, request func() (uint64, error)) {
+func (r *readBatches) serve(stop <-chan struct{}, request func() (readPoint, error)) {
 	for {
 		select {
 		case <-r.wanted:
@@ -311,7 +344,7 @@ func (r *readBatches) serve(stop <-chan struct{}, request func() (uint64, error)
 		if batch == nil {
 			continue
 		}
-		batch.index, batch.err = request()
+		batch.point, batch.err = request()
 		close(batch.done)
 	}
 }

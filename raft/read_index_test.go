@@ -246,7 +246,7 @@ func TestReadBatches_ShareOneRequest(t *testing.T) {
 	asked, answer := make(chan struct{}), make(chan error)
 	var work sync.WaitGroup
 	work.Go(func() {
-		r.serve(stop, func() (uint64, error) { asked <- struct{}{}; return 10, <-answer })
+		r.serve(stop, func() (readPoint, error) { asked <- struct{}{}; return readPoint{index: 10}, <-answer })
 	})
 	defer func() { close(stop); work.Wait() }()
 
@@ -266,8 +266,8 @@ func TestReadBatches_ShareOneRequest(t *testing.T) {
 	<-asked
 	answer <- ErrNoLeader
 	<-second.done
-	if first.err != nil || first.index != 10 {
-		t.Errorf("first batch: index %d, err %v", first.index, first.err)
+	if first.err != nil || first.point.index != 10 {
+		t.Errorf("first batch: index %d, err %v", first.point.index, first.err)
 	}
 	if !errors.Is(second.err, ErrNoLeader) {
 		t.Errorf("second batch: err %v, want ErrNoLeader", second.err)

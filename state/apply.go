@@ -45,6 +45,7 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 		}
 		a.index, a.term = e.Index, e.Term
 		for _, c := range e.Commands {
+			a.digestCommand(c)
 			result, err := a.apply(c)
 			if err != nil {
 				_ = m.failLocked(fmt.Errorf("apply entry %d: %w", e.Index, err)) // failLocked calls Fatal
@@ -54,7 +55,9 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 		}
 		a.endUsers()
 		applied = e.Index
+		m.digests.add(applied, m.digest)
 	}
+	a.storeDigest()
 	if err := a.commit(applied); err != nil {
 		_ = m.failLocked(fmt.Errorf("commit up to entry %d: %w", applied, err)) // failLocked calls Fatal
 		return nil
@@ -87,6 +90,7 @@ type applier struct {
 	caller         auth.Caller
 	rules          *auth.Rules   // including the changes by the batch's commands so far
 	putRequest     pb.PutRequest // the current one, which nothing keeps
+	scratch        [4]byte       // of digestCommand
 }
 
 // commit commits the batch, and makes its changes of users and roles visible at

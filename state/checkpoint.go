@@ -99,6 +99,9 @@ func (p *PreparedRestore) Install() error {
 	if err == nil {
 		err = m.loadLastWriter()
 	}
+	if err == nil {
+		err = m.loadDigest()
+	}
 	if err != nil {
 		return m.failLocked(fmt.Errorf("install a checkpoint at entry %d: %w", p.Index(), err))
 	}

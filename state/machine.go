@@ -16,7 +16,7 @@ import (
 
 // The side tables beside the keys. Their letters are on disk.
 const (
-	tableMeta    = 'M' // the cluster's ID and format
+	tableMeta    = 'M' // the cluster's ID and format, and the digest
 	tableLease   = 'l' // leases and their attached keys
 	tableLedger  = 'c' // the ledger: buckets of items that may expire
 	tableExpiry  = 'x' // the ledger's items by expiry
@@ -62,6 +62,9 @@ type Machine struct {
 	failed     error    // set once, by failLocked
 	lastWriter writer   // who made the newest revision
 	users      userRuns // of the entry being applied
+	digest     uint32   // of the commands applied so far
+
+	digests recentDigests
 
 	cluster atomic.Pointer[cluster]     // written under mu; never nil after New
 	rules   atomic.Pointer[activeRules] // written under mu; never nil after New
@@ -108,6 +111,9 @@ func New(c Config) *Machine {
 	}
 	if err == nil {
 		err = m.loadLastWriter()
+	}
+	if err == nil {
+		err = m.loadDigest()
 	}
 	if err != nil {
 		_ = m.failLocked(err) // failLocked calls Fatal; nobody else has the machine yet

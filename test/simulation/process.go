@@ -166,7 +166,7 @@ func (p *process) open(founds bool) (err error) {
 	address := peerAddress(p.machine.index, p.id)
 	if p.node, err = raft.Open(raft.Config{
 		Dir: "raft", Disk: raftDisk{p.disk, p.opened.Load, p.fail, p.machine.votes, fmt.Sprintf("%016x", p.id)}, SegmentBytes: segmentBytes, ReplyBytes: replyBytes, Member: p.id, Bootstrap: founds,
-		Network: p.peers, Address: address, HandleRequest: p.handleRequest,
+		Network: p.peers, Address: address, HandleRequest: p.handleRequest, DigestAt: p.states.DigestAt,
 		ElectionTimeout: time.Duration(float64(electionTimeout) * p.speed),
 		SnapshotBytes:   snapshotBytes, TrailingBytes: trailingBytes, Logger: p.log, Fatal: p.fail,
 		Removed: func() { p.fail(errRemoved) },

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
+	members := startThreeUnchecked(t)
+	leader, odd := members[0], members[1]
+	testprocess.Eventually(t, "the newest format", func() error {
+		if _, err := odd.client.Get(testContext(t), "k"); err != nil || odd.d.machine.Format() < state.Format {
+			return errors.Join(err, errors.New("it has an older one"))
+		}
+		return nil
+	})
+	ghost := state.PutCommand(rootIdentity, &pb.PutRequest{Key: []byte("k"), Value: []byte("never committed")})
+	for applied := false; !applied; { // the cluster's own entries may take the index
+		results := odd.d.machine.Apply([]state.Entry{{Index: odd.d.machine.AppliedIndex() + 1, Commands: [][]byte{ghost}}})
+		applied = results[0] != nil
+	}
+	for range 2 {
+		if _, err := leader.client.Put(testContext(t), "other", "v"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := odd.d.node.AwaitReadIndex(testContext(t)); err == nil {
+		t.Error("the diverged member allowed a linearizable read")
+	}
+	if err := odd.awaitExit(); !errors.Is(err, raft.ErrDiverged) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "member remove") {
+		t.Errorf("it exited with %v", err)
+	}
+	if r, err := leader.client.Get(testContext(t), "k"); err != nil || r.Count != 0 {
+		t.Errorf("the others: %v, %v", r, err)
+	}
+}

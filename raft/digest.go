@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// How members notice that one of them has applied another history.
+//
+// Raft excludes that, so this is an assertion against bugs and lying disks. The
+// machine keeps a digest of all applied commands (Config.DigestAt), and a member
+// serves a linearizable read only with a digest that others have confirmed:
+//
+//   - A leader compares its digest with the voters once in each leadership.
+//   - A follower gets the leader's digest with each read index.
+//   - Every member compares with the voters from time to time, if it has applied
+//     something.
+//
+// Of two members that differ, either may be right. So a member stops only if a
+// majority of the voters differs from it. If no majority agrees with it either, it
+// serves no linearizable reads until more voters respond.
+//
+// A digest of zero means that the machine keeps none yet. That is so while a member
+// of an older version is in the cluster, so none is ever asked for its digest.
+
+// comparisonInterval is the time between two comparisons, in election timeouts.
+const comparisonInterval = 10
+
+// indexedDigest is a member's digest after the entry at index.
+type indexedDigest struct {
+	index  uint64
+	digest uint32
+}
+
+// digestAt returns this member's digest after an applied entry. The result has index 0
+// if that is no longer known.
+func (n *Node) digestAt(index uint64) indexedDigest {
+	digest, ok := n.config.DigestAt(index)
+	if !ok {
+		return indexedDigest{}
+	}
+	return indexedDigest{index, digest}
+}
+
+func appendDigest(to []byte, d indexedDigest) []byte {
+	return appendUvarints(to, d.index, uint64(d.digest))
+}
+
+func (d *decoder) digest() indexedDigest { return indexedDigest{d.uvarint(), uint32(d.uvarint())} }
+
+// checkLeaderDigest compares this member's digest with the one that came with a read
+// index. The read index is applied.
+func (n *Node) checkLeaderDigest(ctx context.Context, leaders indexedDigest) error {
+	if n.confirmedDigest.Load() >= leaders.index {
+		return nil
+	}
+	if n.digestAt(leaders.index) == leaders {
+		raise(&n.confirmedDigest, leaders.index)
+		return nil
+	}
+	_, err := n.awaitBatch(ctx, n.comparisons.join())
+	return err
+}
+
+// compareApplied compares the digest of everything that this member has applied.
+func (n *Node) compareApplied() (readPoint, error) {
+	return readPoint{}, n.compareDigests(n.progress.applied.Load())
+}
+
+// compareDigests returns nil if a majority of the voters has this member's digest at
+// the applied entry atLeast, or at a later one. It stops the member if a majority has
+// another. The error is ErrNoLeader if the comparison should be repeated.
+func (n *Node) compareDigests(atLeast uint64) error {
+	if n.confirmedDigest.Load() >= atLeast {
+		return nil
+	}
+	applied := n.progress.applied.Load()
+	if own := n.digestAt(applied); own.index == applied && own.digest == 0 {
+		raise(&n.confirmedDigest, applied)
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
+	defer cancel()
+	voters, same, others := n.askDigests(ctx, atLeast, applied)
+	differing := 0
+	for waiting := voters - same; waiting > 0 && max(same, differing) <= voters/2; waiting-- {
+		theirs := <-others
+		switch own := n.digestAt(theirs.index); {
+		case theirs.index < atLeast || own.index < atLeast:
+		case own == theirs:
+			same++
+		default:
+			differing++
+		}
+	}
+	switch {
+	case same > voters/2:
+		raise(&n.confirmedDigest, atLeast)
+		return nil
+	case differing > voters/2:
+		n.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d", ErrDiverged, differing, voters, applied))
+		return n.stoppedError()
+	case differing > 0:
+		n.logDisagreement(applied, same, differing, voters)
+	}
+	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ", ErrNoLeader, same, voters, n.id, differing)
+}
+
+// askDigests asks the other voters for a digest between two indexes. It returns the
+// number of voters, how many of them are this member, and a channel with one result for
+// each of the others: a zero value if it gave none.
+func (n *Node) askDigests(ctx context.Context, atLeast, atMost uint64) (voters, self int, others <-chan indexedDigest) {
+	servers := n.servers()
+	results := make(chan indexedDigest, len(servers))
+	for _, s := range servers {
+		if s.Suffrage != hraft.Voter {
+			continue
+		}
+		if voters++; s.ID == n.id {
+			self++
+			continue
+		}
+		n.calls.Go(func() {
+			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendUvarints(nil, atLeast, atMost))
+			r := decoder{rest: reply}
+			if d := r.digest(); err == nil && !r.bad && d.index <= atMost {
+				results <- d
+				return
+			}
+			results <- indexedDigest{}
+		})
+	}
+	return voters, self, results
+}
+
+func (n *Node) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
+	r := decoder{rest: body}
+	atLeast, atMost := r.uvarint(), r.uvarint()
+	if r.bad {
+		return nil, errMessage
+	}
+	if err := n.awaitApplied(ctx, atLeast); err != nil {
+		return nil, err
+	}
+	return appendDigest(nil, n.digestAt(min(atMost, n.progress.applied.Load()))), nil
+}
+
+// logDisagreement logs at most once a minute.
+func (n *Node) logDisagreement(index uint64, same, differing, voters int) {
+	now, last := time.Now().UnixNano(), n.lastDisagreement.Load()
+	if time.Duration(now-last) >= time.Minute && n.lastDisagreement.CompareAndSwap(last, now) {
+		n.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here until more voters respond",
+			"index", index, "same", same, "differing", differing, "voters", voters)
+	}
+}
+
+// compareRegularly finds a divergence at a member that serves no linearizable reads.
+func (n *Node) compareRegularly() {
+	ticker := time.NewTicker(comparisonInterval * n.config.ElectionTimeout)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			_, _ = n.compareApplied() // a divergence stops the member, and the rest is retried
+		case <-n.stopping:
+			return
+		}
+	}
+}
+
+func raise(v *atomic.Uint64, to uint64) {
+	for old := v.Load(); old < to && !v.CompareAndSwap(old, to); old = v.Load() {
+	}
+}
