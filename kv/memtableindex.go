@@ -5,6 +5,8 @@ package kv
 import (
 	"hash/maphash"
 	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
 )
 
 // memtableIndex tells which keys Pebble's memtables may contain. Most keys that
@@ -84,11 +86,25 @@ func (m *memtableIndex) dropFlushed(index uint64) {
 // releaseFlushed closes the iterators and drops the flushed parts of the memtable
 // index. It runs after every flush, so the index shrinks even if no look-up needs it.
 func (b *batchReader) releaseFlushed() {
-	index, err := b.store.flushedIndex() // first, so that the next flushedIter sees at least this
+	index := b.store.flushedIndexOrZero() // first, so that the next flushedIter sees at least this
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closeItersLocked()
-	if err == nil { // otherwise the store has failed, and has reported it
-		b.memtable.dropFlushed(index)
+	b.memtable.dropFlushed(index)
+}
+
+// flushedIndexOrZero is flushedIndex for a caller that Close waits for. It does not wait
+// for an installation, which never returns on a failing disk.
+func (s *Store) flushedIndexOrZero() uint64 {
+	if !s.installing.TryRLock() {
+		return 0
 	}
+	it, err := s.db.NewIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true})
+	s.installing.RUnlock()
+	if err != nil {
+		return 0
+	}
+	index, _ := s.indexAt(it) // after an error the store has failed, and has reported it
+	_ = it.Close()
+	return index
 }
