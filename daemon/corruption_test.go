@@ -18,7 +18,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
-	"github.com/cleatd/cleat/state"
 )
 
 func TestFindDivergent_ReturnsTheMinority(t *testing.T) {
@@ -61,20 +60,9 @@ func startThreeComparing(t *testing.T) []*testMember {
 
 func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	members := startThreeComparing(t)
-	c := members[0].client
-	if _, err := c.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
 	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.memberID() })
 	odd := members[at].d
-	if _, err := members[at].client.Get(testContext(t), "k"); err != nil { // it has applied it
-		t.Fatal(err)
-	}
-	put := state.PutCommand(rootIdentity, &pb.PutRequest{Key: []byte("k"), Value: []byte("only here")})
-	odd.machine.Apply([]state.Entry{{Index: odd.machine.AppliedIndex() + 1, Commands: [][]byte{put}}})
-
-	// The invented write takes the revision of the next entry, so the others reach
-	// that revision without it.
+	members[at].diverge(members[(at+1)%3], "new")
 	var err error
 	for ctx := testContext(t); err == nil || ctx.Err() == nil && !errors.Is(err, rpctypes.ErrCorrupt); {
 		_, err = members[(at+1)%3].client.Put(ctx, "k", "for all")
@@ -82,7 +70,7 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	if !errors.Is(err, rpctypes.ErrCorrupt) {
 		t.Fatalf("writes go on: %v", err)
 	}
-	alarms, err := c.AlarmList(testContext(t))
+	alarms, err := members[(at+1)%3].client.AlarmList(testContext(t))
 	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.dir.memberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
 		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.dir.memberID())
 	}
