@@ -26,7 +26,9 @@ import (
 //	snapshotStore.Open takes a checkpoint
 //	transport.InstallSnapshot: sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
 //	                                             current state (installation.hold)
-//	hraft's InstallSnapshot with the token ────► snapshotSink.Close notes the installation
+//	hraft's InstallSnapshot with the token ────► transport.installSnapshot passes it on, unless
+//	                                             the log has the checkpoint's last entry
+//	                                             snapshotSink.Close notes the installation
 //	                                             applier.Restore installs the checkpoint and
 //	                                             writes the snapshot
 //	                                             hraft clears the log

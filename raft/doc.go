@@ -26,6 +26,9 @@
 // A leader transfers leadership before it stops, without losing a proposal
 // (transfer.go).
 //
+// Assertions stop a member whose log would get a gap (log_guard.go), or that has
+// applied other commands than the majority (digest.go).
+//
 // The machine keeps its state on disk, so a snapshot contains no data: it is an
 // index, a term and the configuration, and it is written once the machine is
 // durable up to that index (snapshot.go). Members that lack more than the log
