@@ -110,7 +110,7 @@ func (d *Daemon) memberStatuses(ctx context.Context, metrics []string) []*admin.
 	servers := d.node.Members()
 	var all []*admin.MemberStatus
 	var requests sync.WaitGroup
-	for _, m := range (memberService{d}).List() {
+	for _, m := range d.knownMembers() {
 		record, _ := d.machine.Member(m.ID) // zero if the member has just been removed
 		s := &admin.MemberStatus{Id: m.ID, Name: m.Name, Learner: m.IsLearner, LearnerForGood: record.Learner}
 		all = append(all, s)
@@ -130,6 +130,27 @@ func (d *Daemon) memberStatuses(ctx context.Context, metrics []string) []*admin.
 	return all
 }
 
+// knownMembers returns the member list. Before the replay it adds the members
+// that only the log knows, without names: the state may be older than their join.
+func (d *Daemon) knownMembers() []*pb.Member {
+	replaying := d.node.Status().Replaying
+	members := memberService{d}.List()
+	if !replaying {
+		return members
+	}
+	for _, s := range d.node.Members() {
+		if slices.ContainsFunc(members, func(m *pb.Member) bool { return m.ID == s.ID }) {
+			continue
+		}
+		m := &pb.Member{ID: s.ID, IsLearner: s.Learner}
+		if s.ID == d.dir.memberID() {
+			m.Name = d.config().Name
+		}
+		members = append(members, m)
+	}
+	return members
+}
+
 // fetchMemberStatus requests the status of one member. It estimates the
 // difference of the clocks as NTP does: the other clock was read in the middle
 // of the round trip.
@@ -145,7 +166,7 @@ func (d *Daemon) fetchMemberStatus(ctx context.Context, at raft.Member, metrics 
 	case err != nil:
 		s.Unreached = strings.TrimPrefix(status.Convert(err).Message(), raft.ErrUnreachable.Error()+": ")
 	default:
-		s.Status = reply
+		s.Status, s.Name = reply, cmp.Or(s.Name, reply.Name)
 		s.RoundTrip = durationpb.New(roundTrip)
 		s.Ahead = durationpb.New(reply.Time.AsTime().Sub(sent.Add(roundTrip / 2)))
 	}

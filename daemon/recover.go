@@ -186,9 +186,10 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 		MemberId: d.dir.memberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
 		LastTerm: end.Term, LastIndex: end.Index,
 	}
-	for _, m := range d.machine.Members() {
+	for _, m := range d.knownMembers() {
 		if m.ID != d.dir.memberID() {
-			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: m.Learner})
+			record, _ := d.machine.Member(m.ID) // zero if only the log knows the member
+			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: record.Learner})
 		}
 	}
 	next := restart{"recovering", func() error { _, err := d.recoverDir(); return err }}

@@ -206,7 +206,7 @@ func copyOptions(t *testing.T, o Options) Options {
 	return next
 }
 
-// The member that has crashed has the newer log, and no higher revision.
+// Both members have crashed, so their revisions say nothing about their logs.
 func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	members := startThree(t)
 	cluster := members[0].d.dir.clusterID()
@@ -223,13 +223,17 @@ func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 		t.Fatalf("the stopped members' logs end at %+v and %+v: %v", older, newer, err)
 	}
 
+	// The fourth has never flushed its store, so only its log names the others.
+	if err := os.RemoveAll(filepath.Join(fourth.d.dir.path, "state")); err != nil {
+		t.Fatal(err)
+	}
 	one, fourth := startMember(t, members[0].restartOptions()), startMember(t, fourth.restartOptions())
 	_, err := fourth.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "member one") {
 		t.Fatalf("recover the member with the older log: %v", err)
 	}
 	r, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
-	if err != nil || r.LastTerm != newer.Term || r.LastIndex != newer.Index {
+	if err != nil || r.LastTerm != newer.Term || r.LastIndex != newer.Index || len(r.Removed) != 3 {
 		t.Fatalf("recover: %v, %v, want %+v", r, err, newer)
 	}
 	one.goesOn(cluster)
