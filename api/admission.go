@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -82,6 +83,7 @@ type admission struct {
 	network, socket       quota        // requests of the TLS listeners and of the Unix socket
 	maxReadBytes          atomic.Int64 // the part of large that one read may reserve
 	slots                 *slots
+	writes                writeAdmission
 	cores                 int
 	readTimeout           time.Duration
 	shed                  *loadShedding
@@ -95,6 +97,7 @@ func newAdmission(memory int64, cores int, m *metrics, log *slog.Logger) *admiss
 		slots: newSlots(0), cores: cores,
 		readTimeout: largeReadTimeout, shed: newLoadShedding(m, log), conns: make(map[*connUsage]bool),
 	}
+	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)
 	a.setMemory(memory)
 	return a
 }

@@ -13,7 +13,7 @@ import (
 // large. The caller must adjust the returned reservation, if there is one, to
 // the final answer.
 func (a *admission) read(ctx context.Context, u *connUsage, do func(step func(int) error) (int, error)) (*reservation, error) {
-	r := &readAdmission{admission: a, ctx: ctx, usage: u}
+	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: u}
 	defer r.end()
 	size, err := do(r.step)
 	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveAnswer(size) {
@@ -36,7 +36,8 @@ func (a *admission) read(ctx context.Context, u *connUsage, do func(step func(in
 // readAdmission is the admission of one running read.
 type readAdmission struct {
 	admission *admission
-	ctx       context.Context
+	request   context.Context
+	ctx       context.Context // request, with a timeout once it has waited
 	usage     *connUsage
 	stopWait  context.CancelFunc // nil: it has not waited yet
 
@@ -51,6 +52,9 @@ func (r *readAdmission) step(bytes int) error {
 	r.steps++
 	if r.slot != nil {
 		runtime.Gosched() // lets waiting requests run
+		if err := context.Cause(r.request); err != nil {
+			return err
+		}
 		return r.reserveLarge(int64(bytes))
 	}
 	if r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps {

@@ -87,7 +87,7 @@ func (s *Server) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.
 		}
 		reply, err = s.config.Machine.Txn(id, r, nil) // reads one key, which needs no admission
 	} else {
-		reply, err = s.propose(ctx, c, state.TxnCommand(id, r))
+		reply, err = s.proposeReading(ctx, c, id, r, state.TxnCommand(id, r))
 	}
 	if err != nil {
 		return nil, err

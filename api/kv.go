@@ -166,7 +166,11 @@ func (s *Server) put(ctx context.Context, c call, r *pb.PutRequest) (_ any, err 
 	if err != nil {
 		return nil, err
 	}
-	return s.write(ctx, c, state.PutCommand(id, r))
+	if !r.PrevKv && !r.IgnoreValue {
+		return s.write(ctx, c, state.PutCommand(id, r))
+	}
+	op := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}}
+	return s.writeReading(ctx, c, id, &pb.TxnRequest{Success: []*pb.RequestOp{op}}, state.PutCommand(id, r))
 }
 
 func (s *Server) deleteRange(ctx context.Context, c call, r *pb.DeleteRangeRequest) (any, error) {
@@ -177,7 +181,8 @@ func (s *Server) deleteRange(ctx context.Context, c call, r *pb.DeleteRangeReque
 	if err != nil {
 		return nil, err
 	}
-	return s.write(ctx, c, state.DeleteRangeCommand(id, r))
+	op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}
+	return s.writeReading(ctx, c, id, &pb.TxnRequest{Success: []*pb.RequestOp{op}}, state.DeleteRangeCommand(id, r))
 }
 
 func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err error) {
@@ -200,7 +205,7 @@ func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err 
 		return nil, err
 	}
 	if !readOnly {
-		return s.write(ctx, c, state.TxnCommand(id, r))
+		return s.writeReading(ctx, c, id, r, state.TxnCommand(id, r))
 	}
 	var reply state.Reply
 	reserved, err := s.admission.read(ctx, c.caller.usage, func(step func(int) error) (_ int, err error) {

@@ -32,6 +32,9 @@ type Batch struct {
 // Revision returns the revision after the transactions so far.
 func (b *Batch) Revision() int64 { return b.revision }
 
+// Size returns about how many bytes the batch has written.
+func (b *Batch) Size() int { return b.batch.Len() }
+
 // NewBatch starts a batch.
 func (s *Store) NewBatch() *Batch {
 	s.batchReader.begin()

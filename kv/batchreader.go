@@ -4,7 +4,6 @@ package kv
 
 import (
 	"bytes"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +39,7 @@ type batchReader struct {
 	generation    uint64           // of the record cache when the iterator was created
 	behind        bool             // something was committed after the iterator was created
 	pending       map[string]pendingVersions
+	pendingKeys   pendingKeys    // of pending
 	mostPending   int            // the most keys that this map has held
 	memtable      *memtableIndex // of the keys committed since flushedIter was created, and possibly more
 
@@ -116,6 +116,7 @@ func (b *batchReader) reset() {
 	defer b.mu.Unlock()
 	b.closeItersLocked()
 	clear(b.pending)
+	b.pendingKeys = pendingKeys{}
 	b.memtable = newMemtableIndex()
 }
 
@@ -217,7 +218,11 @@ func (b *batchReader) latest(key []byte, headOnly bool) (Record, error) {
 func (b *batchReader) addPending(key []byte, v version) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pending[string(key)] = b.pending[string(key)].with(v)
+	p, known := b.pending[string(key)]
+	if !known {
+		b.pendingKeys.add(key)
+	}
+	b.pending[string(key)] = p.with(v)
 }
 
 // committed moves the batch's versions to the record cache; index is the
@@ -242,6 +247,7 @@ func (b *batchReader) discard() {
 
 func (b *batchReader) discardLocked() {
 	keys := len(b.pending)
+	b.pendingKeys = pendingKeys{}
 	b.mostPending = max(b.mostPending, keys)
 	if keys > maxPending || keys > 0 && b.mostPending > maxPendingSlack*keys {
 		b.pending, b.mostPending = make(map[string]pendingVersions), 0
@@ -250,23 +256,9 @@ func (b *batchReader) discardLocked() {
 	clear(b.pending)
 }
 
-// pendingInLocked returns, sorted, the keys of r that the open batch has
-// written.
-func (b *batchReader) pendingInLocked(r Range) []string {
-	var keys []string
-	for key := range b.pending {
-		if r.contains([]byte(key)) {
-			keys = append(keys, key)
-		}
-	}
-	slices.Sort(keys)
-	return keys
-}
-
-// walk calls fn for each key of r that exists at revision main, in key order,
-// with its newest record. It includes what the open batch has written. The
-// record is valid only during the call. fn must not use the batchReader.
-func (b *batchReader) walk(r Range, main int64, needRecords bool, fn func(key []byte, record Record) error) error {
+// walk calls fn for the keys of r at revision main, as Txn.Visit defines them. It
+// includes what the open batch has written. fn must not use the batchReader.
+func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) error) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.behind {
@@ -276,45 +268,39 @@ func (b *batchReader) walk(r Range, main int64, needRecords bool, fn func(key []
 	if err != nil {
 		return err
 	}
-	pending := b.pendingInLocked(r)
-	// flush calls fn for the pending keys before key that are not on disk; nil
-	// means all that remain.
-	flush := func(key []byte) error {
-		for len(pending) > 0 && (key == nil || bytes.Compare([]byte(pending[0]), key) < 0) {
-			if v, found := b.pending[pending[0]].at(main); found && !v.deleted() {
-				if err := fn([]byte(pending[0]), v.record); err != nil {
-					return err
-				}
+	cursor := b.pendingKeys.from(r.lower(), b.pending)
+	pending, more := cursor.next(r)
+	// visit is called for each key once, with what is on disk.
+	visit := func(key []byte, newest int64, exists bool) error {
+		k := Visited{Key: key, Exists: exists, store: b.store, it: it}
+		if more && pending == string(key) {
+			p := b.pending[pending]
+			if v, found := p.at(main); found {
+				k.Exists, k.record = !v.deleted(), v.record
 			}
-			pending = pending[1:]
+			newest = p.newest.main
+			pending, more = cursor.next(r)
+		}
+		if !k.Exists && newest <= compacted {
+			return nil
+		}
+		return fn(k)
+	}
+	// flush visits the pending keys before key; nil means all that remain.
+	flush := func(key []byte) error {
+		for more && (key == nil || pending < string(key)) {
+			b.store.batchSteps.Add(1)
+			if err := visit([]byte(pending), 0, false); err != nil {
+				return err
+			}
 		}
 		return nil
 	}
-	err = b.store.walkVersions(it, r, main, &b.store.batchSteps, func(key []byte, deleted bool, record func() (Record, error)) error {
+	err = b.store.walkVersions(it, r, main, &b.store.batchSteps, func(key []byte, newest int64, exists bool) error {
 		if err := flush(key); err != nil {
 			return err
 		}
-		if len(pending) > 0 && pending[0] == string(key) {
-			v, found := b.pending[pending[0]].at(main)
-			pending = pending[1:]
-			if found {
-				if v.deleted() {
-					return nil
-				}
-				return fn(key, v.record)
-			}
-		}
-		if deleted {
-			return nil
-		}
-		if !needRecords {
-			return fn(key, nil)
-		}
-		rec, err := record()
-		if err != nil {
-			return err
-		}
-		return fn(key, rec)
+		return visit(key, newest, exists)
 	})
 	if err != nil {
 		return err
@@ -350,12 +336,12 @@ func (s *Store) recordViewAt(it *pebble.Iterator) (Record, error) {
 	return record, nil
 }
 
-// walkVersions calls fn with the newest version at or below revision main of
-// each key in r, in key order, including tombstones. The result of record is
-// valid only during the call. The iterator must be limited to spaceKeys. steps,
-// if not nil, counts the keys, those that did not exist at main included.
+// walkVersions calls fn for each key in r that has a version, in key order, with
+// the revision of its newest version and whether it exists at revision main. If
+// it does, the iterator is at that record. The iterator must be limited to
+// spaceKeys. steps, if not nil, counts the keys.
 func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *atomic.Uint64,
-	fn func(key []byte, deleted bool, record func() (Record, error)) error) error {
+	fn func(key []byte, newest int64, exists bool) error) error {
 	if r.empty() {
 		return nil
 	}
@@ -363,38 +349,38 @@ func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *at
 	if !r.unbounded() {
 		end = r.upper()
 	}
-	record := func() (Record, error) { return s.recordViewAt(it) }
 	for ok := it.SeekGE(appendPrefix(nil, r.lower())); ok; {
 		if steps != nil {
 			steps.Add(1)
 		}
-		key, at, deleted, err := decodeVersionedKey(it.Key())
+		key, newest, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
 			return s.readFailed(err)
 		}
 		if end != nil && bytes.Compare(key, end) >= 0 {
 			break
 		}
-		if at > main {
+		atKey := true // otherwise the key was created after main, and the iterator has left it
+		if newest > main {
 			seek = appendVersionedKey(seek[:0], key, seekVersion(main))
-			if ok = it.SeekGE(seek); !ok {
-				break
-			}
-			if next, _, _, err := decodeVersionedKey(it.Key()); err != nil {
-				return s.readFailed(err)
-			} else if !bytes.Equal(next, seek[1:len(seek)-10]) {
-				continue // the key did not exist at main; continue with the next key
-			}
-			_, _, deleted, _ = decodeVersionedKey(it.Key())
 			key = seek[1 : len(seek)-10]
+			var next []byte
+			if ok = it.SeekGE(seek); !ok {
+				err = it.Error()
+			} else {
+				next, _, deleted, err = decodeVersionedKey(it.Key())
+			}
+			if err != nil {
+				return s.readFailed(err)
+			}
+			atKey = ok && bytes.Equal(next, key)
 		}
-		if err := fn(key, deleted, record); err != nil {
+		if err := fn(key, newest, atKey && !deleted); err != nil {
 			return err
 		}
-		ok = it.NextPrefix()
+		if atKey {
+			ok = it.NextPrefix()
+		}
 	}
-	if err := it.Error(); err != nil {
-		return s.readFailed(err)
-	}
-	return nil
+	return s.iteratorError(it)
 }

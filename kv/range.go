@@ -301,11 +301,16 @@ func (s *Store) read(r Range, main int64, c *collector) (err error) {
 	if main < s.Compacted() {
 		return ErrCompacted
 	}
+	return s.collect(it, r, main, c)
+}
+
+// collect is read with an iterator over the keys of r.
+func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) error {
 	if len(r.End) == 0 {
 		return s.readOne(it, r.Key, main, c)
 	}
-	err = s.walkVersions(it, r, main, nil, func(key []byte, deleted bool, record func() (Record, error)) error {
-		if err := c.visit(); err != nil || deleted {
+	err := s.walkVersions(it, r, main, nil, func(key []byte, _ int64, exists bool) error {
+		if err := c.visit(); err != nil || !exists {
 			return err
 		}
 		full := c.full()
@@ -320,7 +325,7 @@ func (s *Store) read(r Range, main int64, c *collector) (err error) {
 			}
 			return nil
 		}
-		rec, err := record()
+		rec, err := s.recordViewAt(it)
 		if err != nil {
 			return err
 		}
@@ -404,12 +409,14 @@ func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v versi
 }
 
 // readIter returns an iterator over the keys of r.
-func (s *Store) readIter(r Range) (*pebble.Iterator, error) {
+func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.newIter, r) }
+
+func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error), r Range) (*pebble.Iterator, error) {
 	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.lower()), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.filters.useful()}
 	if !r.unbounded() && !r.empty() {
 		o.UpperBound = appendPrefix(nil, r.upper())
 	}
-	it, err := s.newIter(o)
+	it, err := open(o)
 	if err != nil {
 		return nil, s.readFailed(err)
 	}

@@ -5,6 +5,7 @@ package kv
 import (
 	"bytes"
 	"slices"
+	"sort"
 	"sync"
 )
 
@@ -63,10 +64,8 @@ func (p pendingVersions) at(main int64) (version, bool) {
 	if p.newest.main <= main {
 		return p.newest, true
 	}
-	for _, v := range slices.Backward(p.older) {
-		if v.main <= main {
-			return v, true
-		}
+	if i := sort.Search(len(p.older), func(i int) bool { return p.older[i].main > main }); i > 0 {
+		return p.older[i-1], true
 	}
 	return version{}, false
 }

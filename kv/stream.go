@@ -54,6 +54,11 @@ func (s *Store) Stream(r Range, o ReadOptions, fn func(Result) error) error {
 		if errors.Is(err, errChunkFull) {
 			err = nil
 		}
+		if errors.Is(err, ErrCompacted) && o.Revision <= 0 && count == 0 {
+			rev = s.Revision() // newer revisions were committed and compacted meanwhile
+			main = rev
+			continue
+		}
 		s.metrics.observeRead(start, err)
 		if err != nil {
 			return err

@@ -84,7 +84,14 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 		}
 	} else {
 		var copies frames
-		_ = t.batch.keepError(t.batch.store.batchReader.walk(r, t.Revision(), true, func(_ []byte, record Record) error {
+		_ = t.batch.keepError(t.batch.store.batchReader.walk(r, t.Revision(), t.batch.compacted, func(k Visited) error {
+			if !k.Exists {
+				return nil
+			}
+			record, err := k.Record()
+			if err != nil {
+				return err
+			}
 			if !values {
 				record = record.withLeaseOnly()
 			}
@@ -152,7 +159,17 @@ func (t *Txn) Range(r Range, o ReadOptions) (Result, error) {
 			err = c.add(record)
 		}
 	} else {
-		err = t.batch.store.batchReader.walk(r, main, !o.CountOnly, func(_ []byte, record Record) error {
+		err = t.batch.store.batchReader.walk(r, main, t.batch.compacted, func(k Visited) error {
+			if !k.Exists {
+				return nil
+			}
+			if c.full() {
+				return c.add(nil) // only counts
+			}
+			record, err := k.Record()
+			if err != nil {
+				return err
+			}
 			return c.add(record)
 		})
 	}

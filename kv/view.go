@@ -77,6 +77,25 @@ func (v *View) Scan(table byte, prefix []byte, fn func(key, value []byte) error)
 	return v.store.scan(v.clone, table, prefix, fn)
 }
 
+// Range is [Store.Range] on the view, without caches. No later compaction affects
+// it.
+func (v *View) Range(r Range, o ReadOptions) (_ Result, err error) {
+	main, err := o.readRevision(v.revision, v.compacted)
+	if err != nil {
+		return Result{Revision: v.revision}, err
+	}
+	it, err := v.store.keysIter(v.clone, r)
+	if err != nil {
+		return Result{Revision: v.revision}, err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	c := newCollector(o)
+	if err := v.store.collect(it, r, main, c); err != nil {
+		return Result{Revision: v.revision}, err
+	}
+	return c.result(v.revision), nil
+}
+
 func (v *View) clone(o *pebble.IterOptions) (*pebble.Iterator, error) {
 	return v.it.Clone(pebble.CloneOptions{IterOptions: o})
 }

@@ -32,6 +32,7 @@ type applier struct {
 	awaitSynced func(first, last uint64) (uint64, error) // raftLog.awaitSynced
 	onCommit    func(position)                           // if set, called before entries are applied
 	onResults   func(Entry, [][]byte)                    // called with the results of each entry
+	unawaited   func(command []byte) bool                // Entry.Unawaited for entries that this member did not submit
 
 	mu            sync.Mutex // held while entries are applied; protects what follows
 	last          position   // of the last applied entry
@@ -157,12 +158,13 @@ func (a *applier) decode(logs []*hraft.Log) error {
 		if a.commands, err = appendGroup(a.commands, l.Data); err != nil {
 			return fmt.Errorf("apply entry %d: %w", l.Index, err)
 		}
+		unawaited := a.unawaited
 		if g := a.queue.committed(l.Data); g != nil {
-			g.index = l.Index
+			g.index, unawaited = l.Index, nil
 			a.localGroups = append(a.localGroups, localGroup{g, first, len(a.commands), l.Term})
 		}
 		if commands := a.commands[first:]; len(commands) > 0 {
-			a.entries = append(a.entries, Entry{Index: l.Index, Term: l.Term, Commands: commands})
+			a.entries = append(a.entries, Entry{Index: l.Index, Term: l.Term, Commands: commands, Unawaited: unawaited})
 		}
 	}
 	return nil

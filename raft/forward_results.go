@@ -21,6 +21,10 @@ import (
 // the large results of all commands that look like one of those that it has
 // forwarded, until those are answered.
 //
+// The machine may leave out the results of all other commands (Entry.Unawaited).
+// The follower then cannot tell whether the entry's results are large on the
+// leader, and keeps its own whatever their size.
+//
 // Members of older versions send and expect every result. A follower that can do
 // without says so in a way which they do not notice: it encodes the number of
 // commands with one byte more than needed (acceptIndexes).
@@ -61,6 +65,21 @@ func sizeOf(results [][]byte) (bytes int) {
 type sentBatch struct {
 	group   []byte               // the batch's commands; their callers may reuse the originals
 	results map[[2]uint64][]byte // under forwarder.mu: large results, by index and position
+
+	commands map[string]bool // under forwarder.mu: those of group; nil until containsLocked needs them
+	keepAll  bool            // under forwarder.mu: results were left out since it was sent
+}
+
+// containsLocked reports whether the batch has such a command.
+func (s *sentBatch) containsLocked(command []byte) bool {
+	if s.commands == nil {
+		commands, _ := appendGroup(nil, s.group) // cannot fail: this member has encoded it
+		s.commands = make(map[string]bool, len(commands))
+		for _, c := range commands {
+			s.commands[string(c)] = true
+		}
+	}
+	return s.commands[string(command)]
 }
 
 func (f *forwarder) noteSent(group []byte) *sentBatch {
@@ -77,25 +96,35 @@ func (f *forwarder) forget(s *sentBatch) {
 	delete(f.sent, s)
 }
 
-// keepResults keeps the results of an entry if they are large, and may be those
-// of forwarded commands. Another version's results may differ a little in size.
-func (f *forwarder) keepResults(e Entry, results [][]byte) {
-	if sizeOf(results) <= f.large/2 {
-		return
-	}
+// unawaited reports that a command is none of those that this member has
+// forwarded and still waits for.
+func (f *forwarder) unawaited(command []byte) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for s := range f.sent {
-		commands, err := appendGroup(nil, s.group)
-		if err != nil {
-			continue // not possible: this member has encoded it
+		if s.containsLocked(command) {
+			return false
 		}
-		forwarded := make(map[string]bool, len(commands))
-		for _, c := range commands {
-			forwarded[string(c)] = true
+	}
+	for s := range f.sent {
+		s.keepAll = true
+	}
+	return true
+}
+
+// keepResults keeps the results of an entry if they may be large on the leader,
+// and may be those of forwarded commands. Another version's results may differ a
+// little in size.
+func (f *forwarder) keepResults(e Entry, results [][]byte) {
+	large := sizeOf(results) > f.large/2
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for s := range f.sent {
+		if !large && !s.keepAll {
+			continue
 		}
 		for i, c := range e.Commands {
-			if forwarded[string(c)] {
+			if s.containsLocked(c) {
 				s.results[[2]uint64{e.Index, uint64(i)}] = results[i]
 			}
 		}

@@ -122,3 +122,21 @@ func TestForwardResults_MarkIsReadByOlderLeaders(t *testing.T) {
 		}
 	}
 }
+
+// The leader finds the entry's results large because of one that the follower has
+// left out.
+func TestForwardResults_AreKeptBesideUnawaitedOnes(t *testing.T) {
+	f := newForwarder()
+	own, other := []byte("own"), []byte("other")
+	sent := f.noteSent(encodeGroup([]*proposal{{command: own}}))
+	if f.unawaited(own) || !f.unawaited(other) {
+		t.Error("only the forwarded command is awaited")
+	}
+	f.keepResults(Entry{Index: 7, Commands: [][]byte{other, own}}, [][]byte{nil, []byte("result")})
+	if out := f.keptResult(sent, outcome{index: 7, position: 1}); out.err != nil || string(out.result) != "result" {
+		t.Errorf("%q, %v", out.result, out.err)
+	}
+	if f.forget(sent); !f.unawaited(own) {
+		t.Error("an answered command is still awaited")
+	}
+}

@@ -9,6 +9,11 @@ import "io"
 type Entry struct {
 	Index, Term uint64
 	Commands    [][]byte
+
+	// Unawaited reports that nobody waits for the result of one of the commands
+	// on this member, so that the machine may leave out what is only in the
+	// result. It may be called during Apply. Nil means that all are awaited.
+	Unawaited func(command []byte) bool
 }
 
 // Machine is the replicated state machine. It keeps its state on disk without a
@@ -20,7 +25,7 @@ type Entry struct {
 type Machine interface {
 	// Apply applies committed entries in order and stores their effects
 	// together with the last index. It returns one result a command, in order,
-	// and must be deterministic. A faulty command has a result like any other;
+	// and its effects must be deterministic. A faulty command has a result like any other;
 	// when the disk fails Apply returns nil or panics, nothing of these entries
 	// is acknowledged, and the member stops.
 	//

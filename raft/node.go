@@ -194,7 +194,7 @@ func (n *Node) openRaft(stable *voteStore) error {
 	n.applier = &applier{
 		machine: n.machine, queue: n.queue, progress: n.progress, install: n.install,
 		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved, awaitSynced: n.log.awaitSynced,
-		onResults: n.forwarder.keepResults,
+		onResults: n.forwarder.keepResults, unawaited: n.forwarder.unawaited,
 	}
 	n.applier.skipTo.Store(applied)
 	snapshots, err := n.snapshots.List()

@@ -4,6 +4,7 @@ package state
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,19 +18,39 @@ import (
 type Entry struct {
 	Index, Term uint64
 	Commands    [][]byte
+
+	// Unawaited reports that nobody waits for the result of a command. The
+	// result may then be ErrNoResponse; the effects are the same. Nil means that
+	// all results are awaited.
+	Unawaited func(command []byte) bool
 }
 
-// Apply applies entries in order and commits all effects in one batch, together
-// with the newest index. It returns one result for each command. Entries that
-// were applied before a restart are skipped, and their results are empty. After
-// a disk error Apply returns nil, Config.Fatal has been called, and no effect
-// is visible.
+// maxBatchBytes is the size from which Apply commits a batch before the next
+// entry, so that a member that replays its log needs no more memory than one that
+// follows it.
+const maxBatchBytes = 64 << 20
+
+// Apply applies entries in order and commits their effects together with the
+// newest index, in one batch unless they are very large. It returns one result
+// for each command. Entries that were applied before a restart are skipped, and
+// their results are empty. After a disk error Apply returns nil, Config.Fatal has
+// been called, and no effect of the failed batch is visible.
 func (m *Machine) Apply(entries []Entry) [][]byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.failed != nil || len(entries) == 0 {
 		return nil
 	}
+	var results [][]byte
+	for len(entries) > 0 && m.failed == nil {
+		results, entries = m.applyBatchLocked(results, entries)
+	}
+	return results
+}
+
+// applyBatchLocked applies the first entries in one batch, appends their results
+// and returns the other entries. After an error it returns nothing.
+func (m *Machine) applyBatchLocked(results [][]byte, entries []Entry) (_ [][]byte, rest []Entry) {
 	cluster := m.cluster.Load()
 	a := applier{
 		machine: m, batch: m.store.NewBatch(),
@@ -37,21 +58,27 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 	}
 	defer a.batch.Close()
 	applied := m.store.AppliedIndex()
-	var results [][]byte
-	for _, e := range entries {
+	for _, result := range results {
+		a.resultBytes += len(result)
+	}
+	for i, e := range entries {
+		if a.batch.Size() >= maxBatchBytes {
+			rest = entries[i:]
+			break
+		}
 		if e.Index <= applied {
 			results = append(results, make([][]byte, len(e.Commands))...)
 			continue
 		}
-		a.index, a.term = e.Index, e.Term
+		a.index, a.term, a.unawaited, a.entrySpent = e.Index, e.Term, e.Unawaited, 0
 		for _, c := range e.Commands {
 			a.digestCommand(c)
 			result, err := a.apply(c)
 			if err != nil {
 				_ = m.failLocked(fmt.Errorf("apply entry %d: %w", e.Index, err)) // failLocked calls Fatal
-				return nil
+				return nil, nil
 			}
-			results = append(results, result)
+			results, a.resultBytes = append(results, result), a.resultBytes+len(result)
 		}
 		a.endUsers()
 		applied = e.Index
@@ -60,22 +87,22 @@ func (m *Machine) Apply(entries []Entry) [][]byte {
 	a.storeDigest()
 	if err := a.commit(applied); err != nil {
 		_ = m.failLocked(fmt.Errorf("commit up to entry %d: %w", applied, err)) // failLocked calls Fatal
-		return nil
+		return nil, nil
 	}
 	if a.clusterChanged {
 		if err := m.reloadCluster(); err != nil {
 			_ = m.failLocked(err) // failLocked calls Fatal
-			return nil
+			return nil, nil
 		}
 	}
 	m.ledgerWaiters.notify(a.changedBuckets)
 	for _, c := range a.compactions {
 		m.trackCompaction(c.revision, c.done)
 	}
-	return results
+	return results, rest
 }
 
-// applier is the state of one call of Apply: a batch, and what has to wait for
+// applier is a batch of Apply, and what has to wait for
 // its commit.
 type applier struct {
 	machine        *Machine
@@ -91,6 +118,11 @@ type applier struct {
 	rules          *auth.Rules   // including the changes by the batch's commands so far
 	putRequest     pb.PutRequest // the current one, which nothing keeps
 	scratch        [4]byte       // of digestCommand
+
+	command     []byte                    // the current one
+	unawaited   func(command []byte) bool // of the current entry
+	entrySpent  int64                     // what its commands have read (see budget.go)
+	resultBytes int                       // of this call of Apply
 }
 
 // commit commits the batch, and makes its changes of users and roles visible at
@@ -120,7 +152,7 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	a.caller = auth.Caller(id)
+	a.caller, a.command = auth.Caller(id), command
 	var reply Reply
 	err = a.alarms.forbids(k, body)
 	if err == nil {
@@ -136,6 +168,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	}
 	if err == nil {
 		return appendReply(make([]byte, 0, 12+len(reply.Payload)), reply), nil
+	}
+	if errors.Is(err, ErrNoResponse) {
+		return noResponseResult, nil
 	}
 	if isRequestError(err) {
 		return errorResult(err), nil
@@ -216,27 +251,32 @@ func with[M proto.Message](body []byte, r M, fn func(M) (Reply, error)) (Reply, 
 }
 
 func (a *applier) put(r *pb.PutRequest) (Reply, error) {
-	t := a.batch.Begin()
-	defer t.End()
-	w := txnWriter{a, t}
 	if err := a.authorizer().put(r); err != nil {
 		return Reply{}, err
 	}
-	if err := w.checkPut(r); err != nil {
+	if r.PrevKv || r.IgnoreValue {
+		return a.single(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}})
+	}
+	t := a.batch.Begin()
+	defer t.End()
+	if err := checkPut(txnView{t}, a.machine.leases, r); err != nil {
 		return Reply{}, err
 	}
-	payload, err := w.put(nil, r)
-	return Reply{Revision: t.Revision(), Payload: payload}, err
+	err := txnWriter{applier: a, txn: t}.put(r)
+	return Reply{Revision: t.Revision()}, err
 }
 
 func (a *applier) deleteRange(r *pb.DeleteRangeRequest) (Reply, error) {
 	if err := a.authorizer().deleteRange(r); err != nil {
 		return Reply{}, err
 	}
-	t := a.batch.Begin()
-	defer t.End()
-	payload, err := txnWriter{a, t}.deleteRange(nil, r)
-	return Reply{Revision: t.Revision(), Payload: payload}, err
+	return a.single(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}})
+}
+
+// wantsResponse reports whether somebody may wait for the response to the current
+// command.
+func (a *applier) wantsResponse() bool {
+	return a.resultBytes < maxResultBytes && (a.unawaited == nil || !a.unawaited(a.command))
 }
 
 func (a *applier) compact(r *pb.CompactionRequest) (Reply, error) {

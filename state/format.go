@@ -58,7 +58,7 @@ func (a *applier) raiseFormat(body []byte) (Reply, error) {
 	if format > a.machine.maxFormat {
 		return Reply{}, unsupportedFormat(format, a.machine.maxFormat)
 	}
-	a.format = format
+	a.format, a.entrySpent = format, 0 // before budgetFormat, members spend differently
 	return a.updateCluster(func() { a.batch.Set(tableMeta, metaFormat, body) })
 }
 

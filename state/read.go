@@ -3,6 +3,7 @@
 package state
 
 import (
+	"context"
 	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -16,7 +17,7 @@ import (
 type view interface {
 	Revision() int64
 	Compacted() int64
-	Range(kv.Range, kv.ReadOptions) (kv.Result, error)
+	Visit(r kv.Range, revision int64, fn func(kv.Visited) error) error
 	Latest(key []byte) (record kv.Record, found bool, err error)
 	LatestHead(key []byte) (record kv.Record, found bool, err error) // may lack its value
 }
@@ -37,8 +38,15 @@ func (v txnView) LatestHead(key []byte) (kv.Record, bool, error) {
 
 // revisionView reads the store at one revision.
 type revisionView struct {
-	store    *kv.Store
+	store    keyReader
 	revision int64
+}
+
+// keyReader is the store, or a view of it.
+type keyReader interface {
+	Compacted() int64
+	Range(kv.Range, kv.ReadOptions) (kv.Result, error)
+	Visit(r kv.Range, revision int64, fn func(kv.Visited) error) error
 }
 
 func (v revisionView) Revision() int64  { return v.revision }
@@ -54,6 +62,16 @@ func (v revisionView) Range(r kv.Range, o kv.ReadOptions) (kv.Result, error) {
 	result, err := v.store.Range(r, o)
 	result.Revision = v.revision
 	return result, err
+}
+
+func (v revisionView) Visit(r kv.Range, revision int64, fn func(kv.Visited) error) error {
+	if revision > v.revision {
+		return kv.ErrFuture
+	}
+	if revision <= 0 {
+		revision = v.revision
+	}
+	return v.store.Visit(r, revision, fn)
 }
 
 func (v revisionView) Latest(key []byte) (kv.Record, bool, error) {
@@ -135,58 +153,87 @@ func (m *Machine) Txn(id Identity, r *pb.TxnRequest, reserve func(bytes int) err
 		if err := rules.CheckRevision(auth.Caller(id)); err != nil {
 			return Reply{}, err
 		}
-		v := revisionView{m.store, m.store.Revision()}
-		reply, err := m.readTxn(v, r, reserve)
-		// A compaction at a later revision may happen between two reads; the
-		// transaction then starts again.
-		if errors.Is(err, kv.ErrCompacted) && v.revision < m.store.Compacted() {
-			continue
-		}
+		var reply Reply
+		err := m.readAtOneRevision(func(v revisionView) (err error) {
+			reply, err = m.readTxn(v, r, reserve)
+			return err
+		})
 		if m.rulesUnchanged(rules) {
 			return reply, err
 		}
 	}
 }
 
-// maxReplyCopies is how often the result of a nested transaction may be copied
-// into that of the outer one.
-const maxReplyCopies = 4
+// readAtOneRevision calls read with the current revision. If a compaction overtakes
+// it, it starts again on a view of the store, which is slower but which no
+// compaction changes.
+func (m *Machine) readAtOneRevision(read func(revisionView) error) error {
+	compacted := m.store.Compacted()
+	v := revisionView{m.store, m.store.Revision()}
+	err := read(v)
+	if now := m.store.Compacted(); !errors.Is(err, kv.ErrCompacted) || now == compacted && now <= v.revision {
+		return err
+	}
+	pinned, err := m.store.View()
+	if err != nil {
+		return err
+	}
+	// The view may contain a commit that other readers do not see yet.
+	if err = m.store.Wait(context.Background(), pinned.Revision()); err == nil {
+		err = read(revisionView{pinned, pinned.Revision()})
+	}
+	return errors.Join(err, pinned.Close())
+}
+
+// replyCopies is how often a record of a transaction's response is in memory: as
+// it was read, and in the reply, with room for the parts around it.
+const replyCopies = 3
+
+// opsPerStep is the number of ranges after which a transaction reserves opBytes
+// for each, which covers those that find nothing.
+const opsPerStep, opBytes = 64, 256
 
 func (m *Machine) readTxn(v revisionView, r *pb.TxnRequest, reserve func(bytes int) error) (Reply, error) {
-	b, err := chooseBranches(v, r)
+	if reserve == nil {
+		reserve = func(int) error { return nil }
+	}
+	b, err := chooseBranches(v, r, unlimitedBudget(reserve))
 	if err != nil {
 		return Reply{}, err
 	}
 	if err := checkTxn(v, m.leases, r, b); err != nil {
 		return Reply{}, err
 	}
-	payload := appendBool(nil, txnSucceeded, b.succeeded)
-	for _, op := range b.ops(r) {
+	reserveCopies := func(bytes int) error { return reserve(replyCopies * bytes) }
+	out, ops := newResponse(), 0
+	err = out.addTxn(r, b, func(op *pb.RequestOp) (int64, error) {
+		if ops++; ops%opsPerStep == 0 {
+			if err := reserve(opsPerStep * opBytes); err != nil {
+				return 0, err
+			}
+		}
 		q := op.GetRequestRange()
 		o := readOptions(q)
-		o.FramesOnly = true
-		if reserve != nil {
-			o.Reserve = func(bytes int) error { return reserve((1 + maxReplyCopies) * bytes) }
-		}
+		o.FramesOnly, o.Reserve = true, reserveCopies
 		result, err := v.Range(rangeOf(q.GetKey(), q.GetRangeEnd()), o)
-		if err != nil {
-			return Reply{}, err
-		}
-		body := appendRange(appendHeader(nil, result.Revision), result)
-		payload = appendBytes(payload, txnResponses, appendBytes(nil, opRange, body))
+		out.addRange(result)
+		return v.revision, err
+	})
+	if err != nil {
+		return Reply{}, err
 	}
-	return Reply{Revision: v.revision, Payload: payload}, nil
+	return Reply{Revision: v.revision, Payload: out.bytes()}, nil
 }
 
-// ReadOnly reports whether a transaction contains only ranges in both branches.
-// A nested transaction counts as a write.
+// ReadOnly reports whether a transaction contains only ranges in both branches,
+// and in those of its nested transactions.
 func ReadOnly(r *pb.TxnRequest) bool {
 	return onlyRanges(r.Success) && onlyRanges(r.Failure)
 }
 
 func onlyRanges(ops []*pb.RequestOp) bool {
 	for _, op := range ops {
-		if op.GetRequestRange() == nil {
+		if op.GetRequestRange() == nil && (op.GetRequestTxn() == nil || !ReadOnly(op.GetRequestTxn())) {
 			return false
 		}
 	}
@@ -194,7 +241,8 @@ func onlyRanges(ops []*pb.RequestOp) bool {
 }
 
 // Serializable reports whether every range of a read-only transaction is
-// serializable, so that any member may answer it from its own state.
+// serializable, so that any member may answer it from its own state. Like in
+// etcd, one with a nested transaction is linearizable.
 func Serializable(r *pb.TxnRequest) bool {
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range ops {

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
@@ -53,6 +54,9 @@ var resultErrors = []error{
 	ErrFollowing,
 	ErrNotFollowing,
 	ErrNotEmpty,
+	ErrReadLimit,
+	ErrEntryFull,
+	ErrNoResponse,
 
 	40: auth.ErrRootUserNotExist,
 	auth.ErrRootRoleNotExist,
@@ -95,6 +99,9 @@ func errorResult(err error) []byte {
 	}
 	panic(fmt.Sprintf("state: no result code for: %v", err))
 }
+
+// noResponseResult is shared, because it is the usual result on other members.
+var noResponseResult = slices.Clip(errorResult(ErrNoResponse))
 
 // ParseResult decodes a result of [Machine.Apply]. The error is the request's:
 // kv.ErrCompacted, kv.ErrFuture, lease.ErrNotFound, lease.ErrExists, one of

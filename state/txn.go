@@ -3,8 +3,6 @@
 package state
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -16,8 +14,8 @@ import (
 
 // A transaction is checked completely before it writes anything, like in etcd:
 // all compares, including those of nested transactions, select the branches on
-// the unchanged state; then every request of these branches is checked. So a
-// refused transaction has changed nothing.
+// the unchanged state; then every request of these branches is checked and
+// measured (see budget.go). So a refused transaction has changed nothing.
 
 // branches contains the result of a transaction's compares, and of the nested
 // transactions on its chosen branch.
@@ -26,8 +24,14 @@ type branches struct {
 	nested    []branches
 }
 
-func chooseBranches(v view, r *pb.TxnRequest) (branches, error) {
-	holds, err := compareAll(v, r.GetCompare())
+// chooseBranches evaluates the compares, and charges b for them.
+func chooseBranches(v view, r *pb.TxnRequest, b *budget) (branches, error) {
+	e := comparer{view: v, budget: b}
+	return e.choose(r)
+}
+
+func (e *comparer) choose(r *pb.TxnRequest) (branches, error) {
+	holds, err := e.all(r.GetCompare())
 	if err != nil {
 		return branches{}, err
 	}
@@ -37,7 +41,7 @@ func chooseBranches(v view, r *pb.TxnRequest) (branches, error) {
 		if nested == nil {
 			continue
 		}
-		n, err := chooseBranches(v, nested)
+		n, err := e.choose(nested)
 		if err != nil {
 			return branches{}, err
 		}
@@ -113,91 +117,119 @@ func checkPut(v view, leases *lease.Table, r *pb.PutRequest) error {
 
 // txnWriter executes requests in one kv transaction.
 type txnWriter struct {
-	applier *applier
-	txn     *kv.Txn
-}
-
-func (w txnWriter) checkPut(r *pb.PutRequest) error {
-	return checkPut(txnView{w.txn}, w.applier.machine.leases, r)
+	applier  *applier
+	txn      *kv.Txn
+	plan     *plan
+	response *response // nil: nobody gets it
 }
 
 func (a *applier) txn(r *pb.TxnRequest) (Reply, error) {
-	t := a.batch.Begin()
-	defer t.End()
 	if err := a.authorizer().txn(r); err != nil {
 		return Reply{}, err
 	}
-	v := txnView{t}
-	b, err := chooseBranches(v, r)
+	return a.execute(r, func(w txnWriter, b branches) error { return w.response.addTxn(r, b, w.leaf) })
+}
+
+// single executes a request outside of a transaction, with the same budget.
+func (a *applier) single(op *pb.RequestOp) (Reply, error) {
+	return a.execute(&pb.TxnRequest{Success: []*pb.RequestOp{op}}, func(w txnWriter, _ branches) error {
+		_, err := w.leaf(op)
+		return err
+	})
+}
+
+// execute checks and measures an authorized transaction, and calls write unless
+// it is refused.
+func (a *applier) execute(r *pb.TxnRequest, write func(txnWriter, branches) error) (Reply, error) {
+	t := a.batch.Begin()
+	defer t.End()
+	w := txnWriter{applier: a, txn: t}
+	if a.wantsResponse() {
+		w.response = newResponse()
+	}
+	b, err := w.prepare(r)
 	if err != nil {
 		return Reply{}, err
 	}
-	if err := checkTxn(v, a.machine.leases, r, b); err != nil {
-		return Reply{}, err
+	if err := write(w, b); err != nil {
+		return Reply{}, txnFailure(err)
 	}
-	payload, err := txnWriter{a, t}.txnBranch(nil, r, b)
-	return Reply{Revision: t.Revision(), Payload: payload}, err
+	if w.response == nil {
+		return Reply{}, ErrNoResponse
+	}
+	return Reply{Revision: t.Revision(), Payload: w.response.bytes()}, nil
 }
 
-// txnBranch appends a TxnResponse without its header to dst.
-func (w txnWriter) txnBranch(dst []byte, r *pb.TxnRequest, b branches) ([]byte, error) {
-	dst = appendBool(dst, txnSucceeded, b.succeeded)
-	nested := b.nested
-	for _, op := range b.ops(r) {
-		var (
-			body []byte
-			err  error
-		)
-		switch {
-		case op.GetRequestRange() != nil:
-			body, err = w.rangeOp(op.GetRequestRange())
-		case op.GetRequestPut() != nil:
-			body, err = w.putOp(op.GetRequestPut())
-		case op.GetRequestDeleteRange() != nil:
-			body, err = w.deleteOp(op.GetRequestDeleteRange())
-		case op.GetRequestTxn() != nil:
-			// etcd leaves the header of a nested transaction empty.
-			body, err = w.txnBranch(appendBytes(nil, fieldHeader, nil), op.GetRequestTxn(), nested[0])
-			body, nested = appendBytes(nil, opTxn, body), nested[1:]
+// prepare chooses the branches and makes the plan. It fails if the transaction is
+// refused, and drops the response if only that is too large.
+func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
+	a, v := w.applier, txnView{w.txn}
+	spending := a.newBudget()
+	mayRefuse := a.format >= budgetFormat || ReadOnly(r)
+	defer func() {
+		a.entrySpent += spending.spent
+		if a.format < budgetFormat {
+			a.entrySpent -= spending.exempt
 		}
-		if err != nil {
-			return nil, txnFailure(err)
-		}
-		dst = appendBytes(dst, txnResponses, body)
+	}()
+	responseOnly := a.format < budgetFormat && w.response == nil // nothing depends on the cost
+	if responseOnly && !withoutReads(r) {
+		return branches{}, ErrNoResponse
 	}
-	return dst, nil
-}
-
-func (w txnWriter) rangeOp(r *pb.RangeRequest) ([]byte, error) {
-	result, err := w.txn.Range(rangeOf(r.Key, r.RangeEnd), readOptions(r))
+	comparing := &spending
+	if !mayRefuse || responseOnly {
+		comparing = unlimitedBudget(nil)
+	}
+	b, err := chooseBranches(v, r, comparing)
+	if err == nil {
+		err = checkTxn(v, a.machine.leases, r, b)
+	}
 	if err != nil {
-		return nil, err
+		return branches{}, err
 	}
-	return appendBytes(nil, opRange, appendRange(appendHeader(nil, result.Revision), result)), nil
+	if w.plan = newPlan(r, b); responseOnly {
+		return b, nil
+	}
+	if err = w.plan.measure(v, &spending); overBudget(err) && !mayRefuse {
+		w.response, err = nil, nil
+	}
+	return b, err
 }
 
-func (w txnWriter) putOp(r *pb.PutRequest) ([]byte, error) {
-	body, err := w.put(nil, r)
-	if err != nil {
-		return nil, err
+// leaf executes a request that is no transaction, and returns the revision after
+// it.
+func (w txnWriter) leaf(op *pb.RequestOp) (revision int64, err error) {
+	switch {
+	case op.GetRequestRange() != nil:
+		err = w.rangeOp(op.GetRequestRange())
+	case op.GetRequestPut() != nil:
+		err = w.put(op.GetRequestPut())
+	case op.GetRequestDeleteRange() != nil:
+		err = w.deleteRange(op.GetRequestDeleteRange())
 	}
-	return appendBytes(nil, opPut, append(appendHeader(nil, w.txn.Revision()), body...)), nil
+	return w.txn.Revision(), err
 }
 
-func (w txnWriter) deleteOp(r *pb.DeleteRangeRequest) ([]byte, error) {
-	body, err := w.deleteRange(nil, r)
-	if err != nil {
-		return nil, err
+func (w txnWriter) rangeOp(r *pb.RangeRequest) error {
+	if w.response == nil {
+		return nil
 	}
-	return appendBytes(nil, opDelete, append(appendHeader(nil, w.txn.Revision()), body...)), nil
+	o := readOptions(r)
+	o.FramesOnly = true
+	result, err := w.txn.Range(rangeOf(r.Key, r.RangeEnd), o)
+	w.response.addRange(result)
+	return err
 }
 
-// put stores a key that checkPut has accepted, and appends the PutResponse.
-func (w txnWriter) put(dst []byte, r *pb.PutRequest) ([]byte, error) {
-	value, leaseID := r.Value, r.Lease
+// put stores a key that checkPut has accepted, and adds the PutResponse.
+func (w txnWriter) put(r *pb.PutRequest) error {
+	value, leaseID, previous := r.Value, r.Lease, r.PrevKv && w.response != nil
 	var old kv.Record
-	if r.IgnoreValue || r.IgnoreLease || r.PrevKv {
+	switch {
+	case r.IgnoreValue || previous:
 		old, _ = w.txn.Latest(r.Key)
+	case r.IgnoreLease:
+		old, _ = w.txn.LatestHead(r.Key)
 	}
 	if r.IgnoreValue {
 		value = old.Value()
@@ -207,26 +239,31 @@ func (w txnWriter) put(dst []byte, r *pb.PutRequest) ([]byte, error) {
 	}
 	oldLease := w.txn.Put(r.Key, value, leaseID).Lease()
 	if err := w.applier.attach(r.Key, oldLease, leaseID); err != nil {
-		return nil, fmt.Errorf("attach a key to a checked lease: %v", err)
+		return fmt.Errorf("attach a key to a checked lease: %v", err)
 	}
-	if r.PrevKv && old != nil {
-		dst = appendBytes(dst, putPrevKV, old)
+	if previous && old != nil {
+		w.response.addRecords(putPrevKV, old)
 	}
-	return dst, nil
+	return nil
 }
 
-func (w txnWriter) deleteRange(dst []byte, r *pb.DeleteRangeRequest) ([]byte, error) {
-	removed := w.txn.Delete(rangeOf(r.Key, r.RangeEnd), r.PrevKv)
+// deleteRange deletes keys and adds the DeleteRangeResponse.
+func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
+	previous := r.PrevKv && w.response != nil
+	var removed []kv.Record
+	for _, part := range w.plan.deletedBy(r) {
+		removed = append(removed, w.txn.Delete(part, previous)...)
+	}
 	for _, record := range removed {
 		if err := w.applier.attach(record.Key(), record.Lease(), 0); err != nil {
-			return nil, fmt.Errorf("detach a deleted key: %v", err)
+			return fmt.Errorf("detach a deleted key: %v", err)
 		}
 	}
-	dst = appendInt(dst, deleteDeleted, int64(len(removed)))
-	if r.PrevKv {
-		dst = appendRecords(dst, deletePrevKVs, removed)
+	w.response.addInt(deleteDeleted, int64(len(removed)))
+	if previous {
+		w.response.addRecords(deletePrevKVs, removed...)
 	}
-	return dst, nil
+	return nil
 }
 
 // isRequestError reports whether an error is caused by the request and the same
@@ -248,79 +285,4 @@ func isRequestError(err error) bool {
 // transaction is already in the batch.
 func txnFailure(err error) error {
 	return fmt.Errorf("state: transaction failed after its checks: %v", err)
-}
-
-func compareAll(v view, compares []*pb.Compare) (bool, error) {
-	for _, c := range compares {
-		if holds, err := compareOne(v, c); err != nil || !holds {
-			return false, err
-		}
-	}
-	return true, nil
-}
-
-// compareOne evaluates one compare. With a range end it must hold for every key
-// in the range. A missing key compares as zeros, except that its value equals
-// nothing.
-func compareOne(v view, c *pb.Compare) (bool, error) {
-	if len(c.RangeEnd) == 0 {
-		latest := v.LatestHead
-		if c.Target == pb.Compare_VALUE {
-			latest = v.Latest
-		}
-		record, found, err := latest(c.Key)
-		if err != nil || (!found && c.Target == pb.Compare_VALUE) {
-			return false, err
-		}
-		return compareRecord(c, record), nil
-	}
-	result, err := v.Range(rangeOf(c.Key, c.RangeEnd), kv.ReadOptions{})
-	if err != nil {
-		return false, ignoreRevisions(err)
-	}
-	if len(result.Records) == 0 {
-		return c.Target != pb.Compare_VALUE && compareRecord(c, nil), nil
-	}
-	for _, record := range result.Records {
-		if !compareRecord(c, record) {
-			return false, nil
-		}
-	}
-	return true, nil
-}
-
-// ignoreRevisions drops errors that a read at the current revision cannot have.
-func ignoreRevisions(err error) error {
-	if errors.Is(err, kv.ErrCompacted) || errors.Is(err, kv.ErrFuture) {
-		return nil
-	}
-	return err
-}
-
-// compareRecord compares one record; nil stands for a missing key.
-func compareRecord(c *pb.Compare, r kv.Record) bool {
-	var order int
-	switch c.Target {
-	case pb.Compare_VALUE:
-		order = bytes.Compare(r.Value(), c.GetValue())
-	case pb.Compare_CREATE:
-		order = cmp.Compare(r.CreateRevision(), c.GetCreateRevision())
-	case pb.Compare_MOD:
-		order = cmp.Compare(r.ModRevision(), c.GetModRevision())
-	case pb.Compare_VERSION:
-		order = cmp.Compare(r.Version(), c.GetVersion())
-	case pb.Compare_LEASE:
-		order = cmp.Compare(r.Lease(), c.GetLease())
-	}
-	switch c.Result {
-	case pb.Compare_EQUAL:
-		return order == 0
-	case pb.Compare_NOT_EQUAL:
-		return order != 0
-	case pb.Compare_GREATER:
-		return order > 0
-	case pb.Compare_LESS:
-		return order < 0
-	}
-	return true // like etcd for an unknown operator
 }

@@ -22,7 +22,7 @@ var _ raft.Machine = Machine{}
 func (m Machine) Apply(entries []raft.Entry) [][]byte {
 	plain := make([]state.Entry, len(entries))
 	for i, e := range entries {
-		plain[i] = state.Entry{Index: e.Index, Term: e.Term, Commands: e.Commands}
+		plain[i] = state.Entry{Index: e.Index, Term: e.Term, Commands: e.Commands, Unawaited: e.Unawaited}
 	}
 	return m.Machine.Apply(plain)
 }

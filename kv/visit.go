@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Visited is a key that a visit finds. It is valid only during the call that
+// receives it.
+type Visited struct {
+	Key []byte
+	// Exists is false for a key that is missing at the visited revision, but
+	// was changed after the compact revision. Skipping it takes time, too.
+	Exists bool
+
+	record Record // nil: the record is under the iterator
+	store  *Store
+	it     *pebble.Iterator
+}
+
+// Record reads the record of a key that exists, without copying it.
+func (v Visited) Record() (Record, error) {
+	if v.record != nil {
+		return v.record, nil
+	}
+	return v.store.recordViewAt(v.it)
+}
+
+// Visit calls fn for the keys of r at a revision, in key order and including the
+// transaction's own changes; zero or less is the current revision. It holds no
+// record in memory. The calls depend only on the history and its compact
+// revision, not on the progress of the compactor, on caches or on how
+// transactions were batched. fn must not use the batch. Visit fails with
+// ErrCompacted, ErrFuture or fn's error.
+func (t *Txn) Visit(r Range, rev int64, fn func(Visited) error) error {
+	main, err := ReadOptions{Revision: rev}.readRevision(t.Revision(), t.batch.compacted)
+	if err != nil {
+		return err
+	}
+	return t.batch.store.batchReader.walk(r, main, t.batch.compacted, fn)
+}
+
+// Visit is [Txn.Visit] for the committed keys.
+func (s *Store) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
+	current := s.Revision()
+	it, err := s.readIter(r)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	// A compaction may have happened before the iterator was created.
+	return s.visit(it, r, rev, current, s.Compacted(), fn)
+}
+
+// Visit is [Store.Visit] on the view. No later compaction affects it.
+func (v *View) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
+	it, err := v.store.keysIter(v.clone, r)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	return v.store.visit(it, r, rev, v.revision, v.compacted, fn)
+}
+
+func (s *Store) visit(it *pebble.Iterator, r Range, rev, current, compacted int64, fn func(Visited) error) error {
+	if rev <= 0 {
+		rev = current
+	}
+	if _, err := (ReadOptions{Revision: rev}).readRevision(current, compacted); err != nil {
+		return err
+	}
+	return s.walkVersions(it, r, rev, nil, func(key []byte, newest int64, exists bool) error {
+		if !exists && newest <= compacted {
+			return nil
+		}
+		return fn(Visited{Key: key, Exists: exists, store: s, it: it})
+	})
+}

@@ -1,0 +1,190 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package state
+
+import (
+	"bytes"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/kv"
+)
+
+// measurer charges for the requests of a transaction before it writes anything.
+// It reads the unchanged state, so it adds what the transaction's own writes may
+// add to its ranges: the cost is an upper bound.
+type measurer struct {
+	view    view
+	budget  *budget
+	plan    *plan
+	deleted keyInterval // contains all keys that earlier requests delete
+	deletes bool        // there are such requests
+}
+
+// measure charges for executing the plan and for its response.
+func (p *plan) measure(v view, b *budget) error {
+	m := measurer{view: v, budget: b, plan: p}
+	for _, op := range p.leaves {
+		var err error
+		switch {
+		case op.GetRequestRange() != nil:
+			err = m.rangeOp(op.GetRequestRange())
+		case op.GetRequestPut() != nil:
+			if r := op.GetRequestPut(); r.PrevKv || r.IgnoreValue {
+				_, err = b.latest(v, r.Key)
+			}
+		case op.GetRequestDeleteRange() != nil:
+			err = m.deleteOp(op.GetRequestDeleteRange())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *measurer) rangeOp(r *pb.RangeRequest) error {
+	keys := intervalOf(r.Key, r.RangeEnd)
+	for _, put := range m.plan.putsFrom(r.Key) {
+		if !keys.contains(put.Key) {
+			break
+		}
+		if err := m.budget.charge(keyCost + len(put.Key) + len(put.Value)); err != nil {
+			return err
+		}
+	}
+	if len(r.RangeEnd) == 0 && r.Revision <= 0 {
+		_, err := m.budget.latest(m.view, r.Key)
+		return err
+	}
+	least, sorted := keyCost, r.SortTarget != pb.RangeRequest_KEY || r.SortOrder == pb.RangeRequest_DESCEND
+	if sorted && !r.CountOnly {
+		least = sortedKeyCost
+	}
+	filtered := r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
+	limited := r.Limit > 0 && !sorted && !filtered && !(m.deletes && m.deleted.overlaps(keys))
+	var count int64
+	return m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), r.Revision, func(k kv.Visited) error {
+		if count++; len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
+			return m.budget.charge(max(least, len(k.Key)))
+		}
+		record, err := k.Record()
+		if err != nil {
+			return err
+		}
+		return m.budget.charge(max(least, len(record)))
+	})
+}
+
+func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
+	keys := intervalOf(r.Key, r.RangeEnd)
+	if m.deletes {
+		keys = keys.hull(m.deleted)
+	}
+	m.deleted, m.deletes = keys, true
+	if len(r.RangeEnd) == 0 {
+		if !r.PrevKv {
+			return nil
+		}
+		_, err := m.budget.latest(m.view, r.Key)
+		return err
+	}
+	charge := m.budget.chargeExempt
+	if m.plan.overlapping {
+		charge = m.budget.charge
+	}
+	for _, part := range m.plan.deletedBy(r) {
+		if err := m.budget.charge(rangeCost); err != nil {
+			return err
+		}
+		err := m.view.Visit(part, 0, func(k kv.Visited) error {
+			if err := charge(max(keyCost, len(k.Key))); err != nil || !k.Exists || !r.PrevKv {
+				return err
+			}
+			record, err := k.Record()
+			if err != nil {
+				return err
+			}
+			return m.budget.charge(len(record))
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadCost returns what a transaction would read if it were applied to this
+// member's state now, in the unit of [MaxReadCost]. It fails with ErrReadLimit or
+// with the error of reserve, which is called as in Range. The cost is zero if the
+// transaction would be refused for another reason, which Apply decides.
+func (m *Machine) ReadCost(id Identity, r *pb.TxnRequest, reserve func(bytes int) error) (int64, error) {
+	if m.authorizer(m.currentRules(), id).txn(r) != nil {
+		return 0, nil
+	}
+	b := budget{limit: MaxReadCost, exceeded: ErrReadLimit, reserve: reserve}
+	err := m.readAtOneRevision(func(v revisionView) error {
+		b.spent, b.exempt, b.mostSkipped, b.stepped = 0, 0, 0, 0
+		chosen, err := chooseBranches(v, r, &b)
+		if err != nil {
+			return err
+		}
+		return newPlan(r, chosen).measure(v, &b)
+	})
+	if isRequestError(err) && !overBudget(err) {
+		return 0, nil
+	}
+	return b.spent, err
+}
+
+// LimitsReads reports whether the cluster's format lets Apply refuse writes that
+// read too much. Until then their callers check [Machine.ReadCost].
+func (m *Machine) LimitsReads() bool { return m.Format() >= budgetFormat }
+
+// ReadsFewKeys reports whether a transaction reads only a few single keys,
+// whatever the state.
+func ReadsFewKeys(r *pb.TxnRequest) bool {
+	const few = 8
+	wide := func(op *pb.RequestOp) bool {
+		return op.GetRequestTxn() != nil || len(op.GetRequestRange().GetRangeEnd()) > 0 || len(op.GetRequestDeleteRange().GetRangeEnd()) > 0
+	}
+	return len(r.Compare)+max(len(r.Success), len(r.Failure)) <= few &&
+		!slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return len(c.GetRangeEnd()) > 0 }) &&
+		!slices.ContainsFunc(r.Success, wide) && !slices.ContainsFunc(r.Failure, wide)
+}
+
+// keyInterval is the keys from start up to, not including, end. A nil end means
+// no end.
+type keyInterval struct{ start, end []byte }
+
+func intervalOf(key, end []byte) keyInterval {
+	switch {
+	case len(end) == 0:
+		return keyInterval{key, append(slices.Clip(key), 0)}
+	case len(end) == 1 && end[0] == 0:
+		return keyInterval{key, nil}
+	}
+	return keyInterval{key, end}
+}
+
+func (i keyInterval) endsAfter(key []byte) bool { return i.end == nil || bytes.Compare(key, i.end) < 0 }
+
+func (i keyInterval) contains(key []byte) bool {
+	return bytes.Compare(i.start, key) <= 0 && i.endsAfter(key)
+}
+
+func (i keyInterval) overlaps(o keyInterval) bool {
+	return i.endsAfter(o.start) && o.endsAfter(i.start)
+}
+
+// hull returns an interval that contains both.
+func (i keyInterval) hull(o keyInterval) keyInterval {
+	if bytes.Compare(o.start, i.start) < 0 {
+		i.start = o.start
+	}
+	if i.end != nil && o.endsAfter(i.end) {
+		i.end = o.end
+	}
+	return i
+}
