@@ -35,6 +35,12 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} has no leader: it refuses writes and linearizable reads."
           description: "The member is cut off from the others, or the cluster has no quorum."
+      - alert: CleatLeaderNotCommitting
+        expr: cleat_raft_leader_uncommitted_seconds{job="cleat"} > 60
+        labels: {severity: critical}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} has led for {{ $value | humanizeDuration }} without committing an entry: writes and linearizable reads fail."
+          description: "No majority stores its log. Start the members that are down; cleatctl status shows which ones are behind."
       - alert: CleatLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="cleat"}[15m]) >= 5
         for: 5m

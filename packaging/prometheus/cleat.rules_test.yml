@@ -51,6 +51,22 @@ tests:
               summary: "The data of the cleat members has not been compared for 12h 40m 0s: corruption would go unnoticed."
               description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
       - {eval_time: 55m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
+  - name: a leader commits after a moment, another after ten minutes
+    interval: 1m
+    input_series:
+      - {series: 'cleat_raft_leader_uncommitted_seconds{job="cleat", instance="a"}', values: '0 5 0x20'}
+      - {series: 'cleat_raft_leader_uncommitted_seconds{job="cleat", instance="b"}', values: '0x4 30+60x9 0x5'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: CleatLeaderNotCommitting, exp_alerts: []}
+      - {eval_time: 5m, alertname: CleatLeaderNotCommitting, exp_alerts: []}
+      - eval_time: 6m
+        alertname: CleatLeaderNotCommitting
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: b, severity: critical}
+            exp_annotations:
+              summary: "cleat member b has led for 1m 30s without committing an entry: writes and linearizable reads fail."
+              description: "No majority stores its log. Start the members that are down; cleatctl status shows which ones are behind."
+      - {eval_time: 16m, alertname: CleatLeaderNotCommitting, exp_alerts: []}
   - name: no comparison is due
     interval: 1m
     input_series:
