@@ -118,7 +118,7 @@ simulate: setup ## run HOURS (10) of whole clusters under faults in one process,
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: build peers kube-apiserver helm image minio ## long comparisons with etcd, long leases, many renewals, Kubernetes on cleat, backups in MinIO
+long: build peers kube-apiserver helm image minio ## long comparisons with etcd, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
 	@bash packaging/dev/named.sh ./test/session -long-leases -all-forms -renewals 100
 	@bash packaging/dev/named.sh ./backup/s3 -run Bucket -minio
 	@bash packaging/dev/named.sh ./test/session -run Bucket -minio
@@ -127,6 +127,8 @@ long: build peers kube-apiserver helm image minio ## long comparisons with etcd,
 	@bash packaging/dev/named.sh -v ./api -run StopsReading -events 1000000
 	@bash packaging/dev/named.sh -v ./daemon -run ThousandsOfLeases -leases 100000
 	@bash packaging/dev/named.sh -v ./daemon -run CertificateRenewal_FailsNoRequest -lives 34
+	@bash packaging/dev/named.sh -v ./daemon -run Soak_ -soak $(or $(SOAK),100000)
+	@bash packaging/dev/named.sh -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@bash packaging/dev/named.sh -v ./test/crash -run Join_ -keys 2500000 -value 2048
 	@sh packaging/dev/setup.sh podman
 	GOFLAGS='-buildvcs=false -trimpath' go test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
