@@ -211,6 +211,18 @@ func TestOpen_RefusesSegmentsWithoutTheirList(t *testing.T) {
 	}
 }
 
+// A full disk leaves such a file, and raft-wal's next list lacks it.
+func TestOpen_AcceptsAnUnknownEmptySegment(t *testing.T) {
+	for _, size := range []int{0, roomySegment} {
+		path := filepath.Join(t.TempDir(), "wal")
+		_, last := interruptRotation(t, path, 200)
+		must(t, os.WriteFile(filepath.Join(path, fmt.Sprintf("%020d-%016x.wal", last+1, 1)), make([]byte, size), 0o600))
+		log := open(t, WAL, path)
+		must(t, log.StoreLog(entry(last+1, "next")))
+		closeStore(t, log)
+	}
+}
+
 func FuzzSegment(f *testing.F) {
 	for version := range versions {
 		data := appendBatches(f, version, f.TempDir(), smallBatches...)

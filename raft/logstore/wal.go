@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	iofs "io/fs"
 	"path/filepath"
 	"sync"
@@ -224,6 +225,19 @@ func (s segmentFiles) named(info types.SegmentInfo, err error) error {
 	return fmt.Errorf("segment %s: %w", filepath.Join(s.path, segment.FileName(info)), err)
 }
 
+// isEmpty reports whether a segment lacks its header, which comes with the first write.
+func (s segmentFiles) isEmpty(name string) (bool, error) {
+	f, err := s.disk.OpenReader(s.path, name)
+	if err != nil {
+		return false, err
+	}
+	var header [segmentHeaderBytes]byte
+	if _, err = f.ReadAt(header[:], 0); errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return isZero(header[:]), errors.Join(err, f.Close())
+}
+
 // sealed says whether raft-wal takes a segment for sealed, and which of its
 // entries is the last that is whole.
 func (s segmentFiles) sealed(info types.SegmentInfo) (sealed bool, last uint64, err error) {
@@ -267,16 +281,24 @@ func (m metaStore) Load(dir string) (state types.PersistentState, err error) {
 }
 
 // checkComplete refuses a list that is older than the segments: raft-wal would
-// delete those that it lacks. A segment is listed before it is created.
+// delete those that it lacks. A segment is listed before it is written to. An empty
+// one may be unknown, because raft-wal forgets a segment that it could not allocate.
 func (m metaStore) checkComplete(state types.PersistentState) error {
 	segments, err := m.files.List()
 	if err != nil {
 		return err
 	}
 	for id, base := range segments {
-		if id >= state.NextSegmentID {
-			return fmt.Errorf("%s has lost writes: it does not know the segment %s",
-				filepath.Join(m.path, metadb.FileName), segment.FileName(types.SegmentInfo{ID: id, BaseIndex: base}))
+		if id < state.NextSegmentID {
+			continue
+		}
+		name := segment.FileName(types.SegmentInfo{ID: id, BaseIndex: base})
+		empty, err := m.files.isEmpty(name)
+		if err != nil {
+			return err
+		}
+		if !empty {
+			return fmt.Errorf("%s has lost writes: it does not know the segment %s", filepath.Join(m.path, metadb.FileName), name)
 		}
 	}
 	return nil
