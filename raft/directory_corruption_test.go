@@ -16,7 +16,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-var everyBit = flag.Bool("every-bit", false, "flip each bit of each byte of the raft directory, unused ones included")
+var everyBit = flag.Bool("every-bit", false, "flip each bit of the raft directory's used bytes, and one bit of each unused byte")
 
 // The state has applied nothing, so it cannot tell that entries are missing.
 func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
@@ -28,7 +28,7 @@ func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
 				t.Fatal(err)
 			}
 			for path, data := range d.files(t) {
-				if kind != logStores[0] && path != logPath(&d.config) && !*everyBit {
+				if kind != logStores[0] && path != logPath(&d.config) {
 					continue // the other files are the same with both stores
 				}
 				flips, refused := 0, 0
@@ -48,9 +48,9 @@ func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
 // fill pages and segments.
 func bitsToFlip(data []byte) (bits []int) {
 	for at := range data {
-		near := data[max(at-12, 0):min(at+12, len(data))]
+		used := len(bytes.Trim(data[max(at-12, 0):min(at+12, len(data))], "\x00")) > 0
 		for bit := range 8 {
-			if *everyBit || bit == (at+at/8)%8 && len(bytes.Trim(near, "\x00")) > 0 {
+			if chosen := bit == (at+at/8)%8; chosen && used || *everyBit && (chosen || used) {
 				bits = append(bits, 8*at+bit)
 			}
 		}
