@@ -200,13 +200,18 @@ func (f *follower) needsNotice(callersWait bool) bool {
 	return f.sentCommit < f.commit.index && f.commit.index <= has
 }
 
-// awaitReplicated returns when a follower has confirmed, in this leader's term,
-// that it has the entry at index.
-func (t *transport) awaitReplicated(ctx context.Context, id hraft.ServerID, term, index uint64) error {
+// awaitReplicated returns when count of the followers have confirmed, in this
+// leader's term, that they have the entry at index.
+func (t *transport) awaitReplicated(ctx context.Context, term, index uint64, count int, followers ...hraft.ServerID) error {
 	for {
 		t.followersMu.Lock()
-		f := t.followers[id]
-		if f != nil && f.header.Term == term && f.matchIndex >= index {
+		missing := count
+		for _, id := range followers {
+			if f := t.followers[id]; f != nil && f.header.Term == term && f.matchIndex >= index {
+				missing--
+			}
+		}
+		if missing <= 0 {
 			t.followersMu.Unlock()
 			return nil
 		}

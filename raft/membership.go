@@ -235,29 +235,42 @@ func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 		return fmt.Errorf("%w: %s does not answer: %v", ErrLearnerNotReady, s.ID, err)
 	}
 	own := n.Status()
-	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.awaitReplicated(ctx, s.ID, own.Term, own.Commit) != nil {
+	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.awaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
 		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, own.Commit)
 	}
 	return nil
 }
 
-// checkQuorumWithout returns nil if a majority of the other voters answers.
+// checkQuorumWithout returns nil if a majority of the other voters answers, and has
+// everything that is committed.
 func (n *Node) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
-	voters, answering := 0, 0
+	voters, self := 0, 0
+	var answering []hraft.ServerID // without this member
 	indexes := n.lastIndexes(ctx)
 	for _, s := range n.servers() {
 		if s.Suffrage != hraft.Voter || s.ID == id {
 			continue
 		}
 		voters++
-		if _, ok := indexes[s.ID]; ok {
-			answering++
+		if _, ok := indexes[s.ID]; s.ID == n.id {
+			self++
+		} else if ok {
+			answering = append(answering, s.ID)
 		}
 	}
-	if answering > voters/2 {
+	needed := voters/2 + 1 - self
+	if needed <= 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: without %s, %d of %d voters answer", ErrQuorumLoss, id, answering, voters)
+	if len(answering) < needed {
+		return fmt.Errorf("%w: without %s, %d of %d voters answer", ErrQuorumLoss, id, self+len(answering), voters)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*n.config.ElectionTimeout)
+	defer cancel()
+	if n.transport.awaitReplicated(ctx, n.raft.CurrentTerm(), n.commitIndex(), needed, answering...) != nil {
+		return fmt.Errorf("%w: without %s, a majority needs a voter that is still catching up", ErrQuorumLoss, id)
+	}
+	return nil
 }
 
 // lastIndexes asks all voters for the last index of their logs. Voters that do

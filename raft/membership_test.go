@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 )
 
 func TestLearner_HasNoVote(t *testing.T) {
@@ -142,4 +143,19 @@ func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
 			one.write(t, "x")
 		})
 	}
+}
+
+func TestRemove_RefusesWhileTheMajorityNeedsALaggingVoter(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) { o.ElectionTimeout = time.Second }
+	c.startVoters()
+	leader := c.leader()
+	others := c.others(leader.config.Member)
+	others[0].transport.acquireLog() // it responds, but takes no entries
+	leader.write(t, "x")
+	if err := leader.Remove(timeout(t), others[1].config.Member); !errors.Is(err, ErrQuorumLoss) {
+		t.Errorf("remove: %v, want %v", err, ErrQuorumLoss)
+	}
+	others[0].transport.releaseLog()
+	eventually(t, func() error { return leader.Remove(timeout(t), others[1].config.Member) })
 }

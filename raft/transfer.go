@@ -122,7 +122,7 @@ func (n *Node) handOver(ctx context.Context, to uint64) error {
 func (n *Node) catchUp(ctx context.Context, successor hraft.ServerID) error {
 	ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
 	defer cancel()
-	if err := n.transport.awaitReplicated(ctx, successor, n.raft.CurrentTerm(), n.raft.LastIndex()); err != nil {
+	if err := n.transport.awaitReplicated(ctx, n.raft.CurrentTerm(), n.raft.LastIndex(), 1, successor); err != nil {
 		return fmt.Errorf("%w: transfer to %s: %w", ErrNoLeader, successor, err)
 	}
 	return nil
