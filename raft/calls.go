@@ -19,8 +19,9 @@ import (
 //	propose       a group (propose.go)       count × (code | index | result or error's text,
 //	                                         or position in the entry: forward_results.go)
 //	read index    caller's term              read index
-//	read point    caller's term              read index | index | digest (digest.go)
-//	digest        lowest | highest index     index, or 0 if it is not known | digest
+//	read point    caller's term              read index | digest there (digest.go)
+//	digest        lowest index | highest index | digest there
+//	                                         index, or 0 if it is not known | digest
 //	term          –                          member's term
 //	announce      caller's address           announceReply
 //	last index    –                          index of the last entry in the log

@@ -86,12 +86,14 @@ func (i *installation) discard() error {
 	return i.discardLocked()
 }
 
+const anyIndex = 0
+
 // decline closes the held checkpoint if it is the one at index, which this member
 // does not need.
 func (i *installation) decline(index uint64) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.prepared == nil || i.meta != nil || i.prepared.Index() != index {
+	if i.prepared == nil || i.meta != nil || index != anyIndex && i.prepared.Index() != index {
 		return nil
 	}
 	return i.discardLocked()
@@ -152,6 +154,9 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 	case n.receiveSlot <- struct{}{}:
 		defer func() { <-n.receiveSlot }()
 	default:
+		if abort := n.abortReceive.Load(); abort != nil && from == n.leader() {
+			(*abort)() // its sender may be frozen; the leader tries again
+		}
 		return fmt.Errorf("raft: %s is receiving another checkpoint", n.id)
 	}
 	if meta, _ := n.installation.started(); meta != nil {
@@ -161,6 +166,9 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 		return fmt.Errorf("raft: discard the previous checkpoint: %w", err)
 	}
 	start := time.Now()
+	state, abort := abortable(state)
+	defer abort()
+	n.abortReceive.Store(&abort)
 	p, err := n.machine.PrepareCheckpoint(state)
 	if err != nil {
 		return fmt.Errorf("raft: prepare a checkpoint: %w", err)
@@ -173,6 +181,19 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 	case <-n.stopping:
 		return errors.Join(n.stoppedError(), p.Close())
 	}
+}
+
+var errSuperseded = errors.New("the leader sends another checkpoint")
+
+// abortable returns a reader whose reads fail after abort, even one that waits. A read of
+// from may then still be in flight; the network ends it together with the call.
+func abortable(from io.Reader) (_ io.Reader, abort func()) {
+	r, w := io.Pipe()
+	go func() {
+		_, err := io.Copy(w, from)
+		_ = w.CloseWithError(err) // always nil
+	}()
+	return r, func() { _ = w.CloseWithError(errSuperseded) }
 }
 
 // install installs the checkpoint that hraft has begun to install. hraft clears

@@ -348,3 +348,26 @@ func TestReceiveCheckpoint_TakesOneAtATime(t *testing.T) {
 		t.Errorf("an incomplete checkpoint: %v", err)
 	}
 }
+
+// The former leader's process is frozen, so its stream neither ends nor continues.
+func TestReceiveCheckpoint_PrefersTheLeaderToAFrozenSender(t *testing.T) {
+	c := newCluster(t)
+	c.with = smallLog
+	one := c.start(1)
+	truncateLog(t, one, 1)
+	two := c.start(2)
+	stream, frozen := io.Pipe()
+	defer frozen.Close()
+	first := make(chan error, 1)
+	go func() { first <- two.ReceiveCheckpoint(t.Context(), 9, stream) }()
+	if _, err := frozen.Write([]byte("{")); err != nil { // returns once it is read
+		t.Fatal(err)
+	}
+	if err := one.AddLearner(timeout(t), 2, address(2)); err != nil {
+		t.Fatal(err)
+	}
+	c.agree(t)
+	if err := <-first; !errors.Is(err, errSuperseded) {
+		t.Errorf("the frozen transfer: %v, want %v", err, errSuperseded)
+	}
+}

@@ -84,9 +84,17 @@ func (c *outgoingCheckpoint) Close() (err error) {
 
 var errNothingApplied = errors.New("raft: no checkpoint for another member yet: nothing has been applied")
 
+var errDisputed = errors.New("raft: no checkpoint for another member while members differ in what they have applied")
+
 // openCheckpoint takes a checkpoint for another member. The log after it is
 // kept until the checkpoint is closed.
 func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
+	if !n.digests.covers(0) {
+		return nil, nil, errDisputed
+	}
+	if err := n.installation.decline(anyIndex); err != nil { // of a former leader; it holds the slot
+		return nil, nil, err
+	}
 	select {
 	case n.snapshotSlot <- struct{}{}:
 	case <-n.stopping:

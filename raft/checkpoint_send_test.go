@@ -5,6 +5,8 @@ package raft
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,5 +61,21 @@ func TestCheckpoint_ComesFromALeaderThatHasCommittedNothing(t *testing.T) {
 	c.agree(t, "before")
 	if members := three.Members(); len(members) != 4 {
 		t.Errorf("the follower knows the members %v, want 4", members)
+	}
+}
+
+// With less, a learner of a busy member would need one checkpoint after another.
+func TestSnapshot_OfASoleVoterKeepsTheLogForALearner(t *testing.T) {
+	c := newCluster(t)
+	one := c.start(1)
+	if err := one.AddLearner(timeout(t), 2, address(2)); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3 {
+		one.write(t, fmt.Sprint(i, strings.Repeat("x", soleMemberTrailingBytes)))
+	}
+	one.takeSnapshot()
+	if snapshot, first := one.snapshots.newestPosition(), one.Status().First; snapshot.index == 0 || first != 1 {
+		t.Errorf("after the snapshot at %d the log begins at %d, want 1", snapshot.index, first)
 	}
 }

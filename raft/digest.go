@@ -23,14 +23,31 @@ import (
 //     something.
 //
 // Of two members that differ, either may be right. So a member stops only if a
-// majority of the voters differs from it. If no majority agrees with it either, it
-// serves no linearizable reads until more voters respond.
+// majority of the voters differs from it. If no majority agrees with it either, its
+// digest is disputed: it serves no linearizable reads until more voters respond, and
+// sends no checkpoint, whose receiver would count as a second witness.
+//
+// The price: a new leader's reads wait until a majority has applied its first entry.
 //
 // A digest of zero means that the machine keeps none yet. That is so while a member
 // of an older version is in the cluster, so none is ever asked for its digest.
 
 // comparisonInterval is the time between two comparisons, in election timeouts.
 const comparisonInterval = 10
+
+// digestChecks is what a member knows about its own digest.
+type digestChecks struct {
+	batches   *readBatches  // of callers that wait for a comparison at wanted
+	wanted    atomic.Uint64 // the highest index that a caller needed confirmed
+	confirmed atomic.Uint64 // the index up to which others have confirmed the digest
+	disputed  atomic.Uint64 // the highest index at which another member has differed
+	logged    atomic.Int64  // when a dispute was last logged, in Unix nanoseconds
+}
+
+// covers reports whether the digest is confirmed up to an index, and not disputed.
+func (c *digestChecks) covers(index uint64) bool {
+	return c.confirmed.Load() >= max(index, c.disputed.Load())
+}
 
 // indexedDigest is a member's digest after the entry at index.
 type indexedDigest struct {
@@ -54,41 +71,46 @@ func appendDigest(to []byte, d indexedDigest) []byte {
 
 func (d *decoder) digest() indexedDigest { return indexedDigest{d.uvarint(), uint32(d.uvarint())} }
 
-// checkLeaderDigest compares this member's digest with the one that came with a read
-// index. The read index is applied.
-func (n *Node) checkLeaderDigest(ctx context.Context, leaders indexedDigest) error {
-	if n.confirmedDigest.Load() >= leaders.index {
+// confirmDigest returns once this member's digest is confirmed up to an applied entry.
+func (n *Node) confirmDigest(ctx context.Context, index uint64) error {
+	if n.digests.covers(index) || n.config.Network == nil {
 		return nil
 	}
-	if n.digestAt(leaders.index) == leaders {
-		raise(&n.confirmedDigest, leaders.index)
-		return nil
-	}
-	_, err := n.awaitBatch(ctx, n.comparisons.join())
+	raise(&n.digests.wanted, index)
+	_, err := n.awaitBatch(ctx, n.digests.batches.join())
 	return err
 }
 
-// compareApplied compares the digest of everything that this member has applied.
-func (n *Node) compareApplied() (readPoint, error) {
-	return readPoint{}, n.compareDigests(n.progress.applied.Load())
+// checkLeaderDigest compares this member's digest with the one that came with a read
+// index, which is applied.
+func (n *Node) checkLeaderDigest(ctx context.Context, leaders indexedDigest) error {
+	if !n.digests.covers(leaders.index) && n.digestAt(leaders.index) == leaders {
+		raise(&n.digests.confirmed, leaders.index)
+	}
+	return n.confirmDigest(ctx, leaders.index)
+}
+
+func (n *Node) compareWanted() (readPoint, error) {
+	return readPoint{}, n.compareDigests(n.digests.wanted.Load())
 }
 
 // compareDigests returns nil if a majority of the voters has this member's digest at
 // the applied entry atLeast, or at a later one. It stops the member if a majority has
 // another. The error is ErrNoLeader if the comparison should be repeated.
 func (n *Node) compareDigests(atLeast uint64) error {
-	if n.confirmedDigest.Load() >= atLeast {
+	if atLeast = max(atLeast, n.digests.disputed.Load()); n.digests.covers(atLeast) {
 		return nil
 	}
 	applied := n.progress.applied.Load()
-	if own := n.digestAt(applied); own.index == applied && own.digest == 0 {
-		raise(&n.confirmedDigest, applied)
+	newest := n.digestAt(applied)
+	if newest == (indexedDigest{index: applied}) {
+		raise(&n.digests.confirmed, applied)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
 	defer cancel()
-	voters, same, others := n.askDigests(ctx, atLeast, applied)
-	differing := 0
+	voters, same, others := n.askDigests(ctx, atLeast, newest)
+	differing, differsAt := 0, uint64(0)
 	for waiting := voters - same; waiting > 0 && max(same, differing) <= voters/2; waiting-- {
 		theirs := <-others
 		switch own := n.digestAt(theirs.index); {
@@ -97,25 +119,27 @@ func (n *Node) compareDigests(atLeast uint64) error {
 			same++
 		default:
 			differing++
+			differsAt = max(differsAt, own.index)
 		}
 	}
 	switch {
 	case same > voters/2:
-		raise(&n.confirmedDigest, atLeast)
+		raise(&n.digests.confirmed, atLeast)
 		return nil
 	case differing > voters/2:
 		n.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d", ErrDiverged, differing, voters, applied))
 		return n.stoppedError()
 	case differing > 0:
-		n.logDisagreement(applied, same, differing, voters)
+		raise(&n.digests.disputed, differsAt)
+		n.logDispute(differsAt, same, differing, voters)
 	}
 	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ", ErrNoLeader, same, voters, n.id, differing)
 }
 
-// askDigests asks the other voters for a digest between two indexes. It returns the
-// number of voters, how many of them are this member, and a channel with one result for
-// each of the others: a zero value if it gave none.
-func (n *Node) askDigests(ctx context.Context, atLeast, atMost uint64) (voters, self int, others <-chan indexedDigest) {
+// askDigests asks the other voters for a digest between atLeast and this member's newest.
+// It returns the number of voters, how many of them are this member, and a channel with
+// one result for each of the others: a zero value if it gave none.
+func (n *Node) askDigests(ctx context.Context, atLeast uint64, newest indexedDigest) (voters, self int, others <-chan indexedDigest) {
 	servers := n.servers()
 	results := make(chan indexedDigest, len(servers))
 	for _, s := range servers {
@@ -127,9 +151,9 @@ func (n *Node) askDigests(ctx context.Context, atLeast, atMost uint64) (voters, 
 			continue
 		}
 		n.calls.Go(func() {
-			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendUvarints(nil, atLeast, atMost))
+			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendDigest(encodeNumber(atLeast), newest))
 			r := decoder{rest: reply}
-			if d := r.digest(); err == nil && !r.bad && d.index <= atMost {
+			if d := r.digest(); err == nil && !r.bad && d.index <= newest.index {
 				results <- d
 				return
 			}
@@ -141,20 +165,24 @@ func (n *Node) askDigests(ctx context.Context, atLeast, atMost uint64) (voters, 
 
 func (n *Node) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
 	r := decoder{rest: body}
-	atLeast, atMost := r.uvarint(), r.uvarint()
+	atLeast, callers := r.uvarint(), r.digest()
 	if r.bad {
 		return nil, errMessage
 	}
 	if err := n.awaitApplied(ctx, atLeast); err != nil {
 		return nil, err
 	}
-	return appendDigest(nil, n.digestAt(min(atMost, n.progress.applied.Load()))), nil
+	own := n.digestAt(min(callers.index, n.progress.applied.Load()))
+	if own.index == callers.index && own != callers {
+		raise(&n.digests.disputed, own.index)
+	}
+	return appendDigest(nil, own), nil
 }
 
-// logDisagreement logs at most once a minute.
-func (n *Node) logDisagreement(index uint64, same, differing, voters int) {
-	now, last := time.Now().UnixNano(), n.lastDisagreement.Load()
-	if time.Duration(now-last) >= time.Minute && n.lastDisagreement.CompareAndSwap(last, now) {
+// logDispute logs at most once a minute.
+func (n *Node) logDispute(index uint64, same, differing, voters int) {
+	now, last := time.Now().UnixNano(), n.digests.logged.Load()
+	if time.Duration(now-last) >= time.Minute && n.digests.logged.CompareAndSwap(last, now) {
 		n.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here until more voters respond",
 			"index", index, "same", same, "differing", differing, "voters", voters)
 	}
@@ -167,7 +195,7 @@ func (n *Node) compareRegularly() {
 	for {
 		select {
 		case <-ticker.C:
-			_, _ = n.compareApplied() // a divergence stops the member, and the rest is retried
+			_ = n.compareDigests(n.progress.applied.Load()) // a divergence stops the member, and the rest is retried
 		case <-n.stopping:
 			return
 		}

@@ -111,10 +111,48 @@ func TestDigest_StopsNobodyWithoutAMajority(t *testing.T) {
 		t.Error("a member that differs from the leader served a read")
 	}
 	for _, m := range c.members {
-		if _, err := m.compareApplied(); !errors.Is(err, ErrNoLeader) || m.failed() != nil {
+		if err := m.compareDigests(m.Status().Applied); !errors.Is(err, ErrNoLeader) || m.failed() != nil {
 			t.Errorf("member %s: %v; failed: %v", m.id, err, m.failed())
 		}
 	}
+	if err := c.members[1].confirmDigest(timeout(t), 0); !errors.Is(err, ErrNoLeader) {
+		t.Errorf("the disputed leader would serve reads: %v", err)
+	}
+	if _, _, err := c.members[1].openCheckpoint(); !errors.Is(err, errDisputed) {
+		t.Errorf("a checkpoint of the disputed leader: %v, want %v", err, errDisputed)
+	}
 	c.start(2)
 	c.wantStopped(3)
+}
+
+// Leases would expire while their renewals wait.
+func TestDigest_DoesNotDelayConfirmLeadership(t *testing.T) {
+	c := newDivergingCluster(t, steady)
+	c.kill(2)
+	one, three := c.members[1], c.members[3]
+	_, release := one.state.block()
+	defer release()
+	eventually(t, func() error { return one.TransferLeadership(timeout(t), 3) })
+	three.write(t, "which the follower does not apply")
+	three.digests.disputed.Store(three.Status().Applied)
+	if err := three.ConfirmLeadership(timeout(t), three.Status().Term); err != nil {
+		t.Error(err)
+	}
+}
+
+// The leader has been confirmed before, and learns of the difference from its followers.
+func TestDigest_StopsALeaderThatDivergesLater(t *testing.T) {
+	c := newDivergingCluster(t, steady)
+	c.diverge(1)
+	c.members[2].sync(t)
+	c.members[3].sync(t)
+	eventually(t, func() error {
+		if c.members[1].digests.disputed.Load() == 0 {
+			return errors.New("the leader knows of no difference")
+		}
+		return nil
+	})
+	if err := c.members[1].AwaitReadIndex(timeout(t)); !errors.Is(err, ErrDiverged) {
+		t.Errorf("read at the leader: %v, want %v", err, ErrDiverged)
+	}
 }

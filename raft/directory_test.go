@@ -21,7 +21,7 @@ func usedDirectory(t *testing.T, kind string) string {
 	t.Helper()
 	dir := t.TempDir()
 	m := open(t, dir, withLogStore(kind))
-	m.write(t, strings.Repeat("x", soleVoterTrailingBytes+markBytes))
+	m.write(t, strings.Repeat("x", soleMemberTrailingBytes+markBytes))
 	for i := range 10 {
 		m.write(t, fmt.Sprintf("line number %d", i))
 		if i == 4 {

@@ -42,9 +42,7 @@ type Node struct {
 	lastConfirmer atomic.Uint64 // the member that last confirmed this one's leadership
 	isSoleVoter   func() bool   // soleVoter, or a test's function
 
-	comparisons      *readBatches  // of digests
-	confirmedDigest  atomic.Uint64 // the index up to which others have confirmed this member's digest
-	lastDisagreement atomic.Int64  // when one was logged, in Unix nanoseconds
+	digests digestChecks
 
 	transport          *transport // nil without a network
 	addresses          announcedAddresses
@@ -62,7 +60,8 @@ type Node struct {
 
 	snapshotSlot        chan struct{} // holds one: a snapshot is being taken, or must not be
 	sendingCheckpoints  atomic.Int32
-	receiveSlot         chan struct{} // holds one: a checkpoint is being received
+	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
+	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
 	installation        *installation
 	incomingCheckpoints inFlight // calls of ReceiveCheckpoint
 
@@ -120,7 +119,7 @@ func newNode(config Config, machine Machine) *Node {
 	n := &Node{
 		config: config, id: serverID(config.Member), machine: machine, progress: &progress{},
 		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), forwarder: newForwarder(),
-		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(), comparisons: newReadBatches(),
+		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(),
 		elections: make(chan bool, 16), leaderChanges: make(chan hraft.Observation, 16),
 		changeSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
 		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1),
@@ -129,6 +128,7 @@ func newNode(config Config, machine Machine) *Node {
 	n.callCtx, n.cancelCalls = context.WithCancel(context.Background())
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
 	n.forwarder.large = n.queue.large
+	n.digests.batches = newReadBatches()
 	n.isSoleVoter = n.soleVoter
 	if config.faults.soleVoter != nil {
 		n.isSoleVoter = config.faults.soleVoter
@@ -271,7 +271,7 @@ func (n *Node) start() {
 		return
 	}
 	n.calls.Go(func() { n.remoteReads.serve(n.stopping, n.remoteReadIndex) })
-	n.calls.Go(func() { n.comparisons.serve(n.stopping, n.compareApplied) })
+	n.calls.Go(func() { n.digests.batches.serve(n.stopping, n.compareWanted) })
 	n.calls.Go(n.compareRegularly)
 	n.calls.Go(n.forwardQueued)
 	n.calls.Go(n.announceUntilKnown)

@@ -64,7 +64,9 @@ func (n *Node) waitReadIndex(ctx context.Context) error {
 		if err == nil {
 			err = n.awaitApplied(ctx, at.index) // step 4
 		}
-		if err == nil {
+		if err == nil && l != nil {
+			err = n.confirmDigest(ctx, l.index)
+		} else if err == nil {
 			err = n.checkLeaderDigest(ctx, at.leaders)
 		}
 		if err == nil || !n.awaitRetry(ctx, err) {
@@ -76,7 +78,7 @@ func (n *Node) waitReadIndex(ctx context.Context) error {
 // readPoint is what a linearizable read waits for.
 type readPoint struct {
 	index   uint64
-	leaders indexedDigest // at or below index; zero at the leader itself
+	leaders indexedDigest // at index; zero if the leader has sent none
 }
 
 func (n *Node) readIndex(ctx context.Context, l *leadership) (readPoint, error) {
@@ -144,9 +146,6 @@ func (n *Node) confirmReadIndex() (readPoint, error) {
 	l, _ := n.leadership.current()
 	if !l.isReady() {
 		return readPoint{}, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
-	}
-	if err := n.compareDigests(l.index); err != nil {
-		return readPoint{}, err
 	}
 	index := n.commitIndex()
 	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
@@ -247,6 +246,9 @@ func (n *Node) handleReadIndex(ctx context.Context, from uint64, kind byte, body
 	index, ok := n.readIndexFor(l, from, body)
 	if !ok {
 		at, err := n.readIndex(ctx, l)
+		if err == nil {
+			err = n.confirmDigest(ctx, l.index)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -256,11 +258,14 @@ func (n *Node) handleReadIndex(ctx context.Context, from uint64, kind byte, body
 	if kind == callReadIndex {
 		return encodeNumber(index), nil
 	}
-	own := n.digestAt(min(index, n.progress.applied.Load()))
+	if err := n.awaitApplied(ctx, index); err != nil {
+		return nil, err
+	}
+	own := n.digestAt(index)
 	if own.index == 0 {
 		return nil, fmt.Errorf("%w: %s no longer knows its digest at entry %d", ErrNoLeader, n.id, index)
 	}
-	return appendDigest(encodeNumber(index), own), nil
+	return appendDigest(nil, own), nil
 }
 
 // remoteReadIndex asks the leader for the read index, and for its digest if this
@@ -285,9 +290,9 @@ func (n *Node) remoteReadIndex() (readPoint, error) {
 	r := decoder{rest: reply}
 	at := readPoint{index: r.uvarint()}
 	if kind == callReadPoint {
-		at.leaders = r.digest()
+		at.leaders = indexedDigest{at.index, uint32(r.uvarint())}
 	}
-	if r.bad || len(r.rest) != 0 || at.leaders.index > at.index {
+	if r.bad || len(r.rest) != 0 {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, errMessage)
 	}
 	return at, nil

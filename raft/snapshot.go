@@ -257,10 +257,10 @@ func decodeSnapshot(data []byte) (*hraft.SnapshotMeta, error) {
 	return m, nil
 }
 
-// soleVoterTrailingBytes is how much log a sole voter keeps before a snapshot:
+// soleMemberTrailingBytes is how much log a sole member keeps before a snapshot:
 // nobody else needs it. raft-wal deletes whole segments only, so it keeps more
 // than that.
-const soleVoterTrailingBytes = 1 << 20
+const soleMemberTrailingBytes = 1 << 20
 
 // onLogGrowth is called after each write to the log.
 func (n *Node) onLogGrowth() {
@@ -312,8 +312,8 @@ func (n *Node) takeSnapshot() {
 	}
 	n.log.markSnapshot()
 	keep := n.config.TrailingBytes
-	if n.isSoleVoter() {
-		keep = min(keep, soleVoterTrailingBytes)
+	if len(n.servers()) == 1 {
+		keep = min(keep, soleMemberTrailingBytes)
 	}
 	reload := n.raft.ReloadableConfig()
 	reload.TrailingLogs = n.log.trailingEntries(keep)

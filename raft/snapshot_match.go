@@ -64,9 +64,6 @@ func (t *transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
 		return // another history: hraft refuses it
 	}
 	request.PrevLogEntry, request.PrevLogTerm, request.Entries = 0, 0, entries // hraft checks no entry 0
-	if request.LeaderCommitIndex <= snapshot.index {
-		request.LeaderCommitIndex = 0
-	}
 }
 
 // installSnapshot passes an InstallSnapshot on to hraft, unless this member has the

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // scriptedLeader sends messages of member 1 to member 2, which runs alone and has no
@@ -216,4 +218,13 @@ func TestSnapshotMatch_MayCrashWhileALongerLogIsReplaced(t *testing.T) {
 		l.mustSend(10, 12, 10)
 		l.wantLog(12)
 	})
+}
+
+func TestSnapshotMatch_KeepsTheCommitIndex(t *testing.T) {
+	l := newScriptedLeader(t, logstore.WAL)
+	l.mustInstall(10)
+	l.mustSend(10, 10, 10)
+	if commit := l.members[2].Status().Commit; commit != 10 {
+		t.Errorf("commit index %d, want 10", commit)
+	}
 }

@@ -126,7 +126,7 @@ func TestSnapshot_KeepsAtLeastOneEntry(t *testing.T) {
 			dir := t.TempDir()
 			m := open(t, dir, withLogStore(kind))
 			m.write(t, "small")
-			m.write(t, strings.Repeat("x", 2*soleVoterTrailingBytes))
+			m.write(t, strings.Repeat("x", 2*soleMemberTrailingBytes))
 			m.takeSnapshot()
 			list, err := m.snapshots.List()
 			if err != nil || len(list) != 1 || list[0].Index != m.Status().Last {
@@ -152,7 +152,7 @@ func TestSnapshot_KeepsTrailingLogForOthersOnly(t *testing.T) {
 				c.faults.soleVoter = func() bool { return alone }
 			})
 			for range 3 {
-				m.write(t, strings.Repeat("x", soleVoterTrailingBytes))
+				m.write(t, strings.Repeat("x", soleMemberTrailingBytes))
 			}
 			m.takeSnapshot()
 			if first := m.Status().First; (first > 1) != alone {
