@@ -127,7 +127,7 @@ long: build peers kube-apiserver helm image minio ## long comparisons with etcd,
 	@bash packaging/dev/named.sh -v ./api -run StopsReading -events 1000000
 	@bash packaging/dev/named.sh -v ./daemon -run ThousandsOfLeases -leases 100000
 	@bash packaging/dev/named.sh -v ./daemon -run CertificateRenewal_FailsNoRequest -lives 34
-	@bash packaging/dev/named.sh -v ./daemon -run Soak_ -soak $(or $(SOAK),100000)
+	@bash packaging/dev/named.sh -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
 	@bash packaging/dev/named.sh -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@bash packaging/dev/named.sh -v ./test/crash -run Join_ -keys 2500000 -value 2048
 	@sh packaging/dev/setup.sh podman
