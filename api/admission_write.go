@@ -62,11 +62,10 @@ func (s *Server) writeReading(ctx context.Context, c call, id state.Identity, tx
 	if len(reply.Payload) <= smallBytes {
 		return s.encode.reply(reply), nil
 	}
-	// The response exists already, so it is counted even beyond the quota. The
-	// capacity keeps ReleaseFrame from reusing memory that raft may share.
-	reply.Payload = append(make([]byte, 0, len(reply.Payload)|1), reply.Payload...)
+	// The response exists already, so it is counted even beyond the quota. Its
+	// memory is not recycled, because raft may share it.
 	reserved := &reservation{usage: c.caller.usage, quota: &c.caller.usage.large}
-	return adjusted(reserved, s.encode.sharedReply(reply, reserved)), nil
+	return adjusted(reserved, s.encode.sharedReply(reply, sharedReservation{reserved})), nil
 }
 
 func (s *Server) proposeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (state.Reply, error) {

@@ -75,7 +75,7 @@ func (e responseEncoder) reply(r state.Reply) encodedMessage {
 }
 
 // sharedReply is reply without copying state's reply, whose memory is l.
-func (e responseEncoder) sharedReply(r state.Reply, reserved *reservation) encodedBuffers {
+func (e responseEncoder) sharedReply(r state.Reply, reserved mem.BufferPool) encodedBuffers {
 	front := mem.SliceBuffer(e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision))
 	return encodedBuffers{front, mem.NewBuffer(&r.Payload, reserved)}
 }

@@ -120,6 +120,7 @@ type applier struct {
 	scratch        [4]byte       // of digestCommand
 
 	command     []byte                    // the current one
+	response    *response                 // its payload, if the reply has none yet
 	unawaited   func(command []byte) bool // of the current entry
 	entrySpent  int64                     // what its commands have read (see budget.go)
 	resultBytes int                       // of this call of Apply
@@ -152,7 +153,7 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	a.caller, a.command = auth.Caller(id), command
+	a.caller, a.command, a.response = auth.Caller(id), command, nil
 	var reply Reply
 	err = a.alarms.forbids(k, body)
 	if err == nil {
@@ -165,6 +166,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 		before := a.batch.Revision()
 		reply, err = a.dispatch(k, body)
 		a.recordUser(k, before)
+	}
+	if err == nil && a.response != nil {
+		return a.response.appendTo(appendReply(make([]byte, 0, 12+a.response.size), reply)), nil
 	}
 	if err == nil {
 		return appendReply(make([]byte, 0, 12+len(reply.Payload)), reply), nil

@@ -222,7 +222,7 @@ func (m *Machine) readTxn(v revisionView, r *pb.TxnRequest, reserve func(bytes i
 	if err != nil {
 		return Reply{}, err
 	}
-	return Reply{Revision: v.revision, Payload: out.bytes()}, nil
+	return Reply{Revision: v.revision, Payload: out.appendTo(nil)}, nil
 }
 
 // ReadOnly reports whether a transaction contains only ranges in both branches,

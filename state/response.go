@@ -3,17 +3,17 @@
 package state
 
 import (
-	"bytes"
-
-	"google.golang.org/protobuf/encoding/protowire"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cleatd/cleat/kv"
 )
 
-// response is an encoded message in parts. Records are copied once, by bytes,
-// however deep their transaction is nested. A nil response discards everything.
+// response is an encoded message in parts. Records are copied once, by
+// appendTo, however deep their transaction is nested. Adding to a nil response
+// does nothing.
 type response struct {
 	parts [][]byte
 	size  int
@@ -98,11 +98,13 @@ func (r *response) endOp(at opStart, op *pb.RequestOp, revision int64) {
 	r.size += len(r.parts[at.part])
 }
 
-func (r *response) bytes() []byte {
-	if r == nil || r.size == 0 {
-		return nil
+// appendTo appends the message to a prefix.
+func (r *response) appendTo(prefix []byte) []byte {
+	b := slices.Grow(prefix, r.size)
+	for _, part := range r.parts {
+		b = append(b, part...)
 	}
-	return bytes.Join(r.parts, nil)
+	return b
 }
 
 // addTxn adds a TxnResponse without its header. leaf executes a request that is

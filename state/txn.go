@@ -139,7 +139,7 @@ func (a *applier) single(op *pb.RequestOp) (Reply, error) {
 }
 
 // execute checks and measures an authorized transaction, and calls write unless
-// it is refused.
+// it is refused. It leaves the reply's payload in a.response, which saves a copy.
 func (a *applier) execute(r *pb.TxnRequest, write func(txnWriter, branches) error) (Reply, error) {
 	t := a.batch.Begin()
 	defer t.End()
@@ -157,7 +157,8 @@ func (a *applier) execute(r *pb.TxnRequest, write func(txnWriter, branches) erro
 	if w.response == nil {
 		return Reply{}, ErrNoResponse
 	}
-	return Reply{Revision: t.Revision(), Payload: w.response.bytes()}, nil
+	a.response = w.response
+	return Reply{Revision: t.Revision()}, nil
 }
 
 // prepare chooses the branches and makes the plan. It fails if the transaction is
