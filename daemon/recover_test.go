@@ -289,8 +289,10 @@ func TestRecover_LeaderThatCannotCommit(t *testing.T) {
 	var hang sync.RWMutex
 	o := advertisedOptions(t, "two")
 	o.faults.raft = func(c *raft.Config) { c.Disk = hangingDisk{new(logstore.OS), &hang} }
-	o.Config.ElectionTimeout = time.Minute // it never becomes the leader
-	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, o)
+	leader := advertisedOptions(t, "one")
+	leader.stopTimeout = defaultStopTimeout                                                // its restart waits that long for the uncommitted entry
+	leader.Config.ElectionTimeout, o.Config.ElectionTimeout = 3*time.Second, 3*time.Second // it keeps leading on a busy machine
+	one, two := startMember(t, leader), startMember(t, o)
 	cluster := one.d.dir.clusterID()
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
