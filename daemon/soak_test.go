@@ -65,7 +65,7 @@ func TestSoak_HeapDoesNotGrow(t *testing.T) {
 					writeHeapProfile(t, fmt.Sprintf("phase%d.pprof", phase+1))
 				}
 			}
-			growth := median(heap[soakPhases*3/4:]) - median(heap[soakPhases/4:soakPhases/2])
+			growth := steadyGrowth(heap)
 			t.Logf("the heap grew by %d KiB in %d steps; bytes after each phase: %d", growth>>10, *soakSteps/2, heap)
 			if growth > maxSoakGrowth {
 				t.Errorf("the heap grew by more than %d KiB; -artifacts keeps profiles for go tool pprof -diff_base", maxSoakGrowth>>10)
@@ -114,7 +114,15 @@ func runSoakPhase(t *testing.T, members []*testMember, step soakStep, from, to i
 	}
 }
 
-func median(values []int64) int64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
+// steadyGrowth estimates the growth from the second quarter of the samples to the
+// last. A leak shows in both steps between them; a buffer that grows once does not.
+func steadyGrowth(heap []int64) int64 {
+	var medians []int64
+	for quarter := range slices.Chunk(heap, len(heap)/4) {
+		medians = append(medians, slices.Sorted(slices.Values(quarter))[len(quarter)/2])
+	}
+	return 2 * min(medians[2]-medians[1], medians[3]-medians[2])
+}
 
 func liveHeap() int64 {
 	runtime.GC()
