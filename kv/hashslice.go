@@ -23,9 +23,10 @@ type Slice struct {
 	Compacted int64 // at least the compact revision of the store
 	Revision  int64 // at most the revision of the store
 
-	// Horizon is the revision at the start of the pass. Of later versions only key
-	// and revision are hashed. That is far cheaper than writing them, so writers
-	// that append keys cannot keep the pass from ending.
+	// Horizon is the revision at the start of the pass. Of later versions key and
+	// revision are hashed, and the records of one revision in sampledRevisions. That
+	// is far cheaper than writing them, so writers that append keys cannot keep the
+	// pass from ending. The sample covers keys that are rewritten during every pass.
 	Horizon int64
 
 	// Cost ends the slice. Each entry costs 1, and a record that is read costs
@@ -36,6 +37,8 @@ type Slice struct {
 const (
 	recordCost   = 8
 	bytesPerCost = 128
+
+	sampledRevisions = 8
 )
 
 // Cursor is the position of an entry in a pass.
@@ -175,7 +178,7 @@ func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
 func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, deleted bool) error {
 	h.add(key, int64(encodeVersion(main, deleted)))
 	h.spent++
-	if deleted || main > h.Horizon {
+	if deleted || main > h.Horizon && (main-h.Horizon)%sampledRevisions != 0 {
 		return nil
 	}
 	value, err := it.ValueAndErr()

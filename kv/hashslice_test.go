@@ -150,3 +150,20 @@ func TestHashSlice_RefusesRevisionsThatTheStoreLacks(t *testing.T) {
 		}
 	}
 }
+
+// Every version of the key that the compaction keeps is newer than the pass.
+func TestHashSlice_FindsADifferenceInAKeyThatIsRewritten(t *testing.T) {
+	good, bad := newStore(t), newStore(t)
+	horizon := good.Revision()
+	for s, value := range map[*Store]string{good: "right", bad: "wrong"} {
+		for range 2 * sampledRevisions {
+			put(t, s, s.AppliedIndex()+1, "hot", value)
+		}
+		compact(t, s, s.AppliedIndex()+1, s.Revision()-sampledRevisions)
+	}
+	slice := currentSlice(good, Cursor{Stage: StageKeys}, horizon, 1000)
+	want, _ := hashSlice(t, good, slice)
+	if got, _ := hashSlice(t, bad, slice); got == want {
+		t.Error("the hashes are equal")
+	}
+}
