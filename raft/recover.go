@@ -146,7 +146,7 @@ func (n *Node) readEntry(index uint64) (Entry, error) {
 	if err != nil {
 		return Entry{}, fmt.Errorf("raft: %w", err)
 	}
-	e := Entry{Index: index, Term: l.Term}
+	e := Entry{Index: index, Term: l.Term, Unawaited: func([]byte) bool { return true }}
 	if l.Type != hraft.LogCommand {
 		return e, nil
 	}
