@@ -36,10 +36,8 @@ func (s *Server) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (any
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	if !r.Serializable {
-		if err := s.sync(ctx, c.start); err != nil {
-			return nil, err
-		}
+	if err := s.awaitReadable(ctx, c.start, r.Serializable); err != nil {
+		return nil, err
 	}
 	id, err := s.identify(ctx, c.caller)
 	if err != nil {
@@ -117,10 +115,8 @@ func (s *Server) rangeStream(stream *rpcStream) error {
 	if err := checkRangeStream(r); err != nil {
 		return err
 	}
-	if !r.Serializable {
-		if err := s.sync(stream.ctx, time.Now()); err != nil {
-			return err
-		}
+	if err := s.awaitReadable(stream.ctx, time.Now(), r.Serializable); err != nil {
+		return err
 	}
 	id, err := s.identify(stream.ctx, stream.caller)
 	if err != nil {
@@ -195,8 +191,8 @@ func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err 
 		return nil, err
 	}
 	readOnly := state.ReadOnly(r)
-	if readOnly && !state.Serializable(r) {
-		if err := s.sync(ctx, c.start); err != nil {
+	if readOnly {
+		if err := s.awaitReadable(ctx, c.start, state.Serializable(r)); err != nil {
 			return nil, err
 		}
 	}

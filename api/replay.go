@@ -20,11 +20,23 @@ var errReplaying = status.Error(codes.Unavailable, replayingText)
 // the client may know a member that can respond.
 const replayTimeout = time.Second
 
+// awaitReadable returns nil once a read may use the local state.
+func (s *Server) awaitReadable(ctx context.Context, start time.Time, serializable bool) error {
+	if serializable {
+		return s.awaitReplay(ctx)
+	}
+	return s.sync(ctx, start)
+}
+
 // awaitReplay returns nil once the local state includes everything that this
 // member served before it was started. Requests that read the state without a
 // read index call it first.
 func (s *Server) awaitReplay(ctx context.Context) error {
+	if s.replayed.Load() {
+		return nil
+	}
 	if !s.config.Node.Status().Replaying {
+		s.replayed.Store(true)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)

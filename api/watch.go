@@ -57,6 +57,10 @@ type watchStream struct {
 }
 
 func (s *Server) serveWatch(stream *rpcStream) error {
+	// The replay would send old events as new ones, and progress from the past.
+	if err := s.awaitReplay(stream.ctx); err != nil {
+		return err
+	}
 	w := &watchStream{
 		server: s, stream: stream, group: s.config.Hub.Group(),
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),

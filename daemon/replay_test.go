@@ -118,6 +118,56 @@ func TestReplay_OldStateIsNotPassedOffAsCurrent(t *testing.T) {
 	}
 }
 
+func TestReplay_RefusesSerializableReadsAndWatches(t *testing.T) {
+	members := startThree(t)
+	served := crashAfterPuts(t, members, 20)
+	conn := startMember(t, members[0].restartOptions()).grpcConn()
+	kv, get := pb.NewKVClient(conn), &pb.RangeRequest{Key: []byte("19"), Serializable: true}
+	reads := map[string]func() (*pb.ResponseHeader, error){
+		"Range": func() (*pb.ResponseHeader, error) {
+			r, err := kv.Range(testContext(t), get)
+			return r.GetHeader(), err
+		},
+		"RangeStream": func() (*pb.ResponseHeader, error) {
+			stream, err := kv.RangeStream(testContext(t), get)
+			if err != nil {
+				return nil, err
+			}
+			r, err := stream.Recv()
+			return r.GetRangeResponse().GetHeader(), err
+		},
+		"Txn": func() (*pb.ResponseHeader, error) {
+			r, err := kv.Txn(testContext(t), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: get}}}})
+			return r.GetHeader(), err
+		},
+		"Watch": func() (*pb.ResponseHeader, error) {
+			stream, err := pb.NewWatchClient(conn).Watch(testContext(t))
+			if err != nil {
+				return nil, err
+			}
+			create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: get.Key}}
+			_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // Recv returns the error
+			r, err := stream.Recv()
+			return r.GetHeader(), err
+		},
+	}
+	for name, read := range reads {
+		if header, err := read(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "not replayed its log") {
+			t.Errorf("%s without a quorum: %v, %v; revision %d was served", name, header, err, served)
+		}
+	}
+	startMember(t, members[1].restartOptions())
+	for name, read := range reads {
+		testprocess.Eventually(t, name+" with a quorum", func() error {
+			header, err := read()
+			if err == nil && header.Revision != served {
+				t.Errorf("%s at revision %d, but %d was served", name, header.Revision, served)
+			}
+			return err
+		})
+	}
+}
+
 func TestReplay_SingleMemberBacksUpAfterIt(t *testing.T) {
 	members := []*testMember{startMember(t, advertisedOptions(t, "one"))}
 	served := crashAfterPuts(t, members, 20)
