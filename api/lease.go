@@ -94,12 +94,12 @@ func (s *Server) timeToLive(ctx context.Context, id state.Identity, r *pb.LeaseT
 }
 
 func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {
-	leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
-	defer cancel()
+	// A deposed leader or a lagging follower lacks new leases. Only a member that knows
+	// no leader lists its own, as etcd does without a quorum.
 	if s.config.Node.Status().Leader != 0 {
-		// A deposed leader or a lagging follower lacks new leases. Without a quorum
-		// the list is this member's own, as in etcd.
-		_ = s.config.Node.AwaitReadIndex(leaderCtx)
+		if err := s.sync(ctx, c.start); err != nil && s.config.Node.Status().Leader != 0 {
+			return nil, err
+		}
 	}
 	id, err := s.identify(ctx, c.caller)
 	if err != nil {
@@ -109,6 +109,8 @@ func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesReque
 	if err != nil {
 		return nil, err
 	}
+	leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
+	defer cancel()
 	s.sortByExpiry(leaderCtx, leases)
 	reply := &pb.LeaseLeasesResponse{Header: s.encode.header(s.revision())}
 	for _, l := range leases {

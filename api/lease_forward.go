@@ -113,7 +113,7 @@ func (s *Server) askKeeper(ctx context.Context, kind byte, id int64, local func(
 	}
 }
 
-// listLeaderTimeout limits how long a list of leases waits for the leader.
+// listLeaderTimeout limits how long a list of leases waits for the leader's order.
 const listLeaderTimeout = time.Second
 
 // sortByExpiry sorts leases by the leader's clocks. A list of leases needs no

@@ -101,10 +101,23 @@ func TestLeaseLeases_HasAllCommittedGrantsWhileThereIsAQuorum(t *testing.T) {
 		_, err := s.node.Propose(ctx, state.LeaseGrantCommand(state.Identity{Root: true}, &pb.LeaseGrantRequest{ID: 7, TTL: 100}))
 		return err
 	}
-	for _, faults := range []nodeFaults{{hold: catchUp}, {sync: raft.ErrNoLeader}, {leaderOff: true}} {
+	loseLeader := func(context.Context) error {
+		s.node.fail(nodeFaults{leaderOff: true})
+		return raft.ErrNoLeader
+	}
+	for _, faults := range []nodeFaults{{hold: catchUp}, {hold: loseLeader}, {leaderOff: true, sync: raft.ErrNoLeader}} {
 		s.node.fail(faults)
 		if r, err := leases.LeaseLeases(t.Context(), &pb.LeaseLeasesRequest{}); err != nil || len(r.Leases) != 1 {
 			t.Errorf("with %+v: %v, %v", faults, r, err)
 		}
+	}
+}
+
+func TestLeaseLeases_FailsAtAMemberThatLagsBehindItsLeader(t *testing.T) {
+	s := startServer(t, nil)
+	s.node.fail(nodeFaults{sync: context.DeadlineExceeded})
+	r, err := pb.NewLeaseClient(s.dial(t)).LeaseLeases(t.Context(), &pb.LeaseLeasesRequest{})
+	if !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+		t.Errorf("got %v, %v; want a timeout", r, err)
 	}
 }
