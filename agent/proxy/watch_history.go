@@ -2,10 +2,21 @@
 
 package proxy
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
-// A watcher that begins in the past or in the future, or that has read too slowly, has
-// a stream of its own to the member until it is level with its feed:
+// maxHistoryStreams limits the streams to the member that one client stream takes for
+// history. All calls share the connection's streams, and would wait if none were left.
+// The limit is not shared, so a client that does not read delays only its own watchers.
+const maxHistoryStreams = 16
+
+// errNotJoined makes a reader of history try again.
+var errNotJoined = errors.New("proxy: the watcher has not joined its feed yet")
+
+// A watcher that begins in the past, or that has read too slowly, has a stream of its
+// own to the member until it is level with its feed:
 //
 //	events, events, … ── progress: all up to revision R ── does the cursor have all after R? ── feed
 //	                                    ▲                                   │ no
@@ -13,7 +24,8 @@ import "context"
 //
 // The reader waits for the program before it receives more from the member, so
 // flow control bounds its memory. The member sends no progress before the start
-// revision, so a watcher waits here for a start in the future.
+// revision, so a watcher that is ahead of the member would hold its stream indefinitely.
+// It has no history to read, and joins a feed without a stream.
 type historyReader struct {
 	stream   *watchStream
 	target   *watcher
@@ -109,6 +121,24 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 	if end := h.endOf(r.timeline); end != nil {
 		return r.end(ctx, end)
 	}
+	if h.isAhead(r.timeline, r.next) {
+		if done, err := r.join(ctx); done || err != nil {
+			return err
+		}
+		return errNotJoined // the next attempt checks the timeline before it uses the new cursor
+	}
+	select {
+	case r.stream.historySlots <- struct{}{}:
+		defer func() { <-r.stream.historySlots }()
+		return r.readStream(ctx, retry)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// readStream is read with a stream to the member.
+func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
+	h := r.stream.hub
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream
 	up, err := r.stream.proxy.openMemberWatch(ctx, h, r.timeline)

@@ -51,6 +51,9 @@ type creation struct {
 	request *pb.WatchRequest
 	cursor  *cursor           // nil if the feed continues on a new stream
 	reply   chan confirmation // gets the answer, unless cursor is nil
+	// timeline is the one to which the watcher's start revision refers; nil if it has none.
+	// If it ends before the confirmation, the cursor is lost and the watcher is canceled.
+	timeline *timeline
 }
 
 // confirmation is the member's response to a creation.
@@ -90,8 +93,9 @@ func (h *hub) leave(i *inbox) {
 }
 
 // attach asks the member for a watch and attaches a paused cursor to its feed.
-// The answer says whether the watcher may begin, and at which revision. start is
-// 0, or a negative number that the member refuses.
+// The answer says whether the watcher may begin, and at which revision. The member's
+// watch begins now, whatever the watcher's start; only a negative one is passed on,
+// for the member to refuse.
 func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*cursor, <-chan confirmation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -102,7 +106,10 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 	}
 	c := &cursor{inbox: i, owner: owner}
 	f.attach(c)
-	asked := &creation{feed: f, request: key.create(start, true), cursor: c, reply: make(chan confirmation, 1)}
+	asked := &creation{feed: f, request: key.create(min(start, 0), true), cursor: c, reply: make(chan confirmation, 1)}
+	if start > 0 {
+		asked.timeline = h.timeline
+	}
 	h.creating = append(h.creating, asked)
 	h.send(asked.request)
 	signal(h.used)

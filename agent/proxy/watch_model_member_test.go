@@ -35,6 +35,7 @@ type modelMember struct {
 	applied int64 // the member's revision; it may lag behind the history
 	link    int   // streams of earlier links are broken
 	slow    bool  // responses are held back
+	streams int   // how many are open
 }
 
 // change changes the member and wakes its streams.
@@ -59,9 +60,10 @@ func (m *modelMember) Invoke(_ context.Context, _ string, _, reply any, _ ...grp
 }
 
 func (m *modelMember) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	context.AfterFunc(ctx, func() { m.change(func() {}) })
+	context.AfterFunc(ctx, func() { m.change(func() { m.streams-- }) })
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.streams++
 	return &modelMemberStream{member: m, ctx: ctx, link: m.link}, nil
 }
 

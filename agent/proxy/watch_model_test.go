@@ -175,11 +175,17 @@ func (m *watchModel) restore() {
 }
 
 func (m *watchModel) create(p *modelProgram) {
-	m.lastID++
-	r := &pb.WatchCreateRequest{WatchId: m.lastID, Key: []byte(modelKeys[m.random.IntN(2)]), ProgressNotify: m.random.IntN(2) == 0}
+	r := &pb.WatchCreateRequest{Key: []byte(modelKeys[m.random.IntN(2)]), ProgressNotify: m.random.IntN(2) == 0}
 	if m.random.IntN(3) > 0 {
 		r.StartRevision = max(1, m.member.history.revision()-10+m.random.Int64N(20))
 	}
+	m.request(p, r)
+}
+
+// request asks for a watcher under a new ID.
+func (m *watchModel) request(p *modelProgram, r *pb.WatchCreateRequest) {
+	m.lastID++
+	r.WatchId = m.lastID
 	p.watchers[r.WatchId] = &modelWatcher{request: r}
 	p.requests <- encoded(m, createRequest(r))
 }

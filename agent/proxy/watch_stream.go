@@ -34,9 +34,11 @@ type watchStream struct {
 
 	creating      *newWatcher       // waits for the member's answer; later requests wait too
 	history       chan historyEvent // from watchers that read history
+	historySlots  chan struct{}     // holds a value for each reader that has a stream to the member
 	wantsProgress bool              // the program has made a request that the hub does not know of
 	askedProgress bool              // the hub owes a response
 	retryProgress <-chan time.Time  // delays the next request after a response that did not hold; may be nil
+	progressDelay time.Duration     // the last such delay; 0 after a response that held
 }
 
 // watcher is one watch of a program. Only the handler of its stream uses it.
@@ -77,6 +79,7 @@ func (p *Proxy) serveWatch(down grpc.ServerStream) error {
 	w := &watchStream{
 		proxy: p, hub: h, inbox: h.join(), down: down, ctx: ctx,
 		watchers: map[int64]*watcher{}, active: map[*watcher]bool{}, history: make(chan historyEvent),
+		historySlots: make(chan struct{}, maxHistoryStreams),
 	}
 	defer w.close()
 	requests := make(chan *pb.WatchRequest, maxQueuedWatchRequests)
@@ -186,7 +189,7 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) {
 		w.proxy.namespace.addToWatch(r)
 	}
 	target := &watcher{key: feedKeyOf(r), fragment: r.Fragment, progress: r.ProgressNotify}
-	cursor, reply := w.hub.attach(target.key, w.inbox, target, min(r.StartRevision, 0))
+	cursor, reply := w.hub.attach(target.key, w.inbox, target, r.StartRevision)
 	target.cursor = cursor
 	w.creating = &newWatcher{target, r, reply}
 }
@@ -216,7 +219,7 @@ func (w *watchStream) created(c confirmation) error {
 	if err := w.send(answer.encode(target.id, nil, false)); err != nil {
 		return err
 	}
-	if inFuture := target.next > c.current.revision+1; inFuture || !w.hub.resume(target.cursor, target.next) {
+	if !w.hub.resume(target.cursor, target.next) {
 		w.readHistory(target)
 	}
 	return nil
@@ -319,7 +322,7 @@ func (w *watchStream) askProgress() {
 }
 
 // answerProgress passes the hub's response on if it holds for all watchers. Otherwise
-// it asks again after a delay, because the member may lag for long.
+// it asks again after a delay, because a lagging member or a future start may take long.
 func (w *watchStream) answerProgress(r *watchResponse) error {
 	if !w.askedProgress {
 		return nil
@@ -328,10 +331,12 @@ func (w *watchStream) answerProgress(r *watchResponse) error {
 	defer w.askProgress()
 	for target := range w.active {
 		if level, err := w.advance(target, r.revision); err != nil || !level {
-			w.wantsProgress, w.retryProgress = true, time.After(minRetryDelay)
+			w.progressDelay = min(max(2*w.progressDelay, minRetryDelay), maxRetryDelay)
+			w.wantsProgress, w.retryProgress = true, time.After(w.progressDelay)
 			return err
 		}
 	}
+	w.progressDelay = 0
 	for target := range w.active {
 		target.next = r.revision + 1
 	}

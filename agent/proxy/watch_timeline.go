@@ -100,6 +100,14 @@ func (h *hub) currentTimeline() *timeline {
 	return h.timeline
 }
 
+// isAhead reports whether a revision is later than all that a timeline is known to have.
+// The timeline must have had a response.
+func (h *hub) isAhead(t *timeline, revision int64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return revision > t.newest.revision
+}
+
 // observe notes the revision of a response. It fails with errHistory if the timeline
 // has ended.
 func (h *hub) observe(t *timeline, r *watchResponse) error {

@@ -4,6 +4,7 @@ package proxy
 
 import (
 	"testing"
+	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -31,4 +32,24 @@ func TestTimeline_EndsWhenTheClusterGoesBack(t *testing.T) {
 	if r := old.receive(); !r.Canceled || r.CompactRevision != now || r.CancelReason != reasonRestored {
 		t.Errorf("the old watcher got %v, want its end at revision %d", r, now)
 	}
+}
+
+func TestTimeline_CancelsAStartRevisionRequestedBeforeARestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newWatchModel(t, 0)
+		defer m.close()
+		p := m.programs[0]
+		m.request(p, &pb.WatchCreateRequest{Key: []byte("a")})
+		m.write("a")
+		m.settle()
+		m.member.change(func() { m.member.slow = true })
+		m.request(p, &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 3})
+		synctest.Wait()
+		m.restore()
+		m.member.change(func() { m.member.slow = false })
+		m.settle()
+		for _, w := range p.watchers {
+			t.Errorf("%v continues in the restored cluster", w.request)
+		}
+	})
 }

@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -145,7 +146,8 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	c := h.creating[0]
 	h.creating = h.creating[1:]
 	if c.reply != nil {
-		c.reply <- confirmation{response: r, timeline: h.timeline, current: h.timeline.newest}
+		t := cmp.Or(c.timeline, h.timeline)
+		c.reply <- confirmation{response: r, timeline: t, current: t.newest}
 	}
 	f := c.feed
 	switch {

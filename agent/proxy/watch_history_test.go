@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"testing"
+	"testing/synctest"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// createMany requests more watchers of the key a than may read history at once.
+func (m *watchModel) createMany(p *modelProgram, start int64) {
+	for range 3 * maxHistoryStreams {
+		m.request(p, &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: start, ProgressNotify: true})
+	}
+}
+
+// loseFeeds makes all watchers fall behind at once.
+func (m *watchModel) loseFeeds() {
+	h := m.proxy.hub(false)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, f := range h.feeds {
+		h.removeFeed(f)
+	}
+}
+
+func (m *watchModel) wantStreams(limit int) {
+	m.Helper()
+	synctest.Wait()
+	m.member.change(func() {
+		if m.member.streams > limit {
+			m.Errorf("the member has %d streams, want at most %d", m.member.streams, limit)
+		}
+	})
+}
+
+func TestHistory_FutureWatchersTakeNoStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newWatchModel(t, 0)
+		defer m.close()
+		m.createMany(m.programs[0], 100)
+		m.settle()
+		m.wantStreams(1)
+		m.write("a")
+		m.loseFeeds()
+		m.settle()
+		m.wantStreams(1)
+		m.finish()
+	})
+}
+
+func TestHistory_TakesFewStreamsForOneClientStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newWatchModel(t, 0)
+		defer m.close()
+		m.write("a")
+		m.createMany(m.programs[0], 1)
+		m.settle()
+		m.member.change(func() { m.member.slow = true })
+		m.write("a")
+		h := m.proxy.hub(false)
+		if err := h.observe(h.currentTimeline(), &watchResponse{cluster: 1, revision: 3}); err != nil {
+			t.Fatal(err)
+		}
+		m.loseFeeds()
+		m.wantStreams(1 + maxHistoryStreams)
+		m.finish()
+	})
+}
