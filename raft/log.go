@@ -37,6 +37,9 @@ type raftLog struct {
 	metrics *metrics
 	fail    func(error)
 
+	snapshot     func() position // the newest one; nil: there is none
+	onUnreadable func(error)     // called for an entry that the snapshot covers
+
 	writeError   atomic.Pointer[error] // of the first failed write; later writes fail with it
 	latency      writeLatency
 	newest       newestEntries
@@ -177,8 +180,8 @@ func (r *raftLog) failWrite(err error) error {
 	return err
 }
 
-// GetLog reads and verifies an entry. A damaged one is fatal, because it may
-// have been committed.
+// GetLog reads and verifies an entry. A corrupt one after the snapshot is fatal,
+// because it may have been committed.
 func (r *raftLog) GetLog(index uint64, l *hraft.Log) error {
 	if index >= r.firstUnsynced() && !r.async() { // a former leader may tell the new one that it has this entry
 		if err := r.sync(); err != nil {
@@ -188,19 +191,41 @@ func (r *raftLog) GetLog(index uint64, l *hraft.Log) error {
 	if r.newest.get(index, l) {
 		return nil
 	}
-	if err := r.store.GetLog(index, l); err != nil {
-		if first, e := r.store.FirstIndex(); errors.Is(err, hraft.ErrLogNotFound) && e == nil && index < first {
-			return hraft.ErrLogNotFound // not wrapped: it makes hraft send a checkpoint
-		}
-		return fmt.Errorf("read entry %d of the raft log %s: %w", index, logstore.FileOf(r.path, index), err)
+	err := logstore.CatchPanic(func() error { return r.store.GetLog(index, l) })
+	if err == nil {
+		want := l.Extensions
+		l.Extensions = nil
+		return r.handleUnreadable(index, r.verify(index, l, want))
 	}
-	want := l.Extensions
-	l.Extensions = nil
-	if err := r.verify(index, l, want); err != nil {
-		r.fail(err)
+	first, closed := r.store.FirstIndex()
+	missing := errors.Is(err, hraft.ErrLogNotFound)
+	if closed == nil && missing && index < first {
+		return hraft.ErrLogNotFound // not wrapped: it makes hraft send a checkpoint
+	}
+	err = fmt.Errorf("read entry %d of the raft log %s: %w", index, logstore.FileOf(r.path, index), err)
+	if closed != nil || missing && !r.isSnapshotted(index) {
 		return err
 	}
-	return nil
+	return r.handleUnreadable(index, err)
+}
+
+// handleUnreadable stops the member because of an entry's error, if there is one. An entry
+// that the snapshot covers is reported as missing instead, and a checkpoint replaces it.
+func (r *raftLog) handleUnreadable(index uint64, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case r.isSnapshotted(index):
+		r.onUnreadable(err)
+		return hraft.ErrLogNotFound
+	}
+	err = damaged(err)
+	r.fail(err)
+	return err
+}
+
+func (r *raftLog) isSnapshotted(index uint64) bool {
+	return r.snapshot != nil && index <= r.snapshot().index
 }
 
 func (r *raftLog) verify(index uint64, l *hraft.Log, sum []byte) error {
@@ -251,7 +276,7 @@ func (r *raftLog) countTrailing(first, last uint64) {
 	for ; first <= last; first += step {
 		end := min(first+step-1, last)
 		var l hraft.Log
-		if r.store.GetLog(first+rand.Uint64N(end-first+1), &l) == nil { // a damaged sample does not matter
+		if logstore.CatchPanic(func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }) == nil { // a damaged sample does not matter
 			r.sizes.addRange(first, end, int64(end-first+1)*(int64(len(l.Data))+entryOverhead))
 		}
 	}

@@ -289,3 +289,65 @@ func TestEntrySizes_CountNewest(t *testing.T) {
 		t.Errorf("last %d, want 98", s.last)
 	}
 }
+
+// rottenLog cannot read one entry.
+type rottenLog struct {
+	logstore.Store
+	index uint64
+	rot   func(*hraft.Log) error
+}
+
+func (s rottenLog) GetLog(index uint64, l *hraft.Log) error {
+	if err := s.Store.GetLog(index, l); err != nil || index != s.index {
+		return err
+	}
+	return s.rot(l)
+}
+
+var rots = map[string]func(*hraft.Log) error{
+	"data":    func(l *hraft.Log) error { l.Data = append(l.Data, 0); return nil },
+	"length":  func(*hraft.Log) error { return errors.New("short buffer") },
+	"decoder": func(*hraft.Log) error { panic("out of range") },
+}
+
+func TestLog_ReplacesACorruptOldEntryByACheckpoint(t *testing.T) {
+	for name, rot := range rots {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t)
+			one := c.start(1)
+			one.write(t, "old")
+			old := one.Status().Applied
+			one.write(t, "new")
+			one.takeSnapshot()
+			c.kill(1)
+			c.start(1, func(o *Config) {
+				o.faults.log = func(s logstore.Store) logstore.Store { return rottenLog{s, old, rot} }
+			})
+			two := c.join(2)
+			c.agree(t, "old", "new")
+			if two.installedTimes() != 1 {
+				t.Errorf("installed %d checkpoints, want 1", two.installedTimes())
+			}
+		})
+	}
+}
+
+func TestLog_ReportsAnyUnreadableEntryAsDamage(t *testing.T) {
+	for name, rot := range rots {
+		store, err := logstore.Open(logstore.Options{Kind: logstore.BoltDB, Path: filepath.Join(t.TempDir(), "log.db")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer store.Close()
+		l := entry(1, "x")
+		l.Extensions = entryChecksum(l)
+		if err := store.StoreLog(l); err != nil {
+			t.Fatal(err)
+		}
+		var reported error
+		d := &raftLog{store: rottenLog{store, 1, rot}, fail: func(err error) { reported = err }}
+		if err := d.GetLog(1, new(hraft.Log)); err == nil || !errors.Is(reported, ErrDamaged) {
+			t.Errorf("%s: %v, reported %v, want %v", name, err, reported, ErrDamaged)
+		}
+	}
+}

@@ -170,6 +170,9 @@ func (n *Node) openFiles() (*voteStore, error) {
 	n.log = &raftLog{
 		store: log, path: logPath(c), metrics: n.metrics, fail: n.fail, onAppend: n.onLogGrowth,
 		newest: newestEntries{wake: make(chan struct{}, 1)}, async: n.writesAsync,
+		snapshot: n.snapshots.newestPosition, onUnreadable: func(err error) {
+			c.Logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
+		},
 	}
 	v := &voteStore{StableStore: stable, path: stablePath(c), fail: n.fail}
 	n.log.onFirstWrite = func() error {

@@ -45,15 +45,11 @@ func (t *transport) releaseLog() {
 	}
 }
 
-// skipSnapshotted removes the part of a request that the snapshot covers, unless
-// the log still has the previous entry. That part is committed, so every leader
-// that hraft accepts has the same entries.
+// skipSnapshotted removes the part of a request that the snapshot covers. That part
+// is committed, so every leader that hraft accepts has the same entries.
 func (t *transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
 	snapshot := t.entries.snapshots.newestPosition()
 	if snapshot.index == 0 || request.PrevLogEntry > snapshot.index {
-		return
-	}
-	if first, err := t.entries.FirstIndex(); err != nil || first != 0 && first <= request.PrevLogEntry {
 		return
 	}
 	index, term, entries := request.PrevLogEntry, request.PrevLogTerm, request.Entries
