@@ -16,7 +16,8 @@ import (
 // The directory:
 //
 //	stable.db          term and vote (vote_store.go)
-//	wal/ or log.db     the log, by raft-wal or in a bolt file (package logstore)
+//	wal/ or log.db     the log, by raft-wal or raft-boltdb (package logstore)
+//	*.db.sum           the checksum of a bolt file (package logstore)
 //	labels/*.label     the snapshot (snapshot.go)
 //	installing         the checkpoint that is being installed (checkpoint_install.go)
 //	installed          the checkpoint after which the log is still empty

@@ -27,20 +27,49 @@ func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for path, data := range d.files(t) {
-				if kind != logStores[0] && path != logPath(&d.config) {
+			files := d.files(t)
+			for path, data := range files {
+				if kind != logStores[0] && !strings.HasPrefix(path, logPath(&d.config)) {
 					continue // the other files are the same with both stores
 				}
 				flips, refused := 0, 0
 				for _, bit := range bitsToFlip(data) {
 					flips++
+					restoreFiles(t, files)
 					if d.refusesFlip(t, path, data, bit, want) {
 						refused++
 					}
 				}
+				if strings.HasSuffix(path, ".sum") && refused > 0 {
+					t.Errorf("%s: a corrupt checksum must lapse", path)
+				}
 				t.Logf("%s: %d of %d flips refused", filepath.Base(path), refused, flips)
 			}
 		})
+	}
+}
+
+// restoreFiles undoes the writes of a start, after which a restored bolt file would
+// have a lapsed checksum.
+func restoreFiles(t *testing.T, files map[string][]byte) {
+	t.Helper()
+	for path, data := range files {
+		if !bytes.Equal(read(t, path), data) {
+			rewriteFile(t, path, data)
+		}
+	}
+}
+
+// rewriteFile does not truncate first, which makes some file systems flush the file.
+func rewriteFile(t *testing.T, path string, data []byte) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err == nil {
+		_, err = f.WriteAt(data, 0)
+		err = errors.Join(err, f.Truncate(int64(len(data))), f.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -151,14 +180,7 @@ func (d *storedDirectory) refusesFlip(t *testing.T, path string, data []byte, bi
 	t.Helper()
 	flip := func() {
 		data[bit/8] ^= 1 << (bit % 8)
-		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err == nil {
-			_, err = f.WriteAt(data, 0)
-			err = errors.Join(err, f.Close())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		rewriteFile(t, path, data)
 	}
 	flip()
 	defer flip()

@@ -4,9 +4,13 @@ package raft
 
 import (
 	"errors"
+	"io"
 	"os"
 	"strings"
 	"testing"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
 )
 
 func TestVoteStore_StopsTheMemberAfterAFailedWrite(t *testing.T) {
@@ -66,4 +70,46 @@ func TestVoteStore_NeverPairsANewTermWithAnOldCandidate(t *testing.T) {
 			t.Errorf("after a crash at write %d the vote of term %d is for %q", writes, term, candidate)
 		}
 	}
+}
+
+func TestVoteStore_GivesOneVotePerTermAcrossARestart(t *testing.T) {
+	c := config(t.TempDir())
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, request := range []struct {
+		term      uint64
+		candidate string
+		want      bool
+	}{{5, "a", true}, {5, "b", false}, {5, "a", true}, {6, "b", true}, {6, "a", false}} {
+		if granted := startAndRequestVote(t, &c, request.term, request.candidate); granted != request.want {
+			t.Errorf("%+v: granted %t", request, granted)
+		}
+	}
+}
+
+// startAndRequestVote runs hraft on the stored vote for one request.
+func startAndRequestVote(t *testing.T, c *Config, term uint64, candidate string) (granted bool) {
+	t.Helper()
+	stable, err := openStable(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	address, voter := hraft.NewInmemTransport("voter")
+	_, sender := hraft.NewInmemTransportWithTimeout(hraft.ServerAddress(candidate), time.Minute)
+	sender.Connect(address, voter)
+	h := hraft.DefaultConfig()
+	h.LocalID, h.LogOutput = "voter", io.Discard
+	votes := &voteStore{StableStore: stable, fail: func(err error) { t.Error(err) }}
+	r, err := hraft.NewRaft(h, new(hraft.MockFSM), hraft.NewInmemStore(), votes, hraft.NewInmemSnapshotStore(), voter)
+	if err != nil {
+		t.Fatal(err)
+	}
+	header := hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(candidate), Addr: []byte(candidate)}
+	var response hraft.RequestVoteResponse
+	err = sender.RequestVote(h.LocalID, address, &hraft.RequestVoteRequest{RPCHeader: header, Term: term}, &response)
+	if err := errors.Join(err, r.Shutdown().Error(), stable.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return response.Granted
 }

@@ -3,91 +3,153 @@
 package logstore
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"io/fs"
 	"os"
+	"sync"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/cleatd/cleat/internal/durable"
 )
 
-// boltFile is a bolt file with a checksum, which bbolt has only for its meta pages.
-// Each transaction stores it in a bucket of its own:
+// boltFile keeps the checksum of a bolt file, which bbolt has only for its meta pages.
+// The libraries cannot add one to their transactions, so it is in a file of its own,
+// which is overwritten after each commit and never synced. Sizes are in bytes, and
+// numbers are big endian:
 //
-//	transaction ID, 8 bytes | crc32c, 4 bytes; big endian
+//	transaction ID 8 | crc32c of the content 4 | crc32c of these 12 bytes 4
 //
-// An older version leaves that bucket as it is, but its writes advance the
-// transaction ID. The checksum then does not apply, until the next write here.
-//
-// The checksum covers all buckets, keys and values, except that of the log it covers
-// only the first key and the last entry: each entry has its own.
+// The checksum applies only if it is intact and names the bolt file's current
+// transaction. After a crash, a failed write or a write by an older version it may
+// not; it then lapses until the next open or commit.
 type boltFile struct {
-	db       *bbolt.DB
-	verified bool // the file had a checksum when it was opened
+	path     string
+	pageSize int
+
+	mu sync.Mutex // held from a commit until its checksum is written: the next commit reuses pages
 }
 
-// checksumBucket is the name of the bucket, and of its only key.
-var checksumBucket = []byte("checksum")
+const checksumSuffix = ".sum"
 
-// openBoltFile opens a file with the buckets, and creates it if it is missing. It
-// does not write to one that exists.
-func openBoltFile(path string, buckets ...[]byte) (*boltFile, error) {
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		if err := createBoltFile(path, buckets); err != nil {
-			return nil, fmt.Errorf("create %s: %w", path, err)
-		}
+// boltChecksum is the checksum of the content after a transaction.
+type boltChecksum struct {
+	transaction uint64
+	content     uint32
+}
+
+func (c boltChecksum) encode() []byte {
+	b := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, c.transaction), c.content)
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crcTable))
+}
+
+// decodeChecksum ignores further bytes, which overwriting would not remove.
+func decodeChecksum(b []byte) (c boltChecksum, intact bool) {
+	if len(b) < 16 || binary.BigEndian.Uint32(b[12:]) != crc32.Checksum(b[:12], crcTable) {
+		return c, false
 	}
-	f := &boltFile{}
-	err := CatchPanic(func() (err error) {
-		if err := checkBoltFile(path); err != nil {
-			return err
-		}
-		if f.db, err = bbolt.Open(path, 0o600, boltOptions()); err != nil {
-			return err
-		}
-		return f.verify(buckets)
-	})
-	if err != nil && f.db != nil {
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
+	return boltChecksum{binary.BigEndian.Uint64(b), binary.BigEndian.Uint32(b[8:])}, true
+}
+
+// checkBoltFile refuses a file that is corrupt or lacks one of the buckets, and does
+// not write to it. It accepts a missing file.
+func checkBoltFile(path string, buckets ...string) (*boltFile, error) {
+	f := &boltFile{path: path, pageSize: os.Getpagesize()} // as bbolt creates it
+	if err := CatchPanic(func() error { return f.check(buckets) }); err != nil {
 		return nil, openError(path, err)
 	}
 	return f, nil
 }
 
-// createBoltFile creates a file atomically: a torn one would look corrupt.
-func createBoltFile(path string, buckets [][]byte) (err error) {
-	if err := os.RemoveAll(path + ".tmp"); err != nil {
-		return err
+func (f *boltFile) check(buckets []string) (err error) {
+	info, err := os.Stat(f.path)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
+		return f.verify(boltChecksum{})
 	}
-	f := &boltFile{}
-	if f.db, err = bbolt.Open(path+".tmp", 0o600, boltOptions()); err != nil {
-		return err
-	}
-	if err := errors.Join(f.createBuckets(buckets), f.Close()); err != nil {
-		return err
-	}
-	return durable.Rename(path+".tmp", path)
-}
-
-// checkBoltFile checks the pages. A read-only bbolt holds the lock meanwhile, and
-// reads only the meta pages.
-func checkBoltFile(path string) (err error) {
-	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
-		return err
-	}
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: lockTimeout, ReadOnly: true})
+	// A read-only bbolt holds the lock, and has read only the meta pages so far.
+	db, err := bbolt.Open(f.path, 0o600, &bbolt.Options{Timeout: lockTimeout, ReadOnly: true})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	file, err := os.Open(path)
+	f.pageSize = db.Info().PageSize
+	if err := f.read(checkPages); err != nil {
+		return err
+	}
+	if err := db.View(func(tx *bbolt.Tx) error { return checkBuckets(tx, buckets) }); err != nil {
+		return err
+	}
+	current, err := f.checksum()
+	if err != nil {
+		return err
+	}
+	return f.verify(current)
+}
+
+// checkBuckets keeps raft-boltdb from replacing a bucket whose name is corrupt by an
+// empty one. A file has none before its first commit, at which an older version may
+// have crashed.
+func checkBuckets(tx *bbolt.Tx, names []string) error {
+	for _, name := range names {
+		if tx.ID() > 1 && tx.Bucket([]byte(name)) == nil {
+			return fmt.Errorf("corrupt: the bucket %q is missing", name)
+		}
+	}
+	return nil
+}
+
+// verify compares the stored checksum with the current one.
+func (f *boltFile) verify(current boltChecksum) error {
+	data, _ := os.ReadFile(f.path + checksumSuffix) // an unreadable checksum lapses
+	switch stored, intact := decodeChecksum(data); {
+	case !intact:
+	case stored.transaction > current.transaction:
+		// The bolt file was replaced, and will reach that transaction with other content.
+		_ = durable.Remove(f.path + checksumSuffix) // it is overwritten next, though not durably
+	case stored.transaction == current.transaction && stored != current:
+		return errors.New("corrupt: its content does not match its checksum")
+	}
+	return nil
+}
+
+// write runs a commit, and then stores the checksum.
+func (f *boltFile) write(commit func() error) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := commit(); err != nil {
+		return err
+	}
+	_ = f.storeChecksum() // the commit is durable; a checksum that is torn or older lapses
+	return nil
+}
+
+func (f *boltFile) storeChecksum() error {
+	current, err := f.checksum()
+	if err != nil {
+		return err
+	}
+	file, err := os.OpenFile(f.path+checksumSuffix, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(current.encode())
+	return errors.Join(err, file.Close())
+}
+
+// close keeps the store's lock on the file until the last checksum is written.
+func (f *boltFile) close(store io.Closer) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return store.Close()
+}
+
+// read passes the bolt file to a function.
+func (f *boltFile) read(use func(file io.ReaderAt, size int64, pageSize int) error) (err error) {
+	file, err := os.Open(f.path)
 	if err != nil {
 		return err
 	}
@@ -96,101 +158,13 @@ func checkBoltFile(path string) (err error) {
 	if err != nil {
 		return err
 	}
-	return checkPages(file, info.Size(), db.Info().PageSize)
+	return use(file, info.Size(), f.pageSize)
 }
 
-// verify checks the buckets and the checksum, or creates them in a file whose
-// creation by an older version was interrupted.
-func (f *boltFile) verify(buckets [][]byte) error {
-	isNew := false
-	err := f.db.View(func(tx *bbolt.Tx) error {
-		if isNew = tx.ID() <= 1; isNew {
-			return nil
-		}
-		for _, name := range buckets {
-			if tx.Bucket(name) == nil {
-				return fmt.Errorf("corrupt: the bucket %q is missing", name)
-			}
-		}
-		var stored []byte
-		if b := tx.Bucket(checksumBucket); b != nil {
-			stored = b.Get(checksumBucket)
-		}
-		want := boltChecksum(tx)
-		if f.verified = bytes.HasPrefix(stored, want[:8]); f.verified && !bytes.Equal(stored, want) {
-			return errors.New("corrupt: its content does not match its checksum")
-		}
-		return nil
-	})
-	if err != nil || !isNew {
+func (f *boltFile) checksum() (c boltChecksum, err error) {
+	err = f.read(func(file io.ReaderAt, size int64, pageSize int) (err error) {
+		c, err = sumPages(file, size, pageSize)
 		return err
-	}
-	return f.createBuckets(buckets)
-}
-
-func (f *boltFile) createBuckets(buckets [][]byte) error {
-	return f.update(func(tx *bbolt.Tx) error {
-		for _, name := range buckets {
-			if _, err := tx.CreateBucket(name); err != nil {
-				return err
-			}
-		}
-		return nil
 	})
-}
-
-// update commits a change together with the checksum.
-func (f *boltFile) update(change func(*bbolt.Tx) error) error {
-	return f.db.Update(func(tx *bbolt.Tx) error {
-		if err := change(tx); err != nil {
-			return err
-		}
-		b, err := tx.CreateBucketIfNotExists(checksumBucket)
-		if err != nil {
-			return err
-		}
-		return b.Put(checksumBucket, boltChecksum(tx))
-	})
-}
-
-func (f *boltFile) put(bucket, key, value []byte) error {
-	return f.update(func(tx *bbolt.Tx) error { return tx.Bucket(bucket).Put(key, value) })
-}
-
-// get returns nil for a missing key.
-func (f *boltFile) get(bucket, key []byte) (value []byte, err error) {
-	err = f.db.View(func(tx *bbolt.Tx) error {
-		value = bytes.Clone(tx.Bucket(bucket).Get(key))
-		return nil
-	})
-	return value, err
-}
-
-func (f *boltFile) Close() error { return f.db.Close() }
-
-func boltChecksum(tx *bbolt.Tx) []byte {
-	var sum uint32
-	add := func(parts ...[]byte) {
-		for _, part := range parts {
-			sum = crc32.Update(sum, crcTable, binary.BigEndian.AppendUint32(nil, uint32(len(part))))
-			sum = crc32.Update(sum, crcTable, part)
-		}
-	}
-	buckets := tx.Cursor()
-	for name, _ := buckets.First(); name != nil; name, _ = buckets.Next() {
-		if bytes.Equal(name, checksumBucket) {
-			continue
-		}
-		c := tx.Bucket(name).Cursor()
-		key, value := c.First()
-		add(name, key)
-		if key != nil && bytes.Equal(name, logsBucket) { // Last may not return in a bucket that tx has emptied
-			add(c.Last())
-			continue
-		}
-		for ; key != nil; key, value = c.Next() {
-			add(key, value)
-		}
-	}
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, uint64(tx.ID())), sum)
+	return c, err
 }

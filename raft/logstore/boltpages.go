@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"hash/fnv"
 	"io"
 )
@@ -37,11 +38,12 @@ const (
 
 var native = binary.NativeEndian
 
-// boltPages checks the structure of a bolt file.
+// boltPages reads the pages of a bolt file.
 type boltPages struct {
 	file     io.ReaderAt
 	pageSize uint64
-	used     []bool // by page
+	pages    uint64 // that the file has allocated
+	used     []bool // by page; only checkPages tracks them
 }
 
 // keyRange limits the keys below a branch: from <= key < to. A nil to is no limit.
@@ -49,20 +51,78 @@ type keyRange struct{ from, to []byte }
 
 // checkPages fails if a bolt file of a size is not one that bbolt writes.
 func checkPages(file io.ReaderAt, size int64, pageSize int) error {
-	p := &boltPages{file: file, pageSize: uint64(pageSize)}
-	meta, err := p.newestMeta()
+	p, meta, err := openPages(file, size, pageSize)
 	if err != nil {
 		return err
 	}
-	root, freelist, pages := native.Uint64(meta[16:]), native.Uint64(meta[32:]), native.Uint64(meta[40:])
-	if pages > uint64(size)/p.pageSize {
-		return fmt.Errorf("corrupt: %d bytes are too few for its %d pages", size, pages)
-	}
-	p.used = make([]bool, pages)
+	root, freelist := native.Uint64(meta[16:]), native.Uint64(meta[32:])
+	p.used = make([]bool, p.pages)
 	if err := p.checkTree(root, keyRange{}, true, 0); err != nil || freelist == noFreelist {
 		return err
 	}
 	return p.checkFreelist(freelist)
+}
+
+// sumPages returns the checksum of the list of buckets, and of the pages on the path to
+// each bucket's last key. That is all of term and vote, and of the list of segments,
+// which fit one leaf. Of a log it is the first index and the last entries, so the cost
+// does not grow with the log; each entry has a checksum of its own.
+func sumPages(file io.ReaderAt, size int64, pageSize int) (c boltChecksum, err error) {
+	p, meta, err := openPages(file, size, pageSize)
+	if err != nil {
+		return c, err
+	}
+	c.transaction = native.Uint64(meta[48:])
+	buckets, err := p.sumToLastLeaf(&c.content, native.Uint64(meta[16:]), true)
+	if err != nil {
+		return c, err
+	}
+	for _, b := range buckets {
+		if len(b.value) != bucketHeaderBytes {
+			continue // the value contains the bucket's leaf
+		}
+		if _, err := p.sumToLastLeaf(&c.content, native.Uint64(b.value), false); err != nil {
+			return c, err
+		}
+	}
+	return c, nil
+}
+
+// sumToLastLeaf adds the elements of the pages from a tree's root to its last leaf, and
+// returns those of the leaf. It leaves out the unused rest of each page.
+func (p *boltPages) sumToLastLeaf(sum *uint32, id uint64, top bool) ([]element, error) {
+	for range maxDepth {
+		page, err := p.read(id)
+		if err != nil {
+			return nil, err
+		}
+		elements, ok := parsePage(page, keyRange{}, top)
+		if !ok {
+			break
+		}
+		end := pageHeaderBytes
+		for _, e := range elements {
+			end += elementBytes + len(e.key) + len(e.value)
+		}
+		*sum = crc32.Update(*sum, crcTable, page[:end])
+		if native.Uint16(page[8:]) == leafPage {
+			return elements, nil
+		}
+		id = elements[len(elements)-1].page
+	}
+	return nil, fmt.Errorf("corrupt: page %d is malformed", id)
+}
+
+// openPages returns the pages of a file, and its newest meta page.
+func openPages(file io.ReaderAt, size int64, pageSize int) (p *boltPages, meta []byte, err error) {
+	p = &boltPages{file: file, pageSize: uint64(pageSize)}
+	if meta, err = p.newestMeta(); err != nil {
+		return nil, nil, err
+	}
+	if p.pages = native.Uint64(meta[40:]); p.pages > uint64(size)/p.pageSize {
+		return nil, nil, fmt.Errorf("corrupt: %d bytes are too few for its %d pages", size, p.pages)
+	}
+	return p, meta, nil
 }
 
 // newestMeta requires both meta pages to be intact. Each lies in one sector, so a
@@ -87,10 +147,12 @@ func (p *boltPages) newestMeta() (newest []byte, err error) {
 
 // claim marks a page as used, which it can be only once.
 func (p *boltPages) claim(id uint64) error {
-	if id < 2 || id >= uint64(len(p.used)) || p.used[id] {
+	if id < 2 || id >= p.pages || p.used != nil && p.used[id] {
 		return fmt.Errorf("corrupt: a wrong reference to page %d", id)
 	}
-	p.used[id] = true
+	if p.used != nil {
+		p.used[id] = true
+	}
 	return nil
 }
 

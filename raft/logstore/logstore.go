@@ -3,8 +3,8 @@
 // Package logstore opens the files in which package raft keeps its log, its
 // term and its vote.
 //
-//	raft → Open       → raft-wal (wal.go) or bbolt (bolt.go) → segments or one bolt file
-//	     → OpenStable → bbolt                                → term and vote
+//	raft → Open       → raft-wal (wal.go) or raft-boltdb (bolt.go) → segments or one bolt file
+//	     → OpenStable → raft-boltdb                                → term and vote
 //
 // The invariant: an entry whose write returned nil is on the disk, and is read
 // again after any crash. Both libraries break it in places, or stop the process
@@ -69,8 +69,8 @@ func Open(o Options) (Store, error) {
 // lockTimeout is how long another process may hold a bolt file.
 const lockTimeout = time.Second
 
-// OpenBolt opens a bolt file with raft-boltdb, as older versions do: it neither
-// verifies nor writes the file's checksum. [Open] and [OS.OpenStable] do both.
+// OpenBolt opens a bolt file with raft-boltdb alone, as older versions do: it neither
+// checks the file nor updates its checksum. [Open] and [OS.OpenStable] do both.
 func OpenBolt(path string) (*raftboltdb.BoltStore, error) {
 	var s *raftboltdb.BoltStore
 	err := CatchPanic(func() (err error) {
