@@ -89,6 +89,8 @@ var errDisputed = errors.New("raft: no checkpoint for another member while membe
 // openCheckpoint takes a checkpoint for another member. The log after it is
 // kept until the checkpoint is closed.
 func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
+	// No majority need confirm the digest: the receiver may be part of every one.
+	_ = n.confirmDigest(n.callCtx, n.progress.applied.Load())
 	if !n.digests.covers(0) {
 		return nil, nil, errDisputed
 	}

@@ -183,7 +183,7 @@ func (n *Node) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
 func (n *Node) logDispute(index uint64, same, differing, voters int) {
 	now, last := time.Now().UnixNano(), n.digests.logged.Load()
 	if time.Duration(now-last) >= time.Minute && n.digests.logged.CompareAndSwap(last, now) {
-		n.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here until more voters respond",
+		n.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here; start the missing members, or stop the wrong one and restart the other",
 			"index", index, "same", same, "differing", differing, "voters", voters)
 	}
 }

@@ -156,3 +156,13 @@ func TestDigest_StopsALeaderThatDivergesLater(t *testing.T) {
 		t.Errorf("read at the leader: %v, want %v", err, ErrDiverged)
 	}
 }
+
+// The receiver would have the same digest, and the two would outvote the healthy member.
+func TestDigest_IsComparedBeforeACheckpointIsSent(t *testing.T) {
+	c := newDivergingCluster(t, steady)
+	c.kill(3)
+	c.diverge(1)
+	if _, _, err := c.members[1].openCheckpoint(); !errors.Is(err, errDisputed) {
+		t.Errorf("a checkpoint of the diverged leader: %v, want %v", err, errDisputed)
+	}
+}
