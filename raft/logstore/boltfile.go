@@ -87,7 +87,20 @@ func (f *boltFile) check(buckets []string) (err error) {
 	if err != nil {
 		return err
 	}
-	return f.verify(current)
+	if err := f.verify(current); err != nil {
+		return err
+	}
+	return f.sync()
+}
+
+// sync makes the last commit durable before anything builds on it. A process may have
+// been killed between that commit's write and its fsync.
+func (f *boltFile) sync() error {
+	file, err := os.Open(f.path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
 }
 
 // checkBuckets keeps raft-boltdb from replacing a bucket whose name is corrupt by an
