@@ -24,6 +24,7 @@ type Batch struct {
 	events      []Event
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
+	incomplete  bool     // the replayed history lacks changes
 	txns        int      // with more than one change or range, for the metrics
 	err         error    // the first disk error; Commit returns it
 	committed   bool
@@ -176,15 +177,18 @@ func (b *Batch) Commit(applied uint64) error {
 	return nil
 }
 
-// cacheEvents keeps the batch's events for watchers. Replayed changes are read from
-// disk instead, because a compacted history does not begin with the creation of its
-// keys, which the cached counts of keys rely on.
+// cacheEvents keeps the batch's events for watchers, unless some are missing.
+// Cached ranges and counts do not rely on replayed changes, because a compacted
+// history does not begin with the creation of its keys.
 func (s *Store) cacheEvents(b *Batch) {
-	if b.replayed == (revision{}) {
-		s.events.append(b.events, b.revision)
+	if b.incomplete {
+		s.resetEvents(b.revision + 1)
 		return
 	}
-	s.resetEvents(b.revision + 1)
+	if b.replayed != (revision{}) {
+		s.events.replayed.Store(b.revision)
+	}
+	s.events.append(b.events, b.revision)
 }
 
 // A large batch keeps Pebble and the caches busy for seconds, in which no keys

@@ -4,8 +4,11 @@ package kv
 
 import (
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // A read with a limit returns the count of the whole range, cached or not.
@@ -87,5 +90,30 @@ func TestRangeCount_IsCachedBetweenPages(t *testing.T) {
 	}
 	if most := 2*keys/keysPerCheck + keys/page; steps > most {
 		t.Errorf("the pages went through %d keys and more, want no more than %d", steps*keysPerCheck, most*keysPerCheck)
+	}
+}
+
+// In a compacted history, the first change of a key need not be its creation.
+func TestRangeCount_IncludesReplayedKeysOfAnyVersion(t *testing.T) {
+	s, err := Open(Options{Dir: "store", FS: vfs.NewMem(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	for main := int64(2); main <= 3; main++ {
+		b := s.NewBatch()
+		for sub := range uint32(minCachedCount) {
+			key := fmt.Appendf(nil, "k%d/%d", main, sub)
+			b.Replay(Change{Main: main, Sub: sub, Key: key, Record: NewRecord(key, nil, 1, main, 2, 0)})
+		}
+		err := b.Commit(uint64(main))
+		b.Close()
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := s.Range(Range{Key: []byte("k"), End: []byte("l")}, ReadOptions{CountOnly: true})
+		if want := (main - 1) * minCachedCount; err != nil || got.Count != want {
+			t.Errorf("revision %d: %d keys, %v, want %d", main, got.Count, err, want)
+		}
 	}
 }

@@ -5,7 +5,7 @@ package kv
 // Replay adds a change from another store, with the revisions that it has there.
 // Changes come in order and above the batch's revision; replayed is false for one
 // that does not, and nothing has changed then. It returns the record that the
-// change replaces, or nil.
+// change replaces, or nil. It keeps the change's record.
 //
 // As with a [Loader], compacted changes may be missing, and an empty key with an
 // empty record is a revision without changes.
@@ -19,6 +19,15 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 		return nil, true
 	}
 	b.writeVersion(revision{c.Main, c.Sub}, c.Key, c.Record, c.Deleted)
+	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
+	b.incomplete = b.incomplete || !follows
+	switch {
+	case len(c.Key) == 0:
+	case c.Deleted:
+		b.events = append(b.events, Event{Delete: true, Record: NewRecord(c.Key, nil, 0, c.Main, 0, 0)})
+	default:
+		b.events = append(b.events, Event{Record: c.Record})
+	}
 	b.replayed, b.revision = revision{c.Main, c.Sub}, c.Main
 	return previous, true
 }
@@ -27,6 +36,7 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 // may be above the newest change, which was a deletion then. Some of the versions that
 // HashKV counts at that revision may be missing here, so their checksum stays unknown.
 func (b *Batch) CompactReplayed(rev int64) (done <-chan struct{}, err error) {
+	b.incomplete = b.incomplete || rev > b.revision
 	b.revision = max(b.revision, rev)
 	return b.compactFrom(rev, unknownRevision)
 }

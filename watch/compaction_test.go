@@ -51,6 +51,31 @@ func TestHub_CompactionDoesNotCancelCursorsThatTheSameBatchOverflows(t *testing.
 	want(t, c, "2 k=2", "3 k=3", "4 k=4")
 }
 
+// replayAndCompact is writeAndCompact in a cluster that follows another one, for
+// the given revisions.
+func (h *fixture) replayAndCompact(revisions ...int64) {
+	h.t.Helper()
+	b := h.store.NewBatch()
+	for _, rev := range revisions {
+		b.Replay(kv.Change{Main: rev, Key: []byte("k"), Record: kv.NewRecord([]byte("k"), fmt.Append(nil, rev), 2, rev, rev-1, 0)})
+	}
+	if _, err := b.CompactReplayed(b.Revision()); err != nil {
+		h.t.Fatal(err)
+	}
+	h.commit(b)
+}
+
+func TestHub_ReplayedCompactionCancelsOnlyCursorsThatMissEvents(t *testing.T) {
+	h := open(t, nil)
+	c := h.hub.Watch(key("k"), 0)
+	h.replayAndCompact(2, 3, 4)
+	want(t, c, "2 k=2", "3 k=3", "4 k=4")
+	h.replayAndCompact(6, 7)
+	if _, err := c.Next(testContext(t)); !errors.Is(err, kv.ErrCompacted) {
+		t.Errorf("without revision 5: %v", err)
+	}
+}
+
 // The events are still in memory, and a late hub has yet to dispatch them.
 func TestCursor_ThatStartsBelowTheCompactRevisionFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
