@@ -80,6 +80,7 @@ var (
 // admission decides whether a request starts now, waits or is refused.
 type admission struct {
 	large, small, streams quota
+	responses             quota        // to writes
 	network, socket       quota        // requests of the TLS listeners and of the Unix socket
 	maxReadBytes          atomic.Int64 // the part of large that one read may reserve
 	slots                 *slots
@@ -102,12 +103,13 @@ func newAdmission(memory int64, cores int, m *metrics, log *slog.Logger) *admiss
 	return a
 }
 
-// setMemory divides the process's memory: at most 5/8 of it can be reserved,
+// setMemory divides the process's memory: at most 11/16 of it can be reserved,
 // the rest is for the store and everything else.
 func (a *admission) setMemory(memory int64) {
 	a.large.resize(memory / 4)
 	a.small.resize(memory / 8)
 	a.streams.resize(max(memory/16, 2*streamBytes))
+	a.responses.resize(memory / 16)
 	a.network.resize(memory / 8)
 	a.socket.resize(memory / 16)
 	slots := min(max(int64(a.cores/2), 1), max(memory/4/minSlotBytes, 1))
@@ -119,6 +121,7 @@ func (a *admission) setMemory(memory int64) {
 func (a *admission) newUsage(listener *quota, copies int64) *connUsage {
 	u := &connUsage{admission: a, copies: copies, onRelease: a.slots.recheck}
 	u.requests.shared, u.small.shared, u.large.shared, u.streams.shared = listener, &a.small, &a.large, &a.streams
+	u.responses.quota.shared, u.responses.turn = &a.responses, make(chan struct{}, 1)
 	return u
 }
 
@@ -163,7 +166,7 @@ func (a *admission) registerMetrics(r prometheus.Registerer) {
 		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) }))
 	}
 	gauge("cleat_answers_under_way_bytes", "Memory reserved for answers that are being read or sent, except the smallest.", func() int64 {
-		return a.large.used.Load() + a.small.used.Load() + a.streams.used.Load()
+		return a.large.used.Load() + a.small.used.Load() + a.streams.used.Load() + a.responses.used.Load()
 	})
 	gauge("cleat_requests_under_way_bytes", "Memory reserved for running requests.", func() int64 {
 		return a.network.used.Load() + a.socket.used.Load()

@@ -49,13 +49,18 @@ func (q *quota) acquire(ctx context.Context, n int64) error {
 	if q.tryAcquire(n) {
 		return nil
 	}
+	return q.await(ctx, func() bool { return q.tryAcquire(n) })
+}
+
+// await calls done after each release, until it returns true or ctx ends.
+func (q *quota) await(ctx context.Context, done func() bool) error {
 	q.waiting.Add(1)
 	defer q.waiting.Add(-1)
 	for {
 		released := q.nextRelease()
 		// a release before nextRelease is seen here, a later one closes the
 		// channel
-		if q.tryAcquire(n) {
+		if done() {
 			return nil
 		}
 		select {
@@ -148,6 +153,8 @@ type connUsage struct {
 	large    connQuota // answers that needed one
 	streams  connQuota // RangeStreams
 
+	responses writeResponses
+
 	admission *admission
 	// copies is how often an answer is in memory on its way to the caller:
 	// once, but several times for the gateway, which decodes it and encodes it
@@ -167,7 +174,7 @@ func (u *connUsage) overLimit() bool { return u.large.held.Load() > u.large.shar
 // close may be called more than once.
 func (u *connUsage) close() {
 	u.admission.removeConn(u)
-	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams} {
+	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.responses.quota} {
 		q.close()
 	}
 	u.onRelease()
@@ -182,7 +189,7 @@ func (u *connUsage) released() {
 // stalled reports whether the client has read nothing of its answers for that
 // long.
 func (u *connUsage) stalled(d time.Duration) bool {
-	return u.large.held.Load()+u.streams.held.Load() > 0 && time.Since(time.Unix(0, u.lastRelease.Load())) >= d
+	return u.large.held.Load()+u.streams.held.Load()+u.responses.unsent.Load() > 0 && time.Since(time.Unix(0, u.lastRelease.Load())) >= d
 }
 
 // reserveSmall returns nil if the small quota has too little left.

@@ -59,6 +59,9 @@ func (s smallServer) expectReleased(t *testing.T) {
 		if a, b, c, d := f.large.used.Load(), f.small.used.Load(), f.streams.used.Load(), f.network.used.Load()+f.socket.used.Load(); a != 0 || b != 0 || c != 0 || d != 0 {
 			return fmt.Errorf("still reserved: large %d, small %d, streams %d, requests %d", a, b, c, d)
 		}
+		if n := f.responses.used.Load(); n != 0 {
+			return fmt.Errorf("still reserved: responses to writes %d", n)
+		}
 		if free, all := f.slots.free, int(f.large.limit.Load()/f.maxReadBytes.Load()); free != all {
 			return fmt.Errorf("%d of %d slots are free", free, all)
 		}

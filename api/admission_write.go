@@ -18,8 +18,9 @@ import (
 )
 
 // Writes that read, such as transactions with ranges, have a budget in apply (see
-// package state). They are proposed at once while none exceeds it. Otherwise, and
-// in a cluster whose format has no budget, a write is first measured as a read:
+// package state). They are proposed at once while none exceeds it and there is room
+// for their responses (see writeResponses). Otherwise, and in a cluster whose format
+// has no budget, a write is first measured as a read:
 //
 //	measure ── over the limit: refused, and not in the log
 //	   │ small ─────────────────────────────────────────── propose
@@ -31,6 +32,11 @@ const (
 	costlyWritesCost = state.MaxReadCost / 8
 	// measureTime is how long writes are measured after one was over the budget.
 	measureTime = 10 * time.Second
+	// maxUnmeasured limits the weight of one connection's writes that are in
+	// flight with responses of unknown size. Further ones are measured.
+	maxUnmeasured = 256
+	// manyRecords is the weight of a write that may return several records.
+	manyRecords = maxUnmeasured / 2
 )
 
 var (
@@ -54,86 +60,94 @@ func (w *writeAdmission) measureFromNow() {
 }
 
 // writeReading is write for a command that reads what txn reads.
-func (s *Server) writeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (any, error) {
-	reply, err := s.proposeReading(ctx, c, id, txn, command)
-	if err != nil {
-		return nil, err
-	}
-	if len(reply.Payload) <= smallBytes {
-		return s.encode.reply(reply), nil
-	}
-	// The response exists already, so it is counted even beyond the quota. Its
-	// memory is not recycled, because raft may share it.
-	reserved := &reservation{usage: c.caller.usage, quota: &c.caller.usage.large}
-	return adjusted(reserved, s.encode.sharedReply(reply, sharedReservation{reserved})), nil
+func (s *Server) writeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (response any, err error) {
+	err = s.proposeReading(ctx, c, id, txn, command, func(reply state.Reply) {
+		if len(reply.Payload) <= maxCopiedBytes {
+			response = s.encode.reply(reply)
+			return
+		}
+		response = s.encode.sharedReply(reply, c.caller.usage.countResponse(reply.Payload))
+	})
+	return response, err
 }
 
-func (s *Server) proposeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (state.Reply, error) {
+// proposeReading admits and proposes a command. If that succeeds, it calls use
+// while the memory that it reserved for the reply is still counted.
+func (s *Server) proposeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte, use func(state.Reply)) error {
 	a := s.admission
-	calm := s.config.Machine.LimitsReads() && c.start.UnixNano() > a.writes.measureUntil.Load() && a.large.used.Load() <= a.large.limit.Load()
-	if calm || state.ReadsFewKeys(txn) {
+	propose := func() error {
 		reply, err := s.propose(ctx, c, command)
-		if errors.Is(err, state.ErrReadLimit) || errors.Is(err, state.ErrEntryFull) {
+		switch {
+		case err == nil:
+			use(reply)
+		case errors.Is(err, state.ErrReadLimit) || errors.Is(err, state.ErrEntryFull):
 			a.writes.measureFromNow()
 		}
+		return err
+	}
+	calm := s.config.Machine.LimitsReads() && c.start.UnixNano() > a.writes.measureUntil.Load()
+	responses, weight := &c.caller.usage.responses, unmeasuredWeight(txn)
+	if (calm || state.ReadsFewKeys(txn)) && responses.tryUnmeasured(weight) {
+		err := propose()
+		responses.unmeasured.Add(-weight)
 		if !errors.Is(err, state.ErrEntryFull) {
-			return reply, err
+			return err
 		}
 	}
-	cost, err := s.measure(ctx, c, id, txn)
+	estimate, err := s.measure(ctx, c, id, txn)
 	if errors.Is(err, state.ErrReadLimit) { // this member's state may be stale
 		a.writes.measureFromNow()
 		if err = s.sync(ctx, time.Now()); err == nil {
-			cost, err = s.measure(ctx, c, id, txn)
+			estimate, err = s.measure(ctx, c, id, txn)
 		}
 	}
 	if err != nil {
-		return state.Reply{}, err
+		return err
 	}
-	if cost > state.SmallReadCost {
-		release, err := a.admitCostly(ctx, cost)
-		if err != nil {
-			return state.Reply{}, err
-		}
-		defer release()
+	release, err := a.admitWrite(ctx, c.caller.usage, estimate)
+	if err != nil {
+		return err
 	}
+	defer release()
 	for c = c.restarted(); ; {
-		reply, err := s.propose(ctx, c, command)
-		if !errors.Is(err, state.ErrEntryFull) || ctx.Err() != nil || time.Since(c.start) > s.deadlines.timeout {
-			return reply, err
+		if err := propose(); !errors.Is(err, state.ErrEntryFull) || ctx.Err() != nil || time.Since(c.start) > s.deadlines.timeout {
+			return err
 		}
-		a.writes.measureFromNow()
 	}
 }
 
 // measure returns what a write would read, as a read with admission.
-func (s *Server) measure(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (cost int64, err error) {
+func (s *Server) measure(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (e state.Estimate, err error) {
 	reserved, err := s.admission.read(ctx, c.caller.usage, func(step func(int) error) (_ int, err error) {
-		cost, err = s.config.Machine.ReadCost(id, txn, step)
+		e, err = s.config.Machine.ReadCost(id, txn, step)
 		return 0, err
 	})
 	adjusted(reserved, nil)
-	return cost, err
+	return e, err
 }
 
-// admitCostly waits until a costly write may be proposed. One whose response may
-// be large also waits until earlier responses are within their quota.
-func (a *admission) admitCostly(ctx context.Context, cost int64) (release func(), err error) {
+// admitWrite waits until a measured write may be proposed: for the memory of its
+// response, and then for other costly writes.
+func (a *admission) admitWrite(ctx context.Context, u *connUsage, e state.Estimate) (release func(), err error) {
+	if e.Cost <= state.SmallReadCost {
+		return func() {}, nil
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, a.readTimeout, errReadTimeout)
 	defer cancel()
-	queue, weight := a.writes.moderate, min(cost, costlyWritesCost)
-	if cost > smallBytes {
+	var reserved int64
+	if e.ResponseBytes > maxCopiedBytes {
+		reserved = e.ResponseBytes * u.copies
+		if err := u.responses.reserve(ctx, reserved); err != nil {
+			return nil, a.refusal(err)
+		}
+	}
+	queue, weight := a.writes.moderate, min(e.Cost, costlyWritesCost)
+	if e.Cost > smallBytes {
 		queue = a.writes.heavy
 	}
 	if queue.Acquire(ctx, weight) != nil {
+		u.responses.add(-reserved)
 		return nil, a.refusal(context.Cause(ctx))
 	}
-	if cost > smallBytes {
-		err = a.large.acquire(ctx, 0)
-	}
-	if err != nil {
-		queue.Release(weight)
-		return nil, a.refusal(err)
-	}
-	return func() { queue.Release(weight) }, nil
+	return func() { queue.Release(weight); u.responses.add(-reserved) }, nil
 }

@@ -4,7 +4,10 @@ package api
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -104,6 +107,131 @@ func TestAdmission_WriteInAFullEntryIsProposedAgain(t *testing.T) {
 	got, err := c.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("list/"), RangeEnd: []byte("list0"), PrevKv: true})
 	if err != nil || len(got.PrevKvs) != 1 || node.left.Load() != -1 {
 		t.Errorf("%d keys, %v; %d proposals", len(got.GetPrevKvs()), err, 2-node.left.Load())
+	}
+	s.expectReleased(t)
+}
+
+// sendUnread sends a transaction whose response the client does not read.
+func sendUnread(t *testing.T, conn *grpc.ClientConn, r *pb.TxnRequest) grpc.ClientStream {
+	t.Helper()
+	stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Txn_FullMethodName, grpc.MaxCallRecvMsgSize(state.MaxReadCost))
+	if err == nil {
+		err = errors.Join(stream.SendMsg(r), stream.CloseSend())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stream
+}
+
+// executeUnread is sendUnread that waits until the transaction was executed.
+func executeUnread(t *testing.T, conn *grpc.ClientConn, r *pb.TxnRequest) grpc.ClientStream {
+	t.Helper()
+	stream := sendUnread(t, conn, r)
+	if _, err := stream.Header(); err != nil {
+		t.Fatal(err)
+	}
+	return stream
+}
+
+// gettingLarge stores a key, and returns a write of few keys that reads 3 MiB.
+func (s smallServer) gettingLarge(t *testing.T) *pb.TxnRequest {
+	put(t, pb.NewKVClient(s.dial(t)), "large", make([]byte, 1<<20))
+	r, get := listing(0, "done"), rangeOp(&pb.RangeRequest{Key: []byte("large")})
+	r.Success = append(r.Success, get, get, get)
+	return r
+}
+
+func (s smallServer) expectWaitingWrite(t *testing.T) {
+	t.Helper()
+	eventually(t, func() error {
+		if n := s.admission.responses.waiting.Load(); n != 1 {
+			return fmt.Errorf("%d writes wait for memory, want 1", n)
+		}
+		return nil
+	})
+}
+
+func TestAdmission_WritesWaitForUnreadResponsesOfTheirConnection(t *testing.T) {
+	for _, raised := range []bool{false, true} {
+		s := startSmall(t, 64<<20) // a connection's share is 2 MiB
+		if raised {
+			s.raiseFormat(t)
+		}
+		r, conn := s.gettingLarge(t), s.dialNarrow(t)
+		streams := []grpc.ClientStream{executeUnread(t, conn, r)}
+		proposals := s.countProposals()
+		streams = append(streams, sendUnread(t, conn, r))
+		s.expectWaitingWrite(t)
+		if n := proposals.Load(); n != 0 {
+			t.Errorf("format raised %v: %d proposals", raised, n)
+		}
+		for _, stream := range streams {
+			if err := stream.RecvMsg(new(pb.TxnResponse)); err != nil {
+				t.Errorf("format raised %v: %v", raised, err)
+			}
+		}
+		s.expectReleased(t)
+	}
+}
+
+func TestAdmission_BurstOfWritesWaitsBeforeAnyResponseExists(t *testing.T) {
+	s := startSmall(t, 64<<20)
+	r, conn := s.gettingLarge(t), s.dial(t)
+	held, resume := context.WithCancel(t.Context())
+	defer resume()
+	s.node.fail(nodeFaults{onPropose: func([]byte) { <-held.Done() }})
+	var streams []grpc.ClientStream
+	for range 4 { // two are not measured, and the third uses up the share
+		streams = append(streams, sendUnread(t, conn, r))
+	}
+	s.expectWaitingWrite(t)
+	resume()
+	var reading sync.WaitGroup
+	for _, stream := range streams {
+		reading.Go(func() {
+			if err := stream.RecvMsg(new(pb.TxnResponse)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	reading.Wait()
+	s.expectReleased(t)
+}
+
+func TestAdmission_UnreadResponseOfAWriteDoesNotBlockOtherConnections(t *testing.T) {
+	s := startSmall(t, 256<<20)
+	executeUnread(t, s.dialNarrow(t), listing(9, "done")) // more than any quota
+	c, large := pb.NewKVClient(s.dial(t)), grpc.MaxCallRecvMsgSize(2*listBytes)
+	if _, err := c.Range(t.Context(), listAll(), large); err != nil {
+		t.Errorf("a list: %v", err)
+	}
+	if _, err := c.Txn(t.Context(), listing(1, "done"), large); err != nil {
+		t.Errorf("a write with a list: %v", err)
+	}
+}
+
+func TestAdmission_OnlyWritesWithLargeResponsesWaitForTheirQuota(t *testing.T) {
+	s := startSmall(t, 64<<20)
+	r, c := s.gettingLarge(t), pb.NewKVClient(s.dial(t))
+	for i := range 5 { // long keys stand for many
+		put(t, c, fmt.Sprint("job/", i, strings.Repeat("k", 1<<20)), nil)
+	}
+	var conns []*grpc.ClientConn
+	for range 3 {
+		conns = append(conns, s.dialNarrow(t))
+		executeUnread(t, conns[len(conns)-1], r)
+	}
+	waiting := sendUnread(t, s.dial(t), r)
+	s.expectWaitingWrite(t)
+	if got, err := c.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("job/"), RangeEnd: []byte("job0")}); got.GetDeleted() != 5 {
+		t.Errorf("a delete without previous values: %v, %v", got, err)
+	}
+	for _, conn := range conns {
+		_ = conn.Close() // releases its response
+	}
+	if err := waiting.RecvMsg(new(pb.TxnResponse)); err != nil {
+		t.Error(err)
 	}
 	s.expectReleased(t)
 }

@@ -87,7 +87,7 @@ func (s *Server) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.
 		}
 		reply, err = s.config.Machine.Txn(id, r, nil) // reads one key, which needs no admission
 	} else {
-		reply, err = s.proposeReading(ctx, c, id, r, state.TxnCommand(id, r))
+		err = s.proposeReading(ctx, c, id, r, state.TxnCommand(id, r), func(got state.Reply) { reply = got })
 	}
 	if err != nil {
 		return nil, err

@@ -281,7 +281,7 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 			newest = p.newest.main
 			pending, more = cursor.next(r)
 		}
-		if !k.Exists && newest <= compacted {
+		if !k.Exists && newest < compacted {
 			return nil
 		}
 		return fn(k)

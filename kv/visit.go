@@ -13,7 +13,8 @@ import (
 type Visited struct {
 	Key []byte
 	// Exists is false for a key that is missing at the visited revision, but
-	// was changed after the compact revision. Skipping it takes time, too.
+	// was changed at or after the compact revision. Skipping it takes time, too.
+	// Older tombstones are left out: the compactor may have removed them.
 	Exists bool
 
 	record Record // nil: the record is under the iterator
@@ -73,7 +74,7 @@ func (s *Store) visit(it *pebble.Iterator, r Range, rev, current, compacted int6
 		return err
 	}
 	return s.walkVersions(it, r, rev, nil, func(key []byte, newest int64, exists bool) error {
-		if !exists && newest <= compacted {
+		if !exists && newest < compacted {
 			return nil
 		}
 		return fn(Visited{Key: key, Exists: exists, store: s, it: it})

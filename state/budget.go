@@ -6,6 +6,8 @@ import (
 	"errors"
 	"math"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -22,12 +24,14 @@ import (
 //
 // Two things count for the entry but not against MaxReadCost, because a client
 // cannot avoid them and a command cannot repeat them: the keys that it deletes,
-// and the deleted keys that one of its ranges skips.
+// and the deleted keys that one of its ranges skips. Keys that were deleted before
+// the compact revision cost nothing, because only some members still have them.
 //
 // Members of older formats refuse nothing. In their cluster the budget therefore
 // limits only the response: a command that exceeds it is executed, and its result
 // is ErrNoResponse. The API measures commands before it proposes them there (see
-// [Machine.ReadCost]), so that this stays the exception.
+// [Machine.ReadCost]), so that this stays the exception. It does not measure those
+// that read only a few keys, so they stay out of the entry's budget there.
 const budgetFormat = 4
 
 const (
@@ -75,6 +79,7 @@ type budget struct {
 	spent       int64
 	exempt      int64 // the part of spent that is not limited
 	mostSkipped int64 // the highest cost of the missing keys of one range
+	returned    int64 // the most bytes of records that the response contains
 
 	reserve func(bytes int) error // as in kv.ReadOptions; may be nil
 	stepped int64                 // spent at the last call of reserve
@@ -85,15 +90,25 @@ func unlimitedBudget(reserve func(bytes int) error) *budget {
 }
 
 // newBudget returns the budget of the current command.
-func (a *applier) newBudget() budget {
+func (a *applier) newBudget(r *pb.TxnRequest) budget {
 	allowance := min(max(allowanceFactor*int64(len(a.command)), SmallReadCost), MaxReadCost)
 	switch {
 	case a.format >= budgetFormat && a.entrySpent >= entryCost:
 		return budget{limit: allowance, exceeded: ErrEntryFull, strict: true}
-	case a.format < budgetFormat && a.entrySpent >= oldEntryCost:
+	case a.format < budgetFormat && a.entrySpent >= oldEntryCost && !ReadsFewKeys(r):
 		return budget{limit: allowance, exceeded: ErrEntryFull}
 	}
 	return budget{limit: MaxReadCost, exceeded: ErrReadLimit}
+}
+
+// addToEntry adds what the current command has spent to its entry.
+func (a *applier) addToEntry(r *pb.TxnRequest, b *budget) {
+	switch {
+	case a.format >= budgetFormat:
+		a.entrySpent += b.spent
+	case !ReadsFewKeys(r):
+		a.entrySpent += b.spent - b.exempt
+	}
 }
 
 func overBudget(err error) bool { return errors.Is(err, ErrReadLimit) || errors.Is(err, ErrEntryFull) }

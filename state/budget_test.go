@@ -146,6 +146,30 @@ func TestBudget_OlderFormatsLoseOnlyTheResponse(t *testing.T) {
 	}
 }
 
+func TestBudget_OlderFormatsSkipUnawaitedReads(t *testing.T) {
+	m := withList(t, newMachine(t))
+	op := distinctCompares(listReads, "list/", "list0")
+	op.GetRequestTxn().Success = times(1, getOp(&pb.RangeRequest{Key: []byte("a"), Revision: 2}))
+	steps := m.ApplySteps()
+	err := applyAs(m, false, TxnCommand(Identity{Root: true}, &pb.TxnRequest{Success: times(1, op)}))[0]
+	if n := m.ApplySteps() - steps; !errors.Is(err, ErrNoResponse) || n >= listKeys {
+		t.Errorf("%v after %d steps", err, n)
+	}
+}
+
+func TestBudget_OlderFormatsKeepTheResponsesOfWritesThatReadFewKeys(t *testing.T) {
+	m := withList(t, newMachine(t))
+	few := marking("few", times(4, getOp(&pb.RangeRequest{Key: []byte("list/0")}))...)
+	commands := append(slices.Repeat([][]byte{few}, oldEntryCost/(4<<20)+1), marking("list", listOp()))
+	if err := errors.Join(applyAs(m, true, commands...)...); err != nil {
+		t.Errorf("after writes that read few keys: %v", err)
+	}
+	over := marking("over", times(listReads, listOp())...)
+	if errs, want := applyAs(m, true, over, over, over, few)[2:], []error{ErrNoResponse, nil}; !slices.Equal(errs, want) {
+		t.Errorf("in a full entry: %v, want %v", errs, want)
+	}
+}
+
 func TestBudget_FullEntryAdmitsOnlySmallReads(t *testing.T) {
 	m := withList(t, newestFormat(t))
 	heavy := times(entryCost/(listKeys<<20), listOp())
@@ -193,6 +217,13 @@ func TestBudget_DeletedKeysAreNotLimited(t *testing.T) {
 	mustFollow(t, m, marking("done", remove))
 	if once, twice := measure(get), measure(get, get); once != nil || !errors.Is(twice, ErrReadLimit) {
 		t.Errorf("skipping deleted keys once: %v, twice: %v", once, twice)
+	}
+	// A compaction keeps the tombstones at its own revision.
+	revision := m.Store().Revision()
+	mustFollow(t, m, CompactCommand(Identity{Root: true}, &pb.CompactionRequest{Revision: revision}))
+	<-m.CompactionDone(revision)
+	if once, twice := measure(get), measure(get, get); once != nil || !errors.Is(twice, ErrReadLimit) {
+		t.Errorf("skipping keys deleted at the compact revision once: %v, twice: %v", once, twice)
 	}
 }
 

@@ -32,7 +32,7 @@ func (p *plan) measure(v view, b *budget) error {
 			err = m.rangeOp(op.GetRequestRange())
 		case op.GetRequestPut() != nil:
 			if r := op.GetRequestPut(); r.PrevKv || r.IgnoreValue {
-				_, err = b.latest(v, r.Key)
+				err = m.latest(r.Key, r.PrevKv)
 			}
 		case op.GetRequestDeleteRange() != nil:
 			err = m.deleteOp(op.GetRequestDeleteRange())
@@ -44,19 +44,28 @@ func (p *plan) measure(v view, b *budget) error {
 	return nil
 }
 
+// latest charges for the newest record of a key, which the response may contain.
+func (m *measurer) latest(key []byte, returned bool) error {
+	record, err := m.budget.latest(m.view, key)
+	if returned {
+		m.budget.returned += int64(len(record))
+	}
+	return err
+}
+
 func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 	keys := intervalOf(r.Key, r.RangeEnd)
 	for _, put := range m.plan.putsFrom(r.Key) {
 		if !keys.contains(put.Key) {
 			break
 		}
+		m.budget.returned += int64(len(put.Key) + len(put.Value))
 		if err := m.budget.charge(keyCost + len(put.Key) + len(put.Value)); err != nil {
 			return err
 		}
 	}
 	if len(r.RangeEnd) == 0 && r.Revision <= 0 {
-		_, err := m.budget.latest(m.view, r.Key)
-		return err
+		return m.latest(r.Key, !r.CountOnly)
 	}
 	least, sorted := keyCost, r.SortTarget != pb.RangeRequest_KEY || r.SortOrder == pb.RangeRequest_DESCEND
 	if sorted && !r.CountOnly {
@@ -73,6 +82,7 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 		if err != nil {
 			return err
 		}
+		m.budget.returned += int64(len(record))
 		return m.budget.charge(max(least, len(record)))
 	})
 }
@@ -87,8 +97,7 @@ func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
 		if !r.PrevKv {
 			return nil
 		}
-		_, err := m.budget.latest(m.view, r.Key)
-		return err
+		return m.latest(r.Key, true)
 	}
 	charge := m.budget.chargeExempt
 	if m.plan.overlapping {
@@ -106,6 +115,7 @@ func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
 			if err != nil {
 				return err
 			}
+			m.budget.returned += int64(len(record))
 			return m.budget.charge(len(record))
 		})
 		if err != nil {
@@ -115,17 +125,23 @@ func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
+// Estimate is what a transaction reads.
+type Estimate struct {
+	Cost          int64 // in the unit of MaxReadCost
+	ResponseBytes int64 // an upper bound of the records in its response
+}
+
 // ReadCost returns what a transaction would read if it were applied to this
-// member's state now, in the unit of [MaxReadCost]. It fails with ErrReadLimit or
-// with the error of reserve, which is called as in Range. The cost is zero if the
-// transaction would be refused for another reason, which Apply decides.
-func (m *Machine) ReadCost(id Identity, r *pb.TxnRequest, reserve func(bytes int) error) (int64, error) {
+// member's state now. It fails with ErrReadLimit or with the error of reserve,
+// which is called as in Range. The estimate is zero if the transaction would be
+// refused for another reason, which Apply decides.
+func (m *Machine) ReadCost(id Identity, r *pb.TxnRequest, reserve func(bytes int) error) (Estimate, error) {
 	if m.authorizer(m.currentRules(), id).txn(r) != nil {
-		return 0, nil
+		return Estimate{}, nil
 	}
 	b := budget{limit: MaxReadCost, exceeded: ErrReadLimit, reserve: reserve}
 	err := m.readAtOneRevision(func(v revisionView) error {
-		b.spent, b.exempt, b.mostSkipped, b.stepped = 0, 0, 0, 0
+		b.spent, b.exempt, b.mostSkipped, b.returned, b.stepped = 0, 0, 0, 0, 0
 		chosen, err := chooseBranches(v, r, &b)
 		if err != nil {
 			return err
@@ -133,9 +149,9 @@ func (m *Machine) ReadCost(id Identity, r *pb.TxnRequest, reserve func(bytes int
 		return newPlan(r, chosen).measure(v, &b)
 	})
 	if isRequestError(err) && !overBudget(err) {
-		return 0, nil
+		return Estimate{}, nil
 	}
-	return b.spent, err
+	return Estimate{Cost: b.spent, ResponseBytes: b.returned}, err
 }
 
 // LimitsReads reports whether the cluster's format lets Apply refuse writes that

@@ -165,16 +165,11 @@ func (a *applier) execute(r *pb.TxnRequest, write func(txnWriter, branches) erro
 // refused, and drops the response if only that is too large.
 func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
 	a, v := w.applier, txnView{w.txn}
-	spending := a.newBudget()
+	spending := a.newBudget(r)
+	defer a.addToEntry(r, &spending)
 	mayRefuse := a.format >= budgetFormat || ReadOnly(r)
-	defer func() {
-		a.entrySpent += spending.spent
-		if a.format < budgetFormat {
-			a.entrySpent -= spending.exempt
-		}
-	}()
 	responseOnly := a.format < budgetFormat && w.response == nil // nothing depends on the cost
-	if responseOnly && !withoutReads(r) {
+	if responseOnly && (ReadOnly(r) || !withoutReads(r)) {
 		return branches{}, ErrNoResponse
 	}
 	comparing := &spending
