@@ -34,7 +34,7 @@ func (s *Server) recordAccess(ctx context.Context, from *caller, start time.Time
 	}
 	a.Time, a.Call, a.Result = start, call, resultCode(err).String()
 	a.Remote, a.UID = from.remote, from.uid
-	if id, err := s.identify(ctx, from); err == nil {
+	if id, err := s.identifyLocally(ctx, from); err == nil {
 		a.User = id.Name
 	}
 	if from.gateway {

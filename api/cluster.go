@@ -30,9 +30,9 @@ func (s *Server) cluster() *grpc.ServiceDesc {
 		Methods: []grpc.MethodDesc{
 			unary(s, clusterService, "MemberList", s.memberList),
 			unary(s, clusterService, "MemberAdd", s.memberAdd),
-			unary(s, clusterService, "MemberRemove", adminOnly(s, s.memberRemove)),
-			unary(s, clusterService, "MemberUpdate", adminOnly(s, s.memberUpdate)),
-			unary(s, clusterService, "MemberPromote", adminOnly(s, s.memberPromote)),
+			unary(s, clusterService, "MemberRemove", s.memberRemove),
+			unary(s, clusterService, "MemberUpdate", s.memberUpdate),
+			unary(s, clusterService, "MemberPromote", s.memberPromote),
 		},
 	}
 }
@@ -45,6 +45,9 @@ func (s *Server) memberList(ctx context.Context, c call, r *pb.MemberListRequest
 			return nil, err
 		}
 	}
+	if err := s.awaitRules(ctx, c.caller); err != nil {
+		return nil, err
+	}
 	if _, err := s.requireUser(ctx, c.caller); err != nil {
 		return nil, err
 	}
@@ -55,7 +58,7 @@ func (s *Server) memberAdd(ctx context.Context, c call, r *pb.MemberAddRequest) 
 	if _, err := types.NewURLs(r.PeerURLs); err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if _, err := s.requireAdmin(ctx, c.caller); err != nil {
+	if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
 		return nil, err
 	}
 	added, err := s.config.Members.Add(s.deadlines.context(ctx, c.start), r.PeerURLs, r.IsLearner)
@@ -66,6 +69,9 @@ func (s *Server) memberAdd(ctx context.Context, c call, r *pb.MemberAddRequest) 
 }
 
 func (s *Server) memberRemove(ctx context.Context, c call, r *pb.MemberRemoveRequest) (any, error) {
+	if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+		return nil, err
+	}
 	if err := s.config.Members.Remove(s.deadlines.context(ctx, c.start), r.ID); err != nil {
 		return nil, s.deadlines.waitError(ctx, err)
 	}
@@ -73,6 +79,9 @@ func (s *Server) memberRemove(ctx context.Context, c call, r *pb.MemberRemoveReq
 }
 
 func (s *Server) memberUpdate(ctx context.Context, c call, r *pb.MemberUpdateRequest) (any, error) {
+	if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+		return nil, err
+	}
 	if _, err := types.NewURLs(r.PeerURLs); err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
@@ -83,6 +92,9 @@ func (s *Server) memberUpdate(ctx context.Context, c call, r *pb.MemberUpdateReq
 }
 
 func (s *Server) memberPromote(ctx context.Context, c call, r *pb.MemberPromoteRequest) (any, error) {
+	if err := s.confirmAdmin(ctx, c, s.deadlines.leaderWaitError); err != nil {
+		return nil, err
+	}
 	if err := s.config.Members.Promote(s.deadlines.context(ctx, c.start), r.ID); err != nil {
 		return nil, s.deadlines.leaderWaitError(ctx, err)
 	}

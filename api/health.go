@@ -83,7 +83,9 @@ func (s *Server) healthProblem(ctx context.Context, excluded map[string]bool, se
 	return ""
 }
 
-// probeRead reads a key as a client would.
+// probeRead reads a key as a client would, except that a serializable read does not
+// wait for the replay: liveness probes use it, through /livez and
+// /health?serializable=true, and a restart would not help.
 func (s *Server) probeRead(ctx context.Context, serializable bool) error {
 	if !serializable {
 		if err := s.sync(ctx, time.Now()); err != nil {
@@ -117,8 +119,14 @@ func (s *Server) addProbes(mux *http.ServeMux) {
 		}
 		return nil
 	}}
+	replayed := healthCheck{serializable.name, func(ctx context.Context) error {
+		if err := s.awaitReplay(ctx); err != nil {
+			return err
+		}
+		return serializable.run(ctx)
+	}}
 	s.addProbe(mux, "livez", serializable)
-	s.addProbe(mux, "readyz", corruption, serializable, linearizable, voter)
+	s.addProbe(mux, "readyz", corruption, replayed, linearizable, voter)
 }
 
 func (s *Server) addProbe(mux *http.ServeMux, kind string, checks ...healthCheck) {

@@ -29,9 +29,31 @@ type tokens interface {
 	User(d auth.Digest, index uint64) (name string, ok bool)
 }
 
-// identify returns the identity of a request. It fails with auth.ErrToken, or
-// with an error of sync if the token is newer than this member's state.
+// identify returns the identity of a request. Before the replay the rules may
+// grant rights that this member had already withdrawn, so it waits for the replay
+// as long as a write waits for a leader. It fails with auth.ErrToken, or with an
+// error of sync.
 func (s *Server) identify(ctx context.Context, from *caller) (state.Identity, error) {
+	if s.replaying() && !isLocalAdmin(ctx, from) {
+		if err := s.sync(ctx, time.Now()); err != nil {
+			return state.Identity{}, err
+		}
+	}
+	return s.identifyLocally(ctx, from)
+}
+
+// isLocalAdmin reports whether a request has all rights, whatever the rules are.
+func isLocalAdmin(ctx context.Context, from *caller) bool {
+	if !from.identity.Root {
+		return false
+	}
+	_, given := requestToken(ctx)
+	return !given
+}
+
+// identifyLocally is identify with rules that may be older than the replay. It
+// syncs only if the token is newer than this member's state.
+func (s *Server) identifyLocally(ctx context.Context, from *caller) (state.Identity, error) {
 	rules := s.config.Machine.Rules()
 	if !rules.Enabled {
 		return from.identity, nil
@@ -65,9 +87,35 @@ func (s *Server) requireAdmin(ctx context.Context, from *caller) (state.Identity
 	return id, s.config.Machine.Rules().CheckAdmin(auth.Caller(id))
 }
 
+// confirmAdmin is requireAdmin for changes of the membership. The state does not
+// authorize them again when it applies them, so a member that lags must not
+// decide by its own rules. waitError is that of syncWith.
+func (s *Server) confirmAdmin(ctx context.Context, c call, waitError func(context.Context, error) error) error {
+	if isLocalAdmin(ctx, c.caller) {
+		return nil
+	}
+	if err := s.syncWith(ctx, c.start, waitError); err != nil {
+		return err
+	}
+	_, err := s.requireAdmin(ctx, c.caller)
+	return err
+}
+
+// awaitRules is awaitReplay for requests that need no quorum otherwise. They
+// fail early and with the reason, where identify would time out.
+func (s *Server) awaitRules(ctx context.Context, from *caller) error {
+	if isLocalAdmin(ctx, from) {
+		return nil
+	}
+	return s.awaitReplay(ctx)
+}
+
 // adminOnly wraps a handler that only administrators may call.
 func adminOnly[P any](s *Server, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
 	return func(ctx context.Context, c call, r P) (any, error) {
+		if err := s.awaitRules(ctx, c.caller); err != nil {
+			return nil, err
+		}
 		if _, err := s.requireAdmin(ctx, c.caller); err != nil {
 			return nil, err
 		}
@@ -78,6 +126,9 @@ func adminOnly[P any](s *Server, handle func(context.Context, call, P) (any, err
 // adminOnlyStream is adminOnly for streams.
 func (s *Server) adminOnlyStream(handle func(*rpcStream) error) func(*rpcStream) error {
 	return func(stream *rpcStream) error {
+		if err := s.awaitRules(stream.ctx, stream.caller); err != nil {
+			return err
+		}
 		if _, err := s.requireAdmin(stream.ctx, stream.caller); err != nil {
 			return err
 		}

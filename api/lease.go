@@ -101,6 +101,9 @@ func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesReque
 			return nil, err
 		}
 	}
+	if err := s.awaitReplay(ctx); err != nil {
+		return nil, err
+	}
 	id, err := s.identify(ctx, c.caller)
 	if err != nil {
 		return nil, err

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -42,9 +43,14 @@ func (s *Server) maintenance() *grpc.ServiceDesc {
 	}
 }
 
-// status reads only this member's state, so that it answers without a quorum.
+// status reads only this member's state, so that it answers without a quorum,
+// and before the replay.
 func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
-	if _, err := s.requireUser(ctx, c.caller); err != nil {
+	id, err := s.identifyLocally(ctx, c.caller)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.config.Machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
 		return nil, err
 	}
 	raft := s.config.Node.Status()

@@ -32,17 +32,25 @@ func (s *Server) awaitReadable(ctx context.Context, start time.Time, serializabl
 // member served before it was started. Requests that read the state without a
 // read index call it first.
 func (s *Server) awaitReplay(ctx context.Context) error {
-	if s.replayed.Load() {
-		return nil
-	}
-	if !s.config.Node.Status().Replaying {
-		s.replayed.Store(true)
+	if !s.replaying() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
-	if s.config.Node.AwaitReadIndex(ctx) != nil && s.config.Node.Status().Replaying {
+	if s.config.Node.AwaitReadIndex(ctx) != nil && s.replaying() {
 		return errReplaying
 	}
 	return nil
+}
+
+// replaying is the node's Status.Replaying, and cheap once that has ended.
+func (s *Server) replaying() bool {
+	if s.replayed.Load() {
+		return false
+	}
+	if s.config.Node.Status().Replaying {
+		return true
+	}
+	s.replayed.Store(true)
+	return false
 }

@@ -131,7 +131,7 @@ type Server struct {
 	tlsConns  tlsConns
 	garbage   handshakeGarbage
 	health    *health.Server
-	replayed  atomic.Bool // spares serializable reads the node's status; see awaitReplay
+	replayed  atomic.Bool // spares requests the node's status; see replaying
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves
 	// the Unix socket and has the admin services too.

@@ -242,6 +242,7 @@ type soloNode struct {
 // nodeFaults change what a soloNode does.
 type nodeFaults struct {
 	leaderOff     bool
+	replaying     bool
 	propose, sync error
 	hold          func(context.Context) error // called before anything else
 	onPropose     func(command []byte)
@@ -286,7 +287,7 @@ func (n *soloNode) AwaitReadIndex(ctx context.Context) error {
 func (n *soloNode) Status() raft.Status {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	st := raft.Status{Member: 42, Leader: 42, Term: 3, Commit: n.index, Applied: n.index}
+	st := raft.Status{Member: 42, Leader: 42, Term: 3, Commit: n.index, Applied: n.index, Replaying: n.faults.replaying}
 	if n.faults.leaderOff {
 		st.Leader = 0
 	}
