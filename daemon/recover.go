@@ -176,7 +176,11 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := checkNewestLog(end, d.memberStatuses(ctx, nil)); err != nil {
+	members := d.memberStatuses(ctx, nil)
+	if err := checkNewestLog(end, members); err != nil {
+		return nil, err
+	}
+	if err := checkUnreportedLogs(ctx, end, members, d.node.LastIndexOf); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil { // the checks above were cut short
@@ -229,17 +233,13 @@ func (d *Daemon) canCommit(ctx context.Context) (bool, error) {
 }
 
 // checkNewestLog refuses a recovery from a log that ends at own if another member
-// has a newer one. A member that does not report its log has at least what it has
-// applied.
+// reports a newer one.
 func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
 	var best *admin.MemberStatus
 	var newest raft.LogEnd
 	for _, m := range members {
 		r := m.GetStatus().GetRaft()
 		end := raft.LogEnd{Term: r.GetLastTerm(), Index: r.GetLastIndex()}
-		if end.Index == 0 {
-			end = raft.LogEnd{Term: own.Term, Index: r.GetApplied()}
-		}
 		if end.Compare(own) > 0 && end.Compare(newest) > 0 {
 			best, newest = m, end
 		}
@@ -251,4 +251,33 @@ func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
 		"member %s (%s) has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
 			"recover that member, or stop it to recover this one and lose the difference",
 		best.Name, hexID(best.Id), newest.Term, newest.Index, own.Term, own.Index)
+}
+
+// checkUnreportedLogs is checkNewestLog for reachable members whose status lacks
+// the end of the log, as that of older versions does. They tell their last index
+// but not its term, which is at most their current term. It refuses unless that
+// bound rules out a newer log.
+func checkUnreportedLogs(ctx context.Context, own raft.LogEnd, members []*admin.MemberStatus, lastIndex func(context.Context, uint64) (uint64, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, memberStatusTimeout)
+	defer cancel()
+	for _, m := range members {
+		r := m.GetStatus().GetRaft()
+		if r == nil || r.LastIndex != 0 {
+			continue
+		}
+		last, err := lastIndex(ctx, m.Id)
+		if err == nil && (last == 0 || own.Compare(raft.LogEnd{Term: r.Term, Index: last}) >= 0) {
+			continue
+		}
+		known := fmt.Sprintf("it ends at index %d, in term %d or earlier", last, r.Term)
+		if err != nil {
+			known = err.Error()
+		}
+		return status.Errorf(codes.FailedPrecondition,
+			"member %s (%s) may have a newer log (%s); this member's ends at term %d, index %d: "+
+				"upgrade that member, so that cleatctl status shows where its log ends, and recover the newest; "+
+				"or stop it to recover this one and lose the difference",
+			m.Name, hexID(m.Id), known, own.Term, own.Index)
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ package raft
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 
@@ -23,6 +24,12 @@ func (e LogEnd) Compare(other LogEnd) int {
 // LogEnd returns the end of this member's log. It reads from the disk, and may
 // fail while a leader truncates the log.
 func (n *Node) LogEnd() (LogEnd, error) { return logEnd(n.log, n.snapshots) }
+
+// LastIndexOf asks another member for the last index of its log. It needs no
+// leader, and members of all versions respond.
+func (n *Node) LastIndexOf(ctx context.Context, member uint64) (uint64, error) {
+	return n.callNumber(ctx, member, callLastIndex, nil)
+}
 
 // ReadLogEnd returns the end of a stopped member's log. It uses Dir, Member,
 // LogStore and Logger of the configuration.
