@@ -28,9 +28,7 @@ func (d *Daemon) snapshot(ctx context.Context) (api.Snapshot, error) {
 // takeSnapshot also returns the snapshot's revision.
 func (d *Daemon) takeSnapshot(ctx context.Context) (_ *pacedSnapshot, revision int64, err error) {
 	if d.node.Status().Replaying && !d.catchUp(ctx) && d.node.Status().Replaying {
-		return nil, 0, status.Errorf(codes.FailedPrecondition,
-			"cleat: this member has not replayed its log since a crash, so revision %d may be older than what it has served: "+
-				"use another member, or start those that are down; if most members are lost for good, run cleatctl recover first", d.store.Revision())
+		return nil, 0, d.errNotReplayed()
 	}
 	select {
 	case d.snapshotSlot <- struct{}{}:
@@ -57,6 +55,12 @@ func (d *Daemon) takeSnapshot(ctx context.Context) (_ *pacedSnapshot, revision i
 		return nil, 0, err
 	}
 	return &pacedSnapshot{Snapshot: saved, pacer: pace}, revision, nil
+}
+
+func (d *Daemon) errNotReplayed() error {
+	return status.Errorf(codes.FailedPrecondition,
+		"cleat: this member has not replayed its log since a crash, so revision %d may be older than what it has served: "+
+			"use another member, or start those that are down; if most members are lost for good, run cleatctl recover first", d.store.Revision())
 }
 
 // catchUpTimeout is shorter than the default timeout of etcdctl and cleatctl, so

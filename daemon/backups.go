@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -190,8 +191,9 @@ func openBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket,
 	return s3.New(s3.Server{Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, CAFile: c.BackupS3CAFile, Keys: keys}, at, cluster)
 }
 
-// saveBackup makes a backup, and then deletes those that are no longer kept. It counts
-// the bytes that are written and read back in done, and sets total.
+// saveBackup makes a backup. If a quorum confirms that it is current, it then deletes
+// those that are no longer kept. It counts the bytes that are written and read back in
+// done, and sets total.
 func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total *atomic.Int64) (_ archive.Backup, err error) {
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {
@@ -201,10 +203,13 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 	if err != nil {
 		return archive.Backup{}, err
 	}
-	if err := d.checkNotBehindBackups(ctx, store); err != nil {
-		return archive.Backup{}, err
-	}
 	began := time.Now()
+	current := d.catchUp(ctx) // then the backup has all that was committed when it began
+	if !current {
+		if err := d.checkAheadOfBackups(ctx, store); err != nil {
+			return archive.Backup{}, err
+		}
+	}
 	snapshot, revision, err := d.takeSnapshot(ctx)
 	if err != nil {
 		return archive.Backup{}, err
@@ -220,28 +225,33 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 	if err != nil {
 		return saved, err
 	}
-	deleted, err := archive.Prune(ctx, store, keep)
+	deleted := 0
+	if current {
+		deleted, err = archive.Prune(ctx, store, keep)
+	}
 	d.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err
 }
 
-// checkNotBehindBackups refuses a backup that would have a later time but a lower
-// revision than an existing one, because a restore takes the latest. That happens
-// to a member that is cut off from others with which it shares the store. If a
-// quorum confirms the lower revision, the cluster itself was set back, and its
-// backups continue.
-func (d *Daemon) checkNotBehindBackups(ctx context.Context, store archive.Store) error {
-	all, _ := store.List(ctx) // Save or Prune reports the failure, with advice
-	for _, b := range slices.Backward(all) {
-		if b.Revision <= d.store.Revision() {
-			continue
-		}
-		if d.catchUp(ctx) {
-			return nil
-		}
+// checkAheadOfBackups is for a member without a quorum. It refuses a backup that may
+// lack something that an existing one has, because a restore takes the latest. Only
+// a higher revision rules that out: users, roles and leases do not raise it.
+func (d *Daemon) checkAheadOfBackups(ctx context.Context, store archive.Store) error {
+	if d.node.Status().Replaying {
+		return d.errNotReplayed()
+	}
+	all, err := store.List(ctx)
+	if err != nil {
+		return fmt.Errorf("list the backups: %w", err)
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	highest := slices.MaxFunc(all, func(a, b archive.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
+	if revision := d.store.Revision(); revision <= highest.Revision {
 		return status.Errorf(codes.FailedPrecondition,
-			"cleat: this member is at revision %d, behind the backup %s, and cannot catch up: use another member, or start those that are down",
-			d.store.Revision(), b.Name())
+			"cleat: this member is at revision %d, may be behind the backup %s, and cannot catch up: "+
+				"use another member, or start those that are down; cleatctl snapshot save still saves this member's data", revision, highest.Name())
 	}
 	return nil
 }

@@ -211,3 +211,28 @@ func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
 		t.Errorf("the backup with the highest revision: %v", err)
 	}
 }
+
+// Users, roles and leases do not raise the revision.
+func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
+	folder := t.TempDir()
+	members := startThree(t)
+	if err := members[0].put("k", 10); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range members {
+		_ = m.shutdown() // the last members cannot transfer leadership
+	}
+	o := members[0].restartOptions()
+	o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly"
+	m := startMember(t, o)
+	older := archive.Backup{Cluster: m.d.dir.clusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
+	if err := errors.Join(os.WriteFile(filepath.Join(folder, older.Name()), nil, 0o600), m.backUpNow()); err != nil {
+		t.Fatalf("at a higher revision: %v", err)
+	}
+	if err := m.backUpNow(); status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("at an equal revision: %v", err)
+	}
+	if all, err := m.d.listBackups(t); err != nil || len(all) != 2 || all[0].Name() != older.Name() {
+		t.Errorf("backups %v, %v", all, err)
+	}
+}
