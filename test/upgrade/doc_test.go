@@ -5,10 +5,10 @@
 // context, an exported cluster key and a configuration file.
 //
 // testdata has folders for data formats, named by their numbers. testdata/1 was
-// written by commit 31eb6d5, testdata/3 by commit cbde841. A new format gets a folder
-// in the same way:
+// written by commit 31eb6d5, testdata/3 by cbde841 and testdata/4 by b5b4fc2. A new
+// format gets a folder in the same way:
 //
-//	testdata/write.sh BIN FORMAT
+//	bash testdata/write.sh BIN FORMAT
 //
 // Certificates, tokens and audit records end at some date. A cleatd that starts
 // later issues itself a new certificate and forgets what has ended, so the tests
