@@ -37,19 +37,30 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	if err != nil {
 		return err
 	}
-	next := changeBatch{revision: from, propose: propose}
-	addLost := func() error {
+	format, err := state.FormatOf(store)
+	if err != nil {
+		return err
+	}
+	next := changeBatch{revision: from, propose: propose, command: state.ReplayCommand}
+	gap := from > 1 && from < f.Compacted // watchers would miss what the source has compacted
+	if gap && format >= state.PartialReplayFormat {
+		next.command = state.PartialReplayCommand
+	}
+	closeGap := func() error {
 		for _, c := range lost {
 			if err := next.add(c); err != nil {
 				return err
 			}
 		}
-		lost = nil
-		return nil
+		if err := next.flush(); err != nil {
+			return err
+		}
+		gap, next.revision, next.command = false, f.Compacted, state.ReplayCommand
+		return propose(state.CompactReplayCommand(f.Compacted))
 	}
 	err = eachChange(s, func(c kv.Change) error {
-		if c.Main > f.Compacted {
-			if err := addLost(); err != nil {
+		if gap && c.Main > f.Compacted {
+			if err := closeGap(); err != nil {
 				return err
 			}
 		}
@@ -58,8 +69,8 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		}
 		return next.add(c)
 	})
-	if err == nil {
-		err = addLost()
+	if err == nil && gap {
+		err = closeGap()
 	}
 	if err == nil {
 		err = next.flush()
@@ -106,6 +117,7 @@ type changeBatch struct {
 	revision int64 // of the cluster
 	changes  []kv.Change
 	bytes    int
+	command  func(after int64, changes []kv.Change) []byte
 	propose  func(command []byte) error
 }
 
@@ -124,7 +136,7 @@ func (b *changeBatch) flush() error {
 	if len(b.changes) == 0 {
 		return nil
 	}
-	if err := b.propose(state.ReplayCommand(b.revision, b.changes)); err != nil {
+	if err := b.propose(b.command(b.revision, b.changes)); err != nil {
 		return err
 	}
 	b.revision, b.changes, b.bytes = b.changes[len(b.changes)-1].Main, nil, 0

@@ -32,6 +32,10 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 	return previous, true
 }
 
+// MarkIncomplete notes that the replayed history lacks changes, which the revisions
+// alone need not show. The caller compacts it in the same batch.
+func (b *Batch) MarkIncomplete() { b.incomplete = true }
+
 // CompactReplayed is [Batch.Compact] for the compact revision of the other store. It
 // may be above the newest change, which was a deletion then. Some of the versions that
 // HashKV counts at that revision may be missing here, so their checksum stays unknown.

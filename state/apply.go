@@ -240,7 +240,7 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	if k.isAuth() {
 		return a.dispatchAuth(k, body)
 	}
-	if k >= kindFollow && k <= kindTakeOver {
+	if k >= kindFollow && k <= kindReplayPartial {
 		return a.dispatchFollow(k, body)
 	}
 	return Reply{}, outdatedError{fmt.Sprintf("the log has commands of kind %d, which this version does not know", k)}

@@ -84,6 +84,7 @@ const (
 	kindReplayLeases
 	kindReplayRules
 	kindTakeOver
+	kindReplayPartial
 )
 
 const (

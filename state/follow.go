@@ -83,6 +83,18 @@ func ReplayCommand(after int64, changes []kv.Change) []byte {
 	return b
 }
 
+// PartialReplayFormat is the format that [PartialReplayCommand] requires.
+const PartialReplayFormat = 4
+
+// PartialReplayCommand is [ReplayCommand] for what a compaction has left of the
+// source's history. It compacts up to its last change in the same step, so that
+// watchers are canceled instead of missing the other changes.
+func PartialReplayCommand(after int64, changes []kv.Change) []byte {
+	b := ReplayCommand(after, changes)
+	b[0], b[1] = PartialReplayFormat, byte(kindReplayPartial)
+	return b
+}
+
 func sharedPrefix(a, b []byte) (n int) {
 	for n < len(a) && n < len(b) && a[n] == b[n] {
 		n++
@@ -159,6 +171,8 @@ func (a *applier) dispatchFollow(k kind, body []byte) (Reply, error) {
 		return a.follow(body)
 	case kindReplay:
 		return a.replay(body)
+	case kindReplayPartial:
+		return a.replayPartial(body)
 	case kindReplayCompact:
 		return a.replayCompact(body)
 	case kindReplayLeases:
@@ -212,6 +226,15 @@ func (a *applier) replay(body []byte) (Reply, error) {
 	return Reply{Revision: a.revision()}, nil
 }
 
+func (a *applier) replayPartial(body []byte) (Reply, error) {
+	reply, err := a.replay(body)
+	if err != nil {
+		return reply, err
+	}
+	a.batch.MarkIncomplete()
+	return a.compactReplayed(reply.Revision)
+}
+
 // decodeChanges returns changes that share no memory with the command, which would
 // otherwise stay in memory with each cached record.
 func decodeChanges(body []byte) (after int64, changes []kv.Change, err error) {
@@ -244,6 +267,10 @@ func (a *applier) replayCompact(body []byte) (Reply, error) {
 	if f.err != nil {
 		return Reply{}, f.err
 	}
+	return a.compactReplayed(revision)
+}
+
+func (a *applier) compactReplayed(revision int64) (Reply, error) {
 	done, err := a.batch.CompactReplayed(revision)
 	if errors.Is(err, kv.ErrCompacted) {
 		return Reply{Revision: a.revision()}, nil
@@ -311,7 +338,7 @@ func (k kind) forbiddenWhileFollowing() bool {
 }
 
 // isReplay reports whether a command is valid only while the cluster follows another.
-func (k kind) isReplay() bool { return k > kindFollow && k <= kindTakeOver }
+func (k kind) isReplay() bool { return k > kindFollow && k <= kindReplayPartial }
 
 // checkSource returns the reason why a command is refused because the cluster follows
 // another one, or does not.

@@ -3,10 +3,12 @@
 package state
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/watch"
 )
 
 // changesSince returns the changes of a store after a revision, as a watch of all
@@ -175,4 +178,26 @@ func FuzzReplay_AnyCommand(f *testing.F) {
 			t.Errorf("%d changes after %d became %d after %d, %v", len(changes), after, len(repeated), again, err)
 		}
 	})
+}
+
+// The source has put a and k in one transaction, put k again, and compacted. What is
+// left has no gap in its revisions.
+func TestPartialReplay_GivesWatchersNoIncompleteHistory(t *testing.T) {
+	m := digesting(t)
+	mustFollow(t, m, FollowCommand(42))
+	change := func(key string, main, version int64) kv.Change {
+		return kv.Change{Main: main, Key: []byte(key), Record: kv.NewRecord([]byte(key), nil, 2, main, version, 0)}
+	}
+	hub := watch.NewHub(m.Store(), watch.Options{})
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	running.Go(func() { _ = hub.Run(ctx) }) // it fails with ctx only
+	cursor := hub.Watch(kv.Range{Key: []byte("k")}, 0)
+	defer cursor.Close()
+	mustFollow(t, m, PartialReplayCommand(1, []kv.Change{change("a", 2, 1), change("k", 3, 2)}))
+	if got, err := cursor.Next(ctx); !errors.Is(err, kv.ErrCompacted) {
+		t.Errorf("the watcher got %v, %v, want %v", got, err, kv.ErrCompacted)
+	}
 }

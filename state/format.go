@@ -101,6 +101,9 @@ func readFormat(s scanner) (uint32, error) {
 	return format, err
 }
 
+// FormatOf returns the cluster's format as a store has it.
+func FormatOf(s *kv.Store) (uint32, error) { return readFormat(s) }
+
 // Format returns the cluster's format. Only commands that require no newer one
 // may be proposed.
 func (m *Machine) Format() uint32 { return m.cluster.Load().format }
