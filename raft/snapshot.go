@@ -312,7 +312,7 @@ func (n *Node) takeSnapshot() {
 	}
 	n.log.markSnapshot()
 	keep := n.config.TrailingBytes
-	if len(n.servers()) == 1 {
+	if n.isSoleVoter() && len(n.servers()) == 1 {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
 	reload := n.raft.ReloadableConfig()
