@@ -24,10 +24,15 @@ import (
 //	commit: 3 | stamp, 3  | crc32c of the batch before this frame; the first includes the header
 //
 // A power loss tears only the last batch, and leaves each of its sectors either
-// written or as it was. The stamp, which raft-wal ignores, is 1 plus the number of
+// written or as it was. The stamp, which raft-wal ignores, encodes the number of
 // sectors that the batch fills with zeros. It also promises that only zeros followed
 // the batch when it was written. After a stamped batch, a torn one therefore has more
 // zero sectors than it was written with, and any other defect is corruption.
+//
+// The stamp is never 0, and it includes a hash of the segment's first index and the
+// batch's offset. Frames inside a client's value, such as a copy of a segment, thus do
+// not pass for a later batch. The hash is no secret: a client that predicts the offset
+// of its value can still make a torn write look corrupt.
 //
 // Older versions write no stamp and do not erase a torn batch, so anything may
 // follow their last batch. There, only a later batch or a single flipped bit proves
@@ -36,6 +41,7 @@ const (
 	segmentHeaderBytes = 32
 	frameHeaderBytes   = 8
 	sectorBytes        = 512
+	maxStamp           = 1<<24 - 1
 )
 
 var crcTable = crc32.MakeTable(crc32.Castagnoli)
@@ -81,7 +87,7 @@ func (s segmentData) findEnd() (int, error) {
 	if flipped {
 		return 0, fmt.Errorf("%s: bit %d of byte %d is flipped", corrupt, bit%8, bit/8)
 	}
-	if later, found := s.batchAfter(tail); found {
+	if later, found := s.batchAfter(tail, stamped && tail.start > 0); found {
 		return 0, fmt.Errorf("%s: entry %d follows intact at byte %d", corrupt, later.first, later.start)
 	}
 	if stamped && !torn {
@@ -142,8 +148,8 @@ func (s segmentData) lacksSector(b batch, afterStamp bool) bool {
 		return isZero(s.data[max(sector, b.start):min(sector+sectorBytes, len(s.data))])
 	}
 	written := 0
-	if afterStamp {
-		written = max(s.stamp(b)-1, 0)
+	if afterStamp && s.stamp(b) != 0 {
+		written = (s.stamp(b) - 1 + maxStamp - placeHash(s.base, int64(b.start))) % maxStamp
 	}
 	return zeroSectors(s.data[b.start:b.end], int64(b.start)) > written
 }
@@ -180,8 +186,9 @@ func (s segmentData) flippedDataBit(b batch) (bit int, found bool) {
 }
 
 // batchAfter looks for an intact batch with later entries. It was written after the
-// fsync of the broken one had returned.
-func (s segmentData) batchAfter(broken batch) (batch, bool) {
+// fsync of the broken one had returned. With needStamp only a batch with the right
+// stamp counts.
+func (s segmentData) batchAfter(broken batch, needStamp bool) (batch, bool) {
 	for at := broken.previous + frameHeaderBytes; at+frameHeaderBytes < len(s.data); at += frameHeaderBytes {
 		if s.data[at] != segment.FrameEntry {
 			continue
@@ -191,7 +198,7 @@ func (s segmentData) batchAfter(broken batch) (batch, bool) {
 			continue
 		}
 		b := s.readBatch(at, index)
-		if s.intact(b) {
+		if s.intact(b) && (!needStamp || s.stamp(b) == stampOf(s.data[at:b.end], s.base, int64(at))) {
 			return b, true
 		}
 		at = b.previous
@@ -199,10 +206,20 @@ func (s segmentData) batchAfter(broken batch) (batch, bool) {
 	return batch{}, false
 }
 
-// stampBatch adds the stamp to a batch that will be written at an offset.
-func stampBatch(b []byte, offset int64) {
+// stampBatch adds the stamp to a batch that will be written at an offset of a segment.
+func stampBatch(b []byte, base uint64, offset int64) {
 	commit := b[len(b)-frameHeaderBytes:]
-	binary.LittleEndian.PutUint32(commit, uint32(zeroSectors(b, offset)+1)<<8|uint32(commit[0]))
+	binary.LittleEndian.PutUint32(commit, uint32(stampOf(b, base, offset))<<8|uint32(commit[0]))
+}
+
+func stampOf(b []byte, base uint64, offset int64) int {
+	return 1 + (zeroSectors(b, offset)+placeHash(base, offset))%maxStamp
+}
+
+// placeHash returns a number below maxStamp for an offset of a segment.
+func placeHash(base uint64, offset int64) int {
+	const golden = 0x9e3779b97f4a7c15 // Fibonacci hashing
+	return int(((base*golden ^ uint64(offset)) * golden >> 32) % maxStamp)
 }
 
 // zeroSectors counts the sectors in which b, at an offset of a file, has only zeros.

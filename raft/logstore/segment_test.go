@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -135,6 +136,24 @@ func TestSegment_AcceptsOneTornWriteAfterAnother(t *testing.T) {
 			for i, data := range tears(before, after) {
 				if end, err := (segmentData{data, 1}).findEnd(); end != want || err != nil {
 					t.Fatalf("%s, tear %d: the log ends at %d, %v, want %d", version, i, end, err, want)
+				}
+			}
+		}
+	}
+}
+
+// The value has a copy of a segment with later entries, at each alignment.
+func TestSegment_AcceptsATornWriteWithFramesInAValue(t *testing.T) {
+	for version := range versions {
+		other := appendBatches(t, version, t.TempDir(), slices.Repeat(smallBatches, 2)...)
+		for padding := range frameHeaderBytes {
+			path := t.TempDir()
+			before := appendBatches(t, "this version", path, smallBatches...)
+			want := endOf(t, before)
+			value := strings.Repeat("x", sectorBytes+padding) + string(other[:endOf(t, other)])
+			for i, data := range tears(before, appendBatches(t, "this version", path, []string{value})) {
+				if end, err := (segmentData{data, 1}).findEnd(); end != want || err != nil {
+					t.Fatalf("a segment of %s, tear %d: the log ends at %d, %v, want %d", version, i, end, err, want)
 				}
 			}
 		}

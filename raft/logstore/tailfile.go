@@ -16,11 +16,15 @@ import (
 type tailDisk struct{ Disk }
 
 func (d tailDisk) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	base, err := baseIndex(name)
+	if err != nil {
+		return nil, err
+	}
 	f, err := d.Disk.Create(dir, name, size)
 	if err != nil {
 		return nil, err
 	}
-	return &tailFile{WritableFile: f}, nil
+	return &tailFile{WritableFile: f, base: base}, nil
 }
 
 // OpenWriter refuses a corrupt segment.
@@ -29,8 +33,8 @@ func (d tailDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tailFile{WritableFile: f}
 	s, err := d.read(f, filepath.Join(dir, name))
+	t := &tailFile{WritableFile: f, base: s.base}
 	if err == nil {
 		err = t.findEnd(s)
 	}
@@ -46,7 +50,7 @@ func (d tailDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
 }
 
 func (d tailDisk) read(f types.WritableFile, path string) (s segmentData, err error) {
-	if _, err := fmt.Sscanf(filepath.Base(path), "%020d-", &s.base); err != nil {
+	if s.base, err = baseIndex(filepath.Base(path)); err != nil {
 		return s, err
 	}
 	size, err := d.Size(path)
@@ -63,11 +67,18 @@ func (d tailDisk) read(f types.WritableFile, path string) (s segmentData, err er
 	return s, nil
 }
 
+// baseIndex returns the index of a segment's first entry, which is in its name.
+func baseIndex(name string) (base uint64, err error) {
+	_, err = fmt.Sscanf(name, "%020d-", &base)
+	return base, err
+}
+
 // tailFile is the last segment. It stamps each batch (segment.go), and hides a torn
 // one from raft-wal. The torn batch is erased only before the next write, so a start
 // that is refused for another reason leaves the file as it was.
 type tailFile struct {
 	types.WritableFile
+	base               uint64 // the index of the first entry
 	tornStart, tornEnd int64
 	torn               atomic.Bool // those bytes are not erased yet
 }
@@ -105,6 +116,6 @@ func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 		}
 		t.torn.Store(false)
 	}
-	stampBatch(b, offset)
+	stampBatch(b, t.base, offset)
 	return t.WritableFile.WriteAt(b, offset)
 }
