@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -95,6 +96,13 @@ func clientError(log *slog.Logger, rpc string, err error) error {
 func statusOf(err error) (answer error, known bool) {
 	if withStatus := (interface{ GRPCStatus() *status.Status })(nil); errors.As(err, &withStatus) {
 		return withStatus.GRPCStatus().Err(), true
+	}
+	switch { // the member keeps running, and the operator needs the details
+	case errors.Is(err, kv.ErrUnreadable):
+		first, _, _ := strings.Cut(err.Error(), "\n") // Pebble repeats itself
+		return status.Error(codes.DataLoss, "cleat: "+first), true
+	case errors.Is(err, raft.ErrSalvaging):
+		return status.Errorf(codes.FailedPrecondition, "cleat: %v; it serves only snapshots and serializable reads (--consistency s)", err), true
 	}
 	for _, f := range clientErrors {
 		if errors.Is(err, f.cause) {

@@ -82,6 +82,7 @@ type Daemon struct {
 	startProgress startProgress
 	goMemLimit    int64 // GOMEMLIMIT
 	memoryBytes   int64 // limit of this member; used only by Open and Run
+	salvagingLog  bool  // set while openRaftForSalvage runs; nothing else applies entries then
 
 	registry       *prometheus.Registry
 	dir            *dataDir
@@ -263,7 +264,7 @@ func (d *Daemon) openState() error {
 	}
 	tokens := auth.NewTokens(d.config().TokenTTL())
 	d.machine = state.New(state.Config{
-		Store: d.store, Leases: leases, Tokens: tokens, MaxFormat: d.newestFormat, Logger: d.log, Fatal: d.fail,
+		Store: d.store, Leases: leases, Tokens: tokens, MaxFormat: d.newestFormat, Logger: d.log, Fatal: d.failMachine,
 	})
 	d.startProgress.machine.Store(d.machine)
 	d.keeper = lease.NewKeeper(leases, lease.KeeperOptions{
@@ -289,6 +290,10 @@ func (d *Daemon) checkCluster() error {
 func (d *Daemon) startTasks(run context.Context) error {
 	d.hub = watch.NewHub(d.store, watch.Options{Logger: d.log, Registerer: d.registry})
 	d.supervise(run, "watch", d.hub.Run)
+	d.supervise(run, "status", d.reportStatus)
+	if d.store.Salvaging() {
+		return nil
+	}
 	d.supervise(run, "incarnations", d.identify) // early: until then this member does not vote
 	d.supervise(run, "disk space check", func(ctx context.Context) error { return repeatDiskCheck(ctx, d.node.LogWritten, d.disk.check) })
 	d.supervise(run, "quota check", d.watchQuota)
@@ -298,7 +303,6 @@ func (d *Daemon) startTasks(run context.Context) error {
 	d.supervise(run, "token expiry", d.machine.Tokens().Run)
 	d.supervise(run, "member registration", d.keepRegistered)
 	d.supervise(run, "leader tasks", func(ctx context.Context) error { return d.node.RunAsLeader(ctx, d.lead) })
-	d.supervise(run, "status", d.reportStatus)
 	return nil
 }
 
@@ -316,7 +320,7 @@ func (d *Daemon) supervise(run context.Context, name string, task func(context.C
 // formCluster stores the cluster ID in a new cluster. With other members it does
 // nothing, because they may be down and there may be no leader to wait for.
 func (d *Daemon) formCluster(ctx context.Context) error {
-	if d.hasPeers() {
+	if d.hasPeers() || d.store.Salvaging() {
 		return nil
 	}
 	ctx, cancel := d.withApplyTimeout(ctx)

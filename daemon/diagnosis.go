@@ -5,6 +5,7 @@ package daemon
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -62,13 +63,19 @@ func (d *Daemon) recoverySteps(cause error) string {
 	default:
 		steps = "in a cluster, " + rejoin + "; for a single member, " + restore
 	}
-	steps = "to recover, move the directory away and keep it, then " + steps
-	if !errors.Is(cause, kv.ErrCorruptFile) {
-		return steps
+	return fmt.Sprintf("if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
+		d.salvageSteps(cause), steps)
+}
+
+// salvageSteps tells how to save what a corrupt data directory still has.
+func (d *Daemon) salvageSteps(cause error) string {
+	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/corruption.md`
+	note := filepath.Join(d.dir.path, "state", kv.CorruptFile)
+	if _, err := os.Stat(note); err != nil || !errors.Is(cause, kv.ErrCorruptFile) {
+		return guide
 	}
-	state := filepath.Join(d.dir.path, "state")
-	return fmt.Sprintf("%s; if this is the last copy of the data, rename %s to %s and start cleatd to save what is readable",
-		steps, filepath.Join(state, kv.CorruptFile), filepath.Join(state, kv.SalvageFile))
+	return fmt.Sprintf("rename %s to %s and start cleatd to save what is readable (%s)",
+		note, filepath.Join(filepath.Dir(note), kv.SalvageFile), guide)
 }
 
 // adviseOnContent is adviseOnDataDir for an error of any origin, in which

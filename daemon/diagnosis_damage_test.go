@@ -140,6 +140,9 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 					t.Errorf("%v does not say %q", err, want)
 				}
 			}
+			if strings.Contains(err.Error(), "to recover") != strings.Contains(err.Error(), "Salvage a last copy") {
+				t.Errorf("%v does not point to the steps for a last copy", err)
+			}
 			if strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), "goroutine") {
 				t.Errorf("not one line: %q", err)
 			}
@@ -234,7 +237,7 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 	m = startMember(t, o)
 	lost := 0
 	for i := range keys {
-		if _, err := pb.NewKVClient(m.grpcConn()).Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, i)}); err != nil {
+		if _, err := pb.NewKVClient(m.grpcConn()).Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, i), Serializable: true}); err != nil {
 			lost++
 		}
 	}

@@ -33,7 +33,7 @@ func (d *Daemon) openRaft() error {
 	}
 	d.incarnations = newIncarnations(d.peerAddress())
 	c.MayVote = d.incarnations.mayVote
-	if address := d.peerAddress(); address != "" {
+	if address := d.peerAddress(); address != "" && !d.store.Salvaging() {
 		d.peers = peer.New(d.log, d.registry)
 		c.Network, c.Address = d.peers, address
 	}
@@ -41,7 +41,11 @@ func (d *Daemon) openRaft() error {
 		d.faults.raft(&c)
 	}
 	var err error
-	d.node, err = raft.Open(c, replica.Machine{Machine: d.machine})
+	if d.store.Salvaging() {
+		d.node, err = d.openRaftForSalvage(c)
+	} else {
+		d.node, err = raft.Open(c, replica.Machine{Machine: d.machine})
+	}
 	if errors.Is(err, raft.ErrRecovering) {
 		return d.adviseToFinishRecovery(err)
 	}

@@ -129,7 +129,7 @@ func (b *Batch) compactFrom(rev, previous int64) (done <-chan struct{}, err erro
 // Commit makes the batch visible; applied is the index of its newest log entry.
 // The next flush makes it durable. Commit waits before it returns if Pebble's
 // compactions are behind (see throttle). After an error nothing of the batch is
-// visible and the store accepts no more writes.
+// visible and, unless it is ErrUnreadable, the store accepts no more writes.
 func (b *Batch) Commit(applied uint64) error {
 	s := b.store
 	if err := s.err(); err != nil {
@@ -149,7 +149,7 @@ func (b *Batch) Commit(applied uint64) error {
 		_ = b.keepError(b.batch.Apply(b.tables, nil))
 	}
 	if b.err != nil {
-		return s.fail(b.err)
+		return s.failRead(b.err)
 	}
 	defer s.countCommit(b.batch.Count())()
 	if err := b.batch.Commit(pebble.NoSync); err != nil {
@@ -159,6 +159,9 @@ func (b *Batch) Commit(applied uint64) error {
 	s.committedBytes.Add(int64(b.batch.Len()))
 	s.batchReader.committed(applied)
 	s.applied.Store(applied)
+	if s.Salvaging() {
+		b.compactions = nil // the old versions stay
+	}
 	if n := len(b.compactions); n > 0 {
 		s.newestCompaction.Store(b.compactions[n-1])
 	}

@@ -22,14 +22,18 @@ const (
 	// succeed.
 	CorruptFile = "CORRUPT"
 	// SalvageFile is what an operator renames CorruptFile to. The store then opens,
-	// and starts no background work on its files. A read of a corrupt block fails
-	// without stopping the store; a batch that needs one still stops it.
+	// and starts no background work on its files. A read or a batch that needs a
+	// corrupt block fails with ErrUnreadable, without stopping the store.
 	SalvageFile = "SALVAGE"
 )
 
 // ErrCorruptFile is the ErrDamaged of a table or blob file. The other files may be
 // readable: see SalvageFile.
 var ErrCorruptFile = errors.New("kv: corrupt table or blob file")
+
+// ErrUnreadable is the ErrCorruptFile of a store that is being salvaged. Unlike
+// ErrFailed, it leaves the store usable.
+var ErrUnreadable = errors.New("kv: cannot salvage this data")
 
 // corruptFileError is an ErrCorruptFile whose text is only the wrapped error's.
 type corruptFileError struct{ error }
@@ -133,8 +137,14 @@ func (n *corruptionNote) write(text string) error {
 // failRead is fail for the error of a read, which a salvaged store survives if a
 // corrupt file caused it.
 func (s *Store) failRead(cause error) error {
-	if s.corruption.salvaging && errors.Is(cause, ErrCorruptFile) {
-		return fmt.Errorf("%w: %w", ErrFailed, cause)
+	switch {
+	case errors.Is(cause, ErrUnreadable):
+		return cause
+	case s.Salvaging() && errors.Is(cause, ErrCorruptFile):
+		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
 	}
 	return s.fail(cause)
 }
+
+// Salvaging reports whether the store was opened with SalvageFile.
+func (s *Store) Salvaging() bool { return s.corruption.salvaging }

@@ -141,6 +141,32 @@ func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
 	}
 }
 
+func TestSalvage_DeletesNoHistory(t *testing.T) {
+	fs := storedFiles(t)
+	damageOnly(t, fs, ".sst", 100)
+	note := corruptionNote{fs: fs, dir: "db"}
+	if err := errors.Join(note.write(""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
+		t.Fatal(err)
+	}
+	s := open(t, fs)
+	defer s.Close()
+	b := s.NewBatch()
+	defer b.Close()
+	done, err := b.Compact(s.Revision())
+	if err := errors.Join(err, b.Commit(storedKeys+1)); err != nil {
+		t.Fatal(err)
+	}
+	left := s.compactor.stop()
+	select {
+	case <-done:
+		t.Error("the history was deleted")
+	default:
+	}
+	if len(left) > 0 || s.Compacted() != s.Revision() {
+		t.Errorf("%d compactions were started; compacted up to %d of %d", len(left), s.Compacted(), s.Revision())
+	}
+}
+
 // An older version ignores the note, and may install a checkpoint.
 func TestCorruption_IsForgottenWithItsFile(t *testing.T) {
 	fs := storedFiles(t)

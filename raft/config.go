@@ -54,6 +54,10 @@ type Config struct {
 
 	// Bootstrap makes a new cluster of this member alone if Dir is empty.
 	Bootstrap bool
+	// Salvage makes Open apply as much of the log as the machine can, and return a
+	// node that refuses all requests with ErrSalvaging. If the cluster has other
+	// members, the directory may need a Recover afterwards. Network must be nil.
+	Salvage bool
 
 	// Network connects to the other members. Without one the member stays alone
 	// forever; with one it may be alone until another is added.

@@ -99,13 +99,11 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := n.finishRecovery(); err != nil {
-		return nil, err
+	open := n.openForService
+	if config.Salvage {
+		open = n.openForSalvage
 	}
-	if err := n.beginReplay(); err != nil {
-		return nil, err
-	}
-	if err := n.openRaft(stable); err != nil {
+	if err := open(stable); err != nil {
 		return nil, err
 	}
 	if err := n.metrics.register(config.Registerer); err != nil {
@@ -189,6 +187,16 @@ func (n *Node) openFiles() (*voteStore, error) {
 		return nil, damaged(fmt.Errorf("raft: %w", err))
 	}
 	return v, damaged(checkConsistency(c, n.log, v, n.snapshots, applied))
+}
+
+func (n *Node) openForService(stable *voteStore) error {
+	if err := n.finishRecovery(); err != nil {
+		return err
+	}
+	if err := n.beginReplay(); err != nil {
+		return err
+	}
+	return n.openRaft(stable)
 }
 
 func (n *Node) openRaft(stable *voteStore) error {
@@ -360,8 +368,12 @@ func (n *Node) checkRunning() error {
 
 // stoppedError is the answer to requests that come too late.
 func (n *Node) stoppedError() error {
-	if err := n.failed(); err != nil {
+	switch err := n.failed(); {
+	case err == nil:
+		return ErrStopped
+	case errors.Is(err, ErrSalvaging):
+		return err
+	default:
 		return fmt.Errorf("%w: %w", ErrStopped, err)
 	}
-	return ErrStopped
 }
