@@ -5,7 +5,7 @@
 // context, an exported cluster key and a configuration file.
 //
 // testdata has folders for data formats, named by their numbers. testdata/1 was
-// written by commit 31eb6d5, testdata/3 by cbde841 and testdata/4 by b5b4fc2. A new
+// written by commit 31eb6d5, testdata/3 by cbde841 and testdata/4 by 913e5f9. A new
 // format gets a folder in the same way:
 //
 //	bash testdata/write.sh BIN FORMAT
