@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -75,6 +76,7 @@ func (m *testMember) compactContinually(interval time.Duration) (stop func() int
 
 // The second comparison has to reach the last key to find the difference.
 func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
+	unraced.Skip(t, "hashing pauses for twenty times as long as it runs")
 	members := startThreeUnchecked(t)
 	leader := members[0]
 	leader.fill(*comparedKeys, *comparedValue)

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -45,6 +46,7 @@ type soakStep func(ctx context.Context, m *testMember, n int) error
 // Three members and their clients share the heap. Its median over several phases
 // leaves out what memtables and logs hold for a while.
 func TestSoak_HeapDoesNotGrow(t *testing.T) {
+	unraced.Skip(t, "measures memory")
 	for name, step := range map[string]soakStep{
 		"overwrite": soakOverwrite, "create and delete": soakCreateAndDelete, "leases": soakLeases,
 		"watches": soakWatches, "reads": soakReads, "connections": soakConnections,

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -106,6 +107,7 @@ func overTheLimit() map[string][]*pb.RequestOp {
 }
 
 func TestBudget_WriteOverTheLimitIsRefusedByAllMembers(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newestFormat(t))
 	mustFollow(t, m, put("list", "small"))
 	before := m.Store().Revision()
@@ -128,6 +130,7 @@ func TestBudget_WriteOverTheLimitIsRefusedByAllMembers(t *testing.T) {
 
 // Members of format 3 execute such a write, and a log may contain one.
 func TestBudget_OlderFormatsLoseOnlyTheResponse(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newMachine(t))
 	square := times(127, nestedOp(&pb.TxnRequest{Success: times(127, listOp())})) // 126 GiB
 	for _, awaited := range []bool{true, false} {
@@ -147,6 +150,7 @@ func TestBudget_OlderFormatsLoseOnlyTheResponse(t *testing.T) {
 }
 
 func TestBudget_OlderFormatsSkipUnawaitedReads(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newMachine(t))
 	op := distinctCompares(listReads, "list/", "list0")
 	op.GetRequestTxn().Success = times(1, getOp(&pb.RangeRequest{Key: []byte("a"), Revision: 2}))
@@ -158,6 +162,7 @@ func TestBudget_OlderFormatsSkipUnawaitedReads(t *testing.T) {
 }
 
 func TestBudget_OlderFormatsKeepTheResponsesOfWritesThatReadFewKeys(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newMachine(t))
 	few := marking("few", times(4, getOp(&pb.RangeRequest{Key: []byte("list/0")}))...)
 	commands := append(slices.Repeat([][]byte{few}, oldEntryCost/(4<<20)+1), marking("list", listOp()))
@@ -171,6 +176,7 @@ func TestBudget_OlderFormatsKeepTheResponsesOfWritesThatReadFewKeys(t *testing.T
 }
 
 func TestBudget_FullEntryAdmitsOnlySmallReads(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newestFormat(t))
 	heavy := times(entryCost/(listKeys<<20), listOp())
 	small := getOp(&pb.RangeRequest{Key: []byte("first")})
@@ -188,6 +194,7 @@ func TestBudget_FullEntryAdmitsOnlySmallReads(t *testing.T) {
 }
 
 func TestBudget_SpendingBeforeTheFormatRisesDoesNotCount(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := withList(t, newMachine(t))
 	errs := applyAs(m, true, marking("a", times(listReads, listOp())...),
 		MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}), FormatCommand(Format), marking("b", listOp()))
@@ -198,6 +205,7 @@ func TestBudget_SpendingBeforeTheFormatRisesDoesNotCount(t *testing.T) {
 
 // Long keys stand for many: each costs its length.
 func TestBudget_DeletedKeysAreNotLimited(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := newestFormat(t)
 	const keys, keyBytes = 16, 16 << 10
 	for i := range keys {
@@ -258,6 +266,7 @@ func TestTxn_RepeatedDeletesVisitEachKeyOnce(t *testing.T) {
 }
 
 func TestApply_CommitsLargeEntriesInSeveralBatches(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	m := newMachine(t)
 	large := put("large", strings.Repeat("v", maxBatchBytes))
 	visible := false

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 )
@@ -163,6 +164,7 @@ func coldLog(t *testing.T, random *rand.Rand, n int) (m *Machine, log []Entry, r
 // One member restarts often and builds every response. The other has tiny caches,
 // applies entries in random batches, and waits for some results only.
 func TestApply_IsTheSameOnDifferentMembers(t *testing.T) {
+	unraced.Skip(t, "computes at length in one goroutine")
 	for seed := range uint64(3) {
 		random := rand.New(rand.NewPCG(seed, 7))
 		cold, log, results := coldLog(t, random, 400)
