@@ -46,6 +46,12 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 	if gap && format >= state.PartialReplayFormat {
 		next.command = state.PartialReplayCommand
 	}
+	if gap {
+		// A compaction at from+1 cancels no watcher. And after an interruption just
+		// before the compact revision, the source would accept a watch in place of the
+		// rest, which has the lost deletions.
+		next.unsplit = []int64{from + 1, f.Compacted - 1}
+	}
 	closeGap := func() error {
 		for _, c := range lost {
 			if err := next.add(c); err != nil {
@@ -117,12 +123,13 @@ type changeBatch struct {
 	revision int64 // of the cluster
 	changes  []kv.Change
 	bytes    int
+	unsplit  []int64 // revisions at which only flush ends a command
 	command  func(after int64, changes []kv.Change) []byte
 	propose  func(command []byte) error
 }
 
 func (b *changeBatch) add(c kv.Change) error {
-	if n := len(b.changes); b.bytes >= replayBytes && b.changes[n-1].Main != c.Main {
+	if n := len(b.changes); b.bytes >= replayBytes && b.changes[n-1].Main != c.Main && !slices.Contains(b.unsplit, b.changes[n-1].Main) {
 		if err := b.flush(); err != nil {
 			return err
 		}

@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backup
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/state"
+)
+
+// replay brings a follower to the state of its source, and returns the revisions that it
+// had on the way.
+func (s *testState) replay(source *testState) (revisions []int64) {
+	s.t.Helper()
+	snapshot, err := file.Open(source.save(), false)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer snapshot.Close()
+	found, err := Check(snapshot.Reader, 0)
+	if err == nil {
+		err = Replay(snapshot.Reader, found, s.store, func(command []byte) error {
+			s.apply(command)
+			revisions = append(revisions, s.store.Revision())
+			return nil
+		})
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return slices.Compact(revisions)
+}
+
+// At revision 3 a watcher would not be canceled, and at 6 the source would accept a
+// watch that lacks the deletion.
+func TestReplay_StopsNowhereThatHidesTheGap(t *testing.T) {
+	source, follower := newTestState(t), newTestState(t)
+	follower.apply(state.MemberSetCommand(root, state.Member{ID: 1, Name: "one", Format: state.Format}), state.FormatCommand(state.Format), state.FollowCommand(42))
+	source.put("gone", "1", 0)
+	follower.replay(source)
+	large := strings.Repeat("x", replayBytes)
+	source.put("a", large, 0)
+	source.put("b", large, 0)
+	source.delete("gone", "")
+	source.put("c", large, 0)
+	source.put("d", large, 0)
+	source.compact(7)
+	if got, want := follower.replay(source), []int64{2, 4, 7}; !slices.Equal(got, want) {
+		t.Errorf("the follower had the revisions %v, want %v", got, want)
+	}
+}
