@@ -195,6 +195,9 @@ func openBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket,
 // those that are no longer kept. It counts the bytes that are written and read back in
 // done, and sets total.
 func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total *atomic.Int64) (_ archive.Backup, err error) {
+	if d.store.Salvaging() { // its state may have entries that were never committed
+		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
+	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
 	if err != nil {
 		return archive.Backup{}, err

@@ -124,6 +124,9 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	if err != nil || revision != served {
 		t.Fatalf("a snapshot of revision %d, want %d: %v", revision, served, err)
 	}
+	if _, err := m.d.saveBackup(testContext(t), m.d.config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
+		t.Errorf("a backup: %v", err)
+	}
 	if err := errors.Join(saved.Close(), m.shutdown(), os.Remove(note)); err != nil {
 		t.Fatal(err)
 	}
