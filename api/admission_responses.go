@@ -4,6 +4,7 @@ package api
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,10 +49,10 @@ func (w *writeResponses) tryUnmeasured(weight int64) bool {
 	return false
 }
 
-// unmeasuredWeight returns how many records a transaction may return: 0, 1 or
-// manyRecords.
+// unmeasuredWeight returns how many records a transaction may return: up to the two
+// of a lock's, or manyRecords.
 func unmeasuredWeight(r *pb.TxnRequest) int64 {
-	if n := max(branchWeight(r.GetSuccess()), branchWeight(r.GetFailure())); n <= 1 {
+	if n := max(branchWeight(r.GetSuccess()), branchWeight(r.GetFailure())); n <= 2 {
 		return n
 	}
 	return manyRecords
@@ -101,10 +102,15 @@ func (w *writeResponses) add(bytes int64) {
 	}
 }
 
-// countResponse counts a write's response until gRPC returns it to the pool.
+// countResponse counts a write's response until gRPC returns it to the pool. gRPC
+// drops the response of a canceled call without that, so it also ends when the pool
+// is garbage.
 func (u *connUsage) countResponse(payload []byte) mem.BufferPool {
-	u.addUnsent(cap(payload))
-	return responsePool{u}
+	bytes := cap(payload)
+	u.addUnsent(bytes)
+	p := &responsePool{release: sync.OnceFunc(func() { u.addUnsent(-bytes) })}
+	p.cleanup = runtime.AddCleanup(p, func(release func()) { release() }, p.release)
+	return p
 }
 
 func (u *connUsage) addUnsent(bytes int) {
@@ -116,7 +122,14 @@ func (u *connUsage) addUnsent(bytes int) {
 
 // responsePool releases a write's response after it was sent. The memory is not
 // recycled, because raft may share it.
-type responsePool struct{ usage *connUsage }
+type responsePool struct {
+	release func()
+	cleanup runtime.Cleanup
+}
 
-func (responsePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
-func (p responsePool) Put(b *[]byte)      { p.usage.addUnsent(-cap(*b)) }
+func (*responsePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
+
+func (p *responsePool) Put(*[]byte) {
+	p.cleanup.Stop()
+	p.release()
+}

@@ -35,7 +35,7 @@ const (
 	// maxUnmeasured limits the weight of one connection's writes that are in
 	// flight with responses of unknown size. Further ones are measured.
 	maxUnmeasured = 256
-	// manyRecords is the weight of a write that may return several records.
+	// manyRecords is the weight of a write that may return more than two records.
 	manyRecords = maxUnmeasured / 2
 )
 
