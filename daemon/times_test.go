@@ -46,6 +46,9 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 		if newest := want[len(want)-1]; newest.Time.Before(began.Truncate(time.Millisecond)) || newest.User != "root" {
 			t.Errorf("the newest revision is of %+v", newest)
 		}
+		if _, err := members[1].client.Get(testContext(t), "k"); err != nil { // it has applied the put
+			t.Fatal(err)
+		}
 		if got := members[1].awaitTimed(); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("members differ:\n%v\n%v", got, want)
 		}
