@@ -17,7 +17,7 @@ import (
 // A slice covers only what a compaction at Compacted keeps, up to Revision. So its
 // hash does not depend on later writes, or on how far the compactor has come.
 //
-// What is hashed and what it costs is part of the protocol between members.
+// The hashed fields and their costs are part of the protocol between members.
 type Slice struct {
 	From      Cursor
 	Compacted int64 // at least the compact revision of the store

@@ -272,7 +272,7 @@ func (m *watchModel) advance(w *modelWatcher, r *pb.WatchResponse, next int64) {
 // settle lets the programs read until nothing happens any more.
 func (m *watchModel) settle() {
 	for read := 1; read > 0; {
-		time.Sleep(5 * maxRetryDelay)
+		time.Sleep(5 * maxRetryDelay) // of the test's own clock
 		read = 0
 		for _, p := range m.programs {
 			read += m.read(p, 1000)
