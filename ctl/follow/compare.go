@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
@@ -26,11 +27,15 @@ const maxLeaseRequests = 32
 var errTakenOver = errors.New("this cluster has taken over")
 
 // errDiffers means that the cluster is not a copy of its source.
-var errDiffers = refusal{errors.New("the hash of the keys differs from the source's: follow it again with an empty cluster")}
+var errDiffers = refusal{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
+	"save a snapshot of it, then follow again with an empty cluster")}
 
 // compare takes over what a watch does not report: users, leases without keys, and
 // compactions.
 func (f *Follower) compare(ctx context.Context) error {
+	if err := f.checkNotBehind(ctx); err != nil {
+		return err
+	}
 	if err := f.compareUsers(ctx); err != nil {
 		return err
 	}
@@ -38,6 +43,59 @@ func (f *Follower) compare(ctx context.Context) error {
 		return err
 	}
 	return f.compareCompaction(ctx)
+}
+
+// checkNotBehind refuses a source that has lost changes, as after a start from an old disk
+// image. Following it would overwrite what may be their last copy.
+func (f *Follower) checkNotBehind(ctx context.Context) error {
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err != nil {
+		return err
+	}
+	if state.Source == 0 {
+		return errTakenOver
+	}
+	there, err := f.Source.Get(ctx, "\x00", clientv3.WithSerializable())
+	if err == nil && there.Header.Revision < state.Revision { // the member may only lag
+		there, err = f.Source.Get(ctx, "\x00")
+	}
+	if err != nil {
+		return fmt.Errorf("ask the source for its revision: %w", err)
+	}
+	if there.Header.Revision < state.Revision {
+		return refusal{fmt.Errorf("the source is at revision %d, behind this cluster at %d, which may have the last copy of the lost changes: "+
+			"save a snapshot of this cluster, or take over with cleatctl follow --take-over --force", there.Header.Revision, state.Revision)}
+	}
+	return nil
+}
+
+// checkSameHistory refuses a source that has lost changes and has made others since. It
+// cannot tell if the source has compacted this cluster's revision.
+func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
+	if err := f.checkNotBehind(ctx); err != nil || revision <= 1 {
+		return err
+	}
+	// Any member will do, unlike with the client's HashKV.
+	there, err := pb.NewMaintenanceClient(f.Source.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) || err == nil && there.CompactRevision >= revision {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("ask the source for its hash: %w", err)
+	}
+	if _, err := f.send(ctx, &admin.ReplayRequest{Compacted: there.CompactRevision}); err != nil {
+		return err
+	}
+	here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
+	switch {
+	case err != nil:
+		return fmt.Errorf("ask this cluster for its hash: %w", err)
+	case max(here.CompactRevision, 0) != max(there.CompactRevision, 0):
+		return fmt.Errorf("the source is compacted up to revision %d, this cluster up to %d", there.CompactRevision, here.CompactRevision)
+	case here.Hash != there.Hash:
+		return errDiffers
+	}
+	return nil
 }
 
 // compareCompaction compacts here what the source has compacted. Only a watch that fails

@@ -51,6 +51,7 @@ type Follower struct {
 	calls  admin.FollowClient
 	id     uint64 // of the source
 	leases map[int64]bool
+	loaded bool // a snapshot, since follow last began
 }
 
 // errLoaded means that the watch must begin again at the revision of a snapshot.
@@ -120,6 +121,12 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 
 // follow repeats the changes after a revision until something fails.
 func (f *Follower) follow(ctx context.Context, after int64) error {
+	if !f.loaded { // otherwise the source might compact the snapshot's revision meanwhile, again and again
+		if err := f.checkSameHistory(ctx, after); err != nil {
+			return err
+		}
+	}
+	f.loaded = false
 	if err := f.compare(ctx); err != nil {
 		return err
 	}
@@ -237,6 +244,7 @@ func (f *Follower) load(ctx context.Context) (*admin.FollowState, error) {
 		_, _ = count.Write(part[:n]) // cannot fail
 	}
 	state, err := to.CloseAndRecv()
+	f.loaded = err == nil
 	switch status.Code(err) {
 	case codes.FailedPrecondition, codes.InvalidArgument, codes.ResourceExhausted:
 		return nil, refusal{err}

@@ -27,6 +27,9 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 	if state.Source == 0 {
 		return errors.New("this cluster follows no other one: start with cleatctl follow --from URL")
 	}
+	if err := f.checkNotBehind(ctx); err != nil { // before the fence stops the source in vain
+		return err
+	}
 	if fence {
 		if err := f.fence(ctx); err != nil {
 			return err

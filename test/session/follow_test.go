@@ -143,3 +143,43 @@ func TestFollow_AnotherCleat(t *testing.T) {
 	follower.Stop()
 	here.ctl("put", "a", "b")
 }
+
+// The second site has the last copy of what the first one has lost.
+func TestFollow_RefusesASourceFromAnOldDiskImage(t *testing.T) {
+	t.Parallel()
+	data, image := filepath.Join(testprocess.TempDir(t), "data"), filepath.Join(testprocess.TempDir(t), "image")
+	first, second := startCleatd(t, "--data-dir="+data), startCleatd(t)
+	first.process.Stop()
+	if out, err := exec.Command("cp", "-a", data, image).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	follow := func() *testprocess.Process {
+		return testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+second.socket, "follow", "--from=unix://"+first.socket))
+	}
+	first = startCleatd(t, "--data-dir="+data)
+	for _, line := range []string{"put lost 1", "put lost 2", "role add lost"} {
+		first.must(t, line)
+	}
+	follower := follow()
+	follower.Await(t, `Following cluster \w+ from revision 3`, 1)
+	follower.Stop()
+	first.process.Stop()
+
+	first = startCleatd(t, "--data-dir="+image)
+	for _, want := range []string{"behind this cluster at 3", "hash of the keys differs"} {
+		follower = follow()
+		testprocess.Eventually(t, "follow refuses", func() error {
+			if out := follower.String(); !strings.Contains(out, want) {
+				return fmt.Errorf("it printed %q, want %q", out, want)
+			}
+			return nil
+		})
+		code := follower.Wait()
+		if got := second.must(t, "get lost") + second.must(t, "role list"); code == 0 || got != "lost\n2\nlost\n" {
+			t.Errorf("follow exited with %d, and the second site has %q", code, got)
+		}
+		for range 3 { // the source passes the second site
+			first.must(t, "put lost other")
+		}
+	}
+}
