@@ -29,7 +29,7 @@ Example:
 		Subcommands: []*cli.Command{
 			{
 				Name: "list", Usage: "List the backups in the directory or bucket of this member",
-				Description: `The simple format lists the file, its time, revision and size.
+				Description: `The simple format lists the file, its time, revision and size, the highest revision last.
 
 Example:
   cleatctl backup list -w table`,

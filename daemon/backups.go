@@ -31,6 +31,9 @@ import (
 // The folder alone decides that. Members that share one therefore take turns without
 // talking to each other: the leader is first, and the others only save if it has not. A
 // member with a folder of its own finds no backups of others there, and saves its own.
+//
+// Clocks jump and differ between members, so the time in a backup's name is used only for
+// the first listing. From then on the monotonic clock measures the age of a backup.
 type backups struct {
 	to      string        // the folder or bucket
 	poll    time.Duration // until it is read again, because another member may share it
@@ -41,7 +44,14 @@ type backups struct {
 	metrics backupMetrics
 	failed  func(error) // called after each attempt; nil: it succeeded, or none was due
 	log     *slog.Logger
+
+	seen   map[string]bool // names in the last listing; nil before the first
+	newest time.Time       // when the newest backup was made, with a monotonic reading
 }
+
+// errReplayed: the member has replayed its log instead of saving, and the backup may not
+// be due any more.
+var errReplayed = errors.New("the log was replayed")
 
 const (
 	folderPoll  = 5 * time.Second
@@ -66,9 +76,8 @@ func newBackupMetrics(r prometheus.Registerer) backupMetrics {
 
 // Run makes backups until ctx ends.
 func (b *backups) Run(ctx context.Context) error {
-	started := time.Now()
 	for ctx.Err() == nil {
-		wait, err := b.saveIfDue(ctx, started)
+		wait, err := b.saveIfDue(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -88,26 +97,62 @@ func (b *backups) Run(ctx context.Context) error {
 }
 
 // saveIfDue makes a backup if it is due, and returns how long to wait.
-func (b *backups) saveIfDue(ctx context.Context, started time.Time) (time.Duration, error) {
+func (b *backups) saveIfDue(ctx context.Context) (time.Duration, error) {
 	all, err := b.list(ctx)
 	if err != nil {
 		return 0, err
 	}
-	newest := started.Add(-b.every) // without any, the leader begins at once
-	for _, each := range all {
-		if !each.Time.After(time.Now()) { // a backup of the future is of a clock that was wrong
-			newest = each.Time
-			b.metrics.last.Set(float64(newest.Unix()))
-		}
-	}
-	due := newest.Add(b.every)
+	b.observe(all)
+	due := b.newest.Add(b.every)
 	if !b.leading() {
 		due = due.Add(b.every / 10)
 	}
 	if left := time.Until(due); left > 0 {
 		return min(left, b.poll), nil
 	}
-	return 0, b.save(ctx)
+	began := time.Now()
+	switch err := b.save(ctx); {
+	case errors.Is(err, errReplayed):
+		return 0, nil
+	case err != nil:
+		return 0, err
+	}
+	if all, err = b.list(ctx); err == nil {
+		b.observe(all)
+	}
+	b.newest = began // also if the backup is gone already
+	return 0, err
+}
+
+// observe updates the age of the newest backup from a listing.
+func (b *backups) observe(all []archive.Backup) {
+	now, seen := time.Now(), b.seen
+	b.seen = map[string]bool{}
+	for _, each := range all {
+		b.seen[each.Name()] = !each.Truncated()
+	}
+	if seen == nil {
+		b.newest = now.Add(-b.every) // without a usable backup, the leader begins at once
+	}
+	all = slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Diverged || each.Truncated() })
+	if len(all) == 0 {
+		return
+	}
+	archive.SortAt(all, now)
+	last := all[len(all)-1]
+	age := now.Sub(last.Time)
+	appeared := func(each archive.Backup) bool { return each.Revision == last.Revision && !seen[each.Name()] }
+	switch {
+	case seen == nil && age >= 0:
+		b.newest = now.Add(-min(age, 2*b.every))
+	case seen != nil && slices.ContainsFunc(all, appeared):
+		b.newest = now
+	}
+	if age >= 0 {
+		b.metrics.last.Set(float64(last.Time.Unix()))
+	} else {
+		b.metrics.last.Set(float64(b.newest.Unix()))
+	}
 }
 
 // runBackups makes backups according to the settings.
@@ -121,7 +166,7 @@ func (d *Daemon) runBackups(ctx context.Context) error {
 			metrics.failing.Set(0)
 			return nil
 		}
-		var store archive.Store
+		var store archive.MarkingStore
 		b := &backups{
 			to: c.BackupTo, poll: folderPoll, every: c.BackupEvery, metrics: metrics, failed: d.noteBackupFailure, log: d.log,
 			leading: func() bool { return d.node.Status().Leader == d.dir.memberID() },
@@ -132,11 +177,11 @@ func (d *Daemon) runBackups(ctx context.Context) error {
 						return nil, err
 					}
 				}
-				return store.List(ctx)
+				return d.listAndMark(ctx, store)
 			},
 			save: func(ctx context.Context) error {
-				if d.node.Status().Replaying { // not a failure; afterwards the backup may not be due any more
-					return d.node.AwaitReadIndex(ctx)
+				if d.node.Status().Replaying {
+					return cmp.Or(d.node.AwaitReadIndex(ctx), errReplayed)
 				}
 				_, err := d.saveBackup(ctx, c, new(atomic.Int64), new(atomic.Int64))
 				return err
@@ -162,13 +207,13 @@ func (d *Daemon) noteBackupFailure(err error) {
 	d.backupFailure.Store(&why)
 }
 
-func (d *Daemon) backupStore(c *settings.Config) (archive.Store, error) {
+func (d *Daemon) backupStore(c *settings.Config) (archive.MarkingStore, error) {
 	return openBackups(c, c.BackupTo, d.dir.clusterID())
 }
 
 // openBackups returns the backups of a cluster, or of any if it is 0, in a folder or a
 // bucket. It does not connect.
-func openBackups(c *settings.Config, from string, cluster uint64) (archive.Store, error) {
+func openBackups(c *settings.Config, from string, cluster uint64) (archive.MarkingStore, error) {
 	if !s3.IsURL(from) {
 		return archive.Folder{Path: from, Cluster: cluster}, nil
 	}
@@ -207,9 +252,13 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 		return archive.Backup{}, err
 	}
 	began := time.Now()
+	before, err := d.listAndMark(ctx, store)
+	if err != nil {
+		return archive.Backup{}, fmt.Errorf("list the backups: %w", err)
+	}
 	current := d.catchUp(ctx) // then the backup has all that was committed when it began
 	if !current {
-		if err := d.checkAheadOfBackups(ctx, store); err != nil {
+		if err := d.checkAheadOfBackups(before); err != nil {
 			return archive.Backup{}, err
 		}
 	}
@@ -230,22 +279,45 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 	}
 	deleted := 0
 	if current {
-		deleted, err = archive.Prune(ctx, store, keep)
+		deleted, err = archive.PruneAfter(ctx, store, keep, before, saved)
 	}
 	d.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err
 }
 
+// listAndMark lists the backups, and marks those as diverged that are ahead of the
+// cluster. The listing precedes the read index, so a cluster that has lost nothing has at
+// least the revision of each backup.
+func (d *Daemon) listAndMark(ctx context.Context, store archive.MarkingStore) ([]archive.Backup, error) {
+	all, err := store.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ahead := func(b archive.Backup) bool { return !b.Diverged && b.Revision > d.store.Revision() }
+	if !slices.ContainsFunc(all, ahead) || d.store.Salvaging() || !d.catchUp(ctx) {
+		return all, nil
+	}
+	revision := d.store.Revision()
+	for i, b := range all {
+		if b.Diverged || b.Revision <= revision {
+			continue
+		}
+		d.log.Error("the cluster is behind one of its backups, as after a start from an old disk image; the backup is kept until you delete it",
+			"file", b.Name(), "revision", revision)
+		if err := store.MarkDiverged(ctx, b); err != nil {
+			return nil, fmt.Errorf("mark %s as diverged: %w", b.Name(), err)
+		}
+		all[i].Diverged = true
+	}
+	return all, nil
+}
+
 // checkAheadOfBackups is for a member without a quorum. It refuses a backup that may
 // lack something that an existing one has, because a restore takes the latest. Only
 // a higher revision rules that out: users, roles and leases do not raise it.
-func (d *Daemon) checkAheadOfBackups(ctx context.Context, store archive.Store) error {
+func (d *Daemon) checkAheadOfBackups(all []archive.Backup) error {
 	if d.node.Status().Replaying {
 		return d.errNotReplayed()
-	}
-	all, err := store.List(ctx)
-	if err != nil {
-		return fmt.Errorf("list the backups: %w", err)
 	}
 	if len(all) == 0 {
 		return nil

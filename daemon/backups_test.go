@@ -200,3 +200,101 @@ func TestBackups_WithoutTheirDisk(t *testing.T) {
 		t.Error("it made the directory of a disk that is not mounted")
 	}
 }
+
+// Whatever the names say, a member saves once in each interval.
+func TestBackups_KeepTheirIntervalWithWrongClocks(t *testing.T) {
+	for name, c := range map[string]struct {
+		hours    []int // the dates of existing backups
+		revision int64
+		content  int // bytes
+		want     int64
+	}{
+		"one is from the future":           {[]int{9000}, 1, 32, 4},
+		"the clock has gone back":          {[]int{1, 2, 3, 4}, 1, 32, 4},
+		"the newest is truncated":          {[]int{0}, 1, 7, 4},
+		"a higher revision is dated ahead": {[]int{9000}, 5, 32, 4},
+		"one was just made":                {[]int{0}, 1, 32, 3},
+	} {
+		dir := t.TempDir()
+		synctest.Test(t, func(t *testing.T) {
+			for _, hour := range c.hours {
+				b := archive.Backup{Cluster: 1, Time: time.Now().Add(time.Duration(hour)*time.Hour - time.Second), Revision: c.revision}
+				if err := os.WriteFile(filepath.Join(dir, b.Name()), make([]byte, c.content), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m := startBackups(t, t.Context(), dir, true)
+			time.Sleep(3*time.Hour + time.Minute)
+			synctest.Wait()
+			if got := m.saved.Load(); got != c.want {
+				t.Errorf("%s: %d backups, want %d", name, got, c.want)
+			}
+		})
+	}
+}
+
+func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	c := *m.d.config()
+	c.BackupTo = t.TempDir()
+	old := m.putAndBackUp(&c)
+	future := old
+	future.Time = old.Time.AddDate(1, 0, 0)
+	if err := os.Rename(filepath.Join(c.BackupTo, old.Name()), filepath.Join(c.BackupTo, future.Name())); err != nil {
+		t.Fatal(err)
+	}
+	saved := m.putAndBackUp(&c)
+	r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
+	if err != nil || r.Revision != saved.Revision || r.DatedLater != future.Name() {
+		t.Errorf("%+v, %v, want revision %d", r, err, saved.Revision)
+	}
+	c.BackupKeep = "1 hourly"
+	saved = m.putAndBackUp(&c)
+	if all, err := (archive.Folder{Path: c.BackupTo}).List(t.Context()); err != nil || len(all) != 1 || all[0] != saved {
+		t.Errorf("left are %v, %v, want %v", all, err, saved)
+	}
+}
+
+// The backup stays when the cluster passes its revision with other changes.
+func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	image := filepath.Join(t.TempDir(), "image")
+	if err := errors.Join(m.shutdown(), os.CopyFS(image, os.DirFS(o.Config.DataDir))); err != nil {
+		t.Fatal(err)
+	}
+	m = startMember(t, o)
+	c := *m.d.config()
+	c.BackupTo, c.BackupKeep = t.TempDir(), "1 hourly"
+	m.putAndBackUp(&c)
+	lost := m.putAndBackUp(&c)
+	if err := errors.Join(m.shutdown(), os.RemoveAll(o.Config.DataDir), os.Rename(image, o.Config.DataDir)); err != nil {
+		t.Fatal(err)
+	}
+	m = startMember(t, o)
+	var last archive.Backup
+	for range 4 {
+		last = m.putAndBackUp(&c)
+	}
+	lost.Diverged = true
+	if all, err := (archive.Folder{Path: c.BackupTo}).List(t.Context()); err != nil || len(all) != 2 || all[0] != lost || all[1] != last {
+		t.Errorf("left are %v, %v, want %v and %v", all, err, lost, last)
+	}
+	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
+	if !errors.Is(err, errWhichBackup) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
+		t.Errorf("a restore of the folder: %v", err)
+	}
+}
+
+func (m *testMember) putAndBackUp(c *settings.Config) archive.Backup {
+	m.t.Helper()
+	if err := m.put("k", 10); err != nil {
+		m.t.Fatal(err)
+	}
+	saved, err := m.d.saveBackup(testContext(m.t), c, new(atomic.Int64), new(atomic.Int64))
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return saved
+}

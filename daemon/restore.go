@@ -24,8 +24,9 @@ import (
 
 // RestoreOptions configures a restore.
 type RestoreOptions struct {
-	// File is a snapshot of etcd or cleat, or a directory of backups. The newest backup
-	// of a directory is restored. Both may be in a bucket, as s3://BUCKET/PREFIX.
+	// File is a snapshot of etcd or cleat, or a directory of backups. Of a directory, the
+	// backup with the highest revision is restored. Both may be in a bucket, as
+	// s3://BUCKET/PREFIX.
 	File          string
 	SkipHashCheck bool             // accept a file without a checksum, such as a copy of etcd's database
 	Progress      *RestoreProgress // may be nil
@@ -34,6 +35,8 @@ type RestoreOptions struct {
 	// ClusterKey is the content of the cluster.key that decrypts the CA in the
 	// snapshot. If it is nil, the new cluster creates a new CA.
 	ClusterKey []byte
+
+	datedLater string // for RestoreResult
 }
 
 // RestoreProgress counts the bytes read. Total is 0 until the size of the file is known,
@@ -52,6 +55,7 @@ func (r *RestoreOptions) passes() int64 {
 // RestoreResult describes the restored cluster.
 type RestoreResult struct {
 	File            string // the snapshot
+	DatedLater      string // a backup that was passed over although its name has a later time
 	Cluster, Member uint64 // IDs of the new cluster and of its only member
 	Revision        int64
 	Changes, Leases int
@@ -99,7 +103,7 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return done, d.adviseToRepeat(err)
 	}
 	return RestoreResult{
-		File:    r.File,
+		File: r.File, DatedLater: r.datedLater,
 		Cluster: d.dir.clusterID(), Member: d.dir.memberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		CAKept: r.ClusterKey != nil, CertificateHolders: trust.Holders(),

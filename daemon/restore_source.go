@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
 
@@ -33,7 +34,7 @@ func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error)
 		return nil, err
 	}
 	if info.IsDir() {
-		newest, err := newestBackup(context.Background(), archive.Folder{Path: r.File}, r.File)
+		newest, err := r.chooseBackup(context.Background(), archive.Folder{Path: r.File})
 		if err != nil {
 			return nil, err
 		}
@@ -60,7 +61,7 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 		return nil, err
 	}
 	if name == "" {
-		newest, err := newestBackup(ctx, bucket, r.File)
+		newest, err := r.chooseBackup(ctx, bucket)
 		if err != nil {
 			return nil, err
 		}
@@ -82,27 +83,45 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 	return file.FromFile(f, r.File, r.SkipHashCheck, &r.Progress.Done)
 }
 
-// newestBackup refuses to choose between clusters: a machine that was just installed may
-// have saved its empty one.
-func newestBackup(ctx context.Context, from archive.Store, name string) (newest archive.Backup, err error) {
+// chooseBackup returns the backup with the highest revision, and sets r.datedLater. It
+// refuses to choose between clusters, because a machine that was just installed may have
+// saved its empty one, and between the histories of a cluster that has lost changes.
+func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (newest archive.Backup, err error) {
 	all, err := from.List(ctx)
 	if err != nil {
 		return newest, err
 	}
 	if len(all) == 0 {
-		return newest, fmt.Errorf("%w: %s has none; name the folder or the file of a backup", errWhichBackup, name)
+		return newest, fmt.Errorf("%w: %s has none; name the folder or the file of a backup", errWhichBackup, r.File)
+	}
+	archive.SortAt(all, time.Now())
+	type history struct {
+		cluster  uint64
+		diverged bool
 	}
 	var choice []string
-	seen := map[uint64]bool{}
+	clusters, histories := map[uint64]bool{}, map[history]bool{}
 	for _, b := range slices.Backward(all) {
-		if !seen[b.Cluster] {
-			choice = append(choice, fmt.Sprintf("%s (%s)", b.Name(), humanize.Bytes(uint64(b.Size))))
+		h, remark := history{b.Cluster, b.Diverged}, ""
+		if b.Diverged {
+			remark = ", has changes that the cluster lost"
 		}
-		seen[b.Cluster] = true
+		if !histories[h] {
+			choice = append(choice, fmt.Sprintf("%s (%s%s)", b.Name(), humanize.Bytes(uint64(b.Size)), remark))
+		}
+		clusters[b.Cluster], histories[h] = true, true
 	}
-	if len(choice) > 1 {
+	switch {
+	case len(clusters) > 1:
 		return newest, fmt.Errorf("%w: %s has those of %d clusters; append the name of one, which has its time and revision: %s",
-			errWhichBackup, name, len(choice), strings.Join(choice, ", "))
+			errWhichBackup, r.File, len(clusters), strings.Join(choice, ", "))
+	case len(histories) > 1:
+		return newest, fmt.Errorf("%w: %s has those of a cluster that went back to an earlier revision; append the name of one: %s",
+			errWhichBackup, r.File, strings.Join(choice, ", "))
 	}
-	return all[len(all)-1], nil
+	newest = all[len(all)-1]
+	if latest := slices.MaxFunc(all, func(a, b archive.Backup) int { return a.Time.Compare(b.Time) }); latest.Time.After(newest.Time) {
+		r.datedLater = latest.Name()
+	}
+	return newest, nil
 }

@@ -115,14 +115,15 @@ func (b *Backups) Verify(r *admin.VerifyBackupRequest, stream grpc.ServerStreami
 	})
 }
 
-// find returns the newest backup if the name is empty.
+// find returns the newest backup of the cluster's current history if the name is empty.
 func (b *Backups) find(ctx context.Context, to, name string) (archive.Backup, error) {
 	all, err := b.list(ctx)
 	if err != nil {
 		return archive.Backup{}, err
 	}
+	archive.SortAt(all, time.Now())
 	for i := len(all) - 1; i >= 0; i-- {
-		if name == "" || all[i].Name() == filepath.Base(name) {
+		if name == "" && !all[i].Diverged || all[i].Name() == filepath.Base(name) {
 			return all[i], nil
 		}
 	}

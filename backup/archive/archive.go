@@ -4,8 +4,11 @@
 // are kept, and saves them in a [Folder]. Package backup/s3 saves them in a bucket.
 //
 // A backup is a snapshot in etcd's format. It counts only after it was read back and had
-// the right checksum, and older backups are deleted only after that. So each backup that
-// [Store.List] returns is whole, and the newest one always stays.
+// the right checksum, and older backups are deleted only after that. Clocks may be wrong,
+// so the newest backup is the one with the highest revision.
+//
+//	cleat-….db           a backup
+//	cleat-….db.diverged  empty; the cluster has lost changes that the backup beside it has
 //
 // The name has the cluster, the time and the revision: several members may share the
 // place, and several clusters. Package daemon decides when to make a backup; package
@@ -28,6 +31,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/internal/durable"
 )
 
@@ -37,7 +41,18 @@ type Backup struct {
 	Time     time.Time // in UTC, to the second
 	Revision int64
 	Size     int64
+	// Diverged: the cluster was at a lower revision after this backup was saved, as it
+	// is after a start from an old disk image. The backup may be the last copy of the
+	// lost changes, whatever revision the cluster reaches later.
+	Diverged bool
 }
+
+// DivergedSuffix follows the name of a backup in the name of its marker.
+const DivergedSuffix = ".diverged"
+
+// Truncated reports whether the size rules out a complete backup. Members save no such
+// file, but an interrupted copy leaves one.
+func (b Backup) Truncated() bool { return !file.HasChecksum(b.Size) }
 
 const timeFormat = "20060102T150405Z"
 
@@ -60,9 +75,24 @@ func ParseName(name string) (b Backup, ok bool) {
 	return b, errors.Join(clusterErr, timeErr, revisionErr) == nil && b.Name() == name
 }
 
-// Sort sorts backups, the oldest first.
+// Sort sorts backups, the oldest first: by revision, and then by time.
 func Sort(all []Backup) {
-	slices.SortFunc(all, func(a, b Backup) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Revision, b.Revision)) })
+	slices.SortFunc(all, func(a, b Backup) int { return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time)) })
+}
+
+// SortAt is Sort for a caller that knows the time. Users, roles and leases do not raise
+// the revision, so the order within one matters. There, a backup dated after now comes
+// first: it was saved in the past, by a clock that was wrong.
+func SortAt(all []Backup, now time.Time) {
+	date := func(b Backup) time.Time {
+		if b.Time.After(now) {
+			return time.Time{}
+		}
+		return b.Time
+	}
+	slices.SortFunc(all, func(a, b Backup) int {
+		return cmp.Or(cmp.Compare(a.Revision, b.Revision), date(a).Compare(date(b)), a.Time.Compare(b.Time))
+	})
 }
 
 // Snapshot is what a backup is made of. It has no checksum yet.
@@ -75,7 +105,7 @@ type Snapshot interface {
 // members. The functions named pause are called after each block of BlockSize, and may
 // return an error to give up.
 type Store interface {
-	// List returns the backups, the oldest first.
+	// List returns the backups in the order of [Sort].
 	List(context.Context) ([]Backup, error)
 	// Save makes a backup of a snapshot, and reads it back.
 	Save(ctx context.Context, b Backup, snapshot Snapshot, pause func() error) (Backup, error)
@@ -85,19 +115,10 @@ type Store interface {
 	Remove(context.Context, Backup) error
 }
 
-// Prune deletes the backups that are not to be kept, and returns their number.
-func Prune(ctx context.Context, s Store, k Keep) (deleted int, err error) {
-	all, err := s.List(ctx)
-	if err != nil {
-		return 0, err
-	}
-	for _, b := range k.Surplus(all) {
-		if err := s.Remove(ctx, b); err != nil {
-			return deleted, err
-		}
-		deleted++
-	}
-	return deleted, nil
+// MarkingStore is a Store that records [Backup.Diverged].
+type MarkingStore interface {
+	Store
+	MarkDiverged(context.Context, Backup) error
 }
 
 // Folder is a directory with backups.
@@ -112,6 +133,10 @@ func (f Folder) List(context.Context) ([]Backup, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+	names := map[string]bool{}
+	for _, e := range entries {
+		names[e.Name()] = true
+	}
 	var found []Backup
 	for _, e := range entries {
 		b, ok := ParseName(e.Name())
@@ -125,7 +150,7 @@ func (f Folder) List(context.Context) ([]Backup, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.Size = info.Size()
+		b.Size, b.Diverged = info.Size(), names[e.Name()+DivergedSuffix]
 		found = append(found, b)
 	}
 	Sort(found)
@@ -239,6 +264,15 @@ func explain(dir string, err error) error {
 // Open implements Store.
 func (f Folder) Open(_ context.Context, b Backup, _ string, _ func() error) (*os.File, error) {
 	return os.Open(filepath.Join(f.Path, b.Name()))
+}
+
+// MarkDiverged implements MarkingStore.
+func (f Folder) MarkDiverged(_ context.Context, b Backup) error {
+	marker, err := durable.Create(filepath.Join(f.Path, b.Name()+DivergedSuffix))
+	if err != nil {
+		return explain(f.Path, err)
+	}
+	return explain(f.Path, marker.Commit())
 }
 
 // Remove implements Store.

@@ -3,7 +3,9 @@
 package archive
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -32,8 +34,8 @@ func ParseKeep(text string) (k Keep, err error) {
 	return k, nil
 }
 
-// Surplus returns the backups that need not be kept. They are sorted, the oldest first.
-// The newest always stays, and so does the one with the highest revision.
+// Surplus returns the backups that need not be kept. The argument is sorted, the oldest
+// first. The last one always stays, and so does the one with the highest revision.
 func (k Keep) Surplus(all []Backup) []Backup {
 	stays := map[string]bool{}
 	if len(all) > 0 {
@@ -68,4 +70,47 @@ func (k Keep) Surplus(all []Backup) []Backup {
 		}
 	}
 	return surplus
+}
+
+// PruneAfter deletes the backups that are not to be kept now that saved exists, and
+// returns their number. before is what s listed before the snapshot of saved was taken.
+//
+// Only a backup that saved supersedes is deleted: one that is in before and has no higher
+// revision. So members that prune at the same time never delete each other's new backups.
+// Diverged and truncated backups are neither deleted nor counted as kept.
+func PruneAfter(ctx context.Context, s Store, k Keep, before []Backup, saved Backup) (deleted int, err error) {
+	all, err := s.List(ctx)
+	if err != nil {
+		return 0, err
+	}
+	all = slices.DeleteFunc(all, func(b Backup) bool { return b.Diverged || b.Truncated() || b.Revision > saved.Revision })
+	if !slices.ContainsFunc(all, func(b Backup) bool { return b.Name() == saved.Name() }) {
+		return 0, nil // another member has deleted or marked it
+	}
+	superseded := map[string]bool{}
+	for _, b := range before {
+		superseded[b.Name()] = b.Name() != saved.Name()
+	}
+	SortAt(all, saved.Time)
+	return remove(ctx, s, slices.DeleteFunc(k.Surplus(all), func(b Backup) bool { return !superseded[b.Name()] }))
+}
+
+// Prune deletes the backups that are not to be kept, except diverged ones, and returns
+// their number. A caller that has just saved a backup uses [PruneAfter].
+func Prune(ctx context.Context, s Store, k Keep) (deleted int, err error) {
+	all, err := s.List(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return remove(ctx, s, k.Surplus(slices.DeleteFunc(all, func(b Backup) bool { return b.Diverged })))
+}
+
+func remove(ctx context.Context, s Store, surplus []Backup) (deleted int, err error) {
+	for _, b := range surplus {
+		if err := s.Remove(ctx, b); err != nil {
+			return deleted, err
+		}
+		deleted++
+	}
+	return deleted, nil
 }

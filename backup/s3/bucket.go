@@ -13,6 +13,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -32,14 +33,14 @@ type Server struct {
 }
 
 // Bucket is a place in a bucket with the backups of a cluster. It implements
-// [archive.Store].
+// [archive.MarkingStore].
 type Bucket struct {
 	at      Location
 	cluster uint64 // 0: any
 	client  minio.Core
 }
 
-var _ archive.Store = (*Bucket)(nil)
+var _ archive.MarkingStore = (*Bucket)(nil)
 
 const amazon = "https://s3.amazonaws.com"
 
@@ -100,6 +101,7 @@ func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[st
 		prefix += fmt.Sprintf("%016x-", b.cluster)
 	}
 	marks = map[string]time.Time{}
+	diverged := map[string]bool{}
 	for object := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.at.key(prefix)}) {
 		if object.Err != nil {
 			return nil, nil, object.Err
@@ -107,6 +109,8 @@ func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[st
 		name := path.Base(object.Key)
 		if whole, is := strings.CutSuffix(name, mark); is {
 			marks[whole] = object.LastModified
+		} else if whole, is := strings.CutSuffix(name, archive.DivergedSuffix); is {
+			diverged[whole] = true
 		} else if each, is := archive.ParseName(name); is {
 			each.Size = object.Size
 			found = append(found, each)
@@ -118,6 +122,7 @@ func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[st
 	whole := found[:0]
 	for _, each := range found {
 		if _, marked := marks[each.Name()]; !marked {
+			each.Diverged = diverged[each.Name()]
 			whole = append(whole, each)
 		}
 	}
@@ -125,17 +130,24 @@ func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[st
 	return whole, marks, nil
 }
 
-// Save implements archive.Store. It needs the memory of one part.
+// Save implements archive.Store. It needs the memory of one part. If the name is taken,
+// it advances the time: a failed upload would take the existing backup with it.
 func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archive.Snapshot, pause func() error) (archive.Backup, error) {
 	ctx, pause, stop := endStalled(ctx, pause)
 	defer stop()
-	if err := b.clean(ctx); err != nil {
+	found, marks, err := b.list(ctx)
+	if err != nil {
 		return backup, b.explain(ctx, err)
 	}
+	b.clean(ctx, marks)
 	backup.Cluster, backup.Time = b.cluster, backup.Time.UTC().Truncate(time.Second)
+	sameName := func(other archive.Backup) bool { return other.Name() == backup.Name() }
+	for !marks[backup.Name()].IsZero() || slices.ContainsFunc(found, sameName) {
+		backup.Time = backup.Time.Add(time.Second)
+	}
 	backup.Size = snapshot.Size() + sha256.Size
 	key := b.at.key(backup.Name())
-	if err := b.putMark(ctx, key); err != nil {
+	if err := b.putEmpty(ctx, key+mark); err != nil {
 		return backup, b.explain(ctx, err)
 	}
 	if err := b.saveMarked(ctx, key, snapshot, pause); err != nil {
@@ -144,8 +156,8 @@ func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archi
 	return backup, b.explain(ctx, b.remove(ctx, key+mark))
 }
 
-func (b *Bucket) putMark(ctx context.Context, key string) error {
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key+mark, bytes.NewReader(nil), 0, minio.PutObjectOptions{})
+func (b *Bucket) putEmpty(ctx context.Context, key string) error {
+	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, bytes.NewReader(nil), 0, minio.PutObjectOptions{})
 	return err
 }
 
@@ -245,6 +257,11 @@ func (b *Bucket) Size(ctx context.Context, name string) (int64, error) {
 	return info.Size, b.explain(ctx, err)
 }
 
+// MarkDiverged implements archive.MarkingStore.
+func (b *Bucket) MarkDiverged(ctx context.Context, backup archive.Backup) error {
+	return b.explain(ctx, b.putEmpty(ctx, b.at.key(backup.Name()+archive.DivergedSuffix)))
+}
+
 // Remove implements archive.Store.
 func (b *Bucket) Remove(ctx context.Context, backup archive.Backup) error {
 	return b.explain(ctx, b.remove(ctx, b.at.key(backup.Name())))
@@ -255,17 +272,12 @@ func (b *Bucket) remove(ctx context.Context, key string) error {
 }
 
 // clean deletes what crashes have left.
-func (b *Bucket) clean(ctx context.Context) error {
-	_, marks, err := b.list(ctx)
-	if err != nil {
-		return err
-	}
+func (b *Bucket) clean(ctx context.Context, marks map[string]time.Time) {
 	for name, made := range marks {
 		if time.Since(made) > archive.AbandonedAfter {
 			_ = b.removeMarked(ctx, b.at.key(name)) // the next backup tries again
 		}
 	}
-	return nil
 }
 
 // removeMarked removes an incomplete backup, the mark last.
@@ -284,7 +296,11 @@ func (b *Bucket) removeMarked(ctx context.Context, key string) error {
 func (b *Bucket) discard(ctx context.Context, key string, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
-	if b.removeMarked(ctx, key) != nil {
+	_, err := b.client.StatObject(ctx, b.at.Bucket, key+mark, minio.StatObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return why // another member has completed a backup of this name, and relies on it
+	}
+	if err != nil || b.removeMarked(ctx, key) != nil {
 		return fmt.Errorf("%w; a part of the backup stays there for a day", why)
 	}
 	return why

@@ -257,3 +257,40 @@ func TestBucket_SaysWhatToDo(t *testing.T) {
 		}
 	}
 }
+
+// Two members of an idle cluster choose the same name if they save in the same second.
+func TestBucket_FailedUploadKeepsABackupOfTheSameName(t *testing.T) {
+	for _, meanwhile := range []bool{false, true} {
+		b := open(t, s3server.StartMemory(t).Server, keys, 1)
+		var good archive.Backup
+		saveGood := func() (err error) {
+			good, err = b.Save(t.Context(), archive.Backup{Time: noon}, strings.NewReader("good"), never)
+			return err
+		}
+		if !meanwhile {
+			if err := saveGood(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err := b.Save(t.Context(), archive.Backup{Time: noon}, bytes.NewReader(make([]byte, archive.BlockSize)), func() error {
+			if meanwhile { // as if the other member had listed the bucket before this one's mark
+				return errors.Join(b.remove(t.Context(), b.at.key(archive.Backup{Cluster: 1, Time: noon}.Name()+mark)), saveGood(), errStalled)
+			}
+			return errStalled
+		})
+		if all, listErr := b.List(t.Context()); err == nil || listErr != nil || len(all) != 1 || all[0] != good {
+			t.Errorf("meanwhile %t: after %v the bucket has %v, %v", meanwhile, err, all, listErr)
+		}
+	}
+}
+
+func TestBucket_RemembersDivergedBackups(t *testing.T) {
+	b := open(t, s3server.StartMemory(t).Server, keys, 1)
+	saved, err := b.Save(t.Context(), archive.Backup{Time: noon}, strings.NewReader(""), never)
+	if err := errors.Join(err, b.MarkDiverged(t.Context(), saved)); err != nil {
+		t.Fatal(err)
+	}
+	if all, err := b.List(t.Context()); err != nil || len(all) != 1 || !all[0].Diverged {
+		t.Errorf("the bucket has %v, %v", all, err)
+	}
+}

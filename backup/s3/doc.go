@@ -2,10 +2,11 @@
 
 // Package s3 keeps backups in a bucket of S3 or of a server that speaks its API.
 //
-//	PREFIX/cleat-….db       a backup
-//	PREFIX/cleat-….db.part  empty; the backup beside it is incomplete, or not verified
+//	PREFIX/cleat-….db           a backup
+//	PREFIX/cleat-….db.part      empty; the backup beside it is incomplete, or not verified
+//	PREFIX/cleat-….db.diverged  empty; see [archive.Backup]
 //
-// The mark is there before the upload begins, and goes after the backup was read back and
+// The mark .part is there before the upload begins, and goes after the backup was read back and
 // had the right checksum. A backup counts only without its mark, so a crash at any moment
 // leaves none that is not whole. The next backup deletes what is a day old and still marked.
 //

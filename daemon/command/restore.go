@@ -44,9 +44,9 @@ the command as the user of cleatd. Clients that remember revisions, such as
 Kubernetes, must not see one twice: bump the revision by more than was written
 since the snapshot, and mark the earlier revisions as compacted.
 
-Of a directory or a bucket with backups that members have made (backup-to), the
-newest is restored. To choose another, append its name. The keys for a bucket come
-from the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+Of a directory or a bucket with backups that members have made (backup-to), the one
+with the highest revision is restored. To choose another, append its name. The keys
+for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 
 Examples:
   cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
@@ -92,6 +92,10 @@ func (b Build) restore(c *cli.Context) error {
 	end()
 	if err != nil {
 		return err
+	}
+	if r.DatedLater != "" {
+		fmt.Fprintf(os.Stderr, "cleatd: %s is dated later than the restored backup, but has no higher revision: "+
+			"a clock was wrong, or the cluster went back to an earlier revision. To restore it instead, append its name.\n", r.DatedLater)
 	}
 	if c.Bool(jsonFlag) {
 		return json.NewEncoder(c.App.Writer).Encode(map[string]any{

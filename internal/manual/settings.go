@@ -188,7 +188,8 @@ Or a bucket, such as "s3://backups/cleat". Its keys are two lines, AWS_ACCESS_KE
 /etc/credstore/cleatd.s3-keys (mode 0600), which systemd reads when cleatd starts; without that file, variables with these names.
 AWS_SESSION_TOKEN is optional. There is no other source of keys.`,
 	"backup-every":       `The newest backup in the directory decides, whoever has saved it. A failed one is repeated after five minutes.`,
-	"backup-keep":        `Others are deleted after the next backup has succeeded. The newest always stays.`,
+	"backup-keep":        `Others are deleted after the next backup has succeeded. That one always stays, and so does every
+backup with a higher revision.`,
 	"backup-s3-endpoint": `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
 	"backup-s3-region":   `Set it if the keys may not ask for the region of the bucket.`,
 	"backup-s3-ca-file":  `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package archive
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+const year = 365 * 24 * time.Hour
+
+// save adds a backup that is dated offset after noon.
+func save(t *testing.T, f Folder, offset time.Duration, revision int64) Backup {
+	t.Helper()
+	b, err := f.Save(t.Context(), Backup{Time: noon.Add(offset), Revision: revision}, strings.NewReader(""), never)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func list(t *testing.T, f Folder) []Backup {
+	t.Helper()
+	all, err := f.List(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func prune(t *testing.T, f Folder, k Keep, before []Backup, saved Backup) {
+	t.Helper()
+	if _, err := PruneAfter(t.Context(), f, k, before, saved); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestPruneAfter_WithWrongClocks(t *testing.T) {
+	type backup struct {
+		offset   time.Duration
+		revision int64
+	}
+	for name, c := range map[string]struct {
+		saved []backup // in this order
+		left  []int
+	}{
+		"a backup from the future ages out":       {[]backup{{year, 2}, {0, 3}, {time.Hour, 4}}, []int{1, 2}},
+		"it also does in an idle cluster":         {[]backup{{year, 2}, {0, 2}, {time.Hour, 2}}, []int{1, 2}},
+		"the clock goes back by a year":           {[]backup{{0, 2}, {time.Hour, 3}, {-year, 4}}, []int{1, 2}},
+		"an hour keeps its highest revision":      {[]backup{{time.Minute, 2}, {0, 3}, {time.Hour, 4}}, []int{1, 2}},
+		"a jump ahead deletes no more than usual": {[]backup{{0, 2}, {time.Hour, 3}, {year, 4}}, []int{1, 2}},
+		"higher revisions stay and take no place": {[]backup{{0, 8}, {time.Second, 9}, {time.Hour, 2}, {2 * time.Hour, 3}}, []int{2, 3, 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := Folder{t.TempDir(), 1}
+			var saved, want []Backup
+			for i, b := range c.saved {
+				before := list(t, f)
+				saved = append(saved, save(t, f, b.offset, b.revision))
+				prune(t, f, Keep{Hourly: 2}, before, saved[i])
+			}
+			for _, i := range c.left {
+				want = append(want, saved[i])
+			}
+			if got := list(t, f); !slices.Equal(got, want) {
+				t.Errorf("left are %v, want %v", got, want)
+			}
+		})
+	}
+}
+
+func TestPruneAfter_MembersKeepEachOthersNewBackups(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	save(t, f, -time.Hour, 2)
+	before := list(t, f)
+	one, two := save(t, f, 0, 2), save(t, f, year, 2)
+	prune(t, f, Keep{Hourly: 1}, before, one)
+	prune(t, f, Keep{Hourly: 1}, before, two)
+	if got := list(t, f); !slices.Equal(got, []Backup{one, two}) {
+		t.Errorf("left are %v", got)
+	}
+}
+
+func TestPruneAfter_DeletesNothingIfTheNewBackupIsGone(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	before := []Backup{save(t, f, 0, 2), save(t, f, time.Hour, 3)}
+	prune(t, f, Keep{Hourly: 1}, before, Backup{Cluster: 1, Time: noon.Add(2 * time.Hour), Revision: 4})
+	if got := list(t, f); !slices.Equal(got, before) {
+		t.Errorf("left are %v", got)
+	}
+}
+
+func TestPruneAfter_NeitherCountsNorDeletesWhatIsTruncatedDivergedOrForeign(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	save(t, f, 0, 2)
+	save(t, Folder{f.Path, 2}, 0, 1)
+	if err := os.Truncate(filepath.Join(f.Path, save(t, f, time.Minute, 3).Name()), 7); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.MarkDiverged(t.Context(), save(t, f, 2*time.Minute, 4)); err != nil {
+		t.Fatal(err)
+	}
+	before := list(t, f)
+	prune(t, f, Keep{Hourly: 2}, before, save(t, f, time.Hour, 5))
+	if got := list(t, Folder{Path: f.Path}); len(got) != 5 {
+		t.Errorf("left are %v, want all five", got)
+	}
+}
