@@ -215,20 +215,22 @@ func TestBackups_KeepTheirIntervalWithWrongClocks(t *testing.T) {
 		"a higher revision is dated ahead": {[]int{9000}, 5, 32, 4},
 		"one was just made":                {[]int{0}, 1, 32, 3},
 	} {
-		dir := t.TempDir()
-		synctest.Test(t, func(t *testing.T) {
-			for _, hour := range c.hours {
-				b := archive.Backup{Cluster: 1, Time: time.Now().Add(time.Duration(hour)*time.Hour - time.Second), Revision: c.revision}
-				if err := os.WriteFile(filepath.Join(dir, b.Name()), make([]byte, c.content), 0o600); err != nil {
-					t.Fatal(err)
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			synctest.Test(t, func(t *testing.T) {
+				for _, hour := range c.hours {
+					b := archive.Backup{Cluster: 1, Time: time.Now().Add(time.Duration(hour)*time.Hour - time.Second), Revision: c.revision}
+					if err := os.WriteFile(filepath.Join(dir, b.Name()), make([]byte, c.content), 0o600); err != nil {
+						t.Fatal(err)
+					}
 				}
-			}
-			m := startBackups(t, t.Context(), dir, true)
-			time.Sleep(3*time.Hour + time.Minute)
-			synctest.Wait()
-			if got := m.saved.Load(); got != c.want {
-				t.Errorf("%s: %d backups, want %d", name, got, c.want)
-			}
+				m := startBackups(t, t.Context(), dir, true)
+				time.Sleep(3*time.Hour + time.Minute)
+				synctest.Wait()
+				if got := m.saved.Load(); got != c.want {
+					t.Errorf("%d backups, want %d", got, c.want)
+				}
+			})
 		})
 	}
 }
