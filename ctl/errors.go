@@ -116,7 +116,7 @@ var hints = []struct {
 	{rpctypes.ErrPeerURLExist, "another member uses it; cleatctl member list shows which"},
 	{rpctypes.ErrMemberNotLearner, "it is already a voter"},
 	{rpctypes.ErrMemberLearnerNotReady, "it has not caught up with the leader yet; cleatctl endpoint status --cluster shows its progress"},
-	{rpctypes.ErrTooManyLearners, "promote or remove a learner first; cleatctl member list shows them"},
+	{rpctypes.ErrTooManyLearners, "upgrade all members to lift the limit, or promote or remove a learner; cleatctl member list shows them"},
 	{rpctypes.ErrMemberNotEnoughStarted, "the running members would have no quorum; start the others, or remove one that is down"},
 	{rpctypes.ErrUnhealthy, "too few members are connected to do this safely; cleatctl endpoint health --cluster shows which are down"},
 	{rpctypes.ErrNotLeader, "send the request to the leader; cleatctl endpoint status --cluster shows which member leads"},

@@ -25,8 +25,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
@@ -95,9 +93,6 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 	added, err := c.MemberAddAsLearner(testContext(t), []string{"https://later:2380"})
 	if err != nil || !added.Member.IsLearner || len(added.Members) != 2 {
 		t.Fatalf("add: %v, %v", added, err)
-	}
-	if _, err := c.MemberAddAsLearner(testContext(t), []string{"https://more:2380"}); !errors.Is(err, rpctypes.ErrTooManyLearners) {
-		t.Errorf("a second learner: %v", err)
 	}
 	if _, err := c.MemberUpdate(testContext(t), added.Member.ID, two.d.peerURLs()); err != nil {
 		t.Errorf("update: %v", err)
@@ -236,62 +231,6 @@ func TestMemberRemoval_RefusedForTheQuorum(t *testing.T) {
 		if row, known := m.d.machine.Member(id); !known || row.Leaving {
 			t.Errorf("its record: %+v, %v", row, known)
 		}
-	}
-}
-
-// The limit counts only permanent learners.
-func TestLearner_OnlyOnePermanent(t *testing.T) {
-	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
-	invitation := one.invite(&admin.InviteRequest{Learner: true, Uses: 3})
-	learner := hexID(two.join(invitation))
-
-	three := startMember(t, advertisedOptions(t, "three"))
-	_, err := three.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address})
-	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "allows only 1 learner") || !strings.Contains(err.Error(), learner) {
-		t.Errorf("a second learner joins: %v", err)
-	}
-	if _, err := three.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Errorf("the refused member does not continue as before: %v", err)
-	}
-
-	four := startMember(t, advertisedOptions(t, "four"))
-	four.join(one.invite(&admin.InviteRequest{}))
-	four.awaitVoter()
-	if list := one.list(); len(list) != 3 || !list["two"].learner || list["four"].learner {
-		t.Errorf("members: %v", list)
-	}
-}
-
-// Both are admitted before either is added; the state accepts only one.
-func TestLearner_OneOfTwoConcurrentJoins(t *testing.T) {
-	one := startMember(t, advertisedOptions(t, "one"))
-	invitation := one.invite(&admin.InviteRequest{Learner: true, Uses: 2})
-	both := []*testMember{startMember(t, advertisedOptions(t, "two")), startMember(t, advertisedOptions(t, "three"))}
-	token, err := parseToken(invitation.Token)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range both {
-		if _, err := m.d.requestAdmission(testContext(t), token, invitation.Address, ""); err != nil {
-			t.Fatal(err)
-		}
-	}
-	anew := func(m *testMember) {
-		m.d.restarts <- restart{"joining", func() error { return m.d.dir.open(m.d.config().RaftLog) }}
-	}
-	anew(both[0])
-	one.awaitStatus(func(*admin.StatusResponse) error {
-		if list := one.list(); list["two"] == nil {
-			return fmt.Errorf("members: %v", list)
-		}
-		return nil
-	})
-	anew(both[1])
-	if err := both[1].awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "allows only 1 learner") {
-		t.Errorf("the second ended with %v", err)
-	}
-	if list := one.list(); len(list) != 2 {
-		t.Errorf("members: %v", list)
 	}
 }
 

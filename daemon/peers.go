@@ -63,7 +63,8 @@ func (d *Daemon) checkAdmission(ctx context.Context, r *admin.AdmitRequest, info
 				"member %[2]s already has the name %[1]q: choose another with --name, or remove that member first", r.Name, hexID(m.ID))
 		}
 	}
-	if others := d.otherLearners(info.Member); info.Role == pki.RoleLearner && len(others) >= state.MaxLearners {
+	limited := info.Role == pki.RoleLearner && d.machine.Format() < state.LearnersFormat
+	if others := d.otherLearners(info.Member); limited && len(others) >= state.MaxLearners {
 		return errTooManyLearners(codes.FailedPrecondition, others)
 	}
 	return nil
@@ -82,7 +83,8 @@ func (d *Daemon) otherLearners(id uint64) []string {
 }
 
 func errTooManyLearners(code codes.Code, others []string) error {
-	return status.Errorf(code, "the cluster allows only %d learner and has %s: promote or remove that member first, or invite this machine without --learner",
+	return status.Errorf(code, "the cluster allows only %d learner until all members are upgraded, and has %s: "+
+		"upgrade them, promote or remove that member, or invite this machine without --learner",
 		state.MaxLearners, strings.Join(others, ", "))
 }
 

@@ -31,15 +31,18 @@ var (
 	ErrMemberNotFound = errors.New("state: member not found")
 	// ErrMemberRemoved: the member was removed, and IDs are never reused.
 	ErrMemberRemoved = errors.New("state: member was removed")
-	// ErrTooManyLearners: the cluster has MaxLearners already.
+	// ErrTooManyLearners: the cluster has MaxLearners already, and a format that limits them.
 	ErrTooManyLearners = errors.New("state: too many learners")
 )
 
-// MaxLearners is the number of permanent learners, including those that have
-// not started yet; it is etcd's default. A member that becomes a voter once it
-// has caught up does not count. The number must never change, because old log
-// entries are applied with it.
+// MaxLearners is the number of permanent learners before [LearnersFormat],
+// including those that have not started yet; it is etcd's default. A member that
+// becomes a voter once it has caught up does not count. The number must never
+// change, because old log entries are applied with it.
 const MaxLearners = 1
+
+// LearnersFormat is the first format without a limit on learners.
+const LearnersFormat = 5
 
 // Member is a row of the member list.
 type Member struct {
@@ -185,7 +188,7 @@ func (a *applier) memberSet(body []byte, isNew bool) (Reply, error) {
 	case known:
 		m.Learner = old.Learner
 	}
-	if m.Learner && !old.Learner && len(c.learners()) >= MaxLearners {
+	if c.format < LearnersFormat && m.Learner && !old.Learner && len(c.learners()) >= MaxLearners {
 		return Reply{}, ErrTooManyLearners
 	}
 	m.Leaving = old.Leaving

@@ -86,6 +86,21 @@ func TestMembers_FollowTheCommands(t *testing.T) {
 	}
 }
 
+func TestMembers_LearnersAreLimitedOnlyInOlderFormats(t *testing.T) {
+	root := Identity{Root: true}
+	for format, want := range map[uint32]error{LearnersFormat - 1: ErrTooManyLearners, LearnersFormat: nil} {
+		results := mustApply(t, newMachine(t), 1,
+			MemberSetCommand(root, Member{ID: 1, Learner: true, Format: Format}), FormatCommand(format),
+			MemberSetCommand(root, Member{ID: 2, Learner: true, Format: Format}),
+			MemberAddCommand(root, Member{ID: 3, Learner: true, Unstarted: true}))
+		for _, r := range results[2:] {
+			if _, err := ParseResult(r); !errors.Is(err, want) {
+				t.Errorf("another learner in format %d: %v, want %v", format, err, want)
+			}
+		}
+	}
+}
+
 // A transient alarm is removed with its member and cannot be raised afterwards:
 // the member's last command may be committed after its removal. An alarm that
 // somebody else raised stays.

@@ -30,6 +30,7 @@ var exceptions = map[string]string{
 	leaderlessWrites: "a request that needs a quorum while there is no leader: etcd answers DeadlineExceeded after its own limit of seven seconds, as if the caller's deadline had passed; " +
 		"cleat answers that the request timed out, as both do for reads; what needs no quorum cleat answers",
 	"requests to a learner": "a learner of etcd serves serializable reads and little else; cleat's forwards to the leader and serves everything",
+	"a second learner":      "MemberAdd of a second learner: etcd refuses it unless --max-learners is raised; cleat has no limit",
 	"debug variables":       "GET /debug/vars: etcd has raft.status and file_descriptor_limit in addition; cleat uses another raft library, and has metrics for both",
 	"downgrade":             "Downgrade to the previous minor version: etcd allows it; cleat has no earlier version of that kind, and refuses it like any other",
 	"version":               "GET /version: cleat adds its own version as \"cleat\"",

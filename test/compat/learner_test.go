@@ -99,7 +99,14 @@ func (cs *clusters) changeLearner(s *server) {
 	s.recordErrors(&pb.MoveLeaderRequest{TargetID: learner.id})
 	s.transcript[len(s.transcript)-1].step = "move leadership to a learner"
 	s.sendAs("promote a voter", &pb.MemberPromoteRequest{ID: voter.id})
-	s.sendAs("add a second learner", &pb.MemberAddRequest{PeerURLs: []string{closedURL(s, "127.0.0.1", 1)}, IsLearner: true})
+	s.expectDifference("a second learner", func() {
+		r := s.sendAs("add a second learner", &pb.MemberAddRequest{PeerURLs: []string{closedURL(s, "127.0.0.1", 1)}, IsLearner: true})
+		if added, ok := r.(*pb.MemberAddResponse); ok {
+			if _, err := call(s.Context(), s.conn, &pb.MemberRemoveRequest{ID: added.Member.ID}); err != nil {
+				s.Fatal(err)
+			}
+		}
+	})
 	s.sendAs("add a voter with the learner's URL", &pb.MemberAddRequest{PeerURLs: c.peerURLs(s, learner.id)})
 }
 

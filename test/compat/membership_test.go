@@ -373,7 +373,6 @@ func (c *memberClient) addLearner() *pb.Member {
 	}
 	c.add("the learner's URL again", true, closedURL(c, "127.0.0.1", 1))
 	c.add("the learner's other URL again", false, closedURL(c, "localhost", 1))
-	c.add("a second learner", true, closedURL(c, "127.0.0.1", 2))
 	return learner
 }
 
