@@ -122,7 +122,8 @@ func (t *Transport) Call(ctx context.Context, member uint64, address string, req
 }
 
 // Invoke calls a gRPC method of a member. The error is raft.ErrUnreachable if the
-// request was certainly not sent.
+// request was certainly not sent. Member 0 accepts any member, on a connection that
+// is closed after the call.
 func (t *Transport) Invoke(ctx context.Context, member uint64, address, method string, request, answer any) error {
 	c, err := t.client(peerAddress{member, address})
 	if err != nil {
@@ -156,21 +157,26 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 	if t.closing {
 		return nil, net.ErrClosed
 	}
-	c, exists := t.clients[at]
-	if !exists {
-		c = new(client)
-		var err error
-		if c.grpc, err = t.connect(c, at); err != nil {
-			return nil, err
-		}
-		for old, replaced := range t.clients { // the member's address has changed
-			if old.member == at.member && at.member != 0 {
-				t.releaseClient(old, replaced)
-			}
-		}
-		t.clients[at] = c
+	if c, exists := t.clients[at]; exists {
+		c.calls.Add(1)
+		return c, nil
+	}
+	c := new(client)
+	var err error
+	if c.grpc, err = t.connect(c, at); err != nil {
+		return nil, err
 	}
 	c.calls.Add(1)
+	if at.member == 0 { // nothing would replace it, and it would redial a stale address forever
+		t.releaseClient(at, c)
+		return c, nil
+	}
+	for old, replaced := range t.clients { // the member's address has changed
+		if old.member == at.member {
+			t.releaseClient(old, replaced)
+		}
+	}
+	t.clients[at] = c
 	return c, nil
 }
 

@@ -4,8 +4,8 @@ package raft
 
 import (
 	"context"
+	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -21,6 +21,9 @@ const (
 	maybeNotMember                          // the configuration here lacks the caller, and may be old
 )
 
+// announceTimeout limits one announcement, in election timeouts.
+const announceTimeout = 4
+
 // announceUntilKnown sends this member's address to the others while the
 // configuration has another one, or while there is no leader: a member that
 // moved must be reachable before it can vote or be elected. A member that was
@@ -30,6 +33,7 @@ func (n *Node) announceUntilKnown() {
 	tick := time.NewTicker(n.config.ElectionTimeout)
 	defer tick.Stop()
 	for {
+		n.addresses.prune(n.servers(), announcementLifetime*n.config.ElectionTimeout)
 		if !n.addressKnown() {
 			n.announce()
 		}
@@ -59,15 +63,16 @@ func (n *Node) addressKnown() bool {
 }
 
 func (n *Node) announce() {
-	ctx, cancel := context.WithTimeout(n.callCtx, 4*n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(n.callCtx, announceTimeout*n.config.ElectionTimeout)
 	defer cancel()
-	l, _ := n.leadership.current()
-	switch {
-	case l.isReady(): // the leader changes the configuration itself
-		if _, err := n.changeHere(ctx, setAddress, n.config.Member, n.address()); err != nil {
-			n.config.Logger.Warn("raft: own address not set", "err", err)
+	if l, _ := n.leadership.current(); l.isReady() { // the leader changes the configuration itself
+		_, err := n.changeHere(ctx, setAddress, n.config.Member, n.address())
+		if err == nil {
+			return
 		}
-	case n.announceToOthers(ctx):
+		n.config.Logger.Warn("raft: own address not set", "err", err)
+	}
+	if n.announceToOthers(ctx) {
 		n.notifyRemoved()
 	}
 }
@@ -94,9 +99,9 @@ func (n *Node) announceToOthers(ctx context.Context) bool {
 // handleAnnouncement notes a member's address, and changes the configuration if
 // this member leads.
 func (n *Node) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
-	s, known := n.server(from)
-	if known && address != "" && string(s.Address) != address {
-		n.addresses.note(s.ID, address, string(s.Address))
+	_, known := n.server(from)
+	if known && !n.learnAddress(ctx, from, address) {
+		return nil, fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
 	}
 	l, _ := n.leadership.current()
 	switch {
@@ -123,42 +128,29 @@ func (n *Node) handleAnnouncement(ctx context.Context, from uint64, address stri
 	return encodeNumber(uint64(notMember)), nil
 }
 
+// learnAddress notes the address that a member of the configuration advertises. It
+// returns false if the member still runs elsewhere: a process on a copy of its
+// directory must not take its messages.
+func (n *Node) learnAddress(ctx context.Context, member uint64, address string) bool {
+	s, known := n.server(member)
+	if !known || address == "" {
+		return false
+	}
+	if present := n.addresses.resolve(s.ID, s.Address); present != address {
+		ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
+		defer cancel()
+		if there, err := n.locate(ctx, member, present); err == nil && there.address != address {
+			return false
+		}
+	}
+	n.addresses.note(s, address)
+	return true
+}
+
 // notifyRemoved calls Config.Removed, once.
 func (n *Node) notifyRemoved() {
 	n.removedOnce.Do(func() {
 		n.config.Logger.Info("raft: this member was removed from the cluster", "member", n.id)
 		n.work.Go(n.config.Removed)
 	})
-}
-
-// announcedAddresses are the addresses of members that moved, until the
-// configuration has them. A changed address can only be committed if the member
-// is reached there first, because its vote may be needed.
-type announcedAddresses struct {
-	mu       sync.Mutex
-	byMember map[hraft.ServerID]announcedAddress
-}
-
-// announcedAddress is used as long as the configuration has the address that it
-// replaces.
-type announcedAddress struct{ address, replaces string }
-
-func (a *announcedAddresses) note(id hraft.ServerID, address, replaces string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.byMember == nil {
-		a.byMember = map[hraft.ServerID]announcedAddress{}
-	}
-	a.byMember[id] = announcedAddress{address, replaces}
-}
-
-// resolve returns the address to use for a member that has another in the
-// configuration.
-func (a *announcedAddresses) resolve(id hraft.ServerID, address string) string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if announced, ok := a.byMember[id]; ok && announced.replaces == address {
-		return announced.address
-	}
-	return address
 }

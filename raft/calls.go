@@ -29,6 +29,7 @@ import (
 //	transfer      member, or 0               –
 //	request       1: for the leader only, | … …
 //	write latency –                          mean time of a log write in ns, or 0; more if one hangs
+//	locate        –                          member | its address | addresses of the others (search.go)
 const messageVersion = 1
 
 const (
@@ -43,6 +44,7 @@ const (
 	callWriteLatency
 	callReadPoint
 	callDigest
+	callLocate
 )
 
 // wireErrors are the errors that callers at other members can test for. The
@@ -117,13 +119,17 @@ func (n *Node) call(ctx context.Context, member uint64, kind byte, body []byte) 
 	if !ok {
 		return nil, fmt.Errorf("%w: %w: call %s", ErrUnreachable, ErrWrongMember, serverID(member))
 	}
-	address := n.addresses.resolve(s.ID, string(s.Address))
+	return n.callAt(ctx, member, n.addresses.resolve(s.ID, s.Address), kind, body)
+}
+
+// callAt is a call at a given address. Member 0 accepts any.
+func (n *Node) callAt(ctx context.Context, member uint64, address string, kind byte, body []byte) ([]byte, error) {
 	reply, err := n.config.Network.Call(ctx, member, address, append([]byte{messageVersion, kind}, body...))
 	switch {
 	case errors.Is(err, ErrUnreachable):
-		return nil, fmt.Errorf("raft: call member %s: %w", s.ID, err)
+		return nil, fmt.Errorf("raft: call member %s: %w", serverID(member), err)
 	case err != nil:
-		return nil, fmt.Errorf("%w: call member %s: %w", ErrUnknown, s.ID, err)
+		return nil, fmt.Errorf("%w: call member %s: %w", ErrUnknown, serverID(member), err)
 	}
 	return decodeReply(reply)
 }
@@ -180,6 +186,8 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 		return n.handleDigest(ctx, body)
 	case callAnnounce:
 		return n.handleAnnouncement(ctx, from, string(body))
+	case callLocate:
+		return encodeLocation(location{n.config.Member, n.address(), n.knownAddresses()}), nil
 	case callRequest:
 		return n.handleRequest(ctx, from, body)
 	}

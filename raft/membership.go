@@ -21,10 +21,12 @@ const (
 	promote
 	remove
 	setAddress
+	displace // addresses.go
 )
 
 // AddLearner adds a member without a vote. It need not run yet. ErrWrongMember:
-// a member has this id or address already.
+// a member has this id already, or has this address and the new one is not
+// reachable there.
 //
 // This and the following changes may be made at any member, which passes them
 // to the leader. They wait for a leader as long as ctx allows, and return when
@@ -51,7 +53,8 @@ func (n *Node) Remove(ctx context.Context, member uint64) error {
 }
 
 // SetAddress changes a member's address. A running member announces its own.
-// ErrWrongMember: there is no such member, or another one has that address.
+// A member that is reachable at the address displaces another one that has it.
+// ErrWrongMember: there is no such member, or the other one keeps the address.
 func (n *Node) SetAddress(ctx context.Context, member uint64, address string) error {
 	return n.change(ctx, setAddress, member, address)
 }
@@ -102,6 +105,11 @@ func (n *Node) handleChange(ctx context.Context, body []byte) ([]byte, error) {
 
 // changeHere makes a change as the leader and returns the index of its entry.
 func (n *Node) changeHere(ctx context.Context, op changeKind, member uint64, address string) (uint64, error) {
+	if op == addLearner || op == setAddress {
+		if err := n.freeAddress(ctx, member, address); err != nil {
+			return 0, err
+		}
+	}
 	if err := n.beginChange(ctx); err != nil {
 		return 0, err
 	}
@@ -144,6 +152,11 @@ func (n *Node) submitChange(ctx context.Context, op changeKind, member uint64, a
 		return n.raft.AddNonvoter(id, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
 	case setAddress:
 		return n.changeAddress(ctx, s, known, address, after)
+	case displace:
+		if string(s.Address) != address { // it has moved meanwhile, or was removed
+			return nil, after, nil
+		}
+		return n.changeAddress(ctx, s, known, address+displacedMark+string(id), after)
 	}
 	if !known {
 		return nil, 0, fmt.Errorf("%w: %s is not in the cluster", ErrWrongMember, id)
@@ -195,10 +208,8 @@ func (n *Node) checkNewMember(id hraft.ServerID, address string, known bool) err
 }
 
 func (n *Node) checkAddressUnused(address string) error {
-	for _, s := range n.servers() {
-		if string(s.Address) == address {
-			return fmt.Errorf("%w: %s has the address %s", ErrWrongMember, s.ID, address)
-		}
+	if holder, held := n.holderOf(address); held {
+		return fmt.Errorf("%w: %s has the address %s", ErrWrongMember, holder.ID, address)
 	}
 	return nil
 }

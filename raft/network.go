@@ -25,7 +25,8 @@ type Network interface {
 
 	// Call passes a request to that member's [Node.HandleCall] and returns the
 	// reply. It fails with [ErrUnreachable] if the request certainly did not
-	// arrive; after any other error it may have been carried out.
+	// arrive; after any other error it may have been carried out. Member 0
+	// accepts any.
 	Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error)
 
 	// SendCheckpoint passes a checkpoint to that member's

@@ -54,6 +54,8 @@ type Node struct {
 	callCtx            context.Context        // of all calls to other members; ends with stopping
 	cancelCalls        context.CancelFunc
 
+	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
+
 	elections     chan bool              // from hraft: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
 	snapshotDue   chan struct{}          // holds one: the log has grown by SnapshotBytes
@@ -286,6 +288,7 @@ func (n *Node) start() {
 	n.calls.Go(n.compareRegularly)
 	n.calls.Go(n.forwardQueued)
 	n.calls.Go(n.announceUntilKnown)
+	n.calls.Go(n.searchWithoutLeader)
 	n.calls.Go(n.watchLogWrites)
 	n.calls.Go(func() {
 		<-n.stopping

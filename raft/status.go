@@ -48,17 +48,19 @@ type Member struct {
 }
 
 // Members never waits. The configuration that it reads may not be committed
-// yet.
+// yet, and an address that a member has announced overrides the one in it.
 func (n *Node) Members() []Member {
 	var members []Member
 	for _, s := range n.servers() {
-		members = append(members, memberFrom(s))
+		m := memberFrom(s)
+		m.Address = n.addresses.resolve(s.ID, s.Address)
+		members = append(members, m)
 	}
 	return members
 }
 
 func memberFrom(s hraft.Server) Member {
-	return Member{ID: memberOf(s.ID), Address: string(s.Address), Learner: s.Suffrage != hraft.Voter}
+	return Member{ID: memberOf(s.ID), Address: lastAddress(s.Address), Learner: s.Suffrage != hraft.Voter}
 }
 
 // servers returns a copy, because hraft returns its own slice.

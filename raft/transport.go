@@ -159,7 +159,7 @@ func (t *transport) EncodePeer(id hraft.ServerID, _ hraft.ServerAddress) []byte 
 // target is the address that streams.Dial splits again. hraft's pool keeps
 // streams by target, so a member that moved gets new ones.
 func (t *transport) target(id hraft.ServerID, address hraft.ServerAddress) hraft.ServerAddress {
-	return hraft.ServerAddress(string(id) + "@" + t.addresses.resolve(id, string(address)))
+	return hraft.ServerAddress(string(id) + "@" + t.addresses.resolve(id, address))
 }
 
 var errDeposed = errors.New("raft: the sender no longer leads in the term of its message")
@@ -299,7 +299,7 @@ func (t *transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	if err := t.checkTerm(args.Term); err != nil {
 		return err
 	}
-	err := t.sendCheckpoint(id, t.addresses.resolve(id, string(a)), c)
+	err := t.sendCheckpoint(id, t.addresses.resolve(id, a), c)
 	if err == nil {
 		err = retryBroken(func() error {
 			c.Reset(make([]byte, tokenSize)) // each attempt reads it
