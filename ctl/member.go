@@ -207,7 +207,9 @@ func memberUpdateCommand() *cli.Command {
 		Usage:     "Change the peer URLs of a member",
 		ArgsUsage: "ID",
 		Description: `A member announces a changed address itself when it restarts with another "advertise"
-setting. Use this command only if the other members must know the address before.
+setting. Use this command only if the other members must know the address before, or
+if the member cannot find them. The URL of another member is accepted only if this
+member already runs there.
 
 Example:
   cleatctl member update 8211f1d0f64f3269 --peer-urls=https://10.0.0.4:2380`,

@@ -4,12 +4,15 @@ package daemon
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"net"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -60,6 +63,43 @@ func (d *Daemon) advertisedAddress(l net.Listener) string {
 		host = hostAddress()
 	}
 	return net.JoinHostPort(settings.TrimBrackets(host), port)
+}
+
+// searchAddresses returns where this member looks for the others while it has no
+// leader: at the present addresses in join.
+func (d *Daemon) searchAddresses(ctx context.Context) []string {
+	addresses, err := joinAddresses(d.config())
+	if err != nil {
+		d.log.Debug("cannot search for the other members at the join addresses", "cause", err)
+	}
+	return resolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
+}
+
+// lookupTimeout bounds how long a name delays the search at other addresses.
+const lookupTimeout = 2 * time.Second
+
+// resolveAll replaces each host name by all of its IP addresses, because one name may
+// stand for several members, and a dial reaches only the first. A name that cannot be
+// resolved in time stays.
+func resolveAll(ctx context.Context, addresses []string, lookup func(context.Context, string) ([]string, error)) []string {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	resolved := make([][]string, len(addresses))
+	var lookups sync.WaitGroup
+	for i, address := range addresses {
+		lookups.Go(func() {
+			host, port, _ := net.SplitHostPort(address) // the settings have checked it
+			ips, err := lookup(ctx, host)
+			if err != nil {
+				resolved[i] = []string{address}
+			}
+			for _, ip := range ips {
+				resolved[i] = append(resolved[i], net.JoinHostPort(ip, port))
+			}
+		})
+	}
+	lookups.Wait()
+	return slices.Concat(resolved...)
 }
 
 // advertisedHost returns the host for this member's certificate: the advertised

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -45,6 +46,19 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 	leaf := shown(t, m.d.clientURLs()[0])
 	if err := leaf.VerifyHostname(hostAddress()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestResolveAll_ExpandsNames(t *testing.T) {
+	lookup := func(_ context.Context, host string) ([]string, error) {
+		if host == "all" {
+			return []string{"127.0.0.2", "::1"}, nil
+		}
+		return nil, errors.New("no such host")
+	}
+	got := resolveAll(t.Context(), []string{"all:1", "unknown:2"}, lookup)
+	if want := []string{"127.0.0.2:1", "[::1]:1", "unknown:2"}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
 	}
 }
 

@@ -34,6 +34,10 @@ var _ api.Members = memberService{}
 // members always have a peer URL, and programs take the first.
 const defaultPeerURL = "https://localhost:2380"
 
+// unknownPeerURL is listed for a member whose address another one has taken over. The
+// name never resolves (RFC 6761).
+func unknownPeerURL(id uint64) string { return "https://" + hexID(id) + ".invalid:2380" }
+
 // List returns the members as this member knows them.
 func (m memberService) List() []*pb.Member {
 	learners := map[uint64]bool{}
@@ -44,8 +48,12 @@ func (m memberService) List() []*pb.Member {
 	records := m.machine.Members()
 	for _, record := range records {
 		learner, known := learners[record.ID]
-		if len(records) == 1 && len(record.PeerURLs) == 0 {
+		switch {
+		case len(record.PeerURLs) > 0:
+		case len(records) == 1 || m.peers == nil && record.ID == m.dir.memberID():
 			record.PeerURLs = []string{defaultPeerURL}
+		default:
+			record.PeerURLs = []string{unknownPeerURL(record.ID)}
 		}
 		list = append(list, &pb.Member{
 			ID: record.ID, Name: record.Name, PeerURLs: record.PeerURLs, ClientURLs: record.ClientURLs,
@@ -209,6 +217,7 @@ func (d *Daemon) markLeaving(ctx context.Context, id uint64, leaving bool) error
 
 // Update changes a member's peer address. A running member does so itself when
 // its settings change; Update is for a member whose registered address is wrong.
+// It takes the address from another member only if this one is reachable there.
 func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string) error {
 	address, err := peerHost(peerURLs)
 	if err != nil {
@@ -222,13 +231,29 @@ func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string)
 		return rpctypes.ErrGRPCMemberNotFound
 	}
 	record.PeerURLs = peerURLs
-	if err := m.propose(ctx, state.MemberSetCommand(rootIdentity, record)); err != nil {
+	err = m.propose(ctx, state.MemberSetCommand(rootIdentity, record))
+	if errors.Is(err, rpctypes.ErrGRPCPeerURLExist) && m.reachableAt(ctx, id, address) {
+		err = m.propose(ctx, m.claimCommand(record))
+	}
+	if err != nil {
 		return err
 	}
 	if _, listed := findMember(m.node.Members(), id); !listed {
 		return nil
 	}
 	return m.node.SetAddress(ctx, id, address)
+}
+
+// reachableAt reports whether a member accepts connections at an address.
+func (d *Daemon) reachableAt(ctx context.Context, id uint64, address string) bool {
+	if d.peers == nil {
+		return false
+	}
+	conn, err := d.peers.Dial(ctx, id, address)
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return err == nil
 }
 
 // Promote makes a learner a voter.

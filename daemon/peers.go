@@ -121,7 +121,7 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	}
 	_ = conn.Close() // nothing was sent
 	m := state.Member{ID: id, Name: r.Name, PeerURLs: r.PeerUrls, ClientURLs: r.ClientUrls, Learner: r.Learner, Format: r.Format}
-	_, err = committed(s.node.Propose(ctx, state.MemberSetCommand(rootIdentity, m)))
+	_, err = committed(s.node.Propose(ctx, s.claimCommand(m)))
 	switch {
 	case errors.Is(err, state.ErrTooManyLearners):
 		return nil, errTooManyLearners(codes.ResourceExhausted, s.otherLearners(id))

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -23,22 +24,52 @@ func (d *Daemon) ownRecord() state.Member {
 	return state.Member{ID: d.dir.memberID(), Name: d.config().Name, PeerURLs: d.peerURLs(), ClientURLs: d.clientURLs(), Format: d.newestFormat}
 }
 
-// registered reports whether this member's record is up to date.
-func (d *Daemon) registered() bool {
+// registeredWith reports whether this member's record is up to date, and has the
+// given peer URLs.
+func (d *Daemon) registeredWith(peerURLs []string) bool {
 	record, known := d.machine.Member(d.dir.memberID())
 	self := d.ownRecord()
 	return known && !record.Unstarted && record.Name == self.Name && record.Format == self.Format &&
-		slices.Equal(record.PeerURLs, self.PeerURLs) && slices.Equal(record.ClientURLs, self.ClientURLs)
+		slices.Equal(record.PeerURLs, peerURLs) && slices.Equal(record.ClientURLs, self.ClientURLs)
 }
 
-// register writes this member's record.
+// registered reports whether this member's record is up to date.
+func (d *Daemon) registered() bool { return d.registeredWith(d.peerURLs()) }
+
+// register writes this member's record. It displaces another member from its address
+// once the leader has found this one there.
 func (d *Daemon) register(ctx context.Context) error {
-	_, err := committed(d.node.Propose(ctx, state.MemberSetCommand(rootIdentity, d.ownRecord())))
-	return err
+	self := d.ownRecord()
+	_, taken := committed(d.node.Propose(ctx, state.MemberSetCommand(rootIdentity, self)))
+	if !errors.Is(taken, state.ErrPeerURL) {
+		return taken
+	}
+	if err := d.node.SetAddress(ctx, self.ID, d.peerAddress()); err != nil {
+		return err
+	}
+	if d.machine.Format() >= state.ClaimFormat || d.registeredWith(nil) {
+		_, err := committed(d.node.Propose(ctx, d.claimCommand(self)))
+		return err
+	}
+	// Giving up the old URLs resolves a swap, and lets the cluster raise its format.
+	self.PeerURLs = nil
+	_, err := committed(d.node.Propose(ctx, state.MemberSetCommand(rootIdentity, self)))
+	return cmp.Or(err, taken)
 }
 
-// keepRegistered updates this member's record after a start and after a reload.
+// claimCommand returns the command that writes the record of a member that was found
+// at its peer URL. In older formats, it cannot displace another member.
+func (d *Daemon) claimCommand(m state.Member) []byte {
+	if d.machine.Format() < state.ClaimFormat {
+		return state.MemberSetCommand(rootIdentity, m)
+	}
+	return state.MemberClaimCommand(rootIdentity, m)
+}
+
+// keepRegistered updates this member's record after a start, after a reload, and when
+// it was overwritten.
 func (d *Daemon) keepRegistered(ctx context.Context) error {
+	d.node.SearchAt(d.searchAddresses)
 	pause := time.NewTicker(time.Second)
 	defer pause.Stop()
 	for logged := false; ; {
@@ -50,13 +81,10 @@ func (d *Daemon) keepRegistered(ctx context.Context) error {
 		}
 		cancel()
 		if err == nil && d.inMemberList() {
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-config.replaced:
-			}
 			logged = false
-			continue
+			if d.awaitStaleRecord(ctx, config) {
+				continue
+			}
 		}
 		if err != nil && !errors.Is(err, raft.ErrNoLeader) && ctx.Err() == nil && !logged {
 			logged = true
@@ -66,6 +94,27 @@ func (d *Daemon) keepRegistered(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-pause.C:
+		}
+	}
+}
+
+// awaitStaleRecord returns true after a reload. It returns false when ctx ends, when
+// this member was displaced, and when a copy of it has overwritten its record. Peer
+// URLs from MemberUpdate stay: they may be where this member will run next.
+func (d *Daemon) awaitStaleRecord(ctx context.Context, config *activeConfig) (reloaded bool) {
+	for {
+		changed := d.machine.MembersChanged()
+		record, known := d.machine.Member(d.dir.memberID())
+		updated := len(record.PeerURLs) > 0 && d.registeredWith(record.PeerURLs)
+		if known && !updated && !d.registered() {
+			return false
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-config.replaced:
+			return true
+		case <-changed:
 		}
 	}
 }

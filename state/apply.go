@@ -214,10 +214,8 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 		return a.ledgerExpire(body)
 	case kindForm:
 		return a.formCluster(body)
-	case kindMemberAdd:
-		return a.memberSet(body, true)
-	case kindMemberSet:
-		return a.memberSet(body, false)
+	case kindMemberAdd, kindMemberSet, kindMemberClaim:
+		return a.memberSet(body, k)
 	case kindMemberPromote:
 		return a.memberPromote(body)
 	case kindMemberRemove:

@@ -58,6 +58,7 @@ const (
 	kindMemberStay
 	kindRecover
 	kindTime
+	kindMemberClaim
 )
 
 // Commands for users and roles (see auth.go).

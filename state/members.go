@@ -47,8 +47,8 @@ const LearnersFormat = 5
 // Member is a row of the member list.
 type Member struct {
 	ID         uint64
-	Name       string // empty until the member has started
-	PeerURLs   []string
+	Name       string   // empty until the member has started
+	PeerURLs   []string // none after another member has claimed them
 	ClientURLs []string
 	Learner    bool   // permanently, not only until it has caught up
 	Unstarted  bool   // added, but not started yet
@@ -73,6 +73,17 @@ func MemberAddCommand(id Identity, m Member) []byte { return memberCommand(kindM
 // was added as a learner also starts as one. The result may be
 // ErrMemberRemoved, ErrMemberName, ErrPeerURL, ErrTooManyLearners or ErrFormat.
 func MemberSetCommand(id Identity, m Member) []byte { return memberCommand(kindMemberSet, id, m) }
+
+// ClaimFormat is the format that [MemberClaimCommand] requires.
+const ClaimFormat = 5
+
+// MemberClaimCommand is MemberSetCommand for a member that was found at its peer
+// URLs. Other members that have one of them lose the URLs that they share with it.
+func MemberClaimCommand(id Identity, m Member) []byte {
+	b := memberCommand(kindMemberClaim, id, m)
+	b[0] = ClaimFormat
+	return b
+}
 
 func memberCommand(k kind, id Identity, m Member) []byte {
 	return append(binary.BigEndian.AppendUint64(appendPrefix(nil, k, id), m.ID), encodeMember(m)...)
@@ -160,7 +171,7 @@ func cutMemberID(body []byte) (id uint64, rest []byte, err error) {
 	return binary.BigEndian.Uint64(body), body[8:], nil
 }
 
-func (a *applier) memberSet(body []byte, isNew bool) (Reply, error) {
+func (a *applier) memberSet(body []byte, k kind) (Reply, error) {
 	id, rest, err := cutMemberID(body)
 	if err != nil {
 		return Reply{}, err
@@ -176,12 +187,16 @@ func (a *applier) memberSet(body []byte, isNew bool) (Reply, error) {
 	if !m.Unstarted && max(m.Format, firstFormat) < c.format {
 		return Reply{}, ErrFormat
 	}
+	var displaced []Member
+	if k == kindMemberClaim {
+		displaced = c.displaceBy(m)
+	}
 	if err := c.checkMember(m); err != nil {
 		return Reply{}, err
 	}
 	old, known := c.members[id]
 	switch {
-	case known && isNew:
+	case known && k == kindMemberAdd:
 		return Reply{}, ErrMemberExists
 	case known && old.Unstarted:
 		m.Learner = m.Learner || old.Learner
@@ -192,7 +207,11 @@ func (a *applier) memberSet(body []byte, isNew bool) (Reply, error) {
 		return Reply{}, ErrTooManyLearners
 	}
 	m.Leaving = old.Leaving
-	return a.updateCluster(func() { a.batch.Set(tableMember, memberKey(id), encodeMember(m)) })
+	return a.updateCluster(func() {
+		for _, row := range append(displaced, m) {
+			a.batch.Set(tableMember, memberKey(row.ID), encodeMember(row))
+		}
+	})
 }
 
 func (a *applier) memberPromote(body []byte) (Reply, error) {
@@ -355,6 +374,23 @@ func (c *cluster) checkMember(m Member) error {
 		}
 	}
 	return nil
+}
+
+// displaceBy takes the URLs of m from the other members that have one of its peer
+// URLs, and returns their new rows. It changes c, which must not be shared.
+func (c *cluster) displaceBy(m Member) []Member {
+	var displaced []Member
+	claimed := func(u string) bool { return slices.Contains(m.PeerURLs, u) || slices.Contains(m.ClientURLs, u) }
+	for _, id := range slices.Sorted(maps.Keys(c.members)) {
+		other := c.members[id]
+		if id == m.ID || !slices.ContainsFunc(other.PeerURLs, func(u string) bool { return slices.Contains(m.PeerURLs, u) }) {
+			continue
+		}
+		other.PeerURLs, other.ClientURLs = slices.DeleteFunc(other.PeerURLs, claimed), slices.DeleteFunc(other.ClientURLs, claimed)
+		c.members[id] = other
+		displaced = append(displaced, other)
+	}
+	return displaced
 }
 
 // learners returns the permanent learners.

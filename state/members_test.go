@@ -101,6 +101,38 @@ func TestMembers_LearnersAreLimitedOnlyInOlderFormats(t *testing.T) {
 	}
 }
 
+func TestMembers_ClaimDisplacesOthers(t *testing.T) {
+	m := newMachine(t)
+	apply := func(command []byte) error {
+		_, err := ParseResult(mustApply(t, m, m.AppliedIndex()+1, command)[0])
+		return err
+	}
+	root := Identity{Root: true}
+	one := Member{ID: 1, Name: "one", PeerURLs: []string{"a:1"}, ClientURLs: []string{"a:2", "local:2"}, Format: Format}
+	two := Member{ID: 2, Name: "two", PeerURLs: []string{"b:1"}, ClientURLs: []string{"b:2", "other:2"}, Format: Format}
+	three := Member{ID: 3, Name: "three", PeerURLs: []string{"c:1"}, ClientURLs: []string{"local:2"}, Format: Format}
+	if err := errors.Join(apply(MemberSetCommand(root, one)), apply(MemberSetCommand(root, two)), apply(MemberSetCommand(root, three))); err != nil {
+		t.Fatal(err)
+	}
+	moved := one
+	moved.PeerURLs, moved.ClientURLs = []string{"b:1"}, []string{"b:2", "local:2"}
+	if err := apply(MemberClaimCommand(root, moved)); !errors.Is(err, ErrFormat) {
+		t.Errorf("in an older format: %v", err)
+	}
+	misnamed := moved
+	misnamed.Name = three.Name
+	if err := errors.Join(apply(FormatCommand(ClaimFormat)), apply(MemberClaimCommand(root, misnamed))); !errors.Is(err, ErrMemberName) {
+		t.Errorf("with a taken name: %v", err)
+	}
+	if got := m.Members(); !reflect.DeepEqual(got, []Member{one, two, three}) {
+		t.Errorf("after refused claims: %+v", got)
+	}
+	two.PeerURLs, two.ClientURLs = nil, []string{"other:2"}
+	if err := apply(MemberClaimCommand(root, moved)); err != nil || !reflect.DeepEqual(m.Members(), []Member{moved, two, three}) {
+		t.Errorf("after the claim: %+v, %v", m.Members(), err)
+	}
+}
+
 // A transient alarm is removed with its member and cannot be raised afterwards:
 // the member's last command may be committed after its removal. An alarm that
 // somebody else raised stays.

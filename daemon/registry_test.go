@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// startMovable starts three members whose addresses the test will change.
+func startMovable(t *testing.T, format uint32) []*testMember {
+	t.Helper()
+	unraced.Skip(t, "a harmless data race in hraft, see TestMemberUpdate_ChangesTheAddress")
+	members := startThreeWith(t, func(o *Options) { o.newestFormat = format })
+	for _, m := range members {
+		m.awaitStatus(func(*admin.StatusResponse) error { return want(m.d.machine.Format(), format) })
+	}
+	return members
+}
+
+// stopForMove stops members and returns their options.
+func stopForMove(t *testing.T, members ...*testMember) []Options {
+	t.Helper()
+	var options []Options
+	for _, m := range members {
+		options = append(options, m.restartOptions())
+		if err := m.shutdown(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return options
+}
+
+// withAddressesOf returns o with the listeners of other.
+func withAddressesOf(o, other Options) Options {
+	o.Config.ListenPeer, o.Config.ListenClient = other.Config.ListenPeer, other.Config.ListenClient
+	return o
+}
+
+// awaitRegistered waits until all members have each other's records and addresses.
+func awaitRegistered(t *testing.T, members ...*testMember) {
+	t.Helper()
+	members[0].awaitStatus(func(*admin.StatusResponse) error {
+		for _, at := range members {
+			for _, m := range members {
+				own := m.d.ownRecord()
+				record, _ := at.d.machine.Member(own.ID)
+				s, _ := findMember(at.d.node.Members(), own.ID)
+				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.peerAddress() {
+					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.config().Name, record, s.Address, own)
+				}
+			}
+		}
+		return nil
+	})
+}
+
+// awaitWrite waits until a write is acknowledged.
+func (m *testMember) awaitWrite() {
+	m.t.Helper()
+	m.awaitStatus(func(*admin.StatusResponse) error { return m.put("k", 1) })
+}
+
+func TestRegistry_TwoMembersSwapAddresses(t *testing.T) {
+	for _, format := range []uint32{state.ClaimFormat - 1, state.Format} {
+		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
+			members := startMovable(t, format)
+			o := stopForMove(t, members[1:]...)
+			o[0].newestFormat, o[1].newestFormat = format, format
+			two, three := startMember(t, withAddressesOf(o[0], o[1])), startMember(t, withAddressesOf(o[1], o[0]))
+			awaitRegistered(t, members[0], two, three)
+			stopForMove(t, members[0])
+			two.awaitWrite()
+		})
+	}
+}
+
+// The members are upgraded at the same time, and cannot register their format before
+// one of them has given up its address.
+func TestRegistry_AllMembersRotateAddresses(t *testing.T) {
+	o := stopForMove(t, startMovable(t, state.ClaimFormat-1)...)
+	var members []*testMember
+	for i := range o {
+		members = append(members, startMember(t, withAddressesOf(o[i], o[(i+1)%len(o)])))
+	}
+	awaitRegistered(t, members...)
+	members[0].awaitStatus(func(*admin.StatusResponse) error { return want(members[0].d.machine.Format(), state.Format) })
+}
+
+// Only one member gets the new addresses, by a reload. A member of another cluster is
+// at one of them.
+func TestRegistry_AllAddressesChange(t *testing.T) {
+	o := stopForMove(t, startMovable(t, state.Format)...)
+	stranger := startMember(t, advertisedOptions(t, "stranger"))
+	join := []string{stranger.d.peerAddress()}
+	for i := range o {
+		o[i].Config.ListenPeer = testprocess.FreeAddress(t, 24_000)
+		join = append(join, o[i].Config.ListenPeer)
+	}
+	one, two, three := beginReloading(t, o[0]), startMember(t, o[1]), startMember(t, o[2])
+	if r := one.reloadWith(func(c *settings.Config) { c.Join = join }); r.err != nil {
+		t.Fatal(r.err)
+	}
+	awaitRegistered(t, one.testMember, two, three)
+	two.awaitWrite()
+	if list := stranger.list(); len(list) != 1 {
+		t.Errorf("the other cluster has the members %v", list)
+	}
+}
+
+func TestRegistry_NewMemberDisplacesOneThatIsDown(t *testing.T) {
+	members := startMovable(t, state.Format)
+	one, id := members[0], members[2].d.dir.memberID()
+	down := stopForMove(t, members[2])[0]
+	one.awaitWrite()
+	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
+	four.join(one.invite(&admin.InviteRequest{Learner: true}))
+	awaitRegistered(t, one, four)
+	if m := one.list()["three"]; !slices.Equal(m.peer, []string{unknownPeerURL(id)}) || len(m.urls) != 0 {
+		t.Errorf("the displaced member is listed as %+v", m)
+	}
+	three := startMember(t, withAddressesOf(down, advertisedOptions(t, "elsewhere")))
+	awaitRegistered(t, one, three, four)
+}
+
+// silentNetwork lets a member make no calls, so that it cannot announce itself.
+type silentNetwork struct{ raft.Network }
+
+func (silentNetwork) Call(context.Context, uint64, string, []byte) ([]byte, error) {
+	return nil, raft.ErrUnreachable
+}
+
+func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
+	members := startMovable(t, state.Format)
+	one, four := members[0], startMember(t, advertisedOptions(t, "four"))
+	id := four.join(one.invite(&admin.InviteRequest{Learner: true}))
+	urls := members[2].d.peerURLs()
+	o := stopForMove(t, four, members[2])
+	one.awaitWrite()
+	if _, err := one.client.MemberUpdate(testContext(t), id, urls); !errors.Is(err, rpctypes.ErrPeerURLExist) {
+		t.Errorf("before it runs there: %v", err)
+	}
+	o[0].faults.raft = func(c *raft.Config) { c.Network = silentNetwork{c.Network} }
+	four = startMember(t, withAddressesOf(o[0], o[1]))
+	if _, err := one.client.MemberUpdate(testContext(t), id, urls); err != nil {
+		t.Fatal(err)
+	}
+	four.awaitStatus(func(*admin.StatusResponse) error {
+		if record, _ := four.d.machine.Member(id); !slices.Equal(record.PeerURLs, urls) {
+			return fmt.Errorf("it has the record %+v", record)
+		}
+		return nil
+	})
+}
+
+// A copy of the member has run for a moment, and has registered its own addresses.
+func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
+	m := startMember(t, advertisedOptions(t, "one"))
+	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.d.machine.Format(), state.Format) })
+	record := m.d.ownRecord()
+	record.PeerURLs, record.ClientURLs = []string{"https://127.0.0.1:1"}, []string{"https://127.0.0.1:2"}
+	if _, err := committed(m.d.node.Propose(testContext(t), state.MemberSetCommand(rootIdentity, record))); err != nil {
+		t.Fatal(err)
+	}
+	awaitRegistered(t, m)
+}
