@@ -133,6 +133,25 @@ func TestAddresses_CopyDoesNotReplaceARunningMember(t *testing.T) {
 	}
 }
 
+func TestAddresses_OfTheLeaderLastWhileItRespondsThere(t *testing.T) {
+	c := steadyVoters(t)
+	c.testNetwork.mu.Lock()
+	c.endpoints["second"] = c.endpoints[address(1)]
+	c.testNetwork.mu.Unlock()
+	c.agree(t)
+	m := c.members[2]
+	for announced, want := range map[string]string{"second": "second", "nobody": address(1)} {
+		m.addresses.mu.Lock()
+		m.addresses.byMember = map[hraft.ServerID]announcedAddress{serverID(1): {address: announced, replaces: address(1)}} // heard long ago
+		m.addresses.mu.Unlock()
+		m.renewLeaderAddress()
+		m.addresses.prune(m.servers(), time.Hour)
+		if got := m.Members()[0].Address; got != want {
+			t.Errorf("announced %s: the leader is at %s, want %s", announced, got, want)
+		}
+	}
+}
+
 func TestAnnouncedAddresses_ApplyUntilSupersededOrExpired(t *testing.T) {
 	at := func(address hraft.ServerAddress) []hraft.Server { return []hraft.Server{{ID: "1", Address: address}} }
 	for _, c := range []struct {

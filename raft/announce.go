@@ -33,6 +33,7 @@ func (n *Node) announceUntilKnown() {
 	tick := time.NewTicker(n.config.ElectionTimeout)
 	defer tick.Stop()
 	for {
+		n.renewLeaderAddress()
 		n.addresses.prune(n.servers(), announcementLifetime*n.config.ElectionTimeout)
 		if !n.addressKnown() {
 			n.announce()
@@ -42,6 +43,25 @@ func (n *Node) announceUntilKnown() {
 		case <-n.stopping:
 			return
 		}
+	}
+}
+
+// renewLeaderAddress keeps the announced address of the leader from expiring while it
+// responds there. A leader of an older version does not repeat its announcement, even
+// if the configuration cannot take its address.
+func (n *Node) renewLeaderAddress() {
+	s, known := n.server(n.leader())
+	if !known {
+		return
+	}
+	address := n.addresses.resolve(s.ID, s.Address)
+	if address == lastAddress(s.Address) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
+	defer cancel()
+	if _, err := n.callAt(ctx, memberOf(s.ID), address, callTerm, nil); err == nil {
+		n.addresses.note(s, address)
 	}
 }
 
