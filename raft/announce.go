@@ -5,10 +5,8 @@ package raft
 import (
 	"context"
 	"fmt"
-	"slices"
+	"sync"
 	"time"
-
-	hraft "github.com/hashicorp/raft"
 )
 
 // announceReply is the reply to a member that announces its address.
@@ -17,7 +15,7 @@ type announceReply uint64
 const (
 	addressNoted   announceReply = iota + 1 // by a member that does not lead
 	addressSet                              // by the leader, in the configuration
-	notMember                               // the committed configuration lacks the caller
+	notMember                               // from older versions, which ended the caller; it is ignored
 	maybeNotMember                          // the configuration here lacks the caller, and may be old
 )
 
@@ -26,9 +24,10 @@ const announceTimeout = 4
 
 // announceUntilKnown sends this member's address to the others while the
 // configuration has another one, or while there is no leader: a member that
-// moved must be reachable before it can vote or be elected. A member that was
-// removed while it was away learns it from the reply, because nobody else sends
-// it anything.
+// moved must be reachable before it can vote or be elected.
+//
+// No reply proves a removal: a leader whose configuration lacks the caller may run
+// on an old copy of its directory.
 func (n *Node) announceUntilKnown() {
 	tick := time.NewTicker(n.config.ElectionTimeout)
 	defer tick.Stop()
@@ -92,60 +91,34 @@ func (n *Node) announce() {
 		}
 		n.config.Logger.Warn("raft: own address not set", "err", err)
 	}
-	if n.announceToOthers(ctx) {
-		n.notifyRemoved()
-	}
+	n.announceToOthers(ctx)
 }
 
-// announceToOthers calls all other members at once. It returns true if the
-// leader has replied that this one was removed.
-func (n *Node) announceToOthers(ctx context.Context) bool {
-	others := slices.DeleteFunc(n.servers(), func(s hraft.Server) bool { return s.ID == n.id })
-	removed := make(chan bool, len(others))
-	for _, s := range others {
-		n.calls.Go(func() {
-			v, err := n.callNumber(ctx, memberOf(s.ID), callAnnounce, []byte(n.address()))
-			removed <- err == nil && announceReply(v) == notMember
-		})
-	}
-	for range others {
-		if <-removed {
-			return true
+// announceToOthers calls all other members at once.
+func (n *Node) announceToOthers(ctx context.Context) {
+	var calls sync.WaitGroup
+	for _, s := range n.servers() {
+		if s.ID != n.id {
+			calls.Go(func() { _, _ = n.callNumber(ctx, memberOf(s.ID), callAnnounce, []byte(n.address())) }) // it is repeated
 		}
 	}
-	return false
+	calls.Wait()
 }
 
 // handleAnnouncement notes a member's address, and changes the configuration if
 // this member leads.
 func (n *Node) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
-	_, known := n.server(from)
-	if known && !n.learnAddress(ctx, from, address) {
+	if _, known := n.server(from); !known {
+		return encodeNumber(uint64(maybeNotMember)), nil
+	}
+	if !n.learnAddress(ctx, from, address) {
 		return nil, fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
 	}
-	l, _ := n.leadership.current()
-	switch {
-	case known && !l.isReady():
+	if l, _ := n.leadership.current(); !l.isReady() {
 		return encodeNumber(uint64(addressNoted)), nil
-	case known:
-		_, err := n.changeHere(ctx, setAddress, from, address)
-		return encodeNumber(uint64(addressSet)), err
-	case !l.isReady():
-		return encodeNumber(uint64(maybeNotMember)), nil
 	}
-	if _, err := n.readIndex(ctx, l); err != nil {
-		return nil, err
-	}
-	// The newest configuration lacks the caller. With no change in progress
-	// that configuration is committed.
-	if err := n.beginChange(ctx); err != nil {
-		return nil, err
-	}
-	defer n.endChange()
-	if _, known := n.server(from); known {
-		return encodeNumber(uint64(maybeNotMember)), nil
-	}
-	return encodeNumber(uint64(notMember)), nil
+	_, err := n.changeHere(ctx, setAddress, from, address)
+	return encodeNumber(uint64(addressSet)), err
 }
 
 // learnAddress notes the address that a member of the configuration advertises. It

@@ -59,7 +59,8 @@ func TestAnnounce_BySoleVoter(t *testing.T) {
 	})
 }
 
-func TestAnnounce_TellsARemovedMember(t *testing.T) {
+// The leader cannot tell a removed member from one that its directory is too old to know.
+func TestAnnounce_ReportsNoRemoval(t *testing.T) {
 	c := threeVoters(t)
 	leader := c.leader()
 	away := c.others(leader.config.Member)[0].config.Member
@@ -69,10 +70,12 @@ func TestAnnounce_TellsARemovedMember(t *testing.T) {
 	}
 	c.kill(leader.config.Member) // otherwise it still sends entries to the removed member
 	c.start(leader.config.Member)
-	c.leader()
-	removed := make(chan struct{})
-	m := c.start(away, func(o *Config) { o.Removed = func() { close(removed) } })
-	<-removed
+	leader = c.leader()
+	m := c.start(away, func(o *Config) { o.Removed = func() { t.Error("it believes a removal that it has not applied") } })
+	reply, err := m.callNumber(timeout(t), leader.config.Member, callAnnounce, []byte(m.address()))
+	if err != nil || announceReply(reply) != maybeNotMember {
+		t.Errorf("the reply is %d, %v", reply, err)
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testElectionTimeout)
 	defer cancel()
 	if _, err := m.Propose(ctx, []byte("x")); err == nil {

@@ -71,8 +71,8 @@ type Config struct {
 	// configuration does not contain, or not yet. It may be called
 	// concurrently.
 	HandleRequest func(ctx context.Context, from uint64, request []byte) ([]byte, error)
-	// Removed is called once, on a goroutine of its own, when this member is no
-	// longer part of the cluster. Shutdown waits until it returns.
+	// Removed is called once, on a goroutine of its own, when this member applies
+	// its own removal. One that is away then is not told. Shutdown waits until it returns.
 	Removed func()
 	// MayVote is closed once this member may vote and be elected; nil: at once.
 	// Until then it only receives entries.

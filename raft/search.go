@@ -87,8 +87,7 @@ func (n *Node) searchAddress(ctx context.Context, address string) []string {
 	case err == nil:
 		n.learnAddress(ctx, found.member, found.address)
 	}
-	// An older version does not say who it is, but announces itself in turn. The reply
-	// does not matter: only members of the configuration can report a removal.
+	// An older version does not say who it is, but announces itself in turn.
 	_, _ = n.callAt(ctx, 0, address, callAnnounce, []byte(n.address()))
 	return found.others
 }
