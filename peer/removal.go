@@ -4,6 +4,7 @@ package peer
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"time"
 
@@ -72,11 +73,49 @@ func (t *Transport) removedAccordingTo(by peerAddress) bool {
 		return false // it is away, or of an older version
 	}
 	defer func() { _ = c.Close() }() // nothing was sent
-	if c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol != pki.RemovalProtocol {
-		return false
-	}
+	return c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol == pki.RemovalProtocol && confirmed(c)
+}
+
+// confirmed reads the answer of confirmRemoval.
+func confirmed(c net.Conn) bool {
 	_ = c.SetDeadline(time.Now().Add(dialTimeout)) // the read fails if this does
 	answer := make([]byte, 1)
 	n, _ := c.Read(answer) // an error is a refusal: this member was not removed
 	return n == 1 && answer[0] == removalConfirmed
+}
+
+// RecoveredInto asks a member that now shows another cluster's certificate whether it
+// was recovered without this one. It returns the new cluster, or zero. The exchange is
+// that of a removal; config is from [pki.Authority.RecoveryDialTLS].
+//
+// Only the old cluster asks, and only at the addresses where it looks for its members.
+// So a copy that is recovered elsewhere, to read its data, stops nobody.
+func (t *Transport) RecoveredInto(ctx context.Context, address string, config *tls.Config) uint64 {
+	select {
+	case <-t.started:
+	default:
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	raw, err := t.dialTCP(ctx, address)
+	if err != nil {
+		return 0
+	}
+	defer func() { _ = raw.Close() }() // nothing was sent
+	c := tls.Client(raw, config)
+	if c.HandshakeContext(ctx) != nil || c.ConnectionState().NegotiatedProtocol != pki.RecoveryProtocol || !confirmed(c) {
+		return 0
+	}
+	cluster, _ := pki.ClaimedMember(c.ConnectionState())
+	return cluster
+}
+
+// confirmRecovery answers a member of the cluster from which this one was recovered.
+func (t *Transport) confirmRecovery(c *conn) {
+	if t.onSuperseded != nil {
+		cluster, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState())
+		t.onSuperseded(cluster, member, c.raw.RemoteAddr().String())
+	}
+	confirmRemoval(c.Conn)
 }

@@ -67,6 +67,9 @@ type Services struct {
 	// OnRemoved is called when another member says that the cluster has removed
 	// this one. It may be nil.
 	OnRemoved func()
+	// OnSuperseded is called when a member of the cluster from which this one was
+	// recovered has learned of that. It may be nil.
+	OnSuperseded func(cluster, member uint64, remote string)
 }
 
 // Transport connects this member with the others, in both directions. It
@@ -84,7 +87,8 @@ type Transport struct {
 	joinServer   *grpc.Server
 	onRefused    func(reason, remote string, err error) // may be nil
 	onRemoved    func()
-	refusedBy    chan peerAddress // a member that refused our certificate; buffers one
+	onSuperseded func(cluster, member uint64, remote string) // may be nil
+	refusedBy    chan peerAddress                            // a member that refused our certificate; buffers one
 
 	raftStreams    chan net.Conn     // incoming raft streams
 	memberListener *handoff.Listener // incoming gRPC connections of members and of joining machines
@@ -128,7 +132,7 @@ func (t *Transport) Start(credentials Credentials, s Services, listeners ...net.
 	}
 	t.credentials, t.listeners = credentials, listeners
 	t.memberServer, t.joinServer = newMemberServer(s), newJoinServer(s)
-	t.onRefused = s.OnRefusedConnection
+	t.onRefused, t.onSuperseded = s.OnRefusedConnection, s.OnSuperseded
 	if t.dialTCP = s.Dial; t.dialTCP == nil {
 		t.dialTCP = dialTCP
 	}
@@ -206,6 +210,8 @@ func (t *Transport) handOff(raw net.Conn) {
 	switch {
 	case c.protocol == pki.RemovalProtocol:
 		confirmRemoval(c.Conn)
+	case c.protocol == pki.RecoveryProtocol:
+		t.confirmRecovery(c)
 	case c.protocol == raftProtocol:
 		select {
 		case t.raftStreams <- c:
@@ -235,7 +241,7 @@ func (t *Transport) handshake(ctx context.Context, raw net.Conn) (*conn, error) 
 	}
 	l.Conn, l.protocol = c, c.ConnectionState().NegotiatedProtocol
 	switch l.protocol {
-	case pki.RemovalProtocol:
+	case pki.RemovalProtocol, pki.RecoveryProtocol:
 		return l, nil // not registered: it ends at once
 	case pki.JoinProtocol:
 		if t.conns.count(func(l *conn) bool { return l.member == 0 }) >= maxJoins {

@@ -4,6 +4,7 @@ package pki
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"slices"
 )
 
@@ -15,6 +16,10 @@ const JoinProtocol = "cleat-join/1"
 // refused learns that the cluster has removed it. The handshake succeeds only then.
 const RemovalProtocol = "cleat-removal/1"
 
+// RecoveryProtocol is the ALPN protocol by which a member learns that another one was
+// recovered as a new cluster without it. The handshake succeeds only then.
+const RecoveryProtocol = "cleat-recovery/1"
+
 // ClientListenerTLS returns the TLS configuration of the client listener. It
 // requires a certificate with the profile client or peer, and uses this member's
 // current certificate at each handshake. [RefusalReason] returns why a handshake was
@@ -23,17 +28,21 @@ func (a *Authority) ClientListenerTLS() *tls.Config { return a.listenerTLS(a.ver
 
 // PeerListenerTLS is like ClientListenerTLS for members of this cluster only. A
 // connection that requests JoinProtocol needs no certificate, and one that requests
-// RemovalProtocol that of a removed member. Both get only that protocol even if the
-// caller sets NextProtos.
+// RemovalProtocol or RecoveryProtocol that of a removed member. They get only that
+// protocol even if the caller sets NextProtos.
 func (a *Authority) PeerListenerTLS() *tls.Config {
 	config, join, removal := a.listenerTLS(a.verifyPeer), a.joinListenerTLS(), a.listenerTLS(a.verifyRemoved)
 	removal.NextProtos = []string{RemovalProtocol}
+	recovery := a.listenerTLS(a.verifySuperseded)
+	recovery.NextProtos = []string{RecoveryProtocol}
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		switch {
 		case slices.Contains(hello.SupportedProtos, JoinProtocol):
 			return join, nil
 		case slices.Contains(hello.SupportedProtos, RemovalProtocol):
 			return removal, nil
+		case slices.Contains(hello.SupportedProtos, RecoveryProtocol):
+			return recovery, nil
 		}
 		return nil, nil // the configuration itself
 	}
@@ -119,4 +128,22 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 			return nil
 		},
 	}
+}
+
+// RecoveryDialTLS returns the TLS configuration for RecoveryProtocol. It accepts only
+// that member, with a certificate of this CA for another cluster.
+func (a *Authority) RecoveryDialTLS(member uint64) *tls.Config {
+	config := a.PeerDialTLS(member)
+	config.NextProtos = []string{RecoveryProtocol}
+	config.VerifyConnection = func(c tls.ConnectionState) error {
+		leaf, cluster, id, err := a.signedMember(c)
+		if err != nil {
+			return err
+		}
+		if cluster == a.config.ClusterID || id != member {
+			return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexID(member)+" in another cluster")
+		}
+		return a.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+	}
+	return config
 }

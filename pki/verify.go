@@ -91,21 +91,47 @@ func (a *Authority) verifyPeer(c tls.ConnectionState) error {
 // have expired or been revoked. Everybody else is refused as by verifyPeer, so that
 // only the holder of a member's key learns of its removal.
 func (a *Authority) verifyRemoved(c tls.ConnectionState) error {
-	leaf, err := peerCertificate(c)
-	if err != nil {
-		return err
-	}
-	if err := a.verifySignature(leaf); err != nil {
-		return err
-	}
-	cluster, member, err := parseMember(leaf)
-	if err != nil {
-		return err
-	}
-	if cluster != a.config.ClusterID || a.config.Removed == nil || !a.config.Removed(member) {
+	leaf, cluster, member, err := a.signedMember(c)
+	if err == nil && (cluster != a.config.ClusterID || !a.removed(member)) {
 		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a removed member of this cluster")
 	}
-	return nil
+	return err
+}
+
+// verifySuperseded is verifyRemoved for members of the cluster from which this one was
+// recovered. Member IDs are random, so no other cluster has them.
+func (a *Authority) verifySuperseded(c tls.ConnectionState) error {
+	leaf, cluster, member, err := a.signedMember(c)
+	if err == nil && (cluster == a.config.ClusterID || !a.removed(member)) {
+		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a member that a recovery has removed")
+	}
+	return err
+}
+
+func (a *Authority) removed(member uint64) bool {
+	return a.config.Removed != nil && a.config.Removed(member)
+}
+
+// signedMember returns the member of the other side, if this CA has signed its
+// certificate.
+func (a *Authority) signedMember(c tls.ConnectionState) (leaf *x509.Certificate, cluster, member uint64, err error) {
+	if leaf, err = peerCertificate(c); err != nil {
+		return nil, 0, 0, err
+	}
+	if err := a.verifySignature(leaf); err != nil {
+		return nil, 0, 0, err
+	}
+	cluster, member, err = parseMember(leaf)
+	return leaf, cluster, member, err
+}
+
+// ClaimedMember returns the cluster and the member that the other side's certificate
+// names, or zeros. It verifies nothing.
+func ClaimedMember(c tls.ConnectionState) (cluster, member uint64) {
+	if leaf, err := peerCertificate(c); err == nil {
+		cluster, member, _ = parseMember(leaf) // zeros
+	}
+	return cluster, member
 }
 
 func peerCertificate(c tls.ConnectionState) (*x509.Certificate, error) {
@@ -248,7 +274,7 @@ func (a *Authority) checkMember(leaf *x509.Certificate) error {
 	if cluster != a.config.ClusterID {
 		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a member of this cluster")
 	}
-	if a.config.Removed != nil && a.config.Removed(member) {
+	if a.removed(member) {
 		return refuseCertificate(leaf, ReasonRevoked, "is that of a member that was removed from the cluster")
 	}
 	return nil

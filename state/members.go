@@ -285,6 +285,7 @@ func (a *applier) recoverCluster(body []byte) (Reply, error) {
 	}
 	return a.updateCluster(func() {
 		a.batch.Set(tableMeta, metaCluster, body[:8])
+		a.batch.Delete(tableRemoved, memberKey(self)) // a removed member may have the last copy
 		for id, m := range c.members {
 			if id == self {
 				m.Learner, m.Leaving = false, false
