@@ -868,7 +868,7 @@ type JoinRequest struct {
 	// advertise is the host at which others reach this member. If empty, it is
 	// the local address of the connection to that member.
 	Advertise string `protobuf:"bytes,3,opt,name=advertise,proto3" json:"advertise,omitempty"`
-	// discard permits to delete this member's data.
+	// discard permits to give up this member's data, which is moved aside.
 	Discard       bool `protobuf:"varint,4,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1002,7 +1002,7 @@ type LogInAgentRequest struct {
 	Who string `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
 	// namespace is the prefix of all keys that they reach; they do not see it.
 	Namespace string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// discard permits to delete this member's data.
+	// discard permits to give up this member's data, which is moved aside.
 	Discard       bool `protobuf:"varint,5,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2233,7 +2233,10 @@ type DiscoverRequest struct {
 	Format uint32 `protobuf:"varint,3,opt,name=format,proto3" json:"format,omitempty"`
 	// founder is the address of the member that founds the cluster according to
 	// the machine's settings.
-	Founder       string `protobuf:"bytes,4,opt,name=founder,proto3" json:"founder,omitempty"`
+	Founder string `protobuf:"bytes,4,opt,name=founder,proto3" json:"founder,omitempty"`
+	// namesake is set if the machine was refused before, because a running member
+	// had its name. It then never replaces that member.
+	Namesake      bool `protobuf:"varint,5,opt,name=namesake,proto3" json:"namesake,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2294,6 +2297,13 @@ func (x *DiscoverRequest) GetFounder() string {
 		return x.Founder
 	}
 	return ""
+}
+
+func (x *DiscoverRequest) GetNamesake() bool {
+	if x != nil {
+		return x.Namesake
+	}
+	return false
 }
 
 type DiscoverResponse struct {
@@ -2879,8 +2889,15 @@ type StatusResponse struct {
 	Refused []*RefusedIncarnation `protobuf:"bytes,16,rep,name=refused,proto3" json:"refused,omitempty"`
 	// backup_failure is why this member could not make its last backup; empty: it could,
 	// or makes none.
-	BackupFailure string      `protobuf:"bytes,17,opt,name=backup_failure,json=backupFailure,proto3" json:"backup_failure,omitempty"`
-	ClusterKey    *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
+	BackupFailure string `protobuf:"bytes,17,opt,name=backup_failure,json=backupFailure,proto3" json:"backup_failure,omitempty"`
+	// kept is the data of former members of this machine.
+	Kept []*KeptData `protobuf:"bytes,18,rep,name=kept,proto3" json:"kept,omitempty"`
+	// other_clusters are members of other clusters that clients may take for this one.
+	OtherClusters []*OtherCluster `protobuf:"bytes,19,rep,name=other_clusters,json=otherClusters,proto3" json:"other_clusters,omitempty"`
+	// superseded says why this member takes no part in its cluster any more, and
+	// what to do: another member was recovered as a new cluster. Empty: it does.
+	Superseded string      `protobuf:"bytes,20,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	ClusterKey *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
 	// rotation is the current step of a CA rotation; empty if none is in
 	// progress.
 	Rotation string `protobuf:"bytes,31,opt,name=rotation,proto3" json:"rotation,omitempty"`
@@ -3040,6 +3057,27 @@ func (x *StatusResponse) GetBackupFailure() string {
 	return ""
 }
 
+func (x *StatusResponse) GetKept() []*KeptData {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetOtherClusters() []*OtherCluster {
+	if x != nil {
+		return x.OtherClusters
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetSuperseded() string {
+	if x != nil {
+		return x.Superseded
+	}
+	return ""
+}
+
 func (x *StatusResponse) GetClusterKey() *ClusterKey {
 	if x != nil {
 		return x.ClusterKey
@@ -3061,6 +3099,230 @@ func (x *StatusResponse) GetAgent() *Agent {
 	return nil
 }
 
+// KeptData is the data directory of a former member, which was moved aside.
+type KeptData struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Bytes int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// temporary is set if the cluster has the data too, so that it is deleted once
+	// this member has caught up.
+	Temporary     bool `protobuf:"varint,4,opt,name=temporary,proto3" json:"temporary,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptData) Reset() {
+	*x = KeptData{}
+	mi := &file_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptData) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptData) ProtoMessage() {}
+
+func (x *KeptData) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptData.ProtoReflect.Descriptor instead.
+func (*KeptData) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *KeptData) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KeptData) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *KeptData) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *KeptData) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+type DeleteKeptRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is that of a KeptData.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteKeptRequest) Reset() {
+	*x = DeleteKeptRequest{}
+	mi := &file_admin_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteKeptRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteKeptRequest) ProtoMessage() {}
+
+func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteKeptRequest.ProtoReflect.Descriptor instead.
+func (*DeleteKeptRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *DeleteKeptRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DeleteKeptResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteKeptResponse) Reset() {
+	*x = DeleteKeptResponse{}
+	mi := &file_admin_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteKeptResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteKeptResponse) ProtoMessage() {}
+
+func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteKeptResponse.ProtoReflect.Descriptor instead.
+func (*DeleteKeptResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{49}
+}
+
+// OtherCluster is a member of another cluster.
+type OtherCluster struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Address   string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	ClusterId uint64                 `protobuf:"fixed64,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	MemberId  uint64                 `protobuf:"fixed64,3,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
+	// relation is "join" if that setting has the address, "member" if a member of
+	// this cluster has it, "former" if the member was in this cluster before a
+	// recovery, and "superseded" if it has learned of the recovery and stopped.
+	Relation      string `protobuf:"bytes,4,opt,name=relation,proto3" json:"relation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OtherCluster) Reset() {
+	*x = OtherCluster{}
+	mi := &file_admin_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OtherCluster) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OtherCluster) ProtoMessage() {}
+
+func (x *OtherCluster) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OtherCluster.ProtoReflect.Descriptor instead.
+func (*OtherCluster) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *OtherCluster) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *OtherCluster) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *OtherCluster) GetMemberId() uint64 {
+	if x != nil {
+		return x.MemberId
+	}
+	return 0
+}
+
+func (x *OtherCluster) GetRelation() string {
+	if x != nil {
+		return x.Relation
+	}
+	return ""
+}
+
 // Agent describes an agent's connections to its cluster.
 type Agent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3073,7 +3335,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3347,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3360,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Agent) GetAccess() []*AgentAccess {
@@ -3126,7 +3388,7 @@ type AgentAccess struct {
 
 func (x *AgentAccess) Reset() {
 	*x = AgentAccess{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3400,7 @@ func (x *AgentAccess) String() string {
 func (*AgentAccess) ProtoMessage() {}
 
 func (x *AgentAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3413,7 @@ func (x *AgentAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAccess.ProtoReflect.Descriptor instead.
 func (*AgentAccess) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AgentAccess) GetWho() string {
@@ -3196,7 +3458,7 @@ type AgentUser struct {
 
 func (x *AgentUser) Reset() {
 	*x = AgentUser{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3470,7 @@ func (x *AgentUser) String() string {
 func (*AgentUser) ProtoMessage() {}
 
 func (x *AgentUser) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3483,7 @@ func (x *AgentUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentUser.ProtoReflect.Descriptor instead.
 func (*AgentUser) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AgentUser) GetName() string {
@@ -3297,7 +3559,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3309,7 +3571,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3322,7 +3584,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Process) GetPid() int64 {
@@ -3362,7 +3624,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3374,7 +3636,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3387,7 +3649,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MemberStatus) GetId() uint64 {
@@ -3463,7 +3725,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3737,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3750,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Alarm) GetType() string {
@@ -3519,7 +3781,7 @@ type Doors struct {
 
 func (x *Doors) Reset() {
 	*x = Doors{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3531,7 +3793,7 @@ func (x *Doors) String() string {
 func (*Doors) ProtoMessage() {}
 
 func (x *Doors) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3544,7 +3806,7 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doors.ProtoReflect.Descriptor instead.
 func (*Doors) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Doors) GetClient() string {
@@ -3595,7 +3857,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3869,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3882,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Certificate) GetKind() string {
@@ -3672,7 +3934,7 @@ type Raft struct {
 
 func (x *Raft) Reset() {
 	*x = Raft{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3684,7 +3946,7 @@ func (x *Raft) String() string {
 func (*Raft) ProtoMessage() {}
 
 func (x *Raft) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,7 +3959,7 @@ func (x *Raft) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Raft.ProtoReflect.Descriptor instead.
 func (*Raft) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Raft) GetLeader() uint64 {
@@ -3770,7 +4032,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +4044,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +4057,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Database) GetSize() int64 {
@@ -3853,7 +4115,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +4127,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +4140,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Space) GetOk() bool {
@@ -3918,7 +4180,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3930,7 +4192,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3943,7 +4205,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -3997,7 +4259,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4271,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4284,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -4048,7 +4310,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4322,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4335,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -4142,7 +4404,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4154,7 +4416,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4167,7 +4429,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -4197,7 +4459,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4471,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4484,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -4250,7 +4512,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4262,7 +4524,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4275,7 +4537,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -4295,7 +4557,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4307,7 +4569,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4320,7 +4582,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -4339,7 +4601,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4351,7 +4613,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4364,7 +4626,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -4385,7 +4647,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4659,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4672,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -4436,7 +4698,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4448,7 +4710,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4461,7 +4723,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -4497,7 +4759,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4509,7 +4771,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4522,7 +4784,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -4664,7 +4926,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4938,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4951,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -4766,7 +5028,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +5040,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +5053,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -4809,7 +5071,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4821,7 +5083,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4834,7 +5096,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 type UnlockCARequest struct {
@@ -4848,7 +5110,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +5122,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5135,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -4892,7 +5154,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4904,7 +5166,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4917,7 +5179,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -4938,7 +5200,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4950,7 +5212,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4963,7 +5225,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -4985,7 +5247,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4997,7 +5259,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5010,7 +5272,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -5042,7 +5304,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5316,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5329,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 type ExportClusterKeyResponse struct {
@@ -5082,7 +5344,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5094,7 +5356,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5107,7 +5369,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -5133,7 +5395,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5407,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5420,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -5176,7 +5438,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5188,7 +5450,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5201,7 +5463,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 type RemovePlainKeyRequest struct {
@@ -5212,7 +5474,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5224,7 +5486,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5237,7 +5499,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type RemovePlainKeyResponse struct {
@@ -5248,7 +5510,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5522,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5535,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 type ClusterKeyRequest struct {
@@ -5287,7 +5549,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5299,7 +5561,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5312,7 +5574,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -5338,7 +5600,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5612,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5625,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -5400,7 +5662,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5674,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5687,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -5502,7 +5764,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5514,7 +5776,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5527,7 +5789,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -5556,7 +5818,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5568,7 +5830,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5581,7 +5843,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -5614,7 +5876,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5626,7 +5888,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5639,7 +5901,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -5690,7 +5952,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5702,7 +5964,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5715,7 +5977,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -5749,7 +6011,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5761,7 +6023,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5774,7 +6036,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -5825,7 +6087,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5837,7 +6099,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5850,7 +6112,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -5893,7 +6155,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +6167,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +6180,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Change) GetKey() []byte {
@@ -5989,7 +6251,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +6263,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6014,7 +6276,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -6046,7 +6308,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +6320,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +6333,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -6257,12 +6519,13 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fImportCARequest\x12)\n" +
 	"\x10certificates_pem\x18\x01 \x01(\fR\x0fcertificatesPem\x12\x17\n" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x14\n" +
-	"\x05until\x18\x03 \x01(\tR\x05until\"m\n" +
+	"\x05until\x18\x03 \x01(\tR\x05until\"\x89\x01\n" +
 	"\x0fDiscoverRequest\x12\x14\n" +
 	"\x05proof\x18\x01 \x01(\fR\x05proof\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x03 \x01(\rR\x06format\x12\x18\n" +
-	"\afounder\x18\x04 \x01(\tR\afounder\">\n" +
+	"\afounder\x18\x04 \x01(\tR\afounder\x12\x1a\n" +
+	"\bnamesake\x18\x05 \x01(\bR\bnamesake\">\n" +
 	"\x10DiscoverResponse\x12\x14\n" +
 	"\x05proof\x18\x01 \x01(\fR\x05proof\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\"\xa8\x01\n" +
@@ -6302,7 +6565,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xfa\x06\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x8d\b\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -6322,11 +6585,30 @@ const file_admin_proto_rawDesc = "" +
 	"\ametrics\x18\x0e \x03(\fR\ametrics\x121\n" +
 	"\aprocess\x18\x0f \x01(\v2\x17.cleat.admin.v1.ProcessR\aprocess\x12<\n" +
 	"\arefused\x18\x10 \x03(\v2\".cleat.admin.v1.RefusedIncarnationR\arefused\x12%\n" +
-	"\x0ebackup_failure\x18\x11 \x01(\tR\rbackupFailure\x12;\n" +
+	"\x0ebackup_failure\x18\x11 \x01(\tR\rbackupFailure\x12,\n" +
+	"\x04kept\x18\x12 \x03(\v2\x18.cleat.admin.v1.KeptDataR\x04kept\x12C\n" +
+	"\x0eother_clusters\x18\x13 \x03(\v2\x1c.cleat.admin.v1.OtherClusterR\rotherClusters\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x14 \x01(\tR\n" +
+	"superseded\x12;\n" +
 	"\vcluster_key\x18\x1e \x01(\v2\x1a.cleat.admin.v1.ClusterKeyR\n" +
 	"clusterKey\x12\x1a\n" +
 	"\brotation\x18\x1f \x01(\tR\brotation\x12+\n" +
-	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"m\n" +
+	"\x05agent\x18( \x01(\v2\x15.cleat.admin.v1.AgentR\x05agent\"f\n" +
+	"\bKeptData\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1c\n" +
+	"\ttemporary\x18\x04 \x01(\bR\ttemporary\"'\n" +
+	"\x11DeleteKeptRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
+	"\x12DeleteKeptResponse\"\x80\x01\n" +
+	"\fOtherCluster\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\x06R\tclusterId\x12\x1b\n" +
+	"\tmember_id\x18\x03 \x01(\x06R\bmemberId\x12\x1a\n" +
+	"\brelation\x18\x04 \x01(\tR\brelation\"m\n" +
 	"\x05Agent\x123\n" +
 	"\x06access\x18\x01 \x03(\v2\x1b.cleat.admin.v1.AgentAccessR\x06access\x12/\n" +
 	"\x05users\x18\x02 \x03(\v2\x19.cleat.admin.v1.AgentUserR\x05users\"Q\n" +
@@ -6544,7 +6826,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x02at\x18\x01 \x01(\v2\x16.cleat.admin.v1.MomentR\x02at\x12.\n" +
 	"\x06oldest\x18\x02 \x01(\v2\x16.cleat.admin.v1.MomentR\x06oldest\x12.\n" +
 	"\x06newest\x18\x03 \x01(\v2\x16.cleat.admin.v1.MomentR\x06newest\x12,\n" +
-	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\xb6\x12\n" +
+	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\x8b\x13\n" +
 	"\x05Admin\x12e\n" +
 	"\x10IssueCertificate\x12'.cleat.admin.v1.IssueCertificateRequest\x1a(.cleat.admin.v1.IssueCertificateResponse\x12G\n" +
 	"\x06Status\x12\x1d.cleat.admin.v1.StatusRequest\x1a\x1e.cleat.admin.v1.StatusResponse\x12G\n" +
@@ -6555,7 +6837,9 @@ const file_admin_proto_rawDesc = "" +
 	"ListTokens\x12!.cleat.admin.v1.ListTokensRequest\x1a\".cleat.admin.v1.ListTokensResponse\x12V\n" +
 	"\vRevokeToken\x12\".cleat.admin.v1.RevokeTokenRequest\x1a#.cleat.admin.v1.RevokeTokenResponse\x12A\n" +
 	"\x04Join\x12\x1b.cleat.admin.v1.JoinRequest\x1a\x1c.cleat.admin.v1.JoinResponse\x12J\n" +
-	"\aRecover\x12\x1e.cleat.admin.v1.RecoverRequest\x1a\x1f.cleat.admin.v1.RecoverResponse\x12G\n" +
+	"\aRecover\x12\x1e.cleat.admin.v1.RecoverRequest\x1a\x1f.cleat.admin.v1.RecoverResponse\x12S\n" +
+	"\n" +
+	"DeleteKept\x12!.cleat.admin.v1.DeleteKeptRequest\x1a\".cleat.admin.v1.DeleteKeptResponse\x12G\n" +
 	"\x06Reload\x12\x1d.cleat.admin.v1.ReloadRequest\x1a\x1e.cleat.admin.v1.ReloadResponse\x12M\n" +
 	"\bCAStatus\x12\x1f.cleat.admin.v1.CAStatusRequest\x1a .cleat.admin.v1.CAStatusResponse\x12M\n" +
 	"\bRotateCA\x12\x1f.cleat.admin.v1.RotateCARequest\x1a .cleat.admin.v1.CAStatusResponse\x12P\n" +
@@ -6601,7 +6885,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -6650,204 +6934,212 @@ var file_admin_proto_goTypes = []any{
 	(*Member)(nil),                    // 44: cleat.admin.v1.Member
 	(*StatusRequest)(nil),             // 45: cleat.admin.v1.StatusRequest
 	(*StatusResponse)(nil),            // 46: cleat.admin.v1.StatusResponse
-	(*Agent)(nil),                     // 47: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),               // 48: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                 // 49: cleat.admin.v1.AgentUser
-	(*Process)(nil),                   // 50: cleat.admin.v1.Process
-	(*MemberStatus)(nil),              // 51: cleat.admin.v1.MemberStatus
-	(*Alarm)(nil),                     // 52: cleat.admin.v1.Alarm
-	(*Doors)(nil),                     // 53: cleat.admin.v1.Doors
-	(*Certificate)(nil),               // 54: cleat.admin.v1.Certificate
-	(*Raft)(nil),                      // 55: cleat.admin.v1.Raft
-	(*Database)(nil),                  // 56: cleat.admin.v1.Database
-	(*Space)(nil),                     // 57: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 58: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 59: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 60: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 61: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 62: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 63: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 64: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 65: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 66: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 67: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 68: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 69: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 70: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 71: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 72: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 73: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 74: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 75: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 76: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 77: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 78: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 79: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 80: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 81: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 82: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 83: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 84: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 85: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 86: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 87: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 88: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 89: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 90: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 91: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 92: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 93: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 94: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 95: google.protobuf.Duration
+	(*KeptData)(nil),                  // 47: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 48: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 49: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 50: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 51: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 52: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 53: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 54: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 55: cleat.admin.v1.MemberStatus
+	(*Alarm)(nil),                     // 56: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 57: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 58: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 59: cleat.admin.v1.Raft
+	(*Database)(nil),                  // 60: cleat.admin.v1.Database
+	(*Space)(nil),                     // 61: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 62: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 63: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 64: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 65: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 66: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 67: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 68: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 69: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 70: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 71: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 72: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 73: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 74: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 75: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 76: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 77: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 78: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 79: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 80: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 81: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 82: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 83: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 84: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 85: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 86: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 87: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 88: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 89: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 90: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 91: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 92: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 93: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 94: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 95: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 96: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 97: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 98: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 99: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	94,  // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	98,  // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	94,  // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	94,  // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	94,  // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	94,  // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	98,  // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	98,  // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	98,  // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	98,  // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	94,  // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	98,  // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	94,  // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	94,  // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	94,  // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	98,  // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	98,  // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	98,  // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	94,  // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	94,  // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	98,  // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	98,  // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
-	53,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
-	54,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
-	55,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	56,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	57,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	94,  // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	94,  // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
-	52,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
-	51,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
-	50,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	87,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
-	69,  // 35: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
-	47,  // 36: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	48,  // 37: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	49,  // 38: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	54,  // 39: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	46,  // 40: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	95,  // 41: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	95,  // 42: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	94,  // 43: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	94,  // 44: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	60,  // 45: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	94,  // 46: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	94,  // 47: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	61,  // 48: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	94,  // 49: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	60,  // 50: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	94,  // 51: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	68,  // 52: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	94,  // 53: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	94,  // 54: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	84,  // 55: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	84,  // 56: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	84,  // 57: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	84,  // 58: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	94,  // 59: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	94,  // 60: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	91,  // 61: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	88,  // 62: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	88,  // 63: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	88,  // 64: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	94,  // 65: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	88,  // 66: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	88,  // 67: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	88,  // 68: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	88,  // 69: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 70: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 71: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 72: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 73: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 74: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 75: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 76: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 77: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 78: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	23,  // 79: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 80: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 81: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 82: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 83: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	58,  // 84: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	62,  // 85: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	64,  // 86: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	66,  // 87: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	70,  // 88: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	72,  // 89: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	74,  // 90: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	76,  // 91: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	78,  // 92: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	80,  // 93: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 94: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 95: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 96: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 97: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 98: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 99: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 100: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 101: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	82,  // 102: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	85,  // 103: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	89,  // 104: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	92,  // 105: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 106: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 107: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 108: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 109: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 110: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 111: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 112: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 113: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 114: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	24,  // 115: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 116: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 117: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 118: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 119: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	59,  // 120: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	63,  // 121: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	65,  // 122: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	67,  // 123: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	71,  // 124: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	73,  // 125: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	75,  // 126: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	77,  // 127: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	79,  // 128: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	81,  // 129: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 130: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 131: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 132: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 133: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 134: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 135: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 136: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 137: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	83,  // 138: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	86,  // 139: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	90,  // 140: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	93,  // 141: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	106, // [106:142] is the sub-list for method output_type
-	70,  // [70:106] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	57,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
+	58,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
+	59,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
+	60,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	61,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	98,  // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	98,  // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	56,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
+	55,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
+	54,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
+	91,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	47,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
+	50,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
+	73,  // 37: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	51,  // 38: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
+	52,  // 39: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	53,  // 40: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	58,  // 41: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	46,  // 42: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	99,  // 43: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	99,  // 44: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	98,  // 45: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	98,  // 46: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	64,  // 47: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	98,  // 48: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	98,  // 49: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	65,  // 50: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	98,  // 51: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	64,  // 52: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	98,  // 53: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	72,  // 54: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	98,  // 55: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	98,  // 56: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	88,  // 57: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	88,  // 58: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	88,  // 59: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	88,  // 60: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	98,  // 61: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	98,  // 62: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	95,  // 63: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	92,  // 64: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	92,  // 65: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	92,  // 66: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	98,  // 67: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	92,  // 68: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	92,  // 69: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	92,  // 70: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	92,  // 71: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 72: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 73: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 74: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 75: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 76: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 77: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 78: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 79: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 80: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	48,  // 81: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 82: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 83: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 84: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 85: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 86: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	62,  // 87: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	66,  // 88: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	68,  // 89: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	70,  // 90: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	74,  // 91: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	76,  // 92: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	78,  // 93: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	80,  // 94: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	82,  // 95: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	84,  // 96: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 97: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 98: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 99: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 100: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 101: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 102: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 103: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 104: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	86,  // 105: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	89,  // 106: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	93,  // 107: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	96,  // 108: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 109: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 110: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 111: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 112: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 113: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 114: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 115: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 116: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 117: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	49,  // 118: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 119: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 120: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 121: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 122: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 123: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	63,  // 124: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	67,  // 125: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	69,  // 126: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	71,  // 127: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	75,  // 128: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	77,  // 129: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	79,  // 130: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	81,  // 131: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	83,  // 132: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	85,  // 133: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 134: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 135: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 136: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 137: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 138: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 139: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 140: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 141: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	87,  // 142: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	90,  // 143: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	94,  // 144: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	97,  // 145: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	109, // [109:146] is the sub-list for method output_type
+	72,  // [72:109] is the sub-list for method input_type
+	72,  // [72:72] is the sub-list for extension type_name
+	72,  // [72:72] is the sub-list for extension extendee
+	0,   // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -6861,7 +7153,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   94,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -30,6 +30,7 @@ const (
 	Admin_RevokeToken_FullMethodName       = "/cleat.admin.v1.Admin/RevokeToken"
 	Admin_Join_FullMethodName              = "/cleat.admin.v1.Admin/Join"
 	Admin_Recover_FullMethodName           = "/cleat.admin.v1.Admin/Recover"
+	Admin_DeleteKept_FullMethodName        = "/cleat.admin.v1.Admin/DeleteKept"
 	Admin_Reload_FullMethodName            = "/cleat.admin.v1.Admin/Reload"
 	Admin_CAStatus_FullMethodName          = "/cleat.admin.v1.Admin/CAStatus"
 	Admin_RotateCA_FullMethodName          = "/cleat.admin.v1.Admin/RotateCA"
@@ -83,6 +84,8 @@ type AdminClient interface {
 	// into a new cluster with all of its data. It returns what the recovery will
 	// do; then the member restarts.
 	Recover(ctx context.Context, in *RecoverRequest, opts ...grpc.CallOption) (*RecoverResponse, error)
+	// DeleteKept deletes the data that this machine has kept of a former member.
+	DeleteKept(ctx context.Context, in *DeleteKeptRequest, opts ...grpc.CallOption) (*DeleteKeptResponse, error)
 	// Reload makes this member reload its settings and its certificate, like
 	// SIGHUP. It returns when they are active. If it fails, nothing has changed,
 	// and the error says why.
@@ -229,6 +232,16 @@ func (c *adminClient) Recover(ctx context.Context, in *RecoverRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RecoverResponse)
 	err := c.cc.Invoke(ctx, Admin_Recover_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) DeleteKept(ctx context.Context, in *DeleteKeptRequest, opts ...grpc.CallOption) (*DeleteKeptResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteKeptResponse)
+	err := c.cc.Invoke(ctx, Admin_DeleteKept_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -457,6 +470,8 @@ type AdminServer interface {
 	// into a new cluster with all of its data. It returns what the recovery will
 	// do; then the member restarts.
 	Recover(context.Context, *RecoverRequest) (*RecoverResponse, error)
+	// DeleteKept deletes the data that this machine has kept of a former member.
+	DeleteKept(context.Context, *DeleteKeptRequest) (*DeleteKeptResponse, error)
 	// Reload makes this member reload its settings and its certificate, like
 	// SIGHUP. It returns when they are active. If it fails, nothing has changed,
 	// and the error says why.
@@ -545,6 +560,9 @@ func (UnimplementedAdminServer) Join(context.Context, *JoinRequest) (*JoinRespon
 }
 func (UnimplementedAdminServer) Recover(context.Context, *RecoverRequest) (*RecoverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Recover not implemented")
+}
+func (UnimplementedAdminServer) DeleteKept(context.Context, *DeleteKeptRequest) (*DeleteKeptResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteKept not implemented")
 }
 func (UnimplementedAdminServer) Reload(context.Context, *ReloadRequest) (*ReloadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reload not implemented")
@@ -779,6 +797,24 @@ func _Admin_Recover_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Recover(ctx, req.(*RecoverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_DeleteKept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteKeptRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DeleteKept(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DeleteKept_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DeleteKept(ctx, req.(*DeleteKeptRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1142,6 +1178,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Recover",
 			Handler:    _Admin_Recover_Handler,
+		},
+		{
+			MethodName: "DeleteKept",
+			Handler:    _Admin_DeleteKept_Handler,
 		},
 		{
 			MethodName: "Reload",

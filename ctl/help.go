@@ -25,7 +25,7 @@ func commandGroups() []group {
 		}},
 		{"Cluster commands", []*cli.Command{
 			statusCommand(), topCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
-			moveLeaderCommand(), recoverCommand(),
+			moveLeaderCommand(), recoverCommand(), keptCommand(),
 		}},
 		{"Maintenance commands", []*cli.Command{
 			snapshotCommand(), backupCommand(), compactionCommand(), alarmCommand(), followCommand(), makeMirrorCommand(), checkCommand(), defragCommand(), downgradeCommand(),

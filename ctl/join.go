@@ -55,7 +55,7 @@ Examples:
 			&cli.StringFlag{Name: "token-file", Usage: "Read the token from `FILE`, or - for standard input"},
 			&cli.StringFlag{Name: "advertise", DefaultText: "the address from which this machine reaches HOST", Usage: "Advertise this member to others at `HOST`; the ports are those of \"listen-peer\" and \"listen-client\""},
 			&cli.BoolFlag{Name: "no-wait", Usage: "Exit when the member has joined, before it has caught up"},
-			&cli.BoolFlag{Name: "discard", Usage: "Delete the existing data of this machine's member"},
+			&cli.BoolFlag{Name: "discard", Usage: "Give up the data of this machine's member; it is moved aside, see \"cleatctl kept\""},
 		},
 		Action: join,
 	}

@@ -57,7 +57,7 @@ Examples:
 			&cli.BoolFlag{Name: "agent", Usage: "Make this machine an agent of the cluster, or add a user to it"},
 			&cli.StringFlag{Name: "for", DefaultText: "root and the group cleat", Usage: "With --agent: let this `USER` or @GROUP of the machine act as the token's user"},
 			&cli.StringFlag{Name: "namespace", Usage: "With --agent --for: show only the keys that begin with `PREFIX`, without the prefix"},
-			&cli.BoolFlag{Name: "discard", Usage: "With --agent: delete the existing data of this machine's member"},
+			&cli.BoolFlag{Name: "discard", Usage: "With --agent: give up the data of this machine's member; it is moved aside, see \"cleatctl kept\""},
 		},
 		Action: logIn,
 	}

@@ -142,6 +142,13 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 	}
 	p.linef("database      %s, %s in use, %s", humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(d.GetSizeInUse())), quota)
 	p.linef("disk          %s", diskSpace(s.GetSpace()))
+	for _, k := range s.GetKept() {
+		until := "until cleatctl kept delete " + k.GetName()
+		if k.GetTemporary() {
+			until = "until this member has caught up"
+		}
+		p.linef("kept          %s, %s of a former member, %s", k.GetPath(), humanize.Bytes(uint64(k.GetBytes())), until)
+	}
 	p.linef("listeners     %s", listeners(s.GetDoors()))
 	p.linef("alarms        %s", alarmNames(s))
 	for _, certificate := range s.GetCertificates() {

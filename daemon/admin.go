@@ -40,13 +40,17 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 			}
 			return ""
 		},
-		Metrics:     d.registry,
-		Members:     d.memberStatuses,
-		CAMembers:   caMembers{d}.IDs,
-		Join:        d.join,
-		LogInAgent:  d.becomeAgent,
-		Recover:     d.recoverRunning,
-		Reload:      d.requestReload,
+		Metrics:    d.registry,
+		Members:    d.memberStatuses,
+		CAMembers:  caMembers{d}.IDs,
+		Join:       d.join,
+		LogInAgent: d.becomeAgent,
+		Recover:    d.recoverRunning,
+		Reload:     d.requestReload,
+		DeleteKept: d.deleteKept,
+		CompleteStatus: func(s *admin.StatusResponse) {
+			s.Kept, s.OtherClusters, s.Superseded = d.keptData(), d.others.list(), d.superseded
+		},
 		PeerAddress: d.peerAddress, LoginAddress: d.loginAddress,
 		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(),
 		Name: d.config().Name, Version: d.version, DataDir: d.dir.path, Logger: d.log,

@@ -70,7 +70,7 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 		Version: s.d.version, Name: s.d.config().Name, ClusterId: parseID(now.Cluster),
 		Doors: &admin.Doors{Socket: s.d.listeners.socket[0].Addr().String()}, Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.d.dir.path},
-		Agent:   new(admin.Agent),
+		Agent:   new(admin.Agent), Kept: s.d.keptData(),
 	}
 	for _, l := range s.d.listeners.agent() {
 		reply.Doors.Agent = l.Addr().String()
@@ -98,6 +98,11 @@ func parseID(text string) uint64 {
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	return s.d.join(ctx, r)
+}
+
+// DeleteKept deletes the data of a former member.
+func (s *agentAdmin) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*admin.DeleteKeptResponse, error) {
+	return new(admin.DeleteKeptResponse), s.d.deleteKept(r.Name)
 }
 
 // Reload reloads the settings.

@@ -36,11 +36,12 @@ func (d *Daemon) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*
 	if err := d.checkMayLeaveCluster(ctx, r.Discard); err != nil {
 		return nil, err
 	}
+	next := d.replaceMember(d.isUnused(ctx))
 	if err := agent.Create(ctx, d.dir.agentPath(), r.Address, r.Token); err != nil {
 		return nil, loginError(err)
 	}
 	d.log.Info("logged in as an agent", "by", r.Address)
-	d.requestRestart(restart{"becoming an agent", func() error { return d.dir.open(d.config().RaftLog) }})
+	d.requestRestart(restart{"becoming an agent", next})
 	return agentLogin(d.dir.agentPath())
 }
 

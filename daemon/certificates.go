@@ -27,10 +27,22 @@ func (d *Daemon) openExistingCertificates() error {
 	return d.openPKI(context.Background(), true)
 }
 
-// openExistingPeers opens the peer listener if there is a certificate for it.
+// openExistingPeers opens the peer listener of a member that is not alone.
 func (d *Daemon) openExistingPeers() error {
-	if d.pki != nil {
+	d.adminServer = nil
+	if d.pki != nil && d.hasPeers() {
 		d.openPeers()
+	}
+	return nil
+}
+
+// acceptPeers opens the peer listener if openExistingPeers has not.
+func (d *Daemon) acceptPeers(run context.Context) error {
+	if d.adminServer == nil {
+		d.openPeers()
+	}
+	if !d.store.Salvaging() && d.superseded == "" {
+		d.supervise(run, "search for other clusters", d.watchOtherClusters)
 	}
 	return nil
 }
@@ -42,11 +54,7 @@ func (d *Daemon) openCertificates(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := d.openPKI(ctx, false); err != nil {
-		return err
-	}
-	d.openPeers()
-	return nil
+	return d.openPKI(ctx, false)
 }
 
 func (d *Daemon) pkiDir() string { return filepath.Join(d.dir.path, "pki") }

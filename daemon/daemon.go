@@ -80,9 +80,10 @@ type Daemon struct {
 	stopTimeout   time.Duration
 	faults        faults
 	startProgress startProgress
-	goMemLimit    int64 // GOMEMLIMIT
-	memoryBytes   int64 // limit of this member; used only by Open and Run
-	salvagingLog  bool  // set while openRaftForSalvage runs; nothing else applies entries then
+	goMemLimit    int64  // GOMEMLIMIT
+	memoryBytes   int64  // limit of this member; used only by Open and Run
+	superseded    string // the text of supersededNote; the member then connects to no other
+	salvagingLog  bool   // set while openRaftForSalvage runs; nothing else applies entries then
 
 	registry       *prometheus.Registry
 	dir            *dataDir
@@ -96,6 +97,7 @@ type Daemon struct {
 	keeper         *lease.Keeper
 	peers          *peer.Transport // nil: no peer listener
 	incarnations   *incarnations
+	others         *otherClusters
 	pki            *pki.Authority
 	corruption     *corruptionMetrics
 	adminServer    *adminserver.Server
@@ -137,10 +139,10 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
 		{"open the Unix socket", d.openListeners},  // early: clients wait instead of being refused
 		{"log in as an agent", func() error { return d.logInFromCredential(ctx) }},
-		{"join a cluster", func() error { return d.joinFromSettings(ctx) }},
+		{"join a cluster", func() error { return d.joinAtStart(ctx) }},
 	})
 	if err == nil {
-		err = d.start(ctx)
+		err = d.startOrJoin(ctx)
 	}
 	endReport() // or its last report could replace the reason below
 	if err != nil {
@@ -189,8 +191,9 @@ func (d *Daemon) runSteps(steps []step) error {
 	return nil
 }
 
-// start runs the member, or the agent, on the data directory, which is open.
-func (d *Daemon) start(ctx context.Context) error {
+// start runs the member, or the agent, on the data directory, which is open. If
+// mayServe is not nil, it is called before anybody can connect to a member that is alone.
+func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 	d.registry = prometheus.NewRegistry()
 	d.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	run, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -199,9 +202,10 @@ func (d *Daemon) start(ctx context.Context) error {
 	if d.dir.isAgent {
 		return d.startAgent(run)
 	}
-	d.corruption = newCorruptionMetrics(d.registry)
-	return d.runSteps([]step{
+	d.corruption, d.others = newCorruptionMetrics(d.registry), new(otherClusters)
+	err := d.runSteps([]step{
 		{"open the network listeners", d.openNetworkListeners},
+		{"check the data directory", d.checkDataDir},
 		{"open the store", d.openState}, // before the log, which replays into it
 		{"check the cluster ID", d.checkCluster},
 		{"load the certificates", d.openExistingCertificates}, // before other members connect
@@ -211,6 +215,15 @@ func (d *Daemon) start(ctx context.Context) error {
 		{"start background tasks", func() error { return d.startTasks(run) }}, // before this member can lead
 		{"form the cluster", func() error { return d.formCluster(ctx) }},      // before the CA, whose keys are replicated
 		{"create the certificates", func() error { return d.openCertificates(ctx) }},
+	})
+	if err == nil && mayServe != nil {
+		err = mayServe()
+	}
+	if err != nil {
+		return err
+	}
+	return d.runSteps([]step{
+		{"accept other members", func() error { return d.acceptPeers(run) }},
 		{"start tracing", func() error { return d.openTracing(run) }},
 		{"serve requests", func() error { return d.serve(run) }}, // last: requests need all of the above
 	})
@@ -224,12 +237,6 @@ func (d *Daemon) openDataDir() error {
 	if d.dir, err = openDir(d.config().DataDir, d.config().RaftLog); err != nil {
 		return err
 	}
-	if err := d.checkRemoved(); err != nil {
-		return err
-	}
-	if err := d.dir.checkOutdated(); err != nil {
-		return err
-	}
 	if d.disk, err = newDiskReserve(d.dir.path, d.config().ReserveBytes, d.log); err != nil {
 		return err
 	}
@@ -238,6 +245,15 @@ func (d *Daemon) openDataDir() error {
 			"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
 	}
 	return nil
+}
+
+// checkDataDir reads the notes that decide how the member starts.
+func (d *Daemon) checkDataDir() (err error) {
+	if err := d.dir.checkLogPresent(); err != nil {
+		return fmt.Errorf("%w: %w", raft.ErrDamaged, err)
+	}
+	d.superseded, _, err = d.dir.readNote(supersededNote)
+	return err
 }
 
 func (d *Daemon) openState() error {
@@ -291,15 +307,17 @@ func (d *Daemon) startTasks(run context.Context) error {
 	d.hub = watch.NewHub(d.store, watch.Options{Logger: d.log, Registerer: d.registry})
 	d.supervise(run, "watch", d.hub.Run)
 	d.supervise(run, "status", d.reportStatus)
-	if d.store.Salvaging() {
+	if d.store.Salvaging() || d.superseded != "" {
 		return nil
 	}
 	d.supervise(run, "incarnations", d.identify) // early: until then this member does not vote
+	d.supervise(run, "check for unknown members", d.checkStrangers)
 	d.supervise(run, "disk space check", func(ctx context.Context) error { return repeatDiskCheck(ctx, d.node.LogWritten, d.disk.check) })
 	d.supervise(run, "quota check", d.watchQuota)
 	d.supervise(run, "compaction", d.runCompactor)
 	d.supervise(run, "backups", d.runBackups)
 	d.supervise(run, "join", d.requestMembership)
+	d.supervise(run, "kept data", d.deleteReplaced)
 	d.supervise(run, "token expiry", d.machine.Tokens().Run)
 	d.supervise(run, "member registration", d.keepRegistered)
 	d.supervise(run, "leader tasks", func(ctx context.Context) error { return d.node.RunAsLeader(ctx, d.lead) })

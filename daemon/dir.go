@@ -28,8 +28,8 @@ import (
 //	raft/        log, term and vote, snapshots
 //	pki/         this member's key and certificate, the cluster key (0700)
 //	joining/     the new identity while the member joins a cluster, see joiningDir
-//	removed      cluster and member ID, once the cluster has removed this member
-//	outdated     the same and a reason, once the member has newer data elsewhere
+//	kept/        the directories of former members, see keptDir
+//	removed, ... facts about the member, see notes
 //	agent/       an agent's certificates; there is no member then, see package agent
 //	restoring    exists while cleatd restore runs, see restoringFile
 const dirFormat = 1
@@ -41,6 +41,7 @@ type dataDir struct {
 	member  memberFile
 	created bool // by this start
 	isAgent bool // the machine has an agent in place of a member
+	unused  bool // the member has stopped and never stored anything, so moveAside keeps nothing
 }
 
 // memberFile is the content of member.json. IDs are hexadecimal, as in all
@@ -88,6 +89,9 @@ func openDir(path, raftLog string) (*dataDir, error) {
 // open finishes an interrupted join or login, and reads member.json unless the machine
 // is an agent.
 func (d *dataDir) open(raftLog string) error {
+	if err := d.finishMoveAside(); err != nil {
+		return fmt.Errorf("move the former member's data aside: %w", err)
+	}
 	if err := d.finishJoin(); err != nil {
 		return fmt.Errorf("finish the join: %w", err)
 	}
@@ -97,7 +101,7 @@ func (d *dataDir) open(raftLog string) error {
 		return fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
 	}
 	if d.isAgent {
-		return d.removeMember()
+		return errors.Join(d.moveAside(), os.RemoveAll(d.joinPath("")))
 	}
 	return d.load(raftLog)
 }
@@ -112,17 +116,6 @@ func (d *dataDir) agentPath() string { return filepath.Join(d.path, agentDir) }
 func (d *dataDir) changesOwner() bool {
 	loggedIn, err := agent.Exists(d.agentPath())
 	return d.joinPending() || loggedIn && !d.isAgent || err != nil
-}
-
-// removeMember deletes what the member has left when the machine became an agent. It
-// can be interrupted anywhere: the next start continues.
-func (d *dataDir) removeMember() error {
-	for _, name := range []string{"state", "raft", "pki", joiningDir, removedFile, outdatedFile, "member.json"} {
-		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
-			return err
-		}
-	}
-	return durable.SyncDir(d.path)
 }
 
 // makeDir creates a directory and its missing parents durably.
@@ -163,11 +156,24 @@ func lockFile(path string) (*os.File, error) {
 }
 
 func (d *dataDir) load(raftLog string) error {
-	path := filepath.Join(d.path, "member.json")
-	raw, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
+	if !exists(filepath.Join(d.path, "member.json")) {
 		return d.create(raftLog)
 	}
+	if err := d.readMember(); err != nil {
+		return err
+	}
+	if path := filepath.Join(d.path, restoringFile); exists(path) { // with it, a later restore could delete the data
+		if err := durable.Remove(path); err != nil {
+			return err
+		}
+	}
+	return d.checkRaftLog(raftLog)
+}
+
+// readMember reads and checks member.json.
+func (d *dataDir) readMember() error {
+	path := filepath.Join(d.path, "member.json")
+	raw, err := os.ReadFile(path)
 	if err != nil {
 		return fmt.Errorf("%w: %v", ErrConfig, err)
 	}
@@ -189,7 +195,7 @@ func (d *dataDir) load(raftLog string) error {
 	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
 		return fmt.Errorf("%w: %s is damaged: format %d, raft log %q", ErrConfig, path, m.Format, m.RaftLog)
 	}
-	return d.checkRaftLog(raftLog)
+	return nil
 }
 
 // checkRaftLog refuses a raft-log setting that differs from the one of the first
@@ -228,69 +234,6 @@ func (d *dataDir) writeMember() error {
 	return durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n'))
 }
 
-// removedFile exists once the cluster has removed this member.
-const removedFile = "removed"
-
-func (d *dataDir) removalNote() string { return d.member.Cluster + " " + d.member.Member + "\n" }
-
-// noteRemoval records that the cluster has removed this member.
-func (d *dataDir) noteRemoval() error {
-	return durable.WriteFile(filepath.Join(d.path, removedFile), []byte(d.removalNote()))
-}
-
-// wasRemoved reports whether the cluster has removed this member. After a recovery or
-// another join the directory belongs to another member, to which the note does not apply.
-func (d *dataDir) wasRemoved() (bool, error) {
-	note, err := os.ReadFile(filepath.Join(d.path, removedFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, fmt.Errorf("%w: %v", ErrConfig, err)
-	}
-	return string(note) == d.removalNote(), nil
-}
-
-// reset deletes the member's data and creates a new member. member.json goes last and
-// names the removed member until then, so an interrupted reset is repeated.
-func (d *dataDir) reset(raftLog string) error {
-	for _, name := range []string{"state", "raft", "pki"} {
-		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
-			return err
-		}
-	}
-	if err := durable.SyncDir(d.path); err != nil {
-		return err
-	}
-	if err := os.Remove(filepath.Join(d.path, "member.json")); err != nil {
-		return err
-	}
-	return d.open(raftLog)
-}
-
-// outdatedFile exists once this member has newer data than this directory.
-const outdatedFile = "outdated"
-
-// noteOutdated records why this directory must not be used.
-func (d *dataDir) noteOutdated(why string) error {
-	return durable.WriteFile(filepath.Join(d.path, outdatedFile), []byte(d.removalNote()+why+"\n"))
-}
-
-// checkOutdated refuses to start with data that noteOutdated was called for.
-func (d *dataDir) checkOutdated() error {
-	note, err := os.ReadFile(filepath.Join(d.path, outdatedFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %v", ErrConfig, err)
-	}
-	why, concernsUs := strings.CutPrefix(string(note), d.removalNote())
-	if !concernsUs {
-		return nil
-	}
-	return fmt.Errorf("%w: %s", ErrConfig, strings.TrimSpace(why))
-}
-
-func (d *dataDir) removedError() error {
-	return fmt.Errorf("%w: member %s was removed from cluster %s; to join again, empty %s and use a new token",
-		ErrConfig, hexID(d.memberID()), hexID(d.clusterID()), d.path)
-}
-
 // syncLogDir makes the names of the log's files durable.
 func (d *dataDir) syncLogDir() error {
 	return errors.Join(durable.SyncDir(filepath.Join(d.path, "raft")), durable.SyncDir(d.path))
@@ -312,99 +255,6 @@ func hexID(id uint64) string { return fmt.Sprintf("%016x", id) }
 
 // Close unlocks the directory.
 func (d *dataDir) Close() error { return d.lock.Close() }
-
-// A machine that joins a cluster stores its new identity beside the old one:
-//
-//	joining/member.json   the new member.json
-//	joining/pki.joining/  the private key while the join request runs
-//	joining/pki/          the certificates from the cluster, complete after a rename
-//
-// From that rename on the directory belongs to the new member. finishJoin moves
-// the files to their places, at once or at the next start.
-const joiningDir = "joining"
-
-// joinRecord tells how a member joined its cluster.
-type joinRecord struct {
-	Address string `json:"address"` // of the member that admitted it
-	Learner bool   `json:"learner,omitempty"`
-}
-
-func (d *dataDir) joinPath(name string) string { return filepath.Join(d.path, joiningDir, name) }
-
-// writeJoinedMember prepares member.json for the time after the join.
-func (d *dataDir) writeJoinedMember(m memberFile) error {
-	raw, err := json.MarshalIndent(m, "", "\t")
-	if err != nil {
-		return err
-	}
-	return durable.WriteFile(d.joinPath("member.json"), append(raw, '\n'))
-}
-
-// joinPending reports whether a join is durable but not finished.
-func (d *dataDir) joinPending() bool {
-	for _, name := range []string{"member.json", "pki"} {
-		if _, err := os.Stat(d.joinPath(name)); err != nil {
-			return false
-		}
-	}
-	return true
-}
-
-// finishJoin replaces the old member by the one that has joined, and deletes the
-// old data. It can be interrupted anywhere: the next call continues.
-func (d *dataDir) finishJoin() error {
-	if !d.joinPending() {
-		return d.removeJoinLeftovers()
-	}
-	// joining/pki is copied, not moved: until member.json has moved, both must exist
-	// for joinPending.
-	for _, name := range []string{"state", "raft", "pki", agentDir} {
-		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
-			return err
-		}
-	}
-	if err := copyDir(d.joinPath("pki"), filepath.Join(d.path, "pki")); err != nil {
-		return err
-	}
-	if err := durable.Rename(d.joinPath("member.json"), filepath.Join(d.path, "member.json")); err != nil {
-		return err
-	}
-	if err := os.RemoveAll(d.joinPath("")); err != nil {
-		return err
-	}
-	return durable.SyncDir(d.path)
-}
-
-// removeJoinLeftovers deletes what a finished join has left. It keeps the
-// private key of an interrupted one, by which the cluster recognizes the
-// machine.
-func (d *dataDir) removeJoinLeftovers() error {
-	if _, err := os.Stat(d.joinPath("pki")); err != nil {
-		return nil
-	}
-	return os.RemoveAll(d.joinPath(""))
-}
-
-// copyDir copies the files of a directory durably.
-func copyDir(from, to string) error {
-	if err := os.Mkdir(to, 0o700); err != nil {
-		return err
-	}
-	files, err := os.ReadDir(from)
-	if err != nil {
-		return err
-	}
-	for _, f := range files {
-		data, err := os.ReadFile(filepath.Join(from, f.Name()))
-		if err != nil {
-			return err
-		}
-		if err := durable.WriteFile(filepath.Join(to, f.Name()), data); err != nil {
-			return err
-		}
-	}
-	return durable.SyncDir(filepath.Dir(to))
-}
 
 // isNew reports whether the directory has never belonged to a running member.
 func (d *dataDir) isNew() bool {

@@ -3,10 +3,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -27,8 +29,9 @@ import (
 // So a cluster is founded only once, even if the founder loses its data later: the
 // others have theirs, or do not answer.
 
-// joinOrFound joins the cluster of the members at the addresses, or founds it.
-func (d *Daemon) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string) error {
+// joinOrFound joins the cluster of the members at the addresses, or founds it if this
+// one is the founder. With an empty founder it agrees to no new cluster.
+func (d *Daemon) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
 	if err := d.listeners.open(networkAddresses{peer: d.config().PeerAddress(d.config().Advertise)}); err != nil {
 		return err
 	}
@@ -36,24 +39,30 @@ func (d *Daemon) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 	for _, l := range d.listeners.peer() {
 		listeners = append(listeners, l.borrow())
 	}
-	stop, err := adminserver.ServeNewcomer(t, addresses[0], listeners...)
+	stop, err := adminserver.ServeNewcomer(t, founder, listeners...)
 	if err != nil {
 		return err
 	}
 	defer stop()
-	return d.repeatJoin(ctx, addresses, func(ctx context.Context) error { return d.discover(ctx, t, addresses) })
+	return d.repeatJoin(ctx, addresses, func(ctx context.Context) error { return d.discover(ctx, t, addresses, founder) })
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
 // again.
-func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []string) error {
-	own := d.peerAddress()
+func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
+	own, name := d.peerAddress(), d.config().Name
+	refusedName, _, err := d.dir.readNote(namesakeNote)
+	if err != nil {
+		return err
+	}
 	var problems []error
 	for _, address := range addresses {
 		if address == own {
 			continue
 		}
-		token, err := adminserver.Discover(ctx, address, t, d.config().Name, d.newestFormat, addresses[0])
+		token, err := adminserver.DiscoverWith(ctx, address, t, &admin.DiscoverRequest{
+			Name: name, Format: d.newestFormat, Founder: addresses[0], Namesake: refusedName == name,
+		})
 		if err == nil && token == nil {
 			continue // it is new
 		}
@@ -63,12 +72,21 @@ func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if err == nil {
 			return nil
 		}
+		if status.Code(err) == codes.AlreadyExists {
+			return cmp.Or(d.dir.writeNote(namesakeNote, name), err)
+		}
+		if own == founder && d.dir.unused && status.Code(err) != codes.Unavailable {
+			continue // it has founded its cluster already, and leaves it only for one that answers
+		}
 		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
 	}
 	switch {
 	case len(problems) > 0:
 		return status.Error(codes.Unavailable, errors.Join(problems...).Error())
-	case own != addresses[0]:
+	case founder == "":
+		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
+			"run cleatd recover --force-new-cluster; to give the data up, empty %s", d.dir.path)
+	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
 	}
 	d.log.Info("no member has data: founding a cluster", "members", addresses)
@@ -81,19 +99,27 @@ func (d *Daemon) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) e
 	if err := d.node.AwaitReadIndex(ctx); err != nil {
 		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	}
+	if err := d.checkFormat(r.Format); err != nil {
+		return err
+	}
 	for _, m := range d.machine.Members() {
 		if m.Name != r.Name || m.Unstarted {
 			continue
 		}
-		if err := d.removeLost(ctx, m); err != nil {
+		if err := d.removeLost(ctx, m, r.Namesake); err != nil {
 			return err
 		}
 	}
 	return d.checkAdmission(ctx, &admin.AdmitRequest{Name: r.Name, Format: r.Format}, pki.TokenInfo{Role: pki.RoleMember})
 }
 
-// removeLost removes a member that no longer runs at its address.
-func (d *Daemon) removeLost(ctx context.Context, m state.Member) error {
+// lostAfter is how many election timeouts a member must have been silent before a machine
+// at another address replaces it. A restart is shorter.
+const lostAfter = 30
+
+// removeLost removes a member that no longer runs. A namesake is a machine that has seen
+// the member run, and so is another one.
+func (d *Daemon) removeLost(ctx context.Context, m state.Member, namesake bool) error {
 	address, err := peerHost(m.PeerURLs)
 	if err != nil {
 		return err
@@ -108,9 +134,25 @@ func (d *Daemon) removeLost(ctx context.Context, m state.Member) error {
 	if running {
 		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: choose another with --name", hexID(m.ID), address, m.Name)
 	}
+	if namesake {
+		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
+			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexID(m.ID), m.Name)
+	}
+	if wait := lostAfter*d.config().ElectionTimeout - d.incarnations.silence(m.ID); wait > 0 && !newcomerAt(ctx, address) {
+		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
+			hexID(m.ID), m.Name, wait.Round(time.Second))
+	}
 	d.log.Warn("removing a member that a new machine with its name replaces", "member", hexID(m.ID), "name", m.Name)
 	if err := (memberService{d}).Remove(ctx, m.ID); err != nil {
 		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v", hexID(m.ID), err)
 	}
 	return nil
+}
+
+// newcomerAt reports whether a machine that is in no cluster listens at address.
+func newcomerAt(ctx context.Context, address string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	cluster, _, err := adminserver.Probe(ctx, address)
+	return err == nil && cluster == 0
 }

@@ -74,10 +74,17 @@ func startTogether(t *testing.T, options []Options) []*testMember {
 // the start.
 func startUntilLogged(t *testing.T, o Options, parts ...string) {
 	t.Helper()
+	startWaiting(t, o, parts...)()
+}
+
+// startWaiting starts a member until its log has all parts of a message. The function
+// that it returns stops the start.
+func startWaiting(t *testing.T, o Options, parts ...string) func() {
+	t.Helper()
 	log := new(logBuffer)
 	o.Logger = slog.New(slog.NewTextHandler(log, nil))
 	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
+	t.Cleanup(stop)
 	ended := make(chan error, 1)
 	go func() {
 		d, err := Open(ctx, o)
@@ -94,9 +101,11 @@ func startUntilLogged(t *testing.T, o Options, parts ...string) {
 		}
 		return nil
 	})
-	stop()
-	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("the start ended with %v, want the cancellation", err)
+	return func() {
+		stop()
+		if err := <-ended; !errors.Is(err, context.Canceled) {
+			t.Errorf("the start ended with %v, want the cancellation", err)
+		}
 	}
 }
 
@@ -176,6 +185,34 @@ func TestDiscovery_RefusesOtherTokensAndTakenNames(t *testing.T) {
 	startUntilLogged(t, stranger, "the other machine has another one")
 	namesake := options[1]
 	namesake.Config.Name = "one"
-	startUntilLogged(t, namesake, `has the name`, "choose another")
+	if _, err := Open(t.Context(), namesake); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "choose another") {
+		t.Errorf("a machine with the name of a member: %v", err)
+	}
 	startMember(t, options[1]).awaitVoter()
+}
+
+func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	members := startRejoining(t, options)
+	namesake := func() Options {
+		o := advertisedOptions(t, "three")
+		o.Config.Join, o.Config.ClusterTokenFile = options[0].Config.Join[:1], options[0].Config.ClusterTokenFile
+		return o
+	}
+	refused := namesake()
+	if _, err := Open(t.Context(), refused); !errors.Is(err, ErrConfig) {
+		t.Fatalf("beside the member: %v", err)
+	}
+	members[2].awaitKnown(members[0])
+	must(t, members[2].shutdown())
+	startUntilLogged(t, namesake(), "may be restarting")
+	if _, err := Open(t.Context(), refused); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatctl member remove") {
+		t.Fatalf("while the member restarts: %v", err)
+	}
+	again := startMember(t, options[2])
+	again.has("k")
+
+	// The member is lost, and its replacement has another address.
+	must(t, again.shutdown())
+	startMember(t, namesake()).has("k")
 }

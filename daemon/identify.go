@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -79,6 +80,12 @@ func (s peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*ad
 	}
 	s.learnIncarnations(id, r.Caller, r.Called)
 	s.incarnations.noteCall(id)
+	if !s.knowsMember(id) {
+		select {
+		case s.incarnations.strangers <- id:
+		default: // it calls again
+		}
+	}
 	return &admin.IdentifyResponse{Called: s.incarnations.describe(s.node.Status()), Caller: s.incarnations.of(id)}, nil
 }
 
@@ -101,19 +108,44 @@ func (d *Daemon) learnIncarnations(from uint64, its *admin.Incarnation, own []*a
 	d.incarnations.confirm(from, members)
 }
 
-// endIncarnation stops this member, and makes its next starts fail.
+// knowsMember reports whether a member is or was in the cluster, as far as this one knows.
+func (d *Daemon) knowsMember(id uint64) bool {
+	_, registered := d.machine.Member(id)
+	return registered || d.machine.Removed(id) || slices.Contains(d.memberIDs(), id)
+}
+
+// checkStrangers ends this member if its cluster has never heard of a member that calls.
+// A member calls only those of its raft configuration, which it gets after the cluster has
+// recorded it. So this one is an old copy, even if all that knew so have restarted.
+func (d *Daemon) checkStrangers(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case id := <-d.incarnations.strangers:
+			if d.node.AwaitReadIndex(ctx) == nil && !d.knowsMember(id) {
+				d.log.Error("a member of this cluster calls that this one has never heard of", "member", hexID(id))
+				d.endIncarnation(outdated, nil)
+				return nil
+			}
+		}
+	}
+}
+
+// endIncarnation stops this member, and makes its next starts fail. Older is the
+// incarnation that is the reason, if one is known.
 func (d *Daemon) endIncarnation(reason string, older *admin.Incarnation) {
 	id := hexID(d.dir.memberID())
-	if reason == outdated && d.answersAt(older.Address) {
+	if reason == outdated && older != nil && d.answersAt(older.Address) {
 		reason = duplicate
 	}
 	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, because it was restored from a backup or a snapshot, or is an old copy: "+
-		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then empty the directory and join with a new token", d.dir.path, id)
+		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", d.dir.path, id)
 	if reason == duplicate {
 		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: empty it and join with a new token",
 			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.path)
 	}
-	if err := d.dir.noteOutdated(why); err != nil {
+	if err := d.dir.writeNote(outdatedNote, why); err != nil {
 		d.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)
 	}
 	d.incarnations.refuse(reason)

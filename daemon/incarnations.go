@@ -39,7 +39,8 @@ import (
 // All this is kept in memory only. Members that restart together bring each other
 // up to date, and then no longer depend on what a third one has forgotten.
 type incarnations struct {
-	mayVote chan struct{} // closed once a majority has told what it knows of this member
+	strangers chan uint64   // holds one: a caller that is not in the member list
+	mayVote   chan struct{} // closed once a majority has told what it knows of this member
 
 	mu       sync.Mutex
 	own      *admin.Incarnation              // without its present term and entry
@@ -48,7 +49,9 @@ type incarnations struct {
 	known    map[uint64][]*admin.Incarnation // by member; the one heard of last is at the end
 	informed map[uint64]bool                 // members that have told what they know of this one
 	calls    map[uint64]time.Time            // when other members last told what they know
-	refused  []*admin.RefusedIncarnation     // oldest first
+	heard    map[uint64]time.Time            // when they last called or answered
+	opened   time.Time
+	refused  []*admin.RefusedIncarnation // oldest first
 }
 
 const (
@@ -66,10 +69,11 @@ const (
 
 func newIncarnations(address string) *incarnations {
 	return &incarnations{
-		mayVote: make(chan struct{}),
-		own:     &admin.Incarnation{Id: newID(), Address: address},
-		clock:   time.Now().UnixNano(),
-		known:   map[uint64][]*admin.Incarnation{}, informed: map[uint64]bool{}, calls: map[uint64]time.Time{},
+		mayVote: make(chan struct{}), strangers: make(chan uint64, 1),
+		own:   &admin.Incarnation{Id: newID(), Address: address},
+		clock: time.Now().UnixNano(),
+		known: map[uint64][]*admin.Incarnation{}, informed: map[uint64]bool{}, calls: map[uint64]time.Time{},
+		heard: map[uint64]time.Time{}, opened: time.Now(),
 	}
 }
 
@@ -101,6 +105,7 @@ func (i *incarnations) of(member uint64) []*admin.Incarnation {
 func (i *incarnations) remember(member uint64, heard *admin.Incarnation) (refused bool) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	i.heard[member] = time.Now()
 	others := slices.DeleteFunc(slices.Clone(i.known[member]), func(k *admin.Incarnation) bool { return k.Id == heard.Id })
 	if heard.Refused == "" {
 		others = append(others, heard)
@@ -144,7 +149,7 @@ func (i *incarnations) judge(known []*admin.Incarnation, now raft.Status) (reaso
 func (i *incarnations) refuse(reason string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.own.Refused = reason
+	i.own.Refused, i.judged = reason, true
 }
 
 // orderLocked makes this incarnation younger than all that are known at the first
@@ -242,6 +247,24 @@ func (i *incarnations) calledWithin(by uint64, interval time.Duration) bool {
 	defer i.mu.Unlock()
 	called, ok := i.calls[by]
 	return ok && !i.judged && time.Since(called) < interval
+}
+
+// heardWithin reports whether a member has called or answered in the last interval.
+func (i *incarnations) heardWithin(member uint64, interval time.Duration) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	heard, ok := i.heard[member]
+	return ok && time.Since(heard) < interval
+}
+
+// silence returns for how long this incarnation has not heard from a member.
+func (i *incarnations) silence(member uint64) time.Duration {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if heard, ok := i.heard[member]; ok {
+		return time.Since(heard)
+	}
+	return time.Since(i.opened)
 }
 
 // mustEnd reports whether judge has found that this incarnation must end.

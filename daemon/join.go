@@ -42,18 +42,16 @@ func (d *Daemon) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 	if d.dir.changesOwner() {
 		return nil, errJoining
 	}
+	next := d.leaveAgent
 	if d.agent == nil {
 		if err := d.checkMayLeaveCluster(ctx, r.Discard); err != nil {
 			return nil, err
 		}
+		next = d.replaceMember(d.isUnused(ctx))
 	}
 	m, err := d.requestAdmission(ctx, token, r.Address, r.Advertise)
 	if err != nil {
 		return nil, err
-	}
-	next := func() error { return d.dir.open(d.config().RaftLog) }
-	if d.agent != nil {
-		next = d.leaveAgent
 	}
 	d.requestRestart(restart{"joining a cluster", next})
 	return &admin.JoinResponse{ClusterId: m.ClusterID, MemberId: m.MemberID, Learner: m.Role == pki.RoleLearner}, nil
@@ -76,33 +74,9 @@ func (d *Daemon) checkMayLeaveCluster(ctx context.Context, discard bool) error {
 	}
 	if data := d.existingData(ctx); data != "" {
 		return status.Errorf(codes.FailedPrecondition,
-			"this would delete this member's data: %s; save a snapshot, then run the command again with --discard", data)
+			"this would give up this member's data: %s; run the command again with --discard, which moves the data aside", data)
 	}
 	return nil
-}
-
-// existingData lists what a newly created member does not have, "" if there is
-// nothing.
-func (d *Daemon) existingData(ctx context.Context) string {
-	var found []string
-	if rev := d.store.Revision(); rev > 1 {
-		found = append(found, fmt.Sprintf("keys up to revision %d", rev))
-	}
-	if n := d.machine.Leases().Len(); n > 0 {
-		found = append(found, fmt.Sprintf("%d leases", n))
-	}
-	if tokens, err := d.pki.Tokens(ctx); err == nil {
-		open := 0
-		for _, t := range tokens {
-			if t.Left > 0 && t.Revoked.IsZero() && time.Now().Before(t.Expires) {
-				open++
-			}
-		}
-		if open > 0 {
-			found = append(found, fmt.Sprintf("%d unused tokens", open))
-		}
-	}
-	return strings.Join(found, ", ")
 }
 
 func parseToken(text string) (pki.Token, error) {
@@ -189,96 +163,6 @@ func (d *Daemon) admit(ctx context.Context, conn *tls.Conn, j *pki.JoinAttempt, 
 		}
 		conn = next
 	}
-}
-
-// joinFromSettings joins the cluster that the settings name if the data
-// directory is new. It retries until the cluster admits or refuses the machine.
-func (d *Daemon) joinFromSettings(ctx context.Context) error {
-	if !d.dir.isNew() {
-		return nil
-	}
-	addresses, err := joinAddresses(d.config())
-	if err != nil || len(addresses) == 0 {
-		return err
-	}
-	if d.config().TokenFile == "" {
-		t, err := clusterToken(d.config())
-		if err == nil {
-			return d.joinOrFound(ctx, t, addresses)
-		}
-		if !errors.Is(err, errNoClusterToken) {
-			return err
-		}
-	}
-	token, err := joinToken(d.config(), addresses)
-	if err != nil {
-		return err
-	}
-	return d.repeatJoin(ctx, addresses, func(ctx context.Context) error { return d.joinOneOf(ctx, token, addresses) })
-}
-
-// checkRemoved refuses to start a member that its cluster has removed, or makes it a new
-// one that joins again. Without members to ask, the new one would found a cluster.
-func (d *Daemon) checkRemoved() error {
-	removed, err := d.dir.wasRemoved()
-	if err != nil || !removed {
-		return err
-	}
-	if d.config().OnRemoval != settings.RejoinOnRemoval {
-		return d.dir.removedError()
-	}
-	addresses, err := joinAddresses(d.config())
-	if err == nil {
-		_, err = clusterToken(d.config())
-	}
-	if err == nil && len(addresses) == 0 {
-		err = errors.New("join names no member")
-	}
-	if err != nil {
-		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", d.dir.removedError(), settings.RejoinOnRemoval, err)
-	}
-	d.log.Warn("the cluster has removed this member: deleting its data to join again as a new one",
-		"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
-	return d.dir.reset(d.config().RaftLog)
-}
-
-// repeatJoin repeats an attempt to join while its error is Unavailable.
-func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
-	defer d.startProgress.waiting.Store(nil)
-	retry := time.NewTicker(time.Second)
-	defer retry.Stop()
-	members := strings.Join(addresses, ",")
-	for logged := false; ; logged = true {
-		err := attempt(ctx)
-		switch {
-		case err == nil:
-			return d.dir.open(d.config().RaftLog)
-		case status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded:
-			return fmt.Errorf("%w: join %s: %s", ErrConfig, members, status.Convert(err).Message())
-		case !logged:
-			d.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
-		}
-		waiting := oneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
-		d.startProgress.waiting.Store(&waiting)
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-retry.C:
-		}
-	}
-}
-
-// joinOneOf requests admission from one member after the other, until one is there.
-func (d *Daemon) joinOneOf(ctx context.Context, token pki.Token, addresses []string) (err error) {
-	for _, address := range addresses {
-		attempt, cancel := context.WithTimeout(ctx, 30*time.Second)
-		_, err = d.requestAdmission(attempt, token, address, "")
-		cancel()
-		if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
-			return err
-		}
-	}
-	return err
 }
 
 // requestMembership has the cluster add this member after its admission. For a

@@ -43,7 +43,7 @@ func TestJoin_FromSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	two.shutdown()
-	for _, dir := range []string{"raft", "state"} { // as after a crash before the first entry arrived
+	for _, dir := range []string{"raft", "state", startedNote} { // as after a crash before the first entry arrived
 		if err := os.RemoveAll(filepath.Join(o.Config.DataDir, dir)); err != nil {
 			t.Fatal(err)
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -13,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
 )
 
@@ -30,6 +32,7 @@ var (
 	descAlarm   = describe("etcd_debugging_server_alarms", "The raised alarms; always 1.", "server_id", "alarm_type")
 	descKnown   = describe("etcd_network_known_peers", "The other members; always 1.", "Local", "Remote")
 	descRefused = describe("cleat_refused_starts", "Starts in the last 24 hours of a member that already ran, or with an outdated data directory.", "server_id", "reason")
+	descOthers  = describe("cleat_other_clusters", "Addresses at which a second cluster runs where this one is expected; cleatctl status names them.")
 	descQuota   = describe("etcd_server_quota_backend_bytes", "The storage quota in bytes; absent without a quota.")
 	descFree    = describe("cleat_disk_free_bytes", "Free disk space in the data directory.")
 	descReserve = describe("cleat_disk_reserve_bytes", "Free disk space below which this member refuses writes.")
@@ -47,7 +50,7 @@ func describe(name, help string, labels ...string) *prometheus.Desc {
 // Describe implements prometheus.Collector.
 func (m memberMetrics) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
-		descID, descVersion, descCluster, descGo, descBuild, descAlarm, descKnown, descRefused, descQuota, descFree, descReserve, descFDs, descFDLimit,
+		descID, descVersion, descCluster, descGo, descBuild, descAlarm, descKnown, descRefused, descOthers, descQuota, descFree, descReserve, descFDs, descFDLimit,
 		descHashAge, descHashInterval,
 	} {
 		out <- d
@@ -83,6 +86,8 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for labels, count := range refused {
 		send(descRefused, float64(count), labels[:]...)
 	}
+	running := slices.DeleteFunc(m.others.list(), func(o *admin.OtherCluster) bool { return o.Relation == stoppedMember })
+	send(descOthers, float64(len(running)))
 	if m.config().QuotaBytes > 0 {
 		send(descQuota, float64(m.config().QuotaBytes))
 	}

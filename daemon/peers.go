@@ -42,7 +42,8 @@ func (d *Daemon) openPeers() {
 		RegisterMember:      func(r grpc.ServiceRegistrar) { admin.RegisterPeerServer(r, peerServer{Daemon: d}) },
 		RegisterJoin:        join.Register,
 		OnRefusedConnection: d.auditRefused(listenerPeer),
-		OnRemoved:           d.onRemoved,
+		OnRemoved:           func() { d.onRemoved(false) },
+		OnSuperseded:        d.onFormerMemberStopped,
 	}, listeners...)
 }
 
@@ -143,8 +144,13 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 }
 
 // Dismiss informs this member that the cluster has removed it.
-func (s peerServer) Dismiss(context.Context, *admin.DismissRequest) (*admin.DismissResponse, error) {
-	s.onRemoved()
+func (s peerServer) Dismiss(ctx context.Context, _ *admin.DismissRequest) (*admin.DismissResponse, error) {
+	from, err := peer.MemberOf(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now := s.node.Status()
+	s.onRemoved(now.Leader == from && !now.Replaying)
 	return new(admin.DismissResponse), nil
 }
 
@@ -171,14 +177,30 @@ func peerHost(urls []string) (string, error) {
 	return u.Host, nil
 }
 
+// otherAddresses returns the peer addresses of the members except this one.
+func (d *Daemon) otherAddresses(members []state.Member) []string {
+	var addresses []string
+	for _, m := range members {
+		if address, err := peerHost(m.PeerURLs); err == nil && m.ID != d.dir.memberID() {
+			addresses = append(addresses, address)
+		}
+	}
+	return addresses
+}
+
 // onRemoved stops this member after the cluster has removed it. It may be called
-// more than once. The call that removed the member is answered first.
-func (d *Daemon) onRemoved() {
+// more than once. The call that removed the member is answered first. Following
+// is true if the member has followed the leader until now.
+func (d *Daemon) onRemoved(following bool) {
 	if d.faults.ignoreRemoval {
 		return
 	}
 	if !d.wasRemoved.Swap(true) {
-		if err := d.dir.noteRemoval(); err != nil {
+		r := removal{Addresses: d.otherAddresses(d.machine.Members())}
+		if following {
+			r.Revision = d.machine.Store().Revision()
+		}
+		if err := d.dir.noteRemoval(r); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
 	}

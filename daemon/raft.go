@@ -26,14 +26,14 @@ func (d *Daemon) openRaft() error {
 		ElectionTimeout: d.config().ElectionTimeout,
 		HandleRequest:   d.answerRequest,
 		DigestAt:        d.machine.DigestAt,
-		Removed:         d.onRemoved,
+		Removed:         func() { d.onRemoved(true) },
 		Logger:          d.log,
 		Registerer:      d.registry,
 		Fatal:           func(err error) { d.fail(d.adviseOnDivergence(err)) },
 	}
 	d.incarnations = newIncarnations(d.peerAddress())
 	c.MayVote = d.incarnations.mayVote
-	if address := d.peerAddress(); address != "" && !d.store.Salvaging() {
+	if address := d.peerAddress(); address != "" && !d.store.Salvaging() && d.superseded == "" {
 		d.peers = peer.New(d.log, d.registry)
 		c.Network, c.Address = d.peers, address
 	}
@@ -55,7 +55,13 @@ func (d *Daemon) openRaft() error {
 	d.incarnations.startAt(d.node.Status())
 	// The log syncs its files but not their directory. Without that, a power loss
 	// could remove a file with acknowledged entries.
-	return d.dir.syncLogDir()
+	if err := d.dir.syncLogDir(); err != nil {
+		return err
+	}
+	if err := d.dir.noteStart(); err != nil && !isDiskFull(err) {
+		return err
+	}
+	return d.checkSuperseded()
 }
 
 // adviseOnDivergence adds advice to the error of a member that has applied another

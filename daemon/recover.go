@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -48,6 +49,9 @@ func Recover(o Options) (r RecoverResult, err error) {
 	defer func() { err = errors.Join(err, d.dir.Close()) }()
 	if d.dir.isAgent {
 		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, d.dir.path)
+	}
+	if !exists(filepath.Join(d.dir.path, "state")) && !exists(filepath.Join(d.dir.path, "raft")) {
+		return r, fmt.Errorf("%w: there is no member to recover: %s has no data", ErrConfig, d.dir.path)
 	}
 	var recovered RecoverResult
 	err = d.unlessFatal(func() (err error) {
@@ -99,6 +103,11 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 	r.Revision = d.store.Revision()
 	if err := d.dir.setCluster(r.Cluster); err != nil {
 		return r, err
+	}
+	if former := d.otherAddresses(r.Removed); len(former) > 0 {
+		if err := d.dir.writeNote(recoveredNote, strings.Join(former, "\n")); err != nil {
+			return r, err
+		}
 	}
 	d.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
 		"cluster", hexID(r.Cluster), "member", hexID(r.Member), "revision", r.Revision, "removed", len(r.Removed))

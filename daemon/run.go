@@ -49,7 +49,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 	case <-d.fatal: // an error of the stopped member
 	default:
 	}
-	return d.start(ctx)
+	return d.start(ctx, nil)
 }
 
 // awaitEnd handles reloads until the member has to stop or to restart.

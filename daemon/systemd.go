@@ -249,6 +249,8 @@ func (d *Daemon) role(s raft.Status, members []raft.Member) string {
 	own := d.dir.memberID()
 	_, listed := findMember(members, own)
 	switch {
+	case d.superseded != "":
+		return "superseded by a recovery, see cleatctl status, member"
 	case d.store.Salvaging():
 		return "salvaging, only serializable reads and snapshots are served, member"
 	case len(members) > 0 && !listed, len(members) == 0 && d.dir.member.Joined != nil:

@@ -75,7 +75,7 @@ type newcomer struct {
 	admin.UnimplementedEntryServer
 
 	token   pki.ClusterToken
-	founder string
+	founder string // "": the machine was in a cluster, so none may be founded
 }
 
 // Discover tells another machine with the cluster token that this one is new.
@@ -83,6 +83,9 @@ func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admi
 	proof, err := exchangeProofs(ctx, n.token, r.Proof)
 	if err != nil {
 		return nil, status.Error(codes.PermissionDenied, err.Error())
+	}
+	if n.founder == "" {
+		return nil, status.Error(codes.Unavailable, "it has the data of a cluster that removed it, and waits to join again")
 	}
 	if r.Founder != n.founder {
 		return nil, status.Errorf(codes.FailedPrecondition, "the first member in join is %s there and %s here: make the settings equal", n.founder, r.Founder)
@@ -94,7 +97,8 @@ func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admi
 const maxNewcomerConns = 64
 
 // ServeNewcomer answers machines that look for a cluster, while this one is in none.
-// Founder is the member that founds it. Stop closes the listeners.
+// Founder is the member that founds it; if it is empty, this machine agrees to no new
+// cluster. Stop closes the listeners.
 func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener) (stop func(), err error) {
 	config, err := pki.DiscoveryListenerTLS()
 	if err != nil {
@@ -122,6 +126,11 @@ const discoveryTimeout = 5 * time.Second
 // is in no cluster yet. The error is pki.ErrClusterToken if the machine does not have
 // the cluster token, a gRPC status from the machine, or a network error.
 func Discover(ctx context.Context, address string, t pki.ClusterToken, name string, format uint32, founder string) (*pki.Token, error) {
+	return DiscoverWith(ctx, address, t, &admin.DiscoverRequest{Name: name, Format: format, Founder: founder})
+}
+
+// DiscoverWith is Discover with all fields of the request. It sets the proof.
+func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *admin.DiscoverRequest) (*pki.Token, error) {
 	ctx, cancel := context.WithTimeout(ctx, discoveryTimeout)
 	defer cancel()
 	conn, err := dialTLS(ctx, address, pki.DiscoveryDialTLS())
@@ -129,12 +138,11 @@ func Discover(ctx context.Context, address string, t pki.ClusterToken, name stri
 		return nil, err
 	}
 	defer conn.Close()
-	proof, err := t.Proof(pki.ClientSide, conn.ConnectionState())
-	if err != nil {
+	if r.Proof, err = t.Proof(pki.ClientSide, conn.ConnectionState()); err != nil {
 		return nil, err
 	}
 	reply, err := callOver(conn, func(c admin.EntryClient) (*admin.DiscoverResponse, error) {
-		return c.Discover(ctx, &admin.DiscoverRequest{Proof: proof, Name: name, Format: format, Founder: founder})
+		return c.Discover(ctx, r)
 	})
 	if err != nil {
 		return nil, err
@@ -144,6 +152,18 @@ func Discover(ctx context.Context, address string, t pki.ClusterToken, name stri
 	}
 	token, err := pki.ParseToken(reply.Token)
 	return &token, err
+}
+
+// Probe returns the cluster and the member that the machine at address claims to be, or
+// zeros if it is in no cluster. Nothing proves the claim.
+func Probe(ctx context.Context, address string) (cluster, member uint64, err error) {
+	conn, err := dialTLS(ctx, address, pki.DiscoveryDialTLS())
+	if err != nil {
+		return 0, 0, err
+	}
+	defer conn.Close()
+	cluster, member = pki.ClaimedMember(conn.ConnectionState())
+	return cluster, member, nil
 }
 
 // dialTLS connects to a member's peer listener.

@@ -58,3 +58,11 @@ func (s *Server) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin.Rel
 	}
 	return s.config.Reload(ctx)
 }
+
+// DeleteKept deletes the data of a former member.
+func (s *Server) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*admin.DeleteKeptResponse, error) {
+	if s.config.DeleteKept == nil {
+		return nil, status.Error(codes.Unimplemented, "this member keeps no data")
+	}
+	return new(admin.DeleteKeptResponse), s.config.DeleteKept(r.Name)
+}

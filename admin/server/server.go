@@ -80,6 +80,13 @@ type Config struct {
 	// Recover turns this member into a new cluster. Errors are gRPC statuses.
 	Recover func(context.Context, *admin.RecoverRequest) (*admin.RecoverResponse, error)
 
+	// DeleteKept deletes the data of a former member. It is optional. Errors are gRPC
+	// statuses.
+	DeleteKept func(name string) error
+
+	// CompleteStatus adds to this member's status. It is optional.
+	CompleteStatus func(*admin.StatusResponse)
+
 	// Reload reloads this member's settings. Errors are gRPC statuses.
 	Reload func(context.Context) (*admin.ReloadResponse, error)
 

@@ -78,6 +78,9 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 	if c.Refused != nil {
 		own.Refused = c.Refused()
 	}
+	if c.CompleteStatus != nil {
+		c.CompleteStatus(own)
+	}
 	var err error
 	if own.Metrics, err = s.metrics(metrics); err != nil {
 		return nil, err

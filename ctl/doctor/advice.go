@@ -24,10 +24,17 @@ const (
 // Advise returns the problems that the members of a cluster report, the worst
 // first, or those of an agent.
 func Advise(s *admin.StatusResponse, now time.Time) Findings {
-	if s.GetAgent() != nil {
-		return adviseAgent(s.GetAgent(), now)
-	}
 	var f Findings
+	if s.GetAgent() != nil {
+		f = adviseAgent(s.GetAgent(), now)
+		f.kept("this machine", s)
+		return f
+	}
+	if why := s.GetSuperseded(); why != "" { // everything else follows from it
+		f.add(Fault, "cluster", "", "%s", why)
+		return f
+	}
+	f.otherClusters(s)
 	f.leader(s)
 	f.alarms(s)
 	for _, m := range s.GetMembers() {
@@ -78,7 +85,7 @@ func (f *Findings) refused(s *admin.StatusResponse) {
 					"%s was started a second time, at %s, and that process ended on %s", name, r.GetAddress(), when)
 				continue
 			}
-			f.add(Warning, "member", fmt.Sprintf("empty that data directory and join with a new token; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
+			f.add(Warning, "member", fmt.Sprintf("move that data directory away and join with a new token; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
 				"%s was started with an outdated data directory, at %s, and that process ended on %s", name, r.GetAddress(), when)
 		}
 	}
@@ -108,6 +115,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	if why := own.GetBackupFailure(); why != "" {
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)
 	}
+	f.kept(name, own)
 	f.clusterKey(name, own.GetClusterKey())
 	for _, c := range own.GetCertificates() {
 		if c.GetKind() == "member" {

@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.server_id }} was started on a copied or restored disk ({{ $labels.reason }})."
           description: "That process has ended. cleatctl status says where it ran and what to do."
+      - alert: CleatSecondCluster
+        expr: cleat_other_clusters{job="cleat"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "cleat on {{ $labels.instance }} has found a second cluster where it expects its own: clients may write to either."
+          description: "cleatctl status names it and says what to do."
       - alert: CleatNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{job="cleat", alarm_type="NOSPACE"}) == 1
         labels: {severity: critical}

@@ -138,6 +138,8 @@ tests:
       - {series: 'etcd_debugging_server_alarms{job="cleat", instance="a", server_id="8", alarm_type="CORRUPT"}', values: '1x60'}
       - {series: 'cleat_refused_starts{job="cleat", instance="a", server_id="7", reason="duplicate"}', values: '1x60'}
       - {series: 'cleat_refused_starts{job="cleat", instance="b", server_id="7", reason="duplicate"}', values: '1x60'}
+      - {series: 'cleat_other_clusters{job="cleat", instance="a"}', values: '1x60'}
+      - {series: 'cleat_other_clusters{job="cleat", instance="b"}', values: '0x60'}
       - {series: 'cleat_disk_free_bytes{job="cleat", instance="a"}', values: '150x60'}
       - {series: 'cleat_disk_reserve_bytes{job="cleat", instance="a"}', values: '100x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="cleat", instance="a"}', values: '95x60'}
@@ -178,6 +180,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "7", reason: duplicate, severity: warning}
             exp_annotations: {summary: "cleat member 7 was started on a copied or restored disk (duplicate).", description: "That process has ended. cleatctl status says where it ran and what to do."}
+      - eval_time: 50m
+        alertname: CleatSecondCluster
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: critical}
+            exp_annotations: {summary: "cleat on a has found a second cluster where it expects its own: clients may write to either.", description: "cleatctl status names it and says what to do."}
       - eval_time: 50m
         alertname: CleatNoSpace
         exp_alerts:

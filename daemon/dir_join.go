@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+
+	"github.com/cleatd/cleat/internal/durable"
+)
+
+// A machine that joins a cluster stores its new identity beside the old one:
+//
+//	joining/member.json   the new member.json
+//	joining/pki.joining/  the private key while the join request runs
+//	joining/pki/          the certificates from the cluster, complete after a rename
+//
+// From that rename on the directory belongs to the new member. finishJoin moves
+// the files to their places, at once or at the next start.
+const joiningDir = "joining"
+
+// joinRecord tells how a member joined its cluster.
+type joinRecord struct {
+	Address string `json:"address"` // of the member that admitted it
+	Learner bool   `json:"learner,omitempty"`
+}
+
+func (d *dataDir) joinPath(name string) string { return filepath.Join(d.path, joiningDir, name) }
+
+// writeJoinedMember prepares member.json for the time after the join.
+func (d *dataDir) writeJoinedMember(m memberFile) error {
+	raw, err := json.MarshalIndent(m, "", "\t")
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(d.joinPath("member.json"), append(raw, '\n'))
+}
+
+// joinPending reports whether a join is durable but not finished.
+func (d *dataDir) joinPending() bool {
+	for _, name := range []string{"member.json", "pki"} {
+		if _, err := os.Stat(d.joinPath(name)); err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// finishJoin replaces the old member by the one that has joined, and moves the
+// old data aside. It can be interrupted anywhere: the next call continues.
+func (d *dataDir) finishJoin() error {
+	if !d.joinPending() {
+		return d.removeJoinLeftovers()
+	}
+	if err := d.moveAside(); err != nil {
+		return err
+	}
+	// joining/pki is copied, not moved: until member.json has moved, both must exist
+	// for joinPending.
+	for _, name := range []string{"pki", agentDir} {
+		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
+			return err
+		}
+	}
+	if err := copyDir(d.joinPath("pki"), filepath.Join(d.path, "pki")); err != nil {
+		return err
+	}
+	if err := durable.Rename(d.joinPath("member.json"), filepath.Join(d.path, "member.json")); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(d.joinPath("")); err != nil {
+		return err
+	}
+	return durable.SyncDir(d.path)
+}
+
+// removeJoinLeftovers deletes what a finished join has left. It keeps the
+// private key of an interrupted one, by which the cluster recognizes the
+// machine.
+func (d *dataDir) removeJoinLeftovers() error {
+	if _, err := os.Stat(d.joinPath("pki")); err != nil {
+		return nil
+	}
+	return os.RemoveAll(d.joinPath(""))
+}
+
+// copyDir copies the files of a directory durably.
+func copyDir(from, to string) error {
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return err
+	}
+	files, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		data, err := os.ReadFile(filepath.Join(from, f.Name()))
+		if err != nil {
+			return err
+		}
+		if err := durable.WriteFile(filepath.Join(to, f.Name()), data); err != nil {
+			return err
+		}
+	}
+	return durable.SyncDir(filepath.Dir(to))
+}

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/pki"
+)
+
+// Three kinds of machines join at their start, as the settings say: a new one, one that
+// has run alone and stored nothing, and a removed member with on-removal = "rejoin".
+// Their data stays in place until a cluster has admitted them.
+
+// joinAtStart joins a cluster if the member is new or was removed. It refuses a member
+// that may not run.
+func (d *Daemon) joinAtStart(ctx context.Context) error {
+	r, err := d.dir.readRemoval()
+	switch {
+	case err != nil:
+		return err
+	case r != nil:
+		return d.rejoin(ctx, r)
+	case d.dir.isNew():
+		return d.joinFromSettings(ctx)
+	}
+	return d.dir.checkOutdated()
+}
+
+// joinFromSettings joins the cluster that the settings name, if any. It retries until
+// the cluster admits or refuses the machine.
+func (d *Daemon) joinFromSettings(ctx context.Context) error {
+	addresses, err := joinAddresses(d.config())
+	if err != nil || len(addresses) == 0 {
+		return err
+	}
+	if d.config().TokenFile == "" {
+		t, err := clusterToken(d.config())
+		if err == nil {
+			return d.joinOrFound(ctx, t, addresses, addresses[0])
+		}
+		if !errors.Is(err, errNoClusterToken) {
+			return err
+		}
+	}
+	token, err := joinToken(d.config(), addresses)
+	if err != nil {
+		return err
+	}
+	return d.repeatJoin(ctx, addresses, func(ctx context.Context) error { return d.joinOneOf(ctx, token, addresses) })
+}
+
+// rejoin makes a removed member a new one, if the settings say so. It also asks the
+// members that it knew, and never founds a cluster.
+func (d *Daemon) rejoin(ctx context.Context, r *removal) error {
+	if d.config().OnRemoval != settings.RejoinOnRemoval {
+		return d.dir.removedError()
+	}
+	var t pki.ClusterToken
+	addresses, err := joinAddresses(d.config())
+	if err == nil {
+		t, err = clusterToken(d.config())
+	}
+	if err == nil && len(addresses) == 0 {
+		err = errors.New("join names no member")
+	}
+	if err != nil {
+		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", d.dir.removedError(), settings.RejoinOnRemoval, err)
+	}
+	d.log.Warn("the cluster has removed this member: joining again as a new one",
+		"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
+	known := slices.DeleteFunc(r.Addresses, func(a string) bool { return slices.Contains(addresses, a) })
+	return d.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
+}
+
+// errJoinInstead ends the start of a member that joins another cluster instead.
+var errJoinInstead = errors.New("this member has never stored anything, and join names other members")
+
+// startOrJoin starts the member. One that ran before it got the setting join, and has
+// stored nothing, joins like a new one.
+func (d *Daemon) startOrJoin(ctx context.Context) error {
+	hasRun := !d.dir.isNew()
+	err := d.start(ctx, func() error {
+		if hasRun && d.canJoinOthers() && d.isUnused(ctx) {
+			return errJoinInstead
+		}
+		return nil
+	})
+	if !errors.Is(err, errJoinInstead) {
+		return err
+	}
+	d.log.Info(errJoinInstead.Error() + ": joining like a new member")
+	if err := d.shutdown(ctx); err != nil {
+		return err
+	}
+	d.dir.unused = true
+	err = d.runSteps([]step{{"join a cluster", func() error { return d.joinFromSettings(ctx) }}})
+	if d.dir.unused = false; err != nil {
+		return err
+	}
+	return d.start(ctx, nil)
+}
+
+// canJoinOthers reports whether the settings have a token and another member.
+func (d *Daemon) canJoinOthers() bool {
+	addresses, _ := joinAddresses(d.config()) // a member that has run starts without them
+	if d.dir.member.Joined != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != d.peerAddress() }) {
+		return false
+	}
+	if _, err := clusterToken(d.config()); err == nil && d.config().TokenFile == "" {
+		return true
+	}
+	_, err := joinToken(d.config(), addresses)
+	return err == nil && !slices.Contains(addresses, d.peerAddress())
+}
+
+// repeatJoin repeats an attempt to join while its error is Unavailable.
+func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
+	defer d.startProgress.waiting.Store(nil)
+	retry := time.NewTicker(time.Second)
+	defer retry.Stop()
+	members := strings.Join(addresses, ",")
+	for logged := false; ; logged = true {
+		err := attempt(ctx)
+		switch {
+		case err == nil:
+			return d.dir.open(d.config().RaftLog)
+		case status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded:
+			return fmt.Errorf("%w: join %s: %s", ErrConfig, members, status.Convert(err).Message())
+		case !logged:
+			d.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
+		}
+		waiting := oneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
+		d.startProgress.waiting.Store(&waiting)
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-retry.C:
+		}
+	}
+}
+
+// joinOneOf requests admission from one member after the other, until one is there.
+func (d *Daemon) joinOneOf(ctx context.Context, token pki.Token, addresses []string) (err error) {
+	for _, address := range addresses {
+		attempt, cancel := context.WithTimeout(ctx, 30*time.Second)
+		_, err = d.requestAdmission(attempt, token, address, "")
+		cancel()
+		if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
+			return err
+		}
+	}
+	return err
+}

@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/pki"
+)
+
+// What happens to the data of a former member of this machine (dir_kept.go):
+//
+//	it never stored anything                       deleted at once
+//	it followed this cluster until its removal     deleted when this member has caught up
+//	otherwise                                      kept until an administrator deletes it
+
+// existingData lists what a newly created member does not have and clients would miss.
+// It returns "" if there is nothing.
+func (d *Daemon) existingData(ctx context.Context) string {
+	var found []string
+	if rev := d.store.Revision(); rev > 1 {
+		found = append(found, fmt.Sprintf("keys up to revision %d", rev))
+	}
+	if n := d.machine.Leases().Len(); n > 0 {
+		found = append(found, fmt.Sprintf("%d leases", n))
+	}
+	if tokens, err := d.pki.Tokens(ctx); err == nil {
+		open := 0
+		for _, t := range tokens {
+			if t.Left > 0 && t.Revoked.IsZero() && time.Now().Before(t.Expires) {
+				open++
+			}
+		}
+		if open > 0 {
+			found = append(found, fmt.Sprintf("%d unused tokens", open))
+		}
+	}
+	return strings.Join(found, ", ")
+}
+
+// isUnused reports whether this member is alone and has never stored anything, as after
+// the start that follows the installation of a package.
+func (d *Daemon) isUnused(ctx context.Context) bool {
+	if d.hasPeers() || d.store.Salvaging() || d.node.AwaitReadIndex(ctx) != nil {
+		return false
+	}
+	if !d.stateIsEmpty() || len(d.machine.Members()) > 1 || d.machine.Source() != 0 || d.existingData(ctx) != "" {
+		return false
+	}
+	others, err := d.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != d.dir.memberID() })
+	if err != nil || len(others) > 0 {
+		return false
+	}
+	ca, err := d.pki.CAStatus(ctx, nil)
+	return err == nil && ca.Version == 0
+}
+
+// stateIsEmpty reads only memory, so it also works after the member has stopped.
+func (d *Daemon) stateIsEmpty() bool {
+	rules := d.machine.Rules()
+	return d.machine.Store().Revision() == 1 && d.machine.Leases().Len() == 0 && len(rules.Users())+len(rules.Roles()) == 0
+}
+
+// replaceMember returns the step of a restart that gives the directory to a new member or
+// an agent. Clients may write until the restart, so it looks at the state again.
+func (d *Daemon) replaceMember(unused bool) func() error {
+	return func() error {
+		d.dir.unused = unused && d.stateIsEmpty()
+		return d.dir.open(d.config().RaftLog)
+	}
+}
+
+// deleteReplaced deletes the kept directories whose data this member has received from
+// its cluster.
+func (d *Daemon) deleteReplaced(ctx context.Context) error {
+	if err := d.dir.finishDeletions(); err != nil {
+		d.log.Warn("cannot finish deleting kept data", "cause", err)
+	}
+	for _, name := range d.dir.keptNames() {
+		path := d.dir.keptPath(name)
+		member, r := d.dir.keptRemoval(name)
+		if r == nil || r.Revision == 0 || !d.awaitCaughtUp(ctx) || !d.hasReplaced(member, r) {
+			d.log.Warn("the data of a former member is kept", "path", path)
+		} else if err := d.dir.deleteKept(name); err != nil {
+			d.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
+		} else {
+			d.log.Info("this member has caught up: the data of the member that it replaces is deleted", "path", path)
+		}
+	}
+	return nil
+}
+
+// hasReplaced is false in a cluster that was put back to a time before the removal.
+func (d *Daemon) hasReplaced(member uint64, r *removal) bool {
+	return d.machine.Removed(member) && d.machine.Store().Revision() >= r.Revision
+}
+
+// awaitCaughtUp waits until this member has its role and everything that is committed.
+// It returns false if ctx ends first.
+func (d *Daemon) awaitCaughtUp(ctx context.Context) bool {
+	for {
+		m, listed := findMember(d.node.Members(), d.dir.memberID())
+		record, _ := d.machine.Member(m.ID)
+		if listed && (!m.Learner || record.Learner) && d.node.AwaitReadIndex(ctx) == nil {
+			return true
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(d.config().ElectionTimeout):
+		}
+	}
+}
+
+// keptData describes the kept directories for the status.
+func (d *Daemon) keptData() []*admin.KeptData {
+	var all []*admin.KeptData
+	for _, name := range d.dir.keptNames() {
+		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name)}
+		_ = filepath.WalkDir(kept.Path, func(_ string, e fs.DirEntry, err error) error {
+			if err != nil {
+				return nil // the size is an estimate
+			}
+			if info, err := e.Info(); err == nil && !e.IsDir() {
+				kept.Bytes += info.Size()
+			}
+			return nil
+		})
+		if member, r := d.dir.keptRemoval(name); r != nil && r.Revision != 0 {
+			_, registered := d.machine.Member(d.dir.memberID())
+			kept.Temporary = !registered || d.hasReplaced(member, r)
+		}
+		all = append(all, kept)
+	}
+	return all
+}
+
+// deleteKept deletes a kept directory for an administrator.
+func (d *Daemon) deleteKept(name string) error {
+	if !slices.Contains(d.dir.keptNames(), name) {
+		return status.Errorf(codes.NotFound, "this machine keeps no data with the name %q; cleatctl status shows what it keeps", name)
+	}
+	if err := d.dir.deleteKept(name); err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	d.log.Info("the data of a former member is deleted on request", "path", d.dir.keptPath(name))
+	return nil
+}

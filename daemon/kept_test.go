@@ -1,0 +1,224 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/settings"
+)
+
+// must ends the test at the first error.
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// has checks that a linearizable read finds a key.
+func (m *testMember) has(key string) {
+	m.t.Helper()
+	if got, err := m.client.Get(testContext(m.t), key); err != nil || len(got.Kvs) != 1 {
+		m.t.Fatalf("get %s: %v, %v", key, got, err)
+	}
+}
+
+// awaitKept waits until the status shows n kept directories, none of them temporary.
+func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
+	m.t.Helper()
+	m.awaitStatus(func(s *admin.StatusResponse) error {
+		if kept = s.Kept; len(kept) != n || slices.ContainsFunc(kept, (*admin.KeptData).GetTemporary) {
+			return fmt.Errorf("kept are %v", kept)
+		}
+		return nil
+	})
+	return kept
+}
+
+// recoverAt recovers a data directory in place, and starts it.
+func recoverAt(t *testing.T, path string) *testMember {
+	t.Helper()
+	o := advertisedOptions(t, "recovered")
+	o.Config.DataDir = path
+	_, err := Recover(o)
+	must(t, err)
+	return startMember(t, o)
+}
+
+// startRejoining starts voters with on-removal = "rejoin" that have the key k.
+func startRejoining(t *testing.T, options []Options) []*testMember {
+	t.Helper()
+	for i := range options {
+		options[i].Config.OnRemoval = settings.RejoinOnRemoval
+	}
+	members := startTogether(t, options)
+	must(t, members[0].put("k", 10))
+	for _, m := range members {
+		m.awaitVoter()
+		m.has("k")
+	}
+	return members
+}
+
+// remove removes a member and waits until it has ended.
+func (m *testMember) remove(other *testMember) {
+	m.t.Helper()
+	_, err := m.client.MemberRemove(testContext(m.t), other.d.dir.memberID())
+	must(m.t, err)
+	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
+		m.t.Fatalf("the removed member ended with %v", err)
+	}
+}
+
+func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	must(t, two.put("k", 10))
+	invitation := one.invite(&admin.InviteRequest{})
+	_, err := two.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
+	must(t, err)
+	kept := two.awaitKept(1)[0]
+	two.awaitVoter()
+	recovered := recoverAt(t, kept.Path)
+	recovered.has("k")
+
+	for name, want := range map[string]codes.Code{kept.Name: codes.FailedPrecondition, "../state": codes.NotFound, "": codes.NotFound} {
+		if _, err := two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: name}); status.Code(err) != want {
+			t.Errorf("delete %q while it is in use: %v, want %v", name, err, want)
+		}
+	}
+	must(t, recovered.shutdown())
+	_, err = two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: kept.Name})
+	if must(t, err); exists(filepath.Dir(kept.Path)) {
+		t.Errorf("%s still exists", filepath.Dir(kept.Path))
+	}
+}
+
+func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
+	one := startMember(t, advertisedOptions(t, "one"))
+	for name, c := range map[string]struct {
+		use  func(*testMember) error
+		kept int
+	}{
+		"unused":      {func(*testMember) error { return nil }, 0},
+		"role":        {func(m *testMember) error { _, err := m.client.RoleAdd(testContext(t), "r"); return err }, 1},
+		"certificate": {func(m *testMember) error { m.issue(); return nil }, 1},
+	} {
+		m := startMember(t, advertisedOptions(t, name))
+		must(t, c.use(m))
+		m.join(one.invite(&admin.InviteRequest{}))
+		m.awaitKept(c.kept)
+	}
+}
+
+func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	members := startRejoining(t, options)
+	members[0].remove(members[1])
+	following := startMember(t, options[1])
+	following.awaitKept(0)
+	following.has("k")
+
+	// Nothing proves that a member that was away has no other history.
+	away := members[2].d.dir.memberID()
+	must(t, members[2].shutdown())
+	_, err := members[0].client.MemberRemove(testContext(t), away)
+	must(t, err, members[0].shutdown(), following.shutdown()) // or the leader still sends it entries
+	startTogether(t, options[:2])
+	if err := startMember(t, options[2]).awaitExit(); !errors.Is(err, ErrConfig) {
+		t.Fatalf("the removed member ended with %v", err)
+	}
+	again := startMember(t, options[2])
+	again.has("k")
+	again.awaitKept(1)
+}
+
+func TestRejoin_NeverFoundsACluster(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	for i := range options {
+		options[i].Config.Join = options[i].Config.Join[:1]
+	}
+	members := startRejoining(t, options)
+	members[1].remove(members[0])
+	must(t, members[1].shutdown())
+	startUntilLogged(t, options[0], "cannot join the cluster", options[1].Config.ListenPeer)
+	startMember(t, options[1])
+	startMember(t, options[0]).has("k")
+}
+
+// The cluster is lost, and its founder returns without data.
+func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	members := startRejoining(t, options)
+	members[0].remove(members[1])
+	must(t, members[0].shutdown(), os.RemoveAll(options[0].Config.DataDir))
+	stop := startWaiting(t, options[1], "cannot join the cluster")
+	startUntilLogged(t, options[0], "has the data of a cluster that removed it")
+	stop()
+	_, err := Recover(options[1])
+	must(t, err)
+	startMember(t, options[1]).has("k")
+	startMember(t, options[0]).has("k")
+}
+
+// Each prefix of the renames is what a crash can leave.
+func TestDataDir_MoveAsideContinuesAfterACrash(t *testing.T) {
+	parts := []string{"state", "raft", "pki", "member.json"}
+	for done := range len(parts) + 1 {
+		path := t.TempDir()
+		old := mustOpenDir(t, path)
+		for _, dir := range []string{"state", "raft", "pki", "joining/pki", movingDir} {
+			mkdir(t, filepath.Join(path, dir))
+		}
+		for _, dir := range parts[:3] {
+			write(t, filepath.Join(path, dir, "old"), "")
+		}
+		write(t, old.joinPath("pki/new"), "")
+		must(t, old.writeJoinedMember(memberFile{Format: 1, Cluster: "1", Member: "2", RaftLog: "wal"}), old.Close())
+		for _, part := range parts[:done] {
+			must(t, os.Rename(filepath.Join(path, part), filepath.Join(path, movingDir, part)))
+		}
+		d := mustOpenDir(t, path)
+		names := d.keptNames()
+		if d.memberID() != 2 || len(names) != 1 || !exists(filepath.Join(path, "pki/new")) || exists(filepath.Join(path, "state")) {
+			t.Fatalf("after %d renames: member %v keeps %v", done, d.member, names)
+		}
+		for _, file := range []string{"state/old", "raft/old", "pki/old"} {
+			if !exists(d.keptPath(names[0] + "/" + file)) {
+				t.Errorf("after %d renames: %s is lost", done, file)
+			}
+		}
+		if kept := mustOpenDir(t, d.keptPath(names[0])); kept.member != old.member {
+			t.Errorf("after %d renames: %v is kept", done, kept.member)
+		}
+	}
+}
+
+// Its state was never flushed, so nothing else shows what the member had.
+func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
+	members := startThree(t)
+	for i, m := range members {
+		o := m.restartOptions()
+		_ = m.shutdown() // the last members cannot transfer leadership
+		lost := []string{"raft", "state"}
+		if i == 0 {
+			lost = append(lost, startedNote) // a founder of an older version
+		}
+		for _, name := range lost {
+			must(t, os.RemoveAll(filepath.Join(o.Config.DataDir, name)))
+		}
+		if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "is missing") {
+			t.Errorf("member %d starts with %v", i, err)
+		}
+	}
+}

@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
+)
+
+// awaitFinding waits until cleatctl status would report a problem.
+func (m *testMember) awaitFinding(grade doctor.Grade, text string) {
+	m.t.Helper()
+	calls := m.adminClient()
+	m.awaitStatus(func(*admin.StatusResponse) error {
+		s, err := calls.Status(testContext(m.t), &admin.StatusRequest{Members: true})
+		if err != nil {
+			return err
+		}
+		found := doctor.Advise(s, s.Time.AsTime())
+		if !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Grade == grade && strings.Contains(f.String(), text) }) {
+			return fmt.Errorf("no %s with %q in %v", grade, text, found)
+		}
+		return nil
+	})
+}
+
+// runAlone starts and stops each member without the setting join. Those with data put k.
+func runAlone(t *testing.T, options []Options, withData ...int) {
+	t.Helper()
+	for i, o := range options {
+		o.Config.Join = nil
+		m := startMember(t, o)
+		if slices.Contains(withData, i) {
+			must(t, m.put("k", 10))
+		}
+		must(t, m.shutdown())
+	}
+}
+
+func TestJoin_UnusedMembersFormOneCluster(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	runAlone(t, options)
+	first := startMember(t, options[0]) // it does not wait for the others
+	must(t, first.put("k", 10))
+	for _, m := range startTogether(t, options[1:]) {
+		m.has("k")
+		m.awaitKept(0)
+	}
+}
+
+func TestJoin_UnusedFounderJoinsTheMemberWithData(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options, 1)
+	startMember(t, options[1])
+	startMember(t, options[0]).has("k")
+}
+
+func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options, 0, 1)
+	members := startTogether(t, options)
+	for i, m := range members {
+		m.awaitFinding(doctor.Fault, options[1-i].Config.ListenPeer+", which the setting join")
+		if n := m.metric("cleat_other_clusters"); n != 1 {
+			t.Errorf("the metric is %v", n)
+		}
+	}
+	invitation := members[0].invite(&admin.InviteRequest{})
+	_, err := members[1].adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
+	must(t, err)
+	members[0].awaitStatus(func(s *admin.StatusResponse) error {
+		if len(s.OtherClusters) > 0 {
+			return fmt.Errorf("it still reports %v", s.OtherClusters)
+		}
+		return nil
+	})
+}
+
+// recoverFirst stops all members and recovers the first.
+func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
+	t.Helper()
+	must(t, members[0].put("k", 10))
+	for _, m := range members {
+		m.has("k")
+	}
+	for _, m := range members {
+		options = append(options, m.restartOptions())
+		_ = m.shutdown() // the last members cannot transfer leadership
+	}
+	_, err := Recover(options[0])
+	must(t, err)
+	return options
+}
+
+func TestRecover_OldMajorityStopsWriting(t *testing.T) {
+	options := recoverFirst(t, startThree(t))
+	old := startTogether(t, options[1:])
+	must(t, old[0].put("old", 10))
+	old[1].has("old")
+	recovered := startMember(t, options[0])
+	recovered.awaitFinding(doctor.Warning, "now refuses writes")
+	for _, m := range old {
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexID(recovered.d.dir.clusterID()))
+	}
+	must(t, recovered.put("new", 10), recovered.shutdown(), old[0].shutdown(), old[1].shutdown())
+
+	old = startTogether(t, options[1:])
+	ctx, cancel := context.WithTimeout(t.Context(), 8*options[1].Config.ElectionTimeout) // enough for an election
+	defer cancel()
+	if _, err := old[0].client.Put(ctx, "later", ""); err == nil {
+		t.Error("the old cluster writes after a restart")
+	}
+	if got, err := old[1].client.Get(testContext(t), "old", clientv3.WithSerializable()); err != nil || len(got.Kvs) != 1 {
+		t.Errorf("the write that only the old cluster has: %v, %v", got, err)
+	}
+
+	// The administrator chooses the old cluster, as the status says.
+	for i, m := range old {
+		must(t, m.shutdown(), os.Remove(filepath.Join(options[1+i].Config.DataDir, supersededNote)))
+	}
+	must(t, startTogether(t, options[1:])[0].put("later", 10))
+}
+
+func TestRecover_OldSoleVoterEnds(t *testing.T) {
+	voter, learner := startMember(t, advertisedOptions(t, "voter")), startMember(t, advertisedOptions(t, "learner"))
+	learner.join(voter.invite(&admin.InviteRequest{Learner: true}))
+	options := recoverFirst(t, []*testMember{learner, voter})
+	startMember(t, options[0])
+	expectRefusal(t, options[1], "was recovered as cluster")
+}
+
+// A copy is recovered at another address, to read its data.
+func TestRecover_CopyStopsNobody(t *testing.T) {
+	members := startThree(t)
+	o := members[2].restartOptions()
+	must(t, members[2].shutdown())
+	recoverAt(t, copyOptions(t, o).Config.DataDir).awaitFinding(doctor.Fault, "before a recovery")
+	must(t, members[0].put("k", 10))
+}
+
+// A removed member is recovered at its address, which join still names.
+func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	members := startRejoining(t, options)
+	members[0].remove(members[1])
+	_, err := Recover(options[1])
+	must(t, err)
+	recovered := startMember(t, options[1])
+	for _, m := range []*testMember{members[0], recovered} {
+		m.awaitFinding(doctor.Fault, "a second cluster")
+		must(t, m.put("more", 10))
+	}
+	if list := recovered.list(); len(list) != 1 || list["two"] == nil {
+		t.Errorf("the members are %v", list)
+	}
+}
+
+// No member remembers the founder's later incarnations.
+func TestIdentify_OldFounderEndsAndExpelsNobody(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	runAlone(t, options[:1])
+	image := copyOptions(t, options[0]).Config.DataDir
+	for _, m := range startRejoining(t, options) {
+		_ = m.shutdown() // the last members cannot transfer leadership
+	}
+	options[0].Config.DataDir = image
+	founder := startMember(t, options[0])
+	must(t, founder.put("alone", 10))
+	others := startTogether(t, options[1:])
+	if err := founder.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "is an old copy") {
+		t.Errorf("the old founder ended with %v", err)
+	}
+	for _, m := range others {
+		m.has("k")
+	}
+	recoverAt(t, image).has("alone")
+}
