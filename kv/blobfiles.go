@@ -185,13 +185,17 @@ func (f haltingFile) Close() error    { return f.checkWrite(f.File.Close()) }
 // they are, which more than halves the bytes written per put. A range read
 // opens as many blob files as overlap; beyond MaxBlobReferenceDepth a
 // compaction rewrites the records as well.
-func valueSeparation(bytes int) func() pebble.ValueSeparationPolicy {
+func (s *Store) valueSeparation(bytes int) func() pebble.ValueSeparationPolicy {
 	return func() pebble.ValueSeparationPolicy {
+		garbage := 0.2 // of all records; above it Pebble rewrites the blob files with the most garbage
+		if s.space.short.Load() {
+			garbage = 0.01
+		}
 		return pebble.ValueSeparationPolicy{
 			Enabled:               true,
 			MinimumSize:           bytes,
 			MaxBlobReferenceDepth: 32,
-			TargetGarbageRatio:    0.2, // of all records; above it Pebble rewrites the blob files with the most garbage
+			TargetGarbageRatio:    garbage,
 		}
 	}
 }

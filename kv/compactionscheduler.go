@@ -26,11 +26,15 @@ type compactionScheduler struct {
 	running int        // never more than really run, or a waiting one could be forgotten
 	closed  bool
 	check   *time.Timer // runs startWaiting
+
+	backoff     time.Duration // of the last pause
+	pausedUntil time.Time
 }
 
 const (
 	compactionCheckInterval     = 100 * time.Millisecond // while compactions run
 	idleCompactionCheckInterval = 10 * time.Second
+	maxCompactionBackoff        = 8 * idleCompactionCheckInterval
 )
 
 func (s *compactionScheduler) Register(_ int, db pebble.DBForCompaction) {
@@ -64,7 +68,33 @@ func (s *compactionScheduler) TrySchedule() (bool, pebble.CompactionGrantHandle)
 }
 
 func (s *compactionScheduler) mayStartLocked() bool {
-	return !s.closed && s.running < s.db.GetAllowedWithoutPermission()
+	return !s.closed && !time.Now().Before(s.pausedUntil) && s.running < s.db.GetAllowedWithoutPermission()
+}
+
+// pause starts no compactions for a time, which it returns. Pebble would retry a
+// canceled one at once.
+func (s *compactionScheduler) pause() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.backoff = min(max(2*s.backoff, idleCompactionCheckInterval), maxCompactionBackoff)
+	s.pausedUntil = time.Now().Add(s.backoff)
+	return s.backoff
+}
+
+func (s *compactionScheduler) paused() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Now().Before(s.pausedUntil)
+}
+
+// resume ends a pause.
+func (s *compactionScheduler) resume() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.backoff > 0 && !s.closed {
+		s.backoff, s.pausedUntil = 0, time.Time{}
+		s.check.Reset(0)
+	}
 }
 
 // UpdateGetAllowedWithoutPermission is called after each flush. Pebble holds its locks

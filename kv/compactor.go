@@ -171,6 +171,7 @@ func (c *compactor) reclaimSpace() error {
 			return err
 		}
 	}
+	c.store.scheduler.resume() // with the deletions, a compaction that was too large may fit
 	return db.Delete(metaKey(metaReclaim), pebble.NoSync)
 }
 

@@ -69,10 +69,8 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 				}
 				s.batchReader.invalidate()
 			},
-			CompactionEnd: func(i pebble.CompactionInfo) {
-				s.logger().Debug(fmt.Sprintf("pebble: %s", i))
-				s.batchReader.invalidate()
-			},
+			CompactionBegin: func(pebble.CompactionInfo) { s.space.begin() },
+			CompactionEnd:   s.noteCompactionEnd,
 			BlobFileRewriteBegin: func(i pebble.BlobFileRewriteInfo) {
 				s.logger().Debug(fmt.Sprintf("pebble: %s", i))
 				s.blobFS.setRewriting(i.Input.DiskFileNum, true)
@@ -89,19 +87,27 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 	// Ingested tables must go into the manifest at once: Pebble would otherwise
 	// note them in its write-ahead log, which is off.
 	p.Experimental.DisableIngestAsFlushable = func() bool { return true }
-	p.Experimental.CompactionScheduler = new(compactionScheduler)
+	p.Experimental.CompactionScheduler = &s.scheduler
 	p.TargetFileSizes[0] = 16 << 20 // including separated records: otherwise each flush writes a dozen files
 	for i := 1; i < len(p.TargetFileSizes); i++ {
 		p.TargetFileSizes[i] = min(2*p.TargetFileSizes[i-1], maxFileSize)
 	}
 	p.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	p.Experimental.ShortAttributeExtractor = shortAttribute
-	p.Experimental.ValueSeparationPolicy = valueSeparation(cmp.Or(o.ValueSeparationBytes, 256))
+	p.Experimental.ValueSeparationPolicy = s.valueSeparation(cmp.Or(o.ValueSeparationBytes, 256))
 	for i := range p.Levels {
 		p.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBitsPerKey)
 		p.Levels[i].IndexBlockSize = indexBlockSize
 	}
 	return p
+}
+
+func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
+	s.logger().Debug(fmt.Sprintf("pebble: %s", i))
+	s.batchReader.invalidate()
+	if errors.Is(i.Err, errCompactionTooLarge) {
+		s.logger().Warn("the disk has no space for a Pebble compaction; delete keys and compact, or free disk space", "retry", s.scheduler.pause())
+	}
 }
 
 // pebbleLogger forwards Pebble's log messages. Pebble calls Fatalf when it

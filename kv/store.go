@@ -84,6 +84,8 @@ type Store struct {
 	throttle    throttle
 	filters     bloomFilters
 	blobFS      *blobFS
+	space       spaceGuard
+	scheduler   compactionScheduler
 	corruption  corruptionNote
 
 	// Written only by Commit, in this order: data, recordCache, compacted,
@@ -137,7 +139,8 @@ func Open(o Options) (*Store, error) {
 		o.FS = vfs.Default
 	}
 	s.corruption.fs, s.corruption.dir = o.FS, o.Dir
-	s.blobFS = &blobFS{FS: stepFS{bufferedFS{o.FS}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
+	s.space.fs, s.space.dir = o.FS, o.Dir
+	s.blobFS = &blobFS{FS: stepFS{guardedFS{bufferedFS{o.FS}, &s.space}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
 	o.FS = s.blobFS
 	if err := cmp.Or(checkFiles(o.FS, o.Dir), s.corruption.check()); err != nil {
 		return nil, asDamaged(fmt.Errorf("open the store in %s: %w", o.Dir, err))

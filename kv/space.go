@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Space tells the store how to treat a nearly full disk.
+type Space struct {
+	// Short makes Pebble rewrite blob files for much less garbage, so that a compaction
+	// of a small part of the data frees its space.
+	Short bool
+	// Margin is the free space, in bytes, that Pebble compactions leave for flushes and
+	// for the raft log. Zero: a compaction that fills the disk stops the store.
+	Margin int64
+}
+
+// SetSpace changes how the store treats its disk.
+func (s *Store) SetSpace(space Space) {
+	s.space.short.Store(space.Short)
+	s.space.margin.Store(space.Margin)
+}
+
+// LacksSpace reports whether a Pebble compaction waits because it did not fit.
+func (s *Store) LacksSpace() bool { return s.scheduler.paused() }
+
+// spaceGuard cancels Pebble compactions that would fill the disk. A compaction frees its
+// input only when its whole output is written, and the size of that is not known ahead:
+// it is small once the deletes of the input have been flushed.
+type spaceGuard struct {
+	fs  vfs.FS
+	dir string
+
+	short  atomic.Bool
+	margin atomic.Int64
+	floor  atomic.Int64 // the margin of the running compactions
+}
+
+// spaceCheckBytes is how much a compaction writes between two checks of the disk.
+const spaceCheckBytes = 256 << 10
+
+var errCompactionTooLarge = fmt.Errorf("%w: the disk has no space for its output", pebble.ErrCancelledCompaction)
+
+// begin is called when a compaction starts. It may always use half of the free space,
+// because a small output may free a full disk.
+func (g *spaceGuard) begin() {
+	floor := g.margin.Load()
+	if floor > 0 {
+		usage, _ := g.fs.GetDiskUsage(g.dir) // without a measurement there is no floor
+		floor = min(floor, int64(usage.AvailBytes/2))
+	}
+	g.floor.Store(floor)
+}
+
+func (g *spaceGuard) check() error {
+	floor := g.floor.Load()
+	if floor == 0 {
+		return nil
+	}
+	if usage, err := g.fs.GetDiskUsage(g.dir); err == nil && int64(usage.AvailBytes) < floor {
+		return errCompactionTooLarge
+	}
+	return nil
+}
+
+// guardedFS checks the disk while a compaction writes tables. Blob files are checked only
+// when they are created, because Pebble panics if a write to one fails.
+type guardedFS struct {
+	vfs.FS
+	guard *spaceGuard
+}
+
+func (f guardedFS) Unwrap() vfs.FS { return f.FS }
+
+func (f guardedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category != "pebble-compaction" {
+		return f.FS.Create(name, category)
+	}
+	if err := f.guard.check(); err != nil {
+		return nil, err
+	}
+	file, err := f.FS.Create(name, category)
+	if err != nil || isBlob(name) {
+		return file, err
+	}
+	return &guardedFile{File: file, guard: f.guard}, nil
+}
+
+type guardedFile struct {
+	vfs.File
+	guard     *spaceGuard
+	unchecked int // bytes written since the last check
+}
+
+func (f *guardedFile) Write(p []byte) (int, error) {
+	if f.unchecked += len(p); f.unchecked >= spaceCheckBytes {
+		f.unchecked = 0
+		if err := f.guard.check(); err != nil {
+			return 0, err
+		}
+	}
+	return f.File.Write(p)
+}
