@@ -166,10 +166,13 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 		return fmt.Errorf("raft: discard the previous checkpoint: %w", err)
 	}
 	start := time.Now()
-	state, abort := abortable(state)
+	state, abort := abortable(&roomReader{from: state, space: &n.log.space})
 	defer abort()
 	n.abortReceive.Store(&abort)
 	p, err := n.machine.PrepareCheckpoint(state)
+	if errors.Is(err, errCheckpointTooLarge) {
+		return errCheckpointTooLarge // the machine takes a stream that ends early for a corrupt one
+	}
 	if err != nil {
 		return fmt.Errorf("raft: prepare a checkpoint: %w", err)
 	}

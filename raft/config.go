@@ -45,7 +45,7 @@ type Config struct {
 	// another one LogStore must be "wal".
 	Disk logstore.Disk
 	// SegmentBytes is the size of a segment of the "wal"; raft-wal's default if
-	// zero.
+	// zero, and less on a small disk.
 	SegmentBytes int
 
 	// ReplyBytes limits the results in a reply to another member; 60 MiB if zero.
@@ -88,12 +88,12 @@ type Config struct {
 	// not heard from the leader for as long.
 	ElectionTimeout time.Duration
 	// SnapshotBytes is how much log is written between two snapshots, each of
-	// which makes the state durable and truncates the log; 32 MiB if zero. It
-	// limits how much is applied again at start.
+	// which makes the state durable and truncates the log; 32 MiB if zero, and
+	// less on a small disk. It limits how much is applied again at start.
 	SnapshotBytes int64
 	// TrailingBytes is how much log is kept before a snapshot, for members that
 	// are a little behind; 256 MiB if zero. One that lacks more gets a
-	// checkpoint.
+	// checkpoint. Less is kept when the disk fills, see [Space].
 	TrailingBytes int64
 
 	Logger     *slog.Logger          // required
@@ -122,6 +122,7 @@ func (c *Config) complete() error {
 	}
 	if c.Disk == nil {
 		c.Disk = new(logstore.OS)
+		c.fitDisk()
 	}
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = defaultElectionTimeout

@@ -42,6 +42,7 @@ type raftLog struct {
 
 	writeError   atomic.Pointer[error] // of the first failed write; later writes fail with it
 	latency      writeLatency
+	space        logSpace
 	newest       newestEntries
 	async        func() bool                   // whether commands may be written later; nil: never
 	writeStart   atomic.Int64                  // of the current write, in Unix nanoseconds; 0: none

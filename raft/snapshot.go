@@ -257,16 +257,14 @@ func decodeSnapshot(data []byte) (*hraft.SnapshotMeta, error) {
 	return m, nil
 }
 
-// soleMemberTrailingBytes is how much log a sole member keeps before a snapshot:
-// nobody else needs it. raft-wal deletes whole segments only, so it keeps more
-// than that.
-const soleMemberTrailingBytes = 1 << 20
-
 // onLogGrowth is called after each write to the log.
 func (n *Node) onLogGrowth() {
-	if n.log.bytesSinceSnapshot() < n.config.SnapshotBytes {
-		return
+	if n.log.bytesSinceSnapshot() >= n.config.SnapshotBytes {
+		n.requestSnapshot()
 	}
+}
+
+func (n *Node) requestSnapshot() {
 	select {
 	case n.snapshotDue <- struct{}{}:
 	default:
@@ -301,6 +299,7 @@ func (n *Node) takeSnapshots() {
 // It does nothing while a checkpoint is sent to another member, which will need
 // the log after it, or while this member installs one.
 func (n *Node) takeSnapshot() {
+	keep := n.nextTrailingBytes()
 	select {
 	case n.snapshotSlot <- struct{}{}:
 		defer func() { <-n.snapshotSlot }()
@@ -311,10 +310,6 @@ func (n *Node) takeSnapshot() {
 		return
 	}
 	n.log.markSnapshot()
-	keep := n.config.TrailingBytes
-	if n.isSoleVoter() && len(n.servers()) == 1 {
-		keep = min(keep, soleMemberTrailingBytes)
-	}
 	reload := n.raft.ReloadableConfig()
 	reload.TrailingLogs = n.log.trailingEntries(keep)
 	err := n.raft.ReloadConfig(reload)

@@ -330,6 +330,9 @@ func (t *transport) answer(request *hraft.AppendEntriesRequest, replies chan hra
 		}
 		defer t.releaseLog()
 		t.skipSnapshotted(request)
+		if err := t.entries.checkRoom(request); err != nil {
+			return &hraft.AppendEntriesResponse{RPCHeader: t.header()}, err
+		}
 	}
 	for {
 		select {

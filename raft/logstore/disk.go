@@ -3,8 +3,10 @@
 package logstore
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/fs"
@@ -47,13 +49,25 @@ type OS struct{ fs.FS }
 
 var _ Disk = (*OS)(nil)
 
-// Create creates a segment.
+// Create creates a segment. On a nearly full disk it is sparse: the member needs the
+// last free space to start, and to apply deletes.
 func (o *OS) Create(dir, name string, size uint64) (types.WritableFile, error) {
-	f, err := o.FS.Create(dir, name, size)
+	allocate := size
+	var st syscall.Statfs_t
+	if syscall.Statfs(dir, &st) == nil && st.Bavail*uint64(st.Bsize) < 2*size {
+		allocate = 0
+	}
+	f, err := o.FS.Create(dir, name, allocate)
 	if err != nil {
 		return nil, err
 	}
-	return newDataFile(f, filepath.Join(dir, name))
+	path := filepath.Join(dir, name)
+	if allocate < size {
+		if err := os.Truncate(path, int64(size)); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+	}
+	return newDataFile(f, path)
 }
 
 // OpenWriter opens a segment that exists.

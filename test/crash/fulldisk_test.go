@@ -30,17 +30,28 @@ func TestFullDisk_StopsTheMemberUntilThereIsSpace(t *testing.T) {
 		value  func(key int) string
 		unused int    // bytes of each write that only the log holds
 		names  string // part of the path in the error
+		late   bool   // the disk shrinks after the start, which allocates a whole WAL segment
 	}{
-		"no space for the store":        {"--raft-log=wal", 80 << 20, random, 0, "/state/"},
-		"no space for a WAL segment":    {"--raft-log=wal", 100 << 20, short, 256 << 10, ".wal"},
-		"no space for a page of boltdb": {"--raft-log=boltdb", 24 << 20, random, 0, "log.db"},
+		"no space for the store":        {"--raft-log=wal", 16 << 20, random, 0, "/state/", true},
+		"no space for a WAL segment":    {"--raft-log=wal", 12 << 20, short, 256 << 10, ".wal", false},
+		"no space for a page of boltdb": {"--raft-log=boltdb", 12 << 20, random, 0, "log.db", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, c.flag, "--reserve-bytes=0")
-			mount(t, m.dir, 400<<20)
+			mount(t, m.dir, 4<<30)
 			ballast := filepath.Join(m.dir, "ballast")
+			var p *process
+			if c.late {
+				p = m.start(t)
+			}
+			if err := syscall.Mount("none", m.dir, "tmpfs", syscall.MS_REMOUNT, "size=400m"); err != nil {
+				t.Fatal(err)
+			}
 			fillAllBut(t, ballast, c.left)
-			acknowledged := fillDisk(t, m, c.value, c.unused, c.names)
+			if !c.late {
+				p = m.start(t)
+			}
+			acknowledged := fillDisk(t, m, p, c.value, c.unused, c.names)
 			restartOnFullDisk(t, m)
 			if err := os.Remove(ballast); err != nil {
 				t.Fatal(err)
@@ -82,9 +93,8 @@ func fillAllBut(t *testing.T, path string, left int64) {
 // fillDisk creates keys until the member exits, and returns the number of
 // acknowledged ones. Each transaction also has a put of so many unused bytes,
 // which is not carried out.
-func fillDisk(t *testing.T, m member, value func(int) string, unused int, names string) int {
+func fillDisk(t *testing.T, m member, p *process, value func(int) string, unused int, names string) int {
 	t.Helper()
-	p := m.start(t)
 	client := p.newClient(t)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
