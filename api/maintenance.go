@@ -81,21 +81,28 @@ func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, 
 	return reply, nil
 }
 
-// alarms returns the cluster's alarms, and NOSPACE for this member while its
-// disk is full. That one is not replicated, and ends when there is space again.
+// alarms returns the cluster's alarms, and NOSPACE for each member whose full disk
+// makes this one refuse writes. Those are not replicated, and end when there is
+// space again.
 func (s *Server) alarms() []*pb.AlarmMember {
 	var alarms []*pb.AlarmMember
 	for _, a := range s.config.Machine.Alarms() {
 		alarms = append(alarms, &pb.AlarmMember{MemberID: a.Member, Alarm: a.Type})
 	}
-	if s.config.DiskHasSpace == nil || s.config.DiskHasSpace() {
-		return alarms
+	var short []uint64
+	if s.config.DiskHasSpace != nil && !s.config.DiskHasSpace() {
+		short = append(short, s.config.MemberID)
 	}
-	own := &pb.AlarmMember{MemberID: s.config.MemberID, Alarm: pb.AlarmType_NOSPACE}
-	if slices.ContainsFunc(alarms, func(a *pb.AlarmMember) bool { return proto.Equal(a, own) }) {
-		return alarms
+	if s.config.ShortMembers != nil {
+		short = append(short, s.config.ShortMembers()...)
 	}
-	return append(alarms, own)
+	for _, id := range short {
+		full := &pb.AlarmMember{MemberID: id, Alarm: pb.AlarmType_NOSPACE}
+		if !slices.ContainsFunc(alarms, func(a *pb.AlarmMember) bool { return proto.Equal(a, full) }) {
+			alarms = append(alarms, full)
+		}
+	}
+	return alarms
 }
 
 // alarm lists alarms of all members, as etcd does, or raises or disarms one. A

@@ -80,6 +80,10 @@ type Config struct {
 	// not, the member reports a NOSPACE alarm of its own; ReserveSpace takes the
 	// disk into account already. If nil, the disk never runs out.
 	DiskHasSpace func() bool
+
+	// ShortMembers returns the members whose full disks make this one refuse writes.
+	// It reports a NOSPACE alarm for each. It may be nil.
+	ShortMembers func() []uint64
 	// AuthorizeSocketUser decides who may use the Unix socket. Its error is
 	// returned to the refused caller.
 	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)

@@ -74,25 +74,30 @@ func (d *Daemon) listenAddresses() *admin.Doors {
 }
 
 func (d *Daemon) diskStatus() *admin.Space {
-	free, total, err := diskSpace(d.dir.path)
+	usage, err := d.disk.measure()
 	if err != nil {
 		d.log.Warn("cannot read free disk space", "cause", err)
 		return &admin.Space{}
 	}
-	return &admin.Space{
-		Ok: d.disk.Enough(), Free: uint64(free), Reserve: uint64(reserveBytes(d.config().ReserveBytes, total)),
-	}
+	return usage.status(d.disk.Enough())
 }
 
-// alarms returns the raised alarms. Like etcd's API, it adds NOSPACE for this
-// member while its disk space is below the reserve.
+// alarms returns the raised alarms. Like etcd's API, it adds NOSPACE for each
+// member whose full disk makes this one refuse writes.
 func (d *Daemon) alarms() []*admin.Alarm {
 	var raised []*admin.Alarm
 	for _, a := range d.machine.Alarms() {
 		raised = append(raised, &admin.Alarm{Type: a.Type.String(), Member: a.Member})
 	}
-	if own, _ := d.ownNoSpaceAlarm(); !own && !d.disk.Enough() {
-		raised = append(raised, &admin.Alarm{Type: pb.AlarmType_NOSPACE.String(), Member: d.dir.memberID()})
+	short := d.disks.blocking()
+	if !d.disk.Enough() {
+		short = append([]uint64{d.dir.memberID()}, short...)
+	}
+	for _, id := range short {
+		full := &admin.Alarm{Type: pb.AlarmType_NOSPACE.String(), Member: id}
+		if !slices.ContainsFunc(raised, func(a *admin.Alarm) bool { return a.Type == full.Type && a.Member == id }) {
+			raised = append(raised, full)
+		}
 	}
 	return raised
 }

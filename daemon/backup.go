@@ -134,5 +134,5 @@ func (s *pacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
 // stopping writes.
 func (d *Daemon) freeAboveReserve() (int64, error) {
 	free, total, err := diskSpace(d.dir.path)
-	return free - reserveBytes(d.config().ReserveBytes, total), err
+	return free + d.disk.ballast.size() - reserveBytes(d.config().ReserveBytes, total), err
 }

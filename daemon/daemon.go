@@ -66,6 +66,7 @@ type faults struct {
 	state         vfs.FS
 	kv            func(*kv.Options)
 	raft          func(*raft.Config)
+	diskSpace     func(path string) (free, total int64, err error)
 	ignoreRemoval bool
 }
 
@@ -88,6 +89,7 @@ type Daemon struct {
 	registry       *prometheus.Registry
 	dir            *dataDir
 	disk           *diskReserve
+	disks          *clusterDisks
 	quota          *quota
 	listeners      *listeners
 	store          *kv.Store
@@ -203,6 +205,7 @@ func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 		return d.startAgent(run)
 	}
 	d.corruption, d.others = newCorruptionMetrics(d.registry), new(otherClusters)
+	d.disks = newClusterDisks()
 	err := d.runSteps([]step{
 		{"open the network listeners", d.openNetworkListeners},
 		{"check the data directory", d.checkDataDir},
@@ -237,7 +240,7 @@ func (d *Daemon) openDataDir() error {
 	if d.dir, err = openDir(d.config().DataDir, d.config().RaftLog); err != nil {
 		return err
 	}
-	if d.disk, err = newDiskReserve(d.dir.path, d.config().ReserveBytes, d.log); err != nil {
+	if d.disk, err = openDiskReserve(d.dir.path, d.config().ReserveBytes, d.faults.diskSpace, d.log); err != nil {
 		return err
 	}
 	if d.dir.created {
@@ -312,7 +315,7 @@ func (d *Daemon) startTasks(run context.Context) error {
 	}
 	d.supervise(run, "incarnations", d.identify) // early: until then this member does not vote
 	d.supervise(run, "check for unknown members", d.checkStrangers)
-	d.supervise(run, "disk space check", func(ctx context.Context) error { return repeatDiskCheck(ctx, d.node.LogWritten, d.disk.check) })
+	d.supervise(run, "disk space check", d.watchDisks)
 	d.supervise(run, "quota check", d.watchQuota)
 	d.supervise(run, "compaction", d.runCompactor)
 	d.supervise(run, "backups", d.runBackups)

@@ -4,23 +4,35 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/raft"
 )
 
 // diskReserve refuses writes while free disk space is below the reserve, so that
 // the log and the store never hit a full disk in the middle of a write. Reads,
 // deletes and compactions continue. Writes resume when free space exceeds the
-// reserve by 1/spareFraction.
+// reserve by 1/spareFraction. disk_cluster.go extends this to the other members.
 type diskReserve struct {
 	path    string
+	statfs  func(path string) (free, total int64, err error)
+	ballast ballast
 	reserve atomic.Int64 // the setting reserve-bytes
 	log     *slog.Logger
 
 	enough atomic.Bool // written only by update
+
+	// Only the goroutine that calls check uses these.
+	shortSince    time.Time
+	ballastFailed bool // the last change; it was logged
 }
 
 const (
@@ -28,15 +40,36 @@ const (
 	maxReserve = 2 << 30
 )
 
-func newDiskReserve(path string, reserve int64, log *slog.Logger) (*diskReserve, error) {
-	s := &diskReserve{path: path, log: log}
-	s.reserve.Store(reserve)
-	s.enough.Store(true)
-	return s, s.check()
+// openDiskReserve releases most of the ballast if the disk is full, so that the member
+// can start. It keeps some, because this start may not be the last.
+func openDiskReserve(path string, reserve int64, statfs func(string) (int64, int64, error), log *slog.Logger) (*diskReserve, error) {
+	if statfs == nil {
+		statfs = diskSpace
+	}
+	r := &diskReserve{path: path, statfs: statfs, ballast: ballast(filepath.Join(path, ballastFile)), log: log}
+	r.reserve.Store(reserve)
+	r.enough.Store(true)
+	s, err := r.measure()
+	if err != nil {
+		return nil, err
+	}
+	r.update(s.free, s.reserve)
+	if s.tight() {
+		r.resizeBallast(s.ballast, s.ballast/4)
+	}
+	return r, nil
 }
 
 // Enough reports whether writes are accepted.
 func (r *diskReserve) Enough() bool { return r.enough.Load() }
+
+// shortFor returns how long writes have been refused.
+func (r *diskReserve) shortFor() time.Duration {
+	if r.Enough() {
+		return 0
+	}
+	return time.Since(r.shortSince)
+}
 
 // diskCheckInterval must be shorter than the time in which writes can fill the
 // smallest reserve. A fast disk writes some hundred MiB a second, memtables
@@ -72,13 +105,75 @@ func repeatDiskCheck(ctx context.Context, logWritten func() <-chan struct{}, che
 	}
 }
 
-func (r *diskReserve) check() error {
-	free, total, err := diskSpace(r.path)
-	if err != nil {
-		return err
+// diskUsage is one measurement of the disk, in bytes.
+type diskUsage struct {
+	free    int64 // includes the ballast
+	ballast int64
+	reserve int64
+}
+
+// tight reports whether the member needs space from the ballast.
+func (u diskUsage) tight() bool { return u.free-u.ballast < ballastBytes(u.reserve)/2 }
+
+// forRaft leaves out the half of the ballast that a running member does not release.
+func (u diskUsage) forRaft(dispensable bool) raft.Space {
+	full := ballastBytes(u.reserve)
+	return raft.Space{
+		Measured: true, Spare: u.free - u.reserve, Room: u.free - min(u.ballast, full/2), Margin: full / 4, Dispensable: dispensable,
 	}
-	r.update(free, reserveBytes(r.reserve.Load(), total))
-	return nil
+}
+
+// forStore asks for eager rewrites of blob files only while one of them surely fits.
+func (u diskUsage) forStore() kv.Space {
+	s := u.forRaft(false)
+	return kv.Space{Short: s.Spare < u.reserve/4 && s.Room >= s.Margin+s.Margin/2, Margin: s.Margin}
+}
+
+func (u diskUsage) status(enough bool) *admin.Space {
+	return &admin.Space{Ok: enough, Free: uint64(u.free), Reserve: uint64(u.reserve)}
+}
+
+// measure may be called concurrently.
+func (r *diskReserve) measure() (diskUsage, error) {
+	free, total, err := r.statfs(r.path)
+	held := r.ballast.size()
+	return diskUsage{free: free + held, ballast: held, reserve: reserveBytes(r.reserve.Load(), total)}, err
+}
+
+// check measures the disk, decides whether writes are accepted, and adjusts the ballast.
+// needed says that a Pebble compaction did not fit.
+func (r *diskReserve) check(needed bool) (diskUsage, error) {
+	u, err := r.measure()
+	if err != nil {
+		return u, err
+	}
+	r.update(u.free, u.reserve)
+	switch full := ballastBytes(u.reserve); {
+	case r.Enough():
+		r.resizeBallast(u.ballast, full)
+	case u.tight(), needed:
+		r.resizeBallast(u.ballast, min(u.ballast, full/2))
+	}
+	return u, nil
+}
+
+// resizeBallast only logs a failure: some file systems cannot allocate space ahead.
+func (r *diskReserve) resizeBallast(from, to int64) {
+	var err error
+	switch {
+	case to < from:
+		err = r.ballast.shrink(to)
+	case to > from:
+		err = r.ballast.grow(to)
+	}
+	switch {
+	case err == nil || r.ballastFailed:
+	case errors.Is(err, errors.ErrUnsupported):
+		r.log.Info("the file system cannot allocate a ballast file: other programs can take all of reserve-bytes", "path", r.ballast)
+	default:
+		r.log.Warn("cannot resize the ballast file", "path", r.ballast, "bytes", to, "cause", err)
+	}
+	r.ballastFailed = err != nil
 }
 
 func (r *diskReserve) update(free, reserve int64) {
@@ -91,6 +186,7 @@ func (r *diskReserve) update(free, reserve int64) {
 	r.enough.Store(enough)
 	switch {
 	case had && !enough:
+		r.shortSince = time.Now()
 		r.log.Error("free disk space is below reserve-bytes: writes are refused; delete keys and compact, or free disk space",
 			"path", r.path, "free", free, "reserve", reserve)
 	case !had && enough:
@@ -99,8 +195,8 @@ func (r *diskReserve) update(free, reserve int64) {
 }
 
 // reserveBytes returns the reserve for a disk of total bytes. On a small disk,
-// 40 % leave space for data, and still hold a new segment of the log (64 MiB) on
-// 200 MB.
+// 40 % leave space for data, and still hold the ballast, a new segment of the log
+// and a flush.
 func reserveBytes(setting, total int64) int64 {
 	if setting >= 0 {
 		return setting

@@ -191,7 +191,7 @@ func TestDiskReserve_WritesResume(t *testing.T) {
 	lease := m.writeData()
 	ballast := filepath.Join(filepath.Dir(o.Config.DataDir), "ballast")
 	for range 2 {
-		occupy(t, ballast, 300<<20)
+		occupy(t, ballast, 350<<20)
 		m.await("the disk is known to be short", rpctypes.ErrNoSpace)
 		if lease != 0 {
 			m.checkBelowReserve(lease)

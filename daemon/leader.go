@@ -22,6 +22,7 @@ func (d *Daemon) lead(ctx context.Context, term uint64) error {
 	g.Go(func() error { return d.raiseFormat(ctx) })
 	g.Go(func() error { return d.recordTimes(ctx, term) })
 	g.Go(func() error { return d.checkCorruption(ctx) })
+	g.Go(func() error { return d.handOverWhenShort(ctx) })
 	return g.Wait()
 }
 

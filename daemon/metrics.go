@@ -91,9 +91,9 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	if m.config().QuotaBytes > 0 {
 		send(descQuota, float64(m.config().QuotaBytes))
 	}
-	if free, total, err := diskSpace(m.dir.path); err == nil {
-		send(descFree, float64(free))
-		send(descReserve, float64(reserveBytes(m.config().ReserveBytes, total)))
+	if usage, err := m.disk.measure(); err == nil {
+		send(descFree, float64(usage.free))
+		send(descReserve, float64(usage.reserve))
 	}
 	send(descHashAge, m.comparisonAge().Seconds())
 	send(descHashInterval, m.config().HashInterval.Seconds())

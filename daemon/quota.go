@@ -99,9 +99,8 @@ const spareFraction = 20
 
 // As in etcd, a member that exceeds its quota raises the NOSPACE alarm, and all
 // members refuse writes. It disarms the alarm itself, unless an administrator
-// has raised it. A full disk raises no alarm: the other members go on without
-// this one while they have a quorum, and a member that stopped on a full disk
-// could never disarm its alarm.
+// has raised it. A full disk raises no replicated alarm, because a member that
+// stopped on it could never disarm it; see disk_cluster.go.
 
 // admitWrite reports whether this member accepts a write of so many bytes, and
 // returns quota.admit's release. The first write that exceeds the quota raises
@@ -109,7 +108,7 @@ const spareFraction = 20
 // write itself was too large, which is no reason to stop smaller writes on all
 // members.
 func (d *Daemon) admitWrite(ctx context.Context, bytes int) (release func(), ok bool) {
-	if !d.disk.Enough() {
+	if !d.disk.Enough() || len(d.disks.blocking()) > 0 {
 		return nil, false
 	}
 	if release, ok := d.quota.admit(bytes); ok {

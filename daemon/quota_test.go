@@ -58,7 +58,7 @@ func TestQuota_CountsAdmittedWrites(t *testing.T) {
 // Without a leader the alarm takes long. One refused request may wait for it,
 // not every one.
 func TestQuota_RefusalDoesNotWaitForTheAlarm(t *testing.T) {
-	d := &Daemon{disk: new(diskReserve), quota: newQuota(1000, func() int64 { return 999 }, slog.New(slog.DiscardHandler))}
+	d := &Daemon{disk: new(diskReserve), disks: newClusterDisks(), quota: newQuota(1000, func() int64 { return 999 }, slog.New(slog.DiscardHandler))}
 	d.disk.enough.Store(true)
 	d.raisingAlarm.Store(true)
 	if _, ok := d.admitWrite(t.Context(), 1); ok { // which would need a node to raise it

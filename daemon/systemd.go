@@ -235,6 +235,8 @@ func (d *Daemon) statusText() string {
 	}
 	if !d.disk.Enough() {
 		parts = append(parts, "writes are refused: free disk space is below reserve-bytes")
+	} else if len(d.disks.blocking()) > 0 {
+		parts = append(parts, "writes are refused: other members have no disk space")
 	}
 	if raised, _ := d.ownNoSpaceAlarm(); raised {
 		parts = append(parts, "writes are refused: the storage quota is exceeded")

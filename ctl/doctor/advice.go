@@ -36,6 +36,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	}
 	f.otherClusters(s)
 	f.leader(s)
+	f.disks(s)
 	f.alarms(s)
 	for _, m := range s.GetMembers() {
 		f.member(s, m, now)
@@ -61,6 +62,9 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 		mend := "remove the cause, then run cleatctl alarm disarm"
 		switch a.GetType() {
 		case "NOSPACE":
+			if isShort(cluster.Member(s, a.GetMember())) {
+				continue // space reports it
+			}
 			mend = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; the alarm clears itself once there is space, unless it was raised by hand"
 		case "CORRUPT":
 			mend = "the member's data differs from the others': remove it (cleatctl member remove), empty its data directory and let it join again (cleatctl invite), then run cleatctl alarm disarm"
@@ -112,6 +116,10 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
 	}
 	f.space(name, own)
+	if isShort(m) && cluster.Lag(s, own) > 0 && own.GetSpace().GetFree() < own.GetSpace().GetReserve()/4*3 {
+		f.add(Warning, "disk", "free space on its disk, or delete keys and compact through another member; it then catches up by itself",
+			"%s has a nearly full disk and is behind, so linearizable reads and watches wait there", name)
+	}
 	if why := own.GetBackupFailure(); why != "" {
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)
 	}

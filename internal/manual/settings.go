@@ -168,7 +168,8 @@ HMAC, according to sign-method. Tokens are only issued while authentication is e
 	"bcrypt-cost": `As in etcd. Applies to passwords that are set from now on. At 10, checking a password takes about 60 ms on one core; at
 most half of the cores check passwords at the same time.`,
 	"reserve-bytes": `Below this limit the member refuses writes and raises the NOSPACE alarm, so that the log and deletes still have space.
-Reads continue.`,
+Reads continue. All members refuse writes once the voters above their reserve are no majority. The file raft/ballast holds half of the
+reserve, at most 128 MiB, so that the member can start on a disk that another program has filled.`,
 	"quota-backend-bytes": `As in etcd, but without a limit by default, because the disk is the only limit. Above the quota all members refuse
 writes until 5 % of it is free again.`,
 	"memory-bytes": `Set it if other programs on the machine need the remaining memory. Under systemd, MemoryMax= or MemoryHigh= in the unit is enough.

@@ -206,11 +206,12 @@ func restart(c *cluster, f fault) func() {
 // fillKeys is the prefix of the keys that fill disks.
 const fillKeys = "z/fill/"
 
-// fillDisk shrinks a member's disk until it refuses writes, and then until it
-// exits. undo restores the size.
+// fillDisk shrinks a member's disk until it refuses writes, and then to nothing
+// while the others write. The member falls behind, or exits if a write fails first.
+// undo restores the size, and starts it again.
 func fillDisk(c *cluster, f fault) func() {
 	m := f.target(c)
-	m.setFreeSpace(reserveBytes / 2)
+	m.setFreeSpace(reserveBytes / 4) // the ballast adds half of the reserve
 	tries := 0
 	c.eventually("the member with little free space refuses writes", func(context.Context) error {
 		tries++
@@ -220,8 +221,9 @@ func fillDisk(c *cluster, f fault) func() {
 		return nil
 	})
 	m.setFreeSpace(0)
-	c.fillLog(m)
-	if code := m.awaitExit(); code != 1 || !strings.Contains(m.logTail(), "no space left on device") {
+	if !c.fillLog(m) {
+		m.process.kill()
+	} else if code := m.awaitExit(); code != 1 || !strings.Contains(m.logTail(), "no space left on device") {
 		c.t.Errorf("member %d exited on its full disk with code %d, want 1; its log:\n%s", m.index+1, code, m.logTail())
 	}
 	return func() {
@@ -230,22 +232,19 @@ func fillDisk(c *cluster, f fault) func() {
 	}
 }
 
-// fillLog puts large values at the other members until the member exits.
-func (c *cluster) fillLog(m *member) {
-	deadline := time.After(timeout)
+// fillLog puts more than the reserve at the other members, and reports whether the
+// member has exited meanwhile.
+func (c *cluster) fillLog(m *member) (exited bool) {
 	compressible := strings.Repeat("x", 1<<20)
-	for n := 0; ; n++ {
+	for n := range reserveBytes >> 20 {
 		select {
 		case <-m.process.exited:
-			return
-		case <-deadline:
-			c.t.Errorf("member %d does not exit on its full disk", m.index+1)
-			m.process.kill()
-			return
+			return true
 		default:
 		}
 		_ = c.putFiller(c.others(m)[n%2], fmt.Sprint(c.history.Now(), " ", n, " ", compressible)) // the history records the outcome
 	}
+	return false
 }
 
 // replace removes a member and adds a new machine in its place.

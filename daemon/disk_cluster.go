@@ -1,0 +1,256 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/raft"
+)
+
+// How a cluster keeps its quorum when disks fill.
+//
+// Each member polls the status of the voters, and decides for itself. Nothing is
+// replicated, so a decision needs neither a leader nor space, and no alarm outlives a
+// member that is down. A member is short while it is below its reserve.
+//
+//   - A short member refuses growth, trims its log, and rewrites blob files eagerly.
+//   - All members refuse growth if a voter is short, and the voters that respond and are
+//     not short are no majority. A majority then still has space for deletes.
+//   - Otherwise writes go on. A short leader transfers its leadership, and a member that
+//     has used up its reserve refuses entries while the others can commit without it.
+//   - If deletes have made the data small enough for such a member, the leader trims its
+//     log. The member then gets a checkpoint instead of the entries that it has no space for.
+
+const (
+	// trimInterval is the least time between two trims of the log, and the time in which
+	// followers catch up before the first.
+	trimInterval = 2 * time.Second
+	// shortTrailingBytes is how much log a short member keeps: enough for the deletes
+	// that another member misses while it restarts.
+	shortTrailingBytes = 1 << 20
+	// handOverInterval limits one leadership transfer, and is the time until the next.
+	handOverInterval = 5 * time.Second
+)
+
+// diskReport is what a member has last reported about its disk.
+type diskReport struct {
+	short      bool
+	exhausted  bool
+	free, data int64
+	applied    uint64
+	responds   bool // to the last request
+}
+
+func newDiskReport(status *admin.StatusResponse) diskReport {
+	s := status.GetSpace()
+	free, reserve := int64(s.GetFree()), int64(s.GetReserve())
+	return diskReport{
+		short:     !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
+		exhausted: !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
+		free:      free, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
+	}
+}
+
+// clusterDisks holds the reports of all members, this one included.
+type clusterDisks struct {
+	blockers atomic.Pointer[[]uint64] // written only by update
+
+	mu      sync.Mutex // protects what follows
+	reports map[uint64]diskReport
+	polling map[uint64]bool // a request is in flight
+}
+
+func newClusterDisks() *clusterDisks {
+	return &clusterDisks{reports: map[uint64]diskReport{}, polling: map[uint64]bool{}}
+}
+
+// blocking returns the short voters because of which all members refuse growth, or nil.
+func (c *clusterDisks) blocking() []uint64 {
+	if ids := c.blockers.Load(); ids != nil {
+		return *ids
+	}
+	return nil
+}
+
+// beginPoll reports whether no request to the member is in flight. record ends the poll.
+func (c *clusterDisks) beginPoll(id uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	idle := !c.polling[id]
+	c.polling[id] = true
+	return idle
+}
+
+// record stores a report. A member that does not respond stays short if it was: it may
+// be slow or have stopped for that reason.
+func (c *clusterDisks) record(id uint64, r diskReport) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !r.responds {
+		r = c.reports[id]
+		r.responds = false
+	}
+	c.reports[id] = r
+	delete(c.polling, id)
+}
+
+// diskVerdict is what follows from the reports for one member.
+type diskVerdict struct {
+	blocking    []uint64 // see clusterDisks.blocking
+	dispensable bool     // it is exhausted, and the voters that are not are a majority
+	successor   uint64   // the voter with most space, if it is short and writes go on
+}
+
+func (c *clusterDisks) judge(self uint64, members []raft.Member) (v diskVerdict) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var short []uint64
+	var voters, roomy, able int
+	var roomiest uint64
+	for _, m := range members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		r := c.reports[m.ID]
+		if r.responds && !r.exhausted {
+			able++
+		}
+		switch {
+		case r.short:
+			short = append(short, m.ID)
+		case r.responds:
+			roomy++
+			if roomiest == 0 || r.free > c.reports[roomiest].free {
+				roomiest = m.ID
+			}
+		}
+	}
+	v.dispensable = c.reports[self].exhausted && able > voters/2
+	switch {
+	case roomy <= voters/2:
+		v.blocking = short
+	case c.reports[self].short:
+		v.successor = roomiest
+	}
+	return v
+}
+
+// update publishes the short voters that block growth.
+func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
+	blocked := len(c.blocking()) > 0
+	c.blockers.Store(&blocking)
+	switch {
+	case !blocked && len(blocking) > 0:
+		var ids []string
+		for _, id := range blocking {
+			ids = append(ids, hexID(id))
+		}
+		log.Warn("the voters above reserve-bytes are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", ids)
+	case blocked && len(blocking) == 0:
+		log.Info("the voters above reserve-bytes are a majority again")
+	}
+}
+
+// checkpointHelps reports whether a checkpoint of so many bytes fits on the disk of an
+// exhausted member and frees at least as much there, while a log that begins at first
+// would still serve that member.
+func (c *clusterDisks) checkpointHelps(members []raft.Member, bytes int64, first uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(members, func(m raft.Member) bool {
+		r := c.reports[m.ID]
+		return r.responds && r.exhausted && bytes < r.free && bytes < r.data/2 && r.applied+1 >= first
+	})
+}
+
+// watchDisks measures this member's disk, polls the others, and acts on the result.
+func (d *Daemon) watchDisks(ctx context.Context) error {
+	var polls sync.WaitGroup
+	defer polls.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	trimmed := time.Now()
+	return repeatDiskCheck(ctx, d.node.LogWritten, func() error {
+		space, err := d.disk.check(d.store.LacksSpace())
+		if err != nil {
+			return err
+		}
+		self, members := d.dir.memberID(), d.node.Members()
+		leading := d.node.Status().Leader == self
+		d.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(d.disk.Enough())}))
+		for _, m := range members {
+			if m.ID != self && d.peers != nil && (!m.Learner || leading) && d.disks.beginPoll(m.ID) {
+				polls.Go(func() { d.disks.record(m.ID, d.pollDisk(ctx, m)) })
+			}
+		}
+		v := d.disks.judge(self, members)
+		if len(members) > 1 || len(d.disks.blocking()) > 0 { // a sole member's own reserve says it all
+			d.disks.update(v.blocking, d.log)
+		}
+		d.node.SetSpace(space.forRaft(v.dispensable))
+		d.store.SetSpace(space.forStore())
+		if time.Since(trimmed) >= trimInterval {
+			trimmed = time.Now()
+			d.trimLog(space, leading, members)
+		}
+		return nil
+	})
+}
+
+// pollDisk uses the status, which members of older versions report too.
+func (d *Daemon) pollDisk(ctx context.Context, m raft.Member) diskReport {
+	ctx, cancel := context.WithTimeout(ctx, memberStatusTimeout)
+	defer cancel()
+	reply := new(admin.StatusResponse)
+	if d.peers.Invoke(ctx, m.ID, m.Address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), reply) != nil {
+		return diskReport{} // raft logs members that do not respond
+	}
+	return newDiskReport(reply)
+}
+
+func (d *Daemon) trimLog(space diskUsage, leading bool, members []raft.Member) {
+	short := d.disk.shortFor() >= trimInterval
+	if !short && !leading {
+		return
+	}
+	_, inUse := d.store.Size()
+	switch {
+	case leading && d.disks.checkpointHelps(members, inUse, d.node.Status().First):
+		d.node.TrimLog(0)
+	case short && inUse < ballastBytes(space.reserve)/4: // any member has room for a checkpoint, and one old entry may pin a whole segment
+		d.node.TrimLog(0)
+	case short:
+		d.node.TrimLog(shortTrailingBytes)
+	}
+}
+
+// handOverWhenShort transfers leadership while this member is short and writes go on.
+// A leader cannot refuse entries, so it would fill its disk.
+func (d *Daemon) handOverWhenShort(ctx context.Context) error {
+	var tried time.Time
+	return repeatDiskCheck(ctx, d.node.LogWritten, func() error {
+		if d.disk.Enough() || time.Since(tried) < handOverInterval {
+			return nil
+		}
+		to := d.disks.judge(d.dir.memberID(), d.node.Members()).successor
+		if to == 0 {
+			return nil
+		}
+		tried = time.Now()
+		d.log.Info("free disk space is below reserve-bytes: transferring leadership", "member", hexID(to))
+		transfer, cancel := context.WithTimeout(ctx, handOverInterval)
+		defer cancel()
+		if err := d.node.TransferLeadership(transfer, to); err != nil && ctx.Err() == nil {
+			d.log.Warn("cannot transfer leadership; retrying", "member", hexID(to), "cause", err)
+		}
+		return nil
+	})
+}

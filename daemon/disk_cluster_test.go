@@ -1,0 +1,225 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/raft"
+)
+
+const (
+	fakeDiskBytes = 40 << 20
+	fakeReserve   = 16 << 20
+	fakeValue     = 256 << 10
+)
+
+// fakeDisk reports a size less the files of a data directory, so that tests need no mount.
+type fakeDisk struct{ size atomic.Int64 }
+
+func (d *fakeDisk) space(dir string) (free, total int64, err error) {
+	total = d.size.Load()
+	free = total
+	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error { // files come and go
+		if err != nil {
+			return nil
+		}
+		if info, err := e.Info(); err == nil {
+			free -= info.Size()
+		}
+		return nil
+	})
+	return max(free, 0), total, nil
+}
+
+// startOnFakeDisks starts three members with disks of these sizes.
+func startOnFakeDisks(t *testing.T, log string, sizes ...int64) ([]*testMember, []*fakeDisk) {
+	t.Helper()
+	var disks []*fakeDisk
+	members := startThreeWith(t, func(o *Options) {
+		disk := new(fakeDisk)
+		disk.size.Store(sizes[len(disks)])
+		disks = append(disks, disk)
+		o.Config.ReserveBytes, o.Config.RaftLog, o.faults.diskSpace = fakeReserve, log, disk.space
+		o.faults.raft = func(c *raft.Config) { c.SnapshotBytes, c.SegmentBytes = 2<<20, 1<<20 }
+	})
+	return members, disks
+}
+
+func (m *testMember) deleteAndCompact(n int) {
+	m.t.Helper()
+	ctx := testContext(m.t)
+	if _, err := m.client.Compact(ctx, m.deleteAll(ctx, n), clientv3.WithCompactPhysical()); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *testMember) awaitDiskSpace(free int64) {
+	m.t.Helper()
+	testprocess.Eventually(m.t, "the disk has space", func() error {
+		if u, err := m.d.disk.measure(); err != nil || u.free < free {
+			return fmt.Errorf("%d bytes are free, %v; want %d", u.free, err, free)
+		}
+		return nil
+	})
+}
+
+func TestClusterDisks_Judge(t *testing.T) {
+	roomy, down := diskReport{responds: true, free: 1}, diskReport{}
+	short, exhausted := diskReport{responds: true, short: true}, diskReport{responds: true, short: true, exhausted: true}
+	for name, c := range map[string]struct {
+		reports []diskReport // of the members 1, which judges, to 3, and of a learner
+		want    diskVerdict
+	}{
+		"all have space":                {[]diskReport{roomy, roomy, roomy, roomy}, diskVerdict{}},
+		"a minority is short":           {[]diskReport{roomy, roomy, short, short}, diskVerdict{}},
+		"a majority is short":           {[]diskReport{roomy, short, short, roomy}, diskVerdict{blocking: []uint64{2, 3}}},
+		"one is short, another down":    {[]diskReport{roomy, short, down, roomy}, diskVerdict{blocking: []uint64{2}}},
+		"a majority is down":            {[]diskReport{roomy, down, down, short}, diskVerdict{}},
+		"only this member is short":     {[]diskReport{short, roomy, {responds: true, free: 2}, roomy}, diskVerdict{successor: 3}},
+		"only this member is exhausted": {[]diskReport{exhausted, roomy, roomy, roomy}, diskVerdict{dispensable: true, successor: 2}},
+		"the others can commit deletes": {[]diskReport{exhausted, roomy, short, roomy}, diskVerdict{dispensable: true, blocking: []uint64{1, 3}}},
+		"two are exhausted":             {[]diskReport{exhausted, exhausted, roomy, roomy}, diskVerdict{blocking: []uint64{1, 2}}},
+		"the quorum needs this member":  {[]diskReport{exhausted, roomy, down, roomy}, diskVerdict{blocking: []uint64{1}}},
+	} {
+		disks := newClusterDisks()
+		for i, r := range c.reports {
+			disks.record(uint64(i+1), roomy)
+			disks.record(uint64(i+1), r)
+		}
+		got := disks.judge(1, []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}})
+		if !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%s: %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestClusterDisks_SilentMemberStaysShort(t *testing.T) {
+	disks := newClusterDisks()
+	disks.record(1, diskReport{responds: true})
+	disks.record(2, diskReport{responds: true, short: true})
+	disks.record(2, diskReport{})
+	if got := disks.judge(1, []raft.Member{{ID: 1}, {ID: 2}}).blocking; !slices.Equal(got, []uint64{2}) {
+		t.Errorf("blocking: %v, want member 2", got)
+	}
+}
+
+func TestClusterDisks_ShortMajorityStopsGrowthEverywhere(t *testing.T) {
+	for _, log := range []string{"wal", "boltdb"} {
+		t.Run(log, func(t *testing.T) {
+			members, disks := startOnFakeDisks(t, log, 1<<40, 1<<40, 1<<40)
+			m := members[0]
+			lease := m.writeData()
+			disks[1].size.Store(fakeReserve)
+			disks[2].size.Store(fakeReserve)
+			testprocess.Eventually(t, "both members have an alarm", func() error {
+				if r, err := m.client.AlarmList(testContext(t)); err != nil || len(r.Alarms) != 2 || len(m.d.alarms()) != 2 {
+					return fmt.Errorf("alarms: %v, %v", r, err)
+				}
+				return nil
+			})
+			m.checkBelowReserve(lease)
+			disks[1].size.Store(1 << 40)
+			m.await("a majority has space", nil)
+			if err := members[1].shutdown(); err != nil {
+				t.Fatal(err)
+			}
+			m.await("a member that is down does not count", rpctypes.ErrNoSpace)
+		})
+	}
+}
+
+// The default trailing log is larger than these disks.
+func TestClusterDisks_DeletingFreesSmallDisks(t *testing.T) {
+	members, _ := startOnFakeDisks(t, "wal", fakeDiskBytes, fakeDiskBytes, fakeDiskBytes)
+	for range 3 {
+		n := members[1].fillDisk(fakeValue)
+		members[2].deleteAndCompact(n + 1)
+		for _, m := range members {
+			m.awaitDiskSpace(fakeReserve + (fakeDiskBytes-fakeReserve)/3)
+		}
+		for _, m := range members {
+			m.await("writes resume", nil)
+		}
+	}
+}
+
+func TestClusterDisks_ShortMemberTrimsItsLog(t *testing.T) {
+	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
+	const n = 80
+	for i := range n {
+		testprocess.Eventually(t, "put", func() error { return members[0].put(fmt.Sprint(i), fakeValue) })
+	}
+	members[0].deleteAndCompact(n)
+	for i, m := range members {
+		disks[i].size.Store(fakeReserve + n*fakeValue/2)
+		m.awaitDiskSpace(fakeReserve)
+	}
+	members[0].await("writes resume", nil)
+}
+
+// By default, Pebble tolerates more garbage than this in its blob files.
+func TestClusterDisks_DeletingATenthFreesSpace(t *testing.T) {
+	o, disk := testOptions(t, shortDir(t)), new(fakeDisk)
+	disk.size.Store(1 << 40)
+	o.Config.ReserveBytes, o.faults.diskSpace = fakeReserve, disk.space
+	o.useSmallTables()
+	m := startMember(t, o)
+	const n = 100
+	key := func(i int) string { return fmt.Sprint(i%10*10 + i/10) } // every file gets some of the first ten
+	for i := range n {
+		testprocess.Eventually(t, "put", func() error { return m.put(key(i), fakeValue) })
+	}
+	u, err := m.d.disk.measure()
+	if err != nil {
+		t.Fatal(err)
+	}
+	disk.size.Add(fakeReserve*3/4 - u.free)
+	m.await("the disk is short", rpctypes.ErrNoSpace)
+	m.deleteAndCompact(n / 10)
+	testprocess.Eventually(t, "the store shrinks", func() error {
+		if size, _ := m.d.store.Size(); size > n*fakeValue*95/100 {
+			return fmt.Errorf("it has %d bytes", size)
+		}
+		return nil
+	})
+}
+
+// The founder has the small disk, and leads at first.
+func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
+	members, _ := startOnFakeDisks(t, "wal", fakeDiskBytes, 1<<40, 1<<40)
+	small, other := members[0], members[1]
+	n := 0
+	put := func() error { return other.put(fmt.Sprint(n), fakeValue) }
+	for ; small.d.disk.Enough(); n++ {
+		testprocess.Eventually(t, "put", put)
+	}
+	testprocess.Eventually(t, "another member leads", func() error {
+		if s := small.d.node.Status(); small.d.disk.Enough() {
+			n++
+			return errors.Join(put(), errors.New("the trimmed log has freed space"))
+		} else if s.Leader == s.Member {
+			return errors.New("the short member leads")
+		}
+		return nil
+	})
+	for ; n < fakeDiskBytes/fakeValue*5/4; n++ {
+		testprocess.Eventually(t, "put", put)
+	}
+	if _, inUse := small.d.store.Size(); inUse >= fakeDiskBytes {
+		t.Fatalf("the member stores %d bytes on a disk of %d", inUse, fakeDiskBytes)
+	}
+	other.deleteAndCompact(n)
+	testprocess.Eventually(t, "the member catches up", func() error { return small.put("back", 10) })
+}
