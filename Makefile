@@ -112,13 +112,17 @@ faults: build faulty ## break members, disks, clocks and networks for longer tha
 	@bash packaging/dev/named.sh -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
 	@bash packaging/dev/named.sh -v ./test/faults -for 10m
 
+.PHONY: fleet
+fleet: build ## run SEQUENCES (300) of random operator and fleet events on real members
+	@bash packaging/dev/named.sh ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
+
 .PHONY: simulate
 simulate: setup ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
 	@bash packaging/dev/named.sh -v ./test/simulation -seed 0 -hours $(or $(HOURS),10)
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: build peers kube-apiserver helm image minio ## long comparisons with etcd, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
+long: build peers kube-apiserver helm image minio fleet ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
 	@bash packaging/dev/named.sh ./test/session -long-leases -all-forms -renewals 100
 	@bash packaging/dev/named.sh ./backup/s3 -run Bucket -minio
 	@bash packaging/dev/named.sh ./test/session -run Bucket -minio

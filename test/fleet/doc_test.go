@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package fleet runs random sequences of operator and fleet events on real cleatd
+// processes: reboots, restored disk images, lost volumes, clones, duplicate names,
+// removals, recoveries, restores and new addresses, with writes in between. Any
+// command may fail, and a cluster may lose its quorum. Four rules must hold.
+//
+// # Rule 1: cleat deletes no acknowledged write from its last disk
+//
+// A directory is a data directory or one below its kept/. It holds a write if the
+// member that runs on it returns the write, or if a copy of it does after cleatd
+// recover. Disk images and backups do not count.
+//
+// A write is protected from its acknowledgement on, and some directory must hold
+// it. This is checked at the end, and before each event that can end the
+// protection. There are two kinds:
+//
+//   - The test deletes data (wipe, restore, revert, lose-raft). A write that no
+//     directory holds afterwards loses its protection.
+//   - The test makes a member of cluster X forget its votes and entries (revert,
+//     lose-raft, and a start while another disk has the same member). It may then
+//     help to elect a leader that lacks a committed entry, and raft overwrites that
+//     entry. A write stays protected if the data directories of two members of X
+//     with different names hold it, which is a majority because there are only three
+//     names, or if a directory of another cluster does.
+//
+// Removals, join --discard and recoveries end no protection.
+//
+// # Rule 2: no second cluster accepts writes without a reported fault
+//
+// Members are in one cluster if they read each other's writes, whatever their
+// cluster IDs. If two clusters accept writes, then within the timeout one must stop
+// doing so, or cleatctl status must exit with a code other than 0:
+//
+//   - in both, if one lists a member whose ID runs in the other at the listed
+//     address, as after a recovery or with an old image of the founder;
+//   - in either, if one has an address of the other in its member list or in join.
+//
+// Clusters that have no address of each other cannot know, and are exempt. Any fault
+// counts, even one with another cause.
+//
+// # Rule 3: no process panics
+//
+// # Rule 4: a member believes only a real removal
+//
+// A member that logs its removal was named in a member remove, or was replaced by a
+// new machine with its name.
+//
+// # Running it
+//
+//	make build && go test ./test/fleet -v -seed 1 -sequences 20
+//
+// A failure prints the seed, the events with their outcomes and the end of each log,
+// and keeps the directories. The seed repeats the events, not the timing of the
+// processes. To shorten a sequence, edit the printed list and pass it to -events;
+// event_test.go describes each event.
+//
+// The network is never cut, and a kill loses no unsynced data. Packages faults and
+// simulation cover those.
+package fleet
+
+import (
+	"flag"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/internal/isolate"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+var (
+	firstSeed = flag.Uint64("seed", 19, "seed of the first sequence; the others count up from it")
+	sequences = flag.Int("sequences", 6, "number of sequences")
+	atOnce    = flag.Int("at-once", 6, "number of sequences that run at the same time")
+	script    = flag.String("events", "", "run these `events`, separated by commas, in place of random ones")
+	programs  = flag.String("programs", "", "`directory` with cleatd and cleatctl, in place of bin")
+	timeout   = flag.Duration("fault-timeout", testprocess.Timeout, "how long two clusters may accept writes without a fault")
+)
+
+// patience bounds the wait for what need not happen, such as an election without a
+// quorum. On a slow machine the next event comes earlier in the members' work, which
+// breaks no rule.
+const patience = 3 * time.Second
+
+func TestMain(m *testing.M) { isolate.Main(m, nil) }
