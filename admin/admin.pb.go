@@ -2658,7 +2658,9 @@ func (x *ArriveResponse) GetMembers() []*Member {
 }
 
 type DismissRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// receipt is a random value that the cluster has stored for this removal.
+	Receipt       []byte `protobuf:"bytes,1,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2691,6 +2693,13 @@ func (x *DismissRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DismissRequest.ProtoReflect.Descriptor instead.
 func (*DismissRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *DismissRequest) GetReceipt() []byte {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
 }
 
 type DismissResponse struct {
@@ -2896,8 +2905,10 @@ type StatusResponse struct {
 	OtherClusters []*OtherCluster `protobuf:"bytes,19,rep,name=other_clusters,json=otherClusters,proto3" json:"other_clusters,omitempty"`
 	// superseded says why this member takes no part in its cluster any more, and
 	// what to do: another member was recovered as a new cluster. Empty: it does.
-	Superseded string      `protobuf:"bytes,20,opt,name=superseded,proto3" json:"superseded,omitempty"`
-	ClusterKey *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
+	Superseded string `protobuf:"bytes,20,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	// incarnation is the ID of this member's present Incarnation.
+	Incarnation uint64      `protobuf:"fixed64,21,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	ClusterKey  *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
 	// rotation is the current step of a CA rotation; empty if none is in
 	// progress.
 	Rotation string `protobuf:"bytes,31,opt,name=rotation,proto3" json:"rotation,omitempty"`
@@ -3076,6 +3087,13 @@ func (x *StatusResponse) GetSuperseded() string {
 		return x.Superseded
 	}
 	return ""
+}
+
+func (x *StatusResponse) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
 }
 
 func (x *StatusResponse) GetClusterKey() *ClusterKey {
@@ -3259,7 +3277,8 @@ type OtherCluster struct {
 	MemberId  uint64                 `protobuf:"fixed64,3,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// relation is "join" if that setting has the address, "member" if a member of
 	// this cluster has it, "former" if the member was in this cluster before a
-	// recovery, and "superseded" if it has learned of the recovery and stopped.
+	// recovery, "superseded" if it has learned of the recovery and stopped, and
+	// "copy" if its cluster runs on copies of this one's disks, with the same IDs.
 	Relation      string `protobuf:"bytes,4,opt,name=relation,proto3" json:"relation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6553,8 +6572,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x06format\x18\x04 \x01(\rR\x06format\x12\x18\n" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"B\n" +
 	"\x0eArriveResponse\x120\n" +
-	"\amembers\x18\x01 \x03(\v2\x16.cleat.admin.v1.MemberR\amembers\"\x10\n" +
-	"\x0eDismissRequest\"\x11\n" +
+	"\amembers\x18\x01 \x03(\v2\x16.cleat.admin.v1.MemberR\amembers\"*\n" +
+	"\x0eDismissRequest\x12\x18\n" +
+	"\areceipt\x18\x01 \x01(\fR\areceipt\"\x11\n" +
 	"\x0fDismissResponse\"\x84\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
@@ -6565,7 +6585,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x8d\b\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xaf\b\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -6590,7 +6610,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x0eother_clusters\x18\x13 \x03(\v2\x1c.cleat.admin.v1.OtherClusterR\rotherClusters\x12\x1e\n" +
 	"\n" +
 	"superseded\x18\x14 \x01(\tR\n" +
-	"superseded\x12;\n" +
+	"superseded\x12 \n" +
+	"\vincarnation\x18\x15 \x01(\x06R\vincarnation\x12;\n" +
 	"\vcluster_key\x18\x1e \x01(\v2\x1a.cleat.admin.v1.ClusterKeyR\n" +
 	"clusterKey\x12\x1a\n" +
 	"\brotation\x18\x1f \x01(\tR\brotation\x12+\n" +

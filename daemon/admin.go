@@ -50,6 +50,7 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 		DeleteKept: d.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = d.keptData(), d.others.list(), d.superseded
+			s.Incarnation = d.incarnations.id()
 		},
 		PeerAddress: d.peerAddress, LoginAddress: d.loginAddress,
 		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(),

@@ -79,11 +79,16 @@ func loginError(err error) error {
 	return status.Error(codes.Unavailable, err.Error())
 }
 
-// logInFromCredential makes a new machine an agent if systemd passes a token for that.
+func hasAgentToken() bool {
+	path, _ := credential(agentTokenCredential) // logInFromCredential has reported an error
+	return path != ""
+}
+
+// logInFromCredential makes a new or unused machine an agent if systemd passes a token for that.
 // It retries until a member answers.
 func (d *Daemon) logInFromCredential(ctx context.Context) error {
 	path, err := credential(agentTokenCredential)
-	if err != nil || path == "" || !d.dir.isNew() {
+	if err != nil || path == "" || !d.dir.isNew() && !d.dir.unused {
 		return err
 	}
 	token, err := os.ReadFile(path)

@@ -134,9 +134,12 @@ func TestAgent_FinishesAnInterruptedLogin(t *testing.T) {
 		t.Errorf("%v, %v", s, err)
 	}
 	entries, err := os.ReadDir(o.Config.DataDir)
-	if err != nil || len(entries) != 2 {
-		t.Errorf("the directory has %v, %v; want LOCK and agent", entries, err)
+	if err != nil || len(entries) != 3 {
+		t.Errorf("the directory has %v, %v; want LOCK, agent and kept", entries, err)
 	}
+	_, err = two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: two.awaitKept(1)[0].Name})
+	must(t, err)
+	two.awaitKept(0)
 }
 
 func TestAgent_ServesLoopbackAsTheNamedUser(t *testing.T) {

@@ -37,12 +37,9 @@ func (d *Daemon) openExistingPeers() error {
 }
 
 // acceptPeers opens the peer listener if openExistingPeers has not.
-func (d *Daemon) acceptPeers(run context.Context) error {
+func (d *Daemon) acceptPeers() error {
 	if d.adminServer == nil {
 		d.openPeers()
-	}
-	if !d.store.Salvaging() && d.superseded == "" {
-		d.supervise(run, "search for other clusters", d.watchOtherClusters)
 	}
 	return nil
 }

@@ -226,7 +226,8 @@ func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 		return err
 	}
 	return d.runSteps([]step{
-		{"accept other members", func() error { return d.acceptPeers(run) }},
+		{"accept other members", d.acceptPeers},
+		{"start background tasks", func() error { return d.startOutwardTasks(run) }},
 		{"start tracing", func() error { return d.openTracing(run) }},
 		{"serve requests", func() error { return d.serve(run) }}, // last: requests need all of the above
 	})
@@ -318,12 +319,21 @@ func (d *Daemon) startTasks(run context.Context) error {
 	d.supervise(run, "disk space check", d.watchDisks)
 	d.supervise(run, "quota check", d.watchQuota)
 	d.supervise(run, "compaction", d.runCompactor)
-	d.supervise(run, "backups", d.runBackups)
 	d.supervise(run, "join", d.requestMembership)
 	d.supervise(run, "kept data", d.deleteReplaced)
 	d.supervise(run, "token expiry", d.machine.Tokens().Run)
 	d.supervise(run, "member registration", d.keepRegistered)
 	d.supervise(run, "leader tasks", func(ctx context.Context) error { return d.node.RunAsLeader(ctx, d.lead) })
+	return nil
+}
+
+// startOutwardTasks starts the tasks that reach beyond the cluster. A member that joins
+// another one instead of serving must not run them.
+func (d *Daemon) startOutwardTasks(run context.Context) error {
+	if !d.store.Salvaging() && d.superseded == "" {
+		d.supervise(run, "backups", d.runBackups)
+		d.supervise(run, "search for other clusters", d.watchOtherClusters)
+	}
 	return nil
 }
 

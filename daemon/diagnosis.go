@@ -101,6 +101,9 @@ func (d *Daemon) adviseOnFullDisk(err error) error {
 	if !isDiskFull(err) {
 		return err
 	}
+	if d.dir != nil && len(d.dir.keptNames()) > 0 {
+		err = fmt.Errorf("%w; %s has the data of former members, which can be moved to another disk", err, d.dir.keptPath(""))
+	}
 	return fmt.Errorf("%w; free space on the disk of %s and restart cleatd: no acknowledged write is lost",
 		err, d.config().DataDir)
 }

@@ -33,6 +33,9 @@ func exists(path string) bool {
 // moveAside moves the member to keptDir. It can be interrupted anywhere: member.json goes
 // last, so the next call continues before that, and finishMoveAside after it.
 func (d *dataDir) moveAside() error {
+	if err := ballast(filepath.Join(d.path, ballastFile)).shrink(0); err != nil {
+		return err
+	}
 	parts := slices.Concat([]string{"state", "raft"}, notes)
 	if exists(filepath.Join(d.path, "member.json")) { // otherwise pki/ is the next member's
 		parts = append(parts, "pki", "member.json")
@@ -85,6 +88,28 @@ func (d *dataDir) move(from, to string) error {
 
 func (d *dataDir) keptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
 
+// pathExceptKept names the directory in advice to empty it.
+func (d *dataDir) pathExceptKept() string {
+	if len(d.keptNames()) > 0 {
+		return d.path + ", except " + keptDir + "/,"
+	}
+	return d.path
+}
+
+// treeBytes estimates the size of the files below path.
+func treeBytes(path string) (bytes int64) {
+	_ = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return nil
+		}
+		if info, err := e.Info(); err == nil {
+			bytes += info.Size()
+		}
+		return nil
+	})
+	return bytes
+}
+
 // keptNames returns the complete directories in keptDir.
 func (d *dataDir) keptNames() []string {
 	entries, _ := os.ReadDir(d.keptPath("")) // usually it does not exist
@@ -128,13 +153,15 @@ func (d *dataDir) finishDeletions() error {
 	return nil
 }
 
-// keptRemoval returns the member of a kept directory and its removal, if it was removed
-// from the cluster that this directory belongs to.
-func (d *dataDir) keptRemoval(name string) (member uint64, r *removal) {
+// keptReceipt returns the member of a kept directory and the receipt of its removal, if
+// it was removed from the cluster that this directory belongs to.
+func (d *dataDir) keptReceipt(name string) (member uint64, receipt []byte) {
 	kept := &dataDir{path: d.keptPath(name)}
 	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
 		return 0, nil
 	}
-	r, _ = kept.readRemoval() // without it the directory stays
-	return kept.memberID(), r
+	if r, _ := kept.readRemoval(); r != nil { // without it the directory stays
+		return kept.memberID(), r.Receipt
+	}
+	return 0, nil
 }

@@ -9,31 +9,39 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 // A note is a file with a fact about the member. Its first line has the cluster and the
-// member ID, so it ends with a recovery or a join.
+// member ID, so it ends with a recovery or a join. That of recoveredNote has no cluster.
 const (
 	startedNote    = "started"    // it has had a raft log
 	removedNote    = "removed"    // the cluster has removed it; see removal
 	outdatedNote   = "outdated"   // it has newer data elsewhere; the text says why
 	supersededNote = "superseded" // another member was recovered without it; the text says which
-	recoveredNote  = "recovered"  // it began its cluster by a recovery; the addresses of the former members
+	recoveredNote  = "recovered"  // it has been recovered; see recovery
 	namesakeNote   = "namesake"   // a running member had its name, which is the text
 )
 
 var notes = []string{startedNote, removedNote, outdatedNote, supersededNote, recoveredNote, namesakeNote}
 
-func (d *dataDir) noteHeading() string { return d.member.Cluster + " " + d.member.Member + "\n" }
+func (d *dataDir) noteHeading(name string) string {
+	if name == recoveredNote {
+		return d.member.Member + "\n"
+	}
+	return d.member.Cluster + " " + d.member.Member + "\n"
+}
 
 func (d *dataDir) writeNote(name, text string) error {
 	if text != "" {
 		text += "\n"
 	}
-	return durable.WriteFile(filepath.Join(d.path, name), []byte(d.noteHeading()+text))
+	return durable.WriteFile(filepath.Join(d.path, name), []byte(d.noteHeading(name)+text))
 }
 
 // readNote returns the text of a note, if there is one about this member.
@@ -42,7 +50,7 @@ func (d *dataDir) readNote(name string) (text string, found bool, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", false, fmt.Errorf("%w: %v", ErrConfig, err)
 	}
-	if text, found = strings.CutPrefix(string(raw), d.noteHeading()); !found {
+	if text, found = strings.CutPrefix(string(raw), d.noteHeading(name)); !found {
 		return "", false, nil
 	}
 	return strings.TrimSpace(text), true, nil
@@ -52,9 +60,9 @@ func (d *dataDir) readNote(name string) (text string, found bool, err error) {
 type removal struct {
 	Addresses []string `json:"addresses,omitempty"` // of the other members
 
-	// Revision is set if the member followed the leader until its removal. Then the
-	// cluster has all of its data, which ends there.
-	Revision int64 `json:"revision,omitempty"`
+	// Receipt is set if the member followed the leader until its removal. A cluster
+	// that has the same receipt has the member's whole history; see receiptBucket.
+	Receipt []byte `json:"receipt,omitempty"`
 }
 
 func (d *dataDir) noteRemoval(r removal) error {
@@ -80,7 +88,48 @@ func (d *dataDir) readRemoval() (*removal, error) {
 
 func (d *dataDir) removedError() error {
 	return fmt.Errorf("%w: member %s was removed from cluster %s; to join again, empty %s and use a new token",
-		ErrConfig, hexID(d.memberID()), hexID(d.clusterID()), d.path)
+		ErrConfig, hexID(d.memberID()), hexID(d.clusterID()), d.pathExceptKept())
+}
+
+// recovery is the text of recoveredNote, in JSON.
+type recovery struct {
+	Addresses []string `json:"addresses,omitempty"` // of all members before any recovery
+
+	// WasRemoved is set if the member had left its cluster before. That cluster
+	// was not declared lost, and need not stop.
+	WasRemoved bool `json:"was_removed,omitempty"`
+}
+
+// readRecovery returns the zero value if the member was never recovered.
+func (d *dataDir) readRecovery() (r recovery, err error) {
+	text, _, err := d.readNote(recoveredNote)
+	if json.Unmarshal([]byte(text), &r) != nil {
+		return recovery{}, err
+	}
+	return r, nil
+}
+
+// noteRecovery adds the addresses of the members that a recovery replaces.
+func (d *dataDir) noteRecovery(members []state.Member) error {
+	r, err := d.readRecovery()
+	if err != nil || len(members) == 0 {
+		return err
+	}
+	for _, m := range members {
+		if address, err := peerHost(m.PeerURLs); err == nil && !slices.Contains(r.Addresses, address) {
+			r.Addresses = append(r.Addresses, address)
+		}
+		if m.ID != d.memberID() { // otherwise the recovery is a repetition
+			if _, r.WasRemoved, err = d.readNote(removedNote); err != nil {
+				return err
+			}
+		}
+	}
+	text, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return d.writeNote(recoveredNote, string(text))
 }
 
 // checkOutdated refuses to start with data that has an outdatedNote.
@@ -95,7 +144,7 @@ func (d *dataDir) checkOutdated() error {
 // checkLogPresent refuses a member that has lost its raft log. A founder would begin its
 // cluster a second time, and any other member would vote again in past terms.
 func (d *dataDir) checkLogPresent() error {
-	if files, err := os.ReadDir(filepath.Join(d.path, "raft")); len(files) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if raft.HasFiles(filepath.Join(d.path, "raft")) {
 		return nil // raft checks them
 	}
 	_, started, err := d.readNote(startedNote)

@@ -85,7 +85,7 @@ func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		return status.Error(codes.Unavailable, errors.Join(problems...).Error())
 	case founder == "":
 		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
-			"run cleatd recover --force-new-cluster; to give the data up, empty %s", d.dir.path)
+			"run cleatd recover --force-new-cluster; to give the data up, empty %s", d.dir.pathExceptKept())
 	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
 	}
@@ -120,12 +120,12 @@ const lostAfter = 30
 // removeLost removes a member that no longer runs. A namesake is a machine that has seen
 // the member run, and so is another one.
 func (d *Daemon) removeLost(ctx context.Context, m state.Member, namesake bool) error {
-	address, err := peerHost(m.PeerURLs)
-	if err != nil {
-		return err
+	address, _ := peerHost(m.PeerURLs) // none if another member has displaced it
+	if s, listed := findMember(d.node.Members(), m.ID); listed && address != "" {
+		address = s.Address // it may have announced a new one
 	}
 	running := m.ID == d.dir.memberID()
-	if !running {
+	if !running && address != "" {
 		conn, err := d.peers.Dial(ctx, m.ID, address)
 		if running = err == nil; running {
 			_ = conn.Close() // nothing was sent
@@ -138,7 +138,7 @@ func (d *Daemon) removeLost(ctx context.Context, m state.Member, namesake bool) 
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
 			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexID(m.ID), m.Name)
 	}
-	if wait := lostAfter*d.config().ElectionTimeout - d.incarnations.silence(m.ID); wait > 0 && !newcomerAt(ctx, address) {
+	if wait := lostAfter*d.config().ElectionTimeout - d.incarnations.silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
 			hexID(m.ID), m.Name, wait.Round(time.Second))
 	}

@@ -216,3 +216,17 @@ func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
 	must(t, again.shutdown())
 	startMember(t, namesake()).has("k")
 }
+
+func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	members := startRejoining(t, options)
+	lost := members[2].d.dir.memberID()
+	must(t, members[2].shutdown(), os.RemoveAll(options[2].Config.DataDir), members[1].shutdown())
+	options[1].Config.ListenPeer, options[2].Config.ListenPeer = options[2].Config.ListenPeer, options[1].Config.ListenPeer
+	startMember(t, options[1])
+	testprocess.Eventually(t, "the member is displaced", func() error {
+		m, _ := members[0].d.machine.Member(lost)
+		return want(len(m.PeerURLs), 0)
+	})
+	startMember(t, options[2]).has("k")
+}

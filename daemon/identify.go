@@ -143,7 +143,7 @@ func (d *Daemon) endIncarnation(reason string, older *admin.Incarnation) {
 		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", d.dir.path, id)
 	if reason == duplicate {
 		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: empty it and join with a new token",
-			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.path)
+			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.pathExceptKept())
 	}
 	if err := d.dir.writeNote(outdatedNote, why); err != nil {
 		d.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)

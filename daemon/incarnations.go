@@ -93,6 +93,9 @@ func (i *incarnations) describe(now raft.Status) *admin.Incarnation {
 	return own
 }
 
+// id returns the ID of this incarnation.
+func (i *incarnations) id() uint64 { return i.own.Id } // it never changes
+
 // of returns the known incarnations of a member.
 func (i *incarnations) of(member uint64) []*admin.Incarnation {
 	i.mu.Lock()

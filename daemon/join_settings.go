@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -76,10 +78,25 @@ func (d *Daemon) rejoin(ctx context.Context, r *removal) error {
 	if err != nil {
 		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", d.dir.removedError(), settings.RejoinOnRemoval, err)
 	}
+	if err := d.checkRoomForCopy(); err != nil {
+		return err
+	}
 	d.log.Warn("the cluster has removed this member: joining again as a new one",
 		"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
 	known := slices.DeleteFunc(r.Addresses, func(a string) bool { return slices.Contains(addresses, a) })
 	return d.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
+}
+
+// checkRoomForCopy refuses a rejoin that would fill the disk, because the old data stays
+// until the new member has caught up.
+func (d *Daemon) checkRoomForCopy() error {
+	u, err := d.disk.measure()
+	free, need := u.free, treeBytes(filepath.Join(d.dir.path, "state"))*5/4+ballastBytes(u.reserve)
+	if err != nil || free >= need {
+		return nil
+	}
+	return fmt.Errorf("%w: member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
+		"enlarge the disk, or if the cluster is healthy, empty %s", ErrConfig, hexID(d.dir.memberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), d.dir.pathExceptKept())
 }
 
 // errJoinInstead ends the start of a member that joins another cluster instead.
@@ -103,7 +120,11 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 		return err
 	}
 	d.dir.unused = true
-	err = d.runSteps([]step{{"join a cluster", func() error { return d.joinFromSettings(ctx) }}})
+	next := step{"join a cluster", func() error { return d.joinFromSettings(ctx) }}
+	if hasAgentToken() {
+		next = step{"log in as an agent", func() error { return d.logInFromCredential(ctx) }}
+	}
+	err = d.runSteps([]step{next})
 	if d.dir.unused = false; err != nil {
 		return err
 	}
@@ -115,6 +136,9 @@ func (d *Daemon) canJoinOthers() bool {
 	addresses, _ := joinAddresses(d.config()) // a member that has run starts without them
 	if d.dir.member.Joined != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != d.peerAddress() }) {
 		return false
+	}
+	if hasAgentToken() {
+		return true
 	}
 	if _, err := clusterToken(d.config()); err == nil && d.config().TokenFile == "" {
 		return true

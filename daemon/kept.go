@@ -3,10 +3,10 @@
 package daemon
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -88,8 +88,8 @@ func (d *Daemon) deleteReplaced(ctx context.Context) error {
 	}
 	for _, name := range d.dir.keptNames() {
 		path := d.dir.keptPath(name)
-		member, r := d.dir.keptRemoval(name)
-		if r == nil || r.Revision == 0 || !d.awaitCaughtUp(ctx) || !d.hasReplaced(member, r) {
+		member, receipt := d.dir.keptReceipt(name)
+		if receipt == nil || !d.awaitCaughtUp(ctx) || !d.hasReceipt(member, receipt) {
 			d.log.Warn("the data of a former member is kept", "path", path)
 		} else if err := d.dir.deleteKept(name); err != nil {
 			d.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
@@ -100,9 +100,29 @@ func (d *Daemon) deleteReplaced(ctx context.Context) error {
 	return nil
 }
 
-// hasReplaced is false in a cluster that was put back to a time before the removal.
-func (d *Daemon) hasReplaced(member uint64, r *removal) bool {
-	return d.machine.Removed(member) && d.machine.Store().Revision() >= r.Revision
+// receiptBucket of the ledger has a random value for each removed member, stored just
+// before its removal. A cluster that was put back to an earlier time may remove the same
+// member again, and reach the same revision, but has another receipt.
+const receiptBucket = "members/receipts"
+
+// storeReceipt returns nil if it fails: the removed member then keeps its data.
+func (d *Daemon) storeReceipt(ctx context.Context, member uint64) []byte {
+	receipt := []byte(rand.Text())
+	if _, err := (ledger{d}).Commit(ctx, []pki.Op{{Bucket: receiptBucket, Key: []byte(hexID(member)), Value: receipt}}); err != nil {
+		return nil
+	}
+	return receipt
+}
+
+// receiptOf returns the receipt that this member's state has, or nil.
+func (d *Daemon) receiptOf(member uint64) []byte {
+	receipt, _ := d.machine.LedgerGet(time.Now(), receiptBucket, []byte(hexID(member))) // nil keeps the data
+	return receipt
+}
+
+// hasReceipt reports whether this member's state has the history of a removed one.
+func (d *Daemon) hasReceipt(member uint64, receipt []byte) bool {
+	return d.machine.Removed(member) && bytes.Equal(d.receiptOf(member), receipt)
 }
 
 // awaitCaughtUp waits until this member has its role and everything that is committed.
@@ -126,19 +146,10 @@ func (d *Daemon) awaitCaughtUp(ctx context.Context) bool {
 func (d *Daemon) keptData() []*admin.KeptData {
 	var all []*admin.KeptData
 	for _, name := range d.dir.keptNames() {
-		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name)}
-		_ = filepath.WalkDir(kept.Path, func(_ string, e fs.DirEntry, err error) error {
-			if err != nil {
-				return nil // the size is an estimate
-			}
-			if info, err := e.Info(); err == nil && !e.IsDir() {
-				kept.Bytes += info.Size()
-			}
-			return nil
-		})
-		if member, r := d.dir.keptRemoval(name); r != nil && r.Revision != 0 {
+		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name), Bytes: treeBytes(d.dir.keptPath(name))}
+		if member, receipt := d.dir.keptReceipt(name); receipt != nil {
 			_, registered := d.machine.Member(d.dir.memberID())
-			kept.Temporary = !registered || d.hasReplaced(member, r)
+			kept.Temporary = !registered || d.hasReceipt(member, receipt)
 		}
 		all = append(all, kept)
 	}

@@ -71,6 +71,12 @@ func startRejoining(t *testing.T, options []Options) []*testMember {
 	return members
 }
 
+func stopAll(members []*testMember) {
+	for _, m := range members {
+		_ = m.shutdown() // the last members cannot transfer leadership
+	}
+}
+
 // remove removes a member and waits until it has ended.
 func (m *testMember) remove(other *testMember) {
 	m.t.Helper()
@@ -141,6 +147,40 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 	again := startMember(t, options[2])
 	again.has("k")
 	again.awaitKept(1)
+}
+
+// The cluster returns to an earlier time, passes the old revision, and removes the
+// member a second time when it asks to join.
+func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	stopAll(startRejoining(t, options))
+	images := slices.Clone(options[:2])
+	for i := range images {
+		images[i].Config.DataDir = copyOptions(t, options[i]).Config.DataDir
+	}
+	members := startTogether(t, options)
+	must(t, members[2].put("precious", 10))
+	members[0].remove(members[2])
+	stopAll(members[:2])
+	back := startTogether(t, images)
+	must(t, back[0].put("other", 10), back[0].put("more", 10))
+	again := startMember(t, options[2])
+	again.has("other")
+	kept := again.awaitKept(1)[0]
+	must(t, again.d.deleteReplaced(testContext(t)))
+	recoverAt(t, kept.Path).has("precious")
+}
+
+func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	members := startRejoining(t, options)
+	members[0].remove(members[1])
+	full := options[1]
+	full.faults.diskSpace = func(string) (free, total int64, err error) { return 100, 1 << 30, nil }
+	if _, err := Open(t.Context(), full); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "no room") {
+		t.Errorf("on a full disk: %v", err)
+	}
+	startMember(t, options[1]).has("k")
 }
 
 func TestRejoin_NeverFoundsACluster(t *testing.T) {
@@ -217,8 +257,12 @@ func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 		for _, name := range lost {
 			must(t, os.RemoveAll(filepath.Join(o.Config.DataDir, name)))
 		}
+		mkdir(t, filepath.Join(o.Config.DataDir, "raft", "lost+found"))
 		if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "is missing") {
 			t.Errorf("member %d starts with %v", i, err)
+		}
+		if _, err := Recover(o); !errors.Is(err, ErrConfig) {
+			t.Errorf("member %d is recovered with %v", i, err)
 		}
 	}
 }

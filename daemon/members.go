@@ -178,6 +178,7 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	if err := d.markLeaving(ctx, id, true); err != nil {
 		return nil, err
 	}
+	receipt := d.storeReceipt(ctx, id)
 	err := d.node.Remove(ctx, id)
 	// A member that removes itself now closes the connection of this request.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), removalTimeout)
@@ -191,7 +192,7 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	// Inform the member while its certificate is still valid. A member that is down
 	// is refused when it reconnects.
 	attempt, end := context.WithTimeout(ctx, d.config().ElectionTimeout)
-	err = d.peers.Invoke(attempt, id, address, admin.Peer_Dismiss_FullMethodName, &admin.DismissRequest{}, new(admin.DismissResponse))
+	err = d.peers.Invoke(attempt, id, address, admin.Peer_Dismiss_FullMethodName, &admin.DismissRequest{Receipt: receipt}, new(admin.DismissResponse))
 	end()
 	if err != nil {
 		d.log.Info("cannot inform the removed member", "member", hexID(id), "cause", err)

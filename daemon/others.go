@@ -5,10 +5,8 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/raft"
 )
 
 // Clients may take another cluster for this one: machines were used before they got the
@@ -23,9 +22,7 @@ import (
 // after a recovery. So a member reads the certificates at the addresses where it expects
 // its own cluster, and its status reports a fault if one names another.
 //
-// One case is resolved without an administrator. If a member of this cluster was
-// recovered, this cluster was declared lost. Each member that learns so restarts without
-// connections to the others. It keeps its data, and serves serializable reads.
+// One case is resolved without an administrator; see superseded.go.
 
 // How another cluster is related to this one; see admin.OtherCluster.
 const (
@@ -33,6 +30,7 @@ const (
 	atMemberAddress = "member"
 	formerMember    = "former"
 	stoppedMember   = "superseded"
+	copiedMember    = "copy"
 )
 
 const (
@@ -45,7 +43,6 @@ const (
 
 // otherClusters holds what this member has seen of other clusters.
 type otherClusters struct {
-	yield   sync.Once
 	mu      sync.Mutex
 	running map[string]*admin.OtherCluster // by address, as of the last probe
 	stopped map[uint64]stoppedAt           // by member
@@ -105,22 +102,23 @@ func (o *otherClusters) list() []*admin.OtherCluster {
 
 // watchOtherClusters probes the addresses where another cluster would matter.
 func (d *Daemon) watchOtherClusters(ctx context.Context) error {
-	former, _, err := d.dir.readNote(recoveredNote)
+	recovered, err := d.dir.readRecovery()
 	if err != nil {
 		return err
 	}
+	p := &prober{Daemon: d, former: recovered.Addresses, seen: map[string]bool{}}
 	for pause := probeInterval; ; pause = min(2*pause, maxProbeInterval) {
 		config := d.active.Load()
-		addresses := d.addressesToProbe(strings.Fields(former))
+		addresses, silent := p.addresses(ctx)
 		d.others.retain(addresses)
 		var probes sync.WaitGroup
 		for address, relation := range addresses {
-			if relation == atMemberAddress {
-				pause = probeInterval
-			}
-			probes.Go(func() { d.probe(ctx, address, relation) })
+			probes.Go(func() { p.probe(ctx, address, relation) })
 		}
 		probes.Wait()
+		if silent {
+			pause = probeInterval
+		}
 		select {
 		case <-ctx.Done():
 			return nil
@@ -130,82 +128,97 @@ func (d *Daemon) watchOtherClusters(ctx context.Context) error {
 	}
 }
 
-// addressesToProbe returns addresses and their relation to this cluster. It omits those
-// at which its members answer.
-func (d *Daemon) addressesToProbe(former []string) map[string]string {
-	addresses := map[string]string{}
-	for _, address := range former {
+// prober is the state of watchOtherClusters.
+type prober struct {
+	*Daemon
+	former   []string        // addresses from before a recovery
+	seen     map[string]bool // addresses that members have had since the start
+	strange  sync.Map        // by address, the unknown incarnation that the last probe found
+	yielding sync.Once
+}
+
+// addresses returns addresses and their relation to this cluster, and whether a member is
+// silent. It omits those at which members answer.
+func (p *prober) addresses(ctx context.Context) (addresses map[string]string, silent bool) {
+	addresses = map[string]string{}
+	members := p.node.Members()
+	answers := func(m raft.Member) bool {
+		return m.ID == p.dir.memberID() || p.incarnations.heardWithin(m.ID, 2*identifyInterval)
+	}
+	for _, m := range members {
+		p.seen[m.Address], silent = true, silent || !answers(m)
+		if record, _ := p.machine.Member(m.ID); len(record.PeerURLs) > 0 {
+			p.seen[strings.TrimPrefix(record.PeerURLs[0], "https://")] = true
+		}
+	}
+	earlier := p.former
+	if silent { // it may have taken the address of another one
+		earlier = slices.AppendSeq(slices.Clone(earlier), maps.Keys(p.seen))
+	}
+	for _, address := range earlier {
 		addresses[address] = formerMember
 	}
-	join, _ := joinAddresses(d.config()) // a member that has run needs none
-	for _, address := range join {
+	join, _ := joinAddresses(p.config()) // a member that has run needs none
+	join = slices.DeleteFunc(slices.Clone(join), func(address string) bool {
+		return slices.ContainsFunc(members, func(m raft.Member) bool { return m.Address == address })
+	})
+	for _, address := range resolveAll(ctx, join, net.DefaultResolver.LookupHost) {
 		addresses[address] = inJoin
 	}
-	for _, m := range d.node.Members() {
-		if addresses[m.Address] = atMemberAddress; m.ID == d.dir.memberID() || d.incarnations.heardWithin(m.ID, 2*identifyInterval) {
+	for _, m := range members {
+		if addresses[m.Address] = atMemberAddress; answers(m) {
 			delete(addresses, m.Address)
 		}
 	}
-	delete(addresses, d.peerAddress())
-	return addresses
+	maps.DeleteFunc(addresses, func(address, _ string) bool {
+		host, _, err := net.SplitHostPort(address)
+		return err != nil || address == p.peerAddress() || strings.HasSuffix(host, ".invalid") // that of a displaced member
+	})
+	return addresses, silent
 }
 
 // probe finds out which cluster runs at an address.
-func (d *Daemon) probe(ctx context.Context, address, relation string) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+func (p *prober) probe(ctx context.Context, address, relation string) {
+	attempt, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	cluster, member, _ := adminserver.Probe(ctx, address) // zeros if nobody answers
-	wasMember := d.machine.Removed(member)
-	if cluster == 0 || cluster == d.dir.clusterID() || relation == formerMember && !wasMember {
-		d.others.set(address, nil)
-		return
-	}
-	if wasMember {
+	cluster, member, _ := adminserver.Probe(attempt, address) // zeros if nobody answers
+	isMember := slices.Contains(p.memberIDs(), member)
+	switch {
+	case cluster == p.dir.clusterID() && p.servesAsCopy(attempt, member, address):
+		relation = copiedMember
+	case cluster == 0, cluster == p.dir.clusterID():
+		relation = ""
+	case isMember, p.machine.Removed(member):
 		relation = formerMember
+	case relation == formerMember: // the address has a new use
+		relation = ""
 	}
-	if d.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: relation}) {
-		d.log.Error("a second cluster runs where this one is expected; see cleatctl status", "address", address, "cluster", hexID(cluster))
-	}
-	if d.peers == nil || !slices.Contains(d.memberIDs(), member) {
+	if relation == "" {
+		p.others.set(address, nil)
 		return
 	}
-	if next := d.peers.RecoveredInto(ctx, address, d.pki.RecoveryDialTLS(member)); next != 0 {
-		d.others.yield.Do(func() { d.yieldToRecovery(next, member, address) })
+	if p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: relation}) {
+		p.log.Error("a second cluster runs where this one is expected; see cleatctl status", "address", address, "cluster", hexID(cluster))
+	}
+	if relation == formerMember && isMember && p.wasRecovered(ctx, member, address) {
+		p.yielding.Do(func() { p.yieldToRecovery(cluster, member, address) })
 	}
 }
 
-// yieldToRecovery restarts this member without connections to the others.
-func (d *Daemon) yieldToRecovery(cluster, member uint64, address string) {
-	why := fmt.Sprintf("member %s at %s was recovered as cluster %s, so this cluster accepts no more writes; "+
-		"it may have writes that the new one lacks, and keeps them. To join the new cluster, run cleatctl invite there, and its command here with --discard. "+
-		"To go on with this cluster instead, stop cleatd at %[2]s; then on each member delete %[4]s and restart cleatd",
-		d.memberName(member), address, hexID(cluster), filepath.Join(d.dir.path, supersededNote))
-	d.log.Error(why)
-	if err := d.dir.writeNote(supersededNote, why); err != nil {
-		d.fail(fmt.Errorf("%w: %s: %w", ErrConfig, why, err))
-		return
+// servesAsCopy reports whether the process at an address has this cluster's ID and a
+// leader, but is none that this member has heard from. That must hold twice in a row,
+// because a member that has just started is unknown, too.
+func (p *prober) servesAsCopy(ctx context.Context, member uint64, address string) bool {
+	before, _ := p.strange.LoadAndDelete(address)
+	s := new(admin.StatusResponse)
+	if p.peers == nil || p.peers.Invoke(ctx, 0, address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), s) != nil {
+		return false
 	}
-	d.requestRestart(restart{"yielding to a recovered cluster", d.replaceMember(false)}) // a join may end meanwhile
-}
-
-// checkSuperseded refuses to start a superseded member that needs no other to write.
-func (d *Daemon) checkSuperseded() error {
-	if d.superseded == "" {
-		return nil
+	known := s.Incarnation == p.incarnations.id() ||
+		slices.ContainsFunc(p.incarnations.of(member), func(i *admin.Incarnation) bool { return i.Id == s.Incarnation })
+	if known || s.Incarnation == 0 || s.Raft.GetLeader() == 0 || p.node.Status().Leader == 0 {
+		return false
 	}
-	for _, m := range d.node.Members() {
-		if !m.Learner && m.ID != d.dir.memberID() {
-			d.log.Error(d.superseded)
-			return nil
-		}
-	}
-	return fmt.Errorf("%w: %s. This member is the only voter and does not start: move %s away before it joins", ErrConfig, d.superseded, d.dir.path)
-}
-
-// onFormerMemberStopped notes that a member from before the recovery has learned of it.
-func (d *Daemon) onFormerMemberStopped(cluster, member uint64, remote string) {
-	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
-	d.log.Warn("a member from before the recovery has returned and now refuses writes; it may have some that this cluster lacks",
-		"member", hexID(member), "host", host, "cluster", hexID(cluster))
-	d.others.noteStopped(&admin.OtherCluster{Address: host, ClusterId: cluster, MemberId: member, Relation: stoppedMember})
+	p.strange.Store(address, s.Incarnation)
+	return before == s.Incarnation
 }

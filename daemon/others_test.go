@@ -87,6 +87,17 @@ func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
 	})
 }
 
+// The disks were copied to new machines, and the old ones boot again.
+func TestOtherClusters_CopiedClusterIsReported(t *testing.T) {
+	options := equalOptions(t, "one")
+	runAlone(t, options, 0)
+	copied := equalOptions(t, "one")[0]
+	copyData(t, options[0].Config.DataDir, copied.Config.DataDir)
+	copied.Config.Join = slices.Concat(copied.Config.Join, options[0].Config.Join)
+	startMember(t, options[0])
+	startMember(t, copied).awaitFinding(doctor.Fault, options[0].Config.ListenPeer+" on copies")
+}
+
 // recoverFirst stops all members and recovers the first.
 func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
 	t.Helper()
@@ -109,7 +120,7 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 	must(t, old[0].put("old", 10))
 	old[1].has("old")
 	recovered := startMember(t, options[0])
-	recovered.awaitFinding(doctor.Warning, "now refuses writes")
+	recovered.awaitFinding(doctor.Warning, "told to refuse writes")
 	for _, m := range old {
 		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexID(recovered.d.dir.clusterID()))
 	}
@@ -145,7 +156,10 @@ func TestRecover_CopyStopsNobody(t *testing.T) {
 	members := startThree(t)
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())
-	recoverAt(t, copyOptions(t, o).Config.DataDir).awaitFinding(doctor.Fault, "before a recovery")
+	o = copyOptions(t, o)
+	_, err := Recover(o) // a repetition must not forget the old members
+	must(t, err)
+	recoverAt(t, o.Config.DataDir).awaitFinding(doctor.Fault, "before a recovery")
 	must(t, members[0].put("k", 10))
 }
 
@@ -157,6 +171,9 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 	_, err := Recover(options[1])
 	must(t, err)
 	recovered := startMember(t, options[1])
+	if recovered.d.supersedes(1, 2, "") {
+		t.Error("it would stop a member that has missed its removal")
+	}
 	for _, m := range []*testMember{members[0], recovered} {
 		m.awaitFinding(doctor.Fault, "a second cluster")
 		must(t, m.put("more", 10))
@@ -171,9 +188,7 @@ func TestIdentify_OldFounderEndsAndExpelsNobody(t *testing.T) {
 	options := equalOptions(t, "one", "two", "three")
 	runAlone(t, options[:1])
 	image := copyOptions(t, options[0]).Config.DataDir
-	for _, m := range startRejoining(t, options) {
-		_ = m.shutdown() // the last members cannot transfer leadership
-	}
+	stopAll(startRejoining(t, options))
 	options[0].Config.DataDir = image
 	founder := startMember(t, options[0])
 	must(t, founder.put("alone", 10))

@@ -42,8 +42,8 @@ func (d *Daemon) openPeers() {
 		RegisterMember:      func(r grpc.ServiceRegistrar) { admin.RegisterPeerServer(r, peerServer{Daemon: d}) },
 		RegisterJoin:        join.Register,
 		OnRefusedConnection: d.auditRefused(listenerPeer),
-		OnRemoved:           func() { d.onRemoved(false) },
-		OnSuperseded:        d.onFormerMemberStopped,
+		OnRemoved:           func() { d.onRemoved(nil) },
+		Supersedes:          d.supersedes,
 	}, listeners...)
 }
 
@@ -144,13 +144,15 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 }
 
 // Dismiss informs this member that the cluster has removed it.
-func (s peerServer) Dismiss(ctx context.Context, _ *admin.DismissRequest) (*admin.DismissResponse, error) {
+func (s peerServer) Dismiss(ctx context.Context, r *admin.DismissRequest) (*admin.DismissResponse, error) {
 	from, err := peer.MemberOf(ctx)
 	if err != nil {
 		return nil, err
 	}
-	now := s.node.Status()
-	s.onRemoved(now.Leader == from && !now.Replaying)
+	if now := s.node.Status(); now.Leader != from || now.Replaying {
+		r.Receipt = nil // this member may have another history
+	}
+	s.onRemoved(r.Receipt)
 	return new(admin.DismissResponse), nil
 }
 
@@ -178,9 +180,9 @@ func peerHost(urls []string) (string, error) {
 }
 
 // otherAddresses returns the peer addresses of the members except this one.
-func (d *Daemon) otherAddresses(members []state.Member) []string {
+func (d *Daemon) otherAddresses() []string {
 	var addresses []string
-	for _, m := range members {
+	for _, m := range d.machine.Members() {
 		if address, err := peerHost(m.PeerURLs); err == nil && m.ID != d.dir.memberID() {
 			addresses = append(addresses, address)
 		}
@@ -189,18 +191,14 @@ func (d *Daemon) otherAddresses(members []state.Member) []string {
 }
 
 // onRemoved stops this member after the cluster has removed it. It may be called
-// more than once. The call that removed the member is answered first. Following
-// is true if the member has followed the leader until now.
-func (d *Daemon) onRemoved(following bool) {
+// more than once. The call that removed the member is answered first. The receipt
+// is nil unless the member has followed the leader until now.
+func (d *Daemon) onRemoved(receipt []byte) {
 	if d.faults.ignoreRemoval {
 		return
 	}
 	if !d.wasRemoved.Swap(true) {
-		r := removal{Addresses: d.otherAddresses(d.machine.Members())}
-		if following {
-			r.Revision = d.machine.Store().Revision()
-		}
-		if err := d.dir.noteRemoval(r); err != nil {
+		if err := d.dir.noteRemoval(removal{Addresses: d.otherAddresses(), Receipt: receipt}); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
 	}

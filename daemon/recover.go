@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -50,8 +49,8 @@ func Recover(o Options) (r RecoverResult, err error) {
 	if d.dir.isAgent {
 		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, d.dir.path)
 	}
-	if !exists(filepath.Join(d.dir.path, "state")) && !exists(filepath.Join(d.dir.path, "raft")) {
-		return r, fmt.Errorf("%w: there is no member to recover: %s has no data", ErrConfig, d.dir.path)
+	if !raft.HasFiles(filepath.Join(d.dir.path, "raft")) {
+		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, d.dir.path)
 	}
 	var recovered RecoverResult
 	err = d.unlessFatal(func() (err error) {
@@ -104,11 +103,6 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 	if err := d.dir.setCluster(r.Cluster); err != nil {
 		return r, err
 	}
-	if former := d.otherAddresses(r.Removed); len(former) > 0 {
-		if err := d.dir.writeNote(recoveredNote, strings.Join(former, "\n")); err != nil {
-			return r, err
-		}
-	}
 	d.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
 		"cluster", hexID(r.Cluster), "member", hexID(r.Member), "revision", r.Revision, "removed", len(r.Removed))
 	return r, nil
@@ -116,6 +110,9 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 
 func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 	r.Cluster = newID()
+	if err := d.dir.noteRecovery(d.machine.Members()); err != nil { // first: a repeated recovery no longer knows them
+		return err
+	}
 	recorder := &memberRecorder{Machine: replica.Machine{Machine: d.machine}}
 	done, err := raft.Recover(raft.Config{
 		Dir: filepath.Join(d.dir.path, "raft"), Member: r.Member, LogStore: d.config().RaftLog, Logger: d.log,
@@ -127,7 +124,10 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 			r.Removed = append(r.Removed, m)
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return d.dir.noteRecovery(recorder.members)
 }
 
 // adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed

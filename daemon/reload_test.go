@@ -87,6 +87,9 @@ var effects = map[string]struct {
 		}
 		return errors.New("no notice of progress")
 	}},
+	"join": {"127.0.0.1:1", func(r *reloadableMember) error {
+		return want(strings.Join(r.d.searchAddresses(r.t.Context()), ","), "127.0.0.1:1")
+	}},
 	"cluster-token-file": {"/none", func(r *reloadableMember) error {
 		_, err := clusterToken(r.d.config()) // each machine that asks is checked with it
 		return wantError(err, ErrConfig)
@@ -172,7 +175,7 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 	fixed := map[string]string{
 		"name": "other", "data-dir": "/elsewhere", "socket": "/elsewhere.sock", "election-timeout": "7s", "on-removal": "rejoin",
 		"auth-token": "simple,", "distributed-tracing-address": "localhost:4317",
-		"join": "localhost:2380", "token-file": "/t",
+		"token-file": "/t",
 	}
 	r := beginReloading(t, testOptions(t, shortDir(t)))
 	for _, s := range settings.All() {

@@ -84,38 +84,35 @@ func confirmed(c net.Conn) bool {
 	return n == 1 && answer[0] == removalConfirmed
 }
 
-// RecoveredInto asks a member that now shows another cluster's certificate whether it
-// was recovered without this one. It returns the new cluster, or zero. The exchange is
-// that of a removal; config is from [pki.Authority.RecoveryDialTLS].
+// ConfirmsRecovery asks a member that now shows another cluster's certificate whether it
+// was recovered without this one. The exchange is that of a removal; config is from
+// [pki.Authority.RecoveryDialTLS].
 //
 // Only the old cluster asks, and only at the addresses where it looks for its members.
 // So a copy that is recovered elsewhere, to read its data, stops nobody.
-func (t *Transport) RecoveredInto(ctx context.Context, address string, config *tls.Config) uint64 {
+func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config *tls.Config) bool {
 	select {
 	case <-t.started:
 	default:
-		return 0
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	raw, err := t.dialTCP(ctx, address)
 	if err != nil {
-		return 0
+		return false
 	}
 	defer func() { _ = raw.Close() }() // nothing was sent
 	c := tls.Client(raw, config)
-	if c.HandshakeContext(ctx) != nil || c.ConnectionState().NegotiatedProtocol != pki.RecoveryProtocol || !confirmed(c) {
-		return 0
-	}
-	cluster, _ := pki.ClaimedMember(c.ConnectionState())
-	return cluster
+	return c.HandshakeContext(ctx) == nil && c.ConnectionState().NegotiatedProtocol == pki.RecoveryProtocol && confirmed(c)
 }
 
 // confirmRecovery answers a member of the cluster from which this one was recovered.
 func (t *Transport) confirmRecovery(c *conn) {
-	if t.onSuperseded != nil {
-		cluster, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState())
-		t.onSuperseded(cluster, member, c.raw.RemoteAddr().String())
+	cluster, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState())
+	if t.supersedes == nil || !t.supersedes(cluster, member, c.raw.RemoteAddr().String()) {
+		_ = c.raw.Close() // that is the refusal
+		return
 	}
 	confirmRemoval(c.Conn)
 }

@@ -67,9 +67,9 @@ type Services struct {
 	// OnRemoved is called when another member says that the cluster has removed
 	// this one. It may be nil.
 	OnRemoved func()
-	// OnSuperseded is called when a member of the cluster from which this one was
-	// recovered has learned of that. It may be nil.
-	OnSuperseded func(cluster, member uint64, remote string)
+	// Supersedes decides whether a member of the cluster from which this one was
+	// recovered is told so. If nil, it is not.
+	Supersedes func(cluster, member uint64, remote string) bool
 }
 
 // Transport connects this member with the others, in both directions. It
@@ -87,8 +87,8 @@ type Transport struct {
 	joinServer   *grpc.Server
 	onRefused    func(reason, remote string, err error) // may be nil
 	onRemoved    func()
-	onSuperseded func(cluster, member uint64, remote string) // may be nil
-	refusedBy    chan peerAddress                            // a member that refused our certificate; buffers one
+	supersedes   func(cluster, member uint64, remote string) bool // may be nil
+	refusedBy    chan peerAddress                                 // a member that refused our certificate; buffers one
 
 	raftStreams    chan net.Conn     // incoming raft streams
 	memberListener *handoff.Listener // incoming gRPC connections of members and of joining machines
@@ -132,7 +132,7 @@ func (t *Transport) Start(credentials Credentials, s Services, listeners ...net.
 	}
 	t.credentials, t.listeners = credentials, listeners
 	t.memberServer, t.joinServer = newMemberServer(s), newJoinServer(s)
-	t.onRefused, t.onSuperseded = s.OnRefusedConnection, s.OnSuperseded
+	t.onRefused, t.supersedes = s.OnRefusedConnection, s.Supersedes
 	if t.dialTCP = s.Dial; t.dialTCP == nil {
 		t.dialTCP = dialTCP
 	}

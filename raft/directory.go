@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -42,6 +43,13 @@ func logPath(c *Config) string {
 		return filepath.Join(c.Dir, boltFile)
 	}
 	return filepath.Join(c.Dir, walDir)
+}
+
+// HasFiles reports whether a directory has a vote or a log.
+func HasFiles(dir string) bool {
+	return slices.ContainsFunc([]string{stableFile, walDir, boltFile}, func(name string) bool {
+		return exists(new(logstore.OS), filepath.Join(dir, name))
+	})
 }
 
 // checkLogKind refuses a directory with the other kind of log: with an empty

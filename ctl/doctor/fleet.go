@@ -29,11 +29,14 @@ func (f *Findings) otherClusters(s *admin.StatusResponse) {
 			reported[seen] = true
 			switch o.GetRelation() {
 			case "superseded":
-				f.add(Warning, "cluster", "it may have writes that this cluster lacks; cleatctl status on its machine says how to go on",
-					"member %x of cluster %x from before the recovery has returned at %s, and now refuses writes", o.GetMemberId(), o.GetClusterId(), o.GetAddress())
+				f.add(Warning, "cluster", "it may have writes that this cluster lacks; unless it has joined since, cleatctl status on its machine says how to go on",
+					"member %x of cluster %x from before the recovery returned at %s within the last day, and was told to refuse writes", o.GetMemberId(), o.GetClusterId(), o.GetAddress())
 			case "former":
 				f.add(Fault, "cluster", merge, "a second cluster, %x, runs at %s: member %x was in one cluster with this one before a recovery",
 					o.GetClusterId(), o.GetAddress(), o.GetMemberId())
+			case "copy":
+				f.add(Fault, "cluster", "stop one of the two, and move its data directories away: their data may differ",
+					"a second cluster runs at %s on copies of this one's disks", o.GetAddress())
 			case "join":
 				f.add(Fault, "cluster", merge+"; if the clusters are meant to be separate, correct join", "a second cluster, %x, runs at %s, which the setting join of %s names",
 					o.GetClusterId(), o.GetAddress(), cluster.Name(s, by.GetId()))
