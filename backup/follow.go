@@ -3,6 +3,8 @@
 package backup
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -14,6 +16,9 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
+// ErrOtherHistory means that a snapshot is not a later state of the store.
+var ErrOtherHistory = errors.New("the source's snapshot has another history than this cluster")
+
 // Sizes at which Replay begins the next command.
 const (
 	replayBytes  = 1 << 20
@@ -23,7 +28,12 @@ const (
 // Replay brings a cluster to the state of a snapshot, which Check has accepted. The
 // cluster follows the one of the snapshot, and its store is at an earlier revision, or
 // empty. propose carries out a command; Replay returns its error.
+//
+// It fails with [ErrOtherHistory] before the first command if the snapshot contradicts the store.
 func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []byte) error) error {
+	if err := checkHistory(s, min(store.Revision(), f.Revision), store); err != nil {
+		return err
+	}
 	if err := propose(state.ReplayRulesCommand(f.Auth)); err != nil {
 		return err
 	}
@@ -85,6 +95,33 @@ func Replay(s *file.Reader, f Contents, store *kv.Store, propose func(command []
 		return err
 	}
 	return propose(state.CompactReplayCommand(f.Compacted))
+}
+
+// checkHistory requires that the snapshot's newest version of each key up to a revision is
+// the store's. It says nothing about versions that the source has compacted.
+func checkHistory(s *file.Reader, revision int64, store *kv.Store) error {
+	if revision <= 1 || revision < store.Compacted() {
+		return nil
+	}
+	differing := map[string]bool{}
+	err := eachChange(s, func(c kv.Change) error {
+		if c.Main > revision || len(c.Key) == 0 {
+			return nil
+		}
+		delete(differing, string(c.Key))
+		if c.Deleted {
+			return nil
+		}
+		here, err := store.Range(kv.Range{Key: c.Key}, kv.ReadOptions{Revision: revision})
+		if err == nil && (len(here.Records) == 0 || here.Records[0].ModRevision() != c.Main || !bytes.Equal(here.Records[0].Value(), c.Record.Value())) {
+			differing[string(c.Key)] = true
+		}
+		return err
+	})
+	if err == nil && len(differing) > 0 {
+		return fmt.Errorf("%w up to revision %d", ErrOtherHistory, revision)
+	}
+	return err
 }
 
 // lostDeletions returns deletions that the source has compacted before the store had

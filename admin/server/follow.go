@@ -99,7 +99,12 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	if err := backup.Replay(snapshot.Reader, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) }); err != nil {
+	err = backup.Replay(snapshot.Reader, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
+	if errors.Is(err, backup.ErrOtherHistory) {
+		return status.Errorf(codes.FailedPrecondition, "%v: if the source has lost changes, this cluster may have the last copy; "+
+			"save a snapshot of it, then follow again with an empty cluster", err)
+	}
+	if err != nil {
 		return err
 	}
 	reached, err := f.State(ctx, nil)
