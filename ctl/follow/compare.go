@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
@@ -45,59 +44,6 @@ func (f *Follower) compare(ctx context.Context) error {
 	return f.compareCompaction(ctx)
 }
 
-// checkNotBehind refuses a source that has lost changes, as after a start from an old disk
-// image. Following it would overwrite what may be their last copy.
-func (f *Follower) checkNotBehind(ctx context.Context) error {
-	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
-	if err != nil {
-		return err
-	}
-	if state.Source == 0 {
-		return errTakenOver
-	}
-	there, err := f.Source.Get(ctx, "\x00", clientv3.WithSerializable())
-	if err == nil && there.Header.Revision < state.Revision { // the member may only lag
-		there, err = f.Source.Get(ctx, "\x00")
-	}
-	if err != nil {
-		return fmt.Errorf("ask the source for its revision: %w", err)
-	}
-	if there.Header.Revision < state.Revision {
-		return refusal{fmt.Errorf("the source is at revision %d, behind this cluster at %d, which may have the last copy of the lost changes: "+
-			"save a snapshot of this cluster, or take over with cleatctl follow --take-over --force", there.Header.Revision, state.Revision)}
-	}
-	return nil
-}
-
-// checkSameHistory refuses a source that has lost changes and has made others since. It
-// cannot tell if the source has compacted this cluster's revision.
-func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
-	if err := f.checkNotBehind(ctx); err != nil || revision <= 1 {
-		return err
-	}
-	// Any member will do, unlike with the client's HashKV.
-	there, err := pb.NewMaintenanceClient(f.Source.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-	if errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) || err == nil && there.CompactRevision >= revision {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("ask the source for its hash: %w", err)
-	}
-	if _, err := f.send(ctx, &admin.ReplayRequest{Compacted: there.CompactRevision}); err != nil {
-		return err
-	}
-	here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
-	switch {
-	case err != nil:
-		return fmt.Errorf("ask this cluster for its hash: %w", err)
-	case max(here.CompactRevision, 0) != max(there.CompactRevision, 0):
-		return fmt.Errorf("the source is compacted up to revision %d, this cluster up to %d", there.CompactRevision, here.CompactRevision)
-	case here.Hash != there.Hash:
-		return errDiffers
-	}
-	return nil
-}
-
 // compareCompaction compacts here what the source has compacted. Only a watch that fails
 // for that reason tells the revision.
 func (f *Follower) compareCompaction(ctx context.Context) error {
@@ -122,8 +68,8 @@ func (f *Follower) compareCompaction(ctx context.Context) error {
 	return err
 }
 
-// compareUsers loads a snapshot if users or roles have changed: only that has the
-// passwords.
+// compareUsers returns errNeedsSnapshot if users or roles have changed: only a snapshot
+// has the passwords.
 func (f *Follower) compareUsers(ctx context.Context) error {
 	there, err := f.Source.AuthStatus(ctx)
 	if status.Code(err) == codes.Unimplemented { // etcd 3.4; TakeOver loads a last snapshot
@@ -140,7 +86,7 @@ func (f *Follower) compareUsers(ctx context.Context) error {
 		return nil
 	}
 	f.Report("Users or roles have changed at the source; loading a snapshot")
-	return f.reload(ctx)
+	return errNeedsSnapshot
 }
 
 // compareLeases adds leases that are new at the source, and removes those that are gone
@@ -216,10 +162,11 @@ func (f *Follower) lease(ctx context.Context, id int64) (l *admin.SourceLease, k
 }
 
 // compareHash compares the hashes of all keys with their history. They depend on the
-// compact revision, so this cluster is compacted first.
+// compact revision, so this cluster is compacted first. If the compact revisions still
+// differ, it compares the keys.
 func (f *Follower) compareHash(ctx context.Context) error {
 	began := time.Now()
-	for range maxHashes {
+	for attempt := 1; ; attempt++ {
 		there, revision, err := f.sourceHash(ctx)
 		if err != nil {
 			return fmt.Errorf("ask the source for its hash: %w", err)
@@ -228,22 +175,30 @@ func (f *Follower) compareHash(ctx context.Context) error {
 			return err
 		}
 		here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
+		behind := errors.Is(err, rpctypes.ErrFutureRev)
 		switch {
-		case errors.Is(err, rpctypes.ErrFutureRev) || err == nil && here.CompactRevision != there.CompactRevision:
-			select { // the changes are on their way, or the source was compacted again
-			case <-ctx.Done():
-			case <-time.After(hashRetryDelay):
-			}
-			continue
-		case err != nil:
+		case err != nil && !behind && !isCompacted(err):
 			return fmt.Errorf("ask this cluster for its hash: %w", err)
-		case here.Hash != there.Hash:
-			return errDiffers
+		case err == nil && here.CompactRevision == there.CompactRevision:
+			if here.Hash != there.Hash {
+				return errDiffers
+			}
+			f.Report("Revision %d has the same hash as at the source: %08x (%s)", revision, here.Hash, time.Since(began).Round(time.Millisecond))
+			return nil
+		case attempt == maxHashes && behind:
+			return errors.New("the hashes cannot be compared: this cluster does not catch up")
+		case attempt == maxHashes:
+			f.Report("The clusters are compacted up to different revisions; comparing the keys instead of their hashes")
+			if err := f.compareKeys(ctx, revision); !errors.Is(err, errSourceCompacted) {
+				return err
+			}
+			return nil
 		}
-		f.Report("Revision %d has the same hash as at the source: %08x (%s)", revision, here.Hash, time.Since(began).Round(time.Millisecond))
-		return nil
+		select { // the changes are on their way, or the source was compacted again
+		case <-ctx.Done():
+		case <-time.After(hashRetryDelay):
+		}
 	}
-	return errors.New("the hashes cannot be compared: this cluster does not catch up")
 }
 
 const (

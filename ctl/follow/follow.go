@@ -54,8 +54,8 @@ type Follower struct {
 	loaded bool // a snapshot, since follow last began
 }
 
-// errLoaded means that the watch must begin again at the revision of a snapshot.
-var errLoaded = errors.New("a snapshot was loaded")
+// errNeedsSnapshot means that the source has changes that a watch does not report.
+var errNeedsSnapshot = errors.New("a snapshot must be loaded")
 
 // refusal is an error that no retry changes.
 type refusal struct{ error }
@@ -94,6 +94,9 @@ func (f *Follower) Run(ctx context.Context) error {
 func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 	for {
 		err := f.follow(ctx, state.Revision)
+		if errors.Is(err, errNeedsSnapshot) {
+			err = f.reload(ctx)
+		}
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -107,7 +110,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 			f.Report("This cluster has taken over at revision %d", state.Revision)
 			return nil
 		}
-		if errors.Is(err, errLoaded) {
+		if err == nil {
 			continue
 		}
 		f.Report("Interrupted, trying again: %v", err)
@@ -120,19 +123,43 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 }
 
 // follow repeats the changes after a revision until something fails.
-func (f *Follower) follow(ctx context.Context, after int64) error {
-	if !f.loaded { // otherwise the source might compact the snapshot's revision meanwhile, again and again
-		if err := f.checkSameHistory(ctx, after); err != nil {
-			return err
+//
+// The check of the history holds only while the source keeps running. So the watch is
+// opened before it, and a failure of its stream cancels every request in flight.
+func (f *Follower) follow(ctx context.Context, after int64) (err error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	watcher := f.newWatcher(stop)
+	defer func() {
+		if ctx.Err() != nil && !errors.As(err, new(refusal)) {
+			err = context.Cause(ctx)
 		}
-	}
+		stop(nil)
+		_ = watcher.Close() // it can only repeat why the watch failed
+	}()
+	events := watcher.Watch(clientv3.WithRequireLeader(ctx), "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithFragment(), clientv3.WithProgressNotify())
+	loaded := f.loaded
 	f.loaded = false
+	switch err := f.checkSameHistory(ctx, after); {
+	case errors.Is(err, errSourceCompacted) && loaded: // the source might compact each snapshot's revision in turn
+	case errors.Is(err, errSourceCompacted):
+		return f.reportCompacted()
+	case err != nil:
+		return err
+	}
 	if err := f.compare(ctx); err != nil {
 		return err
 	}
-	watching, stop := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	defer stop()
-	events := f.Source.Watch(watching, "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithFragment(), clientv3.WithProgressNotify())
+	return f.replayWatch(ctx, after, events)
+}
+
+func (f *Follower) reportCompacted() error {
+	f.Report("The source has compacted changes that are missing here; loading a snapshot")
+	return errNeedsSnapshot
+}
+
+// replayWatch repeats the events of a watch, and compares the rest at intervals. The caller
+// cancels ctx afterwards.
+func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3.WatchChan) error {
 	tick := time.NewTicker(compareInterval)
 	defer tick.Stop()
 	hashes := make(chan error, 1)
@@ -144,8 +171,7 @@ func (f *Follower) follow(ctx context.Context, after int64) error {
 			case !open:
 				return errors.New("the source ended the watch")
 			case errors.Is(r.Err(), rpctypes.ErrCompacted):
-				f.Report("The source has compacted changes that are missing here; loading a snapshot")
-				return f.reload(ctx)
+				return f.reportCompacted()
 			case r.Err() != nil:
 				return r.Err()
 			case len(r.Events) == 0:
@@ -162,7 +188,7 @@ func (f *Follower) follow(ctx context.Context, after int64) error {
 			}
 			if time.Now().After(nextHash) {
 				nextHash = time.Now().Add(hashInterval)
-				go func() { hashes <- f.compareHash(watching) }() // ends with ctx, and has room for its result
+				go func() { hashes <- f.compareHash(clientv3.WithRequireLeader(ctx)) }() // ends with ctx, and has room for its result
 			}
 		case err := <-hashes:
 			if err != nil {
@@ -206,13 +232,17 @@ func (f *Follower) send(ctx context.Context, r *admin.ReplayRequest) (*admin.Fol
 	return state, err
 }
 
-// reload loads a snapshot while the cluster follows. It returns errLoaded if that has
-// succeeded.
+// reload loads a snapshot while the cluster follows, unless the source has another history.
 func (f *Follower) reload(ctx context.Context) error {
-	if _, err := f.load(ctx); err != nil {
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err != nil {
 		return err
 	}
-	return errLoaded
+	if err := f.checkSameHistory(ctx, state.Revision); err != nil && !errors.Is(err, errSourceCompacted) {
+		return err
+	}
+	_, err = f.load(ctx)
+	return err
 }
 
 // load takes over a snapshot of the source.

@@ -27,7 +27,11 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 	if state.Source == 0 {
 		return errors.New("this cluster follows no other one: start with cleatctl follow --from URL")
 	}
-	if err := f.checkNotBehind(ctx); err != nil { // before the fence stops the source in vain
+	// A refusal must come before the fence, or neither cluster accepts writes.
+	if err = f.checkSameHistory(ctx, state.Revision); errors.Is(err, errSourceCompacted) {
+		state, err = f.load(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	if fence {

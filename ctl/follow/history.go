@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// keysPerPage is how many keys compareKeys reads at once.
+const keysPerPage = 1000
+
+// errSourceCompacted means that the source has compacted the revision to compare. The
+// member compares what is left of it when it loads a snapshot.
+var errSourceCompacted = errors.New("the source has compacted this cluster's revision")
+
+// checkNotBehind refuses a source that has lost changes, as after a start from an old disk
+// image. Following it would overwrite what may be their last copy.
+func (f *Follower) checkNotBehind(ctx context.Context) error {
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err != nil {
+		return err
+	}
+	if state.Source == 0 {
+		return errTakenOver
+	}
+	there, err := f.Source.Get(ctx, "\x00", clientv3.WithSerializable())
+	if err == nil && there.Header.Revision < state.Revision { // the member may only lag
+		there, err = f.Source.Get(ctx, "\x00")
+	}
+	if err != nil {
+		return fmt.Errorf("ask the source for its revision: %w", err)
+	}
+	if there.Header.Revision < state.Revision {
+		return refusal{fmt.Errorf("the source is at revision %d, behind this cluster at %d, which may have the last copy of the lost changes: "+
+			"save a snapshot of this cluster, or take over with cleatctl follow --take-over --force", there.Header.Revision, state.Revision)}
+	}
+	return nil
+}
+
+// checkSameHistory refuses a source that has lost changes, even if it has made others
+// since. It may fail with errSourceCompacted.
+//
+// Equal hashes settle it. Unequal ones count only if the source has not compacted up to the
+// revision: there, its HashKV returns the hash and the compact revision from before the
+// compaction, which covers versions that a cluster filled from a snapshot never had.
+func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
+	if err := f.checkNotBehind(ctx); err != nil || revision <= 1 {
+		return err
+	}
+	// Any member will do, unlike with the client's HashKV.
+	there, err := pb.NewMaintenanceClient(f.Source.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+	if isCompacted(err) || err == nil && there.CompactRevision >= revision {
+		return f.compareKeys(ctx, revision)
+	}
+	if err != nil {
+		return fmt.Errorf("ask the source for its hash: %w", err)
+	}
+	if _, err := f.send(ctx, &admin.ReplayRequest{Compacted: there.CompactRevision}); err != nil {
+		return err
+	}
+	here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
+	switch {
+	case isCompacted(err): // another follower is further
+		return nil
+	case err != nil:
+		return fmt.Errorf("ask this cluster for its hash: %w", err)
+	case max(here.CompactRevision, 0) != max(there.CompactRevision, 0):
+		return f.compareKeys(ctx, revision)
+	case here.Hash == there.Hash:
+		return nil
+	}
+	if _, err = f.Source.Get(ctx, "\x00", clientv3.WithRev(revision-1)); isCompacted(err) {
+		return f.compareKeys(ctx, revision)
+	}
+	if err != nil {
+		return fmt.Errorf("ask the source for revision %d: %w", revision-1, err)
+	}
+	return errDiffers
+}
+
+// compareKeys compares all keys at a revision. It is slower than a hash, but does not
+// depend on the compact revisions. It may fail with errSourceCompacted.
+func (f *Follower) compareKeys(ctx context.Context, revision int64) error {
+	page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(keysPerPage), clientv3.WithSerializable()}
+	for from := "\x00"; ; {
+		there, err := f.Source.Get(ctx, from, page...)
+		if isCompacted(err) {
+			return errSourceCompacted
+		}
+		if err != nil {
+			return fmt.Errorf("ask the source for its keys: %w", err)
+		}
+		here, err := f.Here.Get(ctx, from, page...)
+		switch {
+		case isCompacted(err): // another follower is further
+			return nil
+		case err != nil:
+			return fmt.Errorf("ask this cluster for its keys: %w", err)
+		case !slices.EqualFunc(here.Kvs, there.Kvs, func(a, b *mvccpb.KeyValue) bool { return proto.Equal(a, b) }):
+			return errDiffers
+		case len(there.Kvs) < keysPerPage:
+			return nil
+		}
+		from = string(there.Kvs[keysPerPage-1].Key) + "\x00"
+	}
+}
+
+func isCompacted(err error) bool { return errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) }

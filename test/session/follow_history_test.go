@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package session
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// At the revision of a compaction, HashKV returns the hash from before the compaction.
+func TestFollow_ResumesAndTakesOverAtTheRevisionOfACompaction(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"etcd", "cleat"} {
+		for _, compactions := range [][]string{{"4"}, {"3", "4"}} {
+			t.Run(fmt.Sprint(kind, compactions), func(t *testing.T) {
+				t.Parallel()
+				var from string
+				if kind == "etcd" {
+					address, _ := startEtcdIn(t, t.TempDir())
+					from = "http://" + address
+				} else {
+					from = "unix://" + startCleatd(t).socket
+				}
+				source, second := store{t: t, flags: []string{"--endpoints=" + from}}, startCleatd(t)
+				for i := range 3 {
+					source.ctl("put", "k", fmt.Sprint(i))
+				}
+				for _, revision := range compactions {
+					source.ctl("compaction", "--physical", revision)
+				}
+				follower := second.startFollow(t, from)
+				follower.Await(t, `Following cluster \w+ from revision 4`, 1)
+				follower.Stop()
+				source.ctl("put", "k", "missed")
+
+				follower = second.startFollow(t, from, "--take-over", "--fence")
+				awaitOutput(t, follower, "has taken over at revision 5")
+				if code := follower.Wait(); code != 0 || !strings.Contains(follower.String(), "the same hash") {
+					t.Errorf("follow exited with %d: %s", code, follower)
+				}
+				second.must(t, "put k 3")
+			})
+		}
+	}
+}
+
+// The source has lost only a compaction, so the hashes are never comparable.
+func TestFollow_TakesOverFromASourceThatIsCompactedLess(t *testing.T) {
+	t.Parallel()
+	s := startSites(t, "put k 0", "put k 1", "put k 2")
+	s.first.must(t, "compaction 3")
+	follower := s.second.startFollow(t, s.from)
+	follower.Await(t, `Following cluster \w+ from revision 4`, 1)
+	follower.Stop()
+	s.revertFirst(t)
+	awaitOutput(t, s.second.startFollow(t, s.from, "--take-over", "--fence"), "has taken over at revision 4")
+}
+
+func TestFollow_RefusesAnotherHistoryWhileRunningAndBeforeTheFence(t *testing.T) {
+	t.Parallel()
+	for name, then := range map[string][]string{
+		"nothing else":                   nil,
+		"a new role":                     {"role add other"},
+		"compacted at the site revision": {"compaction 3"},
+		"compacted one revision later":   {"compaction 4"},
+		"compacted far beyond":           {"put k 2", "put k 3", "compaction 6"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startSites(t, "put k 0")
+			s.first.must(t, "put lost 1")
+			follower := s.second.startFollow(t, s.from)
+			follower.Await(t, `Revision 3 has the same hash`, 1) // the watch is open
+			follower.Signal(t, syscall.SIGSTOP)                  // until the source has passed the second site
+			s.revertFirst(t)
+			for _, line := range append([]string{"put lost other", "put k 1"}, then...) {
+				s.first.must(t, line)
+			}
+			follower.Signal(t, syscall.SIGCONT)
+			refuses := func(p *testprocess.Process) {
+				t.Helper()
+				awaitOutput(t, p, "may have the last copy")
+				code := p.Wait()
+				if got := s.second.must(t, "get k") + s.second.must(t, "get lost") + s.second.must(t, "role list"); code == 0 || got != "k\n0\nlost\n1\n" {
+					t.Fatalf("follow exited with %d, and the second site has %q", code, got)
+				}
+			}
+			refuses(follower)
+			refuses(s.second.startFollow(t, s.from, "--take-over", "--fence"))
+			s.first.must(t, "put not fenced")
+		})
+	}
+}
+
+// sites are two clusters. The first one has a disk image, and keeps its socket.
+type sites struct {
+	first, second member
+	dir, from     string
+}
+
+// startSites takes the image after some commands.
+func startSites(t testing.TB, lines ...string) *sites {
+	t.Helper()
+	s := &sites{dir: testprocess.TempDir(t), second: startCleatd(t)}
+	s.startFirst(t, "data")
+	for _, line := range lines {
+		s.first.must(t, line)
+	}
+	s.first.process.Stop()
+	if out, err := exec.Command("cp", "-a", filepath.Join(s.dir, "data"), filepath.Join(s.dir, "image")).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	s.startFirst(t, "data")
+	return s
+}
+
+func (s *sites) startFirst(t testing.TB, data string) {
+	t.Helper()
+	s.first = startCleatd(t, "--data-dir="+filepath.Join(s.dir, data), "--socket="+filepath.Join(s.dir, "first.sock"))
+	s.from = "unix://" + s.first.socket
+}
+
+// revertFirst crashes the first site and starts it from its image.
+func (s *sites) revertFirst(t testing.TB) {
+	t.Helper()
+	s.first.process.Signal(t, syscall.SIGKILL)
+	s.first.process.Wait()
+	s.startFirst(t, "image")
+}
+
+func (m member) startFollow(t testing.TB, from string, flags ...string) *testprocess.Process {
+	t.Helper()
+	return testprocess.Start(t, exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket, "follow", "--from=" + from}, flags...)...))
+}
+
+// awaitOutput waits for a text that may be the last one of the process.
+func awaitOutput(t testing.TB, p *testprocess.Process, want string) {
+	t.Helper()
+	testprocess.Eventually(t, "the process prints "+want, func() error {
+		if out := p.String(); !strings.Contains(out, want) {
+			return fmt.Errorf("it printed %q", out)
+		}
+		return nil
+	})
+}
