@@ -302,8 +302,9 @@ func (d *Daemon) listAndMark(ctx context.Context, store archive.MarkingStore) ([
 		if b.Diverged || b.Revision <= revision {
 			continue
 		}
-		d.log.Error("the cluster is behind one of its backups, as after a start from an old disk image; the backup is kept until you delete it",
-			"file", b.Name(), "revision", revision)
+		d.log.Error("the cluster is behind one of its backups, as after a start from an old disk image; the backup is kept until you delete it; "+
+			"if only this member is outdated, delete the marker",
+			"file", b.Name(), "marker", b.Name()+archive.DivergedSuffix, "revision", revision)
 		if err := store.MarkDiverged(ctx, b); err != nil {
 			return nil, fmt.Errorf("mark %s as diverged: %w", b.Name(), err)
 		}

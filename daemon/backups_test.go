@@ -285,7 +285,18 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	}
 	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
 	if !errors.Is(err, errWhichBackup) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
-		t.Errorf("a restore of the folder: %v", err)
+		t.Fatalf("a restore of the folder: %v", err)
+	}
+	// An outdated member of a healthy cluster leaves the same marker.
+	_, marker, _ := strings.Cut(err.Error(), "delete these markers there instead: ")
+	if marker != lost.Name()+archive.DivergedSuffix {
+		t.Fatalf("the error does not name the marker: %v", err)
+	}
+	if err := os.Remove(filepath.Join(c.BackupTo, marker)); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
+		t.Errorf("a restore without the marker: %+v, %v, want revision %d", r, err, last.Revision)
 	}
 }
 

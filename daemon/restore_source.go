@@ -99,12 +99,13 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (
 		cluster  uint64
 		diverged bool
 	}
-	var choice []string
+	var choice, markers []string
 	clusters, histories := map[uint64]bool{}, map[history]bool{}
 	for _, b := range slices.Backward(all) {
 		h, remark := history{b.Cluster, b.Diverged}, ""
 		if b.Diverged {
-			remark = ", has changes that the cluster lost"
+			remark = ", may have changes that the cluster lost"
+			markers = append(markers, b.Name()+archive.DivergedSuffix)
 		}
 		if !histories[h] {
 			choice = append(choice, fmt.Sprintf("%s (%s%s)", b.Name(), humanize.Bytes(uint64(b.Size)), remark))
@@ -116,8 +117,9 @@ func (r *RestoreOptions) chooseBackup(ctx context.Context, from archive.Store) (
 		return newest, fmt.Errorf("%w: %s has those of %d clusters; append the name of one, which has its time and revision: %s",
 			errWhichBackup, r.File, len(clusters), strings.Join(choice, ", "))
 	case len(histories) > 1:
-		return newest, fmt.Errorf("%w: %s has those of a cluster that went back to an earlier revision; append the name of one: %s",
-			errWhichBackup, r.File, strings.Join(choice, ", "))
+		return newest, fmt.Errorf("%w: %s has those of a cluster that went back to an earlier revision; append the name of one: %s; "+
+			"if only one member ran from an old disk image and the cluster lost nothing, delete these markers there instead: %s",
+			errWhichBackup, r.File, strings.Join(choice, ", "), strings.Join(markers, ", "))
 	}
 	newest = all[len(all)-1]
 	if latest := slices.MaxFunc(all, func(a, b archive.Backup) int { return a.Time.Compare(b.Time) }); latest.Time.After(newest.Time) {
