@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/cleatd/cleat/agent"
@@ -42,6 +43,8 @@ type dataDir struct {
 	created bool // by this start
 	isAgent bool // the machine has an agent in place of a member
 	unused  bool // the member has stopped and never stored anything, so moveAside keeps nothing
+
+	keptSizes sync.Map // bytes by name
 }
 
 // memberFile is the content of member.json. IDs are hexadecimal, as in all

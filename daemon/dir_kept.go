@@ -96,6 +96,16 @@ func (d *dataDir) pathExceptKept() string {
 	return d.path
 }
 
+// keptBytes measures a kept directory once, because members poll each other's status.
+func (d *dataDir) keptBytes(name string) int64 {
+	bytes, known := d.keptSizes.Load(name)
+	if !known {
+		bytes = treeBytes(d.keptPath(name))
+		d.keptSizes.Store(name, bytes)
+	}
+	return bytes.(int64)
+}
+
 // treeBytes estimates the size of the files below path.
 func treeBytes(path string) (bytes int64) {
 	_ = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {

@@ -91,7 +91,7 @@ func (d *Daemon) rejoin(ctx context.Context, r *removal) error {
 // until the new member has caught up.
 func (d *Daemon) checkRoomForCopy() error {
 	u, err := d.disk.measure()
-	free, need := u.free, treeBytes(filepath.Join(d.dir.path, "state"))*5/4+ballastBytes(u.reserve)
+	free, need := u.free, treeBytes(filepath.Join(d.dir.path, "state"))+treeBytes(filepath.Join(d.dir.path, "raft")) // with the ballast, as a margin
 	if err != nil || free >= need {
 		return nil
 	}

@@ -146,7 +146,7 @@ func (d *Daemon) awaitCaughtUp(ctx context.Context) bool {
 func (d *Daemon) keptData() []*admin.KeptData {
 	var all []*admin.KeptData
 	for _, name := range d.dir.keptNames() {
-		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name), Bytes: treeBytes(d.dir.keptPath(name))}
+		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name), Bytes: d.dir.keptBytes(name)}
 		if member, receipt := d.dir.keptReceipt(name); receipt != nil {
 			_, registered := d.machine.Member(d.dir.memberID())
 			kept.Temporary = !registered || d.hasReceipt(member, receipt)
