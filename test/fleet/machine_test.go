@@ -115,11 +115,11 @@ func (m *machine) stop() {
 
 // freeze pauses the process until thaw, so that its files do not change.
 func (m *machine) freeze() (thaw func()) {
-	m.signal(syscall.SIGSTOP)
 	testprocess.Eventually(m.fleet.t, "machine "+m.label+" pauses", func() error {
 		if !m.runs() {
 			return nil
 		}
+		m.signal(syscall.SIGSTOP) // each time: cleatd executes itself at its start, which can lose the signal
 		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", m.process.Process.Pid)) // the pattern is valid
 		for _, thread := range threads {
 			if stat, err := os.ReadFile(thread); err != nil || !strings.Contains(string(stat), ") T ") {
