@@ -95,8 +95,8 @@ func (c cluster) hasAddressOf(other cluster) bool {
 
 func (c cluster) reportsFault() bool {
 	return slices.ContainsFunc(c, func(p *probed) bool {
-		_, err := p.ctl("status")
-		return err != nil
+		output, err := p.ctl("status")
+		return err != nil && output != "" // a timeout reports nothing
 	})
 }
 
