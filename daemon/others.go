@@ -133,7 +133,7 @@ type prober struct {
 	*Daemon
 	former   []string        // addresses from before a recovery
 	seen     map[string]bool // addresses that members have had since the start
-	strange  sync.Map        // by address, the unknown incarnation that the last probe found
+	strange  sync.Map        // by address, the unknown incarnation or removed member that the last probe found
 	yielding sync.Once
 }
 
@@ -206,10 +206,15 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 }
 
 // servesAsCopy reports whether the process at an address has this cluster's ID and a
-// leader, but is none that this member has heard from. That must hold twice in a row,
-// because a member that has just started is unknown, too.
+// leader, but is none that this member has heard from, or is a removed member. That must
+// hold twice in a row, because one that has just started is unknown too, and one that was
+// just removed has yet to end.
 func (p *prober) servesAsCopy(ctx context.Context, member uint64, address string) bool {
 	before, _ := p.strange.LoadAndDelete(address)
+	if p.machine.Removed(member) { // its certificate is refused, so it cannot be asked
+		p.strange.Store(address, member)
+		return before == member
+	}
 	s := new(admin.StatusResponse)
 	if p.peers == nil || p.peers.Invoke(ctx, 0, address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), s) != nil {
 		return false

@@ -98,6 +98,17 @@ func TestOtherClusters_CopiedClusterIsReported(t *testing.T) {
 	startMember(t, copied).awaitFinding(doctor.Fault, options[0].Config.ListenPeer+" on copies")
 }
 
+func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options[:1])
+	image := options[0]
+	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
+	members := startRejoining(t, options)
+	members[1].remove(members[0])
+	startMember(t, image)
+	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
+}
+
 // recoverFirst stops all members and recovers the first.
 func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
 	t.Helper()
