@@ -91,3 +91,20 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 		t.Errorf("close: %v; the store has failed with %v", err, s.err())
 	}
 }
+
+func TestSize_CountsBlobFilesAfterARestart(t *testing.T) {
+	disk, value := vfs.NewMem(), make([]byte, 1<<20)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value) // never fails
+	s := open(t, disk)
+	put(t, s, 1, "k", string(value))
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, disk)
+	if total, inUse := s.Size(); inUse < 1<<20 || total > 2<<20 {
+		t.Errorf("%d bytes, %d in use; want about %d", total, inUse, len(value))
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -357,6 +357,7 @@ func prefixEnd(prefix []byte) []byte {
 // write, and how many of them hold live data.
 func (s *Store) Size() (total, inUse int64) {
 	m := s.db.Metrics()
+	m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveSize // Pebble counts the first from zero at each Open
 	total = int64(m.DiskSpaceUsage()) + max(s.committedBytes.Load()-s.flushedBytes.Load(), 0)
 	inUse = total - int64(m.Table.ObsoleteSize+m.Table.ZombieSize+m.BlobFiles.ObsoleteSize+m.BlobFiles.ZombieSize)
 	return total, max(inUse, 0)
