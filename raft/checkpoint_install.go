@@ -171,11 +171,13 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 	n.abortReceive.Store(&abort)
 	p, err := n.machine.PrepareCheckpoint(state)
 	if errors.Is(err, errCheckpointTooLarge) {
+		n.log.space.refusing.Store(true)
 		return errCheckpointTooLarge // the machine takes a stream that ends early for a corrupt one
 	}
 	if err != nil {
 		return fmt.Errorf("raft: prepare a checkpoint: %w", err)
 	}
+	n.log.space.refusing.Store(false)
 	select {
 	case n.snapshotSlot <- struct{}{}:
 		n.installation.hold(p, func() { <-n.snapshotSlot })

@@ -141,6 +141,7 @@ func (r *raftLog) write(logs []*hraft.Log) error {
 		}
 		r.started = true
 	}
+	r.space.refusing.Store(false) // it may have become the leader
 	took := time.Since(start)
 	r.latency.observe(took)
 	r.metrics.wrote(took, bytes)
@@ -366,6 +367,15 @@ func (s *entrySizes) countNewest(maxBytes int64) uint64 {
 		return 0
 	}
 	return s.last - s.marks[n].index
+}
+
+// bytesAfter returns the bytes of the entries after an index, from the mark before it on.
+func (s *entrySizes) bytesAfter(index uint64) int64 {
+	if index >= s.last || len(s.marks) == 0 {
+		return 0
+	}
+	n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index > index })
+	return s.total - s.marks[max(n-1, 0)].total
 }
 
 // fit says whether the log has entries, and all of them fit into maxBytes.

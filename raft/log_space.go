@@ -24,13 +24,23 @@ type Space struct {
 	// Room is how many bytes can be written before the disk is full. Other members'
 	// entries and checkpoints leave Margin of it for flushes and compactions.
 	Room, Margin int64
-	// Dispensable says that the other voters can commit without this member. It then
-	// refuses entries that do not fit, and falls behind instead of stopping on a full disk.
+	// Dispensable says that the other voters can commit without this member. Otherwise
+	// entries leave only a quarter of Margin.
 	Dispensable bool
 }
 
 // SetSpace reports a new measurement of the disk. It never waits.
-func (n *Node) SetSpace(s Space) { n.log.space.measurement.Store(&s) }
+func (n *Node) SetSpace(s Space) {
+	flushed := max(n.log.snapshot().index, n.applier.skipTo.Load())
+	n.log.setSpace(s, flushed)
+	if n.LacksSpace() && n.progress.applied.Load() > flushed {
+		n.requestSnapshot() // a flush replaces the estimate of its size by a measurement
+	}
+}
+
+// LacksSpace reports whether this member has refused the last entries or checkpoint
+// that it was sent, because they did not fit on its disk. It never waits.
+func (n *Node) LacksSpace() bool { return n.log.space.refusing.Load() }
 
 // TrimLog requests a snapshot that keeps only so many bytes of the log, if it has more.
 // A member that lacks older entries then gets a checkpoint. It never waits, and the
@@ -45,13 +55,29 @@ func (n *Node) TrimLog(keep int64) {
 
 // logSpace limits the log. The zero value is ready for use.
 type logSpace struct {
-	measurement atomic.Pointer[Space]
+	measurement atomic.Pointer[measurement]
 	trimTo      atomic.Pointer[int64] // for the next snapshot; nil: no TrimLog is pending
+	refusing    atomic.Bool           // see LacksSpace
+	overdraft   int64                 // bytes that checkRoom has accepted since the last entries that fit
+}
+
+// measurement is a Space with the state of the log at its time.
+type measurement struct {
+	Space
+	logged    int64 // entrySizes.total
+	unflushed int64 // bytes of the entries that the state's files may lack
+}
+
+// setSpace stores a measurement. The state is on the disk up to the index flushed.
+func (r *raftLog) setSpace(s Space, flushed uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.space.measurement.Store(&measurement{Space: s, logged: r.sizes.total, unflushed: r.sizes.bytesAfter(flushed)})
 }
 
 func (s *logSpace) current() Space {
 	if m := s.measurement.Load(); m != nil {
-		return *m
+		return m.Space
 	}
 	return Space{}
 }
@@ -90,24 +116,41 @@ func (r *raftLog) bytes() int64 {
 
 var errNoRoom = errors.New("raft: the member's disk is full; it catches up when it has space")
 
-// checkRoom refuses the entries of a request that a dispensable member has no space
-// for. An entry takes space in the log and in the state, which may not have been
-// flushed since the last snapshot.
+// maxOverdraft is how many bytes of entries a member that the quorum needs accepts although
+// they may not fit. They may be the deletes that free its disk, or a new leader's first
+// entry, before which it cannot flush.
+const maxOverdraft = 256 << 10
+
+// checkRoom refuses the entries of a request that the member has no space for. Only the
+// holder of the transport's log may call it.
 func (r *raftLog) checkRoom(request *hraft.AppendEntriesRequest) error {
-	s := r.space.current()
-	if !s.Dispensable || len(request.Entries) == 0 {
+	m := r.space.measurement.Load()
+	if m == nil || !m.Measured || len(request.Entries) == 0 {
 		return nil
 	}
 	if last, err := r.LastIndex(); err == nil && request.PrevLogEntry > max(last, r.snapshot().index) {
 		return nil // hraft stores nothing, and tells a new leader where the log ends
 	}
-	need := r.bytesSinceSnapshot()
+	var bytes int64
 	for _, l := range request.Entries {
-		need += int64(len(l.Data)) + entryOverhead
+		bytes += int64(len(l.Data)) + entryOverhead
 	}
-	if 2*need > s.Room-s.Margin {
+	r.mu.Lock()
+	unmeasured := r.sizes.total - m.logged + bytes
+	r.mu.Unlock()
+	// An entry is written to the log, and later to the state. The second counts twice: the
+	// state adds a history, and a new segment may preallocate half of the free space.
+	left := m.Room - unmeasured - 2*(m.unflushed+unmeasured)
+	switch {
+	case left >= m.Margin, !m.Dispensable && left >= m.Margin/4:
+		r.space.overdraft = 0
+	case !m.Dispensable && r.space.overdraft+bytes <= maxOverdraft:
+		r.space.overdraft += bytes
+	default:
+		r.space.refusing.Store(true)
 		return errNoRoom
 	}
+	r.space.refusing.Store(false)
 	return nil
 }
 
@@ -120,9 +163,9 @@ type roomReader struct {
 	from  io.Reader
 	space *logSpace
 
-	margin int64  // set by the first measurement
-	seen   *Space // the newest measurement
-	read   int64  // since it was made
+	margin int64        // set by the first measurement
+	seen   *measurement // the newest measurement
+	read   int64        // since it was made
 }
 
 func (r *roomReader) Read(b []byte) (int, error) {
