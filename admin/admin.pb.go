@@ -4125,9 +4125,12 @@ func (x *Database) GetSource() uint64 {
 type Space struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ok is false while writes are refused because free is below reserve.
-	Ok            bool   `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
-	Free          uint64 `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
-	Reserve       uint64 `protobuf:"varint,3,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	Ok      bool   `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
+	Free    uint64 `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
+	Reserve uint64 `protobuf:"varint,3,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	// stalled is true while the member does not replicate, because the entries or the
+	// checkpoint that it needs do not fit. It may be above its reserve.
+	Stalled       bool `protobuf:"varint,4,opt,name=stalled,proto3" json:"stalled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4181,6 +4184,13 @@ func (x *Space) GetReserve() uint64 {
 		return x.Reserve
 	}
 	return 0
+}
+
+func (x *Space) GetStalled() bool {
+	if x != nil {
+		return x.Stalled
+	}
+	return false
 }
 
 type ListCertificatesRequest struct {
@@ -6692,11 +6702,12 @@ const file_admin_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x04 \x01(\x03R\tcompacted\x12\x14\n" +
 	"\x05quota\x18\x05 \x01(\x03R\x05quota\x12\x16\n" +
-	"\x06source\x18\x06 \x01(\x06R\x06source\"E\n" +
+	"\x06source\x18\x06 \x01(\x06R\x06source\"_\n" +
 	"\x05Space\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x12\n" +
 	"\x04free\x18\x02 \x01(\x04R\x04free\x12\x18\n" +
-	"\areserve\x18\x03 \x01(\x04R\areserve\"\xcd\x01\n" +
+	"\areserve\x18\x03 \x01(\x04R\areserve\x12\x18\n" +
+	"\astalled\x18\x04 \x01(\bR\astalled\"\xcd\x01\n" +
 	"\x17ListCertificatesRequest\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\tR\vcertificate\x12\x18\n" +
 	"\aprofile\x18\x02 \x01(\tR\aprofile\x12\x16\n" +

@@ -80,7 +80,7 @@ func (d *Daemon) diskStatus() *admin.Space {
 		d.log.Warn("cannot read free disk space", "cause", err)
 		return &admin.Space{}
 	}
-	return usage.status(d.disk.Enough())
+	return usage.status(d.disk.Enough(), d.node.LacksSpace())
 }
 
 // alarms returns the raised alarms. Like etcd's API, it adds NOSPACE for each

@@ -115,11 +115,11 @@ type diskUsage struct {
 // tight reports whether the member needs space from the ballast.
 func (u diskUsage) tight() bool { return u.free-u.ballast < ballastBytes(u.reserve)/2 }
 
-// forRaft leaves out the half of the ballast that a running member does not release.
+// forRaft leaves out the ballast, which cannot be written to before it is released.
 func (u diskUsage) forRaft(dispensable bool) raft.Space {
 	full := ballastBytes(u.reserve)
 	return raft.Space{
-		Measured: true, Spare: u.free - u.reserve, Room: u.free - min(u.ballast, full/2), Margin: full / 4, Dispensable: dispensable,
+		Measured: true, Spare: u.free - u.reserve, Room: u.free - u.ballast, Margin: full / 4, Dispensable: dispensable,
 	}
 }
 
@@ -129,8 +129,8 @@ func (u diskUsage) forStore() kv.Space {
 	return kv.Space{Short: s.Spare < u.reserve/4 && s.Room >= s.Margin+s.Margin/2, Margin: s.Margin}
 }
 
-func (u diskUsage) status(enough bool) *admin.Space {
-	return &admin.Space{Ok: enough, Free: uint64(u.free), Reserve: uint64(u.reserve)}
+func (u diskUsage) status(enough, stalled bool) *admin.Space {
+	return &admin.Space{Ok: enough, Stalled: stalled, Free: uint64(u.free), Reserve: uint64(u.reserve)}
 }
 
 // measure may be called concurrently.
@@ -141,7 +141,7 @@ func (r *diskReserve) measure() (diskUsage, error) {
 }
 
 // check measures the disk, decides whether writes are accepted, and adjusts the ballast.
-// needed says that a Pebble compaction did not fit.
+// needed says that a Pebble compaction, entries or a checkpoint did not fit.
 func (r *diskReserve) check(needed bool) (diskUsage, error) {
 	u, err := r.measure()
 	if err != nil {
@@ -154,6 +154,7 @@ func (r *diskReserve) check(needed bool) (diskUsage, error) {
 	case u.tight(), needed:
 		r.resizeBallast(u.ballast, min(u.ballast, full/2))
 	}
+	u.ballast = r.ballast.size()
 	return u, nil
 }
 

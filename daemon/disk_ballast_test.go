@@ -29,8 +29,12 @@ func TestBallast_OutlastsAProgramThatTakesAllSpace(t *testing.T) {
 	expect := func(r *diskReserve, when string, want int64) {
 		t.Helper()
 		for range 3 {
-			if _, err := r.check(false); err != nil || r.ballast.size() != want {
+			u, err := r.check(false)
+			if err != nil || r.ballast.size() != want {
 				t.Fatalf("%s: %d bytes, %v; want %d", when, r.ballast.size(), err, want)
+			}
+			if room := u.forRaft(false).Room; room != u.free-want {
+				t.Fatalf("%s: room for %d bytes, but %d of %d free ones are ballast", when, room, want, u.free)
 			}
 		}
 	}

@@ -25,6 +25,8 @@ import (
 //     not short are no majority. A majority then still has space for deletes.
 //   - Otherwise writes go on. A short leader transfers its leadership, and a member that
 //     has used up its reserve refuses entries while the others can commit without it.
+//   - Any member refuses entries and checkpoints that do not fit. It is then stalled, and
+//     counts as short and exhausted even above its reserve, because it cannot commit.
 //   - If deletes have made the data small enough for such a member, the leader trims its
 //     log. The member then gets a checkpoint instead of the entries that it has no space for.
 
@@ -52,8 +54,8 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 	s := status.GetSpace()
 	free, reserve := int64(s.GetFree()), int64(s.GetReserve())
 	return diskReport{
-		short:     !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
-		exhausted: !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
+		short:     s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
+		exhausted: s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
 		free:      free, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
 	}
 }
@@ -153,9 +155,9 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 		for _, id := range blocking {
 			ids = append(ids, hexID(id))
 		}
-		log.Warn("the voters above reserve-bytes are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", ids)
+		log.Warn("the voters with disk space are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", ids)
 	case blocked && len(blocking) == 0:
-		log.Info("the voters above reserve-bytes are a majority again")
+		log.Info("the voters with disk space are a majority again")
 	}
 }
 
@@ -179,13 +181,13 @@ func (d *Daemon) watchDisks(ctx context.Context) error {
 	defer cancel()
 	trimmed := time.Now()
 	return repeatDiskCheck(ctx, d.node.LogWritten, func() error {
-		space, err := d.disk.check(d.store.LacksSpace())
+		space, err := d.disk.check(d.store.LacksSpace() || d.node.LacksSpace())
 		if err != nil {
 			return err
 		}
 		self, members := d.dir.memberID(), d.node.Members()
 		leading := d.node.Status().Leader == self
-		d.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(d.disk.Enough())}))
+		d.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(d.disk.Enough(), d.node.LacksSpace())}))
 		for _, m := range members {
 			if m.ID != self && d.peers != nil && (!m.Learner || leading) && d.disks.beginPoll(m.ID) {
 				polls.Go(func() { d.disks.record(m.ID, d.pollDisk(ctx, m)) })

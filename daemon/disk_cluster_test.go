@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
 )
@@ -78,6 +79,7 @@ func (m *testMember) awaitDiskSpace(free int64) {
 func TestClusterDisks_Judge(t *testing.T) {
 	roomy, down := diskReport{responds: true, free: 1}, diskReport{}
 	short, exhausted := diskReport{responds: true, short: true}, diskReport{responds: true, short: true, exhausted: true}
+	stalled := newDiskReport(&admin.StatusResponse{Space: &admin.Space{Ok: true, Stalled: true, Free: 9, Reserve: 5}})
 	for name, c := range map[string]struct {
 		reports []diskReport // of the members 1, which judges, to 3, and of a learner
 		want    diskVerdict
@@ -91,6 +93,7 @@ func TestClusterDisks_Judge(t *testing.T) {
 		"only this member is exhausted": {[]diskReport{exhausted, roomy, roomy, roomy}, diskVerdict{dispensable: true, successor: 2}},
 		"the others can commit deletes": {[]diskReport{exhausted, roomy, short, roomy}, diskVerdict{dispensable: true, blocking: []uint64{1, 3}}},
 		"two are exhausted":             {[]diskReport{exhausted, exhausted, roomy, roomy}, diskVerdict{blocking: []uint64{1, 2}}},
+		"another is stalled":            {[]diskReport{exhausted, roomy, stalled, roomy}, diskVerdict{blocking: []uint64{1, 3}}},
 		"the quorum needs this member":  {[]diskReport{exhausted, roomy, down, roomy}, diskVerdict{blocking: []uint64{1}}},
 	} {
 		disks := newClusterDisks()
@@ -222,4 +225,22 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 	}
 	other.deleteAndCompact(n)
 	testprocess.Eventually(t, "the member catches up", func() error { return small.put("back", 10) })
+}
+
+// Without a reserve, the third member is never below it.
+func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
+	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
+	m, stalled := members[0], members[2]
+	stalled.d.disk.reserve.Store(0)
+	disks[2].size.Store(0)
+	testprocess.Eventually(t, "the member stalls", func() error {
+		if s := stalled.d.diskStatus(); !s.GetStalled() || !s.GetOk() {
+			return errors.Join(m.put("large", 2*fakeValue), fmt.Errorf("its status is %v", s))
+		}
+		return nil
+	})
+	disks[1].size.Store(fakeReserve)
+	m.await("one member is short, another stalled", rpctypes.ErrNoSpace)
+	disks[2].size.Store(1 << 40)
+	testprocess.Eventually(t, "the member catches up", func() error { return stalled.put("back", 10) })
 }

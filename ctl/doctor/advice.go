@@ -116,9 +116,12 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
 	}
 	f.space(name, own)
-	if isShort(m) && cluster.Lag(s, own) > 0 && own.GetSpace().GetFree() < own.GetSpace().GetReserve()/4*3 {
-		f.add(Warning, "disk", "free space on its disk, or delete keys and compact through another member; it then catches up by itself",
-			"%s has a nearly full disk and is behind, so linearizable reads and watches wait there", name)
+	const catchUp = "free space on its disk, or delete keys and compact through another member; it then catches up by itself"
+	switch disk := own.GetSpace(); {
+	case disk.GetStalled():
+		f.add(Fault, "disk", catchUp, "%s has no disk space for the data that it lacks: it does not replicate, and linearizable reads and watches wait there", name)
+	case isShort(m) && cluster.Lag(s, own) > 0 && disk.GetFree() < disk.GetReserve()/4*3: // older versions do not report a stall
+		f.add(Warning, "disk", catchUp, "%s has a nearly full disk and is behind, so linearizable reads and watches wait there", name)
 	}
 	if why := own.GetBackupFailure(); why != "" {
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatd/cleat/ctl/cluster"
 )
 
-// disks reports whether the members below their reserve stop the whole cluster's
-// writes.
+// disks reports whether the members that are stalled or below their reserve stop the
+// whole cluster's writes.
 func (f *Findings) disks(s *admin.StatusResponse) {
 	var short []string
 	var voters, roomy, down int
@@ -43,5 +43,5 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 
 func isShort(m *admin.MemberStatus) bool {
 	space := m.GetStatus().GetSpace()
-	return !space.GetOk() && space.GetReserve() > 0
+	return space.GetStalled() || !space.GetOk() && space.GetReserve() > 0
 }
