@@ -111,14 +111,16 @@ type Daemon struct {
 	sampler        sampler
 	agent          *agent.Agent // nil: this is a member
 
-	fatal        chan error    // the first error that stops the member
-	joinLock     sync.Mutex    // held while this machine joins another cluster or logs in
-	snapshotSlot chan struct{} // full while a snapshot is made
-	raisingAlarm atomic.Bool   // a refused write is raising the NOSPACE alarm
-	removalLock  sync.Mutex    // held by the leader while it removes a member
-	removalCalls sync.RWMutex  // read-locked by calls that remove a member
-	wasRemoved   atomic.Bool   // the cluster removed this member
-	restarts     chan restart  // at most one pending restart
+	fatal        chan error      // the first error that stops the member
+	joinLock     sync.Mutex      // held while this machine joins another cluster or logs in
+	snapshotSlot chan struct{}   // full while a snapshot is made
+	raisingAlarm atomic.Bool     // a refused write is raising the NOSPACE alarm
+	removalLock  sync.Mutex      // held by the leader while it removes a member
+	removalCalls sync.RWMutex    // read-locked by calls that remove a member
+	wasRemoved   atomic.Bool     // the cluster removed this member
+	afterRemoval context.Context // ends a little later, and with it the calls that remove a member
+	endRemovals  context.CancelFunc
+	restarts     chan restart // at most one pending restart
 
 	sighup         chan os.Signal
 	reloadRequests chan chan<- reloadResult
@@ -164,6 +166,7 @@ func newDaemon(o Options) *Daemon {
 		sighup: make(chan os.Signal, 1), reloadRequests: make(chan chan<- reloadResult), opened: make(chan openedListener),
 		goMemLimit: debug.SetMemoryLimit(-1),
 	}
+	d.afterRemoval, d.endRemovals = context.WithCancel(context.Background())
 	d.active.Store(&activeConfig{Config: o.Config, replaced: make(chan struct{})})
 	return d
 }

@@ -11,11 +11,15 @@ import (
 	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/raft"
 )
 
 // must ends the test at the first error.
@@ -181,6 +185,29 @@ func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
 		t.Errorf("on a full disk: %v", err)
 	}
 	startMember(t, options[1]).has("k")
+}
+
+// As when a StatefulSet is scaled down, with the leader among the members that leave.
+func TestRemove_MembersLeaveTogether(t *testing.T) {
+	members := startRejoining(t, equalOptions(t, "one", "two", "three", "four", "five"))
+	testprocess.Eventually(t, "the last one leads", func() error {
+		return memberService{members[4].d}.MoveLeader(testContext(t), members[4].d.dir.memberID())
+	})
+	var leaving errgroup.Group
+	for _, m := range members[1:] {
+		ctx := testContext(t)
+		leaving.Go(func() error {
+			for {
+				err := memberService{m.d}.Remove(ctx, m.d.dir.memberID())
+				if ctx.Err() != nil || !isAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
+					return err
+				}
+			}
+		})
+	}
+	must(t, leaving.Wait())
+	stopAll(members[1:])
+	testprocess.Eventually(t, "the first one writes alone", func() error { return members[0].put("k", 10) })
 }
 
 func TestRejoin_NeverFoundsACluster(t *testing.T) {

@@ -3,10 +3,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -103,6 +105,20 @@ var errOnlyVoter = status.Error(codes.Unknown, rpctypes.ErrorDesc(rpctypes.ErrGR
 func (m memberService) Remove(ctx context.Context, id uint64) error {
 	m.removalCalls.RLock()
 	defer m.removalCalls.RUnlock()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.afterRemoval, cancel)()
+	err := m.requestRemoval(ctx, id)
+	switch {
+	case id == m.dir.memberID() && m.wasRemoved.Load():
+		return nil // the leader's answer cannot reach it any more
+	case errors.Is(err, raft.ErrWrongMember): // this member, or the one that it asked, has just been removed
+		return fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
+	}
+	return err
+}
+
+func (m memberService) requestRemoval(ctx context.Context, id uint64) error {
 	if err := m.node.AwaitReadIndex(ctx); err != nil {
 		return err
 	}
@@ -117,7 +133,7 @@ func (m memberService) Remove(ctx context.Context, id uint64) error {
 	case len(servers) == 1:
 		return errOnlyVoter
 	}
-	if id == m.node.Status().Leader {
+	if id == m.node.Status().Leader && id != m.dir.memberID() { // a leader of an older version would not
 		err := m.node.TransferLeadership(ctx, 0)
 		if errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady) {
 			return rpctypes.ErrGRPCUnhealthy // no other member can lead
@@ -127,9 +143,6 @@ func (m memberService) Remove(ctx context.Context, id uint64) error {
 		}
 	}
 	answer, err := m.node.Request(ctx, 0, append(binary.BigEndian.AppendUint64([]byte{requestRemoval}, id), at.Address...))
-	if id == m.dir.memberID() && m.wasRemoved.Load() {
-		return nil // the leader's answer cannot reach it any more
-	}
 	if err != nil {
 		return err
 	}
@@ -175,6 +188,12 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	id, address := binary.BigEndian.Uint64(request), string(request[8:])
 	d.removalLock.Lock()
 	defer d.removalLock.Unlock()
+	if d.node.Status().Leader != d.dir.memberID() {
+		return nil, raft.ErrNoLeader // the caller asks the next leader
+	}
+	if id == d.dir.memberID() {
+		return d.handOverOwnRemoval(ctx)
+	}
 	if err := d.markLeaving(ctx, id, true); err != nil {
 		return nil, err
 	}
@@ -186,7 +205,11 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	if errors.Is(err, raft.ErrQuorumLoss) {
 		return []byte{removalLastQuorum}, d.markLeaving(ctx, id, false)
 	}
-	if err != nil && !errors.Is(err, raft.ErrWrongMember) { // ErrWrongMember: already removed
+	if errors.Is(err, raft.ErrWrongMember) { // either it was removed before, or this member was
+		if d.node.AwaitReadIndex(ctx) != nil || slices.Contains(d.memberIDs(), id) {
+			return nil, fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
+		}
+	} else if err != nil {
 		return nil, err
 	}
 	// Inform the member while its certificate is still valid. A member that is down
@@ -204,6 +227,16 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 		d.log.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexID(id), "cause", err)
 	}
 	return []byte{removalDone}, nil
+}
+
+// handOverOwnRemoval transfers leadership, so that the caller asks the next leader. The
+// caller holds removalLock: this member must not leave in the middle of another removal.
+func (d *Daemon) handOverOwnRemoval(ctx context.Context) ([]byte, error) {
+	err := d.node.TransferLeadership(ctx, 0)
+	if errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady) {
+		return []byte{removalLastQuorum}, nil // no other member can lead
+	}
+	return nil, cmp.Or(err, raft.ErrNoLeader)
 }
 
 // markLeaving records that a member's removal has begun, or that it was refused.

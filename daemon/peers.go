@@ -191,13 +191,16 @@ func (d *Daemon) otherAddresses() []string {
 }
 
 // onRemoved stops this member after the cluster has removed it. It may be called
-// more than once. The call that removed the member is answered first. The receipt
-// is nil unless the member has followed the leader until now.
+// more than once. The call that removed the member is answered first. Without a
+// receipt from its leader, it uses the one that it has applied, if any.
 func (d *Daemon) onRemoved(receipt []byte) {
 	if d.faults.ignoreRemoval {
 		return
 	}
 	if !d.wasRemoved.Swap(true) {
+		if receipt == nil {
+			receipt = d.receiptOf(d.dir.memberID())
+		}
 		if err := d.dir.noteRemoval(removal{Addresses: d.otherAddresses(), Receipt: receipt}); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
@@ -206,6 +209,7 @@ func (d *Daemon) onRemoved(receipt []byte) {
 }
 
 func (d *Daemon) stopAfterRemoval() {
+	defer time.AfterFunc(2*d.config().ElectionTimeout, d.endRemovals).Stop() // no leader answers them any more
 	d.removalCalls.Lock()
 	defer d.removalCalls.Unlock()
 	d.fail(d.dir.removedError())

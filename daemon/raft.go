@@ -26,7 +26,7 @@ func (d *Daemon) openRaft() error {
 		ElectionTimeout: d.config().ElectionTimeout,
 		HandleRequest:   d.answerRequest,
 		DigestAt:        d.machine.DigestAt,
-		Removed:         func() { d.onRemoved(d.receiptOf(d.dir.memberID())) },
+		Removed:         func() { d.onRemoved(nil) },
 		Logger:          d.log,
 		Registerer:      d.registry,
 		Fatal:           func(err error) { d.fail(d.adviseOnDivergence(err)) },

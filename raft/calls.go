@@ -212,8 +212,8 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 // the log. For the leader it waits as long as ctx allows.
 //
 // After ErrNoLeader and ErrUnreachable the request did not arrive, after
-// ErrUnknown it may have. Of an error of HandleRequest the caller gets the text
-// only.
+// ErrUnknown it may have. Of an error of HandleRequest the caller gets the text,
+// and this package's errors. After ErrNoLeader it asks the next leader.
 func (n *Node) Request(ctx context.Context, member uint64, request []byte) ([]byte, error) {
 	if member == n.config.Member {
 		return n.serveRequest(ctx, member, request)
