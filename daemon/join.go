@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -173,9 +174,12 @@ func (d *Daemon) requestMembership(ctx context.Context) error {
 		return nil
 	}
 	pause := 50 * time.Millisecond
-	for !d.inMemberList() {
+	for try := 0; !d.inMemberList(); try++ {
+		others, _ := joinAddresses(d.config()) // the member that admitted this one may be gone
+		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == d.peerAddress() && a != j.Address })
+		address := others[try%len(others)]
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-		err := d.peers.Invoke(attempt, 0, j.Address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
+		err := d.peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
 			Name: d.config().Name, PeerUrls: d.peerURLs(), ClientUrls: d.clientURLs(), Format: d.newestFormat, Learner: j.Learner,
 		}, new(admin.ArriveResponse))
 		cancel()
@@ -185,7 +189,7 @@ func (d *Daemon) requestMembership(ctx context.Context) error {
 			return fmt.Errorf("%w: the cluster refuses this member: %s", ErrConfig, status.Convert(err).Message())
 		default:
 			if ctx.Err() == nil {
-				d.log.Warn("the cluster has not added this member yet; retrying", "by", j.Address, "cause", err)
+				d.log.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
 			}
 		}
 		select {
