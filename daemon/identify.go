@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -82,7 +83,7 @@ func (s peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*ad
 	s.incarnations.noteCall(id)
 	if !s.knowsMember(id) {
 		select {
-		case s.incarnations.strangers <- id:
+		case s.incarnations.strangers <- &admin.OtherCluster{Address: r.Caller.Address, ClusterId: s.dir.clusterID(), MemberId: id, Relation: copiedMember}:
 		default: // it calls again
 		}
 	}
@@ -114,22 +115,34 @@ func (d *Daemon) knowsMember(id uint64) bool {
 	return registered || d.machine.Removed(id) || slices.Contains(d.memberIDs(), id)
 }
 
-// checkStrangers ends this member if its cluster has never heard of a member that calls.
-// A member calls only those of its raft configuration, which it gets after the cluster has
-// recorded it. So this one is an old copy, even if all that knew so have restarted.
+// checkStrangers handles calls of members that this cluster has never heard of. A member
+// calls only those of its raft configuration, which it gets after its cluster has recorded
+// it. So one side runs on old copies, even if all that knew so have restarted. A sole voter
+// takes it to be itself and ends. A majority does not, and reports a second cluster.
 func (d *Daemon) checkStrangers(ctx context.Context) error {
 	for {
+		var s *admin.OtherCluster
 		select {
 		case <-ctx.Done():
 			return nil
-		case id := <-d.incarnations.strangers:
-			if d.node.AwaitReadIndex(ctx) == nil && !d.knowsMember(id) {
-				d.log.Error("a member of this cluster calls that this one has never heard of", "member", hexID(id))
-				d.endIncarnation(outdated, nil)
-				return nil
-			}
+		case s = <-d.incarnations.strangers:
+		}
+		if d.node.AwaitReadIndex(ctx) != nil || d.knowsMember(s.MemberId) {
+			continue
+		}
+		if d.others.noteCaller(s, maxProbeInterval) {
+			d.log.Error("a member calls that has this cluster's ID, but was never in it: one side runs on old copies of the disks",
+				"member", hexID(s.MemberId), "address", s.Address)
+		}
+		if !d.hasOtherVoters() {
+			d.endIncarnation(outdated, nil)
+			return nil
 		}
 	}
+}
+
+func (d *Daemon) hasOtherVoters() bool {
+	return slices.ContainsFunc(d.node.Members(), func(m raft.Member) bool { return !m.Learner && m.ID != d.dir.memberID() })
 }
 
 // endIncarnation stops this member, and makes its next starts fail. Older is the
@@ -141,6 +154,9 @@ func (d *Daemon) endIncarnation(reason string, older *admin.Incarnation) {
 	}
 	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, because it was restored from a backup or a snapshot, or is an old copy: "+
 		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", d.dir.path, id)
+	if older == nil {
+		why += fmt.Sprintf("; if it has the right data after all, stop the member that the log names, and delete %s", filepath.Join(d.dir.path, outdatedNote))
+	}
 	if reason == duplicate {
 		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: empty it and join with a new token",
 			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.pathExceptKept())

@@ -39,8 +39,8 @@ import (
 // All this is kept in memory only. Members that restart together bring each other
 // up to date, and then no longer depend on what a third one has forgotten.
 type incarnations struct {
-	strangers chan uint64   // holds one: a caller that is not in the member list
-	mayVote   chan struct{} // closed once a majority has told what it knows of this member
+	strangers chan *admin.OtherCluster // holds one: a caller that is not in the member list
+	mayVote   chan struct{}            // closed once a majority has told what it knows of this member
 
 	mu       sync.Mutex
 	own      *admin.Incarnation              // without its present term and entry
@@ -69,7 +69,7 @@ const (
 
 func newIncarnations(address string) *incarnations {
 	return &incarnations{
-		mayVote: make(chan struct{}), strangers: make(chan uint64, 1),
+		mayVote: make(chan struct{}), strangers: make(chan *admin.OtherCluster, 1),
 		own:   &admin.Incarnation{Id: newID(), Address: address},
 		clock: time.Now().UnixNano(),
 		known: map[uint64][]*admin.Incarnation{}, informed: map[uint64]bool{}, calls: map[uint64]time.Time{},

@@ -45,12 +45,12 @@ const (
 type otherClusters struct {
 	mu      sync.Mutex
 	running map[string]*admin.OtherCluster // by address, as of the last probe
-	stopped map[uint64]stoppedAt           // by member
+	callers map[uint64]otherCaller         // by member
 }
 
-type stoppedAt struct {
+type otherCaller struct {
 	member *admin.OtherCluster
-	time   time.Time
+	until  time.Time
 }
 
 // set stores the result of a probe, nil for none, and reports whether it is news.
@@ -76,23 +76,26 @@ func (o *otherClusters) retain(addresses map[string]string) {
 	maps.DeleteFunc(o.running, func(address string, _ *admin.OtherCluster) bool { return addresses[address] == "" })
 }
 
-// noteStopped remembers a member that has learned of the recovery, for keepRefused.
-func (o *otherClusters) noteStopped(m *admin.OtherCluster) {
+// noteCaller remembers for some time a member of another cluster that has called, and
+// reports whether it is news.
+func (o *otherClusters) noteCaller(m *admin.OtherCluster, keep time.Duration) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.stopped == nil {
-		o.stopped = map[uint64]stoppedAt{}
+	if o.callers == nil {
+		o.callers = map[uint64]otherCaller{}
 	}
-	o.stopped[m.MemberId] = stoppedAt{m, time.Now()}
+	before := o.callers[m.MemberId]
+	o.callers[m.MemberId] = otherCaller{m, time.Now().Add(keep)}
 	maps.DeleteFunc(o.running, func(_ string, r *admin.OtherCluster) bool { return r.MemberId == m.MemberId })
+	return time.Now().After(before.until)
 }
 
 func (o *otherClusters) list() []*admin.OtherCluster {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	all := slices.Collect(maps.Values(o.running))
-	for _, s := range o.stopped {
-		if time.Since(s.time) < keepRefused {
+	for _, s := range o.callers {
+		if time.Now().Before(s.until) {
 			all = append(all, s.member)
 		}
 	}

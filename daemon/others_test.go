@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // awaitFinding waits until cleatctl status would report a problem.
@@ -192,6 +193,27 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 	if list := recovered.list(); len(list) != 1 || list["two"] == nil {
 		t.Errorf("the members are %v", list)
 	}
+}
+
+// A machine has joined the founder's old image. Then the founder's real disk returns.
+func TestIdentify_StrangerEndsNoMajority(t *testing.T) {
+	options := equalOptions(t, "one", "two", "three")
+	runAlone(t, options[:1], 0)
+	image, reinstalled := options[0], options[1]
+	image.Config.DataDir, reinstalled.Config.DataDir = copyOptions(t, image).Config.DataDir, shortDir(t)
+	stopAll(startRejoining(t, options))
+	old, stranger := startMember(t, image), startMember(t, reinstalled)
+	stranger.has("k")
+	stranger.awaitVoter()
+	stopAll([]*testMember{stranger, old})
+	real := startTogether(t, []Options{options[0], options[2], reinstalled})[0]
+	testprocess.Eventually(t, "the stranger is noticed", func() error {
+		real.d.others.mu.Lock()
+		defer real.d.others.mu.Unlock()
+		return want(len(real.d.others.callers), 1)
+	})
+	real.awaitFinding(doctor.Fault, reinstalled.Config.ListenPeer+" on copies")
+	must(t, real.put("more", 10))
 }
 
 // No member remembers the founder's later incarnations.

@@ -53,11 +53,9 @@ func (d *Daemon) checkSuperseded() error {
 	if d.superseded == "" {
 		return nil
 	}
-	for _, m := range d.node.Members() {
-		if !m.Learner && m.ID != d.dir.memberID() {
-			d.log.Error(d.superseded)
-			return nil
-		}
+	if d.hasOtherVoters() {
+		d.log.Error(d.superseded)
+		return nil
 	}
 	return fmt.Errorf("%w: %s. This member is the only voter and does not start: move %s away before it joins", ErrConfig, d.superseded, d.dir.path)
 }
@@ -70,6 +68,6 @@ func (d *Daemon) supersedes(cluster, member uint64, remote string) bool {
 	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
 	d.log.Warn("a member from before the recovery has returned and is told to refuse writes; it may have some that this cluster lacks",
 		"member", hexID(member), "host", host, "cluster", hexID(cluster))
-	d.others.noteStopped(&admin.OtherCluster{Address: host, ClusterId: cluster, MemberId: member, Relation: stoppedMember})
+	d.others.noteCaller(&admin.OtherCluster{Address: host, ClusterId: cluster, MemberId: member, Relation: stoppedMember}, keepRefused)
 	return true
 }
