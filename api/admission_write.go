@@ -74,6 +74,11 @@ func (s *Server) writeReading(ctx context.Context, c call, id state.Identity, tx
 // proposeReading admits and proposes a command. If that succeeds, it calls use
 // while the memory that it reserved for the reply is still counted.
 func (s *Server) proposeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte, use func(state.Reply)) error {
+	done, err := s.admitDeletes(ctx, c, id, txn)
+	if err != nil {
+		return err
+	}
+	defer done()
 	a := s.admission
 	propose := func() error {
 		reply, err := s.propose(ctx, c, command)

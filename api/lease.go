@@ -55,6 +55,11 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	if err != nil {
 		return nil, err
 	}
+	done, err := s.admitRevocation(ctx, c, r.ID)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	return s.write(ctx, c, state.LeaseRevokeCommand(id, r))
 }
 

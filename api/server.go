@@ -73,6 +73,8 @@ type Config struct {
 	// later, the server calls release, which may be nil. If ReserveSpace is nil,
 	// there is no quota.
 	ReserveSpace func(ctx context.Context, bytes int) (release func(), ok bool)
+	// Deletes limits the disk space that deletes take. If nil, all are accepted.
+	Deletes DeleteQuota
 	// Snapshot creates a snapshot of this member's state. Its error is returned
 	// to the client. If nil, snapshots are not offered.
 	Snapshot func(context.Context) (Snapshot, error)

@@ -23,6 +23,8 @@ type quota struct {
 
 	used     atomic.Pointer[atomic.Int64] // size at the last refresh, and the writes since; each refresh replaces the counter
 	exceeded bool                         // used only by refresh, to log changes
+
+	deletes deleteQuota
 }
 
 func newQuota(limit int64, size func() int64, log *slog.Logger) *quota {
@@ -125,9 +127,10 @@ func (d *Daemon) admitWrite(ctx context.Context, bytes int) (release func(), ok 
 }
 
 // watchQuota raises the alarm also when writes through other members have
-// exceeded the quota, and disarms it.
+// exceeded the quota, and disarms it. It also refreshes the quota of deletes.
 func (d *Daemon) watchQuota(ctx context.Context) error {
 	return repeatDiskCheck(ctx, d.node.LogWritten, func() error {
+		d.refreshDeleteQuota()
 		exceeded, spare := d.quota.refresh()
 		raised, transient := d.ownNoSpaceAlarm()
 		switch {

@@ -137,8 +137,13 @@ func (d *Daemon) confirmLeadership(ctx context.Context, term uint64) error {
 }
 
 func (d *Daemon) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
+	refs, done, postponed := d.admitExpiry(refs)
+	defer done()
+	if len(refs) == 0 {
+		return postponed
+	}
 	_, err := committed(d.node.Propose(ctx, state.ExpireCommand(term, refs)))
-	return err
+	return errors.Join(err, postponed)
 }
 
 func (d *Daemon) proposeCheckpoint(ctx context.Context, term uint64, remaining map[lease.Ref]int64) error {

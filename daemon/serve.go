@@ -29,7 +29,7 @@ func (d *Daemon) serve(run context.Context) error {
 		Members: memberService{d}, ForwardToLeader: d.forwardLeaseRequest,
 		Passwords: d.passwords, JWT: tokens, Limits: d.limits(),
 		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(),
-		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking,
+		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
 		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),
 		RegisterAdmin:       d.registerAdmin,
 		Tracer:              d.tracer(),

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"math"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// DeleteQuota limits the disk space that deletes take until they are compacted. Costs
+// are those of [state.Machine.DeleteCost]. Its methods are called concurrently.
+type DeleteQuota interface {
+	// Limit returns the highest cost of a delete that reads a range or a lease. It is
+	// zero if deleting all keys would fit, so that nothing needs to be measured. short
+	// says that disks are below their reserve.
+	Limit() (cost int64, short bool)
+	// Reserve counts a delete if it fits. The caller calls done after the proposal.
+	Reserve(cost int64) (done func(), ok bool)
+}
+
+func noDeletes() {}
+
+// admitDeletes refuses a transaction if the disks have no space for its deletes.
+// Otherwise the caller calls done after the proposal.
+func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(), err error) {
+	limit, short := s.deleteLimit()
+	if limit == 0 {
+		return noDeletes, nil
+	}
+	deletes, ranges := state.Deletes(txn)
+	switch {
+	case !deletes:
+		return noDeletes, nil
+	case ranges:
+		return s.admitMeasured(ctx, c, short, func(step func(int) error) (int64, error) {
+			cost, err := s.config.Machine.DeleteCost(id, txn, limit, step)
+			if err == nil && cost > limit { // the cost is incomplete
+				err = rpctypes.ErrGRPCNoSpace
+			}
+			return cost, err
+		})
+	}
+	cost, err := s.config.Machine.DeleteCost(id, txn, math.MaxInt64, nil)
+	if err != nil {
+		return nil, err
+	}
+	return s.reserveDelete(cost)
+}
+
+// admitRevocation is admitDeletes for the keys of a lease.
+func (s *Server) admitRevocation(ctx context.Context, c call, lease int64) (done func(), err error) {
+	limit, short := s.deleteLimit()
+	if limit == 0 {
+		return noDeletes, nil
+	}
+	return s.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) { return s.config.Machine.RevokeCost(lease) })
+}
+
+// admitMeasured measures a delete as a read with admission. A member that lags would
+// miss keys, so it catches up first if disks are short.
+func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure func(step func(int) error) (int64, error)) (done func(), err error) {
+	if short {
+		if err := s.sync(ctx, c.start); err != nil {
+			return nil, err
+		}
+	}
+	var cost int64
+	reserved, err := s.admission.read(ctx, c.caller.usage, func(step func(int) error) (_ int, err error) {
+		cost, err = measure(step)
+		return 0, err
+	})
+	adjusted(reserved, nil)
+	if err != nil {
+		return nil, err
+	}
+	return s.reserveDelete(cost)
+}
+
+func (s *Server) deleteLimit() (cost int64, short bool) {
+	if s.config.Deletes == nil {
+		return 0, false
+	}
+	return s.config.Deletes.Limit()
+}
+
+func (s *Server) reserveDelete(cost int64) (done func(), err error) {
+	done, ok := s.config.Deletes.Reserve(cost)
+	if !ok {
+		return nil, rpctypes.ErrGRPCNoSpace
+	}
+	return done, nil
+}
