@@ -94,7 +94,7 @@ var hints = []struct {
 	{rpctypes.ErrEmptyKey, "use a key that is not empty"},
 	{rpctypes.ErrKeyNotFound, "--ignore-value and --ignore-lease need an existing key"},
 	{rpctypes.ErrLeaseProvided, "omit --lease or --ignore-lease"},
-	{rpctypes.ErrNoSpace, "delete keys and compact, or enlarge the disk or quota; reads and deletes still work"},
+	{rpctypes.ErrNoSpace, "delete keys and compact (cleatctl del PREFIX --prefix --compact), or enlarge the disk or quota; reads and small deletes still work"},
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},
 	{rpctypes.ErrRequestTooLarge, "send smaller requests, or raise max-request-bytes on all members"},
 	{rpctypes.ErrDuplicateKey, "a transaction can put each key only once"},
