@@ -156,6 +156,9 @@ func (s *Store) openPebble(o Options) (*pebble.DB, error) {
 	go func() {
 		s.options = s.pebbleOptions(o)
 		s.options.EnsureDefaults()
+		if err := s.removeOrphans(); err != nil {
+			s.logger().Warn("cannot delete unused files of the store before opening it", "cause", err)
+		}
 		db, err := pebble.Open(o.Dir, s.options)
 		opened <- result{db, err}
 	}()
