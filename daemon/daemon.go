@@ -266,7 +266,7 @@ func (d *Daemon) checkDataDir() (err error) {
 func (d *Daemon) openState() error {
 	d.memoryBytes = memoryLimit(d.config().MemoryBytes, d.goMemLimit, d.log)
 	o := kv.Options{
-		Dir: filepath.Join(d.dir.path, "state"), FS: d.faults.state,
+		Dir: filepath.Join(d.dir.path, "state"), FS: d.faults.state, Space: d.initialStoreSpace(),
 		CacheBytes: cacheBytes(d.memoryBytes), RecordCacheBytes: recordCacheBytes(d.memoryBytes),
 		Logger: d.log, Registerer: d.registry, Fatal: d.fail,
 	}

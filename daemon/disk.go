@@ -129,6 +129,16 @@ func (u diskUsage) forStore() kv.Space {
 	return kv.Space{Short: s.Spare < u.reserve/4 && s.Room >= s.Margin+s.Margin/2, Margin: s.Margin}
 }
 
+// initialStoreSpace keeps a Pebble compaction that resumes at the start from taking the
+// ballast that was just released.
+func (d *Daemon) initialStoreSpace() kv.Space {
+	if d.disk == nil { // a restore has no reserve
+		return kv.Space{}
+	}
+	u, _ := d.disk.measure() // watchDisks reports the error
+	return kv.Space{Margin: u.forStore().Margin}
+}
+
 func (u diskUsage) status(enough, stalled bool) *admin.Space {
 	return &admin.Space{Ok: enough, Stalled: stalled, Free: uint64(u.free), Reserve: uint64(u.reserve)}
 }

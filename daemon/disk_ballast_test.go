@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/kv"
 )
 
 func TestBallast_OutlastsAProgramThatTakesAllSpace(t *testing.T) {
@@ -86,5 +87,15 @@ func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {
 			}
 			m.checkWorks()
 		})
+	}
+}
+
+func TestBallast_StoreOpensWithAMargin(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	var margin int64
+	o.Config.ReserveBytes, o.faults.kv = fakeReserve, func(o *kv.Options) { margin = o.Space.Margin }
+	startMember(t, o)
+	if want := ballastBytes(fakeReserve) / 4; margin != want {
+		t.Errorf("Pebble compactions leave %d bytes while the store opens, want %d", margin, want)
 	}
 }

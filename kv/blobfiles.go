@@ -157,7 +157,7 @@ type haltingFile struct {
 func (f haltingFile) checkWrite(err error) error {
 	var named *fs.PathError
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, errCompactionTooLarge): // see guardedFile.Write
 	case errors.As(err, &named):
 		f.halt(err)
 	default:

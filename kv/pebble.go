@@ -74,9 +74,11 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 			BlobFileRewriteBegin: func(i pebble.BlobFileRewriteInfo) {
 				s.logger().Debug(fmt.Sprintf("pebble: %s", i))
 				s.blobFS.setRewriting(i.Input.DiskFileNum, true)
+				s.space.begin()
 			},
 			BlobFileRewriteEnd: func(i pebble.BlobFileRewriteInfo) {
 				s.blobFS.setRewriting(i.Input.DiskFileNum, false)
+				s.pauseIfTooLarge(i.Err)
 				if i.Err != nil && !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
 					_ = s.fail(fmt.Errorf("background: %w", s.nameDamagedBlob(i.Err))) // Pebble would retry immediately and forever
 				}
@@ -105,7 +107,11 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
 	s.logger().Debug(fmt.Sprintf("pebble: %s", i))
 	s.batchReader.invalidate()
-	if errors.Is(i.Err, errCompactionTooLarge) {
+	s.pauseIfTooLarge(i.Err)
+}
+
+func (s *Store) pauseIfTooLarge(err error) {
+	if errors.Is(err, errCompactionTooLarge) {
 		s.logger().Warn("the disk has no space for a Pebble compaction; delete keys and compact, or free disk space", "retry", s.scheduler.pause())
 	}
 }

@@ -68,8 +68,7 @@ func (g *spaceGuard) check() error {
 	return nil
 }
 
-// guardedFS checks the disk while a compaction writes tables. Blob files are checked only
-// when they are created, because Pebble panics if a write to one fails.
+// guardedFS checks the disk while a compaction or a blob file rewrite writes.
 type guardedFS struct {
 	vfs.FS
 	guard *spaceGuard
@@ -78,31 +77,47 @@ type guardedFS struct {
 func (f guardedFS) Unwrap() vfs.FS { return f.FS }
 
 func (f guardedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if category != "pebble-compaction" {
+	if category != "pebble-compaction" && category != "pebble-blob-file-rewrite" {
 		return f.FS.Create(name, category)
 	}
 	if err := f.guard.check(); err != nil {
 		return nil, err
 	}
 	file, err := f.FS.Create(name, category)
-	if err != nil || isBlob(name) {
-		return file, err
+	if err != nil {
+		return nil, err
 	}
-	return &guardedFile{File: file, guard: f.guard}, nil
+	return &guardedFile{File: file, fs: f, name: name}, nil
 }
 
 type guardedFile struct {
 	vfs.File
-	guard     *spaceGuard
+	fs        guardedFS
+	name      string
 	unchecked int // bytes written since the last check
+	canceled  bool
 }
 
+// pebbleBufferBytes is the size of Pebble's write buffer. Only the last write to a file
+// is shorter.
+const pebbleBufferBytes = 4 << 10
+
+// Write does not refuse a short write: Pebble panics if the last one to a blob file fails.
 func (f *guardedFile) Write(p []byte) (int, error) {
-	if f.unchecked += len(p); f.unchecked >= spaceCheckBytes {
+	if f.unchecked += len(p); f.unchecked >= spaceCheckBytes && len(p) >= pebbleBufferBytes {
 		f.unchecked = 0
-		if err := f.guard.check(); err != nil {
+		if err := f.fs.guard.check(); err != nil {
+			f.canceled = true
 			return 0, err
 		}
 	}
 	return f.File.Write(p)
+}
+
+// Close deletes an incomplete blob file, which Pebble would keep until the next Open.
+func (f *guardedFile) Close() error {
+	if err := f.File.Close(); err != nil || !f.canceled || !isBlob(f.name) {
+		return err
+	}
+	return f.fs.Remove(f.name)
 }

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -106,5 +108,84 @@ func TestSize_CountsBlobFilesAfterARestart(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// blobLimitDisk has space for so many bytes of the blob files that one kind of job writes.
+type blobLimitDisk struct {
+	vfs.FS
+	category vfs.DiskWriteCategory
+	free     atomic.Int64
+	created  sync.Map // the names of these files
+}
+
+func (d *blobLimitDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: uint64(max(d.free.Load(), 0))}, nil
+}
+
+func (d *blobLimitDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := d.FS.Create(name, category)
+	if err != nil || category != d.category || !isBlob(name) {
+		return f, err
+	}
+	d.created.Store(name, true)
+	return blobLimitFile{f, d}, nil
+}
+
+type blobLimitFile struct {
+	vfs.File
+	disk *blobLimitDisk
+}
+
+func (f blobLimitFile) Write(p []byte) (int, error) {
+	if f.disk.free.Add(-int64(len(p))) < 0 {
+		return 0, syscall.ENOSPC
+	}
+	return f.File.Write(p)
+}
+
+func TestSpaceGuard_CancelsABlobFileThatDoesNotFit(t *testing.T) {
+	const keys = 4000
+	for category, separation := range map[vfs.DiskWriteCategory]int{"pebble-compaction": 1 << 20, "pebble-blob-file-rewrite": 1} {
+		t.Run(string(category), func(t *testing.T) {
+			disk := &blobLimitDisk{FS: vfs.NewMem(), category: category}
+			disk.free.Store(2 << 20)
+			o := Options{Dir: "db", FS: disk, ValueSeparationBytes: separation, Space: Space{Short: true, Margin: 1 << 20}}
+			s, err := Open(o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			random, value := rand.NewChaCha8([32]byte{}), make([]byte, 1000)
+			for i := range uint64(keys) {
+				_, _ = random.Read(value) // never fails
+				put(t, s, i+1, fmt.Sprint(i%(keys*9/10)), string(value))
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+			o.ValueSeparationBytes = 256
+			if s, err = Open(o); err != nil {
+				t.Fatal(err)
+			}
+			compact(t, s, keys+1, s.Revision())
+			eventually(t, func() error {
+				if s.err() == nil && !s.LacksSpace() {
+					s.scheduler.UpdateGetAllowedWithoutPermission()
+					return errors.New("nothing was canceled")
+				}
+				return nil
+			})
+			for name := range disk.created.Range {
+				if _, err := disk.Stat(name.(string)); err == nil {
+					t.Errorf("%s is left", name)
+				}
+			}
+			if r, err := s.Range(everything, ReadOptions{}); err != nil || r.Count != keys*9/10 {
+				t.Errorf("%d keys, %v", r.Count, err)
+			}
+			if err := s.Close(); err != nil || s.err() != nil {
+				t.Errorf("close: %v; the store has failed with %v", err, s.err())
+			}
+		})
 	}
 }

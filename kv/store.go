@@ -44,6 +44,8 @@ type Options struct {
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size of the cache of records, outside of Go's heap; zero: 64 MiB
 
+	Space Space // until SetSpace; Pebble may compact while the store opens
+
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer // nil: no metrics
 
@@ -140,6 +142,7 @@ func Open(o Options) (*Store, error) {
 	}
 	s.corruption.fs, s.corruption.dir = o.FS, o.Dir
 	s.space.fs, s.space.dir = o.FS, o.Dir
+	s.SetSpace(o.Space)
 	s.blobFS = &blobFS{FS: stepFS{guardedFS{bufferedFS{o.FS}, &s.space}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
 	o.FS = s.blobFS
 	if err := cmp.Or(checkFiles(o.FS, o.Dir), s.corruption.check()); err != nil {
