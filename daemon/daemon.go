@@ -270,6 +270,9 @@ func (d *Daemon) openState() error {
 		CacheBytes: cacheBytes(d.memoryBytes), RecordCacheBytes: recordCacheBytes(d.memoryBytes),
 		Logger: d.log, Registerer: d.registry, Fatal: d.fail,
 	}
+	if _, total, err := d.disk.statfs(d.dir.path); err == nil {
+		o.TableBytes = tableBytes(total)
+	}
 	if d.faults.kv != nil {
 		d.faults.kv(&o)
 	}

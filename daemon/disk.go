@@ -215,6 +215,11 @@ func reserveBytes(setting, total int64) int64 {
 	return min(max(total/20, minReserve), maxReserve, total/5*2)
 }
 
+// tableBytes returns the size of tables on a disk of total bytes. Deleted small values
+// free their space only in a Pebble compaction, which rewrites about ten tables and must
+// fit into the reserve. From 40 GiB on it is the store's default.
+func tableBytes(total int64) int64 { return max(reserveBytes(-1, total)/32, 2<<20) }
+
 func diskSpace(path string) (free, total int64, err error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(path, &st); err != nil {

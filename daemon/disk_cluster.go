@@ -73,7 +73,7 @@ func newClusterDisks() *clusterDisks {
 	return &clusterDisks{reports: map[uint64]diskReport{}, polling: map[uint64]bool{}}
 }
 
-// blocking returns the short voters because of which all members refuse growth, or nil.
+// blocking returns the short voters that make all members refuse growth, or nil.
 func (c *clusterDisks) blocking() []uint64 {
 	if ids := c.blockers.Load(); ids != nil {
 		return *ids

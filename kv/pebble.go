@@ -38,7 +38,8 @@ const l0CompactionFiles = 4
 const maxFileSize = 64 << 20
 
 func (s *Store) pebbleOptions(o Options) *pebble.Options {
-	memtable, cache := cmp.Or(o.MemtableBytes, 32<<20), cmp.Or(o.CacheBytes, defaultCacheBytes)
+	table := min(cmp.Or(o.TableBytes, maxFileSize), maxFileSize)
+	memtable, cache := cmp.Or(o.MemtableBytes, min(2*table, 32<<20)), cmp.Or(o.CacheBytes, defaultCacheBytes)
 	s.filters.maxBytes = cache / 4
 	p := &pebble.Options{
 		FS:                          o.FS,
@@ -90,9 +91,10 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 	// note them in its write-ahead log, which is off.
 	p.Experimental.DisableIngestAsFlushable = func() bool { return true }
 	p.Experimental.CompactionScheduler = &s.scheduler
-	p.TargetFileSizes[0] = 16 << 20 // including separated records: otherwise each flush writes a dozen files
+	p.LBaseMaxBytes = min(4*table, 64<<20)
+	p.TargetFileSizes[0] = min(table, 16<<20) // including separated records: otherwise each flush writes a dozen files
 	for i := 1; i < len(p.TargetFileSizes); i++ {
-		p.TargetFileSizes[i] = min(2*p.TargetFileSizes[i-1], maxFileSize)
+		p.TargetFileSizes[i] = min(2*p.TargetFileSizes[i-1], table)
 	}
 	p.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	p.Experimental.ShortAttributeExtractor = shortAttribute

@@ -40,6 +40,7 @@ type Options struct {
 
 	CacheBytes           int64 // size of the block cache; that of ranges may grow to a sixth of it; zero: 96 MiB
 	MemtableBytes        int64 // zero: 32 MiB
+	TableBytes           int64 // limits tables, and with them the space that a Pebble compaction needs; zero: 64 MiB
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size of the cache of records, outside of Go's heap; zero: 64 MiB

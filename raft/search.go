@@ -18,7 +18,7 @@ import (
 //     finds may lack the entries to be elected.
 //
 // It notes the address of each member that responds, and announces its own there.
-// What a member says about others is only a place to ask.
+// Addresses that it reports for other members are only queried, never trusted.
 
 // searchInterval is the time between two searches, in election timeouts. Most
 // elections are over sooner.
