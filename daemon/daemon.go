@@ -270,7 +270,7 @@ func (d *Daemon) openState() error {
 		CacheBytes: cacheBytes(d.memoryBytes), RecordCacheBytes: recordCacheBytes(d.memoryBytes),
 		Logger: d.log, Registerer: d.registry, Fatal: d.fail,
 	}
-	if _, total, err := d.disk.statfs(d.dir.path); err == nil {
+	if _, total, err := diskSpace(d.dir.path); err == nil {
 		o.TableBytes = tableBytes(total)
 	}
 	if d.faults.kv != nil {

@@ -34,7 +34,7 @@ func TestFullDisk_StopsTheMemberUntilThereIsSpace(t *testing.T) {
 	}{
 		"no space for the store":        {"--raft-log=wal", 16 << 20, random, 0, "/state/", true},
 		"no space for a WAL segment":    {"--raft-log=wal", 12 << 20, short, 256 << 10, ".wal", false},
-		"no space for a page of boltdb": {"--raft-log=boltdb", 12 << 20, random, 0, "log.db", false},
+		"no space for a page of boltdb": {"--raft-log=boltdb", 12 << 20, short, 256 << 10, "log.db", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, c.flag, "--reserve-bytes=0")
