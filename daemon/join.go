@@ -174,10 +174,10 @@ func (d *Daemon) requestMembership(ctx context.Context) error {
 		return nil
 	}
 	pause := 50 * time.Millisecond
-	for try := 0; !d.inMemberList(); try++ {
+	for failures := 0; !d.inMemberList(); {
 		others, _ := joinAddresses(d.config()) // the member that admitted this one may be gone
 		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == d.peerAddress() && a != j.Address })
-		address := others[try%len(others)]
+		address := others[failures%len(others)]
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
 		err := d.peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
 			Name: d.config().Name, PeerUrls: d.peerURLs(), ClientUrls: d.clientURLs(), Format: d.newestFormat, Learner: j.Learner,
@@ -188,7 +188,7 @@ func (d *Daemon) requestMembership(ctx context.Context) error {
 		case codes.PermissionDenied, codes.InvalidArgument, codes.AlreadyExists, codes.OutOfRange, codes.ResourceExhausted:
 			return fmt.Errorf("%w: the cluster refuses this member: %s", ErrConfig, status.Convert(err).Message())
 		default:
-			if ctx.Err() == nil {
+			if failures++; ctx.Err() == nil {
 				d.log.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
 			}
 		}

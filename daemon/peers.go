@@ -112,6 +112,9 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	if s.machine.Removed(id) {
 		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: empty its data directory, and join with a new token", hexID(id))
 	}
+	if err := s.checkAdmitted(ctx, id); err != nil {
+		return nil, err
+	}
 	if err := s.checkFormat(r.Format); err != nil { // it may have changed since the admission
 		return nil, err
 	}
@@ -141,6 +144,22 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 		}
 	}
 	return s.listMembers(), nil
+}
+
+// checkAdmitted refuses a member whose certificate this cluster has no record of. A
+// cluster on old copies of the disks has the same CA, and must not add it too.
+func (d *Daemon) checkAdmitted(ctx context.Context, id uint64) error {
+	if d.knowsMember(id) {
+		return nil
+	}
+	issued, err := d.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member == id })
+	switch {
+	case err != nil:
+		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
+	case len(issued) == 0:
+		return status.Errorf(codes.FailedPrecondition, "this cluster has no record of admitting member %s: it runs on old copies of its disks, or the admission has expired", hexID(id))
+	}
+	return nil
 }
 
 // Dismiss informs this member that the cluster has removed it.
