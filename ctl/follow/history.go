@@ -12,13 +12,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
 )
 
-// keysPerPage is how many keys compareKeys reads at once.
-const keysPerPage = 1000
+// compareKeys reads pages of about pageBytes, and of at most maxPageKeys.
+const (
+	pageBytes   = 4 << 20
+	maxPageKeys = 1000
+)
 
 // errSourceCompacted means that the source has compacted the revision to compare. The
 // member compares what is left of it when it loads a snapshot.
@@ -92,28 +97,43 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 // compareKeys compares all keys at a revision. It is slower than a hash, but does not
 // depend on the compact revisions. It may fail with errSourceCompacted.
 func (f *Follower) compareKeys(ctx context.Context, revision int64) error {
-	page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(keysPerPage), clientv3.WithSerializable()}
-	for from := "\x00"; ; {
-		there, err := f.Source.Get(ctx, from, page...)
-		if isCompacted(err) {
-			return errSourceCompacted
+	for from, keys := "\x00", int64(1); ; {
+		page, more, err := f.comparePage(ctx, revision, from, keys)
+		if status.Code(err) == codes.ResourceExhausted && keys > 1 { // the values have become larger
+			keys = max(keys/8, 1)
+			continue
 		}
-		if err != nil {
-			return fmt.Errorf("ask the source for its keys: %w", err)
+		if err != nil || !more {
+			return err
 		}
-		here, err := f.Here.Get(ctx, from, page...)
-		switch {
-		case isCompacted(err): // another follower is further
-			return nil
-		case err != nil:
-			return fmt.Errorf("ask this cluster for its keys: %w", err)
-		case !slices.EqualFunc(here.Kvs, there.Kvs, func(a, b *mvccpb.KeyValue) bool { return proto.Equal(a, b) }):
-			return errDiffers
-		case len(there.Kvs) < keysPerPage:
-			return nil
+		bytes := 0
+		for _, kv := range page {
+			bytes += len(kv.Key) + len(kv.Value)
 		}
-		from = string(there.Kvs[keysPerPage-1].Key) + "\x00"
+		from, keys = string(page[len(page)-1].Key)+"\x00", max(min(keys*pageBytes/int64(bytes), 4*keys, maxPageKeys), 1)
 	}
+}
+
+// comparePage returns the keys that both sides have from a key on, and whether more follow.
+func (f *Follower) comparePage(ctx context.Context, revision int64, from string, keys int64) (page []*mvccpb.KeyValue, more bool, err error) {
+	options := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(keys), clientv3.WithSerializable()}
+	there, err := f.Source.Get(ctx, from, options...)
+	if isCompacted(err) {
+		return nil, false, errSourceCompacted
+	}
+	if err != nil {
+		return nil, false, fmt.Errorf("ask the source for its keys: %w", err)
+	}
+	here, err := f.Here.Get(ctx, from, options...)
+	switch {
+	case isCompacted(err): // another follower is further
+		return nil, false, nil
+	case err != nil:
+		return nil, false, fmt.Errorf("ask this cluster for its keys: %w", err)
+	case here.More != there.More, !slices.EqualFunc(here.Kvs, there.Kvs, func(a, b *mvccpb.KeyValue) bool { return proto.Equal(a, b) }):
+		return nil, false, errDiffers
+	}
+	return there.Kvs, there.More && len(there.Kvs) > 0, nil
 }
 
 func isCompacted(err error) bool { return errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted) }

@@ -10,6 +10,9 @@ import (
 	"syscall"
 	"testing"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -48,6 +51,28 @@ func TestFollow_ResumesAndTakesOverAtTheRevisionOfACompaction(t *testing.T) {
 			})
 		}
 	}
+}
+
+// All values together exceed what one read may take. Many small ones come first.
+func TestFollow_ComparesLargeValuesInPages(t *testing.T) {
+	t.Parallel()
+	source, second := startCleatd(t, "--memory-bytes=134217728"), startCleatd(t)
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + source.socket}, Logger: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	const small, large = 100, 40
+	for i := range small + large {
+		if _, err := client.Put(t.Context(), fmt.Sprintf("%03d", i), strings.Repeat("v", i/small<<20)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	source.must(t, fmt.Sprint("compaction --physical ", 1+small+large))
+	follower := second.startFollow(t, "unix://"+source.socket)
+	follower.Await(t, `Following cluster \w+ from revision`, 1)
+	follower.Stop()
+	awaitOutput(t, second.startFollow(t, "unix://"+source.socket, "--take-over", "--fence"), "has taken over")
 }
 
 // The source has lost only a compaction, so the hashes are never comparable.
