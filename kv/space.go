@@ -98,8 +98,8 @@ type guardedFile struct {
 	canceled  bool
 }
 
-// pebbleBufferBytes is the size of Pebble's write buffer. Only the last write to a file
-// is shorter.
+// pebbleBufferBytes is the size of Pebble's write buffer. The last write to a file is
+// shorter, unless it happens to fill the buffer exactly.
 const pebbleBufferBytes = 4 << 10
 
 // Write does not refuse a short write: Pebble panics if the last one to a blob file fails.
