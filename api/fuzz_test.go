@@ -94,6 +94,7 @@ func requests() map[string]proto.Message {
 		local + "ListTokens":                                             &admin.ListTokensRequest{},
 		local + "RevokeToken":                                            &admin.RevokeTokenRequest{Token: "x"},
 		local + "Join":                                                   &admin.JoinRequest{Token: "x", Address: "y", Discard: true},
+		local + "DeleteKept":                                             &admin.DeleteKeptRequest{Name: "20261226T101500Z"},
 		local + "Recover":                                                &admin.RecoverRequest{ForceNewCluster: true},
 		local + "Reload":                                                 &admin.ReloadRequest{},
 		local + "CreateToken":                                            &admin.CreateTokenRequest{Client: "x", TtlSeconds: 9, Uses: 2},

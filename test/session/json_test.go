@@ -143,14 +143,21 @@ func TestJSON_EveryCommand(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(values["dir"], "pass"), []byte("six words that nobody else knows\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	two.must(t, "put old data")
 	line := strings.Fields(one.must(t, "invite"))
-	answer := two.json(t, strings.Join(line[1:], " "), "")
+	answer := two.json(t, strings.Join(line[1:], " ")+" --discard", "")
 	values["two"] = hexID(t, answer["memberId"])
 	if answer["caughtUp"] != true {
 		t.Errorf("join: %v", answer)
 	}
 
-	tested := map[string]bool{}
+	kept := regexp.MustCompile(`until cleatctl (kept delete \S+)`).FindStringSubmatch(two.must(t, "status"))
+	if kept == nil {
+		t.Fatal("the status names no kept data")
+	}
+	two.json(t, kept[1], "")
+
+	tested := map[string]bool{"kept delete": true}
 	for _, step := range jsonCommands {
 		line := fillIn(t, step.line, values)
 		command := commandName(line)
