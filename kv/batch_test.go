@@ -71,8 +71,8 @@ func TestBatch_IsNotCommittedAfterAReadError(t *testing.T) {
 		}
 		return nil
 	}))
-	var reported error
-	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) { reported = err }})
+	reported := make(chan error, 1) // Pebble's statistics may be the first to read
+	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(err error) { reported <- err }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,8 +82,11 @@ func TestBatch_IsNotCommittedAfterAReadError(t *testing.T) {
 	txn := b.Begin()
 	txn.Put([]byte("a"), []byte("2"), 0) // the new version number depends on the previous record
 	txn.End()
-	if err := b.Commit(2); !errors.Is(err, ErrFailed) || !errors.Is(reported, errorfs.ErrInjected) {
-		t.Errorf("commit: %v, Fatal got %v: want ErrFailed and the cause", err, reported)
+	if err := b.Commit(2); !errors.Is(err, ErrFailed) {
+		t.Fatalf("commit: %v, want ErrFailed", err)
+	}
+	if err := <-reported; !errors.Is(err, errorfs.ErrInjected) {
+		t.Errorf("Fatal got %v, want the cause", err)
 	}
 	if s.AppliedIndex() != 1 || s.Revision() != 2 {
 		t.Errorf("applied index %d, revision %d: want 1 and 2", s.AppliedIndex(), s.Revision())
