@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -26,13 +27,15 @@ func (d *Daemon) registerAdmin(r grpc.ServiceRegistrar) {
 
 // keepLeases measures the time of leases while this member leads in term.
 func (d *Daemon) keepLeases(ctx context.Context, term uint64) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
 	for ctx.Err() == nil {
 		d.awaitFollowing(ctx, false)
 		run, stop := context.WithCancel(ctx)
-		go func() { // ends with the keeper
+		watching.Go(func() { // ends with the keeper
 			defer stop()
 			d.awaitFollowing(run, true)
-		}()
+		})
 		if err := d.keeper.Run(run, term); run.Err() == nil {
 			stop()
 			return err
