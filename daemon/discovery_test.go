@@ -192,6 +192,7 @@ func TestDiscovery_RefusesOtherTokensAndTakenNames(t *testing.T) {
 }
 
 func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	namesake := func() Options {
@@ -218,6 +219,7 @@ func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
 }
 
 func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	lost := members[2].d.dir.memberID()

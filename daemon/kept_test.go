@@ -92,6 +92,7 @@ func (m *testMember) remove(other *testMember) {
 }
 
 func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
+	t.Parallel()
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	must(t, two.put("k", 10))
 	invitation := one.invite(&admin.InviteRequest{})
@@ -115,6 +116,7 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 }
 
 func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
+	t.Parallel()
 	one := startMember(t, advertisedOptions(t, "one"))
 	for name, c := range map[string]struct {
 		use  func(*testMember) error
@@ -132,6 +134,7 @@ func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
 }
 
 func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -156,6 +159,7 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 // The cluster returns to an earlier time, passes the old revision, and removes the
 // member a second time when it asks to join.
 func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	stopAll(startRejoining(t, options))
 	images := slices.Clone(options[:2])
@@ -176,6 +180,7 @@ func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
 }
 
 func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -189,6 +194,7 @@ func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
 
 // As when a StatefulSet is scaled down, with the leader among the members that leave.
 func TestRemove_MembersLeaveTogether(t *testing.T) {
+	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two", "three", "four", "five"))
 	testprocess.Eventually(t, "the last one leads", func() error {
 		return memberService{members[4].d}.MoveLeader(testContext(t), members[4].d.dir.memberID())
@@ -211,6 +217,7 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 }
 
 func TestRejoin_NeverFoundsACluster(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	for i := range options {
 		options[i].Config.Join = options[i].Config.Join[:1]
@@ -225,6 +232,7 @@ func TestRejoin_NeverFoundsACluster(t *testing.T) {
 
 // The cluster is lost, and its founder returns without data.
 func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
+	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -240,6 +248,7 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 
 // Each prefix of the renames is what a crash can leave.
 func TestDataDir_MoveAsideContinuesAfterACrash(t *testing.T) {
+	t.Parallel()
 	parts := []string{"state", "raft", "pki", "member.json"}
 	for done := range len(parts) + 1 {
 		path := t.TempDir()
@@ -273,6 +282,7 @@ func TestDataDir_MoveAsideContinuesAfterACrash(t *testing.T) {
 
 // Its state was never flushed, so nothing else shows what the member had.
 func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
+	t.Parallel()
 	members := startThree(t)
 	for i, m := range members {
 		o := m.restartOptions()

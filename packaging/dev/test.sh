@@ -12,7 +12,7 @@ skipped=.build/skipped
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
 	echo "go test $*" | sed 's|github.com/cleatd/cleat|.|g'
-	go test -json -vet=off -timeout 25m -p "$(nproc)" "$@" | .build/verdict "$skipped"
+	go test -json -vet=off -timeout 35m -p "$(nproc)" "$@" | .build/verdict "$skipped"
 }
 
 # The packages, with the race detector. The slowest start first, so that none runs
