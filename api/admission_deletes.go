@@ -5,9 +5,11 @@ package api
 import (
 	"context"
 	"math"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/state"
 )
@@ -19,23 +21,23 @@ type DeleteQuota interface {
 	// zero if deleting all keys would fit, so that nothing needs to be measured. short
 	// says that disks are below their reserve.
 	Limit() (cost int64, short bool)
-	// Reserve counts a delete if it fits. The caller calls done after the proposal.
-	Reserve(cost int64) (done func(), ok bool)
+	// Reserve counts a delete if it fits. The caller calls done after the proposal, with
+	// false if it certainly deleted nothing.
+	Reserve(cost int64) (done func(deleted bool), ok bool)
 }
 
-func noDeletes() {}
-
 // admitDeletes refuses a transaction if the disks have no space for its deletes.
-// Otherwise the caller calls done after the proposal.
-func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(), err error) {
+// Otherwise the caller calls done, unless it is nil, after the proposal. It may have
+// waited behind large reads then.
+func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(deleted bool), err error) {
 	limit, short := s.deleteLimit()
 	if limit == 0 {
-		return noDeletes, nil
+		return nil, nil
 	}
 	deletes, ranges := state.Deletes(txn)
 	switch {
 	case !deletes:
-		return noDeletes, nil
+		return nil, nil
 	case ranges:
 		return s.admitMeasured(ctx, c, short, func(step func(int) error) (int64, error) {
 			cost, err := s.config.Machine.DeleteCost(id, txn, limit, step)
@@ -53,17 +55,17 @@ func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, tx
 }
 
 // admitRevocation is admitDeletes for the keys of a lease.
-func (s *Server) admitRevocation(ctx context.Context, c call, lease int64) (done func(), err error) {
+func (s *Server) admitRevocation(ctx context.Context, c call, lease int64) (done func(deleted bool), err error) {
 	limit, short := s.deleteLimit()
 	if limit == 0 {
-		return noDeletes, nil
+		return nil, nil
 	}
 	return s.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) { return s.config.Machine.RevokeCost(lease) })
 }
 
 // admitMeasured measures a delete as a read with admission. A member that lags would
 // miss keys, so it catches up first if disks are short.
-func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure func(step func(int) error) (int64, error)) (done func(), err error) {
+func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure func(step func(int) error) (int64, error)) (done func(deleted bool), err error) {
 	if short {
 		if err := s.sync(ctx, c.start); err != nil {
 			return nil, err
@@ -88,10 +90,29 @@ func (s *Server) deleteLimit() (cost int64, short bool) {
 	return s.config.Deletes.Limit()
 }
 
-func (s *Server) reserveDelete(cost int64) (done func(), err error) {
+func (s *Server) reserveDelete(cost int64) (done func(deleted bool), err error) {
 	done, ok := s.config.Deletes.Reserve(cost)
 	if !ok {
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	return done, nil
+}
+
+// mayHaveDeleted is false for a transaction that failed or took a branch without deletes.
+func mayHaveDeleted(txn *pb.TxnRequest, reply state.Reply, err error) bool {
+	if err != nil {
+		return !state.ChangedNothing(err)
+	}
+	nested := func(op *pb.RequestOp) bool { return op.GetRequestTxn() != nil }
+	if len(txn.Compare) == 0 && !slices.ContainsFunc(txn.Success, nested) { // it may be a DeleteRange, with another payload
+		return true
+	}
+	response := new(pb.TxnResponse)
+	return proto.Unmarshal(reply.Payload, response) != nil || hasDeleted(response)
+}
+
+func hasDeleted(r *pb.TxnResponse) bool {
+	return slices.ContainsFunc(r.GetResponses(), func(op *pb.ResponseOp) bool {
+		return op.GetResponseDeleteRange().GetDeleted() > 0 || hasDeleted(op.GetResponseTxn())
+	})
 }

@@ -78,10 +78,15 @@ func (s *Server) proposeReading(ctx context.Context, c call, id state.Identity, 
 	if err != nil {
 		return err
 	}
-	defer done()
+	deleted := false
+	if done != nil {
+		c = c.restarted()
+		defer func() { done(deleted) }()
+	}
 	a := s.admission
 	propose := func() error {
 		reply, err := s.propose(ctx, c, command)
+		deleted = done != nil && mayHaveDeleted(txn, reply, err)
 		switch {
 		case err == nil:
 			use(reply)

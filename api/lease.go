@@ -59,8 +59,12 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	return s.write(ctx, c, state.LeaseRevokeCommand(id, r))
+	if done == nil {
+		return s.write(ctx, c, state.LeaseRevokeCommand(id, r))
+	}
+	response, err := s.write(ctx, c.restarted(), state.LeaseRevokeCommand(id, r))
+	done(!state.ChangedNothing(err))
+	return response, err
 }
 
 func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (any, error) {

@@ -88,11 +88,11 @@ func (q *deleteQuota) Limit() (cost int64, short bool) {
 	return max(r.share, smallDelete), r.short
 }
 
-// Reserve counts a delete whether or not its proposal succeeds, because the outcome may be unknown.
-func (q *deleteQuota) Reserve(cost int64) (done func(), ok bool) {
+// Reserve counts a delete while it is in flight, and longer if it may have deleted keys.
+func (q *deleteQuota) Reserve(cost int64) (done func(deleted bool), ok bool) {
 	r := q.room.Load()
 	if r == nil || cost == 0 || !r.short && cost <= smallDelete {
-		return func() {}, true
+		return func(bool) {}, true
 	}
 	limit := r.share
 	if cost <= smallDelete {
@@ -106,9 +106,13 @@ func (q *deleteQuota) Reserve(cost int64) (done func(), ok bool) {
 		return nil, false
 	}
 	q.counted += cost
-	return func() {
+	return func(deleted bool) {
 		q.mu.Lock()
 		defer q.mu.Unlock()
+		if !deleted {
+			q.counted -= cost
+			return
+		}
 		q.proposed = append(q.proposed, proposedDelete{cost, r.store.Revision(), time.Now()})
 	}, true
 }
@@ -187,7 +191,7 @@ func (d *Daemon) admitExpiry(refs []lease.Ref) (admitted []lease.Ref, done func(
 	if limit, _ := d.quota.deletes.Limit(); limit == 0 {
 		return refs, func() {}, nil
 	}
-	var reserved []func()
+	var reserved []func(bool)
 	for _, r := range refs {
 		cost, err := d.machine.RevokeCost(r.ID)
 		if err != nil {
@@ -203,7 +207,7 @@ func (d *Daemon) admitExpiry(refs []lease.Ref) (admitted []lease.Ref, done func(
 	}
 	return admitted, func() {
 		for _, done := range reserved {
-			done()
+			done(true)
 		}
 	}, postponed
 }

@@ -30,7 +30,7 @@ func TestDeleteQuota_CountsDeletesUntilTheyAreCompacted(t *testing.T) {
 	const share = 1 << 20
 	h, q := &fakeHistory{revision: 5, done: make(chan struct{})}, new(deleteQuota)
 	q.room.Store(&deleteRoom{share: share, short: true, store: h})
-	expect := func(what string, cost int64, want bool) func() {
+	expect := func(what string, cost int64, want bool) func(bool) {
 		t.Helper()
 		done, ok := q.Reserve(cost)
 		if ok != want {
@@ -39,18 +39,19 @@ func TestDeleteQuota_CountsDeletesUntilTheyAreCompacted(t *testing.T) {
 		return done
 	}
 	expect("more than the share", share+1, false)
+	expect("one that deletes nothing", share, true)(false)
 	done := expect("the share", share, true)
 	expect("beside one in flight", share/2, false)
-	done()
+	done(true)
 	for range smallDeletesRoom / smallDelete {
-		expect("a small one", smallDelete, true)()
+		expect("a small one", smallDelete, true)(true)
 	}
 	expect("too many small ones", smallDelete, false)
 	h.compacted = 5
 	expect("during the compaction", share/2, false)
 	close(h.done)
 	h.revision++
-	expect("after the compaction", share, true)()
+	expect("after the compaction", share, true)(true)
 	expect("after an older compaction", share/2, false)
 }
 
@@ -64,7 +65,7 @@ func TestDeleteQuota_NeedsNoCompactionAboveTheReserve(t *testing.T) {
 			if !ok {
 				t.Fatal("a settled delete still counts")
 			}
-			done()
+			done(true)
 			if _, ok := q.Reserve(share); ok {
 				t.Fatal("a recent delete does not count")
 			}
@@ -161,6 +162,13 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 	l, _ := m.d.machine.Leases().Lookup(int64(granted.ID))
 	if err := m.d.proposeExpiry(ctx, m.d.node.Status().Term, []lease.Ref{l.Ref()}); err == nil {
 		t.Fatal("the expiry was not postponed")
+	}
+
+	never := clientv3.Compare(clientv3.Version("none"), "=", 1)
+	for range 10 * smallKeyParts { // together far more than the limit
+		if _, err := m.client.Txn(ctx).If(never).Then(clientv3.OpDelete(partPrefix(0), clientv3.WithPrefix())).Commit(); err != nil {
+			t.Fatalf("deletes that did not run are counted: %v", err)
+		}
 	}
 
 	if compactions := m.deleteInParts(); compactions == 0 {

@@ -77,6 +77,13 @@ var resultErrors = []error{
 	auth.ErrManagement,
 }
 
+// ChangedNothing reports whether err is the error of a command that was applied without
+// effect.
+func ChangedNothing(err error) bool {
+	return err != nil && !errors.Is(err, ErrNoResponse) &&
+		slices.ContainsFunc(resultErrors, func(result error) bool { return errors.Is(err, result) })
+}
+
 // Reply is the result of a successful command.
 type Reply struct {
 	Revision int64  // the revision after the command
