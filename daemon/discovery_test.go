@@ -18,6 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // writeClusterToken writes a new cluster token to a file.
@@ -219,6 +220,7 @@ func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
 }
 
 func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
+	unraced.Skip(t, "a harmless data race in hraft")
 	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)

@@ -7,9 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 func TestAnnounce_ChangesTheAddress(t *testing.T) {
+	unraced.Skip(t, "a harmless data race in hraft")
 	c := threeVoters(t)
 	moved := c.leader().config.Member
 	c.kill(moved)
@@ -30,6 +33,7 @@ func TestAnnounce_ChangesTheAddress(t *testing.T) {
 // member that moved. It lacks an entry, so only the other can become the
 // leader.
 func TestAnnounce_LetsAMovedVoterVote(t *testing.T) {
+	unraced.Skip(t, "a harmless data race in hraft")
 	c := threeVoters(t)
 	moved := c.others(c.leader().config.Member)[0].config.Member
 	c.kill(moved)
