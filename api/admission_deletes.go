@@ -4,6 +4,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -55,12 +56,17 @@ func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, tx
 }
 
 // admitRevocation is admitDeletes for the keys of a lease.
-func (s *Server) admitRevocation(ctx context.Context, c call, lease int64) (done func(deleted bool), err error) {
+func (s *Server) admitRevocation(ctx context.Context, c call, id state.Identity, lease int64) (done func(deleted bool), err error) {
 	limit, short := s.deleteLimit()
 	if limit == 0 {
 		return nil, nil
 	}
-	return s.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) { return s.config.Machine.RevokeCost(lease) })
+	return s.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) {
+		if s.config.Machine.MayRenew(id, lease) != nil { // a revocation needs the same permissions, and is denied
+			return 0, nil
+		}
+		return s.config.Machine.RevokeCost(lease)
+	})
 }
 
 // admitMeasured measures a delete as a read with admission. A member that lags would
@@ -101,14 +107,19 @@ func (s *Server) reserveDelete(cost int64) (done func(deleted bool), err error) 
 // mayHaveDeleted is false for a transaction that failed or took a branch without deletes.
 func mayHaveDeleted(txn *pb.TxnRequest, reply state.Reply, err error) bool {
 	if err != nil {
-		return !state.ChangedNothing(err)
+		return mayHaveRun(err)
 	}
 	nested := func(op *pb.RequestOp) bool { return op.GetRequestTxn() != nil }
-	if len(txn.Compare) == 0 && !slices.ContainsFunc(txn.Success, nested) { // it may be a DeleteRange, with another payload
+	if len(txn.Compare)+len(txn.Failure) == 0 && !slices.ContainsFunc(txn.Success, nested) { // it may be a DeleteRange, with another payload
 		return true
 	}
 	response := new(pb.TxnResponse)
 	return proto.Unmarshal(reply.Payload, response) != nil || hasDeleted(response)
+}
+
+// mayHaveRun is false for the error of a command that certainly changed nothing.
+func mayHaveRun(err error) bool {
+	return !state.ChangedNothing(err) && !errors.Is(err, rpctypes.ErrGRPCRequestTooLarge)
 }
 
 func hasDeleted(r *pb.TxnResponse) bool {

@@ -55,7 +55,7 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	if err != nil {
 		return nil, err
 	}
-	done, err := s.admitRevocation(ctx, c, r.ID)
+	done, err := s.admitRevocation(ctx, c, id, r.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 		return s.write(ctx, c, state.LeaseRevokeCommand(id, r))
 	}
 	response, err := s.write(ctx, c.restarted(), state.LeaseRevokeCommand(id, r))
-	done(!state.ChangedNothing(err))
+	done(mayHaveRun(err))
 	return response, err
 }
 
