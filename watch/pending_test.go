@@ -212,7 +212,10 @@ func TestPending_StalledCursorUsesLimitedMemory(t *testing.T) {
 	c.settled()
 	wantHeap(t, most)
 
-	for next := first; next < first+events; {
+	for next := first; next < first+events+perTxn; {
+		if next == first+events { // after a large last chunk, only the next call attaches the cursor
+			c.pass(perTxn)
+		}
 		b, err := stalled.Next(testContext(t))
 		if err != nil {
 			t.Fatal(err)
