@@ -184,7 +184,11 @@ func (m *machine) powerOffAt(kind work, n int) (restart func()) {
 
 // replace gives the machine an empty disk and another member.
 func (m *machine) replace(id uint64) {
-	m.end(m.running(), 0)
+	for m.changing.Lock(); m.running() != nil; m.changing.Lock() { // a start may have been in progress
+		m.changing.Unlock()
+		m.end(m.running(), 0)
+	}
+	defer m.changing.Unlock()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.id, m.disk = id, newDisk()
