@@ -66,11 +66,13 @@ type Config struct {
 	CompactionMode        string // CompactPeriodic or CompactByRevision
 	AuditLog              string // accesslog.Journal or the path of a file; empty: none
 	AuditLogRules         []string
+	Administrators        string // AnyAdministrator or RootAdministrator
 	BackupTo              string // a directory, or the URL of a bucket; empty: no backups
 	BackupEvery           time.Duration
 	BackupKeep            string // see archive.ParseKeep
 	BackupS3Endpoint      string // URL; empty: Amazon's
 	BackupS3Region        string // empty: the server tells it
+	BackupS3Addressing    string // auto, path or virtual-host
 	BackupS3CAFile        string // empty: the system's certificate authorities
 	ACMENames             []string
 	ACMEAllow             []string
@@ -82,6 +84,12 @@ type Config struct {
 const (
 	StopOnRemoval   = "stop"
 	RejoinOnRemoval = "rejoin"
+)
+
+// The values of administrators.
+const (
+	AnyAdministrator  = "any"
+	RootAdministrator = "root"
 )
 
 // Default returns the settings of a member without any configuration.
@@ -110,6 +118,8 @@ func Default() Config {
 		CompactionMode:        CompactPeriodic,
 		BackupEvery:           time.Hour,
 		BackupKeep:            "24 hourly, 7 daily, 4 weekly",
+		BackupS3Addressing:    "auto",
+		Administrators:        AnyAdministrator,
 	}
 }
 
@@ -162,6 +172,7 @@ func (c *Config) problems() (found Problems) {
 	if _, err := accesslog.ParseRules(c.AuditLogRules); err != nil {
 		check(true, "audit-log-rules", "%v", err)
 	}
+	check(c.Administrators != AnyAdministrator && c.Administrators != RootAdministrator, "administrators", "%q is neither %s nor %s", c.Administrators, AnyAdministrator, RootAdministrator)
 	check(c.TracingRate < 0 || c.TracingRate > 1_000_000, "distributed-tracing-sampling-rate", "%d is not between 0 and 1000000", c.TracingRate)
 	check(c.CompactionMode != CompactPeriodic && c.CompactionMode != CompactByRevision, "auto-compaction-mode", "%q is neither %s nor %s", c.CompactionMode, CompactPeriodic, CompactByRevision)
 	check(c.BackupEvery < time.Minute, "backup-every", "%v is less than 1m", c.BackupEvery)
@@ -191,6 +202,9 @@ func (c *Config) backupToProblems() (found Problems) {
 	}
 	if err := s3.CheckEndpoint(c.BackupS3Endpoint); err != nil {
 		add("backup-s3-endpoint", "%v", err)
+	}
+	if !slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing) {
+		add("backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
 	}
 	return found
 }

@@ -106,6 +106,7 @@ func All() []Setting {
 		{"memory-bytes", OnReload, "memory in bytes that this member may use, which limits the number and size of concurrent requests; 0: GOMEMLIMIT, else 90 % of the control group's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
 		{"audit-log", OnReload, "journal, or path of a file, that records who reads and writes which keys (default: none)", func(c *Config) any { return &c.AuditLog }},
 		{"audit-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
+		{"administrators", OnReload, "any or root: who may administer the cluster through this member while authentication is off: any client, or only callers on the Unix socket and the user root (default: any)", func(c *Config) any { return &c.Administrators }},
 		{"acme-names", OnReload, "names for which ACME clients get certificates: host names, *.DOMAIN for all subdomains, addresses, networks (default: none, ACME is disabled)", func(c *Config) any { return &c.ACMENames }},
 		{"acme-allow", OnReload, "loopback or link-local networks to which names of ACME clients may resolve (default: none)", func(c *Config) any { return &c.ACMEAllow }},
 		{"acme-deny", OnReload, "networks to which names of ACME clients must not resolve, besides loopback, link-local and multicast (default: none)", func(c *Config) any { return &c.ACMEDeny }},
@@ -118,6 +119,7 @@ func All() []Setting {
 		{"backup-keep", OnReload, "how many backups to keep: the newest of each of the last hours, days and weeks (default: 24 hourly, 7 daily, 4 weekly)", func(c *Config) any { return &c.BackupKeep }},
 		{"backup-s3-endpoint", OnReload, "URL of the S3 server for s3:// backups, such as https://s3.example.org:9000 (default: Amazon's)", func(c *Config) any { return &c.BackupS3Endpoint }},
 		{"backup-s3-region", OnReload, "region of the bucket for s3:// backups (default: the server tells it)", func(c *Config) any { return &c.BackupS3Region }},
+		{"backup-s3-addressing", OnReload, "auto, path or virtual-host: whether the bucket's name is in the path of a request or in its host name (default: auto)", func(c *Config) any { return &c.BackupS3Addressing }},
 		{"backup-s3-ca-file", OnReload, "file with the CA certificates, in PEM, that verify the S3 server (default: the system's)", func(c *Config) any { return &c.BackupS3CAFile }},
 	}
 }

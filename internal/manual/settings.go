@@ -181,6 +181,8 @@ the collector's certificate is verified with the system's certificate authoritie
 	"audit-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
 cannot follow, requests go on, and it says how many entries are lost.`,
 	"audit-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
+	"administrators": `Administration is every change of members, alarms, users, roles and certificates, and snapshots. Set it on all members.
+With authentication on, these need the role root whatever this setting is.`,
 	"backup-to": `For example "/srv/cleat-backups", on another disk or a network file system. Each file is a snapshot in etcd's format,
 which is read back before it counts; "cleatctl backup list" shows them. The directory is made if only it is missing. The unit must
 permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "systemctl edit cleatd".
@@ -191,9 +193,10 @@ AWS_SESSION_TOKEN is optional. There is no other source of keys.`,
 	"backup-every": `The newest backup in the directory decides, whoever has saved it. A failed one is repeated after five minutes.`,
 	"backup-keep": `Others are deleted after the next backup has succeeded. That one always stays, and so does every
 backup with a higher revision.`,
-	"backup-s3-endpoint": `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
-	"backup-s3-region":   `Set it if the keys may not ask for the region of the bucket.`,
-	"backup-s3-ca-file":  `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,
+	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
+	"backup-s3-region":     `Set it if the keys may not ask for the region of the bucket.`,
+	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
+	"backup-s3-ca-file":    `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,
 	"auto-compaction-retention": `As in etcd, except for the default: etcd keeps the whole history. Watchers that were disconnected for longer must
 read the keys again.`,
 }
