@@ -130,14 +130,23 @@ var errContenderGone = errors.New("api: the contender's key was deleted")
 // awaitOwnership waits until all older keys are gone, and returns the revision
 // at which the contender was first. It fails with errContenderGone if the
 // contender's key was deleted, by expiry or by a withdrawal, even if it was
-// created again: then it is behind others.
+// created again: then it is behind others. It fails with auth.ErrDenied when the
+// caller may no longer read the queue or write its key.
 func (s *Server) awaitOwnership(ctx context.Context, c call, own contender) (revision int64, err error) {
+	err = s.whilePermitted(ctx, c.caller, own.prefix, own.key, func(ctx context.Context, p *permit) (err error) {
+		revision, err = s.awaitOlderKeys(ctx, c.caller, p, own)
+		return err
+	})
+	return revision, err
+}
+
+func (s *Server) awaitOlderKeys(ctx context.Context, from *caller, p *permit, own contender) (revision int64, err error) {
 	nextOlder := &pb.RangeRequest{
 		Key: []byte(own.prefix), RangeEnd: prefixEnd(own.prefix), Limit: 1, MaxCreateRevision: own.createRevision - 1,
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND,
 	}
 	for {
-		response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{
+		response, err := s.readPermitted(ctx, from, p, &pb.TxnRequest{
 			Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{rangeOp(nextOlder)},
 		})
 		if err != nil {

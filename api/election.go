@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -81,7 +82,7 @@ func (s *Server) winElection(ctx context.Context, c call, r *recipe.CampaignRequ
 	case errors.Is(err, errContenderGone):
 		return nil, errNotLeader
 	case err != nil:
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || errors.Is(err, auth.ErrDenied) {
 			s.withdraw(ctx, c, own)
 		}
 		return nil, err
@@ -154,36 +155,40 @@ func (s *Server) observe(stream *rpcStream) error {
 		return err
 	}
 	name := string(r.Name) + "/"
-	for {
-		if err := s.observeLeader(stream, name); err != nil {
-			if errors.Is(err, kv.ErrCompacted) {
-				continue // it fell behind; only the current leader matters
+	return s.recipeError("Observe", s.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
+		for {
+			// After a compaction it starts again: only the current leader matters.
+			if err := s.observeLeader(ctx, stream, p, name); err != nil && !errors.Is(err, kv.ErrCompacted) {
+				return err
 			}
-			return s.recipeError("Observe", err)
 		}
-	}
+	}))
 }
 
 // observeLeader returns when the current leader is gone.
-func (s *Server) observeLeader(stream *rpcStream, name string) error {
-	leaders, revision, err := s.readKeys(stream.ctx, call{caller: stream.caller}, oldestKey(name))
+func (s *Server) observeLeader(ctx context.Context, stream *rpcStream, p *permit, name string) error {
+	response, err := s.readPermitted(ctx, stream.caller, p, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(name))}})
 	if err != nil {
 		return err
 	}
+	leaders, revision := response.Responses[0].GetResponseRange().Kvs, response.Header.Revision
 	if len(leaders) == 0 {
-		next, err := s.awaitContender(stream.ctx, name, revision)
+		next, err := s.awaitContender(ctx, name, revision)
 		if err != nil {
 			return err
 		}
 		leaders, revision = []*mvccpb.KeyValue{next}, next.ModRevision
 	}
 	send := func(revision int64, found *mvccpb.KeyValue) error {
+		if err := s.checkPermit(p); err != nil {
+			return err
+		}
 		return stream.send(&recipe.LeaderResponse{Header: s.encode.header(revision), Kv: found})
 	}
 	if err := send(revision, leaders[0]); err != nil {
 		return err
 	}
-	return s.watchRange(stream.ctx, kv.Range{Key: leaders[0].Key}, revision+1, func(revision int64, e kv.Event) (bool, error) {
+	return s.watchRange(ctx, kv.Range{Key: leaders[0].Key}, revision+1, func(revision int64, e kv.Event) (bool, error) {
 		if e.Delete {
 			return true, nil
 		}

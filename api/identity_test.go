@@ -227,8 +227,8 @@ func TestAuthenticate_NeverProposesPasswords(t *testing.T) {
 	}
 }
 
-// As in etcd, a running watch continues after its permission was revoked, and a
-// keep-alive stream ends with the next renewal.
+// When a permission is revoked, a running watch is canceled, and a keep-alive
+// stream ends with the next renewal.
 func TestIdentity_PermissionsAreCheckedOnEachUse(t *testing.T) {
 	s := startServer(t, nil)
 	s.enableAuth(t)
@@ -263,7 +263,7 @@ func TestIdentity_PermissionsAreCheckedOnEachUse(t *testing.T) {
 	}
 	wantStatus(t, "a renewal without the right", renew(), rpctypes.ErrGRPCPermissionDenied)
 	wantStatus(t, "root puts", putKey(t.Context(), conn, "a"), nil)
-	if r := watched.receive(); len(r.Events) != 1 {
+	if r := watched.receive(); !r.Canceled {
 		t.Errorf("the watch received %v", r)
 	}
 	refused := watched.create(&pb.WatchCreateRequest{Key: []byte("a")})

@@ -134,6 +134,7 @@ type Server struct {
 	deadlines *deadlines
 	admission *admission
 	streams   streams
+	permits   *permits
 	tlsConns  tlsConns
 	garbage   handshakeGarbage
 	health    *health.Server
@@ -178,6 +179,7 @@ func New(c Config) (*Server, error) {
 	s.encode = newResponseEncoder(c.ClusterID, c.MemberID, newTermCache(func() uint64 { return c.Node.Status().Term }).current)
 	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
 	s.admission.registerMetrics(c.Registerer)
+	s.permits = newPermits(c.Machine.Rules)
 	s.httpListener = handoff.New("http")
 	s.limits.Store(&c.Limits)
 	if c.Registerer != nil {
@@ -210,6 +212,7 @@ func (s *Server) start() {
 		s.stopAfterHTTP(s.metricsListener.grpc)
 		s.group.Go(func() { s.logServeError("http", s.httpServer.Serve(s.httpListener)) })
 		s.group.Go(s.watchLeader)
+		s.group.Go(s.sweep)
 	})
 }
 
@@ -244,6 +247,22 @@ func (s *Server) watchLeader() {
 		if missing >= 3 {
 			s.streams.loseLeader()
 		}
+	}
+}
+
+// sweepInterval is how often the server checks calls that make no progress.
+const sweepInterval = time.Second
+
+func (s *Server) sweep() {
+	tick := time.NewTicker(sweepInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-s.lifetime.Done():
+			return
+		case <-tick.C:
+		}
+		s.permits.refresh()
 	}
 }
 

@@ -52,6 +52,10 @@ type watchStream struct {
 	watchers map[int64]*watcher         // by ID, until the client cancels them
 	active   map[*watch.Cursor]*watcher // watchers that can still have events
 	nextID   int64
+	// revoked holds a token when a watcher's permit was revoked; notify puts it
+	// there.
+	revoked chan struct{}
+	notify  func()
 	// ticker starts with the first watcher that wants progress notifications.
 	ticker *time.Ticker
 }
@@ -64,6 +68,13 @@ func (s *Server) serveWatch(stream *rpcStream) error {
 	w := &watchStream{
 		server: s, stream: stream, group: s.config.Hub.Group(),
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
+		revoked: make(chan struct{}, 1),
+	}
+	w.notify = func() {
+		select {
+		case w.revoked <- struct{}{}:
+		default:
+		}
 	}
 	defer w.close()
 	requests := make(chan *pb.WatchRequest, maxQueuedWatchRequests)
@@ -105,6 +116,8 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 			err = w.handle(r)
 		case <-w.group.Ready():
 			err = w.deliver()
+		case <-w.revoked:
+			err = w.cancelRevoked()
 		case <-tick:
 			err = w.sendProgress()
 		case err := <-broken:
@@ -119,6 +132,9 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 }
 
 func (w *watchStream) close() {
+	for _, open := range w.watchers {
+		w.remove(open)
+	}
 	w.group.Close()
 	if w.ticker != nil {
 		w.ticker.Stop()

@@ -19,10 +19,11 @@ import (
 type watcher struct {
 	id       int64
 	cursor   *watch.Cursor // nil after a compaction removed events that it had not sent
-	prevKV   bool          // wants the previous value of changed keys
-	fragment bool          // accepts one revision in several responses
-	progress bool          // wants progress notifications
-	idle     bool          // was sent nothing since the last tick
+	permit   *permit
+	prevKV   bool // wants the previous value of changed keys
+	fragment bool // accepts one revision in several responses
+	progress bool // wants progress notifications
+	idle     bool // was sent nothing since the last tick
 	noPut    bool
 	noDelete bool
 }
@@ -55,16 +56,11 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	if r.StartRevision == 0 {
 		revision = created.cursor.Start() - 1
 	}
-	err = w.send(&pb.WatchResponse{Header: w.server.encode.header(revision), WatchId: created.id, Created: true})
-	if err != nil {
-		created.cursor.Close()
-		return err
-	}
 	w.watchers[created.id], w.active[created.cursor] = created, created
 	if created.progress {
 		w.startProgressTicker()
 	}
-	return nil
+	return w.send(&pb.WatchResponse{Header: w.server.encode.header(revision), WatchId: created.id, Created: true})
 }
 
 func rangeOf(r *pb.WatchCreateRequest) kv.Range {
@@ -75,15 +71,21 @@ func rangeOf(r *pb.WatchCreateRequest) kv.Range {
 }
 
 // newWatcher checks a request in etcd's order, and assigns the watcher's ID.
-func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (*watcher, error) {
+func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err error) {
 	keys := rangeOf(r)
 	openEnded := len(keys.End) == 1 && keys.End[0] == 0
 	if r.StartRevision < 0 {
 		return nil, rpctypes.ErrCompacted
 	}
-	if err := w.authorize(keys); err != nil {
-		return nil, err
+	permit, err := w.server.permitFor(w.stream.ctx, w.stream.caller, keys, nil, w.notify)
+	if err != nil {
+		return nil, clientError(w.server.log, "Watch", err) // etcd sends the text of the client error
 	}
+	defer func() {
+		if err != nil {
+			w.server.permits.remove(permit)
+		}
+	}()
 	if len(keys.End) > 0 && !openEnded && bytes.Compare(keys.Key, keys.End) >= 0 {
 		return nil, errEmptyRange
 	}
@@ -98,7 +100,7 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (*watcher, error) {
 	if w.watchers[id] != nil {
 		return nil, errDuplicateID
 	}
-	created := &watcher{id: id, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
+	created := &watcher{id: id, permit: permit, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
 	for _, f := range r.Filters {
 		created.noPut = created.noPut || f == pb.WatchCreateRequest_NOPUT
 		created.noDelete = created.noDelete || f == pb.WatchCreateRequest_NODELETE
@@ -106,13 +108,14 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (*watcher, error) {
 	return created, nil
 }
 
-// authorize returns a client error, because etcd sends its text.
-func (w *watchStream) authorize(keys kv.Range) error {
-	id, err := w.server.identify(w.stream.ctx, w.stream.caller)
-	if err == nil {
-		err = w.server.config.Machine.MayWatch(id, keys.Key, keys.End)
+// remove releases what a watcher holds, and its ID.
+func (w *watchStream) remove(target *watcher) {
+	delete(w.watchers, target.id)
+	w.server.permits.remove(target.permit)
+	if target.cursor != nil {
+		delete(w.active, target.cursor)
+		target.cursor.Close()
 	}
-	return clientError(w.server.log, "Watch", err)
 }
 
 // cancel ends a watcher. An unknown ID gets no response, as in etcd.
@@ -121,12 +124,38 @@ func (w *watchStream) cancel(id int64) error {
 	if cancelled == nil {
 		return nil
 	}
-	delete(w.watchers, id)
-	if cancelled.cursor != nil {
-		delete(w.active, cancelled.cursor)
-		cancelled.cursor.Close()
-	}
+	w.remove(cancelled)
 	return w.send(&pb.WatchResponse{Header: w.server.encode.header(w.server.revision()), WatchId: id, Canceled: true})
+}
+
+// checkPermits cancels the watchers that the current rules do not allow.
+func (w *watchStream) checkPermits() error {
+	w.server.permits.refresh()
+	select {
+	case <-w.revoked:
+		return w.cancelRevoked()
+	default:
+		return nil
+	}
+}
+
+// cancelRevoked cancels the watchers whose permits were revoked. The header has
+// no revision, because a client could take it for progress.
+func (w *watchStream) cancelRevoked() error {
+	for _, target := range w.active {
+		if !target.permit.revoked.Load() {
+			continue
+		}
+		w.remove(target)
+		err := w.send(&pb.WatchResponse{
+			Header: w.server.encode.header(0), WatchId: target.id,
+			Canceled: true, CancelReason: rpctypes.ErrGRPCPermissionDenied.Error(),
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // deliver sends the group's next batch, if there is one. The group stays ready
@@ -135,6 +164,9 @@ func (w *watchStream) deliver() error {
 	d, ready := w.group.Take()
 	if !ready {
 		return nil
+	}
+	if err := w.checkPermits(); err != nil { // after Take: the rules are at least as new as the events
+		return err
 	}
 	if d.Cursor == nil {
 		return w.send(w.server.encode.watchResponse(invalidWatchID, d.Revision, nil, false))
@@ -215,6 +247,7 @@ func (w *watchStream) end(target *watcher, reason error) error {
 		return fmt.Errorf("watcher ended: %w", reason)
 	}
 	delete(w.active, target.cursor)
+	w.server.permits.remove(target.permit)
 	target.cursor = nil
 	return w.send(&pb.WatchResponse{
 		Header: w.server.encode.header(0), WatchId: target.id,
