@@ -68,3 +68,39 @@ func (s rangeSet) contains(wanted keyRange) bool {
 	in := s[after-1]
 	return compareEnds(wanted.to, in.to) <= 0 && (in.to == nil || bytes.Compare(wanted.from, in.to) < 0)
 }
+
+// fewRanges is the number of ranges up to which firstOutside asks for each gap
+// between them, and so touches nothing inside of them. With more it jumps to the
+// next key, which bounds the steps by the number of keys, too.
+const fewRanges = 16
+
+// firstOutside returns the first key that the set does not contain, or nil.
+func (s rangeSet) firstOutside(first FirstKey) ([]byte, error) {
+	var from []byte // all keys before it are contained
+	for rest := s; ; {
+		if n := sort.Search(len(rest), func(i int) bool { return bytes.Compare(rest[i].from, from) > 0 }); n > 0 {
+			end := rest[n-1].to
+			if end == nil {
+				return nil, nil
+			}
+			if rest = rest[n:]; bytes.Compare(end, from) > 0 {
+				from = end
+			}
+		}
+		var to []byte
+		if 0 < len(rest) && len(rest) <= fewRanges {
+			to = rest[0].from
+		}
+		key, err := first(from, to)
+		switch {
+		case err != nil || key == nil && to == nil:
+			return nil, err
+		case key == nil:
+			from = to
+		case s.contains(newKeyRange(key, nil)):
+			from = key
+		default:
+			return key, nil
+		}
+	}
+}

@@ -5,6 +5,7 @@ package auth
 import (
 	"bytes"
 	"math/rand/v2"
+	"slices"
 	"testing"
 )
 
@@ -78,6 +79,45 @@ func TestRangeSet_ContainsARangeIfItContainsEachKey(t *testing.T) {
 		}
 		if got := mergeRanges(all).contains(newKeyRange(from, to)); got != want {
 			t.Fatalf("%q to %q with %q: %t, want %t", from, to, grants, got, want)
+		}
+	}
+}
+
+func TestRangeSet_FindsTheFirstKeyOutside(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	key := func(i int) []byte { return []byte{byte(i)} }
+	for range 2000 {
+		var ranges []keyRange
+		for range random.IntN(4 * fewRanges) {
+			from := 1 + random.IntN(250)
+			ends := [][]byte{nil, key(from + 1), key(from + 4), key(from - 1)}
+			if random.IntN(100) == 0 {
+				ends = [][]byte{{0}}
+			}
+			ranges = append(ranges, newKeyRange(key(from), ends[random.IntN(len(ends))]))
+		}
+		set := mergeRanges(ranges)
+		var keys [][]byte
+		var want []byte
+		for i := range 256 {
+			inside := set.contains(newKeyRange(key(i), nil))
+			if inside && random.IntN(2) == 0 || random.IntN(300) == 0 {
+				if keys = append(keys, key(i)); !inside && want == nil {
+					want = key(i)
+				}
+			}
+		}
+		steps := 0
+		got, err := set.firstOutside(func(from, to []byte) ([]byte, error) {
+			steps++
+			i, _ := slices.BinarySearchFunc(keys, from, bytes.Compare)
+			if i == len(keys) || to != nil && bytes.Compare(keys[i], to) >= 0 {
+				return nil, nil
+			}
+			return keys[i], nil
+		})
+		if err != nil || !bytes.Equal(got, want) || steps > min(len(set), len(keys)+fewRanges)+1 {
+			t.Fatalf("keys %x in %x: found %x in %d steps, want %x: %v", keys, set, got, steps, want, err)
 		}
 	}
 }

@@ -139,6 +139,32 @@ func (r *Rules) CheckWrite(c Caller, key, end []byte) error {
 	return r.check(c, key, end, (*userRights).mayWrite)
 }
 
+// FirstKey returns the first key of a sorted set from one key up to, not including,
+// another, or nil. A nil to means no upper bound.
+type FirstKey func(from, to []byte) ([]byte, error)
+
+// CheckReadAll is CheckRead for all keys of a set, or returns the error of first.
+// Its cost does not grow with the set.
+func (r *Rules) CheckReadAll(c Caller, first FirstKey) error {
+	return r.checkAll(c, first, r.rightsOf(c.Name).reads, r.CheckRead)
+}
+
+// CheckWriteAll is CheckReadAll for writing.
+func (r *Rules) CheckWriteAll(c Caller, first FirstKey) error {
+	return r.checkAll(c, first, r.rightsOf(c.Name).writes, r.CheckWrite)
+}
+
+func (r *Rules) checkAll(c Caller, first FirstKey, allowed rangeSet, check func(c Caller, key, end []byte) error) error {
+	if c.Revision < r.Revision {
+		allowed = nil // check refuses any key
+	}
+	key, err := allowed.firstOutside(first)
+	if key == nil || err != nil {
+		return err
+	}
+	return check(c, key, nil)
+}
+
 func (r *Rules) check(c Caller, key, end []byte, may func(*userRights, []byte, []byte) bool) error {
 	if !r.Enabled || c.Root {
 		return nil

@@ -47,6 +47,32 @@ func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error),
 	return before, from, nil
 }
 
+// First returns the first key of a side table from one key up to, not including,
+// another, or nil. Unlike [Store.Around] it skips no deleted items outside of them.
+func (s *Store) First(table byte, from, to []byte) ([]byte, error) {
+	return s.first(s.newIter, table, from, to)
+}
+
+// First is [Store.First] including the batch's own writes.
+func (b *Batch) First(table byte, from, to []byte) ([]byte, error) {
+	b.store.batchSteps.Add(1)
+	key, err := b.store.first(b.tableReader().NewIter, table, from, to)
+	return key, b.keepError(err)
+}
+
+func (s *Store) first(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, from, to []byte) (_ []byte, err error) {
+	it, err := open(&pebble.IterOptions{LowerBound: tableKey(table, from), UpperBound: tableKey(table, to)})
+	if err != nil {
+		return nil, s.readFailed(err)
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	if !it.First() {
+		return nil, s.iteratorError(it)
+	}
+	k := it.Key()
+	return bytes.Clone(k[2 : len(k)-1]), nil
+}
+
 func itemAt(it *pebble.Iterator) (Item, error) {
 	value, err := it.ValueAndErr()
 	k := it.Key()

@@ -88,6 +88,12 @@ type Reader interface {
 	Scan(prefix []byte, fn func(key, value []byte) error) error
 }
 
+// Seeker returns the first key of a record from one key up to, not including,
+// another, or nil.
+type Seeker interface {
+	First(from, to []byte) ([]byte, error)
+}
+
 // ReadWriter also reads the changes that were written before.
 type ReadWriter interface {
 	Reader

@@ -30,6 +30,15 @@ func attachmentKey(id int64, key []byte) []byte {
 	return append(prefix(kindAttachment, id), key...)
 }
 
+// attachmentsEnd returns a key above all attachments of a lease, and below those of
+// the next.
+func attachmentsEnd(id int64) []byte {
+	if id == -1 {
+		return []byte{kindAttachment + 1}
+	}
+	return prefix(kindAttachment, int64(uint64(id)+1))
+}
+
 func prefix(kind byte, id int64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{kind}, uint64(id))
 }

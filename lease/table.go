@@ -182,6 +182,20 @@ func (t *Table) Keys(r Reader, id int64) ([][]byte, error) {
 	return keys, err
 }
 
+// FirstKey returns the first key attached to a lease from one key up to, not
+// including, another, or nil. A nil to means no upper bound.
+func FirstKey(s Seeker, id int64, from, to []byte) ([]byte, error) {
+	end := attachmentsEnd(id)
+	if to != nil {
+		end = attachmentKey(id, to)
+	}
+	key, err := s.First(attachmentKey(id, from), end)
+	if key == nil {
+		return nil, err
+	}
+	return key[prefixLen:], err
+}
+
 // All returns the leases by ID.
 func (t *Table) All() []Lease {
 	t.mu.RLock()

@@ -23,6 +23,10 @@ func (t leaseTable) Scan(prefix []byte, fn func(key, value []byte) error) error 
 	return t.batch.Scan(tableLease, prefix, fn)
 }
 
+func (t leaseTable) First(from, to []byte) ([]byte, error) {
+	return t.batch.First(tableLease, from, to)
+}
+
 func (a *applier) grant(r *pb.LeaseGrantRequest) (Reply, error) {
 	if err := a.machine.leases.Grant(leaseTable{a.batch}, r.ID, r.TTL, a.index); err != nil {
 		return Reply{}, err

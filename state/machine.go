@@ -86,6 +86,12 @@ func (r leaseReader) Scan(prefix []byte, fn func(key, value []byte) error) error
 	return r.from.Scan(tableLease, prefix, fn)
 }
 
+type leaseSeeker struct{ store *kv.Store }
+
+func (s leaseSeeker) First(from, to []byte) ([]byte, error) {
+	return s.store.First(tableLease, from, to)
+}
+
 // New returns a machine for an open store and the leases loaded from it.
 func New(c Config) *Machine {
 	m := &Machine{

@@ -3,7 +3,6 @@
 package state
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
@@ -90,7 +89,7 @@ type authorizer struct {
 	rules  *auth.Rules
 	caller auth.Caller
 	leases *lease.Table
-	keys   lease.Reader // the keys attached to leases
+	keys   lease.Seeker // the keys attached to leases
 
 	// writableLeases contains leases whose keys the caller may all write. A
 	// transaction may name the same lease in each of its puts.
@@ -102,7 +101,7 @@ func (a *applier) authorizer() authorizer {
 }
 
 func (m *Machine) authorizer(rules *activeRules, id Identity) authorizer {
-	return authorizer{rules: rules.Rules, caller: auth.Caller(id), leases: m.leases, keys: leaseReader{m.store}}
+	return authorizer{rules: rules.Rules, caller: auth.Caller(id), leases: m.leases, keys: leaseSeeker{m.store}}
 }
 
 // put checks the key, the other keys of the lease, and the previous value if it
@@ -173,34 +172,20 @@ func (a authorizer) writeLease(id int64) error {
 	if a.writableLeases[id] || a.rules.CheckAdmin(a.caller) == nil {
 		return nil
 	}
-	keys, err := a.leases.Keys(a.keys, id)
-	if errors.Is(err, lease.ErrNotFound) {
-		return nil
-	}
-	for _, key := range keys {
-		if err := a.rules.CheckWrite(a.caller, key, nil); err != nil {
-			return err
-		}
-	}
+	err := a.rules.CheckWriteAll(a.caller, a.keysOf(id))
 	if err == nil && a.writableLeases != nil {
 		a.writableLeases[id] = true
 	}
 	return err
 }
 
-// readLease returns the keys of a lease if the caller may read all of them. It
-// reads the list only once, because keys may be attached at any time.
-func (a authorizer) readLease(id int64) ([][]byte, error) {
-	keys, err := a.leases.Keys(a.keys, id)
-	if err != nil || a.rules.CheckAdmin(a.caller) == nil {
-		return keys, err
-	}
-	for _, key := range keys {
-		if err := a.rules.CheckRead(a.caller, key, nil); err != nil {
-			return nil, err
+func (a authorizer) keysOf(id int64) auth.FirstKey {
+	return func(from, to []byte) ([]byte, error) {
+		if _, known := a.leases.Lookup(id); !known {
+			return nil, nil
 		}
+		return lease.FirstKey(a.keys, id, from, to)
 	}
-	return keys, nil
 }
 
 // MayWatch returns an error if the caller may not watch a range.
@@ -214,11 +199,21 @@ func (m *Machine) MayRenew(id Identity, lease int64) error {
 }
 
 // LeaseKeys returns the keys attached to a lease, in order, if the caller may
-// read all of them. It fails with lease.ErrNotFound.
+// read all of them. It fails with lease.ErrNotFound. It checks the list that it
+// returns, because keys may be attached at any time.
 func (m *Machine) LeaseKeys(id Identity, lease int64) (keys [][]byte, err error) {
 	err = m.authorize(id, func(p authorizer) (err error) {
-		keys, err = p.readLease(lease)
-		return err
+		keys, err = m.leases.Keys(leaseReader{m.store}, lease)
+		if err != nil || p.rules.CheckAdmin(p.caller) == nil {
+			return err
+		}
+		for _, key := range keys {
+			if err := p.rules.CheckRead(p.caller, key, nil); err != nil {
+				keys = nil
+				return err
+			}
+		}
+		return nil
 	})
 	return keys, err
 }
@@ -232,7 +227,7 @@ func (m *Machine) ListLeases(id Identity) (all []lease.Lease, err error) {
 			return nil
 		}
 		for _, l := range all {
-			if _, err := p.readLease(l.ID); err != nil && !errors.Is(err, lease.ErrNotFound) {
+			if err := p.rules.CheckReadAll(p.caller, p.keysOf(l.ID)); err != nil {
 				return err
 			}
 		}

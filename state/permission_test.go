@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"testing"
 
@@ -128,15 +129,53 @@ func keysOf(m *Machine, id Identity, lease int64) error {
 	return err
 }
 
-// countingReader counts scans.
-type countingReader struct {
-	leaseReader
-	scans *int
+// countingSeeker counts seeks.
+type countingSeeker struct {
+	leaseSeeker
+	seeks *int
 }
 
-func (c countingReader) Scan(prefix []byte, fn func(key, value []byte) error) error {
-	*c.scans++
-	return c.leaseReader.Scan(prefix, fn)
+func (c countingSeeker) First(from, to []byte) ([]byte, error) {
+	*c.seeks++
+	return c.leaseSeeker.First(from, to)
+}
+
+func TestPermission_CostDoesNotGrowWithTheKeysOfALease(t *testing.T) {
+	for _, id := range []int64{1, -1, math.MaxInt64} {
+		m := newAuthMachine(t)
+		alice := Identity{Name: "alice", Revision: m.Rules().Revision}
+		attach := func(by Identity, key string, lease int64) []byte {
+			return PutCommand(by, &pb.PutRequest{Key: []byte(key), Lease: lease})
+		}
+		for _, neighbor := range []int64{id - 1, id + 1} {
+			if neighbor != 0 {
+				mustApply(t, m, m.AppliedIndex()+1, LeaseGrantCommand(administrator, &pb.LeaseGrantRequest{ID: neighbor, TTL: 10}),
+					attach(administrator, fmt.Sprint("z", neighbor), neighbor))
+			}
+		}
+		mustApply(t, m, m.AppliedIndex()+1, LeaseGrantCommand(alice, &pb.LeaseGrantRequest{ID: id, TTL: 10}))
+		steps := func(from, to int) uint64 {
+			var puts [][]byte
+			for i := from; i < to; i++ {
+				puts = append(puts, attach(alice, fmt.Sprint("a", i), id))
+			}
+			before := m.Store().BatchSteps()
+			for _, result := range mustApply(t, m, m.AppliedIndex()+1, puts...) {
+				if _, err := ParseResult(result); err != nil {
+					t.Fatalf("lease %d: %v", id, err)
+				}
+			}
+			return m.Store().BatchSteps() - before
+		}
+		first, _, later := steps(0, 50), steps(50, 500), steps(500, 550)
+		if later > first {
+			t.Errorf("lease %d: 50 puts take %d steps at first, and %d with 500 keys", id, first, later)
+		}
+		mustApply(t, m, m.AppliedIndex()+1, attach(administrator, "\xff\xff", id))
+		if err := m.MayRenew(alice, id); !errors.Is(err, auth.ErrDenied) {
+			t.Errorf("lease %d with another user's key: %v", id, err)
+		}
+	}
 }
 
 func TestPermission_TransactionChecksEachLeaseOnce(t *testing.T) {
@@ -156,12 +195,13 @@ func TestPermission_TransactionChecksEachLeaseOnce(t *testing.T) {
 	scans := 0
 	p := authorizer{
 		rules: m.Rules(), caller: auth.Caller{Name: "alice", Revision: m.Rules().Revision},
-		leases: m.leases, keys: countingReader{leaseReader{m.store}, &scans},
+		leases: m.leases, keys: countingSeeker{leaseSeeker{m.store}, &scans},
 	}
-	if err := p.txn(&pb.TxnRequest{Success: append(puts(1), nested(puts(1))), Failure: puts(1)}); err != nil || scans != 1 {
+	const gaps = 2 // before and after her keys
+	if err := p.txn(&pb.TxnRequest{Success: append(puts(1), nested(puts(1))), Failure: puts(1)}); err != nil || scans != gaps {
 		t.Errorf("her own lease: %d scans, %v", scans, err)
 	}
-	if err := p.txn(&pb.TxnRequest{Success: append(puts(1), nested(puts(2)))}); !errors.Is(err, auth.ErrDenied) || scans != 3 {
+	if err := p.txn(&pb.TxnRequest{Success: append(puts(1), nested(puts(2)))}); !errors.Is(err, auth.ErrDenied) || scans != 3*gaps {
 		t.Errorf("another user's lease: %d scans, %v", scans, err)
 	}
 }
