@@ -105,25 +105,22 @@ func sharedPrefix(a, b []byte) (n int) {
 // lastOfEachKey leaves out changes of a key that the same revision changes again.
 // etcd's check of transactions misses some such cases.
 func lastOfEachKey(changes []kv.Change) []kv.Change {
-	seen := map[string]int{}
-	main, twice := int64(0), false
-	for i, c := range changes {
-		if c.Main != main {
-			clear(seen)
-			main = c.Main
+	kept := make([]kv.Change, 0, len(changes))
+	for len(changes) > 0 {
+		n := 1
+		for n < len(changes) && changes[n].Main == changes[0].Main {
+			n++
 		}
-		_, known := seen[string(c.Key)]
-		seen[string(c.Key)], twice = i, twice || known
-	}
-	if !twice {
-		return changes
-	}
-	var kept []kv.Change
-	for i, c := range changes {
-		again := slices.ContainsFunc(changes[i+1:], func(o kv.Change) bool { return o.Main == c.Main && string(o.Key) == string(c.Key) })
-		if !again {
-			kept = append(kept, c)
+		last := map[string]int{}
+		for i, c := range changes[:n] {
+			last[string(c.Key)] = i
 		}
+		for i, c := range changes[:n] {
+			if last[string(c.Key)] == i {
+				kept = append(kept, c)
+			}
+		}
+		changes = changes[n:]
 	}
 	return kept
 }
