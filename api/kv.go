@@ -221,10 +221,11 @@ func (s *Server) checkTxn(r *pb.TxnRequest) error {
 	if err := checkTxn(r, s.limits.Load().MaxTxnOps); err != nil {
 		return err
 	}
-	if _, err := checkOverlap(r.Success); err != nil {
+	strict := s.config.Machine.Format() < state.RepeatsFormat
+	if _, err := checkOverlap(r.Success, strict); err != nil {
 		return err
 	}
-	_, err := checkOverlap(r.Failure)
+	_, err := checkOverlap(r.Failure, strict)
 	return err
 }
 

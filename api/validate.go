@@ -101,25 +101,24 @@ func checkOp(op *pb.RequestOp, budget int) error {
 	return rpctypes.ErrGRPCKeyNotFound
 }
 
-// A transaction may change a key only once on any path through it. etcd checks
-// this too, with two gaps: it does not see that a range ending in "\x00" is
-// open, nor that a nested transaction deletes what a sibling has put. etcd then
-// stores a deletion and a put of the same key at one revision, loses the key
-// when that revision is compacted, and panics on the next read. cleat
-// distinguishes versions by revision only, so a key cannot have two at one
-// revision.
+// etcd refuses a transaction that changes a key twice on a path through it, with
+// two gaps: it does not see that a range ending in "\x00" is open, nor that a
+// nested transaction deletes what an earlier sibling has put. Programs rely on
+// the second. The strict check has no gaps; it is for clusters whose format
+// cannot store such a transaction (see state.RepeatsFormat).
 
 // writeSet is what one branch writes: the keys it puts and the ranges it
 // deletes.
 type writeSet struct {
 	puts    map[string]struct{}
 	deletes keyRanges
+	strict  bool
 }
 
 // checkOverlap refuses a branch that puts a key twice, or puts a key that it
 // deletes.
-func checkOverlap(ops []*pb.RequestOp) (writeSet, error) {
-	t := writeSet{puts: make(map[string]struct{}), deletes: deletedRanges(ops)}
+func checkOverlap(ops []*pb.RequestOp, strict bool) (writeSet, error) {
+	t := writeSet{puts: make(map[string]struct{}), deletes: deletedRanges(ops, strict), strict: strict}
 	for _, op := range ops {
 		nested := op.GetRequestTxn()
 		if nested == nil {
@@ -146,18 +145,16 @@ func checkOverlap(ops []*pb.RequestOp) (writeSet, error) {
 // addNested adds both branches of a nested transaction. Only one of them runs,
 // so both may put the same key.
 func (t *writeSet) addNested(nested *pb.TxnRequest) error {
-	success, err := checkOverlap(nested.GetSuccess())
+	success, err := checkOverlap(nested.GetSuccess(), t.strict)
 	if err != nil {
 		return err
 	}
-	failure, err := checkOverlap(nested.GetFailure())
+	failure, err := checkOverlap(nested.GetFailure(), t.strict)
 	if err != nil {
 		return err
 	}
-	for key := range t.puts {
-		if success.deletes.contains(key) || failure.deletes.contains(key) {
-			return rpctypes.ErrGRPCDuplicateKey
-		}
+	if t.strict && (t.putsAny(success.deletes) || t.putsAny(failure.deletes)) {
+		return rpctypes.ErrGRPCDuplicateKey
 	}
 	for key := range success.puts {
 		if _, twice := t.puts[key]; twice || t.deletes.contains(key) {
@@ -177,7 +174,19 @@ func (t *writeSet) addNested(nested *pb.TxnRequest) error {
 	return nil
 }
 
-func deletedRanges(ops []*pb.RequestOp) keyRanges {
+func (t *writeSet) putsAny(deleted keyRanges) bool {
+	if len(deleted) == 0 {
+		return false
+	}
+	for key := range t.puts {
+		if deleted.contains(key) {
+			return true
+		}
+	}
+	return false
+}
+
+func deletedRanges(ops []*pb.RequestOp, withOpen bool) keyRanges {
 	var out keyRanges
 	for _, op := range ops {
 		r := op.GetRequestDeleteRange()
@@ -191,7 +200,7 @@ func deletedRanges(ops []*pb.RequestOp) keyRanges {
 		case "\x00":
 			s.end = ""
 		}
-		if s.extendsPast(s.start) {
+		if s.extendsPast(s.start) && (withOpen || s.end != "") {
 			out = append(out, s)
 		}
 	}

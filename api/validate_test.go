@@ -3,6 +3,7 @@
 package api
 
 import (
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -137,10 +138,20 @@ func TestValidate_KeyIsWrittenOnceOnEveryPath(t *testing.T) {
 		{"bad inside a nested one", ops(txnOp(ops(putKeyOp("a"), putKeyOp("a")), nil)), duplicate},
 		{"empty operations", ops(nil, &pb.RequestOp{}), nil},
 	}
+	acceptedByEtcd := []string{
+		"from a key to the last", "everything deleted", "to the last within another range",
+		"nested put and the deletion of a later sibling", "nested put and the deletion of a later sibling's failure",
+	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			if _, err := checkOverlap(c.ops); err != c.want {
-				t.Fatalf("got %v, want %v", err, c.want)
+			if _, err := checkOverlap(c.ops, true); err != c.want {
+				t.Errorf("strictly: got %v, want %v", err, c.want)
+			}
+			if slices.Contains(acceptedByEtcd, c.name) {
+				c.want = nil
+			}
+			if _, err := checkOverlap(c.ops, false); err != c.want {
+				t.Errorf("as etcd: got %v, want %v", err, c.want)
 			}
 		})
 	}

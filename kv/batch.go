@@ -17,7 +17,7 @@ import (
 type Batch struct {
 	store       *Store
 	batch       *pebble.Batch
-	history     *pebble.Batch // the history's part of batch, see writeVersion
+	history     *pebble.Batch // the history's part of batch, see storeVersion
 	tables      *pebble.Batch // writes to side tables, which the batch can read back; nil before the first one
 	revision    int64         // after the batch's transactions so far
 	compacted   int64         // after the batch's compactions so far
@@ -25,6 +25,7 @@ type Batch struct {
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
 	incomplete  bool     // the replayed history lacks changes
+	uncountable bool     // the events do not tell which keys were created and deleted
 	txns        int      // with more than one change or range, for the metrics
 	err         error    // the first disk error; Commit returns it
 	committed   bool
@@ -182,14 +183,15 @@ func (b *Batch) Commit(applied uint64) error {
 
 // cacheEvents keeps the batch's events for watchers, unless some are missing.
 // Cached ranges and counts do not rely on replayed changes, because a compacted
-// history does not begin with the creation of its keys.
+// history does not begin with the creation of its keys, nor on a transaction that
+// has changed a key twice.
 func (s *Store) cacheEvents(b *Batch) {
 	if b.incomplete {
 		s.resetEvents(b.revision + 1)
 		return
 	}
-	if b.replayed != (revision{}) {
-		s.events.replayed.Store(b.revision)
+	if b.uncountable {
+		s.events.uncountable.Store(b.revision)
 	}
 	s.events.append(b.events, b.revision)
 }

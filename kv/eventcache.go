@@ -20,9 +20,9 @@ type Event struct {
 // the limit: those of the newest batch, and older ones up to retainedFactor times
 // the limit.
 type eventCache struct {
-	limit    int
-	retained atomic.Int64 // the first retained revision; zero: none
-	replayed atomic.Int64 // the newest replayed revision; visit begins above it
+	limit       int
+	retained    atomic.Int64 // the first retained revision; zero: none
+	uncountable atomic.Int64 // the newest revision of an uncountable batch; visit begins above it
 
 	mu        sync.RWMutex
 	first     int64            // the oldest revision from which all events are here
@@ -48,7 +48,7 @@ func (c *eventCache) reset(next int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.first, c.next, c.revisions, c.bytes = next, next, nil, 0
-	c.replayed.Store(0)
+	c.uncountable.Store(0)
 }
 
 // resetEvents empties the event cache and what depends on it.
@@ -140,7 +140,7 @@ func (c *eventCache) unchanged(r Range, from, to int64) bool {
 func (c *eventCache) visit(r Range, from, to int64, fn func(Event) bool) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if from < c.first || from <= c.replayed.Load() || to >= c.next { // the store's content may have been replaced
+	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced
 		return false
 	}
 	i := sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })

@@ -46,17 +46,29 @@ func (m *model) at(r Range, rev int64) []Record {
 	return out
 }
 
-func (m *model) put(sub uint32, key, value string) {
+func (m *model) put(key, value string, lease int64) {
 	create, version := m.revision+1, int64(1)
 	if old := m.at(Range{Key: []byte(key)}, m.revision+1); len(old) > 0 {
 		create, version = old[0].CreateRevision(), old[0].Version()+1
 	}
-	record := NewRecord([]byte(key), []byte(value), create, m.revision+1, version, 0)
-	m.changes = append(m.changes, change{revision: revision{m.revision + 1, sub}, key: []byte(key), record: record})
+	record := NewRecord([]byte(key), []byte(value), create, m.revision+1, version, lease)
+	m.add(change{key: []byte(key), record: record})
 }
 
-func (m *model) delete(sub uint32, key string) {
-	m.changes = append(m.changes, change{revision: revision{m.revision + 1, sub}, key: []byte(key), deleted: true})
+// add adds a change to the next revision, in the place of one of the same key.
+func (m *model) add(c change) {
+	c.main = m.revision + 1
+	for i, earlier := range m.changes {
+		if earlier.main != c.main {
+			continue
+		}
+		if bytes.Equal(earlier.key, c.key) {
+			m.changes[i] = c
+			return
+		}
+		c.sub++
+	}
+	m.changes = append(m.changes, c)
 }
 
 // hash computes etcd's checksum. At the compact revision it is the one from
@@ -153,25 +165,27 @@ func (p *pair) write() {
 	for range 1 + p.rand.IntN(4) {
 		txn := b.Begin()
 		touched := make(map[string]bool)
-		sub := uint32(0)
+		repeats := p.rand.IntN(4) == 0
+		if repeats {
+			txn.AllowRepeats()
+		}
 		for range p.rand.IntN(5) {
 			switch key := p.key(); p.rand.IntN(4) {
 			case 0, 1:
-				if touched[key] {
+				if touched[key] && !repeats {
 					continue
 				}
 				touched[key] = true
-				value := fmt.Sprint(p.rand.IntN(1000))
-				txn.Put([]byte(key), []byte(value), 0)
-				p.model.put(sub, key, value)
-				sub++
+				value, lease := fmt.Sprint(p.rand.IntN(1000)), p.rand.Int64N(2)
+				txn.Put([]byte(key), []byte(value), lease)
+				p.model.put(key, value, lease)
 			case 2:
-				sub = p.deleteRange(txn, sub, touched)
+				p.deleteRange(txn, touched, repeats)
 			case 3:
 				p.compareRead(txn.Revision(), txn.Range)
 			}
 		}
-		if sub > 0 {
+		if len(touched) > 0 {
 			p.model.revision++
 		}
 		if got := txn.End(); got != p.model.revision {
@@ -185,16 +199,12 @@ func (p *pair) write() {
 	p.save()
 }
 
-func (p *pair) deleteRange(txn *Txn, sub uint32, touched map[string]bool) uint32 {
+func (p *pair) deleteRange(txn *Txn, touched map[string]bool, repeats bool) {
 	r := p.someRange()
-	rev := p.model.revision
-	if sub > 0 {
-		rev++
-	}
-	doomed := p.model.at(r, rev)
+	doomed := p.model.at(r, p.model.revision+1)
 	for _, record := range doomed {
-		if touched[string(record.Key())] {
-			return sub // the API refuses transactions that change a key twice
+		if touched[string(record.Key())] && !repeats {
+			return
 		}
 	}
 	removed := txn.Delete(r, true)
@@ -203,10 +213,8 @@ func (p *pair) deleteRange(txn *Txn, sub uint32, touched map[string]bool) uint32
 	}
 	for _, record := range doomed {
 		touched[string(record.Key())] = true
-		p.model.delete(sub, string(record.Key()))
-		sub++
+		p.model.add(change{key: record.Key(), deleted: true})
 	}
-	return sub
 }
 
 func (p *pair) save() {
@@ -292,11 +300,7 @@ func (m *model) read(r Range, o ReadOptions, current int64) (Result, error) {
 	}
 	if o.KeysOnly {
 		for i, record := range res.Records {
-			if o.SortTarget == pb.RangeRequest_VALUE {
-				res.Records[i] = record.withLeaseOnly()
-			} else {
-				res.Records[i] = record.withoutValue()
-			}
+			res.Records[i] = NewRecord(record.Key(), nil, record.CreateRevision(), record.ModRevision(), record.Version(), record.Lease())
 		}
 	}
 	return res, nil

@@ -108,16 +108,15 @@ func (r Record) Version() int64 { return r.number(fieldVersion) }
 // Lease returns the lease that the key is attached to, or zero.
 func (r Record) Lease() int64 { return r.number(fieldLease) }
 
-// withoutValue returns the record for a keys_only request, in the same memory.
-// It has no lease, because etcd answers such requests from its index, which
-// does not know leases.
+// withoutValue returns the record for a keys_only request. It shares r's memory
+// unless it has a lease.
 func (r Record) withoutValue() Record {
 	_, _, at := r.field(fieldValue)
-	return r[:at:at]
+	return appendNumber(r[:at:at], fieldLease, Record(r[at:]).Lease())
 }
 
-// withLeaseOnly is withoutValue for requests where etcd reads the records
-// anyway, to sort them by value; it then returns the lease.
+// withLeaseOnly is withoutValue in new memory.
 func (r Record) withLeaseOnly() Record {
-	return appendNumber(bytes.Clone(r.withoutValue()), fieldLease, r.Lease())
+	_, _, at := r.field(fieldValue)
+	return appendNumber(bytes.Clone(r[:at]), fieldLease, r.Lease())
 }

@@ -13,7 +13,7 @@ func TestRecord_FieldsRoundTrip(t *testing.T) {
 	if short := r.withLeaseOnly(); short.Value() != nil || short.Lease() != -5 {
 		t.Errorf("without its value: %x", short)
 	}
-	if short := r.withoutValue(); short.Lease() != 0 || short.Version() != 4 {
+	if short := r.withoutValue(); short.Lease() != -5 || short.Version() != 4 || short.Value() != nil || string(r.Value()) != "v" {
 		t.Errorf("keys only: %x", short)
 	}
 }

@@ -52,7 +52,7 @@ type pendingVersions struct {
 }
 
 func (p pendingVersions) with(v version) pendingVersions {
-	if p.newest.main != 0 {
+	if p.newest.main != 0 && p.newest.main != v.main {
 		p.older = append(p.older, p.newest)
 	}
 	p.newest = v

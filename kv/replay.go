@@ -18,7 +18,11 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 		_ = b.keepError(err) // Commit returns it
 		return nil, true
 	}
-	b.writeVersion(revision{c.Main, c.Sub}, c.Key, c.Record, c.Deleted)
+	if c.Deleted {
+		c.Record = nil
+	}
+	b.storeVersion(revision{c.Main, c.Sub}, c.Key, c.Record, c.Deleted)
+	b.store.batchReader.addPending(c.Key, version{main: c.Main, record: c.Record})
 	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
 	b.incomplete = b.incomplete || !follows
 	switch {
@@ -28,7 +32,7 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 	default:
 		b.events = append(b.events, Event{Record: c.Record})
 	}
-	b.replayed, b.revision = revision{c.Main, c.Sub}, c.Main
+	b.replayed, b.revision, b.uncountable = revision{c.Main, c.Sub}, c.Main, true
 	return previous, true
 }
 

@@ -3,7 +3,7 @@
 package kv
 
 // Txn is one transaction of a Batch. All its changes have the same revision,
-// and it may change a key only once. Each transaction sees the changes of those
+// and it may change a key only once, unless [Txn.AllowRepeats] was called. Each transaction sees the changes of those
 // before it.
 type Txn struct {
 	batch *Batch
@@ -11,10 +11,19 @@ type Txn struct {
 	sub   uint32
 
 	ranges int
+
+	// changed has, after AllowRepeats, the index in batch.events of each key's
+	// change. End writes these changes.
+	changed map[string]int
 }
 
 // Begin starts a transaction; End ends it.
 func (b *Batch) Begin() *Txn { return &Txn{batch: b, base: b.revision} }
+
+// AllowRepeats lets the transaction change a key several times; it is called
+// before the first change. A key has one version at a revision, so only its last
+// change is stored and reported to watchers, in the place of the first.
+func (t *Txn) AllowRepeats() { t.changed = make(map[string]int) }
 
 // Revision returns the revision for the response header: the new one if the
 // transaction has changed something, otherwise the current one.
@@ -30,6 +39,11 @@ func (t *Txn) Compacted() int64 { return t.batch.compacted }
 
 // End closes the transaction and returns Revision.
 func (t *Txn) End() int64 {
+	if t.changed != nil {
+		for sub, e := range t.batch.events[len(t.batch.events)-len(t.changed):] {
+			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, e.Record.Key(), e.Record, e.Delete)
+		}
+	}
 	t.batch.revision = t.Revision()
 	if t.sub > 0 && int(t.sub)+t.ranges > 1 {
 		t.batch.txns++
@@ -113,7 +127,15 @@ func (t *Txn) write(key []byte, record Record, event Event) {
 	if !deleted {
 		event = Event{Record: record}
 	}
-	b.writeVersion(revision{t.base + 1, t.sub}, key, record, deleted)
+	b.store.batchReader.addPending(key, version{main: t.base + 1, record: record})
+	if t.changed == nil {
+		b.storeVersion(revision{t.base + 1, t.sub}, key, record, deleted)
+	} else if i, repeated := t.changed[string(key)]; repeated {
+		b.events[i], b.uncountable = event, true
+		return
+	} else {
+		t.changed[string(key)] = len(b.events)
+	}
 	b.events = append(b.events, event)
 	t.sub++
 }
@@ -122,9 +144,9 @@ func (t *Txn) write(key []byte, record Record, event Event) {
 // keys.
 const maxHistoryApart = 1 << 20
 
-// writeVersion writes one version of a key. The history's part is kept apart until
+// storeVersion writes one version of a key. The history's part is kept apart until
 // Commit: Pebble adds keys that follow one another much faster.
-func (b *Batch) writeVersion(at revision, key []byte, record Record, deleted bool) {
+func (b *Batch) storeVersion(at revision, key []byte, record Record, deleted bool) {
 	b.store.batchSteps.Add(1)
 	if deleted {
 		record = nil
@@ -140,7 +162,6 @@ func (b *Batch) writeVersion(at revision, key []byte, record Record, deleted boo
 	op = history.SetDeferred(historyKeySize, historyValueOverhead+len(key))
 	appendHistoryKey(op.Key[:0], at)
 	appendHistory(op.Value[:0], key, deleted)
-	b.store.batchReader.addPending(key, version{main: at.main, record: record})
 }
 
 // Range reads including the transaction's own changes. Result.Revision is

@@ -22,6 +22,7 @@ import (
 type workload struct {
 	*rand.Rand
 	revision int64
+	repeats  bool // a transaction may put and delete one key
 }
 
 const workloadKeys = 60
@@ -73,8 +74,8 @@ func (w workload) compare() *pb.Compare {
 	return c
 }
 
-// txn returns a transaction that deletes only keys below a bound, and puts only
-// the keys from the bound on, each once.
+// txn returns a transaction that deletes only keys below a bound, and puts the
+// keys from next on, each once.
 func (w workload) txn(bound int, next *int, depth int) *pb.TxnRequest {
 	branch := func() (ops []*pb.RequestOp) {
 		for range w.IntN(5) {
@@ -118,6 +119,9 @@ func (w workload) command() []byte {
 	}
 	bound := w.IntN(workloadKeys)
 	next := bound
+	if w.repeats && w.IntN(2) == 0 {
+		next = max(0, bound-6)
+	}
 	return TxnCommand(root, w.txn(bound, &next, 0))
 }
 
@@ -143,7 +147,7 @@ func coldLog(t *testing.T, random *rand.Rand, n int) (m *Machine, log []Entry, r
 	options := kv.Options{FS: vfs.NewMem(), MemtableBytes: 1 << 20}
 	m = openWith(t, options)
 	for i := range n {
-		e, w := Entry{Index: uint64(i + 1), Term: term}, workload{random, m.Store().Revision()}
+		e, w := Entry{Index: uint64(i + 1), Term: term}, workload{random, m.Store().Revision(), i > n/2}
 		if i == n/2 {
 			e.Commands = [][]byte{MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}), FormatCommand(Format)}
 		}
@@ -187,7 +191,7 @@ func TestApply_IsTheSameOnDifferentMembers(t *testing.T) {
 		if got, want := hashOf(t, warm), hashOf(t, cold); got != want || tablesOf(t, warm) != tablesOf(t, cold) {
 			t.Errorf("seed %d: the states differ: hash %v, want %v", seed, got, want)
 		}
-		compareReads(t, workload{random, cold.Store().Revision()}, warm, cold)
+		compareReads(t, workload{random, cold.Store().Revision(), false}, warm, cold)
 	}
 }
 

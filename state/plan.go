@@ -20,10 +20,14 @@ type plan struct {
 	// each that no earlier one covers. A key is then visited once, however often
 	// the transaction deletes it.
 	parts map[*pb.DeleteRangeRequest][]kv.Range
-	// overlapping: a key is put and deleted, which the API refuses. Each
-	// deletion then visits its whole range.
+	// overlapping: there are several deletions of ranges, and one contains a key
+	// that is put. Each then visits its whole range.
 	overlapping bool
 }
+
+// RepeatsFormat is the format from which a transaction may both put and delete a
+// key. The API refuses that before.
+const RepeatsFormat = 6
 
 func newPlan(r *pb.TxnRequest, b branches) *plan {
 	p := &plan{leaves: b.ops(r)}
@@ -34,14 +38,45 @@ func newPlan(r *pb.TxnRequest, b branches) *plan {
 	for _, op := range p.leaves {
 		if d := op.GetRequestDeleteRange(); len(d.GetRangeEnd()) > 0 {
 			deletes = append(deletes, d)
-			puts := p.putsFrom(d.Key)
-			p.overlapping = p.overlapping || len(puts) > 0 && intervalOf(d.Key, d.RangeEnd).contains(puts[0].Key)
 		}
 	}
-	if len(deletes) > 1 && !p.overlapping {
+	if len(deletes) < 2 {
+		return p
+	}
+	if p.overlapping = slices.ContainsFunc(deletes, p.containsPut); !p.overlapping {
 		p.parts = divideDeletes(deletes)
 	}
 	return p
+}
+
+// containsPut reports whether the range of a deletion contains a key that is put.
+func (p *plan) containsPut(d *pb.DeleteRangeRequest) bool {
+	puts := p.putsFrom(d.Key)
+	return len(puts) > 0 && intervalOf(d.Key, d.RangeEnd).contains(puts[0].Key)
+}
+
+// repeats reports whether a key is both put and deleted.
+func (p *plan) repeats() bool {
+	return len(p.leaves) > 1 && slices.ContainsFunc(p.leaves, func(op *pb.RequestOp) bool {
+		d := op.GetRequestDeleteRange()
+		return d != nil && p.containsPut(d)
+	})
+}
+
+// keepsDeleted reports whether a put keeps the value or the lease of a key that an
+// earlier request deletes. Only a range without an end passes the API in that place.
+func (p *plan) keepsDeleted() bool {
+	var from []byte // all keys from it on are deleted; nil: none
+	for _, op := range p.leaves {
+		d, put := op.GetRequestDeleteRange(), op.GetRequestPut()
+		if bytes.Equal(d.GetRangeEnd(), []byte{0}) && (from == nil || bytes.Compare(d.Key, from) < 0) {
+			from = d.Key
+		}
+		if from != nil && (put.GetIgnoreValue() || put.GetIgnoreLease()) && bytes.Compare(from, put.Key) <= 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (b branches) appendLeaves(leaves []*pb.RequestOp, r *pb.TxnRequest) []*pb.RequestOp {

@@ -186,6 +186,12 @@ func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
 	if w.plan = newPlan(r, b); responseOnly {
 		return b, nil
 	}
+	if a.format >= RepeatsFormat && w.plan.repeats() {
+		if w.plan.keepsDeleted() {
+			return branches{}, ErrKeyNotFound
+		}
+		w.txn.AllowRepeats()
+	}
 	if err = w.plan.measure(v, &spending); overBudget(err) && !mayRefuse {
 		w.response, err = nil, nil
 	}

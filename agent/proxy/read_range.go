@@ -26,6 +26,7 @@ const (
 type record struct {
 	key                  string
 	create, mod, version int64
+	lease                int64
 	value                []byte // in encoded
 	encoded              []byte // an mvccpb.KeyValue
 }
@@ -49,6 +50,8 @@ func newRecord(kv []byte) (*record, error) {
 			r.mod = int64(varint)
 		case kvVersion:
 			r.version = int64(varint)
+		case kvLease:
+			r.lease = int64(varint)
 		case kvValue:
 			r.value = value
 		}
@@ -57,10 +60,9 @@ func newRecord(kv []byte) (*record, error) {
 	return r, err
 }
 
-// withoutValue returns the record as a read of keys only does: without value and
-// lease.
+// withoutValue returns the record as a read of keys only does.
 func (r *record) withoutValue() ([]byte, error) {
-	return proto.Marshal(&mvccpb.KeyValue{Key: []byte(r.key), CreateRevision: r.create, ModRevision: r.mod, Version: r.version})
+	return proto.Marshal(&mvccpb.KeyValue{Key: []byte(r.key), CreateRevision: r.create, ModRevision: r.mod, Version: r.version, Lease: r.lease})
 }
 
 // records are those of a range, in the order of their keys.

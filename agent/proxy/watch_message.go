@@ -36,6 +36,7 @@ const (
 	kvModRevision    = 3
 	kvVersion        = 4
 	kvValue          = 5
+	kvLease          = 6
 )
 
 // allWatchers is the watch ID in responses that belong to no watcher or to all.

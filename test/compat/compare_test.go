@@ -14,9 +14,9 @@ import (
 var exceptions = map[string]string{
 	"hash of an older compaction": "HashKV at the revision of a compaction before the last: etcd remembers the hashes of ten compactions until it restarts; " +
 		"cleat stores what the last one needs, and refuses older revisions",
-	"key changed twice": "a transaction that deletes and puts the same key, where the range of the deletion ends with \"\\x00\" or is nested after " +
-		"a nested put: etcd's check misses it, and after a compaction of that revision etcd loses the key and crashes at the next read; " +
-		"cleat answers \"duplicate key\", as etcd does in all other cases",
+	"key changed twice": "the events of a transaction that deletes and puts the same key: etcd reports both changes; " +
+		"cleat stores one version of a key at a revision, and reports the last",
+	"lease in keys only": "a range of keys only: etcd 3.7 leaves out the lease, unless it sorts by value; cleat returns it as etcd 3.4 does, which Vitess needs",
 	"cross-origin requests": "OPTIONS, the Access-Control headers, the Origin of a websocket: etcd's gateway serves web pages of any site; " +
 		"cleat's serves none, because a browser would send the user's certificate with their requests",
 	"plaintext peer URL":              "MemberAdd with an http URL: etcd accepts it; members of cleat use mutual TLS only, so cleat refuses it as a bad URL",

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -220,6 +221,7 @@ func mask(request, reply proto.Message) {
 			h.ClusterId, h.MemberId, h.RaftTerm = min(h.ClusterId, 1), min(h.MemberId, 1), min(h.RaftTerm, 1)
 		}
 	})
+	maskLeasesOfKeysOnly(request, reply)
 	switch reply := reply.(type) {
 	case *pb.LeaseGrantResponse:
 		if r, ok := request.(*pb.LeaseGrantRequest); ok && r.ID == 0 && reply.ID > 0 {
@@ -238,6 +240,22 @@ func mask(request, reply proto.Message) {
 	case *pb.LeaseLeasesResponse:
 		slices.SortFunc(reply.Leases, func(a, b *pb.LeaseStatus) int { return cmp.Compare(a.ID, b.ID) })
 	}
+}
+
+// maskLeasesOfKeysOnly leaves the exception "lease in keys only" to its own test.
+func maskLeasesOfKeysOnly(request, reply proto.Message) {
+	keysOnly := false
+	if request != nil {
+		visitMessages(request.ProtoReflect(), func(m protoreflect.Message) {
+			r, _ := m.Interface().(*pb.RangeRequest)
+			keysOnly = keysOnly || r.GetKeysOnly()
+		})
+	}
+	visitMessages(reply.ProtoReflect(), func(m protoreflect.Message) {
+		if r, ok := m.Interface().(*mvccpb.KeyValue); ok && keysOnly && len(r.Value) == 0 {
+			r.Lease = 0
+		}
+	})
 }
 
 // visitMessages visits a message and all messages in it.

@@ -161,21 +161,38 @@ func missedByEtcd(first, second string) bool {
 	return slices.Contains(puts, first) && slices.Contains([]string{"then delete a", "else delete a-b"}, second)
 }
 
-func TestTxn_RefusesDuplicatesThatEtcdMisses(t *testing.T) {
-	compareWithEtcd(t, sampled(tenantVariants), func(s *server) {
+func TestTxn_PutsAndDeletesOneKeyWhereEtcdDoes(t *testing.T) {
+	compareWithEtcd(t, []variant{cleatSocket, cleatProxy}, func(s *server) {
+		writeHistory(s)
 		ops := opsOnA()
-		s.expectDifference("key changed twice", func() {
-			for _, first := range sortedKeys(ops) {
-				for _, second := range sortedKeys(ops) {
-					if missedByEtcd(first, second) {
-						s.send(txnThen(ops[first], ops[second]))
-					}
+		for _, first := range sortedKeys(ops) {
+			for _, second := range sortedKeys(ops) {
+				if missedByEtcd(first, second) {
+					s.send(txnThen(ops[first], ops[second]), put("a", "0"), txnThen(ops[first], opGet("a", ""), ops[second], opGet("a", "")), allKeys())
 				}
 			}
-			s.send(
-				txnThen(opDelete("a", "\x00"), opPut("a", "1")), txnThen(opPut("b", "1"), opDelete("a", "\x00")),
-				txnThen(opDelete("\x00", "\x00"), opPut("c", "1")), txnThen(op(txnThen(opDelete("a", "\x00"))), opPut("a", "1")),
-			)
+		}
+		leased := op(&pb.PutRequest{Key: []byte("b"), Lease: 7, PrevKv: true})
+		returning := op(&pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}, PrevKv: true})
+		s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 600})
+		for _, r := range []*pb.TxnRequest{
+			txnThen(opDelete("a", "\x00"), opPut("b", "1")), txnThen(opPut("b", "1"), returning),
+			txnThen(opDelete("\x00", "\x00"), opPut("c", "1"), opGet("a", "z")), txnThen(op(txnThen(returning)), opPut("b", "1")),
+			txnThen(returning, leased), txnThen(leased, returning), txnThen(returning, leased, opDelete("a", "\x00")),
+		} {
+			s.send(put("c", "0"), leased.GetRequestPut(), r, allKeys(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
+		}
+	})
+}
+
+func TestTxn_WatchersGetTheLastChangeOfAKey(t *testing.T) {
+	compareWithEtcd(t, sampled(tenantVariants), func(s *server) {
+		writeHistory(s)
+		reply := s.sendOne(txnThen(op(txnThen(opPut("a", "1"))), op(txnThen(opDelete("a", ""))))).(*pb.TxnResponse)
+		s.expectDifference("key changed twice", func() {
+			w := s.openWatch()
+			w.awaitRevision(w.watch("a", "", reply.Header.Revision), reply.Header.Revision)
+			w.finish()
 		})
 	})
 }
