@@ -56,13 +56,13 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Admin administers a member: everything that etcd's API does not cover. It is
-// available only on the Unix socket.
+// available only on the Unix socket, except for Status.
 type AdminClient interface {
 	// IssueCertificate signs a certificate for a key of the caller. The private
 	// key stays with the caller.
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// Status returns this member's status, and that of the other members if
-	// requested.
+	// requested. On the client listener every user gets a partial status.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// Invite creates a token with which a machine can join the cluster.
 	Invite(ctx context.Context, in *InviteRequest, opts ...grpc.CallOption) (*InviteResponse, error)
@@ -442,13 +442,13 @@ func (c *adminClient) LogOutAgent(ctx context.Context, in *LogOutAgentRequest, o
 // for forward compatibility.
 //
 // Admin administers a member: everything that etcd's API does not cover. It is
-// available only on the Unix socket.
+// available only on the Unix socket, except for Status.
 type AdminServer interface {
 	// IssueCertificate signs a certificate for a key of the caller. The private
 	// key stays with the caller.
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
 	// Status returns this member's status, and that of the other members if
-	// requested.
+	// requested. On the client listener every user gets a partial status.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	// Invite creates a token with which a machine can join the cluster.
 	Invite(context.Context, *InviteRequest) (*InviteResponse, error)

@@ -3,8 +3,8 @@
 // Package admin is the protocol of the admin API, for what etcd's API does not cover:
 // certificates, tokens, status, recovery. It also has the calls between members that
 // are not part of raft. It contains the .proto files and the code generated from them.
-// [AdminClient] connects to the Unix socket, [HistoryClient] also to a client listener,
-// [EntryClient] and [PeerClient] to a peer listener.
+// [AdminClient] connects to the Unix socket, [HistoryClient] and the method Status also
+// to a client listener, [EntryClient] and [PeerClient] to a peer listener.
 //
 // An older or a newer member must understand every message: fields may be added, but
 // never renumbered or given another meaning.

@@ -146,7 +146,9 @@ type serverHandle struct {
 // newNetworkServer returns a server without read buffers: each connection would keep one
 // while it is idle, and TLS has its own.
 func (s *Server) newNetworkServer(maxRequest int) *serverHandle {
-	return s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.ReadBufferSize(0), grpc.WriteBufferSize(tlsconn.MaxJoined))
+	h := s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.ReadBufferSize(0), grpc.WriteBufferSize(tlsconn.MaxJoined))
+	s.registerPartialStatus(h)
+	return h
 }
 
 func (s *Server) newSocketServer(maxRequest int) *serverHandle {

@@ -98,6 +98,8 @@ type Config struct {
 	// RegisterAdmin adds services to the Unix socket, for root only. May be
 	// nil.
 	RegisterAdmin func(grpc.ServiceRegistrar)
+	// PartialStatus serves the admin API's Status to users on the network. May be nil.
+	PartialStatus StatusFunc
 
 	// StreamWorkers is how many goroutines each gRPC server keeps for requests.
 	// Zero means enough for a loaded server.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
@@ -50,7 +51,7 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 		DeleteKept: d.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = d.keptData(), d.others.list(), d.superseded
-			s.Incarnation = d.incarnations.id()
+			s.Incarnation, s.Backups = d.incarnations.id(), d.backupSchedule()
 		},
 		PeerAddress: d.peerAddress, LoginAddress: d.loginAddress,
 		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(),
@@ -81,6 +82,26 @@ func (d *Daemon) diskStatus() *admin.Space {
 		return &admin.Space{}
 	}
 	return usage.status(d.disk.Enough(), d.node.LacksSpace())
+}
+
+// backupSchedule takes the time of the newest backup from its metric, so that the status
+// and the alert agree.
+func (d *Daemon) backupSchedule() *admin.BackupSchedule {
+	c := d.config()
+	if c.BackupTo == "" {
+		return new(admin.BackupSchedule)
+	}
+	s := &admin.BackupSchedule{To: c.BackupTo, Every: durationpb.New(c.BackupEvery)}
+	families, _ := d.registry.Gather() // it returns all that it could gather
+	for _, f := range families {
+		if f.GetName() != "cleat_backup_last_timestamp_seconds" {
+			continue
+		}
+		if seconds := int64(f.Metric[0].GetGauge().GetValue()); seconds > 0 {
+			s.Newest = &timestamppb.Timestamp{Seconds: seconds}
+		}
+	}
+	return s
 }
 
 // alarms returns the raised alarms. Like etcd's API, it adds NOSPACE for each
@@ -125,6 +146,7 @@ func (d *Daemon) memberStatuses(ctx context.Context, metrics []string) []*admin.
 		s := &admin.MemberStatus{Id: m.ID, Name: m.Name, Learner: m.IsLearner, LearnerForGood: record.Learner}
 		all = append(all, s)
 		at, listed := findMember(servers, m.ID)
+		s.Address = at.Address
 		switch {
 		case m.ID == d.dir.memberID():
 		case !listed:
@@ -174,7 +196,10 @@ func (d *Daemon) fetchMemberStatus(ctx context.Context, at raft.Member, metrics 
 	case err != nil && ctx.Err() != nil:
 		s.Unreached = "no answer from " + at.Address + " within " + roundTrip.Round(100*time.Millisecond).String()
 	case err != nil:
-		s.Unreached = strings.TrimPrefix(status.Convert(err).Message(), raft.ErrUnreachable.Error()+": ")
+		causes := strings.Split(status.Convert(err).Message(), raft.ErrUnreachable.Error()+": ")
+		if s.Unreached = causes[len(causes)-1]; strings.Count(s.Unreached, `"`) == 1 { // gRPC quotes the dialer's error
+			s.Unreached = strings.TrimSuffix(s.Unreached, `"`)
+		}
 	default:
 		s.Status, s.Name = reply, cmp.Or(s.Name, reply.Name)
 		s.RoundTrip = durationpb.New(roundTrip)

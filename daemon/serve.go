@@ -32,6 +32,7 @@ func (d *Daemon) serve(run context.Context) error {
 		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
 		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),
 		RegisterAdmin:       d.registerAdmin,
+		PartialStatus:       d.adminServer.PartialStatus,
 		Tracer:              d.tracer(),
 		Logger:              d.log, Registerer: d.registry, Gatherer: d.registry,
 		Snapshot:           d.snapshot,

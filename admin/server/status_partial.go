@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package server
+
+import (
+	"context"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// PartialStatus is Status for users on the network. It has the state of the cluster, as
+// etcd's API and /metrics show it to them, but nothing about files, keys or processes.
+func (s *Server) PartialStatus(ctx context.Context, r *admin.StatusRequest) (*admin.StatusResponse, error) {
+	full, err := s.Status(ctx, r)
+	return partial(full), err
+}
+
+// partial copies what it names, so that a new field is private.
+func partial(s *admin.StatusResponse) *admin.StatusResponse {
+	if s == nil {
+		return nil
+	}
+	p := &admin.StatusResponse{
+		Partial: true, Version: s.Version, ClusterId: s.ClusterId, MemberId: s.MemberId, Name: s.Name,
+		Raft: s.Raft, Database: s.Database, Space: s.Space, Alarms: s.Alarms, Certificates: s.Certificates,
+		Started: s.Started, Time: s.Time, Metrics: s.Metrics,
+	}
+	if b := s.Backups; b != nil {
+		p.Backups = &admin.BackupSchedule{Every: b.Every, Newest: b.Newest}
+	}
+	if s.BackupFailure != "" {
+		p.BackupFailure = "cleatctl status on its machine shows why"
+	}
+	if s.Superseded != "" {
+		p.Superseded = "another member was recovered as a new cluster, so this cluster accepts no more writes: " +
+			"use the new cluster; cleatctl status on the machine of " + s.Name + " says how to join it"
+	}
+	for _, o := range s.OtherClusters {
+		p.OtherClusters = append(p.OtherClusters, &admin.OtherCluster{Address: o.Address, ClusterId: o.ClusterId, MemberId: o.MemberId, Relation: o.Relation})
+	}
+	for _, m := range s.Members {
+		p.Members = append(p.Members, &admin.MemberStatus{
+			Id: m.Id, Name: m.Name, Address: m.Address, Learner: m.Learner, LearnerForGood: m.LearnerForGood, Announced: m.Announced,
+			Status: partial(m.Status), Unreached: m.Unreached, Ahead: m.Ahead, RoundTrip: m.RoundTrip,
+		})
+	}
+	return p
+}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/auth"
+)
+
+// StatusFunc returns the status of a member and its cluster.
+type StatusFunc func(context.Context, *admin.StatusRequest) (*admin.StatusResponse, error)
+
+// A status request is forwarded to all members, so its size and concurrency are limited.
+const (
+	maxStatusRequestBytes = 4 << 10
+	maxStatusRequests     = 8 // the others wait
+)
+
+// registerPartialStatus adds Status, and no other method of the admin API. It admits the
+// callers that etcd's Status admits, and needs no quorum either.
+func (s *Server) registerPartialStatus(g grpc.ServiceRegistrar) {
+	if s.config.PartialStatus == nil {
+		return
+	}
+	slots := make(chan struct{}, maxStatusRequests)
+	handle := func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
+		id, err := s.identifyLocally(ctx, c.caller)
+		if err != nil {
+			return nil, err
+		}
+		if err := s.config.Machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
+			return nil, err
+		}
+		if size := proto.Size(r); size > maxStatusRequestBytes {
+			return nil, status.Errorf(codes.InvalidArgument, "cleat: the status request has %d bytes, the limit is %d: ask for fewer metrics", size, maxStatusRequestBytes)
+		}
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			return s.config.PartialStatus(ctx, r)
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	service := admin.Admin_ServiceDesc.ServiceName
+	g.RegisterService(&grpc.ServiceDesc{
+		ServiceName: service, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{unary(s, service, "Status", handle)},
+	}, nil)
+}
