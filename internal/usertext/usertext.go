@@ -4,7 +4,8 @@
 // mark, as Notepad and PowerShell write files, or with what a mail program and a word
 // processor put around and into it.
 //
-// Keys and values of the store are data, and never pass through here.
+// Line makes such text safe to show in a message. Keys and values of the store are data,
+// and pass through nothing else here.
 package usertext
 
 import (
