@@ -4,6 +4,8 @@ package shell
 
 import (
 	"context"
+	"errors"
+	"io"
 	"os/exec"
 	"syscall"
 )
@@ -13,4 +15,13 @@ func command(ctx context.Context, text string) *exec.Cmd {
 	run := exec.CommandContext(ctx, "cmd.exe")
 	run.SysProcAttr = &syscall.SysProcAttr{CmdLine: `cmd.exe /s /c "` + text + `"`}
 	return run
+}
+
+// capture runs a command and copies its output.
+func capture(run *exec.Cmd, to io.Writer) error {
+	run.Stdout, run.Stderr, run.WaitDelay = to, to, outputDelay
+	if err := run.Run(); !errors.Is(err, exec.ErrWaitDelay) {
+		return err
+	}
+	return nil
 }

@@ -6,12 +6,13 @@
 package shell
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // Placeholder stands for a path in a command.
@@ -28,32 +29,46 @@ func WithPath(command, path string) string {
 	return strings.ReplaceAll(command, Placeholder, path)
 }
 
+// outputDelay is how long output is read after a command has exited. A process that it
+// left behind may hold the pipe open.
+const outputDelay = time.Second
+
 // Run runs a command with the system's shell, and kills it when ctx ends. What it prints
-// is part of the error, and lost if it succeeds.
+// is part of the error, and lost if it succeeds. A process that it starts in the
+// background keeps running.
 func Run(ctx context.Context, text string) error {
-	var printed bytes.Buffer
-	run := command(ctx, text)
-	run.Stdout, run.Stderr = &printed, &printed
-	run.WaitDelay = time.Second // a process that it left behind may hold the output open
-	err := run.Run()
-	if ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
+	var printed tail
+	err := capture(command(ctx, text), &printed)
 	if err == nil {
 		return nil
 	}
-	return errors.New(err.Error() + ": " + lastLines(printed.String()))
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return errors.New(err.Error() + ": " + lastLines(string(printed)))
 }
 
-// lastLines returns the end of a command's output as one line.
+// tail keeps the end of what is written to it.
+type tail []byte
+
+func (t *tail) Write(p []byte) (int, error) {
+	const limit = 64 << 10
+	*t = append(*t, p...)
+	*t = (*t)[max(0, len(*t)-limit):]
+	return len(p), nil
+}
+
+// lastLines returns the end of a command's output as one line. The output may quote
+// values and URLs.
 func lastLines(text string) string {
 	const limit = 2000
 	text = strings.TrimSpace(text)
 	if text == "" {
 		return "it printed nothing"
 	}
+	text = usertext.Line(strings.Join(strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' }), "; "))
 	if len(text) > limit {
-		text = "…" + text[len(text)-limit:]
+		text = "…" + strings.ToValidUTF8(text[len(text)-limit:], "")
 	}
-	return strings.Join(strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' }), "; ")
+	return text
 }
