@@ -27,6 +27,8 @@ func TestRegister_RefusesWhatNobodyCouldResolve(t *testing.T) {
 		"register web 127.0.0.1:80 --ttl 0":          "--ttl 0 is out of range",
 		"register web 127.0.0.1:80 --failures 0":     "--failures 0 is out of range",
 		"register web 127.0.0.1:80 --weight 70000":   "--weight 70000 is out of range",
+		"register web 127.0.0.1:80 --priority 0":     "CoreDNS replaces --priority 0 with 10",
+		"register web 127.0.0.1:80 --weight 0":       "CoreDNS replaces --weight 0 with 100",
 		"register web 127.0.0.1:80 --interval 0s":    "--interval 0s is too short",
 		"register web 127.0.0.1:80 --domain a..b":    `"a..b" is not a DNS name`,
 		"register web 127.0.0.1:80 --check= -w json": "the check is empty",

@@ -9,9 +9,11 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 
 	"github.com/cleatd/cleat/ctl/shell"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // Check returns why a service is not healthy, or nil.
@@ -21,10 +23,16 @@ type Check func(context.Context) error
 // address, a URL such as tcp://HOST:PORT or http://HOST:PORT/PATH, or a command.
 func ParseCheck(text string, r Record) (Check, error) {
 	kind, _, isURL := strings.Cut(text, "://")
+	if isURL = isURL && scheme.MatchString(kind); isURL {
+		kind = strings.ToLower(kind)
+	}
+	known := kind == "tcp" || kind == "http" || kind == "https"
 	switch {
 	case text == "":
 		return nil, errors.New("the check is empty: use tcp, http, https, a URL or a command")
-	case kind != "tcp" && kind != "http" && kind != "https":
+	case !known && isURL:
+		return nil, fmt.Errorf("the check cannot be a URL with %s://: use tcp://, http://, https:// or a command", kind)
+	case !known:
 		return func(ctx context.Context) error { return shell.Run(ctx, text) }, nil
 	case !isURL && r.Port == 0:
 		return nil, fmt.Errorf("the check %s needs an address with a port, not %s", text, r.Host)
@@ -33,12 +41,22 @@ func ParseCheck(text string, r Record) (Check, error) {
 	}
 	at, err := url.Parse(text)
 	if err != nil || at.Hostname() == "" || kind == "tcp" && at.Port() == "" {
-		return nil, fmt.Errorf("the check %q is not a URL such as %s://10.0.0.1:8080", text, kind)
+		return nil, fmt.Errorf("the check %q is not a URL such as %s://10.0.0.1:8080", withoutSecrets(text), kind)
 	}
 	if kind == "tcp" {
 		return func(ctx context.Context) error { return connects(ctx, at.Host) }, nil
 	}
 	return func(ctx context.Context) error { return answers(ctx, at.String()) }, nil
+}
+
+var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*$`)
+
+// withoutSecrets returns a URL, valid or not, without its user, password and query. Each
+// of them may be a token.
+func withoutSecrets(address string) string {
+	kind, rest, _ := strings.Cut(address, "://")
+	rest, _, _ = strings.Cut(rest[strings.LastIndex(rest, "@")+1:], "?")
+	return kind + "://" + rest
 }
 
 func connects(ctx context.Context, address string) error {
@@ -50,23 +68,26 @@ func connects(ctx context.Context, address string) error {
 }
 
 // answers accepts redirects without following them: they may lead to another machine.
-func answers(ctx context.Context, url string) error {
+func answers(ctx context.Context, address string) error {
 	client := http.Client{
 		Transport:     &http.Transport{DisableKeepAlives: true}, // a new connection shows that the service accepts them
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
 	}
 	request.Header.Set("User-Agent", "cleatctl-register")
 	answer, err := client.Do(request)
+	if failed := (*url.Error)(nil); errors.As(err, &failed) {
+		failed.URL = withoutSecrets(address)
+	}
 	if err != nil {
 		return err
 	}
 	_ = answer.Body.Close() // the status says enough
 	if answer.StatusCode < 200 || answer.StatusCode > 399 {
-		return fmt.Errorf("%s answers %s", url, answer.Status)
+		return fmt.Errorf("%s answers %s", withoutSecrets(address), usertext.Line(answer.Status))
 	}
 	return nil
 }

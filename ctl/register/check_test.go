@@ -52,3 +52,33 @@ func TestParseCheck_NamesWhatIsWrong(t *testing.T) {
 		}
 	}
 }
+
+func TestCheck_PrintsNoSecrets(t *testing.T) {
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, password, _ := r.BasicAuth(); password == "secret" {
+			w.WriteHeader(http.StatusTeapot)
+			return
+		}
+		w.WriteHeader(http.StatusForbidden)
+	}))
+	defer service.Close()
+	address, closed := strings.TrimPrefix(service.URL, "http://"), testprocess.ClosedAddress(t)
+	for text, want := range map[string]string{
+		"http://me:secret@" + address + "/up":   service.URL + "/up answers 418",
+		"HTTP://me:secret@" + address:           "answers 418",
+		service.URL + "/up?token=secret":        service.URL + "/up answers 403",
+		"http://secret@" + closed + "?a=secret": "connection refused",
+		"http://me:secret/ %@" + address:        "is not a URL",
+		"tcp://me:secret@127.0.0.1":             "is not a URL",
+		"postgres://me:secret@" + address:       "cannot be a URL with postgres://",
+		"echo redis://me:secret@h; false":       "exit status 1: redis://xxxxx@h",
+	} {
+		check, err := ParseCheck(text, Record{})
+		if err == nil {
+			err = check(t.Context())
+		}
+		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", text, err, want)
+		}
+	}
+}

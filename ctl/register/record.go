@@ -33,10 +33,15 @@ type Record struct {
 
 	Name   string `json:"-"` // the whole name in lower case, as resolvers ask for it
 	Prefix string `json:"-"`
+	domain string
 }
 
 // label matches one part of a name. Those of SRV records begin with an underscore.
 var label = regexp.MustCompile(`^[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9])?$`)
+
+// mistypedIP matches what is no host name: its last label is a number, or it is the only
+// one of four that is not.
+var mistypedIP = regexp.MustCompile(`^((.*\.)?\d+|(\d+\.){3}[^.]+)\.?$`)
 
 func checkName(name string) error {
 	for part := range strings.SplitSeq(name, ".") {
@@ -54,7 +59,7 @@ func NewRecord(name, domain, address string) (Record, error) {
 	if err := errors.Join(checkName(name), checkName(domain)); err != nil {
 		return Record{}, err
 	}
-	r := Record{Name: strings.TrimSuffix(name, "."+domain) + "." + domain, Prefix: DefaultPrefix}
+	r := Record{Name: strings.TrimSuffix(name, "."+domain) + "." + domain, Prefix: DefaultPrefix, domain: domain}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil { // without a port
 		host, port = strings.Trim(address, "[]"), "0"
@@ -70,6 +75,8 @@ func NewRecord(name, domain, address string) (Record, error) {
 		return Record{}, fmt.Errorf("others cannot connect to %s: use this machine's address in the network", host)
 	case err == nil && ip.Zone() != "":
 		return Record{}, fmt.Errorf("the zone of %s has a meaning on this machine only: use another address", host)
+	case err != nil && mistypedIP.MatchString(r.Host):
+		return Record{}, fmt.Errorf("%q is not an IPv4 address: use four numbers from 0 to 255 without leading zeros, as in 10.0.0.1:8080", host)
 	case err != nil && checkName(strings.TrimSuffix(r.Host, ".")) != nil:
 		return Record{}, fmt.Errorf("%q is not an address: use HOST:PORT, such as 10.0.0.1:8080, or [2001:db8::1]:8080", address)
 	}

@@ -15,6 +15,8 @@ func TestRecord_IsSkyDNS(t *testing.T) {
 		{"API.Web.", ".Example.ORG.", "DB1.example.org:80", "/skydns/org/example/web/api/db1-example-org-80", `{"host":"db1.example.org","port":80}`},
 		{"web.skydns.local", "skydns.local", "10.0.0.1", "/skydns/local/skydns/web/10-0-0-1", `{"host":"10.0.0.1"}`},
 		{"_http._tcp.web", "x", "[::1]:80", "/skydns/x/web/_tcp/_http/0000-0000-0000-0000-0000-0000-0000-0001-80", `{"host":"::1","port":80}`},
+		{"a", "b", "10.0.0.1.example", "/skydns/b/a/10-0-0-1-example", `{"host":"10.0.0.1.example"}`},
+		{"a", "b", "3f2a", "/skydns/b/a/3f2a", `{"host":"3f2a"}`},
 		{"a", "b", "2001:db8::1", "/skydns/b/a/2001-0db8-0000-0000-0000-0000-0000-0001", `{"host":"2001:db8::1"}`},
 		{"a", "b", long + ":1", "/skydns/b/a/" + strings.Repeat("a-", 26) + "a-" + "cd6c06f1", `{"host":"` + long + `","port":1}`},
 	} {
@@ -39,6 +41,13 @@ func TestRecord_ErrorsNameTheValue(t *testing.T) {
 		{"a", "x", "[::]:80", "others cannot connect to ::"},
 		{"a", "x", "[fe80::1%eth0]:80", "this machine only"},
 		{"a", "x", "http://a:80", `is not an address`},
+		{"a", "x", "10.0.0.256:80", "is not an IPv4 address"},
+		{"a", "x", "10.0.1:80", "is not an IPv4 address"},
+		{"a", "x", "10.0.0.01", "is not an IPv4 address"},
+		{"a", "x", "10.0.0.1.:80", "is not an IPv4 address"},
+		{"a", "x", "10.0.0.1.80", "is not an IPv4 address"},
+		{"a", "x", "10.0.0.1O:80", "is not an IPv4 address"},
+		{"a", "x", "8080", "is not an IPv4 address"},
 		{"a", "x", ":80", `":80" is not an address`},
 	} {
 		if _, err := NewRecord(c.name, c.domain, c.address); err == nil || !strings.Contains(err.Error(), c.want) {

@@ -43,6 +43,7 @@ type Registration struct {
 	Added   func()
 	Removed func(reason error) // nil: the process ends
 	Failed  func(error)        // the service is not registered, and why; repeated only with another reason
+	Warned  func(string)       // optional: CoreDNS mixes the record with those of another name
 }
 
 // held is a record in the store.
@@ -158,6 +159,7 @@ func (r *Registration) add(ctx context.Context) (*held, error) {
 		}
 	})
 	r.Added()
+	r.warn(limited)
 	return h, nil
 }
 
