@@ -28,8 +28,8 @@ func renderCommand() *cli.Command {
 		ArgsUsage: "[TEMPLATE FILE]",
 		Description: `Writes FILE from TEMPLATE, a Go template with functions that read keys, and again after
 each change of these keys. FILE is replaced when the result differs and has passed the
-check, and keeps its owner and mode. What fails is reported and tried again, and FILE
-stays as it was. A value cannot add a line to FILE, unless the template prints it raw.
+check, and keeps its owner, group and mode. What fails is reported and tried again, and
+FILE stays as it was. A value cannot add a line to FILE, unless the template prints it raw.
 
 Functions: get, getv, gets, getvs, exists, ls, lsdir, prefix for keys; toJSON, shell,
 haproxy, word, raw for output; json, join, split, base, dir, env and others.
@@ -46,7 +46,7 @@ Examples:
 			&cli.StringFlag{Name: "check", Usage: "Replace FILE only if `COMMAND` succeeds, in which {} is the path of the new file"},
 			&cli.StringFlag{Name: "run", Usage: "Run `COMMAND` after FILE has changed, and again until it succeeds"},
 			&cli.BoolFlag{Name: "once", Usage: "Exit when FILE is up to date"},
-			&cli.StringFlag{Name: "owner", DefaultText: "as before", Usage: "Let FILE belong to `USER`"},
+			&cli.StringFlag{Name: "owner", DefaultText: "as before", Usage: "Let FILE belong to `USER`, or to USER:GROUP"},
 			&cli.StringFlag{Name: "mode", DefaultText: "as before, or 0644", Usage: "Give FILE the permission bits `OCTAL`, such as 0640"},
 			&cli.DurationFlag{Name: "wait", Value: 250 * time.Millisecond, Usage: "Render when no key has changed for `DURATION`"},
 			&cli.StringFlag{Name: "dir", Usage: "Render the files that `DIR`/*.toml describe"},

@@ -11,10 +11,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cleatd/cleat/ctl/shell"
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // newFileMode is that of a file which did not exist and has no mode in its settings.
@@ -28,12 +30,14 @@ type File struct {
 	Run      string        // a command for after a change, such as a service's reload; empty: none
 	Mode     fs.FileMode   // 0: as before
 	Owner    durable.Owner // durable.KeepOwner: as before
+
+	keepGroup bool // the group of Owner is only for a new file
 }
 
 // Validate reports what would fail only when the file is written.
 func (f File) Validate() error {
 	if f.Check != "" && !strings.Contains(f.Check, shell.Placeholder) {
-		return fmt.Errorf("the check %q has no %s, which stands for the new file: without it the command checks the old one", f.Check, shell.Placeholder)
+		return fmt.Errorf("the check %q has no %s, which stands for the new file: without it the command checks the old one", usertext.Line(f.Check), shell.Placeholder)
 	}
 	if info, err := os.Stat(f.Path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", f.Path)
@@ -60,15 +64,21 @@ func (f File) replace(ctx context.Context, text []byte) (changed bool, err error
 		return false, nil
 	}
 	candidate, err := durable.Create(f.Path)
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+		return false, fmt.Errorf("%w: its directory must be writable; in a container, mount the directory instead of the file", err)
+	}
 	if err != nil {
 		return false, err
 	}
 	_, err = candidate.Write(text)
 	if err == nil {
-		err = candidate.SetAccess(newFileMode, f.Owner)
+		err = candidate.SetAccess(newFileMode, f.owner())
 	}
 	if err == nil && f.Mode != 0 {
 		err = candidate.Chmod(f.Mode)
+	}
+	if err == nil {
+		err = candidate.Finish()
 	}
 	if err == nil && f.Check != "" {
 		if failed := runCommand(ctx, shell.WithPath(f.Check, candidate.Name())); failed != nil {
@@ -77,13 +87,62 @@ func (f File) replace(ctx context.Context, text []byte) (changed bool, err error
 			err = checkError{text, errors.New(shown)}
 		}
 	}
+	marked := f.mustRun()
 	if err == nil {
 		err = f.markRun()
 	}
 	if err != nil {
 		return false, errors.Join(err, candidate.Discard())
 	}
-	return true, candidate.Commit()
+	if err = candidate.Commit(); errors.Is(err, durable.ErrMountPoint) {
+		if err = f.overwrite(text); err != nil {
+			err = fmt.Errorf("write into the mounted file: %w", err)
+		}
+	}
+	if err != nil && !marked && !f.holds(text) { // the service has nothing new to read
+		err = errors.Join(err, f.hasRun())
+	}
+	return err == nil, err
+}
+
+// overwrite writes into a file that cannot be replaced. This is not atomic.
+func (f File) overwrite(text []byte) (err error) {
+	file, err := os.OpenFile(f.Path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	old, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	if owner := f.owner(); owner != durable.KeepOwner {
+		err = file.Chown(owner.UID, owner.GID)
+	}
+	if err == nil && f.Mode != 0 {
+		err = file.Chmod(f.Mode)
+	}
+	if err != nil {
+		return err
+	}
+	// The file grows first, so that a full disk leaves the old content.
+	shared := min(old.Size(), int64(len(text)))
+	if _, err := file.WriteAt(text[shared:], shared); err != nil {
+		return errors.Join(err, file.Truncate(old.Size()))
+	}
+	if _, err := file.WriteAt(text[:shared], 0); err != nil {
+		return err
+	}
+	return errors.Join(file.Truncate(int64(len(text))), file.Sync())
+}
+
+// owner returns the user and group that the file must have.
+func (f File) owner() durable.Owner {
+	owner := f.Owner
+	if old, err := os.Stat(f.Path); err == nil && f.keepGroup {
+		owner.GID = durable.OwnerOf(old).GID
+	}
+	return owner
 }
 
 // holds reports whether the file has this content, and the owner and mode of its
@@ -94,7 +153,7 @@ func (f File) holds(text []byte) bool {
 		return false
 	}
 	info, err := os.Stat(f.Path)
-	return err == nil && (f.Mode == 0 || info.Mode().Perm() == f.Mode) && (f.Owner == durable.KeepOwner || durable.OwnerOf(info) == f.Owner)
+	return err == nil && (f.Mode == 0 || info.Mode().Perm() == f.Mode) && (f.Owner == durable.KeepOwner || durable.OwnerOf(info) == f.owner())
 }
 
 // The mark is an empty file beside the file. It says that the command must still run, also

@@ -28,6 +28,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/shell"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // Store is what a Renderer needs of etcd's client.
@@ -245,7 +246,7 @@ func (d *rendering) run(ctx context.Context, s *service) {
 	}
 	command := s.files[0].Run
 	if err := runCommand(ctx, command); err != nil {
-		d.failures = append(d.failures, failure{"run", fmt.Errorf("the files were written, but the command %q failed: %w", command, err)})
+		d.failures = append(d.failures, failure{"run", fmt.Errorf("the files were written, but the command %q failed: %w", usertext.Line(command), err)})
 		return
 	}
 	for _, f := range s.files {

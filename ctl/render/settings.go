@@ -8,7 +8,9 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -53,7 +55,8 @@ func escapeGlob(path string) string {
 
 // confdNames are what confd calls the settings.
 var confdNames = map[string]string{
-	"src": "source", "dest": "file", "check_cmd": "check", "reload_cmd": "run", "uid": "owner", "gid": "owner", "group": "owner",
+	"src": "source", "dest": "file", "check_cmd": "check", "reload_cmd": "run", "uid": "owner",
+	"gid": `owner = "USER:GROUP"`, "group": `owner = "USER:GROUP"`,
 	"template": "source", "destination": "file", "command": "run", "perms": "mode", "user": "owner", // and consul-template
 }
 
@@ -86,9 +89,9 @@ func parseSettings(dir string, raw []byte) (File, error) {
 		if to == nil {
 			return File{}, explainUnknown(name, given[name])
 		}
-		text, is := given[name].(string)
-		if !is {
-			return File{}, fmt.Errorf(`%[1]s = %[2]v is not text: write %[1]s = "%[2]v"`, name, given[name])
+		text, err := settingText(name, given[name], raw)
+		if err != nil {
+			return File{}, err
 		}
 		*to = text
 	}
@@ -112,6 +115,25 @@ func parseSettings(dir string, raw []byte) (File, error) {
 	return f, f.Validate()
 }
 
+// octalMode finds the notation of the mode, which the TOML decoder does not report.
+var octalMode = regexp.MustCompile(`(?m)^\s*["']?mode["']?\s*=\s*0o`)
+
+// settingText returns a string, or a mode that is one of TOML's octal integers.
+func settingText(name string, value any, raw []byte) (string, error) {
+	number, isNumber := value.(int64)
+	switch text, isText := value.(string); {
+	case isText:
+		return text, nil
+	case isNumber && name == "mode" && octalMode.Match(raw):
+		return strconv.FormatInt(number, 8), nil
+	case name == "mode": // 420 may mean 0420 or 0644
+		return "", errors.New(`the mode is not an octal number: use octal digits in quotes, such as "0640"`)
+	case isNumber:
+		return "", fmt.Errorf(`%[1]s = %[2]d is not text: write %[1]s = "%[2]d"`, name, number)
+	}
+	return "", fmt.Errorf(`%[1]s is not text: write %[1]s = "VALUE"`, name)
+}
+
 func explainUnknown(name string, value any) error {
 	if _, table := value.(map[string]any); table {
 		return fmt.Errorf("the settings stand in no table: remove the line [%s]", name)
@@ -122,22 +144,44 @@ func explainUnknown(name string, value any) error {
 	return fmt.Errorf("unknown setting %q: use source, file, check, run, owner and mode", name)
 }
 
-// SetAccess sets the owner, a user's name or ID, and the mode, an octal number. Both are
-// kept if they are empty.
+// SetAccess sets the owner, USER or USER:GROUP by name or ID, and the mode, an octal
+// number. Both are kept if they are empty. Without GROUP, an existing file keeps its group
+// and a new one gets the user's.
 func (f *File) SetAccess(owner, mode string) error {
 	if owner != "" {
-		found, err := durable.LookupOwner(owner)
+		name, group, _ := strings.Cut(owner, ":")
+		found, err := lookupOwner(name, group)
 		if err != nil {
 			return err
 		}
-		f.Owner = found
+		f.Owner, f.keepGroup = found, group == ""
 	}
 	if mode != "" {
-		bits, err := strconv.ParseUint(mode, 8, 32)
+		bits, err := strconv.ParseUint(strings.TrimPrefix(mode, "0o"), 8, 32)
 		if err != nil || bits == 0 || bits > 0o777 {
 			return fmt.Errorf("the mode %q is not an octal number such as 0640", mode)
 		}
 		f.Mode = fs.FileMode(bits)
 	}
 	return nil
+}
+
+// lookupOwner accepts IDs without a name, which are common in containers.
+func lookupOwner(name, group string) (durable.Owner, error) {
+	owner, err := durable.LookupOwner(name)
+	if id, idErr := strconv.ParseUint(name, 10, 31); err != nil && idErr == nil {
+		owner, err = durable.Owner{UID: int(id), GID: os.Getgid()}, nil
+	}
+	if err != nil || group == "" {
+		return owner, err
+	}
+	if found, err := user.LookupGroup(group); err == nil {
+		group = found.Gid
+	}
+	id, err := strconv.ParseUint(group, 10, 31)
+	if err != nil {
+		return owner, fmt.Errorf("group %q does not exist on this machine", group)
+	}
+	owner.GID = int(id)
+	return owner, nil
 }

@@ -36,7 +36,7 @@ func TestSettings_HoweverTheFileWasSaved(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		f.Template = nil
-		if want := (File{Path: dir + "/a", Check: "test {}", Run: "true", Mode: 0o640, Owner: durable.Owner{}}); f != want {
+		if want := (File{Path: dir + "/a", Check: "test {}", Run: "true", Mode: 0o640, Owner: durable.Owner{}, keepGroup: true}); f != want {
 			t.Errorf("%s: %+v, want %+v", name, f, want)
 		}
 	}
@@ -48,16 +48,21 @@ func TestSettings_ErrorsSayWhatToWrite(t *testing.T) {
 	save(t, filepath.Join(dir, "bad.tmpl"), "\n{{bad}}")
 	good := "source = \"a.tmpl\"\nfile = \"" + dir + "/a\"\n"
 	for text, want := range map[string]string{
-		"":                      `source = "TEMPLATE" and file = "FILE" are needed`,
-		"a b":                   "line 1: ",
-		"[template]\nsrc = 1":   "remove the line [template]",
-		`dest = "/a"`:           `unknown setting "dest": write file`,
-		`color = "/a"`:          `unknown setting "color": use source, file`,
-		good + "mode = 640":     `write mode = "640"`,
-		good + `mode = "rw"`:    `the mode "rw" is not an octal number`,
-		good + `mode = "7777"`:  `the mode "7777" is not an octal number`,
-		good + `owner = "!"`:    `user "!" does not exist`,
-		good + `check = "true"`: "has no {}",
+		"":                        `source = "TEMPLATE" and file = "FILE" are needed`,
+		"a b":                     "line 1: ",
+		"[template]\nsrc = 1":     "remove the line [template]",
+		`dest = "/a"`:             `unknown setting "dest": write file`,
+		`color = "/a"`:            `unknown setting "color": use source, file`,
+		good + "mode = 640":       `octal digits in quotes, such as "0640"`,
+		good + "mode = 420":       `octal digits in quotes`,
+		good + "owner = 0":        `write owner = "0"`,
+		good + `run = ["a", "b"]`: `write run = "VALUE"`,
+		good + `group = "adm"`:    `write owner = "USER:GROUP"`,
+		good + `owner = "0:!"`:    `group "!" does not exist`,
+		good + `mode = "rw"`:      `the mode "rw" is not an octal number`,
+		good + `mode = "7777"`:    `the mode "7777" is not an octal number`,
+		good + `owner = "!"`:      `user "!" does not exist`,
+		good + `check = "true"`:   "has no {}",
 		`source = "a.tmpl"` + "\n" + `file = "a"`:    "not an absolute path",
 		`source = "none"` + "\n" + `file = "/a"`:     "/none: no such file",
 		`source = "bad.tmpl"` + "\n" + `file = "/a"`: `/bad.tmpl:2: function "bad" not defined`,
@@ -66,6 +71,17 @@ func TestSettings_ErrorsSayWhatToWrite(t *testing.T) {
 		save(t, path, text)
 		if _, err := ReadSettings(path); err == nil || !strings.HasPrefix(err.Error(), path+": ") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
+		}
+	}
+}
+
+func TestSettings_AcceptOctalModes(t *testing.T) {
+	dir := t.TempDir()
+	save(t, filepath.Join(dir, "a.tmpl"), "")
+	for _, mode := range []string{`0o640`, `"0o640"`, `"640"`, `'0640'`} {
+		f, err := parseSettings(dir, []byte("source = 'a.tmpl'\nfile = '"+dir+"/a'\nmode = "+mode))
+		if err != nil || f.Mode != 0o640 {
+			t.Errorf("%s: %v, %v", mode, f.Mode, err)
 		}
 	}
 }

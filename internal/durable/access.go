@@ -30,8 +30,8 @@ func LookupOwner(name string) (Owner, error) {
 	return Owner{uid, gid}, errors.Join(uidErr, gidErr)
 }
 
-// SetAccess gives the file an owner, and the mode of the file that it replaces. The given
-// mode is that of a new file. A pipe or a device keeps its own.
+// SetAccess gives the file an owner, and the mode and ACL of the file that it replaces.
+// The given mode is that of a new file. A pipe or a device keeps its own.
 func (f *File) SetAccess(mode fs.FileMode, owner Owner) error {
 	if f.direct {
 		return nil
@@ -50,6 +50,9 @@ func (f *File) SetAccess(mode fs.FileMode, owner Owner) error {
 		if err := f.Chown(owner.UID, owner.GID); err != nil {
 			return fmt.Errorf("set the owner to user %d and group %d: %w: run the command as root", owner.UID, owner.GID, err)
 		}
+	}
+	if err := copyACL(f.path, f.File); err != nil {
+		return err
 	}
 	return f.Chmod(mode) // after Chown: the new owner's group must not read it before
 }

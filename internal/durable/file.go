@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 )
 
 // File is a file that a person has named, while it is written. It takes the
@@ -17,7 +18,8 @@ type File struct {
 	*os.File
 	path string
 	// direct: the path is a pipe or a device, which is written into.
-	direct bool
+	direct   bool
+	finished bool
 }
 
 // Create begins a file. Behind a symbolic link the link's target is replaced,
@@ -78,15 +80,32 @@ func resolve(path string) (target string, direct bool, err error) {
 	return "", false, fmt.Errorf("%s: too many symbolic links", path)
 }
 
+// Finish syncs and closes the file under its temporary name. Linux executes no file that
+// is open for writing. Commit or Discard must follow.
+func (f *File) Finish() error {
+	if f.direct || f.finished {
+		return nil
+	}
+	f.finished = true
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// ErrMountPoint is the error of Commit for a file that is mounted by itself, as is common
+// in containers.
+var ErrMountPoint = errors.New("it is a mount point and cannot be replaced: mount its directory instead")
+
 // Commit makes the file last under its name and closes it.
 func (f *File) Commit() error {
 	if f.direct {
 		return f.Close()
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
+	if err := f.Finish(); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	if err := os.Rename(f.Name(), f.path); err != nil {
+		if errors.Is(err, syscall.EBUSY) {
+			err = fmt.Errorf("%s: %w", f.path, ErrMountPoint)
+		}
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return SyncDir(filepath.Dir(f.path))
@@ -94,8 +113,11 @@ func (f *File) Commit() error {
 
 // Discard closes the file and leaves the old one in its place.
 func (f *File) Discard() error {
-	if f.direct {
+	switch {
+	case f.direct:
 		return f.Close()
+	case f.finished:
+		return os.Remove(f.Name())
 	}
 	return errors.Join(f.Close(), os.Remove(f.Name()))
 }

@@ -1,0 +1,24 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package durable
+
+import (
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// copyACL gives a file the POSIX ACL of the one at path, if that has one.
+func copyACL(path string, to *os.File) error {
+	const name, largest = "system.posix_acl_access", 64 << 10
+	acl := make([]byte, largest)
+	size, err := unix.Getxattr(path, name, acl)
+	if err != nil {
+		return nil // no file, no ACL, or a file system without them
+	}
+	if err := unix.Fsetxattr(int(to.Fd()), name, acl[:size], 0); err != nil {
+		return fmt.Errorf("copy the ACL of %s: %w", path, err)
+	}
+	return nil
+}
