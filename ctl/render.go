@@ -32,7 +32,7 @@ check, and keeps its owner, group and mode. What fails is reported and tried aga
 FILE stays as it was. A value cannot add a line to FILE, unless the template prints it raw.
 
 Functions: get, getv, gets, getvs, exists, ls, lsdir, prefix for keys; toJSON, shell,
-haproxy, word, raw for output; json, join, split, base, dir, env and others.
+haproxy, word, raw for output; json, join, split, add, seq, env and others of confd.
 
 With --dir, renders what each file DIR/*.toml describes with the settings source, file,
 check, run, owner and mode, and reads them again on SIGHUP. cleatctl-render.service does

@@ -4,12 +4,14 @@ package render
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"os"
 	"path"
 	"regexp"
@@ -18,27 +20,42 @@ import (
 	"text/template"
 )
 
-// functions are those of a template. To parse one, read may be nil.
-func functions(read func(keyRange) ([]Pair, error)) template.FuncMap {
-	k := keys{read}
-	return template.FuncMap{
+// functions are those of a template. To parse one, the view may be nil.
+func functions(ctx context.Context, v *view) template.FuncMap {
+	k := keys{func(r keyRange) ([]Pair, error) { return v.read(ctx, r) }}
+	lookup := func(separator string) any {
+		return func(host string) ([]string, error) { return v.addresses(ctx, host, separator) }
+	}
+	all := template.FuncMap{
 		"get": k.get, "getv": k.value, "exists": k.exists, "gets": k.match, "getvs": k.values, "ls": k.list, "lsdir": k.dirs, "prefix": k.prefix,
-		"key": k.value, "keyOrDefault": k.value, "keyExists": k.exists, // names of consul-template
+		"key": k.value, "keyOrDefault": k.filledValue, "keyExists": k.exists, // names of consul-template
 
-		"json": parseJSON, "jsonArray": parseJSON, "parseJSON": parseJSON,
-		"toJSON": toJSON, "shell": quoteShell, "haproxy": quoteHAProxy, "word": onlyWord, "raw": func(text string) verbatim { return verbatim(text) },
+		"json": parseJSON, "jsonArray": parseJSONArray, "parseJSON": parseJSON,
+		"toJSON": toJSON, "shell": quoteShell, "haproxy": quoteHAProxy, "word": onlyWord, rawName: func(text string) verbatim { return verbatim(text) },
 		guardName: output,
 
-		"base": path.Base, "dir": path.Dir, "join": join, "split": strings.Split, "replace": strings.Replace, "contains": strings.Contains,
-		"trimSpace": strings.TrimSpace, "trimPrefix": strings.TrimPrefix, "trimSuffix": strings.TrimSuffix,
-		"toUpper": strings.ToUpper, "toLower": strings.ToLower,
+		"print": composing(fmt.Sprint), "printf": printFormat, "println": printLine, "html": composing(template.HTMLEscaper),
+		"base": transforming(path.Base), "dir": transforming(path.Dir), "join": join, "split": split, "replace": replace, "contains": strings.Contains,
+		"trimSpace": transforming(strings.TrimSpace), "trimPrefix": trimming(strings.TrimPrefix), "trimSuffix": trimming(strings.TrimSuffix),
+		"toUpper": transforming(strings.ToUpper), "toLower": transforming(strings.ToLower),
 		"base64Encode": func(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }, "base64Decode": decodeBase64,
 		"map": newMap, "env": environment, "getenv": environment,
+
+		"add": func(a, b int) int { return a + b }, "sub": func(a, b int) int { return a - b }, "mul": func(a, b int) int { return a * b },
+		"div": divide, "mod": remainder, "seq": sequence, "atoi": parseInt, "parseBool": parseBool,
+		"reverse": reverse, "sortByLength": sortByLength, "sortKVByLength": sortByKeyLength,
+		"fileExists": func(path string) (bool, error) { v.polled = true; return fileExists(path) },
+		"lookupIP":   lookup(""), "lookupIPV4": lookup("."), "lookupIPV6": lookup(":"),
+		"lookupSRV": func(service, proto, name string) ([]*net.SRV, error) { return v.services(ctx, service, proto, name) },
 	}
+	for name, function := range all {
+		all[name] = acceptText(function)
+	}
+	return all
 }
 
 func functionNames() string {
-	all := functions(nil)
+	all := functions(context.Background(), nil)
 	delete(all, guardName)
 	return strings.Join(slices.Sorted(maps.Keys(all)), ", ")
 }
@@ -62,7 +79,7 @@ func (k keys) get(key string) (Pair, error) {
 		return Pair{}, err
 	}
 	if len(found) == 0 {
-		return Pair{}, fmt.Errorf("the key %s does not exist: put it, or test for it with exists", key)
+		return Pair{}, fmt.Errorf("the key %s does not exist: put it, or test for it with exists", quoteKey(key))
 	}
 	return found[0], nil
 }
@@ -73,26 +90,46 @@ func (k keys) exists(key string) (bool, error) {
 }
 
 // value returns the value of a key, or the one that is given for a missing key.
-func (k keys) value(key string, instead ...string) (string, error) {
+func (k keys) value(key string, instead ...any) (any, error) {
 	found, err := k.one(key)
 	switch {
 	case err != nil:
-		return "", err
+		return nil, err
 	case len(found) > 0:
 		return found[0].Value, nil
 	case len(instead) > 0:
-		return instead[0], nil
+		return defaultText(instead[0])
 	}
-	return "", fmt.Errorf(`the key %s does not exist: put it, or give a value for this case, as in {{getv %q "VALUE"}}`, key, key)
+	return nil, fmt.Errorf(`the key %[1]s does not exist: put it, or give a value for this case, as in {{getv %[1]s "VALUE"}}`, quoteKey(key))
 }
 
-func (k keys) prefix(prefix string) ([]Pair, error) { return k.read(withPrefix(prefix)) }
+// filledValue also replaces an empty value, as consul-template does.
+func (k keys) filledValue(key string, instead ...any) (any, error) {
+	value, err := k.value(key, instead...)
+	if len(instead) > 0 && (key == "" || value == "") {
+		return defaultText(instead[0])
+	}
+	return value, err
+}
+
+func defaultText(value any) (any, error) {
+	if _, ok := textOf(value); !ok {
+		return nil, fmt.Errorf("the default is %s, not text: put it in quotes", kindOf(value))
+	}
+	return value, nil
+}
+
+// prefix returns a copy, which the template may sort.
+func (k keys) prefix(prefix string) ([]Pair, error) {
+	pairs, err := k.read(withPrefix(prefix))
+	return slices.Clone(pairs), err
+}
 
 // match returns the pairs whose keys match a pattern, in which * stands for a part of the
-// key without a slash.
+// key without a slash. As in confd, /a/* does not match /a/, which marks a directory.
 func (k keys) match(pattern string) ([]Pair, error) {
 	if _, err := path.Match(pattern, ""); err != nil {
-		return nil, fmt.Errorf("%q is not a pattern such as /services/*", pattern)
+		return nil, fmt.Errorf("%s is not a pattern such as /services/*", quoteKey(pattern))
 	}
 	literal := pattern
 	if end := strings.IndexAny(pattern, `*?[\`); end >= 0 {
@@ -101,7 +138,8 @@ func (k keys) match(pattern string) ([]Pair, error) {
 	all, err := k.prefix(literal)
 	var found []Pair
 	for _, each := range all {
-		if matches, _ := path.Match(pattern, each.Key); matches { // the pattern is valid
+		marker := strings.HasSuffix(each.Key, "/") && !strings.HasSuffix(pattern, "/")
+		if matches, _ := path.Match(pattern, each.Key); matches && !marker { // the pattern is valid
 			found = append(found, each)
 		}
 	}
@@ -114,11 +152,24 @@ func (k keys) values(pattern string) ([]string, error) {
 	for i, each := range found {
 		values[i] = each.Value
 	}
+	slices.Sort(values)
 	return values, err
 }
 
-// list returns the names directly below a directory.
-func (k keys) list(dir string) ([]string, error) { return k.names(dir, false) }
+// list returns the names directly below a directory. As in confd, a key also lists its
+// own name.
+func (k keys) list(dir string) ([]string, error) {
+	names, err := k.names(dir, false)
+	if err != nil || dir == "" || strings.HasSuffix(dir, "/") {
+		return names, err
+	}
+	leaf, err := k.read(keyRange{key: dir, optional: true})
+	if len(leaf) > 0 {
+		names = append(names, path.Base(dir))
+		slices.Sort(names)
+	}
+	return slices.Compact(names), err
+}
 
 // dirs returns the names directly below a directory that have keys below them.
 func (k keys) dirs(dir string) ([]string, error) { return k.names(dir, true) }
@@ -142,10 +193,19 @@ func parseJSON(text string) (any, error) {
 	decoder := json.NewDecoder(strings.NewReader(text))
 	decoder.UseNumber()
 	var value any
-	if err := decoder.Decode(&value); err != nil || decoder.More() {
-		return nil, fmt.Errorf("the value is not JSON: %s", shorten(text))
+	if err := decoder.Decode(&value); err != nil || !json.Valid([]byte(text)) {
+		return nil, valueError{text, "is not JSON"}
 	}
 	return withNumbers(value), nil
+}
+
+func parseJSONArray(text string) ([]any, error) {
+	value, err := parseJSON(text)
+	list, is := value.([]any)
+	if value != nil && !is {
+		return nil, valueError{text, "is not a JSON array"}
+	}
+	return list, err
 }
 
 func withNumbers(value any) any {
@@ -168,14 +228,6 @@ func withNumbers(value any) any {
 		}
 	}
 	return value
-}
-
-func shorten(text string) string {
-	const limit = 40
-	if len(text) > limit {
-		text = text[:limit] + "…"
-	}
-	return fmt.Sprintf("%q", text)
 }
 
 // toJSON is also right for YAML, TOML and other formats with strings in double quotes.
@@ -213,31 +265,19 @@ var harmless = regexp.MustCompile(`^[\pL\pN._:/@%+,=~\[\]-]+$`)
 // an address.
 func onlyWord(value any) (string, error) {
 	text := strings.TrimRight(fmt.Sprint(value), "\r\n")
-	if value == nil || !harmless.MatchString(text) {
-		return "", fmt.Errorf("%s is not one word of letters, digits and . _ : / @ %% + , = ~ [ ] -", shorten(text))
+	if value == nil {
+		return "", errNoValue
+	}
+	if !harmless.MatchString(text) {
+		return "", valueError{text, "is not one word of letters, digits and . _ : / @ % + , = ~ [ ] -"}
 	}
 	return text, nil
-}
-
-// join joins texts, also those from JSON.
-func join(list any, separator string) (string, error) {
-	switch list := list.(type) {
-	case []string:
-		return strings.Join(list, separator), nil
-	case []any:
-		texts := make([]string, len(list))
-		for i, each := range list {
-			texts[i] = fmt.Sprint(each)
-		}
-		return strings.Join(texts, separator), nil
-	}
-	return "", fmt.Errorf("join needs a list and a separator, not %v", list)
 }
 
 func decodeBase64(text string) (string, error) {
 	decoded, err := base64.StdEncoding.DecodeString(strings.TrimSpace(text))
 	if err != nil {
-		return "", fmt.Errorf("the value is not base64: %s", shorten(text))
+		return "", valueError{text, "is not base64"}
 	}
 	return string(decoded), nil
 }
@@ -255,9 +295,9 @@ func newMap(pairs ...any) (map[string]any, error) {
 }
 
 // environment returns a variable, or the text that is given for an empty one.
-func environment(name string, instead ...string) string {
+func environment(name string, instead ...any) (any, error) {
 	if value := os.Getenv(name); value != "" || len(instead) == 0 {
-		return value
+		return value, nil
 	}
-	return instead[0]
+	return defaultText(instead[0])
 }

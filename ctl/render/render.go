@@ -112,6 +112,9 @@ const (
 	lastReadRetry = 10 * time.Second
 )
 
+// pollInterval is how often a template that reads DNS or the file system is rendered.
+const pollInterval = 30 * time.Second
+
 // keep renders the files of a service until ctx ends.
 func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 	w := newWatcher(r.Store)
@@ -130,6 +133,8 @@ func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 		var retry <-chan time.Time
 		if len(done.failures) > 0 {
 			retry = time.After(delay)
+		} else if done.polled {
+			retry = time.After(pollInterval)
 		}
 		r.await(ctx, w, done.revision, retry)
 		switch {
@@ -138,7 +143,7 @@ func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 			delay = min(2*delay, lastReadRetry)
 		case done.revision == 0:
 			delay = min(2*delay, lastReadRetry)
-		case retry != nil:
+		case len(done.failures) > 0:
 			delay = min(2*delay, lastRetry)
 		default:
 			delay = firstRetry
@@ -194,6 +199,7 @@ type rendering struct {
 	revision int64 // 0: nothing was read
 	ranges   []keyRange
 	failures []failure
+	polled   bool
 }
 
 // render writes the files of a service, all at one revision.
@@ -215,7 +221,7 @@ func (r *Renderer) render(ctx context.Context, s *service) rendering {
 			r.Wrote(f.Path, v.revision)
 		}
 	}
-	return rendering{v.revision, v.ranges, failures}
+	return rendering{v.revision, v.ranges, failures, v.polled}
 }
 
 // execute returns the text of each file whose template succeeds.

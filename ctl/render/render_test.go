@@ -234,7 +234,7 @@ func TestRenderer_KeepsTheFileWhileTheClusterIsAway(t *testing.T) {
 	f := newFixture(t, "/a", "1")
 	synctest.Test(t, func(t *testing.T) {
 		defer f.start(t, f.file(t, "a", `{{getv "/a"}}`, "", ""), f.file(t, "b", `{{getv "/b"}}`, "", ""))()
-		f.wantReports(t, "wrote DIR/a at 2", `failed: DIR/b stays as it was: b.tmpl:1: the key /b does not exist: put it, or give a value for this case, as in {{getv "/b" "VALUE"}}`)
+		f.wantReports(t, "wrote DIR/a at 2", `failed: DIR/b stays as it was: b.tmpl:1: the key "/b" does not exist: put it, or give a value for this case, as in {{getv "/b" "VALUE"}}`)
 		before := f.store.reads
 		f.store.fail(errAway)
 		pass(time.Hour)

@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -24,6 +25,7 @@ type memory struct {
 	watchers map[chan clientv3.WatchResponse]func(string) bool
 	down     error  // what reads and watches fail with
 	between  func() // runs after each read
+	denied   string // a key that cannot be read
 	reads    int
 }
 
@@ -82,6 +84,9 @@ func (m *memory) Get(ctx context.Context, key string, options ...clientv3.OpOpti
 		return nil, m.down
 	}
 	op := clientv3.OpGet(key, options...)
+	if key == m.denied {
+		return nil, rpctypes.ErrPermissionDenied
+	}
 	revision := op.Rev()
 	if revision == 0 {
 		revision = int64(len(m.history) - 1)

@@ -5,15 +5,11 @@ package render
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"runtime"
-	"strings"
 	"text/template"
 	"text/template/parse"
-	"unicode"
 
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -36,9 +32,9 @@ func ReadTemplate(path string) (*Template, error) {
 
 // ParseTemplate parses a template. Errors name it and the line.
 func ParseTemplate(name, text string) (*Template, error) {
-	parsed, err := template.New(name).Funcs(functions(nil)).Parse(text)
+	parsed, err := template.New(name).Funcs(functions(context.Background(), nil)).Parse(text)
 	if err != nil {
-		return nil, explainTemplate(err)
+		return nil, explainTemplate(err, nil)
 	}
 	for _, each := range parsed.Templates() {
 		guard(each.Root)
@@ -49,15 +45,17 @@ func ParseTemplate(name, text string) (*Template, error) {
 // execute returns the result for the keys of a view.
 func (t *Template) execute(ctx context.Context, v *view) ([]byte, error) {
 	var text bytes.Buffer
-	read := func(r keyRange) ([]Pair, error) { return v.read(ctx, r) }
-	if err := t.parsed.Funcs(functions(read)).Execute(&text, nil); err != nil {
-		return nil, explainTemplate(err)
+	if err := t.parsed.Funcs(functions(ctx, v)).Execute(&text, nil); err != nil {
+		return nil, explainTemplate(err, v)
 	}
 	return text.Bytes(), nil
 }
 
 // guardName is the function through which all output passes.
 const guardName = "output"
+
+// rawName is the function that makes a text verbatim.
+const rawName = "raw"
 
 // guard appends the function output to each pipeline that prints, so that a value
 // cannot add a line to the result. Literals are the template's own.
@@ -76,72 +74,44 @@ func guard(node parse.Node) {
 		guardBranches(&n.BranchNode)
 	case *parse.WithNode:
 		guardBranches(&n.BranchNode)
+	case *parse.TemplateNode:
+		markLiterals(n.Pipe)
 	case *parse.ActionNode:
-		if len(n.Pipe.Decl) > 0 || isLiteral(n.Pipe) {
-			return
+		markLiterals(n.Pipe)
+		if len(n.Pipe.Decl) == 0 {
+			n.Pipe.Cmds = append(n.Pipe.Cmds, call(guardName, n.Pipe.Pos))
 		}
-		name := parse.NewIdentifier(guardName).SetPos(n.Pipe.Pos)
-		n.Pipe.Cmds = append(n.Pipe.Cmds, &parse.CommandNode{NodeType: parse.NodeCommand, Pos: n.Pipe.Pos, Args: []parse.Node{name}})
 	}
 }
 
 func guardBranches(n *parse.BranchNode) {
+	markLiterals(n.Pipe)
 	guard(n.List)
 	guard(n.ElseList)
 }
 
-func isLiteral(p *parse.PipeNode) bool {
-	return len(p.Cmds) == 1 && len(p.Cmds[0].Args) == 1 && p.Cmds[0].Args[0].Type() == parse.NodeString
+// markLiterals passes each literal with a line break through raw.
+func markLiterals(p *parse.PipeNode) {
+	if p == nil { // a template without an argument
+		return
+	}
+	for _, command := range p.Cmds {
+		for i, arg := range command.Args {
+			if chain, is := arg.(*parse.ChainNode); is {
+				arg = chain.Node
+			}
+			switch n := arg.(type) {
+			case *parse.PipeNode:
+				markLiterals(n)
+			case *parse.StringNode:
+				if hasBreak(n.Text) {
+					command.Args[i] = &parse.PipeNode{NodeType: parse.NodePipe, Pos: n.Pos, Cmds: []*parse.CommandNode{call(rawName, n.Pos, n)}}
+				}
+			}
+		}
+	}
 }
 
-// verbatim is text that is printed as it is.
-type verbatim string
-
-var (
-	errNoValue   = errors.New("there is no value: test for it with if, or print another one with or")
-	errLineBreak = errors.New("the value has a line break or a control character, which could begin a line of its own: quote it with toJSON or shell, or print it as it is with raw")
-)
-
-// output returns the text that is printed for a value. As a shell does for $(…), it
-// removes line breaks at the end, which many tools add to a value.
-func output(value any) (string, error) {
-	if value == nil {
-		return "", errNoValue
-	}
-	if text, is := value.(verbatim); is {
-		return string(text), nil
-	}
-	text := strings.TrimRight(fmt.Sprint(value), "\r\n")
-	if strings.ContainsFunc(text, breaksLine) {
-		return "", errLineBreak
-	}
-	return text, nil
-}
-
-// breaksLine reports characters that some program takes for the end of a line, and
-// other control characters.
-func breaksLine(r rune) bool {
-	return unicode.IsControl(r) && r != '\t' || r == '\u2028' || r == '\u2029'
-}
-
-// position matches the beginning of a template's error: the name with the line, and what
-// was executed.
-var position = regexp.MustCompile(`^template: (.*?:\d+)(?::\d+)?: (?:executing "[^"]*" at <(?:.*?)>: )?(?:error calling \w+: )?`)
-
-// explainTemplate returns the error with the file and line first. A storeError is
-// returned as it is, because the template is not its cause.
-func explainTemplate(err error) error {
-	if failed := (storeError{}); errors.As(err, &failed) {
-		return failed
-	}
-	text := err.Error()
-	found := position.FindStringSubmatch(text)
-	if found == nil {
-		return errors.New(strings.TrimPrefix(text, "template: "))
-	}
-	text = strings.TrimPrefix(text, found[0])
-	if name, undefined := strings.CutPrefix(text, "function "); undefined && strings.HasSuffix(name, " not defined") {
-		text += ": the functions are " + functionNames()
-	}
-	return fmt.Errorf("%s: %s", found[1], text)
+func call(function string, at parse.Pos, args ...parse.Node) *parse.CommandNode {
+	return &parse.CommandNode{NodeType: parse.NodeCommand, Pos: at, Args: append([]parse.Node{parse.NewIdentifier(function).SetPos(at)}, args...)}
 }

@@ -94,17 +94,17 @@ func TestTemplate_ValuesAddNoLines(t *testing.T) {
 func TestTemplate_ErrorsNameTheLineAndWhatToDo(t *testing.T) {
 	store := newMemory("/text", "a b", "/json", `{"a":1}`)
 	for text, want := range map[string]string{
-		"\n\n{{getv \"/none\"}}":      `t:3: the key /none does not exist: put it, or give a value for this case, as in {{getv "/none" "VALUE"}}`,
-		`{{get "/none"}}`:             "t:1: the key /none does not exist: put it, or test for it with exists",
+		"\n\n{{getv \"/none\"}}":      `t:3: the key "/none" does not exist: put it, or give a value for this case, as in {{getv "/none" "VALUE"}}`,
+		`{{get "/none"}}`:             `t:1: the key "/none" does not exist: put it, or test for it with exists`,
 		`{{getv ""}}`:                 "t:1: the key is empty",
 		`{{(json (getv "/json")).b}}`: "t:1: there is no value: test for it with if, or print another one with or",
-		`{{json (getv "/text")}}`:     `t:1: the value is not JSON: "a b"`,
+		`{{json (getv "/text")}}`:     `t:1: the value of "/text" is not JSON`,
 		`{{gets "/["}}`:               `t:1: "/[" is not a pattern such as /services/*`,
-		`{{tree "/a"}}`:               `t:1: function "tree" not defined: the functions are base, base64Decode`,
+		`{{tree "/a"}}`:               `t:1: function "tree" not defined: the functions are add, atoi, base`,
 		"a\n{{if}}":                   "t:2: missing value for if",
 		`{{range ls "/"}}`:            "t:1: unexpected EOF",
-		`{{join "a" "b"}}`:            "t:1: join needs a list and a separator, not a",
-		`{{base64Decode "?"}}`:        `t:1: the value is not base64: "?"`,
+		`{{join "a" "b"}}`:            "t:1: join needs a list and a separator, not text",
+		`{{base64Decode "?"}}`:        `t:1: a text of length 1 is not base64`,
 		`{{map "a"}}`:                 "t:1: map needs a value for each name",
 	} {
 		if got, err := result(t, store, text); err == nil || !strings.HasPrefix(err.Error(), want) {
@@ -142,13 +142,15 @@ func TestTemplate_HoweverTheFileWasSaved(t *testing.T) {
 
 // Whatever a value is, the result has the template's lines, or there is none.
 func FuzzTemplate_Values(f *testing.F) {
-	for _, value := range []string{"a", "a\nb", "a\r\n", "\u2028", `{"a":"b\nc"}`, `["a"]`, "it's \"a\" # b"} {
+	for _, value := range []string{"a", "a\nb", "a\r\n", "\u2028", `{"a":"b\nc"}`, `["a"]`, "10", "\n", "it's \"a\" # b"} {
 		f.Add(value)
 	}
 	f.Fuzz(func(t *testing.T, value string) {
 		for _, text := range []string{
 			"{{getv `/v`}}\n", "{{range gets `/*`}}{{.Value | toUpper}}{{end}}\n", "{{define `a`}}{{.}}{{end}}{{template `a` getv `/v`}}\n", "{{getvs `/*`}}\n",
 			"{{with $x := json (getv `/v`)}}{{$x}}{{end}}\n", "{{toJSON (getv `/v`)}}\n", "{{haproxy (getv `/v`)}}\n", "{{word (getv `/v`)}}\n",
+			`{{printf "%s\n" (getv "/v")}}`, `{{println (getv "/v")}}`, `{{print (getv "/v") "\n" | toUpper}}`, `{{printf "%c\n" (json (getv "/v"))}}`,
+			`{{replace "x\n" "x" (getv "/v") 1}}`, `{{printf "%q\n" (getv "/v")}}`,
 		} {
 			if got, err := result(t, newMemory("/v", value), text); err == nil && strings.IndexFunc(got, func(r rune) bool { return r < ' ' && r != '\t' }) != len(got)-1 {
 				t.Errorf("%s with the value %q renders %q", text, value, got)

@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -15,14 +17,17 @@ import (
 type Pair struct{ Key, Value string }
 
 // keyRange is a key, or the range of keys from key up to end.
-type keyRange struct{ key, end string }
+type keyRange struct {
+	key, end string
+	optional bool // it counts as empty if the user may not read it
+}
 
 // withPrefix is the range of all keys that begin with a prefix.
 func withPrefix(prefix string) keyRange {
 	if prefix == "" {
-		return keyRange{"\x00", "\x00"} // all keys
+		return keyRange{key: "\x00", end: "\x00"} // all keys
 	}
-	return keyRange{prefix, clientv3.GetPrefixRangeEnd(prefix)}
+	return keyRange{key: prefix, end: clientv3.GetPrefixRangeEnd(prefix)}
 }
 
 func (r keyRange) options(more ...clientv3.OpOption) []clientv3.OpOption {
@@ -46,10 +51,13 @@ type view struct {
 	revision int64         // 0 before the first read
 	ranges   []keyRange    // in the order of their first read
 	pairs    map[keyRange][]Pair
+
+	resolver resolver
+	polled   bool // a template has read DNS or the file system, which cannot be watched
 }
 
 func newView(store clientv3.KV, timeout time.Duration) *view {
-	return &view{store: store, timeout: timeout, pairs: map[keyRange][]Pair{}}
+	return &view{store: store, timeout: timeout, pairs: map[keyRange][]Pair{}, resolver: net.DefaultResolver}
 }
 
 // read returns the pairs of a range, sorted by key.
@@ -61,11 +69,15 @@ func (v *view) read(ctx context.Context, r keyRange) ([]Pair, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, v.timeout, fmt.Errorf("no answer within %v: check the cluster with cleatctl status", v.timeout))
 	defer cancel()
 	reply, err := v.store.Get(ctx, r.key, r.options(clientv3.WithRev(v.revision))...)
+	if r.optional && errors.Is(err, rpctypes.ErrPermissionDenied) {
+		v.ranges, v.pairs[r] = v.ranges[:len(v.ranges)-1], nil
+		return nil, nil
+	}
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			err = context.Cause(ctx)
 		}
-		return nil, storeError{fmt.Errorf("read %q: %w", r.key, err)}
+		return nil, storeError{fmt.Errorf("read %s: %w", quoteKey(r.key), err)}
 	}
 	if v.revision == 0 {
 		v.revision = reply.Header.GetRevision()
