@@ -37,8 +37,9 @@ Example:
 			},
 			{
 				Name: "now", Usage: "Make a backup now",
-				Description: `Waits until the backup was read back and verified. Old backups are then deleted
-according to the setting backup-keep.
+				Description: `Waits until the backup was read back and verified. It has "manual" in its name,
+and stays until you delete its file. It deletes no other backup, and the settings
+backup-every and backup-keep do not count it.
 
 Example:
   cleatctl backup now`,

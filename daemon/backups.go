@@ -25,8 +25,8 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// backups makes a backup when the newest one in the folder or bucket is older than the
-// interval.
+// backups makes a backup when the newest scheduled one in the folder or bucket is older
+// than the interval.
 //
 // The folder alone decides that. Members that share one therefore take turns without
 // talking to each other: the leader is first, and the others only save if it has not. A
@@ -139,20 +139,21 @@ func (b *backups) observe(all []archive.Backup) {
 		return
 	}
 	archive.SortAt(all, now)
-	last := all[len(all)-1]
-	age := now.Sub(last.Time)
-	appeared := func(each archive.Backup) bool { return each.Revision == last.Revision && !seen[each.Name()] }
-	switch {
-	case seen == nil && age >= 0:
-		b.newest = now.Add(-min(age, 2*b.every))
-	case seen != nil && slices.ContainsFunc(all, appeared):
-		b.newest = now
+	latest := all[len(all)-1].Time
+	if scheduled := slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Manual }); len(scheduled) > 0 {
+		last := scheduled[len(scheduled)-1]
+		appeared := func(each archive.Backup) bool { return each.Revision == last.Revision && !seen[each.Name()] }
+		switch age := now.Sub(last.Time); {
+		case seen == nil && age >= 0:
+			b.newest = now.Add(-min(age, 2*b.every))
+		case seen != nil && slices.ContainsFunc(scheduled, appeared):
+			b.newest = now
+		}
 	}
-	if age >= 0 {
-		b.metrics.last.Set(float64(last.Time.Unix()))
-	} else {
-		b.metrics.last.Set(float64(b.newest.Unix()))
+	if latest.After(now) {
+		latest = b.newest
 	}
+	b.metrics.last.Set(float64(latest.Unix()))
 }
 
 // runBackups makes backups according to the settings.
@@ -236,10 +237,15 @@ func openBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket,
 	return s3.New(s3.Server{Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, CAFile: c.BackupS3CAFile, Keys: keys}, at, cluster)
 }
 
-// saveBackup makes a backup. If a quorum confirms that it is current, it then deletes
-// those that are no longer kept. It counts the bytes that are written and read back in
-// done, and sets total.
-func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total *atomic.Int64) (_ archive.Backup, err error) {
+// saveBackup makes a scheduled backup.
+func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total *atomic.Int64) (archive.Backup, error) {
+	return d.makeBackup(ctx, c, false, done, total)
+}
+
+// makeBackup makes a backup. If it is a scheduled one and a quorum confirms that it is
+// current, it then deletes those that are no longer kept. It counts the bytes that are
+// written and read back in done, and sets total.
+func (d *Daemon) makeBackup(ctx context.Context, c *settings.Config, manual bool, done, total *atomic.Int64) (_ archive.Backup, err error) {
 	if d.store.Salvaging() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
 	}
@@ -273,7 +279,7 @@ func (d *Daemon) saveBackup(ctx context.Context, c *settings.Config, done, total
 		done.Add(archive.BlockSize)
 		return snapshot.pacer.rest()
 	}
-	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision}, data, pause)
+	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, data, pause)
 	if err != nil {
 		return saved, err
 	}
@@ -359,7 +365,7 @@ func (d *Daemon) backupService() *adminserver.Backups {
 		},
 		Store: func() (archive.Store, error) { return d.backupStore(d.config()) },
 		Make: func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error) {
-			return d.saveBackup(ctx, d.config(), done, total)
+			return d.makeBackup(ctx, d.config(), true, done, total)
 		},
 		Fetch: d.fetchBackup,
 	}

@@ -127,6 +127,9 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 	if err != nil || len(all) != 1 || all[0].Revision != m.d.store.Revision() {
 		t.Fatalf("%+v, %v, want one of revision %d", all, err, m.d.store.Revision())
 	}
+	if b, err := m.d.backupService().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); err != nil || !b.Manual {
+		t.Errorf("backup now has saved %+v, %v, want a manual backup", b, err)
+	}
 	saved, err := file.Open(filepath.Join(o.Config.BackupTo, all[0].Name()), false)
 	if err != nil {
 		t.Fatal(err)
@@ -310,4 +313,21 @@ func (m *testMember) putAndBackUp(c *settings.Config) archive.Backup {
 		m.t.Fatal(err)
 	}
 	return saved
+}
+
+func TestBackups_ManualOnesDoNotDelayTheSchedule(t *testing.T) {
+	folder := archive.Folder{Path: t.TempDir(), Cluster: 1}
+	synctest.Test(t, func(t *testing.T) {
+		m := startBackups(t, t.Context(), folder.Path, true)
+		for range 5 {
+			time.Sleep(25 * time.Minute)
+			b := archive.Backup{Time: time.Now(), Revision: 1, Manual: true}
+			if _, err := folder.Save(t.Context(), b, bytes.NewReader(nil), func() error { return nil }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := m.saved.Load(); got != 3 {
+			t.Errorf("%d scheduled backups in two hours, want 3", got)
+		}
+	})
 }

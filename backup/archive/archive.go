@@ -7,7 +7,8 @@
 // the right checksum, and older backups are deleted only after that. Clocks may be wrong,
 // so the newest backup is the one with the highest revision.
 //
-//	cleat-….db           a backup
+//	cleat-….db           a scheduled backup
+//	cleat-…-manual-….db  a backup that an administrator has requested
 //	cleat-….db.diverged  empty; the cluster has lost changes that the backup beside it has
 //
 // The name has the cluster, the time and the revision: several members may share the
@@ -45,6 +46,10 @@ type Backup struct {
 	// is after a start from an old disk image. The backup may be the last copy of the
 	// lost changes, whatever revision the cluster reaches later.
 	Diverged bool
+	// Manual: an administrator has requested the backup, and only an administrator deletes
+	// it. This is part of the name, not a marker, because older versions that share the
+	// place would ignore a marker, but leave a name alone that they cannot parse.
+	Manual bool
 }
 
 // DivergedSuffix follows the name of a backup in the name of its marker.
@@ -54,17 +59,26 @@ const DivergedSuffix = ".diverged"
 // file, but an interrupted copy leaves one.
 func (b Backup) Truncated() bool { return !file.HasChecksum(b.Size) }
 
-const timeFormat = "20060102T150405Z"
+const (
+	timeFormat = "20060102T150405Z"
+	manualPart = "-manual"
+)
 
 // Name is the name of the file.
 func (b Backup) Name() string {
-	return fmt.Sprintf("cleat-%016x-%s-r%d.db", b.Cluster, b.Time.UTC().Format(timeFormat), b.Revision)
+	kind := ""
+	if b.Manual {
+		kind = manualPart
+	}
+	return fmt.Sprintf("cleat-%016x-%s%s-r%d.db", b.Cluster, b.Time.UTC().Format(timeFormat), kind, b.Revision)
 }
 
 // ParseName returns false for a file that is no backup.
 func ParseName(name string) (b Backup, ok bool) {
 	text, isBackup := strings.CutPrefix(name, "cleat-")
-	parts := strings.Split(strings.TrimSuffix(text, ".db"), "-")
+	before, after, manual := strings.Cut(text, manualPart)
+	b.Manual = manual
+	parts := strings.Split(strings.TrimSuffix(before+after, ".db"), "-")
 	if !isBackup || len(parts) != 3 {
 		return b, false
 	}

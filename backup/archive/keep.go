@@ -35,8 +35,10 @@ func ParseKeep(text string) (k Keep, err error) {
 }
 
 // Surplus returns the backups that need not be kept. The argument is sorted, the oldest
-// first. The last one always stays, and so does the one with the highest revision.
+// first. The last one always stays, and so does the one with the highest revision. Manual
+// backups stay, and do not count.
 func (k Keep) Surplus(all []Backup) []Backup {
+	all = slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Manual })
 	stays := map[string]bool{}
 	if len(all) > 0 {
 		highest := all[0]
@@ -77,8 +79,12 @@ func (k Keep) Surplus(all []Backup) []Backup {
 //
 // Only a backup that saved supersedes is deleted: one that is in before and has no higher
 // revision. So members that prune at the same time never delete each other's new backups.
-// Diverged and truncated backups are neither deleted nor counted as kept.
+// Manual, diverged and truncated backups are neither deleted nor counted as kept. A manual
+// backup supersedes none: it may have been requested after an accident.
 func PruneAfter(ctx context.Context, s Store, k Keep, before []Backup, saved Backup) (deleted int, err error) {
+	if saved.Manual {
+		return 0, nil
+	}
 	all, err := s.List(ctx)
 	if err != nil {
 		return 0, err

@@ -110,3 +110,36 @@ func TestPruneAfter_NeitherCountsNorDeletesWhatIsTruncatedDivergedOrForeign(t *t
 		t.Errorf("left are %v, want all five", got)
 	}
 }
+
+func TestPruneAfter_KeepsManualBackupsApart(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	want := []Backup{save(t, f, -time.Hour, 2), save(t, f, 0, 3)}
+	for revision := range int64(2) {
+		before := list(t, f)
+		manual, err := f.Save(t.Context(), Backup{Time: noon.Add(time.Hour), Revision: 4 + revision, Manual: true}, strings.NewReader(""), never)
+		if err != nil {
+			t.Fatal(err)
+		}
+		prune(t, f, Keep{Hourly: 1}, before, manual)
+		want = append(want, manual)
+	}
+	if got := list(t, f); !slices.Equal(got, want) {
+		t.Fatalf("after manual backups there are %v, want %v", got, want)
+	}
+	scheduled := save(t, f, 2*time.Hour, 6)
+	prune(t, f, Keep{Hourly: 2}, want, scheduled)
+	if got, want := list(t, f), append(want[1:], scheduled); !slices.Equal(got, want) {
+		t.Errorf("after a scheduled backup there are %v, want %v", got, want)
+	}
+}
+
+// Released versions prune only names that consist of cluster, time and revision.
+func TestName_OfAManualBackupHasAFourthPart(t *testing.T) {
+	const name = "cleat-00000000000000ab-20261220T120000Z-manual-r7.db"
+	if b, ok := ParseName(name); !ok || b != (Backup{Cluster: 0xab, Time: noon, Revision: 7, Manual: true}) {
+		t.Errorf("%+v, %t", b, ok)
+	}
+	if _, ok := ParseName("cleat-00000000000000ab-manual-20261220T120000Z-r7.db"); ok {
+		t.Error("a name that no member writes is a backup")
+	}
+}
