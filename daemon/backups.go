@@ -76,7 +76,7 @@ func newBackupMetrics(r prometheus.Registerer) backupMetrics {
 
 // Run makes backups until ctx ends.
 func (b *backups) Run(ctx context.Context) error {
-	for ctx.Err() == nil {
+	for backoff := backupRetry; ctx.Err() == nil; {
 		wait, err := b.saveIfDue(ctx)
 		if ctx.Err() != nil {
 			return nil
@@ -87,6 +87,11 @@ func (b *backups) Run(ctx context.Context) error {
 			b.log.Warn("cannot make a backup; retrying", "folder", b.to, "cause", err)
 			b.metrics.failing.Set(1)
 			wait = backupRetry
+		}
+		if errors.Is(err, archive.ErrUndeletable) { // each attempt may leave an upload behind
+			wait, backoff = backoff, max(backupRetry, min(2*backoff, b.every))
+		} else {
+			backoff = backupRetry
 		}
 		select {
 		case <-ctx.Done():
@@ -159,7 +164,7 @@ func (b *backups) observe(all []archive.Backup) {
 // runBackups makes backups according to the settings.
 func (d *Daemon) runBackups(ctx context.Context) error {
 	metrics := newBackupMetrics(d.registry)
-	names := []string{"backup-to", "backup-every", "backup-keep", "backup-s3-endpoint", "backup-s3-region", "backup-s3-ca-file"}
+	names := []string{"backup-to", "backup-every", "backup-keep", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file"}
 	return d.runWithSettings(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		d.backupFailure.Store(nil)
 		if c.BackupTo == "" {
@@ -234,7 +239,9 @@ func openBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket,
 	if err != nil {
 		return nil, err
 	}
-	return s3.New(s3.Server{Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, CAFile: c.BackupS3CAFile, Keys: keys}, at, cluster)
+	return s3.New(s3.Server{
+		Endpoint: c.BackupS3Endpoint, Region: c.BackupS3Region, Addressing: c.BackupS3Addressing, CAFile: c.BackupS3CAFile, Keys: keys,
+	}, at, cluster)
 }
 
 // saveBackup makes a scheduled backup.
@@ -286,6 +293,10 @@ func (d *Daemon) makeBackup(ctx context.Context, c *settings.Config, manual bool
 	deleted := 0
 	if current {
 		deleted, err = archive.PruneAfter(ctx, store, keep, before, saved)
+	}
+	if errors.Is(err, archive.ErrUndeletable) {
+		d.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", c.BackupTo)
+		err = nil
 	}
 	d.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)
 	return saved, err

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -182,6 +183,15 @@ func TestBackups_ToABucket(t *testing.T) {
 			})
 		}
 	}
+	if err := r.reloadWith(func(c *settings.Config) { c.BackupS3Addressing = "virtual-host" }).err; err != nil {
+		t.Fatal(err)
+	}
+	testprocess.Eventually(t, "the addressing takes effect", func() error {
+		if why := r.d.backupFailure.Load(); why == nil || !strings.Contains(*why, "virtual-host needs a host name") {
+			return fmt.Errorf("the status has %v", why)
+		}
+		return nil
+	})
 }
 
 // The reason says what to do.
@@ -328,6 +338,47 @@ func TestBackups_ManualOnesDoNotDelayTheSchedule(t *testing.T) {
 		}
 		if got := m.saved.Load(); got != 3 {
 			t.Errorf("%d scheduled backups in two hours, want 3", got)
+		}
+	})
+}
+
+func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", s3server.ID)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", s3server.Secret)
+	t.Setenv("AWS_SESSION_TOKEN", "")
+	s := s3server.StartMemory(t)
+	s.Deny(http.MethodDelete)
+	m := startMember(t, testOptions(t, shortDir(t)))
+	c := *m.d.config()
+	c.BackupTo, c.BackupKeep, c.BackupS3Endpoint, c.BackupS3CAFile = "s3://"+s3server.Bucket, "1 hourly", s.URL, s.CAFile
+	m.putAndBackUp(&c)
+	last := m.putAndBackUp(&c)
+
+	o := testOptions(t, shortDir(t))
+	o.Config.BackupS3Endpoint, o.Config.BackupS3CAFile, o.Config.BackupS3Addressing = s.URL, s.CAFile, "virtual-host"
+	if _, err := Restore(o, RestoreOptions{File: c.BackupTo}); err == nil || !strings.Contains(err.Error(), "virtual-host needs a host name") {
+		t.Errorf("a restore ignores backup-s3-addressing: %v", err)
+	}
+	o.Config.BackupS3Addressing = "path"
+	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
+		t.Errorf("%+v, %v, want revision %d", r, err, last.Revision)
+	}
+}
+
+func TestBackups_BackOffWhenAttemptsLeaveUploadsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		attempts := 0
+		b := &backups{
+			every: time.Hour, metrics: newBackupMetrics(prometheus.NewRegistry()), log: slog.New(slog.DiscardHandler),
+			list:    func(context.Context) ([]archive.Backup, error) { return nil, nil },
+			leading: func() bool { return true },
+			save:    func(context.Context) error { attempts++; return archive.ErrUndeletable },
+			failed:  func(error) {},
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Hour)
+		defer cancel()
+		if err := b.Run(ctx); err != nil || attempts != 6 { // after 0, 5, 15, 35, 75 and 135 minutes
+			t.Errorf("%d attempts, %v, want 6", attempts, err)
 		}
 	})
 }

@@ -129,21 +129,22 @@ var effects = map[string]struct {
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
 		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
-	"audit-log":          {"", nil}, // TestAccessLog_FollowsReloads
-	"audit-log-rules":    {"", nil}, // likewise
-	"acme-allow":         {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Allow), 1) }},
-	"acme-deny":          {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Deny), 2) }},
-	"listen-ca":          {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
-	"listen-metrics":     {"", nil}, // TestMetricsListener_OpenedMovedAndClosedByReload
-	"backup-to":          {"", nil}, // TestBackups_FollowReloads
-	"backup-every":       {"", nil}, // likewise
-	"backup-keep":        {"", nil}, // likewise
-	"backup-s3-endpoint": {"", nil}, // TestBackups_ToABucket
-	"backup-s3-region":   {"", nil}, // likewise
-	"backup-s3-ca-file":  {"", nil}, // likewise
-	"listen-agent":       {"", nil}, // TestAgent_ServesLoopbackAsTheNamedUser
-	"listen-peer":        {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
-	"advertise":          {"", nil}, // likewise
+	"audit-log":            {"", nil}, // TestAccessLog_FollowsReloads
+	"audit-log-rules":      {"", nil}, // likewise
+	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Allow), 1) }},
+	"acme-deny":            {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Deny), 2) }},
+	"listen-ca":            {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
+	"listen-metrics":       {"", nil}, // TestMetricsListener_OpenedMovedAndClosedByReload
+	"backup-to":            {"", nil}, // TestBackups_FollowReloads
+	"backup-every":         {"", nil}, // likewise
+	"backup-keep":          {"", nil}, // likewise
+	"backup-s3-endpoint":   {"", nil}, // TestBackups_ToABucket
+	"backup-s3-region":     {"", nil}, // likewise
+	"backup-s3-addressing": {"", nil}, // likewise
+	"backup-s3-ca-file":    {"", nil}, // likewise
+	"listen-agent":         {"", nil}, // TestAgent_ServesLoopbackAsTheNamedUser
+	"listen-peer":          {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload
+	"advertise":            {"", nil}, // likewise
 }
 
 func want[T comparable](got, wanted T) error {

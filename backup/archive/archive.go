@@ -115,6 +115,10 @@ type Snapshot interface {
 	Size() int64
 }
 
+// ErrUndeletable means that a store refuses to delete a file, as a bucket does whose keys
+// may only add objects.
+var ErrUndeletable = errors.New("deleting is not permitted")
+
 // Store has the backups of a cluster. It may be used concurrently, also by several
 // members. The functions named pause are called after each block of BlockSize, and may
 // return an error to give up.

@@ -4,6 +4,7 @@ package s3
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
@@ -11,6 +12,10 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
 	"os"
 	"path"
 	"slices"
@@ -19,6 +24,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 	_ "golang.org/x/crypto/x509roots/fallback" // containers have no CA certificates of a system
 
 	"github.com/cleatd/cleat/backup/archive"
@@ -30,6 +36,9 @@ type Server struct {
 	Region   string // empty: the server tells it
 	CAFile   string // certificates in PEM; empty: the system's
 	Keys     Keys
+	// Addressing says where a request names the bucket: "path", "virtual-host", or "auto"
+	// or empty to decide by the endpoint.
+	Addressing string
 }
 
 // Bucket is a place in a bucket with the backups of a cluster. It implements
@@ -61,6 +70,10 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	if s.Keys == (Keys{}) { // the library would connect without any
 		return nil, ErrNoKeys
 	}
+	lookup, err := bucketLookup(s.Addressing, endpoint)
+	if err != nil {
+		return nil, fmt.Errorf("backup-s3-addressing: %w", err)
+	}
 	secure := endpoint.Scheme == "https"
 	transport, err := minio.DefaultTransport(secure)
 	if err != nil {
@@ -78,7 +91,7 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	}
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
 		Creds:  credentials.NewStaticV4(s.Keys.id, s.Keys.secret, s.Keys.token),
-		Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts,
+		Secure: secure, Region: s.Region, Transport: transport, MaxRetries: attempts, BucketLookup: lookup,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("backup-s3-endpoint: %w", err)
@@ -86,29 +99,67 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	return &Bucket{at, cluster, *client}, nil
 }
 
-const mark = ".part"
+// bucketLookup translates [Server.Addressing].
+func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {
+	switch addressing {
+	case "", "auto":
+		return minio.BucketLookupAuto, nil
+	case "path":
+		return minio.BucketLookupPath, nil
+	case "virtual-host":
+		if net.ParseIP(endpoint.Hostname()) != nil {
+			return 0, fmt.Errorf("virtual-host needs a host name in backup-s3-endpoint, not the address %s", endpoint.Hostname())
+		}
+		return minio.BucketLookupDNS, nil
+	}
+	return 0, fmt.Errorf("%q is none of auto, path and virtual-host", addressing)
+}
+
+// The suffixes of the empty objects beside a backup.
+const (
+	mark         = ".part"
+	verifiedMark = ".verified"
+)
+
+// listing is what a bucket has. The maps are by the name of the backup.
+type listing struct {
+	backups  []archive.Backup // the complete ones
+	marks    map[string]time.Time
+	verified map[string]bool
+}
+
+func (l listing) incomplete(name string) bool {
+	_, marked := l.marks[name]
+	return marked && !l.verified[name]
+}
 
 // List implements archive.Store.
 func (b *Bucket) List(ctx context.Context) ([]archive.Backup, error) {
-	found, _, err := b.list(ctx)
-	return found, b.explain(ctx, err)
+	l, err := b.list(ctx, b.namePrefix())
+	return l.backups, b.explain(ctx, err)
 }
 
-// list also returns the marks and their times.
-func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[string]time.Time, err error) {
-	prefix := "cleat-"
-	if b.cluster != 0 {
-		prefix += fmt.Sprintf("%016x-", b.cluster)
+func (b *Bucket) namePrefix() string {
+	if b.cluster == 0 {
+		return "cleat-"
 	}
-	marks = map[string]time.Time{}
+	return fmt.Sprintf("cleat-%016x-", b.cluster)
+}
+
+// list returns the objects whose names begin with prefix.
+func (b *Bucket) list(ctx context.Context, prefix string) (listing, error) {
+	l := listing{marks: map[string]time.Time{}, verified: map[string]bool{}}
+	var found []archive.Backup
 	diverged := map[string]bool{}
 	for object := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.at.key(prefix)}) {
 		if object.Err != nil {
-			return nil, nil, object.Err
+			return listing{}, object.Err
 		}
 		name := path.Base(object.Key)
 		if whole, is := strings.CutSuffix(name, mark); is {
-			marks[whole] = object.LastModified
+			l.marks[whole] = object.LastModified
+		} else if whole, is := strings.CutSuffix(name, verifiedMark); is {
+			l.verified[whole] = true
 		} else if whole, is := strings.CutSuffix(name, archive.DivergedSuffix); is {
 			diverged[whole] = true
 		} else if each, is := archive.ParseName(name); is {
@@ -117,32 +168,32 @@ func (b *Bucket) list(ctx context.Context) (found []archive.Backup, marks map[st
 		}
 	}
 	if err := context.Cause(ctx); err != nil { // the list may be a part
-		return nil, nil, err
+		return listing{}, err
 	}
-	whole := found[:0]
 	for _, each := range found {
-		if _, marked := marks[each.Name()]; !marked {
+		if !l.incomplete(each.Name()) {
 			each.Diverged = diverged[each.Name()]
-			whole = append(whole, each)
+			l.backups = append(l.backups, each)
 		}
 	}
-	archive.Sort(whole)
-	return whole, marks, nil
+	archive.Sort(l.backups)
+	return l, nil
 }
 
 // Save implements archive.Store. It needs the memory of one part. If the name is taken,
-// it advances the time: a failed upload would take the existing backup with it.
+// it advances the time: a failed upload would take the existing backup with it. The error
+// includes [archive.ErrUndeletable] if the remains of a failed backup must stay.
 func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archive.Snapshot, pause func() error) (archive.Backup, error) {
 	ctx, pause, stop := endStalled(ctx, pause)
 	defer stop()
-	found, marks, err := b.list(ctx)
+	l, err := b.list(ctx, b.namePrefix())
 	if err != nil {
 		return backup, b.explain(ctx, err)
 	}
-	b.clean(ctx, marks)
+	b.clean(ctx, l)
 	backup.Cluster, backup.Time = b.cluster, backup.Time.UTC().Truncate(time.Second)
 	sameName := func(other archive.Backup) bool { return other.Name() == backup.Name() }
-	for !marks[backup.Name()].IsZero() || slices.ContainsFunc(found, sameName) {
+	for l.incomplete(backup.Name()) || l.verified[backup.Name()] || slices.ContainsFunc(l.backups, sameName) {
 		backup.Time = backup.Time.Add(time.Second)
 	}
 	backup.Size = snapshot.Size() + sha256.Size
@@ -151,23 +202,39 @@ func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archi
 		return backup, b.explain(ctx, err)
 	}
 	if err := b.saveMarked(ctx, key, snapshot, pause); err != nil {
-		return backup, b.discard(ctx, key, b.explain(ctx, err))
+		return backup, b.discard(ctx, backup.Name(), b.explain(ctx, err))
 	}
-	return backup, b.explain(ctx, b.remove(ctx, key+mark))
+	if err = b.remove(ctx, key+mark); errors.Is(err, archive.ErrUndeletable) {
+		err = b.putEmpty(ctx, key+verifiedMark)
+	}
+	return backup, b.explain(ctx, err)
 }
 
+// putEmpty creates an empty object. Object Lock requires a checksum even of that.
 func (b *Bucket) putEmpty(ctx context.Context, key string) error {
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, bytes.NewReader(nil), 0, minio.PutObjectOptions{})
+	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, bytes.NewReader(nil), 0, minio.PutObjectOptions{SendContentMd5: true})
 	return err
+}
+
+// uploadOptions are for a snapshot of that size. Object Lock requires a checksum of each
+// part, and Content-MD5 is the one that all servers know. To Google, which requires none,
+// the library streams one request, and fails if it is asked for a checksum.
+func (b *Bucket) uploadOptions(size int64) minio.PutObjectOptions {
+	return minio.PutObjectOptions{
+		PartSize: partSize(size), ContentType: "application/octet-stream",
+		SendContentMd5: !s3utils.IsGoogleEndpoint(*b.client.EndpointURL()),
+	}
 }
 
 // saveMarked uploads a snapshot with its checksum, and reads it back.
 func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Snapshot, pause func() error) error {
+	// Keys that may not read fail here, not after an upload that may have to stay.
+	if _, err := b.read(ctx, key+mark, io.Discard, pause); err != nil {
+		return fmt.Errorf("read a new object back: %w", err)
+	}
 	written := &summed{from: snapshot, sum: sha256.New(), pause: pause}
 	// Without a size, the library keeps each part in memory, and so can send it again.
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, written, -1, minio.PutObjectOptions{
-		PartSize: partSize(snapshot.Size()), ContentType: "application/octet-stream",
-	})
+	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, written, -1, b.uploadOptions(snapshot.Size()))
 	if err != nil {
 		return err
 	}
@@ -268,24 +335,42 @@ func (b *Bucket) Remove(ctx context.Context, backup archive.Backup) error {
 }
 
 func (b *Bucket) remove(ctx context.Context, key string) error {
-	return b.client.RemoveObject(ctx, b.at.Bucket, key, minio.RemoveObjectOptions{})
+	return undeletable(b.client.RemoveObject(ctx, b.at.Bucket, key, minio.RemoveObjectOptions{}))
 }
 
-// clean deletes what crashes have left.
-func (b *Bucket) clean(ctx context.Context, marks map[string]time.Time) {
-	for name, made := range marks {
-		if time.Since(made) > archive.AbandonedAfter {
-			_ = b.removeMarked(ctx, b.at.key(name)) // the next backup tries again
+// undeletable adds [archive.ErrUndeletable] to the error of a deletion that was refused.
+func undeletable(err error) error {
+	if code := minio.ToErrorResponse(err).StatusCode; code == http.StatusForbidden || code == http.StatusMethodNotAllowed {
+		return fmt.Errorf("%w: %w", archive.ErrUndeletable, err)
+	}
+	return err
+}
+
+// clean deletes what crashes have left, and the marks of verified backups. It stops at the
+// first error, which keys that cannot delete always get; the next backup tries again.
+func (b *Bucket) clean(ctx context.Context, l listing) {
+	for _, name := range slices.Sorted(maps.Keys(l.marks)) {
+		if l.incomplete(name) && time.Since(l.marks[name]) > archive.AbandonedAfter && b.removeIncomplete(ctx, name) != nil {
+			break
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.verified)) {
+		if b.remove(ctx, b.at.key(name+mark)) != nil || b.remove(ctx, b.at.key(name+verifiedMark)) != nil {
+			break
 		}
 	}
 }
 
-// removeMarked removes an incomplete backup, the mark last.
-func (b *Bucket) removeMarked(ctx context.Context, key string) error {
-	if err := b.client.RemoveIncompleteUpload(ctx, b.at.Bucket, key); err != nil {
+// removeIncomplete removes a backup, the mark last, unless another member has completed
+// one of this name.
+func (b *Bucket) removeIncomplete(ctx context.Context, name string) error {
+	l, err := b.list(ctx, name)
+	if err != nil || !l.incomplete(name) {
 		return err
 	}
-	if err := b.remove(ctx, key); err != nil {
+	key := b.at.key(name)
+	aborted := undeletable(b.client.RemoveIncompleteUpload(ctx, b.at.Bucket, key))
+	if err := cmp.Or(b.remove(ctx, key), aborted); err != nil {
 		return err
 	}
 	return b.remove(ctx, key+mark)
@@ -293,14 +378,13 @@ func (b *Bucket) removeMarked(ctx context.Context, key string) error {
 
 // discard removes a backup that has failed, also when ctx has ended, and returns the
 // reason. What it cannot remove stays marked.
-func (b *Bucket) discard(ctx context.Context, key string, why error) error {
+func (b *Bucket) discard(ctx context.Context, name string, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
-	_, err := b.client.StatObject(ctx, b.at.Bucket, key+mark, minio.StatObjectOptions{})
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
-		return why // another member has completed a backup of this name, and relies on it
-	}
-	if err != nil || b.removeMarked(ctx, key) != nil {
+	switch err := b.removeIncomplete(ctx, name); {
+	case errors.Is(err, archive.ErrUndeletable):
+		return fmt.Errorf("%w; a part of the backup stays there: %w", why, archive.ErrUndeletable)
+	case err != nil:
 		return fmt.Errorf("%w; a part of the backup stays there for a day", why)
 	}
 	return why

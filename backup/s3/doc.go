@@ -4,6 +4,7 @@
 //
 //	PREFIX/cleat-….db           a backup
 //	PREFIX/cleat-….db.part      empty; the backup beside it is incomplete, or not verified
+//	PREFIX/cleat-….db.verified  empty; cancels a .part that the keys may not delete
 //	PREFIX/cleat-….db.diverged  empty; see [archive.Backup]
 //
 // The mark .part is there before the upload begins, and goes after the backup was read back and

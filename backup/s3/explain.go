@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -22,7 +23,8 @@ var advice = []struct {
 	{[]string{"NoSuchBucket"}, "create the bucket, or correct its name in backup-to"},
 	{[]string{"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidSecurity"}, "correct the keys in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
 	{[]string{"ExpiredToken", "ExpiredTokenException", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired"}, "the session token has expired or is wrong: use keys that last, in /etc/credstore/cleatd.s3-keys, then restart cleatd"},
-	{[]string{"AccessDenied", "AllAccessDisabled"}, "permit these keys to list, read, write and delete objects there"},
+	{[]string{"AccessDenied", "AllAccessDisabled"}, "permit these keys to list, read and write objects there, and to get the bucket's location unless backup-s3-region is set"},
+	{[]string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired"}, "set backup-s3-addressing to virtual-host"},
 	{[]string{"XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "StorageFull"}, "free space there, or keep fewer backups with backup-keep"},
 	{[]string{"RequestTimeTooSkewed"}, "correct the clock of this machine"},
 	{[]string{"AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "IllegalLocationConstraintException"}, "set backup-s3-region to the region of the bucket"},
@@ -47,9 +49,14 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 		return fmt.Errorf("%s: %w (%s)", b.at, err, said.Code)
 	}
 	var unknown x509.UnknownAuthorityError
+	var mismatch x509.HostnameError
+	var lookup *net.DNSError
 	switch {
 	case errors.As(err, &unknown):
 		return fmt.Errorf("%s: %w: set backup-s3-ca-file to the certificate of its CA", b.at, err)
+	case errors.As(err, &mismatch) && strings.HasPrefix(mismatch.Host, b.at.Bucket+"."),
+		errors.As(err, &lookup) && lookup.IsNotFound && strings.HasPrefix(lookup.Name, b.at.Bucket+"."):
+		return fmt.Errorf("%s: %w: leave the bucket out of backup-s3-endpoint, or set backup-s3-addressing to path", b.at, err)
 	case strings.Contains(err.Error(), "server gave HTTP response to HTTPS client"):
 		return fmt.Errorf("%s: the server has no TLS: enable it there, or write http:// in backup-s3-endpoint", b.at)
 	}

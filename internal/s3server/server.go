@@ -2,12 +2,14 @@
 
 // Package s3server is a small S3 server for tests: one bucket in memory, served over TLS,
 // with what the backups of cleat use. It knows the key of a request by its name and checks
-// no signature. The same tests run against a real server: see [Server].
+// no signature. Like a bucket with Object Lock, it refuses uploads without a checksum.
+// The same tests run against a real server: see [Server].
 package s3server
 
 import (
 	"bytes"
 	"crypto/md5"
+	"encoding/base64"
 	"encoding/pem"
 	"encoding/xml"
 	"fmt"
@@ -40,6 +42,7 @@ type Memory struct {
 	uploads map[string]map[string][]byte // under mu; parts by number, by upload ID
 	quota   int                          // under mu; 0: none
 	damaged bool                         // under mu
+	denied  []string                     // under mu; methods
 }
 
 type object struct {
@@ -73,6 +76,14 @@ func (m *Memory) Damage() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.damaged = true
+}
+
+// Deny refuses these HTTP methods for objects from now on, and permits all others. Uploads
+// can still be aborted.
+func (m *Memory) Deny(methods ...string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.denied = methods
 }
 
 // Put adds an object of some age.
@@ -111,6 +122,10 @@ func (m *Memory) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, http.StatusNotFound, "NoSuchBucket", "The bucket does not exist.")
 	case key == "":
 		m.list(w, r)
+	case slices.Contains(m.denied, r.Method) && !r.URL.Query().Has("uploadId"):
+		fail(w, http.StatusForbidden, "AccessDenied", "Access Denied.")
+	case r.Method == http.MethodPut && r.Header.Get("Content-MD5") != contentMD5(body):
+		fail(w, http.StatusBadRequest, "InvalidRequest", "Content-MD5 is missing or wrong.")
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
 		m.read(w, r, key)
 	default:
@@ -158,6 +173,11 @@ func (m *Memory) list(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	_ = xml.NewEncoder(w).Encode(result) // the client notices a broken connection
+}
+
+func contentMD5(data []byte) string {
+	sum := md5.Sum(data)
+	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
 func etag(data []byte) string { return fmt.Sprintf(`"%x"`, md5.Sum(data)) }
