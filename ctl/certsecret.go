@@ -4,6 +4,8 @@ package ctl
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -11,11 +13,14 @@ import (
 	"net/http"
 	"net/url"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -27,8 +32,10 @@ func certSecretCommand() *cli.Command {
 		ArgsUsage: "USER=[NAMESPACE/]SECRET...",
 		Description: `Run it in a pod, beside a member whose Unix socket it uses. It writes the certificate
 of each USER, its private key and the CA's certificates into the SECRET, as tls.crt,
-tls.key and ca.crt, unless it has a certificate that is not older than --every. The
-Secret must exist, and the pod's service account must be allowed to get and patch it.
+tls.key and ca.crt. It replaces them when the certificate is older than --every or
+revoked, or when the CA is rotated; --daemon checks that every 15 seconds. The Secret
+must exist and not be immutable, and the pod's service account must be allowed to get
+and patch it.
 
 Several members may do this for the same Secret: the first one to see that the
 certificate is due replaces it.
@@ -46,10 +53,10 @@ Examples:
 	}
 }
 
-// secretCheckInterval is how often the age of the certificates is checked. After an
-// error the next check comes sooner.
+// secretCheckInterval is how often the certificates are checked, and so how long a revoked
+// one stays. After an error the next check comes sooner.
 const (
-	secretCheckInterval = 10 * time.Minute
+	secretCheckInterval = 15 * time.Second
 	secretRetryInterval = 5 * time.Second
 )
 
@@ -92,18 +99,26 @@ func certSecret(c *cli.Context) error {
 }
 
 // secretTarget is a Secret with the certificate of a user.
-type secretTarget struct{ user, namespace, name string }
+type secretTarget struct {
+	user, namespace, name string
 
-func (t secretTarget) String() string { return t.namespace + "/" + t.name }
+	// unwritten are the files of a certificate that the Secret has not accepted. The next
+	// attempt uses them again, so that a refusal does not fill the ledger with certificates.
+	unwritten        map[string][]byte
+	issued, notAfter time.Time // of the last certificate that this process has requested
+}
+
+func (t *secretTarget) String() string { return t.namespace + "/" + t.name }
 
 // targets parses USER=[NAMESPACE/]SECRET. The default namespace is the pod's.
-func (a *kubernetesAPI) targets(arguments []string) ([]secretTarget, error) {
+func (a *kubernetesAPI) targets(arguments []string) ([]*secretTarget, error) {
 	if len(arguments) == 0 {
 		return nil, usageErrorf("cert secret needs USER=SECRET, a user name and the Secret for its certificate")
 	}
-	var targets []secretTarget
+	var targets []*secretTarget
 	for _, text := range arguments {
-		user, secret, found := strings.Cut(text, "=")
+		equals := strings.LastIndex(text, "=") // the name of a user may have one, too
+		user, secret := text[:max(equals, 0)], text[equals+1:]
 		namespace, name, hasNamespace := strings.Cut(secret, "/")
 		if !hasNamespace {
 			var err error
@@ -112,10 +127,14 @@ func (a *kubernetesAPI) targets(arguments []string) ([]secretTarget, error) {
 			}
 			name = secret
 		}
-		if !found || user == "" || namespace == "" || name == "" || strings.Contains(name, "/") {
+		if user == "" || namespace == "" || name == "" || strings.Contains(name, "/") {
 			return nil, usageErrorf("%q is not USER=SECRET or USER=NAMESPACE/SECRET", text)
 		}
-		targets = append(targets, secretTarget{user, namespace, name})
+		t := &secretTarget{user: user, namespace: namespace, name: name}
+		if slices.ContainsFunc(targets, func(other *secretTarget) bool { return other.String() == t.String() && other.user != user }) {
+			return nil, usageErrorf("secret %s is named for two users: give each a Secret of its own", t)
+		}
+		targets = append(targets, t)
 	}
 	return targets, nil
 }
@@ -125,18 +144,41 @@ type kubernetesSecret struct {
 	Metadata struct {
 		ResourceVersion string `json:"resourceVersion"`
 	} `json:"metadata"`
-	Data map[string][]byte `json:"data"`
+	Immutable bool              `json:"immutable,omitempty"`
+	Data      map[string][]byte `json:"data"`
 }
 
 // refresh replaces the certificate in the Secret if it is due.
-func (a *kubernetesAPI) refresh(ctx context.Context, s *session, t secretTarget) error {
+func (a *kubernetesAPI) refresh(ctx context.Context, s *session, t *secretTarget) error {
 	var secret kubernetesSecret
 	if err := a.callSecret(ctx, http.MethodGet, t, nil, &secret); err != nil {
 		return err
 	}
-	if !certificateDue(secret.Data["tls.crt"], t.user, time.Now().Add(-s.c.Duration("every"))) {
-		return nil
+	if due, err := t.due(ctx, s, secret.Data); err != nil || !due {
+		return err
 	}
+	if secret.Immutable {
+		return fmt.Errorf("secret %s needs a new certificate, but is immutable: delete it, and create it without that field", t)
+	}
+	due, err := t.due(ctx, s, t.unwritten)
+	if err == nil && due {
+		err = t.issue(ctx, s)
+	}
+	if err != nil {
+		return err
+	}
+	// The version makes the API server refuse the change if another member was faster.
+	secret.Data = t.unwritten
+	if err := a.callSecret(ctx, http.MethodPatch, t, secret, nil); hasCode(err, http.StatusConflict) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	t.unwritten = nil
+	return s.out.printf("Secret %s: user %s, valid until %s", t, t.user, t.notAfter.Format(time.RFC3339))
+}
+
+func (t *secretTarget) issue(ctx context.Context, s *session) error {
 	request, key, err := signingRequest(t.user)
 	if err != nil {
 		return err
@@ -147,29 +189,71 @@ func (a *kubernetesAPI) refresh(ctx context.Context, s *session, t secretTarget)
 	if err != nil {
 		return fmt.Errorf("issue a certificate for %s: %w", t.user, err)
 	}
-	// The version makes the API server refuse the change if another member was faster.
-	secret.Data = map[string][]byte{"tls.crt": issued.GetChainPem(), "tls.key": key, "ca.crt": issued.GetBundlePem()}
-	if err := a.callSecret(ctx, http.MethodPatch, t, secret, nil); hasCode(err, http.StatusConflict) {
-		return nil
-	} else if err != nil {
-		return err
+	t.unwritten = map[string][]byte{"tls.crt": issued.GetChainPem(), "tls.key": key, "ca.crt": issued.GetBundlePem()}
+	t.issued, t.notAfter = time.Now(), issued.GetNotAfter().AsTime()
+	return nil
+}
+
+// due reports whether the files of a Secret must be replaced: they are old or do not fit
+// together, the CA has changed, or the cluster has revoked or does not know the certificate.
+func (t *secretTarget) due(ctx context.Context, s *session, files map[string][]byte) (bool, error) {
+	oldest := time.Now().Add(-s.c.Duration("every"))
+	if t.issued.After(oldest) { // certificates are backdated, so with a short interval a new one looks old
+		oldest = time.Time{}
 	}
-	return s.out.printf("Secret %s: user %s, valid until %s", t, t.user, issued.GetNotAfter().AsTime().Format(time.RFC3339))
+	pair, err := tls.X509KeyPair(files["tls.crt"], files["tls.key"])
+	if err != nil || certificateDue(files["tls.crt"], t.user, oldest) {
+		return true, nil
+	}
+	member := admin.NewAdminClient(s.ActiveConnection())
+	ca, err := member.CAStatus(ctx, &admin.CAStatusRequest{})
+	if err != nil {
+		return false, fmt.Errorf("get the status of the CA: %w", err)
+	}
+	if !followsCA(files["tls.crt"], files["ca.crt"], ca) {
+		return true, nil
+	}
+	revoked, err := member.ListCertificates(ctx, &admin.ListCertificatesRequest{Certificate: pair.Leaf.SerialNumber.String(), Revoked: true})
+	if err != nil && status.Code(err) != codes.NotFound {
+		return false, fmt.Errorf("look up the certificate of %s: %w", t.user, err)
+	}
+	return err != nil || len(revoked.GetCertificates()) > 0, nil
 }
 
 // certificateDue reports whether a Secret needs another certificate: it has none of the
-// user, or one from before the given time.
+// user, an expired one, or one from before the given time.
 func certificateDue(text []byte, user string, oldest time.Time) bool {
 	block, _ := pem.Decode(text)
 	if block == nil {
 		return true
 	}
 	leaf, err := x509.ParseCertificate(block.Bytes)
-	return err != nil || leaf.Subject.CommonName != user || leaf.NotBefore.Before(oldest)
+	return err != nil || leaf.Subject.CommonName != user || leaf.NotBefore.Before(oldest) || time.Now().After(leaf.NotAfter)
+}
+
+// followsCA reports whether a chain has the intermediate that issues now, and a bundle
+// exactly the CA's roots.
+func followsCA(chain, bundle []byte, ca *admin.CAStatusResponse) bool {
+	var roots []string
+	for _, root := range ca.GetRoots() {
+		roots = append(roots, root.GetDigest())
+	}
+	slices.Sort(roots)
+	issuers := ca.GetIntermediates()
+	return len(issuers) > 0 && slices.Contains(pemDigests(chain), issuers[0].GetDigest()) && slices.Equal(pemDigests(bundle), roots)
+}
+
+// pemDigests returns the SHA-256 of each block in hex, sorted.
+func pemDigests(text []byte) (digests []string) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		digests = append(digests, fmt.Sprintf("%x", sha256.Sum256(block.Bytes)))
+	}
+	slices.Sort(digests)
+	return digests
 }
 
 // callSecret sends a request for a Secret.
-func (a *kubernetesAPI) callSecret(ctx context.Context, method string, t secretTarget, body, reply any) error {
+func (a *kubernetesAPI) callSecret(ctx context.Context, method string, t *secretTarget, body, reply any) error {
 	path := "/api/v1/namespaces/" + url.PathEscape(t.namespace) + "/secrets/" + url.PathEscape(t.name)
 	if err := a.call(ctx, method, path, body, reply); err != nil {
 		return fmt.Errorf("secret %s: %w", t, err)

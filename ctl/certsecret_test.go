@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -20,17 +21,25 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
 )
 
 // fakeSecrets serves one Secret as Kubernetes' API server does.
 type fakeSecrets struct {
-	version int
-	data    map[string][]byte
-	onGet   func() // called after each answer to GET; may be nil
+	version   int
+	data      map[string][]byte
+	immutable bool
+	refusals  int    // of the next patches
+	onGet     func() // called after each answer to GET; may be nil
 }
 
 func (f *fakeSecrets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	current := kubernetesSecret{Data: f.data}
+	current := kubernetesSecret{Data: f.data, Immutable: f.immutable}
 	current.Metadata.ResourceVersion = strconv.Itoa(f.version)
 	switch {
 	case r.URL.Path != "/api/v1/namespaces/shop/secrets/cleat-app":
@@ -43,6 +52,9 @@ func (f *fakeSecrets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if f.onGet != nil {
 			f.onGet()
 		}
+	case f.immutable || f.refusals > 0:
+		f.refusals--
+		w.WriteHeader(http.StatusUnprocessableEntity)
 	case r.Method == http.MethodPatch && r.Header.Get("Content-Type") == "application/merge-patch+json":
 		var change kubernetesSecret
 		if err := json.NewDecoder(r.Body).Decode(&change); err != nil {
@@ -120,6 +132,8 @@ func TestCertSecret_SaysWhatIsWrong(t *testing.T) {
 		{nil, exitUsage, "USER=SECRET"},
 		{[]string{"app"}, exitUsage, `"app" is not USER=SECRET`},
 		{[]string{"--ttl", "1h", "app=s"}, exitUsage, "--ttl 1h0m0s must be longer"},
+		{[]string{"a=s", "b=shop/s"}, exitUsage, "secret shop/s is named for two users"},
+		{[]string{"cn=app=elsewhere"}, exitFailed, "secret shop/elsewhere: 404"},
 		{[]string{"app=elsewhere"}, exitFailed, "secret shop/elsewhere: 404 Not Found: not found"},
 	} {
 		code, _, stderr := cleatctl(t, append([]string{"cert", "secret", "--socket", socket, "--service-account", account}, c.line...)...)
@@ -161,5 +175,96 @@ func TestCertificateDue_ByAgeAndUser(t *testing.T) {
 		if got := certificateDue(c.text, c.user, now.Add(-c.age)); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
 		}
+	}
+}
+
+// secretCA issues fresh certificates. Its root is its intermediate, too.
+type secretCA struct {
+	fakeAdmin
+	issued           int64
+	revoked, unknown bool
+	next             []*admin.CACertificate // of a rotation
+	issuing          bool                   // next issues
+}
+
+func (o *secretCA) IssueCertificate(_ context.Context, r *admin.IssueCertificateRequest) (*admin.IssueCertificateResponse, error) {
+	request, err := x509.ParseCertificateRequest(r.GetCsr())
+	if err != nil {
+		return nil, err
+	}
+	o.issued++
+	leaf := &x509.Certificate{SerialNumber: big.NewInt(o.issued), Subject: request.Subject, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, leaf, o.cert, request.PublicKey, o.key)
+	return &admin.IssueCertificateResponse{ChainPem: append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), o.bundle()...), BundlePem: o.bundle()}, err
+}
+
+func (o *secretCA) bundle() []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: o.cert.Raw})
+}
+
+func (o *secretCA) CAStatus(context.Context, *admin.CAStatusRequest) (*admin.CAStatusResponse, error) {
+	own := []*admin.CACertificate{{Digest: pemDigests(o.bundle())[0]}}
+	if o.issuing {
+		return &admin.CAStatusResponse{Roots: own, Intermediates: append(o.next, own...)}, nil
+	}
+	return &admin.CAStatusResponse{Roots: append(own, o.next...), Intermediates: own}, nil
+}
+
+func (o *secretCA) ListCertificates(context.Context, *admin.ListCertificatesRequest) (*admin.ListCertificatesResponse, error) {
+	switch {
+	case o.unknown:
+		return nil, status.Error(codes.NotFound, "no certificate has the serial number")
+	case o.revoked:
+		return &admin.ListCertificatesResponse{Certificates: []*admin.IssuedCertificate{{}}}, nil
+	}
+	return new(admin.ListCertificatesResponse), nil
+}
+
+func TestCertSecret_ReplacesWhatNoLongerWorks(t *testing.T) {
+	next := []*admin.CACertificate{{Digest: "next"}}
+	for name, c := range map[string]struct {
+		change func(*secretCA, *fakeSecrets)
+		issued int64
+		fails  string
+	}{
+		"nothing has changed": {change: func(*secretCA, *fakeSecrets) {}, issued: 1},
+		"revoked":             {change: func(o *secretCA, _ *fakeSecrets) { o.revoked = true }, issued: 2},
+		"lost in a restore":   {change: func(o *secretCA, _ *fakeSecrets) { o.unknown = true }, issued: 2},
+		"a new root":          {change: func(o *secretCA, _ *fakeSecrets) { o.next = next }, issued: 2},
+		"a new intermediate":  {change: func(o *secretCA, _ *fakeSecrets) { o.next, o.issuing = next, true }, issued: 2},
+		"without its key":     {change: func(_ *secretCA, f *fakeSecrets) { delete(f.data, "tls.key") }, issued: 2},
+		"immutable":           {change: func(o *secretCA, f *fakeSecrets) { o.revoked, f.immutable = true, true }, issued: 1, fails: "is immutable"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, o := new(fakeSecrets), new(secretCA)
+			line := []string{"cert", "secret", "--socket", o.serve(t, o), "--service-account", enterPod(t, f), "app=cleat-app"}
+			cleatctl(t, line...)
+			c.change(o, f)
+			code, _, stderr := cleatctl(t, line...)
+			if o.issued != c.issued || (code == exitOK) != (c.fails == "") || !strings.Contains(stderr, c.fails) {
+				t.Errorf("exit code %d, %q, %d certificates, want %d", code, stderr, o.issued, c.issued)
+			}
+		})
+	}
+}
+
+// The interval is shorter than the time by which certificates are backdated.
+func TestCertSecret_IssuesOneCertificateForAllAttempts(t *testing.T) {
+	f, o := &fakeSecrets{refusals: 3}, new(secretCA)
+	api, err := newKubernetesAPI(enterPod(t, f))
+	if err != nil {
+		t.Fatal(err)
+	}
+	target := &secretTarget{user: "app", namespace: "shop", name: "cleat-app"}
+	command := certSecretCommand()
+	command.Action = func(c *cli.Context) error {
+		for range 5 {
+			err = withSocketSession(c, anyFormat, func(ctx context.Context, s *session) error { return api.refresh(ctx, s, target) })
+		}
+		return err
+	}
+	app := &cli.App{Flags: globalFlags(), Commands: []*cli.Command{command}, Writer: new(strings.Builder)}
+	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || o.issued != 1 || f.version != 1 {
+		t.Errorf("%v: %d certificates and %d changes of the Secret, want one each", err, o.issued, f.version)
 	}
 }
