@@ -31,12 +31,14 @@ repeated for --command-timeout while the cluster has no leader.
 With --scaled-down, a pod runs it before it stops. The member leaves only if the pod's
 StatefulSet has been scaled down and does not want the pod any more, and stays if it has
 been scaled to zero. The pod's service account must be allowed to get the StatefulSet.
+If the pod is only replaced while another member is down, and the quorum needs this
+one, the command waits for the other, at most for --command-timeout.
 
 Examples:
   cleatctl member leave
   cleatctl member leave --scaled-down`,
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "scaled-down", Usage: "Do nothing unless this pod's StatefulSet has been scaled down"},
+			&cli.BoolFlag{Name: "scaled-down", Usage: "Leave only if this pod's StatefulSet has been scaled down"},
 			serviceAccountFlag(),
 		},
 		Action: memberLeave,
@@ -53,8 +55,10 @@ func memberLeave(c *cli.Context) error {
 			if err != nil {
 				return err
 			}
-			if surplus, err := podIsSurplus(ctx, c.String("service-account"), pod); err != nil || !surplus {
-				return err
+			account := c.String("service-account")
+			if surplus, err := podIsSurplus(ctx, account, pod); err != nil || !surplus {
+				stopping := func(ctx context.Context) bool { return setIsStopping(ctx, account, pod) }
+				return errors.Join(err, waitWhileNeeded(ctx, admin.NewAdminClient(s.ActiveConnection()), stopping, quorumCheckInterval))
 			}
 		}
 		return s.leave(ctx)
@@ -103,34 +107,42 @@ func isUnavailable(err error) bool {
 
 // podIsSurplus reports whether a pod's StatefulSet has been scaled down to fewer pods.
 func podIsSurplus(ctx context.Context, account, pod string) (bool, error) {
-	dash := strings.LastIndex(pod, "-")
-	ordinal, err := strconv.Atoi(pod[dash+1:])
-	if dash < 0 || err != nil {
-		return false, fmt.Errorf("%q is not the name of a pod in a StatefulSet, such as cleat-0", pod)
-	}
-	api, err := newKubernetesAPI(account)
-	if err != nil {
-		return false, err
-	}
-	namespace, err := api.namespace()
-	if err != nil {
-		return false, err
-	}
-	var set statefulSet
-	name := pod[:dash]
-	err = api.call(ctx, http.MethodGet, "/apis/apps/v1/namespaces/"+url.PathEscape(namespace)+"/statefulsets/"+url.PathEscape(name), nil, &set)
+	set, ordinal, err := statefulSetOf(ctx, account, pod)
 	if hasCode(err, http.StatusNotFound) {
 		return false, nil // the whole cluster is deleted
 	}
-	if err != nil {
-		return false, fmt.Errorf("StatefulSet %s/%s: %w", namespace, name, err)
+	return err == nil && set.excludes(ordinal), err
+}
+
+// statefulSetOf returns the StatefulSet of a pod, and the pod's ordinal.
+func statefulSetOf(ctx context.Context, account, pod string) (set statefulSet, ordinal int, err error) {
+	dash := strings.LastIndex(pod, "-")
+	ordinal, err = strconv.Atoi(pod[dash+1:])
+	if dash < 0 || err != nil {
+		return set, 0, fmt.Errorf("%q is not the name of a pod in a StatefulSet, such as cleat-0", pod)
 	}
-	return set.excludes(ordinal), nil
+	api, err := newKubernetesAPI(account)
+	if err != nil {
+		return set, 0, err
+	}
+	defer api.http.CloseIdleConnections()
+	namespace, err := api.namespace()
+	if err != nil {
+		return set, 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // the command's may be an hour
+	defer cancel()
+	name := pod[:dash]
+	if err := api.call(ctx, http.MethodGet, "/apis/apps/v1/namespaces/"+url.PathEscape(namespace)+"/statefulsets/"+url.PathEscape(name), nil, &set); err != nil {
+		return set, 0, fmt.Errorf("StatefulSet %s/%s: %w", namespace, name, err)
+	}
+	return set, ordinal, nil
 }
 
 // statefulSet has the fields of a StatefulSet that matter here.
 type statefulSet struct {
-	Spec struct {
+	Metadata struct{ DeletionTimestamp string }
+	Spec     struct {
 		Replicas int
 		Ordinals struct{ Start int }
 	}

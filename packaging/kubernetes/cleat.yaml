@@ -5,7 +5,7 @@
 # In another namespace than default, name it in the RoleBinding, too.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 1ba450365526bb308da00c23d8cc98147bea20d9318c543df4cdd12e5db00bcb
+# 583894c17e07cf1091009e1b7feb084c85003c04d678f719008f3d7af09c6937
 
 ---
 # Source: cleat/templates/service.yaml
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: cleat
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: cleat }
 subjects:
-  - { kind: ServiceAccount, name: cleat, namespace: default }
+  - { kind: ServiceAccount, name: cleat, namespace: "default" }
 
 ---
 # Source: cleat/templates/service.yaml
@@ -108,11 +108,12 @@ spec:
         app.kubernetes.io/instance: cleat
     spec:
       serviceAccountName: cleat
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 3600
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor # or a tainted node counts as one with room
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: cleat
@@ -148,16 +149,18 @@ spec:
             - { name: ca, containerPort: 2381 }
             - { name: metrics, containerPort: 2382 }
           lifecycle:
-            preStop:
-              exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, 50s] }
+            preStop: # also waits while the quorum needs this member
+              exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, 3590s] }
           startupProbe: # a new member waits for the others, and one that was away catches up
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 5
             failureThreshold: 720
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 5

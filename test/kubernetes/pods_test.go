@@ -19,7 +19,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
-	autoscalingv1 "k8s.io/api/autoscaling/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/informers"
@@ -164,15 +163,10 @@ func (r *release) deletePod(name string) {
 	})
 }
 
-// scale does what kubectl scale does.
+// scale changes the number of pods as the documentation says.
 func (r *release) scale(pods int32) {
 	r.t.Helper()
-	_, err := r.api.client.AppsV1().StatefulSets(metav1.NamespaceDefault).UpdateScale(r.t.Context(), "cleat", &autoscalingv1.Scale{
-		ObjectMeta: metav1.ObjectMeta{Name: "cleat", Namespace: metav1.NamespaceDefault}, Spec: autoscalingv1.ScaleSpec{Replicas: pods},
-	}, metav1.UpdateOptions{})
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	r.helm("upgrade", "--reset-then-reuse-values", "--set", fmt.Sprint("replicas=", pods))
 	r.awaitReady(pods)
 }
 

@@ -65,3 +65,20 @@ func TestChart_IsRenderedAndVersioned(t *testing.T) {
 		}
 	}
 }
+
+func TestChart_KeepsWhatUpgradesAndSchedulingNeed(t *testing.T) {
+	manifests, err := os.ReadFile(filepath.Join(kubernetes, "cleat.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line, why := range map[string]string{
+		"podManagementPolicy: Parallel":           "the field is immutable, and a first member is not ready alone",
+		"terminationGracePeriodSeconds: 3600":     "a pod waits while the quorum needs it",
+		"--scaled-down, --command-timeout, 3590s": "so does its hook",
+		"nodeTaintsPolicy: Honor":                 "pods stay Pending beside a tainted node",
+	} {
+		if !strings.Contains(string(manifests), line) {
+			t.Errorf("the manifests lack %q: %s", line, why)
+		}
+	}
+}

@@ -1,4 +1,5 @@
-# Three members survive the loss of one, five the loss of two.
+# Three members survive the loss of one, five the loss of two. Change it with helm upgrade,
+# not with kubectl scale.
 replicas: 3
 
 image: cleat:0.1.0
@@ -17,7 +18,8 @@ clusterTokenSecret: ""
 backupSecret: ""
 
 # Users whose certificates are kept in Secrets, which the chart makes. Programs mount
-# them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}.
+# them. An entry is {user: app}, or {user: app, namespace: shop, secret: cleat-app}. The
+# default Secret is RELEASE-USER in lower case, with dashes for other characters.
 clients: []
 
 storage:
@@ -34,7 +36,15 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
-# Members are spread over nodes in any case.
+# A pod that is deleted while another member is down keeps running for at most this long,
+# if the quorum needs it. Other pods stop at once.
+terminationGracePeriodSeconds: 3600
+
+# true: pods run as user and group 65532. false: the platform assigns both, and an fsGroup.
+# auto: false on OpenShift, unless the release already runs as 65532 there.
+fixedUser: auto
+
+# Members are spread evenly over the nodes whose taints they tolerate, in any case.
 affinity: {}
 nodeSelector: {}
 tolerations: []

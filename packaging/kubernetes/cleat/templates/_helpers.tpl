@@ -7,8 +7,29 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.clusterTokenSecret | default (printf "%s-cluster-token" .Release.Name) }}
 {{- end }}
 
+{{- /* The name of an object is a DNS name, and that of a user need not be one. */ -}}
 {{- define "cleat.clientSecret" -}}
-{{ .client.secret | default (printf "%s-%s" .root.Release.Name .client.user) }}
+{{- $name := printf "%s-%s" .root.Release.Name .client.user }}
+{{- if not (regexMatch `^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$` $name) }}
+{{- $name = regexReplaceAll "[^a-z0-9]+" (lower $name) "-" | trimSuffix "-" }}
+{{- end }}
+{{- .client.secret | default $name }}
+{{- end }}
+
+{{- /*
+Not empty if the pods name their user. OpenShift refuses one outside the range of the
+namespace. A release that runs there all the same was permitted to, and its volumes belong
+to that user.
+*/ -}}
+{{- define "cleat.fixedUser" -}}
+{{- if kindIs "bool" .Values.fixedUser }}
+{{- if .Values.fixedUser }}true{{ end }}
+{{- else if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}true
+{{- else }}
+{{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $refused := and (dig "spec" "replicas" 0 $old) (not (dig "status" "replicas" 0 $old)) }}
+{{- if and (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $old) (not $refused) }}true{{ end }}
+{{- end }}
 {{- end }}
 
 {{- /* The advertised host of a member: stable, and in its certificate. */ -}}

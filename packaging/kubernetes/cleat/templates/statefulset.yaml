@@ -1,3 +1,5 @@
+{{- /* helm upgrade --reuse-values has no values that an older chart lacked. */ -}}
+{{- $grace := .Values.terminationGracePeriodSeconds | default 3600 | int -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,7 +16,7 @@ spec:
       labels: {{- include "cleat.labels" . | nindent 8 }}
     spec:
       serviceAccountName: {{ .Release.Name }}
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ $grace }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -34,13 +36,16 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor # or a tainted node counts as one with room
           labelSelector:
             matchLabels: {{- include "cleat.labels" . | nindent 14 }}
       securityContext:
         runAsNonRoot: true
+        {{- if include "cleat.fixedUser" . }}
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       containers:
@@ -79,16 +84,18 @@ spec:
             - { name: ca, containerPort: 2381 }
             - { name: metrics, containerPort: 2382 }
           lifecycle:
-            preStop:
-              exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, 50s] }
+            preStop: # also waits while the quorum needs this member
+              exec: { command: [cleatctl, member, leave, --scaled-down, --command-timeout, {{ sub $grace 10 }}s] }
           startupProbe: # a new member waits for the others, and one that was away catches up
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 5
             failureThreshold: 720
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 5
@@ -114,7 +121,8 @@ spec:
             - secret
             - --daemon
             {{- range .Values.clients }}
-            - {{ .user }}={{ with .namespace }}{{ . }}/{{ end }}{{ include "cleat.clientSecret" (dict "root" $ "client" .) }}
+            {{- $secret := list .namespace (include "cleat.clientSecret" (dict "root" $ "client" .)) | compact | join "/" }}
+            - {{ printf "%s=%s" .user $secret | replace "$" "$$" | quote }}
             {{- end }}
           resources:
             requests: { cpu: 1m, memory: 32Mi }
