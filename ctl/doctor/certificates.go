@@ -38,7 +38,7 @@ func (e *examination) certificates() {
 	before := len(e.Findings)
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
-		if info, err := f.Info(); err == nil && info.Mode().Perm()&0o077 != 0 {
+		if info, err := f.Info(); err == nil && e.volume.exposes(info) {
 			e.add(Fault, "certificates", "chmod 0600 "+path+"; if someone may have read it, start a new cluster from a snapshot", "other users can read %s (mode %04o)", path, info.Mode().Perm())
 		}
 	}
@@ -54,7 +54,7 @@ func (e *examination) certificates() {
 		e.add(Fault, "certificates", "restart the member, which issues itself a new certificate if cluster.key and ca.json are intact; otherwise let it join again", "%s: %v", dir, err)
 	}
 	if len(e.Findings) == before {
-		e.add(OK, "certificates", "", "the member's key and certificate are valid until %s and readable only by their owner", leaf.NotAfter.Format(time.RFC3339))
+		e.add(OK, "certificates", "", "the member's key and certificate are valid until %s and not readable by other users", leaf.NotAfter.Format(time.RFC3339))
 	}
 }
 

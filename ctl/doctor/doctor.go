@@ -6,6 +6,7 @@ package doctor
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -33,14 +34,16 @@ type examination struct {
 
 	root     string // of /proc, /sys and /run; other than / in tests
 	settings map[string]string
-	dataDir  string // "" if unknown
-	pid      int    // 0 if unknown
+	dataDir  string  // "" if unknown
+	pid      int     // 0 if unknown
+	inPod    bool    // this program runs in Kubernetes
+	volume   *volume // nil if dataDir is none
 }
 
 // Examine checks the member, its machine and its connections to the other
 // members. It writes a temporary file to the data directory to measure the disk.
 func Examine(ctx context.Context, s Subject) Findings {
-	e := &examination{Subject: s, root: "/"}
+	e := &examination{Subject: s, root: "/", inPod: os.Getenv("KUBERNETES_SERVICE_HOST") != ""}
 	e.dataDir, e.pid = s.Status.GetProcess().GetDataDir(), int(s.Status.GetProcess().GetPid())
 	e.configuration(ctx)
 	e.members()

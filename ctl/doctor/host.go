@@ -48,12 +48,18 @@ func (e *examination) directory() {
 		e.add(Fault, "directory", "set data-dir to a directory", "%s is not a directory", e.dataDir)
 		return
 	}
-	before := len(e.Findings)
-	if info.Mode().Perm()&0o077 != 0 {
+	before, owner := len(e.Findings), ownerOf(info)
+	uid, known := e.memberUID()
+	access := fmt.Sprintf("is accessible only to its owner, uid %d", owner)
+	if e.volume = e.findVolume(info); e.volume != nil {
+		if owner = uid; !known {
+			owner = uint32(os.Getuid())
+		}
+		access = fmt.Sprintf("is a volume that uid %d and group %d can use", owner, e.volume.gid)
+	} else if info.Mode().Perm()&0o077 != 0 {
 		e.add(Fault, "directory", "chmod 0700 "+e.dataDir, "other users can access %s (mode %04o), which contains private keys", e.dataDir, info.Mode().Perm())
 	}
-	owner := ownerOf(info)
-	if uid, known := e.memberUID(); known && owner != uid {
+	if known && owner != uid {
 		e.add(Fault, "directory", fmt.Sprintf("chown -R %d %s", uid, e.dataDir), "%s belongs to uid %d, but the member runs as uid %d", e.dataDir, owner, uid)
 	}
 	if err := e.foreignFiles(owner); err != nil {
@@ -61,7 +67,7 @@ func (e *examination) directory() {
 		return
 	}
 	if len(e.Findings) == before {
-		e.add(OK, "directory", "", "%s is accessible only to its owner, uid %d", e.dataDir, owner)
+		e.add(OK, "directory", "", "%s %s", e.dataDir, access)
 	}
 }
 
@@ -76,7 +82,10 @@ func (e *examination) foreignFiles(owner uint32) error {
 		if err != nil {
 			return err
 		}
-		if info, err := entry.Info(); err == nil && ownerOf(info) != owner {
+		if entry.IsDir() && entry.Name() == "lost+found" { // the file system's own
+			return fs.SkipDir
+		}
+		if info, err := entry.Info(); err == nil && path != e.dataDir && ownerOf(info) != owner && !e.volume.shares(info) {
 			if n++; first == "" {
 				first = path
 			}

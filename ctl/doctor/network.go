@@ -79,11 +79,7 @@ func (e *examination) ports(ctx context.Context) {
 			open++
 			continue
 		}
-		mend := fmt.Sprintf("open the port in the firewalls between the machines, or correct advertise and listen-%s there", each.kind)
-		if each.own {
-			mend = "check which process uses the port (ss -tlnp), and the setting listen-" + each.kind
-		}
-		e.add(Fault, "ports", mend, "the %s listener of %s does not accept connections at %s (%v)", each.kind, each.member, each.address, failures[i])
+		e.add(Fault, "ports", each.remedy(failures[i]), "the %s listener of %s does not accept connections at %s (%v)", each.kind, each.member, each.address, failures[i])
 	}
 	if open > 0 {
 		e.add(OK, "ports", "", "%s of this and the other members accept connections from here", english.Plural(open, "listener", ""))
@@ -125,6 +121,20 @@ func (l listener) connect(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
+// remedy depends on how a connection failed: a refusal comes from a machine that is
+// reachable, whereas firewalls drop packets or report that there is no route.
+func (l listener) remedy(err error) string {
+	switch {
+	case l.own:
+		return "check which process uses the port (ss -tlnp), and the setting listen-" + l.kind
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return "start cleatd on that machine; if it runs, correct advertise and listen-" + l.kind + " there"
+	case errors.As(err, new(*net.DNSError)):
+		return "correct the name in DNS, or advertise there"
+	}
+	return "check that the machine is up, and open the port in the firewalls between the machines, or correct advertise there"
+}
+
 // localAddress is where a listener on all addresses is reached on this machine.
 func localAddress(address string) string {
 	host, port, err := net.SplitHostPort(address)
@@ -156,6 +166,9 @@ func (e *examination) socketFile() {
 	gid := fmt.Sprint(info.Sys().(*syscall.Stat_t).Gid)
 	group, err := user.LookupGroup(socketGroup)
 	switch {
+	case e.inPod && len(e.Findings) == before: // an image has no such group
+		e.add(OK, "socket", "", "the containers that mount %s have access to it", e.Socket)
+		return
 	case err != nil:
 		e.add(Warning, "socket", "groupadd --system "+socketGroup+", then restart the member", "the group %s does not exist, so only root and the member's user have access", socketGroup)
 	case group.Gid != gid:

@@ -6,6 +6,8 @@ package doctor
 
 import (
 	"net"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,7 +41,10 @@ func TestPorts_OfAllMembers(t *testing.T) {
 	p.ports(t.Context())
 	p.expect(t, "some", "ok ports: 2 listeners of this and the other members",
 		"fault ports: the peer listener of this member does not accept connections at "+closedAddress+" (connect: connection refused): check which process",
-		"fault ports: the client listener of two (2) does not accept connections at "+closedAddress+" (connect: connection refused): open the port")
+		"fault ports: the client listener of two (2) does not accept connections at "+closedAddress+" (connect: connection refused): start cleatd on that machine")
+	if dropped, unknown := (listener{}).remedy(os.ErrDeadlineExceeded), (listener{}).remedy(new(net.DNSError)); !strings.Contains(dropped, "firewalls") || !strings.Contains(unknown, "DNS") {
+		t.Errorf("after a timeout: %s; for an unknown name: %s", dropped, unknown)
+	}
 	p.Status.Members = []*admin.MemberStatus{{Id: 2, Ahead: durationpb.New(-3 * time.Millisecond), RoundTrip: durationpb.New(2 * time.Millisecond)}}
 	p.clock()
 	p.expect(t, "clocks", "it differs by at most 4ms from 1 other member")
