@@ -230,7 +230,7 @@ func explainLostAnswer(err error, next string) error {
 	if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
 		return err
 	}
-	return fmt.Errorf("%s: a member went down, so the change may or may not have been made: %s", withoutPackageNames(status.Convert(err).Message()), next)
+	return explainedError{fmt.Errorf("%w: a member went down, so the change may or may not have been made: %s", err, next)}
 }
 
 // watchRotation prints each step until the rotation ends or waits for the user. Its only

@@ -11,9 +11,9 @@
 // Each command has a file with its flags. They share args.go, which puts a command
 // line in the library's order, flags.go with the global flags, dialer.go, which connects
 // to a member, reconnect.go for commands that outlast a connection, printer.go with the
-// output formats, and errors.go with the hints. Requests use etcd's client, or package
-// admin for what etcd's API does not have. The packages below ctl hold the logic of the
-// commands of their names.
+// output formats, errors.go with the hints, and outage.go, which says why a request was
+// not served. Requests use etcd's client, or package admin for what etcd's API does not
+// have. The packages below ctl hold the logic of the commands of their names.
 package ctl
 
 import (
@@ -82,6 +82,8 @@ func finish(command *cli.Command) {
 	if len(command.Subcommands) > 0 {
 		command.Action = unknownCommand
 		command.CustomHelpTemplate = groupHelp
+	} else if command.Action != nil {
+		command.Action = explainingOutages(command.Action)
 	}
 	for _, sub := range command.Subcommands {
 		finish(sub)

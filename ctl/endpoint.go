@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/cluster"
 )
 
 func endpointCommand() *cli.Command {
@@ -35,6 +40,7 @@ func clusterFlag() cli.Flag {
 type memberEndpoint struct {
 	endpoint string
 	dialer   dialer
+	indirect *indirectMember // nil if the dialer can reach it
 }
 
 // membersFromFlags returns the given endpoints, or with --cluster those in the
@@ -45,12 +51,13 @@ func membersFromFlags(ctx context.Context, c *cli.Context) ([]memberEndpoint, er
 	if err != nil {
 		return nil, err
 	}
+	d.remember(c)
 	if c.Bool("cluster") {
 		return clusterMembers(ctx, c, d)
 	}
 	var out []memberEndpoint
 	for _, endpoint := range d.endpoints {
-		out = append(out, memberEndpoint{endpoint, d.withEndpoint(endpoint)})
+		out = append(out, memberEndpoint{endpoint: endpoint, dialer: d.withEndpoint(endpoint)})
 	}
 	return out, nil
 }
@@ -72,14 +79,21 @@ func clusterMembers(ctx context.Context, c *cli.Context, d dialer) ([]memberEndp
 	if err != nil {
 		return nil, fmt.Errorf("list the cluster's members: %w", err)
 	}
+	var known *admin.StatusResponse
+	if d.socket != "" && d.files == (client.Config{}) && len(reply.Members) > 1 {
+		known, _ = admin.NewAdminClient(connected.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true}) // without it they are dialed
+	}
 	var out []memberEndpoint
 	for _, member := range reply.Members {
 		for _, url := range member.ClientURLs {
-			remote := d
+			each := memberEndpoint{endpoint: url, dialer: d}
 			if d.socket == "" || member.ID != reply.Header.MemberId {
-				remote = dialer{endpoints: []string{url}, files: d.files, verify: d.verify}
+				each.dialer = dialer{endpoints: []string{url}, files: d.files, verify: d.verify}
+				if m := cluster.Member(known, member.ID); m != nil {
+					each.indirect = &indirectMember{m, d}
+				}
 			}
-			out = append(out, memberEndpoint{url, remote})
+			out = append(out, each)
 		}
 	}
 	if len(out) == 0 {
@@ -125,7 +139,8 @@ func endpointHealthCommand() *cli.Command {
 		Name:  "health",
 		Usage: "Check that members can commit requests",
 		Description: `Reads a key, which needs a quorum, and checks for alarms. The exit code is 1 if a
-member is unhealthy.
+member is unhealthy. With --cluster on the Unix socket and without certificates, this
+machine's member reads the key and asks the others whether they follow a leader.
 
 Example:
   cleatctl endpoint health --cluster`,
@@ -140,6 +155,13 @@ type health struct {
 	Health   bool   `json:"health"`
 	Took     string `json:"took"`
 	Error    string `json:"error,omitempty"`
+
+	cause error // of Error; nil for alarms
+}
+
+func (h health) failed(err error) health {
+	h.Error, h.cause = err.Error(), err
+	return h
 }
 
 func endpointHealth(c *cli.Context) error {
@@ -153,18 +175,20 @@ func endpointHealth(c *cli.Context) error {
 	}
 	for _, each := range all {
 		if !each.Health {
-			err = errors.Join(err, fmt.Errorf("%s is unhealthy: %s", each.Endpoint, each.Error))
+			err = errors.Join(err, explainedError{fmt.Errorf("%s is unhealthy: %w", each.Endpoint, cmp.Or(each.cause, errors.New(each.Error)))})
 		}
 	}
 	return errors.Join(out.print(healthAnswer(all)), err)
 }
 
 func check(ctx context.Context, c *cli.Context, p memberEndpoint) health {
+	if p.indirect != nil {
+		return p.indirect.health(ctx, c, p.endpoint)
+	}
 	verdict := health{Endpoint: p.endpoint}
 	s, err := p.connect(c)
 	if err != nil {
-		verdict.Error = err.Error()
-		return verdict
+		return verdict.failed(err)
 	}
 	defer s.Close()
 	start := time.Now()
@@ -172,8 +196,7 @@ func check(ctx context.Context, c *cli.Context, p memberEndpoint) health {
 	verdict.Took = time.Since(start).String()
 	// A permission error also shows that a quorum answers.
 	if err != nil && !errors.Is(err, rpctypes.ErrPermissionDenied) {
-		verdict.Error = err.Error()
-		return verdict
+		return verdict.failed(err)
 	}
 	verdict.Error = s.alarms(ctx)
 	verdict.Health = verdict.Error == ""
@@ -252,18 +275,29 @@ func endpointStatus(c *cli.Context) error {
 		return err
 	}
 	all, failed := askMembers(c, func(ctx context.Context, p memberEndpoint) (memberStatus, error) {
-		s, err := p.connect(c)
+		reply, err := p.status(ctx, c)
 		if err != nil {
 			return memberStatus{}, fmt.Errorf("get the status of %s: %w", p.endpoint, err)
 		}
-		defer s.Close()
-		reply, err := s.Status(ctx, p.dialer.endpoints[0])
-		if err != nil {
-			return memberStatus{}, fmt.Errorf("get the status of %s: %w", p.endpoint, err)
-		}
-		return memberStatus{p.endpoint, (*pb.StatusResponse)(reply)}, nil
+		return memberStatus{p.endpoint, reply}, nil
 	})
 	return errors.Join(out.print(statusAnswer(all)), failed)
+}
+
+func (p memberEndpoint) status(ctx context.Context, c *cli.Context) (*pb.StatusResponse, error) {
+	if p.indirect != nil {
+		p.dialer = p.indirect.through
+	}
+	s, err := p.connect(c)
+	if err != nil {
+		return nil, err
+	}
+	defer s.Close()
+	reply, err := s.Status(ctx, p.dialer.endpoints[0])
+	if err != nil || p.indirect == nil {
+		return (*pb.StatusResponse)(reply), err
+	}
+	return p.indirect.status((*pb.StatusResponse)(reply))
 }
 
 func statusAnswer(all []memberStatus) answer {

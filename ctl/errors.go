@@ -37,13 +37,20 @@ func printError(stderr io.Writer, err error) int {
 	if err == nil {
 		return exitOK
 	}
-	for _, each := range unjoin(err) {
+	all, unserved := err, unservedError{changes: true}
+	if errors.As(err, &unserved) {
+		all = unserved.error
+	}
+	for _, each := range unjoin(all) {
 		text := withoutGRPCCode(each.Error())
-		if next := hint(each); next != "" {
+		if next := unserved.hint(each); next != "" {
 			text += ": " + next
 		}
 		// A script with the line ends of Windows adds \r to its last argument.
 		fmt.Fprintf(stderr, "cleatctl: %s\n", strings.ReplaceAll(strings.TrimSpace(text), "\r", `\r`))
+	}
+	if unserved.outage != "" && !unserved.reported {
+		fmt.Fprintf(stderr, "cleatctl: %s\n", unserved.outage)
 	}
 	if ended := (commandFailed{}); errors.As(err, &ended) {
 		return ended.code()
@@ -110,7 +117,7 @@ var hints = []struct {
 	{rpctypes.ErrPermissionNotGranted, "cleatctl role get shows the ranges as they were granted"},
 	{rpctypes.ErrAuthNotEnabled, "omit --user, or enable authentication with cleatctl auth enable"},
 	{rpctypes.ErrInvalidAuthMgmt, "the user root and its role cannot be removed while authentication is enabled, and a range must end after its key"},
-	{rpctypes.ErrNoLeader, "a majority of the members must be up and connected; try again, or check cleatctl endpoint health --cluster"},
+	{rpctypes.ErrNoLeader, "a majority of the members must be up and connected; try again, or check cleatctl status"},
 	{rpctypes.ErrMemberNotFound, "cleatctl member list shows the members and their IDs"},
 	{rpctypes.ErrMemberBadURLs, "use a peer URL such as https://10.0.0.2:2380"},
 	{rpctypes.ErrPeerURLExist, "another member uses it; cleatctl member list shows which"},
@@ -124,14 +131,55 @@ var hints = []struct {
 	{rpctypes.ErrWrongDowngradeVersionFormat, "use the form 3.6"},
 	{rpctypes.ErrInvalidDowngradeTargetVersion, "etcd can be downgraded by one minor version; cleat cannot be downgraded"},
 	{rpctypes.ErrNoInflightDowngrade, "no downgrade is in progress"},
-	{rpctypes.ErrTimeout, "the change may or may not have been made; check before you repeat it"},
-	{context.DeadlineExceeded, "the request timed out, and a change may or may not have been made; check that the member runs (cleatctl status, systemctl status cleatd), or raise --command-timeout"},
+	{rpctypes.ErrTimeout, "cleatctl status shows the state of the members"},
+	{context.DeadlineExceeded, "the request timed out; check that the member runs (cleatctl status, systemctl status cleatd), or raise --command-timeout"},
+}
+
+// explainedError needs no hint.
+type explainedError struct{ error }
+
+func (e explainedError) Unwrap() error { return e.error }
+
+// hint returns what to try after one of the command's errors. The reason of an outage
+// replaces the guesses.
+func (e unservedError) hint(err error) string {
+	if errors.As(err, new(explainedError)) {
+		return ""
+	}
+	var parts []string
+	if e.changes && isTimeout(err) {
+		parts = append(parts, "the change may or may not have been made, so check before you repeat it")
+	}
+	if next := hint(err); next != "" && (e.outage == "" || !isUnserved(err)) {
+		parts = append(parts, next)
+	}
+	return strings.Join(parts, "; ")
+}
+
+// isTimeout reports whether the outcome of a request is unknown.
+func isTimeout(err error) bool {
+	known := etcdError(err)
+	return errors.Is(known, rpctypes.ErrTimeout) || errors.Is(known, rpctypes.ErrTimeoutDueToLeaderFail) ||
+		errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded
+}
+
+// etcdError converts a member's error as etcd's client does, which the admin API's
+// clients do not.
+func etcdError(err error) error {
+	var sent interface {
+		error
+		GRPCStatus() *status.Status
+	}
+	if errors.As(err, &sent) {
+		return rpctypes.Error(sent)
+	}
+	return err
 }
 
 // hint returns what to try next, or nothing.
 func hint(err error) string {
 	for _, known := range hints {
-		if errors.Is(err, known.err) {
+		if errors.Is(etcdError(err), known.err) {
 			return known.next
 		}
 	}
@@ -147,6 +195,9 @@ func hint(err error) string {
 	case codes.Unimplemented:
 		return "the member does not support this request: it may be an older version, or not a cleat member"
 	case codes.Unavailable:
+		if text := err.Error(); strings.Contains(text, "etcdserver: ") || strings.Contains(text, "desc = cleat: ") { // the member has responded
+			return hint(rpctypes.ErrTimeout)
+		}
 		return "check the address and that the member runs; a cleat member also requires --cacert, --cert and --key over the network"
 	}
 	return ""

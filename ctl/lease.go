@@ -248,6 +248,15 @@ func (s *session) renew(id clientv3.LeaseID) error {
 			return err
 		}
 	}
+	// The client also gives up when no member responds, while the lease may live on.
+	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("command-timeout"))
+	defer cancel()
+	switch left, err := s.TimeToLive(ctx, id); {
+	case err != nil && isUnserved(err):
+		return explainedError{fmt.Errorf("lease %016x was not renewed, and may expire: %w", id, err)}
+	case err == nil && left.TTL > 0:
+		return s.renew(id)
+	}
 	if s.out.format == simpleFormat {
 		return s.out.printf("lease %016x expired or revoked.", id)
 	}

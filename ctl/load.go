@@ -48,6 +48,7 @@ func connectClients(ctx context.Context, c *cli.Context, d dialer, n int) (loadC
 		return nil, err
 	}
 	d.identity = &user
+	d.remember(c)
 	var all loadClients
 	for range n {
 		connected, err := d.connect(c)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func moveLeaderCommand() *cli.Command {
@@ -38,6 +39,7 @@ func moveLeader(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	d.remember(c)
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
 	defer cancel()
 	s, leader, err := findLeader(ctx, c, d)
@@ -63,7 +65,7 @@ func moveLeader(c *cli.Context) error {
 func findLeader(ctx context.Context, c *cli.Context, d dialer) (s *session, leader uint64, err error) {
 	var failed []error
 	for _, endpoint := range d.endpoints {
-		next, status, err := askStatus(ctx, c, memberEndpoint{endpoint, d.withEndpoint(endpoint)})
+		next, status, err := askStatus(ctx, c, memberEndpoint{endpoint: endpoint, dialer: d.withEndpoint(endpoint)})
 		if err != nil {
 			failed = append(failed, err)
 			continue
@@ -81,7 +83,7 @@ func findLeader(ctx context.Context, c *cli.Context, d dialer) (s *session, lead
 		}
 	}
 	if s == nil {
-		failed = append(failed, errors.New("no member that answers knows a leader: see cleatctl endpoint status --cluster"))
+		failed = append(failed, fmt.Errorf("no member that answers knows a leader: %w", rpctypes.ErrNoLeader))
 		return nil, 0, errors.Join(failed...)
 	}
 	return s, leader, nil

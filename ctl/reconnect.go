@@ -22,6 +22,7 @@ func openLater(c *cli.Context) (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	d.remember(c)
 	config, err := d.config(c)
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
 )
 
 func recoverCommand() *cli.Command {
@@ -24,7 +25,9 @@ and keeps all of its data.
 
 If several members are left, choose the one with the newest log, which "cleatctl status"
 shows: the highest term, then the highest index. The command refuses if it reaches a
-member with a newer log. Writes that only the other members have stored are lost.
+member with a newer log, or knows that another member was recovered already. Writes that
+only the other members have stored are lost.
+
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
 
@@ -52,9 +55,12 @@ func recoverMember(c *cli.Context) error {
 	ctx, cancel := context.WithTimeout(c.Context, max(c.Duration("command-timeout"), 30*time.Second))
 	defer cancel()
 	calls := admin.NewAdminClient(s.ActiveConnection())
-	before, err := calls.Status(ctx, &admin.StatusRequest{})
+	before, err := calls.Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {
 		return fmt.Errorf("recover: %s", withoutPackageNames(status.Convert(err).Message()))
+	}
+	if why, down := doctor.Outage(before); down && (before.GetSuperseded() != "" || doctor.Recovered(before) != nil) {
+		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
 	}
 	reply, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
 	if err != nil {

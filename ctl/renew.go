@@ -97,6 +97,7 @@ func (r renewRun) once(names []string) error {
 		}
 		due := r.c.Bool("force") || !time.Now().Before(b.RenewAt()) || time.Now().After(b.Certificate().NotAfter)
 		if due {
+			dialer{endpoints: b.Endpoints(), files: b.Files(), context: name}.remember(r.c)
 			err = b.Renew(r.c.Context)
 		} else if refreshed := b.Refresh(r.c.Context); errors.Is(refreshed, client.ErrCluster) {
 			err = refreshed // other errors can wait until the certificate is due

@@ -3,18 +3,12 @@
 package ctl
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-
-	"github.com/cleatd/cleat/admin"
 )
 
 // session is a connection with a printer for the results.
@@ -36,8 +30,10 @@ func openSession(c *cli.Context, forms []string, choose func(*cli.Context) (dial
 	if err != nil {
 		return nil, err
 	}
+	d.remember(c)
 	connected, err := d.connect(c)
 	if err != nil {
+		attemptOf(c).unconnected.Store(true)
 		return nil, err
 	}
 	return &session{Client: connected, out: out, c: c}, nil
@@ -65,26 +61,7 @@ func runSession(c *cli.Context, forms []string, choose func(*cli.Context) (diale
 	defer s.Close()
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
 	defer cancel()
-	err = call(ctx, s)
-	if err != nil && ctx.Err() != nil && c.Context.Err() == nil {
-		return cmp.Or(s.explainTimeout(), err)
-	}
-	return err
-}
-
-// explainTimeout returns the reason if the member serves no requests of the cluster at
-// all. Only the Unix socket has the status.
-func (s *session) explainTimeout() error {
-	if endpoints := s.Endpoints(); len(endpoints) != 1 || !strings.HasPrefix(endpoints[0], "unix:") {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(s.c.Context, time.Second)
-	defer cancel()
-	status, _ := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, new(admin.StatusRequest)) // nil explains nothing
-	if why := status.GetSuperseded(); why != "" {
-		return errors.New(why)
-	}
-	return nil
+	return call(ctx, s)
 }
 
 // clientLogger is silent unless --debug is set: errors contain what matters, and

@@ -3,29 +3,39 @@
 package ctl
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"os"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
+	"golang.org/x/term"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/ctl/layout"
 )
 
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
 		Usage: "Show the state of the cluster and what to do about problems",
-		Description: `Uses the Unix socket; this machine's member asks the others. REACHED shows whether a
-member answered, and BEHIND how many log entries it has not applied yet. Without a leader,
-LOG ENDS AT shows each member's last log entry, by which the member to recover is chosen.
-An agent shows its cluster, its users, and the member to which each is connected.
+		Description: `One member asks the others: this machine's, or else one of the current context. Over
+the network, paths, listeners and the cluster key are not shown or checked.
+
+REACHED shows whether a member answered, and BEHIND how many log entries it has not
+applied yet. Without a leader, LOG ENDS AT shows each member's last log entry, by which
+the member to recover is chosen. An agent shows its cluster, its users, and the member
+to which each is connected.
 
 The exit code is 1 if there is a fault: something that is broken or soon will be.
 Warnings can wait and do not change the exit code.
@@ -40,10 +50,10 @@ func showStatus(c *cli.Context) error {
 	if err := noArguments(c); err != nil {
 		return err
 	}
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
+	return runSession(c, adminFormats, chooseStatusDialer, func(ctx context.Context, s *session) error {
 		status, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true})
 		if err != nil {
-			return fmt.Errorf("get the status: %w", err)
+			return fmt.Errorf("get the status: %w", explainNoStatus(err))
 		}
 		now := time.Now()
 		advice := doctor.Advise(status, now)
@@ -51,22 +61,70 @@ func showStatus(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
+		width := terminalWidth(c.App.Writer)
 		if err := s.out.print(answer{
-			json: object,
-			simple: func(p *printer) {
-				if status.GetAgent() != nil {
-					p.agent(status, now)
-				} else {
-					p.memberTable(status)
-					p.localMember(status, now)
-				}
-				p.advice(advice)
-			},
+			json:   object,
+			simple: func(p *printer) { p.clusterStatus(status, advice, now, width) },
 		}); err != nil {
 			return err
 		}
 		return advice.Err()
 	})
+}
+
+// chooseStatusDialer prefers this machine's member, which knows more, to the current
+// context and to endpoints in the environment.
+func chooseStatusDialer(c *cli.Context) (dialer, error) {
+	if sourceOf(c, "endpoints") == fromCommandLine || sourceOf(c, "context") == fromCommandLine {
+		return chooseDialer(c)
+	}
+	d, err := chooseSocketDialer(c)
+	if err != nil && failedStart(socketPaths()[0]) == "" {
+		return chooseDialer(c)
+	}
+	return d, err
+}
+
+func explainNoStatus(err error) error {
+	if grpcstatus.Code(err) != codes.Unimplemented {
+		return err
+	}
+	return explainedError{fmt.Errorf("%w: the member is older than cleatctl, or no cleat member: use its Unix socket, or cleatctl endpoint status --cluster", err)}
+}
+
+// terminalWidth returns the number of columns, or 0 if to is no terminal: scripts get
+// each line whole.
+func terminalWidth(to io.Writer) int {
+	if !isTerminal(to) {
+		return 0
+	}
+	width, _, _ := term.GetSize(int(to.(*os.File).Fd())) // 0 if unknown
+	return cmp.Or(width, standardWidth)
+}
+
+const standardWidth = 80
+
+// clusterStatus prints the status within width columns.
+func (p *printer) clusterStatus(s *admin.StatusResponse, advice doctor.Findings, now time.Time, width int) {
+	var text strings.Builder
+	whole := &printer{out: bufio.NewWriter(&text)}
+	if s.GetAgent() != nil {
+		whole.agent(s, now)
+	} else {
+		p.memberTable(s, width)
+		whole.localMember(s, now)
+	}
+	whole.advice(advice)
+	_ = whole.out.Flush() // memory does not fail
+	for line := range strings.Lines(text.String()) {
+		p.lines(layout.Wrap(strings.TrimSuffix(line, "\n"), width))
+	}
+}
+
+func (p *printer) lines(all []string) {
+	for _, line := range all {
+		p.linef("%s", line)
+	}
 }
 
 // statusJSON is the member's answer with the advice as one object.
@@ -85,18 +143,17 @@ func statusJSON(s *admin.StatusResponse, advice doctor.Findings) (json.RawMessag
 	return json.Marshal(fields)
 }
 
-func (p *printer) memberTable(s *admin.StatusResponse) {
+func (p *printer) memberTable(s *admin.StatusResponse, width int) {
 	if len(s.GetMembers()) == 0 { // the member is older than this program
 		return
 	}
-	lines := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
-	header, leaderless := "MEMBER\tID\tROLE\tREACHED\tVERSION\tBEHIND\tDATABASE\tDISK FREE", s.GetRaft().GetLeader() == 0
+	rows := [][]string{{"MEMBER", "ID", "ROLE", "REACHED", "VERSION", "BEHIND", "DATABASE", "DISK FREE"}}
+	leaderless := s.GetRaft().GetLeader() == 0
 	if leaderless {
-		header += "\tLOG ENDS AT"
+		rows[0] = append(rows[0], "LOG ENDS AT")
 	}
-	fmt.Fprintln(lines, header)
 	for _, m := range s.GetMembers() {
-		row := []string{m.GetName(), fmt.Sprintf("%x", m.GetId()), cluster.Role(s, m)}
+		row := []string{cmp.Or(m.GetName(), m.GetAddress()), fmt.Sprintf("%x", m.GetId()), cluster.Role(s, m)}
 		if own := m.GetStatus(); own == nil {
 			row = append(row, "NO", "?", "?", "?", "?")
 		} else {
@@ -110,9 +167,9 @@ func (p *printer) memberTable(s *admin.StatusResponse) {
 		if leaderless {
 			row = append(row, logEnd(m.GetStatus().GetRaft()))
 		}
-		fmt.Fprintln(lines, strings.Join(row, "\t"))
+		rows = append(rows, row)
 	}
-	_ = lines.Flush() // print reports a failure
+	p.lines(layout.Table(rows, width, false))
 	p.linef("")
 }
 
@@ -149,7 +206,9 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 		}
 		p.linef("kept          %s, %s of a former member, %s", k.GetPath(), humanize.Bytes(uint64(k.GetBytes())), until)
 	}
-	p.linef("listeners     %s", listeners(s.GetDoors()))
+	if !s.GetPartial() {
+		p.linef("listeners     %s", listeners(s.GetDoors()))
+	}
 	p.linef("alarms        %s", alarmNames(s))
 	for _, certificate := range s.GetCertificates() {
 		p.linef("certificate   %s, %s", certificate.GetKind(), validity(certificate.GetNotAfter().AsTime(), now))
@@ -157,7 +216,44 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 	if key := s.GetClusterKey(); key != nil {
 		p.linef("cluster key   %s", clusterKeyState(s, key))
 	}
-	p.linef("backups       unknown: members do not record when a snapshot was saved")
+	p.linef("backups       %s", backupState(s, now))
+	if s.GetPartial() {
+		p.linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
+	}
+}
+
+// backupState describes the backups of the connected member, or names those that make some.
+func backupState(s *admin.StatusResponse, now time.Time) string {
+	b := s.GetBackups()
+	if b == nil {
+		return "not reported by this version of cleatd: see cleatctl backup list"
+	}
+	if b.GetEvery() == nil {
+		var others []string
+		for _, m := range s.GetMembers() {
+			if m.GetStatus().GetBackups().GetEvery() != nil {
+				others = append(others, m.GetName())
+			}
+		}
+		if len(others) > 0 {
+			return "scheduled on " + strings.Join(others, ", ") + ", not on this member"
+		}
+		return "not scheduled on this member: set backup-to"
+	}
+	text := "none yet"
+	if b.GetNewest() != nil {
+		text = "newest " + humanize.RelTime(b.GetNewest().AsTime(), now, "ago", "from now")
+	}
+	every := b.GetEvery().AsDuration().String()
+	for _, zero := range []string{"m0s", "h0m"} {
+		if strings.HasSuffix(every, zero) {
+			every = every[:len(every)-2]
+		}
+	}
+	if text += ", every " + every; b.GetTo() != "" {
+		text += " to " + b.GetTo()
+	}
+	return text
 }
 
 func (p *printer) advice(findings doctor.Findings) {
@@ -225,7 +321,7 @@ func validity(end, now time.Time) string {
 	if end.Before(now) {
 		return "EXPIRED on " + end.Format(time.RFC3339)
 	}
-	return fmt.Sprintf("valid until %s (%s)", end.Format(time.RFC3339), humanize.RelTime(now, end, "from now", "ago"))
+	return fmt.Sprintf("valid until %s (%s)", end.Format(time.RFC3339), humanize.RelTime(now, end, "left", "ago"))
 }
 
 func clusterKeyState(s *admin.StatusResponse, key *admin.ClusterKey) string {

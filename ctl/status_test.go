@@ -3,14 +3,17 @@
 package ctl
 
 import (
+	"bufio"
 	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
 )
 
 // threeMembers is the status of a cluster without problems.
@@ -39,7 +42,7 @@ func TestStatus_ListsMembersAndFailsOnAFault(t *testing.T) {
 		"MEMBER  ID  ROLE    REACHED   VERSION  BEHIND  DATABASE  DISK FREE\n",
 		"one     1   leader  this one  1.2.3    0       20 kB     5.0 GB\n",
 		"three   3   voter   yes       1.2.3    0       20 kB     5.0 GB\n",
-		"alarms        none\n", "backups       unknown", "\nNo problems found.\n",
+		"alarms        none\n", "backups       not reported by this version", "\nNo problems found.\n",
 	} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("no %q in\n%s", want, stdout)
@@ -107,7 +110,7 @@ func TestStatus_DescribesThisMember(t *testing.T) {
 		"database      20 kB, 16 kB in use, no quota\n",
 		"disk          5.0 GB free, writes stop below 1.0 GB: WRITES ARE REFUSED",
 		"listeners     socket /s, client 127.0.0.1:1\n",
-		"certificate   root, valid until ", "(2 days from now)\n",
+		"certificate   root, valid until ", "(2 days left)\n",
 		"certificate   member, EXPIRED on ",
 	} {
 		if !strings.Contains(stdout, want) {
@@ -135,6 +138,41 @@ func TestStatus_DescribesTheClusterKey(t *testing.T) {
 		_, stdout, stderr := cleatctl(t, "status", "--socket", o.open(t))
 		if !strings.Contains(stdout, want) {
 			t.Errorf("no %q in\n%s%s", want, stdout, stderr)
+		}
+	}
+}
+
+func TestStatus_DescribesTheBackups(t *testing.T) {
+	now, hourly := time.Now(), durationpb.New(time.Hour)
+	for want, b := range map[string]*admin.BackupSchedule{
+		"not scheduled on this member: set backup-to": {},
+		"none yet, every 1h30m to /b":                 {To: "/b", Every: durationpb.New(90 * time.Minute)},
+		"newest 5 minutes ago, every 1h":              {Every: hourly, Newest: timestamppb.New(now.Add(-5 * time.Minute))},
+	} {
+		if got := backupState(&admin.StatusResponse{Backups: b}, now); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	s := threeMembers()
+	s.Backups, s.Members[1].Status.Backups = new(admin.BackupSchedule), &admin.BackupSchedule{Every: hourly}
+	if got := backupState(s, now); got != "scheduled on two, not on this member" {
+		t.Error(got)
+	}
+}
+
+func TestStatus_FitsTheTerminal(t *testing.T) {
+	s := threeMembers()
+	s.Raft.Leader, s.Members[0].Status.Raft.Leader, s.Members[1].Status, s.Members[2].Status = 0, 0, nil, nil
+	s.Members[1].Name, s.Members[1].Id = "ip-10-0-113-204.eu-central-1", 0xfedcba9876543210
+	var text strings.Builder
+	p := &printer{out: bufio.NewWriter(&text)}
+	p.clusterStatus(s, doctor.Advise(s, time.Now()), time.Now(), 80)
+	if err := p.out.Flush(); err != nil || !strings.Contains(text.String(), "LOG ENDS AT") {
+		t.Errorf("%v\n%s", err, &text)
+	}
+	for line := range strings.SplitSeq(text.String(), "\n") {
+		if len(line) > 80 {
+			t.Errorf("%d columns: %s", len(line), line)
 		}
 	}
 }

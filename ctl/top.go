@@ -16,6 +16,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/ctl/top"
 )
 
@@ -23,9 +24,9 @@ func topCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "top",
 		Usage: "Show live request rates and resource use of all members",
-		Description: `Uses the Unix socket; this machine's member asks the others. In a terminal the display
-updates until q or Ctrl-C is pressed; otherwise one report follows the other. With
---json each report is one line.
+		Description: `One member asks the others: this machine's, or else one of the current context. In a
+terminal the display updates until q or Ctrl-C is pressed; otherwise one report follows
+the other. With --json each report is one line.
 
 Rates are per second over the last interval. P50 and P99 are the latencies that 50 %
 and 99 % of the requests, or of the log's fsyncs, did not exceed. BEHIND is the number
@@ -49,7 +50,7 @@ func showTop(c *cli.Context) error {
 	if c.Duration("interval") < 100*time.Millisecond {
 		return usageErrorf("--interval %s is too short: use 100ms or more", c.Duration("interval"))
 	}
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
+	s, err := openSession(c, adminFormats, chooseStatusDialer)
 	if err != nil {
 		return err
 	}
@@ -70,7 +71,7 @@ func showTop(c *cli.Context) error {
 		if err != nil {
 			status = "last update failed: " + withoutGRPCCode(err.Error())
 		}
-		return screen.Draw(append(r.Lines(), "", "press q to quit", status))
+		return screen.Draw(append(r.Fit(terminalWidth(out)), "", "press q to quit", status))
 	}), screen.Close())
 }
 
@@ -79,9 +80,11 @@ func (s *session) printReport(r top.Report, err error) error {
 		return err
 	}
 	return s.out.print(answer{json: r, simple: func(p *printer) {
-		for _, line := range r.Lines() {
-			p.linef("%s", line)
+		lines := r.Lines()
+		if width := terminalWidth(s.c.App.Writer); width > 0 {
+			lines = r.Fit(width)
 		}
+		p.lines(lines)
 		p.linef("")
 	}})
 }
@@ -120,10 +123,14 @@ func (s *session) sample(ctx context.Context) (top.Sample, error) {
 	defer cancel()
 	status, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
 	if err != nil {
-		return top.Sample{}, fmt.Errorf("get the metrics: %w", err)
+		return top.Sample{}, fmt.Errorf("get the metrics: %w", explainNoStatus(err))
 	}
 	if len(status.GetMembers()) == 0 {
 		return top.Sample{}, errors.New("get the metrics: the member does not report them: it is older than cleatctl, or has not joined yet")
 	}
-	return top.NewSample(status)
+	sample, err := top.NewSample(status)
+	if why, down := doctor.Outage(status); down {
+		sample.Outage = why.String()
+	}
+	return sample, err
 }

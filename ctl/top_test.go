@@ -110,9 +110,14 @@ func TestTop_ShowsTheRatesOfAnInterval(t *testing.T) {
 		t.Errorf("%+v", away)
 	}
 	_, stdout, _ = cleatctl(t, "top", "--once", "--interval=100ms", "--socket", socket)
-	for _, want := range []string{"one  leader      100  1ms  4ms        25  1ms  1ms        3        2\n", "1,234  64 MiB  50%      2ms      2ms       2\n", "two (2) is unreachable: refused\n"} {
+	for _, want := range []string{"one  leader      100  1ms  4ms        25  1ms  1ms        3        2\n", "1,234 64 MiB 50%     2ms     2ms      2\n", "two (2) is unreachable: refused\n"} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("no %q in\n%s", want, stdout)
+		}
+	}
+	for line := range strings.SplitSeq(stdout, "\n") {
+		if len(line) > 80 {
+			t.Errorf("%d columns: %s", len(line), line)
 		}
 	}
 	for line, want := range map[string]string{"top now": "no argument", "top --interval=1ms": "too short", "top -w table": "does not support -w table"} {

@@ -51,10 +51,21 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 }
 
 func (f *Findings) leader(s *admin.StatusResponse) {
-	if s.GetRaft().GetLeader() == 0 {
-		f.add(Fault, "leader", "start the members that are down, and check that the members can connect to each other's peer listeners; if most members are lost for good, use cleatctl recover",
-			"the cluster has no leader, so writes and linearizable reads wait")
+	down, lastResort := outage(s)
+	if lastResort != "" {
+		down.Mend += "; " + lastResort
 	}
+	if down.What != "" {
+		*f = append(*f, down)
+	}
+}
+
+// withLeader returns advice to change the membership only if that is possible.
+func withLeader(s *admin.StatusResponse, format string, args ...any) string {
+	if s.GetRaft().GetLeader() == 0 {
+		return ""
+	}
+	return fmt.Sprintf(format, args...)
 }
 
 func (f *Findings) alarms(s *admin.StatusResponse) {
@@ -89,7 +100,7 @@ func (f *Findings) refused(s *admin.StatusResponse) {
 					"%s was started a second time, at %s, and that process ended on %s", name, r.GetAddress(), when)
 				continue
 			}
-			f.add(Warning, "member", fmt.Sprintf("move that data directory away and join with a new token; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
+			f.add(Warning, "member", "move that data directory away and join with a new token"+withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
 				"%s was started with an outdated data directory, at %s, and that process ended on %s", name, r.GetAddress(), when)
 		}
 	}
@@ -99,11 +110,11 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	name := cluster.Name(s, m.GetId())
 	switch {
 	case m.GetAnnounced():
-		f.add(Warning, "member", fmt.Sprintf("run the command that cleatctl invite --member %x prints on its machine, or remove it with cleatctl member remove %x", m.GetId(), m.GetId()),
+		f.add(Warning, "member", fmt.Sprintf("run the command that cleatctl invite --member %x prints on its machine", m.GetId())+withLeader(s, ", or remove it with cleatctl member remove %x", m.GetId()),
 			"%s was added but has not joined yet", name)
 		return
 	case m.GetStatus() == nil:
-		f.add(Fault, "member", fmt.Sprintf("on its machine, check systemctl status cleatd and cleatctl doctor; if it is lost for good, run cleatctl member remove %x", m.GetId()),
+		f.add(Fault, "member", "on its machine, check systemctl status cleatd and cleatctl doctor"+withLeader(s, "; if it is lost for good, run cleatctl member remove %x", m.GetId()),
 			"%s is unreachable from this member (%s)", name, m.GetUnreached())
 		return
 	}
@@ -233,7 +244,7 @@ func (f *Findings) voters(s *admin.StatusResponse) {
 			n++
 		}
 	}
-	if n > 0 && n%2 == 0 {
+	if n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
 		f.add(Warning, "voters", "add another member (cleatctl invite), or remove one",
 			"%d voters tolerate the loss of %d, no more than %d would", n, (n-1)/2, n-1)
 	}

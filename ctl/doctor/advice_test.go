@@ -56,7 +56,7 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a slow connection": {func(s *admin.StatusResponse) {
 			third(s).Ahead, third(s).RoundTrip = durationpb.New(-2*time.Second), durationpb.New(2*time.Second)
 		}, ""},
-		"no leader":             {func(s *admin.StatusResponse) { s.Raft.Leader = 0 }, "fault the cluster has no leader, so writes and linearizable reads wait: start the members"},
+		"no leader":             {func(s *admin.StatusResponse) { s.Raft.Leader = 0 }, "fault the cluster has no leader, so writes and linearizable reads wait: wait for the election"},
 		"an unreachable member": {func(s *admin.StatusResponse) { third(s).Status, third(s).Unreached = nil, "refused" }, "fault three (3) is unreachable from this member (refused): on its machine, check systemctl status cleatd"},
 		"a member that has not joined": {func(s *admin.StatusResponse) {
 			s.Members = append(s.Members, &admin.MemberStatus{Id: 0xab, Announced: true})

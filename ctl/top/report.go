@@ -9,10 +9,9 @@
 package top
 
 import (
-	"bytes"
+	"cmp"
 	"fmt"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/ctl/layout"
 )
 
 // The gRPC methods of each kind of request.
@@ -79,17 +79,20 @@ type Report struct {
 	Time    time.Time     `json:"time"`
 	Cluster string        `json:"cluster"`
 	Members []MemberStats `json:"members"`
+	Outage  string        `json:"outage,omitempty"` // why requests are not served, with the next step
 }
 
 // Sample is the status and the metrics of all members at one moment.
 type Sample struct {
+	Outage string // for the Report
+
 	status  *admin.StatusResponse
 	metrics map[uint64]metrics // by member ID
 }
 
 // NewSample reads a status that includes the members and [Metrics].
 func NewSample(s *admin.StatusResponse) (Sample, error) {
-	out := Sample{s, map[uint64]metrics{}}
+	out := Sample{status: s, metrics: map[uint64]metrics{}}
 	for _, m := range s.GetMembers() {
 		if m.GetStatus() == nil {
 			continue
@@ -105,7 +108,7 @@ func NewSample(s *admin.StatusResponse) (Sample, error) {
 
 // Since returns the statistics for the time since an earlier sample.
 func (s Sample) Since(before Sample) Report {
-	r := Report{Time: s.status.GetTime().AsTime(), Cluster: fmt.Sprintf("%x", s.status.GetClusterId())}
+	r := Report{Time: s.status.GetTime().AsTime(), Cluster: fmt.Sprintf("%x", s.status.GetClusterId()), Outage: s.Outage}
 	for _, m := range s.status.GetMembers() {
 		stats := MemberStats{Name: m.GetName(), ID: fmt.Sprintf("%x", m.GetId()), Role: cluster.Role(s.status, m), Unreached: m.GetUnreached()}
 		if own := m.GetStatus(); own != nil {
@@ -139,40 +142,46 @@ func (s *MemberStats) fill(now, was metrics) {
 	s.Watchers, s.Leases, s.Memory = now.value(metricWatchers), now.value(metricLeases), now.value(metricMemory)
 }
 
-// Lines formats the report as two tables: requests, and the members' state.
-func (r Report) Lines() []string {
-	var text bytes.Buffer
-	fmt.Fprintf(&text, "cluster %s, %s, %s\n\n", r.Cluster, english.Plural(len(r.Members), "member", ""), r.Time.Local().Format(time.TimeOnly))
-	r.writeTable(&text, "MEMBER ROLE READS/S P50 P99 WRITES/S P50 P99 LEASE/S OTHER/S", func(m MemberStats) []any {
+// Lines formats the report for 80 columns.
+func (r Report) Lines() []string { return r.Fit(80) }
+
+// Fit formats the report as two tables, requests and the members' state, within width
+// columns. An outage comes first, because a screen may lack the room for the rest.
+func (r Report) Fit(width int) []string {
+	lines := []string{fmt.Sprintf("cluster %s, %s, %s", r.Cluster, english.Plural(len(r.Members), "member", ""), r.Time.Local().Format(time.TimeOnly))}
+	if r.Outage != "" {
+		lines = append(lines, layout.Wrap(r.Outage, width)...)
+	}
+	lines = append(lines, r.table(width, "MEMBER ROLE READS/S P50 P99 WRITES/S P50 P99 LEASE/S OTHER/S", func(m MemberStats) []any {
 		return []any{m.Name, m.Role, formatCount(m.Reads), formatSeconds(m.ReadP50), formatSeconds(m.ReadP99),
 			formatCount(m.Writes), formatSeconds(m.WriteP50), formatSeconds(m.WriteP99), formatCount(m.Leasing), formatCount(m.Other)}
-	})
-	text.WriteString("\n")
-	r.writeTable(&text, "MEMBER REVISION /S EVENTS/S WATCHERS LEASES MEMORY CPU FSYNC50 FSYNC99 BEHIND", func(m MemberStats) []any {
+	})...)
+	lines = append(lines, r.table(width, "MEMBER REVISION /S EVENTS/S WATCHERS LEASES MEMORY CPU FSYNC50 FSYNC99 BEHIND", func(m MemberStats) []any {
 		return []any{m.Name, m.Revision, formatCount(m.Changes), formatCount(m.Events), formatCount(m.Watchers), formatCount(m.Leases), humanize.IBytes(uint64(m.Memory)),
 			fmt.Sprintf("%.0f%%", m.CPU*100), formatSeconds(m.FsyncP50), formatSeconds(m.FsyncP99), humanize.Comma(m.Behind)}
-	})
+	})...)
 	for _, m := range r.Members {
 		if m.Unreached != "" {
-			fmt.Fprintf(&text, "\n%s (%s) is unreachable: %s\n", m.Name, m.ID, m.Unreached)
+			lines = append(append(lines, ""), layout.Wrap(fmt.Sprintf("%s (%s) is unreachable: %s", cmp.Or(m.Name, "member"), m.ID, m.Unreached), width)...)
 		}
 	}
-	return strings.Split(strings.TrimRight(text.String(), "\n"), "\n")
+	return lines
 }
 
-func (r Report) writeTable(text *bytes.Buffer, heading string, row func(MemberStats) []any) {
-	to := tabwriter.NewWriter(text, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(to, strings.Join(strings.Fields(heading), "\t")+"\t")
+// table returns an empty line and a table.
+func (r Report) table(width int, heading string, row func(MemberStats) []any) []string {
+	rows := [][]string{strings.Fields(heading)}
 	for _, m := range r.Members {
+		var cells []string
 		for i, cell := range row(m) {
 			if m.Unreached != "" && i > 0 {
 				cell = "?"
 			}
-			fmt.Fprintf(to, "%v\t", cell)
+			cells = append(cells, fmt.Sprint(cell))
 		}
-		fmt.Fprintln(to)
+		rows = append(rows, cells)
 	}
-	_ = to.Flush() // memory does not fail
+	return append([]string{""}, layout.Table(rows, width, true)...)
 }
 
 func formatCount(n float64) string { return humanize.Comma(int64(n + 0.5)) }

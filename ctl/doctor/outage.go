@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
+)
+
+// Outage says why a member serves no writes and linearizable reads, with the next step.
+// It returns false if the member has a leader.
+func Outage(s *admin.StatusResponse) (Finding, bool) {
+	f, _ := outage(s)
+	return f, f.What != ""
+}
+
+// outage also returns the last resort, if a recovery is one.
+func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
+	if why := s.GetSuperseded(); why != "" {
+		return Finding{Check: "cluster", Grade: Fault, What: why}, ""
+	}
+	if s.GetRaft() == nil || s.GetRaft().GetLeader() != 0 {
+		return Finding{}, ""
+	}
+	self := cluster.Name(s, s.GetMemberId())
+	f := Finding{Check: "leader", Grade: Fault, What: "the cluster has no leader, so writes and linearizable reads wait"}
+	voters, missing := missingVoters(s)
+	reached, quorum := voters-len(missing), voters/2+1
+	if len(missing) > 0 {
+		f.What = fmt.Sprintf("the cluster has no leader: %s reaches %d of %d voters and needs %d; %s %s missing",
+			self, reached, voters, quorum, english.WordSeries(missing, "and"), english.PluralWord(len(missing), "is", "are"))
+	}
+	switch leader, recovered, second := leaderOfOthers(s), Recovered(s), secondCluster(s); {
+	case recovered != nil:
+		f.Mend = fmt.Sprintf("%s was recovered as cluster %x, so do not recover this member too: run cleatctl invite at %s, and its command here with --discard",
+			cluster.Name(s, recovered.GetMemberId()), recovered.GetClusterId(), recovered.GetAddress())
+	case leader != 0:
+		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, cluster.Name(s, leader))
+		f.Mend = "check that these two can connect to each other's peer listeners"
+	case second != nil:
+		f.Mend = fmt.Sprintf("a second cluster runs at %s, so do not recover this member: if that cluster replaces this one, join it; otherwise start the missing members", second.GetAddress())
+	case len(missing) == 0 || reached >= quorum:
+		f.Mend = "wait for the election; if it does not end, check that the members can connect to each other's peer listeners"
+	default:
+		f.Mend = "start cleatd there, or restore the connection"
+		lastResort = fmt.Sprintf("if they are lost for good, use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster", newestLog(s))
+	}
+	return f, lastResort
+}
+
+// Recovered returns a member of this cluster that now runs a cluster of its own, or nil.
+func Recovered(s *admin.StatusResponse) *admin.OtherCluster {
+	for _, o := range sightings(s) {
+		if o.GetRelation() == "former" && cluster.Member(s, o.GetMemberId()) != nil {
+			return o
+		}
+	}
+	return nil
+}
+
+// secondCluster returns a member of another cluster that accepts writes, or nil.
+func secondCluster(s *admin.StatusResponse) *admin.OtherCluster {
+	for _, o := range sightings(s) {
+		if o.GetRelation() != "superseded" {
+			return o
+		}
+	}
+	return nil
+}
+
+func sightings(s *admin.StatusResponse) (all []*admin.OtherCluster) {
+	for _, m := range s.GetMembers() {
+		all = append(all, m.GetStatus().GetOtherClusters()...)
+	}
+	return all
+}
+
+// missingVoters returns the number of voters, and the names of those that do not respond.
+func missingVoters(s *admin.StatusResponse) (voters int, missing []string) {
+	for _, m := range s.GetMembers() {
+		if m.GetLearner() || m.GetAnnounced() {
+			continue
+		}
+		if voters++; m.GetStatus() != nil {
+			continue
+		}
+		name := cluster.Name(s, m.GetId())
+		if m.GetAddress() != "" {
+			name += " at " + m.GetAddress()
+		}
+		missing = append(missing, name)
+	}
+	return voters, missing
+}
+
+// leaderOfOthers returns the leader that another member knows, or 0.
+func leaderOfOthers(s *admin.StatusResponse) uint64 {
+	for _, m := range s.GetMembers() {
+		if leader := m.GetStatus().GetRaft().GetLeader(); leader != 0 && leader != s.GetMemberId() {
+			return leader
+		}
+	}
+	return 0
+}
+
+// newestLog names the reachable member that a recovery loses least with.
+func newestLog(s *admin.StatusResponse) string {
+	return cluster.Name(s, slices.MaxFunc(s.GetMembers(), func(a, b *admin.MemberStatus) int {
+		x, y := a.GetStatus().GetRaft(), b.GetStatus().GetRaft()
+		if x == nil || y == nil {
+			return cmp.Compare(x.GetTerm(), y.GetTerm()) // 0 without a status
+		}
+		return cmp.Or(cmp.Compare(x.GetLastTerm(), y.GetLastTerm()), cmp.Compare(x.GetLastIndex(), y.GetLastIndex()))
+	}).GetId())
+}

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package doctor
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
+)
+
+func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
+	sees := func(relation string, member uint64) func(*admin.StatusResponse) {
+		return func(s *admin.StatusResponse) {
+			cluster.Member(s, 1).Status.OtherClusters = []*admin.OtherCluster{{Address: "b:2380", ClusterId: 0xc2, MemberId: member, Relation: relation}}
+		}
+	}
+	for name, c := range map[string]struct {
+		change   func(*admin.StatusResponse)
+		want     string
+		recovery bool
+	}{
+		"the majority is down": {func(*admin.StatusResponse) {}, "one (1) reaches 1 of 3 voters and needs 2; ", true},
+		"a learner has the newest log": {func(s *admin.StatusResponse) {
+			s.Members = append(s.Members, &admin.MemberStatus{Id: 4, Learner: true, Status: &admin.StatusResponse{Raft: &admin.Raft{Term: 4, LastTerm: 4, LastIndex: 9}}})
+		}, "cleatctl recover on member 4", true},
+		"two voters and an announced member": {func(s *admin.StatusResponse) { cluster.Member(s, 3).Announced = true }, "1 of 2 voters and needs 2; two (2) is missing", true},
+		"a member was recovered":             {sees("former", 2), "two (2) was recovered as cluster c2, so do not recover this member too: run cleatctl invite at b:2380", false},
+		"a backup was restored":              {sees("member", 9), "a second cluster runs at b:2380, so do not recover", false},
+		"an election": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 2).Status = &admin.StatusResponse{Raft: new(admin.Raft)}
+		}, "three (3) is missing: wait for the election", false},
+		"only this member is cut off": {func(s *admin.StatusResponse) {
+			cluster.Member(s, 2).Status = &admin.StatusResponse{Raft: &admin.Raft{Leader: 3}}
+		}, "one (1) has no leader, but other members follow three (3)", false},
+	} {
+		s := healthyCluster(time.Now())
+		s.Raft.Leader, cluster.Member(s, 1).Status.Raft.Leader = 0, 0
+		cluster.Member(s, 2).Status, cluster.Member(s, 3).Status = nil, nil
+		c.change(s)
+		var got string
+		for _, f := range Advise(s, time.Now()) {
+			got += f.String() + "\n"
+		}
+		if !strings.Contains(got, c.want) || strings.Contains(got, "cleatctl recover") != c.recovery ||
+			strings.Contains(got, "member remove") || strings.Contains(got, "remove one") {
+			t.Errorf("%s: want %q, got\n%s", name, c.want, got)
+		}
+	}
+}

@@ -1,0 +1,165 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/ctl/doctor"
+)
+
+// Without a leader, requests time out or wait, and none says why. So a command that fails
+// in this way, or outlasts --command-timeout, asks its member for the reason.
+
+// outageTimeout limits that request. The member waits half of it for the others.
+const outageTimeout = 4 * time.Second
+
+var (
+	// knowOutages are the commands that report an outage themselves, or end one.
+	knowOutages = []string{"status", "top", "doctor", "recover", "join"}
+	// readingVerbs are the last words of the commands that change nothing.
+	readingVerbs = []string{"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl"}
+)
+
+// unservedError is the failure of a command whose requests were not served.
+type unservedError struct {
+	error
+	outage   string // the reason with the next step; empty: unknown
+	reported bool   // the user has been told the reason
+	changes  bool   // the command may have changed something
+}
+
+func (e unservedError) Unwrap() error { return e.error }
+
+// isUnserved reports whether an outage can be the cause of an error.
+func isUnserved(err error) bool {
+	return slices.ContainsFunc(unjoin(err), func(err error) bool {
+		code := status.Code(err)
+		if known := (rpctypes.EtcdError{}); errors.As(err, &known) {
+			code = known.Code()
+		}
+		return code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded)
+	})
+}
+
+// attempt is what a command has tried. It is in the App's Metadata.
+type attempt struct {
+	dialer      atomic.Pointer[dialer]
+	unconnected atomic.Bool // it could not connect, so it has sent nothing
+}
+
+const attemptKey = "attempt"
+
+func attemptOf(c *cli.Context) *attempt {
+	if a, ok := c.App.Metadata[attemptKey].(*attempt); ok {
+		return a
+	}
+	return new(attempt)
+}
+
+// remember makes d the dialer with which an outage is explained.
+func (d dialer) remember(c *cli.Context) { attemptOf(c).dialer.Store(&d) }
+
+// explainingOutages wraps the action of a command.
+func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		path, a := commandPath(c), new(attempt)
+		if !slices.Contains(knowOutages, path) {
+			c.App.Metadata[attemptKey] = a
+		}
+		ctx, cancel := context.WithCancel(c.Context)
+		var reported string
+		var waiting sync.WaitGroup
+		waiting.Go(func() { reported = a.reportOutage(ctx, c) })
+		err := action(c)
+		cancel()
+		waiting.Wait()
+		if err == nil || !isUnserved(err) {
+			return err
+		}
+		outage, _ := a.findOutage(c.Context, c)
+		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])
+		return unservedError{err, outage, outage == reported, !reads && !a.unconnected.Load()}
+	}
+}
+
+// reportOutage prints and returns the reason why a command may still be waiting. It asks
+// only until the member responds: many commands run for months.
+func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
+	for {
+		select {
+		case <-ctx.Done():
+			return ""
+		case <-time.After(c.Duration("command-timeout") + time.Second): // a request with a timeout fails first
+		}
+		outage, timedOut := a.findOutage(ctx, c)
+		if outage != "" {
+			note(c, "%s", outage)
+		}
+		if outage != "" || !timedOut {
+			return outage
+		}
+	}
+}
+
+// findOutage returns why the member serves no requests, or "". It opens a connection
+// without a password, because logging in needs a leader.
+func (a *attempt) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
+	used := a.dialer.Load()
+	if used == nil {
+		return "", false
+	}
+	d := *used
+	d.identity, d.maxAttempts = &identity{}, 1
+	config, err := d.config(c)
+	if err != nil {
+		return "", false
+	}
+	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
+	defer cancel()
+	config.Context, config.DialTimeout = ctx, 0
+	client, err := clientv3.New(config)
+	if err != nil {
+		return "", false
+	}
+	defer client.Close()
+	return askOutage(ctx, client.ActiveConnection()), ctx.Err() != nil
+}
+
+func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
+	s, err := admin.NewAdminClient(conn).Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil || s.GetRaft() == nil { // an agent, an older member or etcd
+		if s, err := pb.NewMaintenanceClient(conn).Status(ctx, new(pb.StatusRequest)); err == nil && s.GetLeader() == 0 {
+			return "the cluster has no leader: start the members that are down; cleatctl status on a member names them"
+		}
+		return ""
+	}
+	var reasons []string
+	if f, down := doctor.Outage(s); down {
+		reasons = append(reasons, f.String())
+	}
+	if s.GetRaft().GetReplaying() && s.GetSuperseded() == "" {
+		until := "once there is a leader"
+		if len(reasons) == 0 {
+			until = "when it has caught up: try again, or use another member"
+		}
+		reasons = append(reasons, cluster.Name(s, s.GetMemberId())+" has not replayed its log since a crash, and serves data again "+until)
+	}
+	return strings.Join(reasons, "; ")
+}

@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// unservedMember lets all requests for keys time out, and has no leader.
+type unservedMember struct {
+	pb.UnimplementedKVServer
+	pb.UnimplementedMaintenanceServer
+}
+
+func (unservedMember) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
+	return nil, rpctypes.ErrGRPCTimeout
+}
+
+func (unservedMember) Put(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+	return nil, rpctypes.ErrGRPCTimeout
+}
+
+func (unservedMember) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+	return new(pb.StatusResponse), nil
+}
+
+func TestOutage_ExplainsATimeout(t *testing.T) {
+	replaying, superseded := threeMembers(), threeMembers()
+	replaying.Raft.Replaying, superseded.Superseded = true, "two was recovered"
+	for want, s := range map[string]*admin.StatusResponse{
+		"\ncleatctl: one (1) has not replayed its log since a crash": replaying,
+		"\ncleatctl: two was recovered\n":                            superseded,
+		"\ncleatctl: the cluster has no leader: start":               {Agent: new(admin.Agent)},
+		"cleatctl status shows the state of the members\n":           threeMembers(),
+	} {
+		o := &fakeAdmin{status: s}
+		socket := o.serve(t, o, func(r grpc.ServiceRegistrar) {
+			pb.RegisterKVServer(r, unservedMember{})
+			pb.RegisterMaintenanceServer(r, unservedMember{})
+		})
+		for line, changes := range map[string]bool{"get k": false, "put k v": true} {
+			code, _, stderr := cleatctl(t, append(strings.Fields(line), "--socket", socket)...)
+			if code != exitFailed || !strings.Contains(stderr, want) || strings.Contains(stderr, "may or may not") != changes {
+				t.Errorf("%s: exit code %d, want %q in %q", line, code, want, stderr)
+			}
+		}
+	}
+}
+
+func TestRecover_RefusesToSplitTheCluster(t *testing.T) {
+	superseded, returned := threeMembers(), threeMembers()
+	superseded.Superseded = "two was recovered"
+	returned.Raft.Leader, returned.Members[0].Status.OtherClusters = 0, []*admin.OtherCluster{{MemberId: 2, Relation: "former"}}
+	for _, s := range []*admin.StatusResponse{superseded, returned} {
+		code, _, stderr := cleatctl(t, "recover", "--force-new-cluster", "--socket", (&fakeAdmin{status: s}).open(t))
+		if code != exitFailed || !strings.Contains(stderr, "would split the cluster") || !strings.Contains(stderr, " was recovered") {
+			t.Errorf("exit code %d, %q", code, stderr)
+		}
+	}
+}
