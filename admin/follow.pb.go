@@ -259,6 +259,51 @@ func (x *ReplayRequest) GetRemovedLeases() []int64 {
 	return nil
 }
 
+type ReplayPart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// data is the next part of an encoded ReplayRequest.
+	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplayPart) Reset() {
+	*x = ReplayPart{}
+	mi := &file_follow_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplayPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplayPart) ProtoMessage() {}
+
+func (x *ReplayPart) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
+func (*ReplayPart) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ReplayPart) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 type SourceLease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -270,7 +315,7 @@ type SourceLease struct {
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +327,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[4]
+	mi := &file_follow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +340,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{4}
+	return file_follow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -327,7 +372,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -339,7 +384,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[5]
+	mi := &file_follow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -352,7 +397,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{5}
+	return file_follow_proto_rawDescGZIP(), []int{6}
 }
 
 var File_follow_proto protoreflect.FileDescriptor
@@ -373,16 +418,20 @@ const file_follow_proto_rawDesc = "" +
 	"\x06events\x18\x02 \x03(\fR\x06events\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x123\n" +
 	"\x06leases\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SourceLeaseR\x06leases\x12%\n" +
-	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\"M\n" +
+	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\" \n" +
+	"\n" +
+	"ReplayPart\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"M\n" +
 	"\vSourceLease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x03R\tremaining\"\x11\n" +
-	"\x0fTakeOverRequest2\xa6\x02\n" +
+	"\x0fTakeOverRequest2\xf0\x02\n" +
 	"\x06Follow\x12H\n" +
 	"\x05State\x12\".cleat.admin.v1.FollowStateRequest\x1a\x1b.cleat.admin.v1.FollowState\x12B\n" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
 	"\x06Replay\x12\x1d.cleat.admin.v1.ReplayRequest\x1a\x1b.cleat.admin.v1.FollowState\x12H\n" +
+	"\vReplayParts\x12\x1a.cleat.admin.v1.ReplayPart\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12H\n" +
 	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowStateB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
@@ -397,27 +446,30 @@ func file_follow_proto_rawDescGZIP() []byte {
 	return file_follow_proto_rawDescData
 }
 
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_follow_proto_goTypes = []any{
 	(*FollowStateRequest)(nil), // 0: cleat.admin.v1.FollowStateRequest
 	(*FollowState)(nil),        // 1: cleat.admin.v1.FollowState
 	(*LoadRequest)(nil),        // 2: cleat.admin.v1.LoadRequest
 	(*ReplayRequest)(nil),      // 3: cleat.admin.v1.ReplayRequest
-	(*SourceLease)(nil),        // 4: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),    // 5: cleat.admin.v1.TakeOverRequest
+	(*ReplayPart)(nil),         // 4: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),        // 5: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),    // 6: cleat.admin.v1.TakeOverRequest
 }
 var file_follow_proto_depIdxs = []int32{
-	4, // 0: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	5, // 0: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
 	0, // 1: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
 	2, // 2: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
 	3, // 3: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	5, // 4: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	1, // 5: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	1, // 6: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	1, // 7: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	1, // 8: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	5, // [5:9] is the sub-list for method output_type
-	1, // [1:5] is the sub-list for method input_type
+	4, // 4: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	6, // 5: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	1, // 6: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	1, // 7: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	1, // 8: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	1, // 9: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	1, // 10: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	6, // [6:11] is the sub-list for method output_type
+	1, // [1:6] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -434,7 +486,7 @@ func file_follow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

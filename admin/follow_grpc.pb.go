@@ -21,10 +21,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Follow_State_FullMethodName    = "/cleat.admin.v1.Follow/State"
-	Follow_Load_FullMethodName     = "/cleat.admin.v1.Follow/Load"
-	Follow_Replay_FullMethodName   = "/cleat.admin.v1.Follow/Replay"
-	Follow_TakeOver_FullMethodName = "/cleat.admin.v1.Follow/TakeOver"
+	Follow_State_FullMethodName       = "/cleat.admin.v1.Follow/State"
+	Follow_Load_FullMethodName        = "/cleat.admin.v1.Follow/Load"
+	Follow_Replay_FullMethodName      = "/cleat.admin.v1.Follow/Replay"
+	Follow_ReplayParts_FullMethodName = "/cleat.admin.v1.Follow/ReplayParts"
+	Follow_TakeOver_FullMethodName    = "/cleat.admin.v1.Follow/TakeOver"
 )
 
 // FollowClient is the client API for Follow service.
@@ -43,6 +44,8 @@ type FollowClient interface {
 	Load(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[LoadRequest, FollowState], error)
 	// Replay repeats changes of the source.
 	Replay(ctx context.Context, in *ReplayRequest, opts ...grpc.CallOption) (*FollowState, error)
+	// ReplayParts is Replay for a request that is too large for one message.
+	ReplayParts(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ReplayPart, FollowState], error)
 	// TakeOver ends following: the cluster accepts changes, and leases expire.
 	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*FollowState, error)
 }
@@ -88,6 +91,19 @@ func (c *followClient) Replay(ctx context.Context, in *ReplayRequest, opts ...gr
 	return out, nil
 }
 
+func (c *followClient) ReplayParts(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ReplayPart, FollowState], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Follow_ServiceDesc.Streams[1], Follow_ReplayParts_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ReplayPart, FollowState]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Follow_ReplayPartsClient = grpc.ClientStreamingClient[ReplayPart, FollowState]
+
 func (c *followClient) TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*FollowState, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FollowState)
@@ -114,6 +130,8 @@ type FollowServer interface {
 	Load(grpc.ClientStreamingServer[LoadRequest, FollowState]) error
 	// Replay repeats changes of the source.
 	Replay(context.Context, *ReplayRequest) (*FollowState, error)
+	// ReplayParts is Replay for a request that is too large for one message.
+	ReplayParts(grpc.ClientStreamingServer[ReplayPart, FollowState]) error
 	// TakeOver ends following: the cluster accepts changes, and leases expire.
 	TakeOver(context.Context, *TakeOverRequest) (*FollowState, error)
 	mustEmbedUnimplementedFollowServer()
@@ -134,6 +152,9 @@ func (UnimplementedFollowServer) Load(grpc.ClientStreamingServer[LoadRequest, Fo
 }
 func (UnimplementedFollowServer) Replay(context.Context, *ReplayRequest) (*FollowState, error) {
 	return nil, status.Error(codes.Unimplemented, "method Replay not implemented")
+}
+func (UnimplementedFollowServer) ReplayParts(grpc.ClientStreamingServer[ReplayPart, FollowState]) error {
+	return status.Error(codes.Unimplemented, "method ReplayParts not implemented")
 }
 func (UnimplementedFollowServer) TakeOver(context.Context, *TakeOverRequest) (*FollowState, error) {
 	return nil, status.Error(codes.Unimplemented, "method TakeOver not implemented")
@@ -202,6 +223,13 @@ func _Follow_Replay_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Follow_ReplayParts_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(FollowServer).ReplayParts(&grpc.GenericServerStream[ReplayPart, FollowState]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Follow_ReplayPartsServer = grpc.ClientStreamingServer[ReplayPart, FollowState]
+
 func _Follow_TakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TakeOverRequest)
 	if err := dec(in); err != nil {
@@ -244,6 +272,11 @@ var Follow_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Load",
 			Handler:       _Follow_Load_Handler,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "ReplayParts",
+			Handler:       _Follow_ReplayParts_Handler,
 			ClientStreams: true,
 		},
 	},

@@ -3,9 +3,13 @@
 package ctl
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"unicode"
 
 	"github.com/urfave/cli/v2"
@@ -26,11 +30,13 @@ roles. Until it takes over, this cluster answers reads and watches, and refuses 
 
 The command runs until it is stopped, and the next one goes on where it stopped. Once a
 minute it compares the hashes of both clusters. --cacert, --cert, --key and --user are
-for the other cluster; this one is reached through the Unix socket.
+for the other cluster, where the user needs the root role; this one is reached through
+the Unix socket.
 
 With --take-over it waits until no change is missing, compares the hash, lets this
 cluster accept writes, and ends. Stop the clients of the other cluster before, or use
---fence. If the other cluster is lost, use --force instead of --from.
+--fence, which is lifted again if the take-over fails. If the other cluster is lost, use
+--force instead of --from.
 
 Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key
@@ -56,7 +62,8 @@ func followCluster(c *cli.Context) error {
 	}
 	here.identity, here.maxAttempts = &identity{}, 1
 	f := &follow.Follower{
-		Report: func(format string, args ...any) { fmt.Fprintf(c.App.Writer, format+"\n", args...) },
+		Timeout: c.Duration("command-timeout"),
+		Report:  func(format string, args ...any) { fmt.Fprintf(c.App.Writer, format+"\n", args...) },
 		Loading: func() (io.Writer, func()) {
 			bytes := startProgress(c, "loading a snapshot", formatBytes)
 			return bytes, bytes.Close
@@ -74,9 +81,22 @@ func followCluster(c *cli.Context) error {
 	}
 	defer f.Source.Close()
 	if c.Bool("take-over") {
-		return f.TakeOver(c.Context, c.Bool("fence"))
+		ctx, stop := untilInterrupted(c.Context)
+		defer stop()
+		return f.TakeOver(ctx, c.Bool("fence"))
 	}
 	return f.Run(c.Context)
+}
+
+// untilInterrupted returns a context that is canceled by the signals that would otherwise
+// kill the process before it lifts the fence. Ctrl-C also ends the reader of a pipe.
+func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc) {
+	signal.Ignore(syscall.SIGPIPE)
+	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		signals = append(signals, syscall.SIGHUP)
+	}
+	return signal.NotifyContext(ctx, signals...)
 }
 
 // sourceDialer connects to the other cluster.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup"
@@ -70,6 +71,31 @@ func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.F
 		}
 	}
 	return f.State(ctx, nil)
+}
+
+// ReplayParts is Replay for a request that arrives in parts. Nothing changes before
+// the last one.
+func (f *Follower) ReplayParts(stream grpc.ClientStreamingServer[admin.ReplayPart, admin.FollowState]) error {
+	var encoded []byte
+	for {
+		part, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return err
+		}
+		encoded = append(encoded, part.Data...)
+	}
+	r := new(admin.ReplayRequest)
+	if err := proto.Unmarshal(encoded, r); err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	reached, err := f.Replay(stream.Context(), r)
+	if err != nil {
+		return err
+	}
+	return stream.SendAndClose(reached)
 }
 
 // TakeOver ends following.

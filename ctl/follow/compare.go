@@ -7,6 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -54,13 +56,13 @@ func (f *Follower) compareCompaction(ctx context.Context) error {
 	if state.Source == 0 {
 		return errTakenOver
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	last := clientv3.WithRev(max(state.Compacted, 1))
-	if _, err := f.Source.Get(ctx, "\x00", last, clientv3.WithSerializable()); !errors.Is(err, rpctypes.ErrCompacted) {
+	if _, err := f.source.Get(ctx, "\x00", last, clientv3.WithSerializable()); !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
-	compacted := (<-f.Source.Watch(ctx, "\x00", last)).CompactRevision
+	watching, cancel := context.WithTimeout(ctx, f.timeout())
+	defer cancel()
+	compacted := (<-f.Source.Watch(watching, "\x00", last)).CompactRevision
 	if compacted == 0 || compacted > state.Revision { // the changes up to there come first
 		return nil
 	}
@@ -71,32 +73,37 @@ func (f *Follower) compareCompaction(ctx context.Context) error {
 // compareUsers returns errNeedsSnapshot if users or roles have changed: only a snapshot
 // has the passwords.
 func (f *Follower) compareUsers(ctx context.Context) error {
-	there, err := f.Source.AuthStatus(ctx)
+	differ, err := f.usersDiffer(ctx)
 	if status.Code(err) == codes.Unimplemented { // etcd 3.4; TakeOver loads a last snapshot
 		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("ask the source for its users: %w", err)
-	}
-	here, err := f.Here.AuthStatus(ctx)
-	if err != nil {
+	if !differ {
 		return err
-	}
-	if there.Enabled == here.Enabled && there.AuthRevision == here.AuthRevision {
-		return nil
 	}
 	f.Report("Users or roles have changed at the source; loading a snapshot")
 	return errNeedsSnapshot
 }
 
+func (f *Follower) usersDiffer(ctx context.Context) (bool, error) {
+	there, err := f.source.AuthStatus(ctx)
+	if err != nil {
+		return false, fmt.Errorf("ask the source for its users: %w", err)
+	}
+	here, err := f.here.AuthStatus(ctx)
+	if err != nil {
+		return false, err
+	}
+	return there.Enabled != here.Enabled || there.AuthRevision != here.AuthRevision, nil
+}
+
 // compareLeases adds leases that are new at the source, and removes those that are gone
 // there. all renews the remaining times of the others too.
 func (f *Follower) compareLeases(ctx context.Context, all bool) error {
-	there, err := f.Source.Leases(ctx)
+	there, err := f.source.Leases(ctx)
 	if err != nil {
 		return fmt.Errorf("ask the source for its leases: %w", err)
 	}
-	here, err := f.Here.Leases(ctx)
+	here, err := f.here.Leases(ctx)
 	if err != nil {
 		return err
 	}
@@ -113,18 +120,21 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 		}
 		delete(gone, id)
 	}
-	r := &admin.ReplayRequest{}
-	if r.Leases, err = f.readLeases(ctx, missing); err != nil {
-		return err
+	for ids := range slices.Chunk(missing, batchLeases) {
+		r := &admin.ReplayRequest{}
+		if r.Leases, err = f.readLeases(ctx, ids); err != nil {
+			return err
+		}
+		if _, err := f.send(ctx, r); err != nil {
+			return err
+		}
 	}
-	for id := range gone {
-		r.RemovedLeases = append(r.RemovedLeases, id)
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(gone)), batchLeases) {
+		if _, err := f.send(ctx, &admin.ReplayRequest{RemovedLeases: ids}); err != nil {
+			return err
+		}
 	}
-	if len(r.Leases)+len(r.RemovedLeases) == 0 {
-		return nil
-	}
-	_, err = f.send(ctx, r)
-	return err
+	return nil
 }
 
 func (f *Follower) readLeases(ctx context.Context, ids []int64) ([]*admin.SourceLease, error) {
@@ -152,32 +162,36 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) ([]*admin.Source
 	return kept, nil
 }
 
-// lease reads a lease of the source. It may have ended meanwhile.
+// lease reads a lease of the source. It may have been revoked meanwhile. One that has
+// only expired is known: a fenced source cannot revoke it, so this cluster must.
 func (f *Follower) lease(ctx context.Context, id int64) (l *admin.SourceLease, known bool, err error) {
-	r, err := f.Source.TimeToLive(ctx, clientv3.LeaseID(id))
+	r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
 	if err != nil {
 		return nil, false, fmt.Errorf("ask the source for lease %x: %w", id, err)
 	}
-	return &admin.SourceLease{Id: id, Ttl: r.GrantedTTL, Remaining: max(r.TTL, 1)}, r.TTL >= 0 && r.GrantedTTL > 0, nil
+	return &admin.SourceLease{Id: id, Ttl: r.GrantedTTL, Remaining: max(r.TTL, 1)}, r.GrantedTTL > 0, nil
 }
 
 // compareHash compares the hashes of all keys with their history. They depend on the
 // compact revision, so this cluster is compacted first. If the compact revisions still
-// differ, it compares the keys.
-func (f *Follower) compareHash(ctx context.Context) error {
+// differ, it compares the keys. reach succeeds once this cluster has a revision.
+func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Context, revision int64) error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		there, revision, err := f.sourceHash(ctx)
 		if err != nil {
 			return fmt.Errorf("ask the source for its hash: %w", err)
 		}
+		// A compaction beyond this cluster's revision would skip the changes in between.
+		if err := reach(ctx, revision); err != nil {
+			return err
+		}
 		if _, err := f.send(ctx, &admin.ReplayRequest{Compacted: there.CompactRevision}); err != nil {
 			return err
 		}
-		here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
-		behind := errors.Is(err, rpctypes.ErrFutureRev)
+		here, err := f.here.HashKV(ctx, anyMember, revision)
 		switch {
-		case err != nil && !behind && !isCompacted(err):
+		case err != nil && !isCompacted(err):
 			return fmt.Errorf("ask this cluster for its hash: %w", err)
 		case err == nil && here.CompactRevision == there.CompactRevision:
 			if here.Hash != there.Hash {
@@ -185,8 +199,6 @@ func (f *Follower) compareHash(ctx context.Context) error {
 			}
 			f.Report("Revision %d has the same hash as at the source: %08x (%s)", revision, here.Hash, time.Since(began).Round(time.Millisecond))
 			return nil
-		case attempt == maxHashes && behind:
-			return errors.New("the hashes cannot be compared: this cluster does not catch up")
 		case attempt == maxHashes:
 			f.Report("The clusters are compacted up to different revisions; comparing the keys instead of their hashes")
 			if err := f.compareKeys(ctx, revision); !errors.Is(err, errSourceCompacted) {
@@ -194,29 +206,56 @@ func (f *Follower) compareHash(ctx context.Context) error {
 			}
 			return nil
 		}
-		select { // the changes are on their way, or the source was compacted again
-		case <-ctx.Done():
-		case <-time.After(hashRetryDelay):
-		}
+		pause(ctx, hashRetryDelay) // the source was compacted again
 	}
 }
 
 const (
-	// maxHashes is how often a hash is asked for until this cluster has the revision.
+	// maxHashes is how often a hash is asked for until the compact revisions are equal.
 	maxHashes      = 10
 	hashRetryDelay = 200 * time.Millisecond
 )
 
 // sourceHash returns the hash of the source with its revision, which etcd tells from 3.6
-// on. Before, a hash of the current revision may be of a later one than its header.
+// on. Before, a hash of the current revision may be of a later one than its header. The
+// revision is at least the one that the source had at the call, even if a member lags.
 func (f *Follower) sourceHash(ctx context.Context) (r *clientv3.HashKVResponse, revision int64, err error) {
-	endpoint := f.Source.Endpoints()[0]
-	r, err = f.Source.HashKV(ctx, endpoint, 0)
+	newest, err := f.sourceRevision(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
-	if revision = cmp.Or(r.HashRevision, r.Header.Revision); r.HashRevision == 0 && revision > r.CompactRevision {
-		r, err = f.Source.HashKV(ctx, endpoint, revision)
+	if r, err = f.source.HashKV(ctx, anyMember, 0); err != nil {
+		return nil, 0, err
+	}
+	revision = max(cmp.Or(r.HashRevision, r.Header.Revision), newest)
+	if r.HashRevision != revision && revision > r.CompactRevision {
+		r, err = f.source.HashKV(ctx, anyMember, revision)
 	}
 	return r, revision, err
+}
+
+// sourceRevision returns the newest revision of the source, also behind a fence.
+func (f *Follower) sourceRevision(ctx context.Context) (int64, error) {
+	r, err := f.source.Get(ctx, "\x00", clientv3.WithCountOnly())
+	if err != nil {
+		return 0, fmt.Errorf("ask the source for its revision: %w", err)
+	}
+	return r.Header.Revision, nil
+}
+
+// awaitRevision waits until this cluster has a revision, as long as it makes progress.
+func (f *Follower) awaitRevision(ctx context.Context, revision int64) error {
+	for reached, since := int64(0), time.Now(); ; pause(ctx, pollInterval) {
+		state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+		switch {
+		case err != nil:
+			return err
+		case state.Revision >= revision:
+			return nil
+		case state.Revision > reached:
+			reached, since = state.Revision, time.Now()
+		case time.Since(since) > f.slowTimeout():
+			return fmt.Errorf("this cluster stays at revision %d, and the source is at %d", reached, revision)
+		}
+	}
 }

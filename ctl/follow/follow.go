@@ -18,13 +18,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -40,7 +40,7 @@ const (
 
 // Follower follows one source.
 type Follower struct {
-	Source *clientv3.Client // as a user who may read everything
+	Source *clientv3.Client // as a user with the root role
 	Here   *clientv3.Client // the member on this machine, over its Unix socket
 	// Loading is called when a snapshot arrives. It returns what counts its bytes, and
 	// what ends that.
@@ -48,10 +48,15 @@ type Follower struct {
 	// Report tells the user about something that has happened.
 	Report func(format string, args ...any)
 
-	calls  admin.FollowClient
-	id     uint64 // of the source
-	leases map[int64]bool
-	loaded bool // a snapshot, since follow last began
+	// Timeout limits each call to a member; zero means 5 seconds. Calls whose work grows
+	// with the data get slowFactor times as long.
+	Timeout time.Duration
+
+	source, here *clientv3.Client // Source and Here, with a deadline on each call
+	calls        admin.FollowClient
+	id           uint64 // of the source
+	leases       map[int64]bool
+	loaded       bool // a snapshot, since follow last began
 }
 
 // errNeedsSnapshot means that the source has changes that a watch does not report.
@@ -62,8 +67,8 @@ type refusal struct{ error }
 
 // connect asks both clusters who they are.
 func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
-	f.calls = admin.NewFollowClient(f.Here.ActiveConnection())
-	members, err := f.Source.MemberList(ctx)
+	f.limitCalls()
+	members, err := f.source.MemberList(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("ask the source for its ID: %w", err)
 	}
@@ -88,11 +93,12 @@ func (f *Follower) Run(ctx context.Context) error {
 		}
 	}
 	f.Report("Following cluster %x from revision %d on", f.id, state.Revision)
-	return f.run(ctx, state)
+	return f.run(ctx, state, math.MaxInt)
 }
 
-func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
-	for {
+// run follows until ctx ends. It gives up after maxFailures failures at one revision.
+func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailures int) error {
+	for failures := 0; ; {
 		err := f.follow(ctx, state.Revision)
 		if errors.Is(err, errNeedsSnapshot) {
 			err = f.reload(ctx)
@@ -104,6 +110,9 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 			return err
 		}
 		if next, failed := f.calls.State(ctx, &admin.FollowStateRequest{}); failed == nil {
+			if next.Revision != state.Revision {
+				failures = 0
+			}
 			state = next
 		}
 		if state.Source == 0 {
@@ -112,6 +121,9 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState) error {
 		}
 		if err == nil {
 			continue
+		}
+		if failures++; failures >= maxFailures {
+			return err
 		}
 		f.Report("Interrupted, trying again: %v", err)
 		select {
@@ -133,10 +145,14 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 		if ctx.Err() != nil && !errors.As(err, new(refusal)) {
 			err = context.Cause(ctx)
 		}
+		if isTooLarge(err) {
+			f.Report("The next changes are too large for one message; loading a snapshot")
+			err = errNeedsSnapshot
+		}
 		stop(nil)
 		_ = watcher.Close() // it can only repeat why the watch failed
 	}()
-	events := watcher.Watch(clientv3.WithRequireLeader(ctx), "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithFragment(), clientv3.WithProgressNotify())
+	events := watcher.Watch(clientv3.WithRequireLeader(ctx), "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithProgressNotify())
 	loaded := f.loaded
 	f.loaded = false
 	switch err := f.checkSameHistory(ctx, after); {
@@ -164,6 +180,7 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 	defer tick.Stop()
 	hashes := make(chan error, 1)
 	nextHash := time.Now()
+	first, stalledAt := true, after
 	for {
 		select {
 		case r, open := <-events:
@@ -177,18 +194,26 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 			case len(r.Events) == 0:
 				continue
 			}
-			state, err := f.replay(ctx, after, r.Events)
-			if err != nil {
+			if err := f.checkComplete(ctx, after, r, first); err != nil {
 				return err
 			}
-			after = state.Revision
+			if err := f.replay(ctx, after, r.Events); err != nil {
+				return err
+			}
+			first, after = false, r.Events[len(r.Events)-1].Kv.ModRevision
 		case <-tick.C:
 			if err := f.compare(ctx); err != nil {
 				return err
 			}
+			if stalledAt == after { // an omitted delete may be the source's last change
+				if err := f.checkNotCompacted(ctx, after); err != nil {
+					return err
+				}
+			}
+			stalledAt = after
 			if time.Now().After(nextHash) {
 				nextHash = time.Now().Add(hashInterval)
-				go func() { hashes <- f.compareHash(clientv3.WithRequireLeader(ctx)) }() // ends with ctx, and has room for its result
+				go func() { hashes <- f.compareHash(ctx, f.awaitRevision) }() // ends with ctx, and has room for its result
 			}
 		case err := <-hashes:
 			if err != nil {
@@ -197,39 +222,6 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 			nextHash = time.Now().Add(hashInterval)
 		}
 	}
-}
-
-// replay hands events to the cluster, which then has all changes up to the newest.
-func (f *Follower) replay(ctx context.Context, after int64, events []*clientv3.Event) (*admin.FollowState, error) {
-	r := &admin.ReplayRequest{After: after}
-	for _, e := range events {
-		raw, err := proto.Marshal(e)
-		if err != nil {
-			return nil, fmt.Errorf("encode an event: %w", err)
-		}
-		r.Events = append(r.Events, raw)
-		id := e.GetKv().GetLease()
-		if id == 0 || f.leases[id] {
-			continue
-		}
-		l, known, err := f.lease(ctx, id)
-		if err != nil {
-			return nil, err
-		}
-		if known {
-			r.Leases = append(r.Leases, l)
-		}
-		f.leases[id] = true
-	}
-	return f.send(ctx, r)
-}
-
-func (f *Follower) send(ctx context.Context, r *admin.ReplayRequest) (*admin.FollowState, error) {
-	state, err := f.calls.Replay(ctx, r)
-	if status.Code(err) == codes.InvalidArgument {
-		return nil, refusal{err}
-	}
-	return state, err
 }
 
 // reload loads a snapshot while the cluster follows, unless the source has another history.
@@ -245,8 +237,18 @@ func (f *Follower) reload(ctx context.Context) error {
 	return err
 }
 
-// load takes over a snapshot of the source.
-func (f *Follower) load(ctx context.Context) (*admin.FollowState, error) {
+// load takes over a snapshot of the source. Its size is unknown, so the deadline is for
+// each part.
+func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	stalled := time.AfterFunc(f.slowTimeout(), func() { stop(fmt.Errorf("the snapshot has stalled for %v", f.slowTimeout())) })
+	defer func() {
+		if err != nil && ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
+		stalled.Stop()
+		stop(nil)
+	}()
 	from, err := f.Source.Snapshot(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("get a snapshot of the source: %w", err)
@@ -258,7 +260,7 @@ func (f *Follower) load(ctx context.Context) (*admin.FollowState, error) {
 	}
 	count, end := f.Loading()
 	defer end()
-	part, first := make([]byte, 1<<20), f.id
+	part, first := make([]byte, partBytes), f.id
 	for {
 		n, err := io.ReadFull(from, part)
 		if errors.Is(err, io.EOF) {
@@ -271,13 +273,15 @@ func (f *Follower) load(ctx context.Context) (*admin.FollowState, error) {
 			break // CloseAndRecv returns why
 		}
 		first = 0
+		stalled.Reset(f.slowTimeout())
 		_, _ = count.Write(part[:n]) // cannot fail
 	}
+	stalled.Stop() // the member now applies all of it
 	state, err := to.CloseAndRecv()
 	f.loaded = err == nil
 	switch status.Code(err) {
 	case codes.FailedPrecondition, codes.InvalidArgument, codes.ResourceExhausted:
-		return nil, refusal{err}
+		return nil, refuse(err)
 	}
 	return state, err
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -39,9 +38,9 @@ func (f *Follower) checkNotBehind(ctx context.Context) error {
 	if state.Source == 0 {
 		return errTakenOver
 	}
-	there, err := f.Source.Get(ctx, "\x00", clientv3.WithSerializable())
+	there, err := f.source.Get(ctx, "\x00", clientv3.WithSerializable())
 	if err == nil && there.Header.Revision < state.Revision { // the member may only lag
-		there, err = f.Source.Get(ctx, "\x00")
+		there, err = f.source.Get(ctx, "\x00")
 	}
 	if err != nil {
 		return fmt.Errorf("ask the source for its revision: %w", err)
@@ -63,8 +62,7 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 	if err := f.checkNotBehind(ctx); err != nil || revision <= 1 {
 		return err
 	}
-	// Any member will do, unlike with the client's HashKV.
-	there, err := pb.NewMaintenanceClient(f.Source.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+	there, err := f.source.HashKV(ctx, anyMember, revision)
 	if isCompacted(err) || err == nil && there.CompactRevision >= revision {
 		return f.compareKeys(ctx, revision)
 	}
@@ -74,7 +72,7 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 	if _, err := f.send(ctx, &admin.ReplayRequest{Compacted: there.CompactRevision}); err != nil {
 		return err
 	}
-	here, err := f.Here.HashKV(ctx, f.Here.Endpoints()[0], revision)
+	here, err := f.here.HashKV(ctx, anyMember, revision)
 	switch {
 	case isCompacted(err): // another follower is further
 		return nil
@@ -85,7 +83,7 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 	case here.Hash == there.Hash:
 		return nil
 	}
-	if _, err = f.Source.Get(ctx, "\x00", clientv3.WithRev(revision-1)); isCompacted(err) {
+	if _, err = f.source.Get(ctx, "\x00", clientv3.WithRev(revision-1)); isCompacted(err) {
 		return f.compareKeys(ctx, revision)
 	}
 	if err != nil {
@@ -117,14 +115,14 @@ func (f *Follower) compareKeys(ctx context.Context, revision int64) error {
 // comparePage returns the keys that both sides have from a key on, and whether more follow.
 func (f *Follower) comparePage(ctx context.Context, revision int64, from string, keys int64) (page []*mvccpb.KeyValue, more bool, err error) {
 	options := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(keys), clientv3.WithSerializable()}
-	there, err := f.Source.Get(ctx, from, options...)
+	there, err := f.source.Get(ctx, from, options...)
 	if isCompacted(err) {
 		return nil, false, errSourceCompacted
 	}
 	if err != nil {
 		return nil, false, fmt.Errorf("ask the source for its keys: %w", err)
 	}
-	here, err := f.Here.Get(ctx, from, options...)
+	here, err := f.here.Get(ctx, from, options...)
 	switch {
 	case isCompacted(err): // another follower is further
 		return nil, false, nil

@@ -9,50 +9,41 @@ import (
 	"fmt"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 )
 
+const (
+	// quietChecks is during how many checks the source must not change.
+	quietChecks = 5
+	// maxTakeOverFailures is how often following may fail at one revision in a take-over.
+	maxTakeOverFailures = 3
+)
+
+// errMaybeTakenOver means that the member has not told the result of the last step.
+var errMaybeTakenOver = errors.New("this cluster may or may not have taken over")
+
 // TakeOver waits until no change is missing, compares the hash, and lets the cluster
 // accept changes. With fence the source accepts no more writes from then on: all its
 // members apply the same alarm, and no change comes after it.
+//
+// Every check runs once before the fence. If the take-over fails after all, or ctx ends,
+// the fence is lifted, unless this cluster may accept writes.
 func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
-	state, err := f.connect(ctx)
-	if err != nil {
-		return err
-	}
-	if state.Source == 0 {
-		return errors.New("this cluster follows no other one: start with cleatctl follow --from URL")
-	}
-	// A refusal must come before the fence, or neither cluster accepts writes.
-	if err = f.checkSameHistory(ctx, state.Revision); errors.Is(err, errSourceCompacted) {
-		state, err = f.load(ctx)
-	}
-	if err != nil {
-		return err
-	}
+	var raised *sourceFence
 	if fence {
-		if err := f.fence(ctx); err != nil {
-			return err
+		raised = &sourceFence{Follower: f}
+	}
+	state, err := f.takeOver(ctx, raised)
+	if err != nil {
+		if ctx.Err() != nil && !errors.Is(err, errMaybeTakenOver) {
+			err = errors.New("the take-over was interrupted")
 		}
-	}
-	if err := f.loadOldUsers(ctx); err != nil {
-		return err
-	}
-	if err := f.catchUp(ctx, state); err != nil {
-		return err
-	}
-	if err := f.compareLeases(ctx, true); err != nil {
-		return err
-	}
-	if err := f.compareHash(ctx); err != nil {
-		return err
-	}
-	if state, err = f.calls.TakeOver(ctx, &admin.TakeOverRequest{}); err != nil {
-		return err
+		return errors.Join(err, raised.lift(context.WithoutCancel(ctx), err))
 	}
 	f.Report("This cluster has taken over at revision %d", state.Revision)
 	if last, err := f.sourceRevision(ctx); err == nil && last > state.Revision {
@@ -64,7 +55,7 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 // TakeOverWithoutSource lets the cluster accept changes although the source cannot be
 // asked what is missing.
 func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
-	f.calls = admin.NewFollowClient(f.Here.ActiveConnection())
+	f.limitCalls()
 	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
 	if err == nil {
 		f.Report("This cluster has taken over at revision %d; later changes of the source are missing", state.Revision)
@@ -72,90 +63,159 @@ func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
 	return err
 }
 
-// fence raises the alarm CORRUPT at the source, with which etcd refuses all
-// writes, those of expiring leases included. It still answers reads.
-func (f *Follower) fence(ctx context.Context) error {
-	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT}
-	if _, err := pb.NewMaintenanceClient(f.Source.ActiveConnection()).Alarm(ctx, alarm); err != nil {
-		return fmt.Errorf("stop the source: %w", err)
+func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.FollowState, error) {
+	state, err := f.connect(ctx)
+	if err != nil {
+		return nil, err
 	}
-	f.Report("The source accepts no more writes; etcdctl alarm disarm ends that")
-	return nil
-}
-
-// sourceRevision returns the newest revision of the source, also behind a fence.
-func (f *Follower) sourceRevision(ctx context.Context) (int64, error) {
-	newest := int64(0)
-	for _, endpoint := range f.Source.Endpoints() {
-		r, err := f.Source.Status(ctx, endpoint)
-		if err != nil {
-			return 0, fmt.Errorf("ask the source for its revision: %w", err)
+	if state.Source == 0 {
+		return nil, errors.New("this cluster follows no other one: start with cleatctl follow --from URL")
+	}
+	if err := fence.find(ctx); err != nil {
+		return nil, err
+	}
+	if err = f.checkSameHistory(ctx, state.Revision); errors.Is(err, errSourceCompacted) {
+		state, err = f.load(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	err = f.whileFollowing(ctx, state, func(ctx context.Context) error {
+		if fence != nil {
+			if err := f.checkReady(ctx); err != nil {
+				return err
+			}
+			if err := fence.raise(ctx); err != nil {
+				return err
+			}
 		}
-		newest = max(newest, r.Header.Revision)
+		return f.awaitQuiet(ctx)
+	})
+	if err != nil {
+		return nil, err
 	}
-	return newest, nil
+	if err := f.compareAll(ctx); err != nil {
+		return nil, err
+	}
+	if err := fence.check(ctx); err != nil {
+		return nil, err
+	}
+	return f.acceptWrites(ctx)
 }
 
-// catchUp follows the source until that has not changed for a while and no change is
-// missing.
-func (f *Follower) catchUp(ctx context.Context, state *admin.FollowState) (err error) {
-	following, stop := context.WithCancel(ctx)
+// whileFollowing runs do while the cluster follows the source. A failure of either ends both.
+func (f *Follower) whileFollowing(ctx context.Context, state *admin.FollowState, do func(context.Context) error) error {
+	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	go func() {
-		defer close(ended)
-		ended <- f.run(following, state)
-	}()
-	defer func() { // the follower is used again only after it
-		stop()
-		err = errors.Join(err, <-ended)
-	}()
-	tick := time.NewTicker(quietCheckInterval)
-	defer tick.Stop()
-	warned := time.Now()
-	for quiet, revision := 0, int64(0); quiet < quietChecks; {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case failed := <-ended:
-			return cmp.Or(failed, errors.New("this cluster no longer follows the source"))
-		case <-tick.C:
+		defer stop()
+		err := f.run(ctx, state, maxTakeOverFailures)
+		if err == nil && ctx.Err() == nil {
+			err = errors.New("this cluster no longer follows the source")
 		}
+		ended <- err
+	}()
+	err := do(ctx)
+	stop()
+	return cmp.Or(<-ended, err)
+}
+
+// checkReady makes the calls of the last steps while the source still accepts writes. It
+// also waits for the backlog, so that the time without writes is short.
+func (f *Follower) checkReady(ctx context.Context) error {
+	if _, err := f.usersChanged(ctx); err != nil {
+		return err
+	}
+	if _, err := f.source.Leases(ctx); err != nil {
+		return fmt.Errorf("ask the source for its leases: %w", err)
+	}
+	if err := f.compareHash(ctx, f.awaitRevision); err != nil {
+		return err
+	}
+	_, err := f.confirmedState(ctx)
+	return err
+}
+
+// awaitQuiet waits until the source has not changed for a while and no change is missing.
+func (f *Follower) awaitQuiet(ctx context.Context) error {
+	warned := time.Now()
+	for quiet, revision := 0, int64(0); quiet < quietChecks; pause(ctx, pollInterval) {
 		there, err := f.sourceRevision(ctx)
 		if err != nil {
 			return err
 		}
-		here, err := f.calls.State(ctx, &admin.FollowStateRequest{})
-		if err != nil {
-			return err
+		if quiet++; there != revision {
+			quiet, revision = 0, there
 		}
-		if quiet++; there != here.Revision || there != revision {
-			quiet = 0
-		}
-		revision = there
 		if quiet == 0 && time.Since(warned) > compareInterval {
 			warned = time.Now()
-			f.Report("Waiting: the source still changes (revision %d, here %d); stop its clients, or use --fence", there, here.Revision)
+			f.Report("Waiting: the source still changes (revision %d); stop its clients, or use --fence", there)
+		}
+		if err := f.awaitRevision(ctx, there); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// The source must not change during this many checks.
-const (
-	quietChecks        = 5
-	quietCheckInterval = 100 * time.Millisecond
-)
-
-// loadOldUsers takes over users and roles from an etcd that does not tell when they have
-// changed.
-func (f *Follower) loadOldUsers(ctx context.Context) error {
-	if _, err := f.Source.AuthStatus(ctx); status.Code(err) != codes.Unimplemented {
-		return nil
+// compareAll is the last comparison, when the source no longer changes.
+func (f *Follower) compareAll(ctx context.Context) error {
+	changed, err := f.usersChanged(ctx)
+	if changed {
+		_, err = f.load(ctx)
 	}
-	users, err := f.Source.UserList(ctx)
-	if err != nil || len(users.Users) == 0 {
+	if err != nil {
 		return err
 	}
-	_, err = f.load(ctx)
+	if err := f.compareLeases(ctx, true); err != nil {
+		return err
+	}
+	return f.compareHash(ctx, f.requireRevision)
+}
+
+// requireRevision fails if the source has changed since following has stopped.
+func (f *Follower) requireRevision(ctx context.Context, revision int64) error {
+	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
+	if err == nil && state.Revision < revision {
+		return fmt.Errorf("the source has changed again, up to revision %d: stop its clients, or use --fence", revision)
+	}
 	return err
+}
+
+// usersChanged reports whether users or roles may differ. etcd 3.4 does not tell when they
+// have changed.
+func (f *Follower) usersChanged(ctx context.Context) (bool, error) {
+	if differ, err := f.usersDiffer(ctx); status.Code(err) != codes.Unimplemented {
+		return differ, err
+	}
+	users, err := f.source.UserList(ctx)
+	if err != nil {
+		return false, fmt.Errorf("ask the source for its users: %w", err)
+	}
+	return len(users.Users) > 0, nil
+}
+
+// acceptWrites is the point of no return. It ignores the end of ctx, so as to learn the result.
+func (f *Follower) acceptWrites(ctx context.Context) (*admin.FollowState, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	ctx = context.WithoutCancel(ctx)
+	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
+	if err == nil || errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) { // which proposes nothing
+		return state, err
+	}
+	// That the cluster still follows proves nothing: the proposal may be committed later.
+	if state, failed := f.confirmedState(ctx); failed == nil && state.Source == 0 {
+		return state, nil
+	}
+	return nil, fmt.Errorf("%w (%v): run the command again until it succeeds, or says that this cluster follows no other one", errMaybeTakenOver, status.Convert(err).Message())
+}
+
+// confirmedState is the state of this cluster after a linearizable read, which needs a quorum.
+func (f *Follower) confirmedState(ctx context.Context) (*admin.FollowState, error) {
+	if _, err := f.here.Get(ctx, "\x00", clientv3.WithCountOnly()); err != nil {
+		return nil, fmt.Errorf("read from this cluster: %w", err)
+	}
+	return f.calls.State(ctx, &admin.FollowStateRequest{})
 }

@@ -95,14 +95,14 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 	}
 }
 
-// Debian's etcd 3.4 has neither AuthStatus nor the revision of a hash.
-func TestFollow_OldEtcd(t *testing.T) {
-	t.Parallel()
+// startOldEtcd starts Debian's etcd 3.4.
+func startOldEtcd(t testing.TB) (address string, source store) {
+	t.Helper()
 	if _, err := os.Stat(filepath.Join("..", "..", debianEtcd)); errors.Is(err, fs.ErrNotExist) {
 		t.Skip("Debian's etcd is missing: make peers")
 	}
-	address := freeAddress(t)
-	source := store{t, []string{"--endpoints=" + address}, testprocess.Start(t, exec.Command(program(t, debianEtcd),
+	address = freeAddress(t)
+	source = store{t, []string{"--endpoints=" + address}, testprocess.Start(t, exec.Command(program(t, debianEtcd),
 		"--data-dir="+t.TempDir(), "--listen-peer-urls=http://"+freeAddress(t),
 		"--listen-client-urls=http://"+address, "--advertise-client-urls=http://"+address))}
 	testprocess.Eventually(t, "etcd answers", func() error {
@@ -112,6 +112,13 @@ func TestFollow_OldEtcd(t *testing.T) {
 		}
 		return nil
 	})
+	return address, source
+}
+
+// Debian's etcd 3.4 has neither AuthStatus nor the revision of a hash.
+func TestFollow_OldEtcd(t *testing.T) {
+	t.Parallel()
+	address, source := startOldEtcd(t)
 	source.writeHistory(7)
 	m := startCleatd(t)
 	follower := m.follow(t, source)
