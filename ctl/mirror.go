@@ -3,17 +3,22 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/urfave/cli/v2"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/mirror"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/client"
 )
@@ -25,7 +30,8 @@ func makeMirrorCommand() *cli.Command {
 		ArgsUsage: "DESTINATION",
 		Description: `Runs until it is stopped, and prints the number of mirrored changes every 30
 seconds. Leases are not mirrored, and keys that exist only at the destination are
-kept. The changes of one revision appear at the destination together.
+kept. The changes of one revision appear at the destination together, unless they exceed
+--max-txn-ops or the destination's max-request-bytes.
 
 Examples:
   cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
@@ -69,9 +75,10 @@ func destinationDialer(c *cli.Context) (dialer, error) {
 // mirrorJob is one run of make-mirror.
 type mirrorJob struct {
 	from, to   *clientv3.Client
-	prefix     string // of the source's keys
-	destPrefix string // replaces prefix at the destination
-	maxOps     int    // operations of a transaction
+	prefix     string        // of the source's keys
+	destPrefix string        // replaces prefix at the destination
+	maxOps     int           // operations of a transaction
+	timeout    time.Duration // of a request
 
 	total atomic.Int64 // keys put and deleted so far
 	done  int64        // the last revision of the source that is complete at the destination
@@ -82,6 +89,7 @@ func makeMirror(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	liftRequestLimit(c)
 	destination, err := destinationDialer(c)
 	if err != nil {
 		return err
@@ -109,8 +117,17 @@ func makeMirror(c *cli.Context) error {
 	return err
 }
 
+// liftRequestLimit leaves the size of a request to the members, unless --max-request-bytes
+// is set. It is for commands that write values which a cluster has accepted before.
+func liftRequestLimit(c *cli.Context) {
+	if c.Int("max-request-bytes") == 0 {
+		_ = c.Set("max-request-bytes", strconv.Itoa(math.MaxInt32)) // the flag exists and takes a number
+	}
+}
+
 func newMirror(c *cli.Context) (*mirrorJob, error) {
 	m := &mirrorJob{prefix: c.String("prefix"), destPrefix: c.String("dest-prefix"), maxOps: int(c.Uint("max-txn-ops"))}
+	m.timeout = max(c.Duration("command-timeout"), time.Minute)
 	switch {
 	case c.NArg() != 1 || c.Args().First() == "":
 		return nil, usageErrorf("make-mirror needs DESTINATION, the HOST:PORT of a member of the other cluster")
@@ -149,13 +166,14 @@ func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) <-chan stru
 // run copies the existing keys, unless rev says where to start, and then
 // follows the changes until an error.
 func (m *mirrorJob) run(ctx context.Context, rev int64) error {
-	source := mirror.NewSyncer(m.from, m.prefix, max(rev-1, 0))
 	if rev <= 1 {
-		if err := m.copy(ctx, source); err != nil {
+		copied, err := m.copy(ctx)
+		if err != nil {
 			return err
 		}
+		rev = copied + 1
 	}
-	for r := range source.SyncUpdates(ctx) {
+	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(rev)) {
 		if err := r.Err(); err != nil {
 			return fmt.Errorf("watch the source: %w", err)
 		}
@@ -166,39 +184,72 @@ func (m *mirrorJob) run(ctx context.Context, rev int64) error {
 	return errors.New("the source ended the watch")
 }
 
-// copy puts each key in a request of its own, because a value may be as large
-// as a request allows.
-func (m *mirrorJob) copy(ctx context.Context, source mirror.Syncer) error {
-	pages, failed := source.SyncBase(ctx)
-	for page := range pages {
+// do sends one request. Its deadline starts when there is a connection: a mirror outlasts
+// the restart of a member.
+func (m *mirrorJob) do(ctx context.Context, to *clientv3.Client, op clientv3.Op) (clientv3.OpResponse, error) {
+	awaitReady(ctx, to.ActiveConnection())
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	return to.Do(ctx, op)
+}
+
+// mirrorPageKeys is how many keys copy reads at once, unless the source finds that too large.
+const mirrorPageKeys = 1000
+
+// copy copies the keys of one revision, which it returns. It puts each key in a request
+// of its own, because a value may be as large as a request allows.
+func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
+	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
+	for keys := int64(mirrorPageKeys); ; {
+		reply, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
+		if status.Code(err) == codes.ResourceExhausted && keys > 1 {
+			keys = max(keys/8, 1)
+			continue
+		}
+		if err != nil {
+			return 0, fmt.Errorf("read the source: %w", err)
+		}
+		page := reply.Get()
+		revision = cmp.Or(revision, page.Header.GetRevision())
 		for _, record := range page.Kvs {
-			if _, err := m.to.Put(ctx, m.name(record.GetKey()), string(record.GetValue())); err != nil {
-				return fmt.Errorf("put %q at the destination: %w", record.GetKey(), err)
+			if _, err := m.do(ctx, m.to, clientv3.OpPut(m.name(record.GetKey()), string(record.GetValue()))); err != nil {
+				return 0, fmt.Errorf("put %q at the destination: %w", record.GetKey(), err)
 			}
 			m.total.Add(1)
+			from = string(record.GetKey()) + "\x00"
 		}
+		if !page.More {
+			return revision, nil
+		}
+		keys = min(2*keys, mirrorPageKeys)
 	}
-	if err := <-failed; err != nil {
-		return fmt.Errorf("read the source: %w", err)
+}
+
+// commit writes operations in one transaction, or in halves if the destination refuses its size.
+func (m *mirrorJob) commit(ctx context.Context, ops []clientv3.Op) error {
+	_, err := m.do(ctx, m.to, clientv3.OpTxn(nil, ops, nil))
+	if half := len(ops) / 2; half > 0 && exceedsRequestLimit(err) {
+		if err := m.commit(ctx, ops[:half]); err != nil {
+			return err
+		}
+		return m.commit(ctx, ops[half:])
 	}
+	if err != nil {
+		return fmt.Errorf("write to the destination: %w", err)
+	}
+	m.total.Add(int64(len(ops)))
 	return nil
+}
+
+// exceedsRequestLimit needs the text to tell gRPC's limit from a member's load shedding.
+func exceedsRequestLimit(err error) bool {
+	return errors.Is(err, rpctypes.ErrRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 // apply writes the changes of each revision in one transaction, or in several
 // if there are more than maxOps.
 func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 	var ops []clientv3.Op
-	commit := func() error {
-		if len(ops) == 0 {
-			return nil
-		}
-		if _, err := m.to.Txn(ctx).Then(ops...).Commit(); err != nil {
-			return fmt.Errorf("write to the destination: %w", err)
-		}
-		m.total.Add(int64(len(ops)))
-		ops = nil
-		return nil
-	}
 	for i, event := range events {
 		key := m.name(event.GetKv().GetKey())
 		if event.GetType() == mvccpb.Event_DELETE {
@@ -211,9 +262,10 @@ func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 		if !whole && len(ops) < m.maxOps {
 			continue
 		}
-		if err := commit(); err != nil {
+		if err := m.commit(ctx, ops); err != nil {
 			return err
 		}
+		ops = nil
 		if whole {
 			m.done = rev
 		}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -114,6 +116,34 @@ func TestMakeMirror_CopiesWhatEtcdctlCopies(t *testing.T) {
 		if got, want := pair[0].contents(t), pair[1].contents(t); got != want {
 			t.Errorf("%s\ncopy of cleatctl\n%s\ncopy of etcdctl\n%s", pair[0].name, got, want)
 		}
+	}
+}
+
+// The keys exceed what one read of the source may take, one value exceeds the client's
+// default limit, and one revision exceeds the destination's.
+func TestMakeMirror_CopiesLargeValuesAndRevisions(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t, "--memory-bytes=134217728", "--max-request-bytes=8388608"), startCleatd(t, "--max-request-bytes=3145728")
+	source := faultyClient(t, nil, "unix://"+first.socket)
+	put := func(key string, bytes int) clientv3.Op { return clientv3.OpPut(key, strings.Repeat("v", bytes)) }
+	for i := range 40 {
+		mustDo(t, source, put(fmt.Sprint("a", i), 1<<20))
+	}
+	mustDo(t, source, put("b", 5<<19))
+	mirror := testprocess.Start(t, exec.Command(program(t, cleatctl), "--socket="+first.socket, "make-mirror", "unix://"+second.socket))
+	await := func(key string) {
+		testprocess.Eventually(t, key+" is copied", func() error {
+			if second.must(t, "get --keys-only "+key) == "" {
+				return fmt.Errorf("make-mirror printed %q", mirror)
+			}
+			return nil
+		})
+	}
+	await("b")
+	mustDo(t, source, put("c", 7<<18), put("d", 7<<18))
+	await("d")
+	if keys := strings.Fields(second.must(t, "get --keys-only --from-key a")); len(keys) != 43 {
+		t.Errorf("the copy has %q", keys)
 	}
 }
 
