@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/duration"
 )
 
 func auditCommand() *cli.Command {
@@ -89,7 +88,7 @@ func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	if text == "" {
 		return nil, nil
 	}
-	when, err := duration.ParseMoment(text, now)
+	when, err := parseTime(text, now)
 	if err != nil {
 		return nil, usageErrorf("invalid --since: %v", err)
 	}

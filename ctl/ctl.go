@@ -35,6 +35,7 @@ var (
 // Main runs one command line, args[0] being the program's name, and returns
 // the process's exit code.
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	applyTZ()
 	app := newApp(stdin, stdout, stderr)
 	line, err := reorder(app, args)
 	if err == nil {

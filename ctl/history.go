@@ -3,15 +3,18 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -69,6 +72,9 @@ func history(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("read the history: %w", err)
 	}
+	if shown == 0 && len(r.RangeEnd) == 0 && s.isPrefix(c.Context, key) {
+		note(c, "%s has no changes, but other keys begin with it: add --prefix", quoteField(key))
+	}
 	if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
 		return nil
 	}
@@ -85,6 +91,24 @@ func (s *session) firstSince(ctx context.Context, p pointInTime) (int64, error) 
 	defer cancel()
 	at, err := s.locate(ctx, p)
 	return at.Revision + 1, err
+}
+
+// isPrefix reports whether longer keys that begin with key exist, or have a history.
+func (s *session) isPrefix(ctx context.Context, key string) bool {
+	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
+	defer cancel()
+	from, end := key+"\x00", clientv3.GetPrefixRangeEnd(key)
+	if reply, err := s.Get(ctx, from, clientv3.WithRange(end), clientv3.WithKeysOnly(), clientv3.WithLimit(1)); err != nil || len(reply.Kvs) > 0 {
+		return err == nil
+	}
+	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, &admin.ChangesRequest{Key: []byte(from), RangeEnd: []byte(end), Limit: 1})
+	for err == nil {
+		var reply *admin.ChangesResponse
+		if reply, err = stream.Recv(); len(reply.GetChanges()) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // lastChangeBefore explains why an existing key has no history.
@@ -104,7 +128,7 @@ func (s *session) lastChangeBefore(ctx context.Context, op clientv3.Op, shown in
 // printHistory prints the changes as they arrive. It returns their number and the
 // oldest revision that the cluster keeps.
 func (s *session) printHistory(ctx context.Context, r *admin.ChangesRequest) (shown int64, oldest moment, err error) {
-	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, r)
+	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, r, grpc.MaxCallRecvMsgSize(cmp.Or(s.c.Int("max-recv-bytes"), math.MaxInt32)))
 	for err == nil {
 		var reply *admin.ChangesResponse
 		if reply, err = stream.Recv(); err != nil {

@@ -5,6 +5,7 @@ package ctl
 import (
 	"context"
 	"fmt"
+	"os"
 	"strconv"
 	"time"
 
@@ -35,7 +36,7 @@ func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
 		}
 		return pointInTime{revision: revision}, nil
 	}
-	when, err := duration.ParseMoment(text, now)
+	when, err := parseTime(text, now)
 	if err != nil {
 		return pointInTime{}, usageErrorf("invalid --%s: %v, or a revision", name, err)
 	}
@@ -65,7 +66,35 @@ func (m moment) String() string {
 	return fmt.Sprintf("revision %d of %s", m.Revision, formatTime(m.Time))
 }
 
-func formatTime(t time.Time) string { return t.Local().Format(time.DateTime) }
+func formatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
+
+// zoneFromTZ returns the zone of a TZ that package time has silently replaced by UTC.
+// Otherwise it returns nil.
+func zoneFromTZ() (*time.Location, error) {
+	tz := os.Getenv("TZ")
+	if tz == "" || tz == "UTC" || time.Local.String() != "UTC" {
+		return nil, nil
+	}
+	return duration.ParseTZ(tz)
+}
+
+// applyTZ makes the process read and print times in the zone of a POSIX rule, as date does.
+func applyTZ() {
+	if zone, _ := zoneFromTZ(); zone != nil && zone != time.UTC { // parseTime reports the error where it matters
+		time.Local = zone
+	}
+}
+
+// parseTime reads the time in a flag. If TZ is invalid, it refuses one that depends on the zone.
+func parseTime(text string, now time.Time) (time.Time, error) {
+	when, err := duration.ParseMoment(text, now)
+	if _, invalid := zoneFromTZ(); err == nil && invalid != nil {
+		if elsewhere, _ := duration.ParseMoment(text, now.In(time.FixedZone("", 3600))); !elsewhere.Equal(when) {
+			return time.Time{}, fmt.Errorf("%w: fix it, or use a time with an offset", invalid)
+		}
+	}
+	return when, err
+}
 
 // locate returns the revision that was current at a point in time. Members that
 // do not know times, such as those of etcd, only take revisions.

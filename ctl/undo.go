@@ -62,6 +62,7 @@ func runUndo(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	liftRequestLimit(c)
 	s, err := openSession(c, adminFormats, chooseDialer)
 	if err != nil {
 		return err
@@ -78,7 +79,28 @@ func runUndo(c *cli.Context) error {
 		Client: s.Client, Range: undo.Range{Key: string(op.KeyBytes()), End: string(op.RangeBytes())},
 		To: at.Revision, Timeout: c.Duration("command-timeout"),
 	}
+	s.noteDelete(c.Context, u)
 	return s.undo(c.Context, u, at)
+}
+
+// noteDelete helps who has copied the revision or time of a delete from the history: at
+// that revision, the keys are gone already.
+func (s *session) noteDelete(ctx context.Context, u *undo.Undo) {
+	if u.To < 2 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, u.Timeout)
+	defer cancel()
+	count := func(revision int64) clientv3.Op {
+		return clientv3.OpGet(u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithRev(revision), clientv3.WithCountOnly())
+	}
+	reply, err := s.Txn(ctx).Then(count(u.To-1), count(u.To)).Commit()
+	if err != nil {
+		return // the revision before may be compacted
+	}
+	if deleted := reply.Responses[0].GetResponseRange().GetCount() - reply.Responses[1].GetResponseRange().GetCount(); deleted > 0 {
+		note(s.c, "revision %d deleted %s: to undo that too, use --to %d", u.To, formatKeys(deleted), u.To-1)
+	}
 }
 
 // undo compares, asks and writes.

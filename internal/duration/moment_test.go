@@ -3,6 +3,7 @@
 package duration
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
@@ -38,8 +39,102 @@ func TestParseMoment_AsPeopleWriteTimes(t *testing.T) {
 	}
 }
 
+func mustZone(t testing.TB, tz string) *time.Location {
+	t.Helper()
+	zone, err := ParseTZ(tz)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return zone
+}
+
+const berlin = "CET-1CEST,M3.5.0,M10.5.0/3"
+
+func TestParseMoment_AsProgramsPrintTimes(t *testing.T) {
+	now := time.Date(2026, 12, 1, 9, 0, 0, 0, mustZone(t, berlin))
+	want := time.Date(2026, 5, 1, 12, 0, 30, 0, time.UTC)
+	for _, text := range []string{
+		"Fri May  1 14:00:30 CEST 2026", "Fri May  1 02:00:30 PM CEST 2026", "Fri 01 May 2026 02:00:30 PM CEST", "Fri  1 May 14:00:30 CEST 2026",
+		"Fri May  1 15:00:30 +03 2026", "Fri, 01 May 2026 14:00:30 +0200", "2026-05-01T14:00:30,000000000+02:00", "2026-05-01 14:00:30+02:00", // date
+		"Fri 2026-05-01 14:00:30 CEST", "Fri 2026-05-01 12:00:30 UTC; 1h 5min ago", // systemctl
+		"May 01 14:00:30.000000", "2026-05-01T14:00:30+0200", "2026-05-01T14:00:30.000000+02:00", "1777636830.000000", "@1777636830.0", // journalctl
+		"Fri May 1 05:00:30 2026 -0700", "Fri May 1 14:00:30 2026", // git log
+		"20260501T120030Z", "20260501T140030", "/var/backups/cleat-00000000000000ab-20260501T120030Z-r7.db",
+		"2026-05-01 14:00:30 +0200 CEST", "2026-05-01 15:00:30 +0300 +03", "2026/05/01 14:00:30", // Go
+		"Fri May 01 2026 14:00:30 GMT+0200 (Central European Summer Time)", "May 1, 2026 2:00:30\u202fPM", // browsers
+		"2026-05-01 14:00:30 GMT+2", "2026-05-01 09:00:30 GMT-3", "2026-05-01 17:30:30 UTC+5:30", "2026-05-01 14:00:30 UTC +2", "2026-05-01t12:00:30z",
+	} {
+		if got, err := ParseMoment(text, now); err != nil || !got.Equal(want) {
+			t.Errorf("%q: %v, %v, want %v", text, got, err, want)
+		}
+	}
+	for text, want := range map[string]string{
+		"Sat May 1 14:00:30 2026": "is a Friday", "Fri 2026-05-01 14:00:30 PDT": "the zone PDT", "2026-03-29 02:30": "skipped",
+		"2026-05-01 14:00 CET+1": "not a time", "2026-05-01 14:00 +01 +02": "not a time", "2026-05-01-14:00": "not a time", "14:00 PM": "not a time",
+		"1M": "not a time", "+10m": "not a time", "Fri 14:00": "not a time", "May 14:001": "not a time", "05/01/2026": "not a time",
+	} {
+		if got, err := ParseMoment(text, now); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, %v, want %q", text, got, err, want)
+		}
+	}
+}
+
+// On 25 October 2026, 02:30 is at 00:30 UTC in Berlin, and again at 01:30 UTC.
+func TestParseMoment_InTheRepeatedHour(t *testing.T) {
+	zone := mustZone(t, berlin)
+	at := func(hour, minute int) time.Time {
+		return time.Date(2026, 10, 25, hour, minute, 0, 0, time.UTC).In(zone)
+	}
+	for _, c := range []struct {
+		text      string
+		now, want time.Time // zero: refused
+	}{
+		{"02:30", at(0, 40), at(0, 30)}, {"02:30", at(1, 10), at(0, 30)}, {"02:30", at(1, 40), at(1, 30)},
+		{"2026-10-25 02:30", at(1, 10), at(0, 30)}, {"Oct 25 02:30:00", at(0, 40), at(0, 30)},
+		{"2026-10-25 02:30", at(5, 0), time.Time{}}, {"today 02:30", at(5, 0), time.Time{}}, {"Oct 25 02:30:00", at(5, 0), time.Time{}},
+		{"02:30 CEST", at(5, 0), at(0, 30)}, {"2026-10-25 02:30 CET", at(5, 0), at(1, 30)},
+		{FormatMoment(at(0, 30)), at(5, 0), at(0, 30)}, {FormatMoment(at(1, 30)), at(5, 0), at(1, 30)},
+	} {
+		got, err := ParseMoment(c.text, c.now)
+		if !got.Equal(c.want) || err != nil && !strings.Contains(err.Error(), "2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00") {
+			t.Errorf("%q at %v: %v, %v, want %v", c.text, c.now, got, err, c.want)
+		}
+	}
+}
+
+func TestParseMoment_OfADayWithoutMidnight(t *testing.T) {
+	now := time.Date(2026, 3, 8, 12, 0, 0, 0, mustZone(t, "CST5CDT,M3.2.0/0,M11.1.0/1")) // Havana
+	if got, err := ParseMoment("today", now); err != nil || got.Format(time.DateTime) != "2026-03-08 01:00:00" {
+		t.Errorf("today began at %v, %v", got, err)
+	}
+}
+
+func TestParseTZ_ReadsPOSIXRules(t *testing.T) {
+	for tz, want := range map[string]string{berlin: "+0200", "UTC-2": "+0200", "GMT+2": "-0200", "<+0530>-5:30": "+0530", "JST-9": "+0900", "UTC0": "+0000", "Etc/UTC": "+0000"} {
+		if got := time.Date(2026, 7, 1, 0, 0, 0, 0, mustZone(t, tz)).Format("-0700"); got != want {
+			t.Errorf("TZ=%s is %s, want %s", tz, got, want)
+		}
+	}
+	for _, tz := range []string{"Europe/Berln", "CEST", "Etc/GMT+2", "+02:00", "CET-1CEST,M13"} {
+		if _, err := ParseTZ(tz); err == nil {
+			t.Errorf("TZ=%s was accepted", tz)
+		}
+	}
+}
+
+func FuzzParseTZ(f *testing.F) {
+	f.Add(berlin)
+	f.Add("<+0530>-5:30")
+	f.Fuzz(func(t *testing.T, tz string) {
+		if zone, err := ParseTZ(tz); err == nil {
+			_, _ = ParseMoment("14:00", time.Unix(1777636830, 0).In(zone)) // it must not panic
+		}
+	})
+}
+
 func FuzzParseMoment(f *testing.F) {
-	for _, text := range []string{"10 minutes ago", "14:00", "yesterday 14:00", "2026-02-03T14:00:05Z", "Feb  3 14:00:05", "@1770123605", "2026-02-03 14:00 UTC"} {
+	for _, text := range []string{"10 minutes ago", "14:00", "yesterday 14:00", "2026-02-03T14:00:05Z", "Feb  3 14:00:05", "@1770123605", "2026-02-03 14:00 UTC",
+		"Fri May  1 02:00:30 PM CET 2026", "20260501T120030Z", "14:00 GMT+2"} {
 		f.Add(text)
 	}
 	now := time.Date(2026, 3, 1, 9, 30, 15, 0, time.FixedZone("CET", 3600))

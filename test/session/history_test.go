@@ -98,6 +98,41 @@ func TestHistory_IsShownAndTakenBack(t *testing.T) {
 	}
 }
 
+func TestHistoryAndUndo_SuggestWhatWasMeant(t *testing.T) {
+	t.Parallel()
+	m := startCleatd(t)
+	for _, line := range []string{"put /app/a 1", "put /app/b 2", "put /kept/a 3", "del --prefix /app/"} {
+		m.must(t, line)
+	}
+	for line, want := range map[string]string{
+		"history /app/": "add --prefix", "history /kept": "add --prefix", "history /none/": "", "history /kept/a": "",
+		"undo --prefix /app/ --to 5": "revision 5 deleted 2 keys: to undo that too, use --to 4", "undo /app/a --to 5": "use --to 4",
+		"undo --prefix /app/ --to 4 --dry-run": "", "undo --prefix /kept/ --to 5": "",
+	} {
+		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) || want == "" && strings.Contains(string(out), " --") {
+			t.Errorf("cleatctl %s: %v, %s, want %q", line, err, out, want)
+		}
+	}
+}
+
+func TestTimes_AreInTheZoneOfTZ(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ tz, line, want string }{
+		{"UTC-2", "get k --at 2999-01-01T12:00Z", "2999-01-01 14:00:00 is in the future"},
+		{"CET-1CEST,M3.5.0,M10.5.0/3", "undo k --to 2025-10-26T02:30", "occurred twice"},
+		{"Europe/Berln", "history k --since 14:00", `TZ="Europe/Berln" is neither`},
+		{"Europe/Berln", "audit --since 14:00", `TZ="Europe/Berln" is neither`},
+		{"Europe/Berln", "get k --at 2999-01-01T12:00Z", "is in the future"},
+	} {
+		command := exec.Command(program(t, cleatctl), append([]string{"--socket=/nonexistent"}, strings.Fields(c.line)...)...)
+		command.Env = append(command.Environ(), "TZ="+c.tz)
+		if out, _ := command.CombinedOutput(); !strings.Contains(string(out), c.want) {
+			t.Errorf("TZ=%s cleatctl %s: %s, want %q", c.tz, c.line, out, c.want)
+		}
+	}
+}
+
 // Who may not read keys does not see their history.
 func TestHistory_NeedsReadPermission(t *testing.T) {
 	t.Parallel()
