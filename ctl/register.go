@@ -37,7 +37,7 @@ Examples:
 			&secondsFlag{cli.IntFlag{Name: "ttl", Value: 30, Usage: "Let the record end `SECONDS` after the machine has died; resolvers may remember it as long"}},
 			&cli.StringFlag{Name: "domain", Value: register.DefaultDomain, Usage: "Publish NAME in `DOMAIN`, a zone of CoreDNS"},
 			&cli.StringFlag{Name: "path", Value: register.DefaultPrefix, Usage: "Write below `PATH`, the setting path of CoreDNS' etcd plugin"},
-			&cli.IntFlag{Name: "priority", DefaultText: "10", Usage: "Priority `N` in SRV records, at least 1; clients use the lowest first"},
+			&cli.IntFlag{Name: "priority", DefaultText: "10", Usage: "Priority `N` in SRV records; clients use the lowest first"},
 			&cli.IntFlag{Name: "weight", DefaultText: "equal shares", Usage: "Weight `N` in SRV records of the same priority"},
 		},
 		Action: registerService,
@@ -101,19 +101,14 @@ func newRegistration(c *cli.Context) (*register.Registration, error) {
 	if err != nil {
 		return nil, usageErrorf("%v", err)
 	}
-	record.Prefix, record.TTL, record.Priority, record.Weight = c.String("path"), c.Int("ttl"), c.Int("priority"), c.Int("weight")
+	record.Prefix, record.TTL, record.Priority, record.Weight = c.String("path"), c.Int("ttl"), nonzeroFlag(c, "priority"), nonzeroFlag(c, "weight")
 	check, err := register.ParseCheck(c.String("check"), record)
 	if err != nil {
 		return nil, usageErrorf("%v", err)
 	}
-	for name, instead := range map[string]int{"priority": 10, "weight": 100} {
-		if c.IsSet(name) && c.Int(name) == 0 {
-			return nil, usageErrorf("CoreDNS replaces --%s 0 with %d: use 1 to 65535, or omit the flag", name, instead)
-		}
-	}
-	for _, name := range []string{"ttl", "failures", "priority", "weight"} {
-		if c.IsSet(name) && (c.Int(name) < 1 || c.Int(name) > 65535) {
-			return nil, usageErrorf("--%s %d is out of range: use 1 to 65535", name, c.Int(name))
+	for name, least := range map[string]int{"ttl": 1, "failures": 1, "priority": 0, "weight": 0} {
+		if c.Int(name) < least || c.Int(name) > 65535 {
+			return nil, usageErrorf("--%s %d is out of range: use %d to 65535", name, c.Int(name), least)
 		}
 	}
 	for _, name := range []string{"interval", "timeout"} {
@@ -125,4 +120,14 @@ func newRegistration(c *cli.Context) (*register.Registration, error) {
 		Record: record, Check: check, Request: c.Duration("command-timeout"),
 		Interval: c.Duration("interval"), Timeout: c.Duration("timeout"), Failures: c.Int("failures"),
 	}, nil
+}
+
+// nonzeroFlag returns the priority or the weight. CoreDNS takes 0 for a missing
+// number and uses its default, so the nearest that it publishes is 1.
+func nonzeroFlag(c *cli.Context, name string) int {
+	if !c.IsSet(name) || c.Int(name) != 0 {
+		return c.Int(name)
+	}
+	note(c, "CoreDNS cannot publish --%s 0: using 1", name)
+	return 1
 }

@@ -5,6 +5,8 @@ package ctl
 import (
 	"strings"
 	"testing"
+
+	"github.com/urfave/cli/v2"
 )
 
 // wantMisuse runs command lines that must be refused before anything is done.
@@ -27,10 +29,22 @@ func TestRegister_RefusesWhatNobodyCouldResolve(t *testing.T) {
 		"register web 127.0.0.1:80 --ttl 0":          "--ttl 0 is out of range",
 		"register web 127.0.0.1:80 --failures 0":     "--failures 0 is out of range",
 		"register web 127.0.0.1:80 --weight 70000":   "--weight 70000 is out of range",
-		"register web 127.0.0.1:80 --priority 0":     "CoreDNS replaces --priority 0 with 10",
-		"register web 127.0.0.1:80 --weight 0":       "CoreDNS replaces --weight 0 with 100",
 		"register web 127.0.0.1:80 --interval 0s":    "--interval 0s is too short",
 		"register web 127.0.0.1:80 --domain a..b":    `"a..b" is not a DNS name`,
 		"register web 127.0.0.1:80 --check= -w json": "the check is empty",
 	})
+}
+
+func TestRegister_PublishesZeroAsTheLowestNumber(t *testing.T) {
+	for flags, want := range map[string]int{"": 0, "--priority 0": 1, "--priority 5": 5} {
+		var said strings.Builder
+		got := -1
+		app := &cli.App{ErrWriter: &said, Flags: []cli.Flag{&cli.IntFlag{Name: "priority"}}, Action: func(c *cli.Context) error {
+			got = nonzeroFlag(c, "priority")
+			return nil
+		}}
+		if err := app.Run(strings.Fields("cleatctl " + flags)); err != nil || got != want || (said.Len() > 0) != (want == 1) {
+			t.Errorf("%q: priority %d, want %d; said %q: %v", flags, got, want, said.String(), err)
+		}
+	}
 }
