@@ -28,6 +28,7 @@ type Options struct {
 	Register func(s grpc.ServiceRegistrar) // adds the services for administrators
 	Registry *prometheus.Registry          // for the agent's metrics
 	Loopback func() string                 // the user of the cluster as which callers over TCP act; "": none
+	Memory   int64                         // bytes that the process may use; 0: 1 GiB
 	Logger   *slog.Logger
 }
 
@@ -45,6 +46,7 @@ type Agent struct {
 	refused, plain *handoff.Listener // connections for refuser and http
 	answered       proxy.Answered    // to all programs
 	limit          connLimit
+	budget         *proxy.Budget
 
 	lifetime context.Context // ended by Close
 	stop     context.CancelFunc
@@ -72,7 +74,7 @@ func Open(o Options) (*Agent, error) {
 	}
 	a := &Agent{
 		dir: o.Dir, log: o.Logger, metrics: newMetrics(o.Registry), state: s, loopback: o.Loopback,
-		identities: map[string]*identity{}, conns: map[*conn]bool{},
+		identities: map[string]*identity{}, conns: map[*conn]bool{}, budget: proxy.NewBudget(o.Memory),
 		refused: handoff.New("refused"), plain: handoff.New("http"),
 	}
 	a.lifetime, a.stop = context.WithCancel(context.Background())
@@ -110,6 +112,9 @@ func (a *Agent) Close(ctx context.Context) {
 	a.admin.close()
 	a.tasks.Wait()
 }
+
+// SetMemory changes Options.Memory.
+func (a *Agent) SetMemory(bytes int64) { a.budget.SetMemory(bytes) }
 
 // LogIn logs in with a token and adds a rule for its user. A rule without Who replaces
 // those of the administrators.

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/net/netutil"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/agent/proxy"
 )
@@ -36,6 +37,7 @@ func (a *Agent) newHTTPServer(r *prometheus.Registry) *http.Server {
 			return context.WithValue(ctx, callerKey{}, c.(*conn).caller)
 		},
 		ReadHeaderTimeout: firstByteTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(a.log.Handler(), slog.LevelDebug), // errors of clients
 	}
@@ -77,9 +79,9 @@ func (a *Agent) serveHealth(w http.ResponseWriter, _ *http.Request) {
 
 func refuse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from := r.Context().Value(callerKey{}).(*caller); from.refusal != nil {
+		if code, reason := r.Context().Value(callerKey{}).(*caller).httpRefusal(); code != 0 {
 			w.Header().Set("Connection", "close")
-			http.Error(w, from.refusal.Error(), http.StatusForbidden)
+			http.Error(w, reason, code)
 			return
 		}
 		if !forLoopback(r) {
@@ -88,6 +90,19 @@ func refuse(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// httpRefusal returns status 0 if the caller may use HTTP. No route is translated for a tenant.
+func (c *caller) httpRefusal() (code int, reason string) {
+	switch {
+	case c.refusal != nil:
+		return http.StatusForbidden, c.refusal.Error()
+	case c.overBudget:
+		return http.StatusTooManyRequests, status.Convert(proxy.ErrMemory).Message()
+	case c.rule.Namespace != "":
+		return http.StatusForbidden, "cleat: a namespace is reached with gRPC only"
+	}
+	return 0, ""
 }
 
 // forLoopback refuses requests of a website whose name leads to this machine: over TCP the
@@ -107,14 +122,11 @@ func forLoopback(r *http.Request) bool {
 func (a *Agent) forwardHTTP(w http.ResponseWriter, r *http.Request) {
 	from := r.Context().Value(callerKey{}).(*caller)
 	i := a.identity(from.rule.User)
-	switch {
-	case i == nil:
+	if i == nil {
 		http.Error(w, "cleat: this agent has no identity for you any more", http.StatusForbidden)
-	case from.rule.Namespace != "":
-		http.Error(w, "cleat: a namespace is reached with gRPC only", http.StatusForbidden)
-	default:
-		i.gateway.ServeHTTP(w, r)
+		return
 	}
+	i.gateway.ServeHTTP(w, r)
 }
 
 // newGateway forwards to the nearest member, over connections of its own.

@@ -91,7 +91,8 @@ func (i *identity) proxy(namespace string) *service {
 	}
 	s := &service{
 		Proxy: proxy.New(router{i.upstream, i.agent.admin}, proxy.Options{
-			Namespace: namespace, OnStall: i.stall, OnCachedRead: i.cached.Inc, Answered: &i.agent.answered, Logger: i.agent.log,
+			Namespace: namespace, OnStall: i.stall, OnCachedRead: i.cached.Inc, Answered: &i.agent.answered,
+			Budget: i.agent.budget, Logger: i.agent.log,
 		}),
 		conns: handoff.New("agent"),
 	}

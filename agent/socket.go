@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/agent/proxy"
 	"github.com/cleatd/cleat/internal/accept"
 )
 
@@ -29,6 +30,11 @@ const (
 	// file descriptors.
 	maxIdleConns     = 256
 	acceptRetryDelay = 50 * time.Millisecond
+
+	// The memory of a connection. One with HTTP/1.1 also has a request in flight, and its
+	// own connection to a member.
+	grpcConnBytes, httpConnBytes = 64 << 10, 256 << 10
+	maxHeaderBytes               = 64 << 10
 )
 
 // caller is who has opened a connection. Servers get it as the remote address.
@@ -38,6 +44,7 @@ type caller struct {
 	rule          Rule
 	administrator bool
 	refusal       error
+	overBudget    bool // set before a server gets the connection
 }
 
 func (*caller) Network() string  { return "agent" }
@@ -48,6 +55,7 @@ type conn struct {
 	net.Conn
 	replay net.Conn // begins with the bytes that were read already; set before a server gets the connection
 	caller *caller
+	open   context.Context // done after Close
 	once   sync.Once
 	closed func() // called once, by Close
 }
@@ -151,8 +159,10 @@ func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
 		return
 	}
 	served := sync.OnceFunc(func() { a.limit.remove(from.peer) })
-	c := &conn{Conn: raw, caller: from}
+	open, end := context.WithCancel(context.Background())
+	c := &conn{Conn: raw, caller: from, open: open}
 	c.closed = func() {
+		end()
 		served()
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -167,10 +177,13 @@ func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
 			_ = c.Close() // the client sent nothing
 			return
 		}
-		if from.refusal == nil {
+		if from.refusal != nil {
+			a.metrics.refused.Inc()
+			a.log.Debug("caller refused", "cause", from.refusal)
+			a.refuse(c, http2)
+		} else if a.handOff(c, http2) {
 			served()
 		}
-		a.handOff(c, http2)
 	})
 }
 
@@ -184,31 +197,38 @@ func (a *Agent) awaitProtocol(c *conn) (http2 bool, err error) {
 	return http2, err
 }
 
-// handOff gives a connection to the server that the caller may use. A refused caller
-// gets its refusal in the protocol that it speaks.
-func (a *Agent) handOff(c *conn, http2 bool) {
-	if c.caller.refusal != nil {
-		a.metrics.refused.Inc()
-		a.log.Debug("caller refused", "cause", c.caller.refusal)
+// handOff gives a connection to the server that the caller may use, or returns false.
+func (a *Agent) handOff(c *conn, http2 bool) bool {
+	var s *service
+	if i := a.identity(c.caller.rule.User); i != nil {
+		s = i.proxy(c.caller.rule.Namespace)
 	}
-	switch i := a.identity(c.caller.rule.User); {
-	case !http2:
-		a.plain.Give(c)
-	case c.caller.refusal != nil:
-		a.refused.Give(c)
-	case i == nil:
+	if s == nil {
 		_ = c.Close() // its rule was removed just now
-	default:
-		i.serve(c)
+		return false
 	}
+	to, size := s.conns, grpcConnBytes
+	if !http2 {
+		to, size = a.plain, httpConnBytes
+	}
+	release, err := s.Reserve(size)
+	if err != nil {
+		c.caller.overBudget = true
+		a.refuse(c, http2)
+		return false
+	}
+	context.AfterFunc(c.open, release)
+	to.Give(c)
+	return true
 }
 
-func (i *identity) serve(c *conn) {
-	if p := i.proxy(c.caller.rule.Namespace); p != nil {
-		p.conns.Give(c)
+// refuse gives a caller its refusal in the protocol that it speaks.
+func (a *Agent) refuse(c *conn, http2 bool) {
+	if http2 {
+		a.refused.Give(c)
 		return
 	}
-	_ = c.Close() // the identity was removed just now
+	a.plain.Give(c)
 }
 
 // newRefuser returns a server that answers every request with the caller's refusal,
@@ -217,13 +237,15 @@ func newRefuser() *grpc.Server {
 	return grpc.NewServer(
 		grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
 			if p, ok := peer.FromContext(s.Context()); ok {
-				if from, ok := p.Addr.(*caller); ok {
+				if from, ok := p.Addr.(*caller); ok && from.overBudget {
+					return proxy.ErrMemory
+				} else if ok {
 					return status.Error(codes.PermissionDenied, from.refusal.Error())
 				}
 			}
 			return status.Error(codes.PermissionDenied, "cleat: you may not use this agent")
 		}),
-		grpc.MaxConcurrentStreams(16),
+		grpc.MaxConcurrentStreams(16), grpc.MaxHeaderListSize(maxHeaderBytes), grpc.StaticStreamWindowSize(64<<10),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 10 * time.Second, MaxConnectionAgeGrace: time.Second}),
 	)
 }

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/agent/proxy"
 	"github.com/cleatd/cleat/client"
 )
 
@@ -34,6 +35,9 @@ const (
 
 	// maxDrain is how long requests may go on after their connection was replaced.
 	maxDrain = time.Hour
+
+	// connWindow is the flow control window of a connection: the largest that gRPC would choose.
+	connWindow = 16 << 20
 )
 
 // upstream is the connection of one user of the cluster to a member. When the member
@@ -85,6 +89,7 @@ func (u *upstream) newLink() (*link, error) {
 			MinConnectTimeout: reconnectTimeout,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}),
+		grpc.WithStaticStreamWindowSize(proxy.StreamWindow), grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0),
 	)
 	return l, err

@@ -37,8 +37,9 @@ func agentAddresses(c *settings.Config) networkAddresses {
 
 func (d *Daemon) openAgent() (err error) {
 	service := newAgentAdmin(d)
+	d.memoryBytes = memoryLimit(d.config().MemoryBytes, d.goMemLimit, d.log)
 	d.agent, err = agent.Open(agent.Options{
-		Dir: d.dir.agentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser,
+		Dir: d.dir.agentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
 		Register: func(r grpc.ServiceRegistrar) { service.register(r) },
 	})
 	if errors.Is(err, agent.ErrState) {
@@ -149,7 +150,7 @@ func clusterText(id string) string {
 
 // agentSettings are the settings that an agent uses. It stores the others for a member
 // that may follow it.
-var agentSettings = []string{"log-level", "listen-agent", "listen-metrics", "data-dir", "socket"}
+var agentSettings = []string{"log-level", "listen-agent", "listen-metrics", "memory-bytes", "data-dir", "socket"}
 
 // reloadAgent is the part of a reload that differs from a member's.
 func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
@@ -181,6 +182,10 @@ func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
 	d.listeners.commitMoves(moves)
 	replaced := d.active.Swap(&activeConfig{Config: next, replaced: make(chan struct{})})
 	d.level.Set(next.LogLevel)
+	if old.MemoryBytes != next.MemoryBytes {
+		d.memoryBytes = memoryLimit(next.MemoryBytes, d.goMemLimit, d.log)
+		d.agent.SetMemory(d.memoryBytes)
+	}
 	for _, m := range moves {
 		for _, l := range m.opened {
 			d.opened <- openedListener{m.name, l}

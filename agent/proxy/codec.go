@@ -3,7 +3,10 @@
 package proxy
 
 import (
+	"compress/gzip"
 	"fmt"
+	"io"
+	"sync"
 
 	"google.golang.org/grpc/mem"
 )
@@ -53,3 +56,19 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 // Name is part of the content type, as which all clients and members expect
 // Protocol Buffers.
 func (codec) Name() string { return "proto" }
+
+// inflater decompresses one request at a time, because a request can be charged with its
+// full size only afterwards.
+type inflater struct{ mu sync.Mutex }
+
+func (*inflater) Type() string { return "gzip" }
+
+func (i *inflater) Do(compressed io.Reader) ([]byte, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	r, err := gzip.NewReader(compressed)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(io.LimitReader(r, maxRequestBytes+1)) // gRPC refuses that size
+}

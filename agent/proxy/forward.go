@@ -7,11 +7,13 @@ import (
 	"errors"
 	"io"
 	"math"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -51,7 +53,13 @@ var callOptions = []grpc.CallOption{
 }
 
 // forward serves a call by asking the member.
-func (p *Proxy) forward(down grpc.ServerStream) error {
+func (p *Proxy) forward(stream grpc.ServerStream) error {
+	down := stream.Context().Value(callKey{}).(*call)
+	down.ServerStream = stream
+	// gRPC would hold a compressed copy of a response, which no account knows of.
+	if err := grpc.SetSendCompressor(stream.Context(), encoding.Identity); err != nil {
+		return err
+	}
 	method, ok := grpc.MethodFromServerStream(down)
 	if !ok {
 		return status.Error(codes.Internal, "cleat: the call has no method")
@@ -82,46 +90,50 @@ func hasToken(ctx context.Context) bool {
 		len(metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameSwagger)) > 0
 }
 
-func (p *Proxy) forwardUnary(method string, down grpc.ServerStream) error {
-	m := new(message)
-	if err := down.RecvMsg(m); err != nil {
+func (p *Proxy) forwardUnary(method string, down *call) error {
+	m, err := p.receiveOnly(down)
+	if err != nil {
 		return err
 	}
+	options := callOptions[:len(callOptions):len(callOptions)]
 	if method == pb.KV_Range_FullMethodName {
 		if reply := p.reads.answer(down.Context(), m); reply != nil {
 			m.free()
 			defer reply.free()
-			return down.SendMsg(reply)
+			return down.send(reply)
 		}
+		options = append(options, grpc.MaxCallRecvMsgSize(down.connection.limit(forLarge)))
 	}
-	m, err := p.namespace.request(method, m)
-	if err != nil {
+	ctx, t := outgoing(down.Context()), p.newTranslator(method, down)
+	if m, err = t.request(ctx, m); err != nil {
 		return err
 	}
 	defer m.free()
-	ctx := outgoing(down.Context())
-	if p.namespace != "" && method == pb.Lease_LeaseRevoke_FullMethodName {
-		if err := p.checkRevocation(ctx, m); err != nil {
-			return err
-		}
-	}
 	var header, trailer metadata.MD
 	reply := new(message)
-	options := append(callOptions[:len(callOptions):len(callOptions)], grpc.Header(&header), grpc.Trailer(&trailer))
+	options = append(options, grpc.Header(&header), grpc.Trailer(&trailer))
 	err = p.conn.Invoke(ctx, method, m, reply, options...)
 	down.SetTrailer(trailer)
+	if method == pb.KV_Range_FullMethodName && isOversized(err) && m.data.Len() <= maxWatchKeyBytes {
+		return errMessageMemory // the response, because every member accepts such a request
+	}
 	if err != nil {
 		return err
 	}
 	p.answered.noteResponse(method, reply)
-	if reply, err = p.namespace.response(method, reply); err != nil {
+	if reply, err = t.response(reply); err != nil {
 		return err
 	}
 	defer reply.free()
 	if err := down.SetHeader(header); err != nil {
 		return err
 	}
-	return down.SendMsg(reply)
+	return down.sendOnly(reply)
+}
+
+// isOversized reports whether gRPC, here or at the member, has refused a message for its size.
+func isOversized(err error) bool {
+	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 // ask sends the member a request of the proxy's own.
@@ -135,13 +147,15 @@ func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o
 	return reply, p.conn.Invoke(ctx, method, &message{mem.BufferSlice{mem.SliceBuffer(b)}}, reply, options...)
 }
 
-// streamContext returns a context for a stream that ends when the proxy closes,
-// with the error for the client as its cause.
-func (p *Proxy) streamContext(parent context.Context) (context.Context, context.CancelCauseFunc) {
+// streamContext returns a context for a stream that ends when the proxy closes or a
+// request does not fit, with the error for the client as its cause.
+func (p *Proxy) streamContext(parent context.Context, down *call) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	stop := context.AfterFunc(p.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
+	stopRefusal := context.AfterFunc(down.refused, func() { cancel(context.Cause(down.refused)) })
 	return ctx, func(cause error) {
 		stop()
+		stopRefusal()
 		cancel(cause)
 	}
 }
@@ -150,19 +164,23 @@ var anyStream = &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 
 // forwardStream has a goroutine for each direction. The stream ends when the
 // member ends it.
-func (p *Proxy) forwardStream(method string, down grpc.ServerStream) error {
-	ctx, cancel := p.streamContext(outgoing(down.Context()))
+func (p *Proxy) forwardStream(method string, down *call) error {
+	if !down.memory.take(forWatchers, StreamWindow) {
+		return ErrMemory
+	}
+	t := p.newTranslator(method, down)
+	ctx, cancel := p.streamContext(outgoing(down.Context()), down)
 	defer cancel(nil)
 	up, err := p.conn.NewStream(ctx, anyStream, method, callOptions...)
 	if err != nil {
 		return err
 	}
 	p.group.Go(func() {
-		if err := p.forwardRequests(method, down, up); err != nil {
+		if err := forwardRequests(ctx, t, down, up); err != nil {
 			cancel(err)
 		}
 	})
-	err = p.forwardResponses(method, up, down)
+	err = p.forwardResponses(t, up, down)
 	down.SetTrailer(up.Trailer())
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		return cause
@@ -172,27 +190,29 @@ func (p *Proxy) forwardStream(method string, down grpc.ServerStream) error {
 
 // forwardRequests returns nil when the client has closed its side or the call has
 // ended.
-func (p *Proxy) forwardRequests(method string, down grpc.ServerStream, up grpc.ClientStream) error {
+func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.ClientStream) error {
+	queued := 0 // gRPC may hold a request until it accepts the next one
 	for {
-		m := new(message)
-		if err := down.RecvMsg(m); errors.Is(err, io.EOF) {
+		m, charge, err := down.receive()
+		if errors.Is(err, io.EOF) {
 			return up.CloseSend()
 		} else if err != nil {
 			return err
 		}
-		m, err := p.namespace.request(method, m)
-		if err != nil {
+		if m, err = t.request(ctx, m); err != nil {
 			return err
 		}
 		err = up.SendMsg(m)
 		m.free()
+		down.release(queued)
+		queued = charge
 		if err != nil {
 			return nil // forwardResponses receives the reason
 		}
 	}
 }
 
-func (p *Proxy) forwardResponses(method string, up grpc.ClientStream, down grpc.ServerStream) error {
+func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call) error {
 	header, err := up.Header()
 	if err != nil {
 		return err
@@ -209,12 +229,12 @@ func (p *Proxy) forwardResponses(method string, up grpc.ClientStream, down grpc.
 		} else if err != nil {
 			return err
 		}
-		p.answered.noteResponse(method, m)
-		m, err := p.namespace.response(method, m)
+		p.answered.noteResponse(t.method, m)
+		m, err := t.response(m)
 		if err != nil {
 			return err
 		}
-		err = down.SendMsg(m)
+		err = down.send(m)
 		m.free()
 		if err != nil {
 			return err

@@ -48,6 +48,8 @@ const (
 	// renewalTimeout is how long a renewal is repeated before the program learns
 	// that it fails. It is the time after which a member gives up, too.
 	renewalTimeout = 7 * time.Second
+	// renewalBytes is the memory of a renewal, which may outlive its call.
+	renewalBytes = 4 << 10
 )
 
 // renewals are the keep-alives of all programs. Methods may be called
@@ -86,22 +88,23 @@ func newRenewals(p *Proxy) *renewals {
 
 // serveKeepAlive gathers keep-alives. A program with a token has rights of its own,
 // so it gets its own stream to the member.
-func (p *Proxy) serveKeepAlive(down grpc.ServerStream) error {
+func (p *Proxy) serveKeepAlive(down *call) error {
 	if hasToken(down.Context()) {
 		return p.forwardStream(pb.Lease_LeaseKeepAlive_FullMethodName, down)
 	}
-	ctx, cancel := p.streamContext(down.Context())
+	ctx, cancel := p.streamContext(down.Context(), down)
 	defer cancel(nil)
+	t := p.newTranslator(pb.Lease_LeaseKeepAlive_FullMethodName, down)
 	asked := make(chan *renewal, maxQueuedRenewals)
 	ended := make(chan error, 1)
-	p.group.Go(func() { ended <- p.renewals.read(ctx, down, asked) })
+	p.group.Go(func() { ended <- p.renewals.read(ctx, t, down, asked) })
 	for {
 		select {
 		case next, open := <-asked:
 			if !open {
 				return <-ended
 			}
-			if err := next.answer(ctx, down); err != nil {
+			if err := next.answer(ctx, t, down); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -111,32 +114,41 @@ func (p *Proxy) serveKeepAlive(down grpc.ServerStream) error {
 }
 
 // read starts renewals for a program's requests until it closes its side.
-func (r *renewals) read(ctx context.Context, down grpc.ServerStream, asked chan<- *renewal) error {
+func (r *renewals) read(ctx context.Context, t *translator, down *call, asked chan<- *renewal) error {
 	defer close(asked)
 	var last time.Time // of the previous request
 	for {
-		m, request := new(message), new(pb.LeaseKeepAliveRequest)
-		if err := down.RecvMsg(m); errors.Is(err, io.EOF) {
+		m, charge, err := down.receive()
+		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		err := proto.Unmarshal(m.data.Materialize(), request)
+		if m, err = t.request(ctx, m); err != nil {
+			return err
+		}
+		request := new(pb.LeaseKeepAliveRequest)
+		err = proto.Unmarshal(m.data.Materialize(), request)
 		m.free()
+		down.release(charge)
 		if err != nil {
 			return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 		}
 		gather := !last.IsZero() && time.Since(last) >= relaxedInterval
 		last = time.Now()
+		next, err := r.begin(request.ID, gather)
+		if err != nil {
+			return err
+		}
 		select {
-		case asked <- r.begin(request.ID, gather):
+		case asked <- next:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-func (n *renewal) answer(ctx context.Context, down grpc.ServerStream) error {
+func (n *renewal) answer(ctx context.Context, t *translator, down *call) error {
 	select {
 	case <-n.done:
 	case <-ctx.Done():
@@ -145,15 +157,22 @@ func (n *renewal) answer(ctx context.Context, down grpc.ServerStream) error {
 	if n.err != nil {
 		return n.err
 	}
-	return down.SendMsg(&message{mem.BufferSlice{mem.SliceBuffer(n.reply)}})
+	m, err := t.response(&message{mem.BufferSlice{mem.SliceBuffer(n.reply)}})
+	if err != nil {
+		return err
+	}
+	return down.send(m)
 }
 
 // begin returns the renewal of a lease that waits to be sent, or starts one.
-func (r *renewals) begin(lease int64, gather bool) *renewal {
+func (r *renewals) begin(lease int64, gather bool) (*renewal, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n := r.waiting[lease]; n != nil {
-		return n
+		return n, nil
+	}
+	if !r.proxy.memory.take(forSmall, renewalBytes) {
+		return nil, errMessageMemory
 	}
 	if !r.watched {
 		r.watched = true
@@ -162,7 +181,7 @@ func (r *renewals) begin(lease int64, gather bool) *renewal {
 	n := &renewal{lease: lease, done: make(chan struct{})}
 	r.waiting[lease] = n
 	r.proxy.group.Go(func() { r.run(n, gather) })
-	return n
+	return n, nil
 }
 
 // awaitOthers waits until the renewals of all programs are sent.
@@ -208,6 +227,7 @@ func (r *renewals) run(n *renewal, gather bool) {
 	r.mu.Lock()
 	delete(r.running, n.lease)
 	r.mu.Unlock()
+	r.proxy.memory.give(forSmall, renewalBytes)
 	close(n.done)
 }
 

@@ -76,14 +76,21 @@ func TestKeepAlive_OneRenewalAnswersAllThatWait(t *testing.T) {
 		return 10 + renewed.Add(1), nil
 	})}), Options{})
 	defer p.Close(t.Context())
-	first := p.renewals.begin(7, false)
+	begin := func() *renewal {
+		n, err := p.renewals.begin(7, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+	first := begin()
 	<-sent
-	next := p.renewals.begin(7, false)
+	next := begin()
 	if next == first {
 		t.Error("a request got an answer that may be older")
 	}
 	for range 100 {
-		if p.renewals.begin(7, false) != next {
+		if begin() != next {
 			t.Fatal("requests that wait do not share a renewal")
 		}
 	}

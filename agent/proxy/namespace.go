@@ -3,8 +3,6 @@
 package proxy
 
 import (
-	"bytes"
-	"context"
 	"fmt"
 	"path"
 	"slices"
@@ -20,27 +18,28 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/recipe"
 )
 
 // A namespace is the prefix of all keys that a tenant's programs can reach. It is
 // put before the keys of their requests and taken from those of the answers, as
-// etcd's client package namespace does. A method of etcd is served only if it is
+// etcd's client package namespace does. A method is served only if it is
 // listed here: all others concern the whole cluster.
 type namespace string
 
-// translated are the methods with keys in their messages, or with requests that a
-// tenant may send in part. Their names are those of etcd's services.
+// translated are the methods with keys or leases in their messages, or with requests
+// that a tenant may send in part.
 var translated = methodSet("/etcdserverpb.KV/", "Range", "RangeStream", "Put", "DeleteRange", "Txn").
 	with("/etcdserverpb.Watch/", "Watch").
-	with("/etcdserverpb.Lease/", "LeaseTimeToLive").
+	with("/etcdserverpb.Lease/", "LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive").
+	with("/cleat.admin.v1.History/", "Changes").
 	with("/etcdserverpb.Maintenance/", "Alarm").
 	with("/v3lockpb.Lock/", "Lock", "Unlock").
 	with("/v3electionpb.Election/", "Campaign", "Proclaim", "Leader", "Observe", "Resign")
 
-// unchanged are the methods without keys that serve a tenant, too. A lease can be
-// revoked only by who may change its keys (checkRevocation).
-var unchanged = methodSet("/etcdserverpb.Lease/", "LeaseGrant", "LeaseRevoke", "LeaseKeepAlive").
+// unchanged are the methods without keys that serve a tenant, too.
+var unchanged = methodSet("/cleat.admin.v1.History/", "Locate").
 	with("/etcdserverpb.Maintenance/", "Status").
 	with("/etcdserverpb.Cluster/", "MemberList").
 	with("/etcdserverpb.Auth/", "Authenticate", "AuthStatus").
@@ -57,13 +56,12 @@ func (m methods) with(service string, names ...string) methods {
 	return m
 }
 
-// ownServices begins the methods of cleat's services, which concern no keys. They
-// check themselves who is an administrator.
-const ownServices = "/cleat."
+// adminService begins the methods that the agent serves itself, and only to administrators.
+const adminService = "/cleat.admin.v1.Admin/"
 
-// admit refuses a method that concerns more than the namespace.
+// admit refuses a method that concerns more than the namespace, or that is unknown.
 func (n namespace) admit(method string) error {
-	if n == "" || translated[method] || unchanged[method] || strings.HasPrefix(method, ownServices) {
+	if n == "" || translated[method] || unchanged[method] || knownMethods[method] != nil && strings.HasPrefix(method, adminService) {
 		return nil
 	}
 	return n.refuse(path.Base(method))
@@ -71,11 +69,6 @@ func (n namespace) admit(method string) error {
 
 func (n namespace) refuse(what string) error {
 	return status.Errorf(codes.PermissionDenied, "cleat: %s concerns the whole cluster, but you may use only the keys below %q: ask an administrator", what, string(n))
-}
-
-// request returns a request as the member gets it. The message is used up.
-func (n namespace) request(method string, m *message) (*message, error) {
-	return n.translate(method, m, protoreflect.MethodDescriptor.Input, n.addTo)
 }
 
 // response returns a response as the program gets it. The message is used up.
@@ -93,7 +86,8 @@ func (n namespace) translate(method string, m *message, kindOf func(protoreflect
 		return nil, fmt.Errorf("proxy: %s: %w", method, err)
 	}
 	decoded := kind.New().Interface()
-	if err := proto.Unmarshal(m.data.Materialize(), decoded); err != nil {
+	// A field of a later version may name a key.
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(m.data.Materialize(), decoded); err != nil {
 		return nil, status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 	}
 	if err := change(decoded); err != nil {
@@ -118,7 +112,9 @@ func (n namespace) addTo(m proto.Message) error {
 		if create := r.GetCreateRequest(); create != nil {
 			n.addToWatch(create)
 		}
-	case *pb.LeaseTimeToLiveRequest:
+	case *admin.ChangesRequest:
+		return n.addToRange(&r.Key, &r.RangeEnd)
+	case *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.LeaseKeepAliveRequest, *pb.LeaseTimeToLiveRequest:
 	case *pb.AlarmRequest:
 		if r.Action != pb.AlarmRequest_GET {
 			return n.refuse("setting an alarm")
@@ -135,6 +131,8 @@ func (n namespace) addTo(m proto.Message) error {
 		n.addToLeader(r.Leader)
 	case *recipe.ResignRequest:
 		n.addToLeader(r.Leader)
+	case nil:
+		return n.refuse("an unknown operation")
 	default:
 		return n.refuse(string(m.ProtoReflect().Descriptor().Name()))
 	}
@@ -161,13 +159,12 @@ func (n namespace) addToRange(key, end *[]byte) error {
 
 // end returns the first key after the namespace, or "\x00" if there is none.
 func (n namespace) end() []byte {
-	last := bytes.TrimRight([]byte(n), "\xff")
-	if len(last) == 0 {
-		return []byte{0}
+	for end := []byte(n); len(end) > 0; end = end[:len(end)-1] {
+		if end[len(end)-1]++; end[len(end)-1] != 0 {
+			return end
+		}
 	}
-	last = bytes.Clone(last)
-	last[len(last)-1]++
-	return last
+	return []byte{0}
 }
 
 func (n namespace) addToWatch(r *pb.WatchCreateRequest) {
@@ -184,22 +181,27 @@ func (n namespace) addToTxn(r *pb.TxnRequest) error {
 		}
 	}
 	for _, op := range slices.Concat(r.Success, r.Failure) {
-		var inner proto.Message
-		switch request := op.GetRequest().(type) {
-		case nil:
+		if op.GetRequest() == nil {
 			continue // the member refuses it
-		case *pb.RequestOp_RequestRange:
-			inner = request.RequestRange
-		case *pb.RequestOp_RequestPut:
-			inner = request.RequestPut
-		case *pb.RequestOp_RequestDeleteRange:
-			inner = request.RequestDeleteRange
-		case *pb.RequestOp_RequestTxn:
-			inner = request.RequestTxn
 		}
-		if err := n.addTo(inner); err != nil {
+		if err := n.addTo(requestOf(op)); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// requestOf returns nil for an empty or unknown operation.
+func requestOf(op *pb.RequestOp) proto.Message {
+	switch request := op.GetRequest().(type) {
+	case *pb.RequestOp_RequestRange:
+		return request.RequestRange
+	case *pb.RequestOp_RequestPut:
+		return request.RequestPut
+	case *pb.RequestOp_RequestDeleteRange:
+		return request.RequestDeleteRange
+	case *pb.RequestOp_RequestTxn:
+		return request.RequestTxn
 	}
 	return nil
 }
@@ -235,6 +237,12 @@ func (n namespace) removeFrom(m proto.Message) error {
 	case *pb.WatchResponse:
 		for _, e := range r.Events {
 			if err := n.removeFromKeys(e.Kv, e.PrevKv); err != nil {
+				return err
+			}
+		}
+	case *admin.ChangesResponse:
+		for _, c := range r.Changes {
+			if err := n.remove(&c.Key); err != nil {
 				return err
 			}
 		}
@@ -296,27 +304,6 @@ func (n namespace) removeFromTxn(r *pb.TxnResponse) error {
 		if err := n.removeFrom(inner); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// checkRevocation refuses to revoke a lease that has keys of others.
-func (p *Proxy) checkRevocation(ctx context.Context, revoke *message) error {
-	r := new(pb.LeaseRevokeRequest)
-	if err := proto.Unmarshal(revoke.data.Materialize(), r); err != nil {
-		return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
-	}
-	answer, err := p.ask(ctx, pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: r.ID, Keys: true})
-	if err != nil {
-		return err
-	}
-	defer answer.free()
-	lease := new(pb.LeaseTimeToLiveResponse)
-	if err := proto.Unmarshal(answer.data.Materialize(), lease); err != nil {
-		return err
-	}
-	if slices.ContainsFunc(lease.Keys, func(key []byte) bool { return !p.namespace.has(key) }) {
-		return p.namespace.refuse("a lease with other keys")
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ package proxy
 
 import (
 	"bytes"
+	"errors"
 	"strings"
 	"testing"
 
@@ -13,6 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/cleatd/cleat/admin"
 )
 
 // interval is a request's range of keys.
@@ -88,28 +92,172 @@ func FuzzNamespace_RequestsStayWithin(f *testing.F) {
 	})
 }
 
+// registeredMethods returns the methods of all services that are linked into this test.
+func registeredMethods() map[string]protoreflect.MethodDescriptor {
+	all := map[string]protoreflect.MethodDescriptor{}
+	protoregistry.GlobalFiles.RangeFiles(func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				m := service.Methods().Get(j)
+				all["/"+string(service.FullName())+"/"+string(m.Name())] = m
+			}
+		}
+		return true
+	})
+	return all
+}
+
 // A tenant reaches nothing outside the namespace, whatever the method.
 func TestNamespace_RefusesWhatConcernsTheCluster(t *testing.T) {
-	m := startMember(t)
-	outside := m.put(t, "secret", "x")
-	conn := startProxy(t, m.conn, Options{Namespace: "tenant/"})
+	conn := startProxy(t, nil, Options{Namespace: "tenant/"}) // nothing may reach a member
+	methods := registeredMethods()
+	for _, unknown := range []string{"/cleat.admin.v1.History/Later", "/cleat.admin.v1.Admin/Later", "/cleat.later.v1.Keys/Get", "/etcdserverpb.KV/Later"} {
+		methods[unknown] = nil
+	}
 	refused := 0
-	for method := range knownMethods {
-		if translated[method] || unchanged[method] || strings.HasPrefix(method, ownServices) {
+	for method, known := range methods {
+		if translated[method] || unchanged[method] || known != nil && strings.HasPrefix(method, adminService) {
 			continue
 		}
 		refused++
-		err := conn.Invoke(t.Context(), method, &pb.CompactionRequest{Revision: outside}, new(pb.CompactionResponse))
+		err := conn.Invoke(t.Context(), method, new(pb.CompactionRequest), new(pb.CompactionResponse))
 		if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), `below "tenant/"`) {
 			t.Errorf("%s: got %v", method, err)
 		}
 	}
-	if refused < 25 {
+	if refused < 40 {
 		t.Errorf("only %d methods are refused", refused)
 	}
 	_, err := pb.NewMaintenanceClient(conn).Alarm(t.Context(), &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE})
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("an alarm was set: %v", err)
+	}
+}
+
+// isKey takes all bytes for keys unless they are known to be values, so that a new field
+// fails the test until it is translated.
+func isKey(f protoreflect.FieldDescriptor) bool {
+	return f.Kind() == protoreflect.BytesKind && f.Name() != "value"
+}
+
+// isLease is true for a field with which a request may use a lease.
+func isLease(f protoreflect.FieldDescriptor) bool {
+	in := string(f.ContainingMessage().Name())
+	return f.Name() == "lease" && in != "Compare" || f.Name() == "ID" && strings.HasPrefix(in, "Lease")
+}
+
+// filled returns a message with all keys and leases set. Of each oneof it sets the field
+// with the number choice, or the last one.
+func filled(m protoreflect.Message, key string, choice, depth int) protoreflect.Message {
+	for i := range m.Descriptor().Fields().Len() {
+		f := m.Descriptor().Fields().Get(i)
+		if one := f.ContainingOneof(); one != nil && f != one.Fields().Get(min(choice, one.Fields().Len()-1)) {
+			continue
+		}
+		next := choice
+		if f.ContainingOneof() != nil {
+			next = 1 // a put within a nested transaction
+		}
+		switch {
+		case isKey(f) && f.IsList():
+			m.Mutable(f).List().Append(protoreflect.ValueOfBytes([]byte(key)))
+		case isKey(f):
+			m.Set(f, protoreflect.ValueOfBytes([]byte(key)))
+		case isLease(f) && f.Kind() == protoreflect.Int64Kind:
+			m.Set(f, protoreflect.ValueOfInt64(7))
+		case f.Message() == nil || f.IsMap() || depth == 0:
+		case f.IsList():
+			filled(m.Mutable(f).List().AppendMutable().Message(), key, next, depth-1)
+		default:
+			filled(m.Mutable(f).Message(), key, next, depth-1)
+		}
+	}
+	return m
+}
+
+// eachScalar visits all values that are set in a message.
+func eachScalar(m protoreflect.Message, visit func(protoreflect.FieldDescriptor, protoreflect.Value)) {
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		values := []protoreflect.Value{v}
+		if f.IsList() {
+			values = nil
+			for i := range v.List().Len() {
+				values = append(values, v.List().Get(i))
+			}
+		}
+		for _, v := range values {
+			if f.Message() == nil {
+				visit(f, v)
+			} else if !f.IsMap() {
+				eachScalar(v.Message(), visit)
+			}
+		}
+		return true
+	})
+}
+
+func TestNamespace_TranslatesEveryKeyAndLeaseOfEveryMethod(t *testing.T) {
+	const n = namespace("tenant/")
+	p := New(startMember(t).conn, Options{Namespace: string(n)})
+	defer p.Close(t.Context())
+	sample := func(d protoreflect.MessageDescriptor, key string, choice int) proto.Message {
+		kind, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return filled(kind.New(), key, choice, 6).Interface()
+	}
+	for method, m := range registeredMethods() {
+		if n.admit(method) != nil || strings.HasPrefix(method, adminService) {
+			continue
+		}
+		for choice := range 4 {
+			request, response := sample(m.Input(), "k", choice), sample(m.Output(), "tenant/k", choice)
+			translator := p.newTranslator(method, newCall(t.Context(), p.memory))
+			up, err1 := translator.request(t.Context(), encoded(t, request))
+			down, err2 := translator.response(encoded(t, response))
+			if err := errors.Join(err1, err2); err != nil {
+				t.Fatalf("%s: %v", method, err)
+			}
+			if err := errors.Join(proto.Unmarshal(up.data.Materialize(), request), proto.Unmarshal(down.data.Materialize(), response)); err != nil {
+				t.Fatal(err)
+			}
+			usesLease := m.Name() != "LeaseGrant" && m.Name() != "Resign"
+			eachScalar(request.ProtoReflect(), func(f protoreflect.FieldDescriptor, v protoreflect.Value) {
+				if isKey(f) && string(v.Bytes()) != "tenant/k" || usesLease && isLease(f) && v.Int() == 7 {
+					t.Errorf("%s: the member gets %s as the tenant sent it", method, f.FullName())
+				}
+			})
+			eachScalar(response.ProtoReflect(), func(f protoreflect.FieldDescriptor, v protoreflect.Value) {
+				if isKey(f) && string(v.Bytes()) != "k" {
+					t.Errorf("%s: the tenant gets %s as the member sent it", method, f.FullName())
+				}
+			})
+		}
+	}
+}
+
+func TestNamespace_HistoryHasOnlyOwnKeys(t *testing.T) {
+	m := startMember(t)
+	m.put(t, "secret", "x")
+	m.put(t, "tenant/k", "v")
+	m.put(t, "tenant0", "x")
+	conn := startProxy(t, m.conn, Options{Namespace: "tenant/"})
+	stream, err := admin.NewHistoryClient(conn).Changes(t.Context(), &admin.ChangesRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r, err := stream.Recv(); err != nil || len(r.Changes) != 1 || string(r.Changes[0].Key) != "k" {
+		t.Errorf("got %v, %v", r, err)
+	}
+}
+
+func TestNamespace_EndsAfterItsLastKey(t *testing.T) {
+	for n, want := range map[namespace]string{"a/": "a0", "a\xff": "b", "\xff\xff": "\x00", "a\xfe": "a\xff", "a\ufffd": "a\xef\xbf\xbe"} {
+		if got := string(n.end()); got != want {
+			t.Errorf("%q ends at %q, want %q", n, got, want)
+		}
 	}
 }
 

@@ -29,6 +29,8 @@ type Options struct {
 	// Answered is shared by the proxies of a machine, so that a program may read from
 	// one what it wrote through another. May be nil.
 	Answered *Answered
+	// Budget is shared by the proxies of a process. It defaults to one of 1 GiB.
+	Budget *Budget
 	// Logger defaults to one that discards everything.
 	Logger *slog.Logger
 }
@@ -45,6 +47,8 @@ type Proxy struct {
 	renewals  *renewals
 	reads     *readCache
 	answered  *Answered
+	leases    *tenantLeases
+	memory    *account
 
 	lifetime   context.Context // of streams; ended by Close
 	endStreams context.CancelFunc
@@ -58,7 +62,12 @@ type Proxy struct {
 // and authenticates as this user; the caller closes it after [Proxy.Close].
 func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	p := &Proxy{conn: conn, namespace: namespace(o.Namespace), onStall: o.OnStall, onCached: o.OnCachedRead, log: o.Logger, answered: o.Answered, hubs: map[bool]*hub{}}
-	p.renewals, p.reads = newRenewals(p), newReadCache(p)
+	p.renewals, p.reads, p.leases = newRenewals(p), newReadCache(p), newTenantLeases(p)
+	if o.Budget == nil {
+		o.Budget = NewBudget(defaultMemory)
+	}
+	p.memory = o.Budget.all.open(3)
+	o.Budget.addProxies(1)
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}
@@ -75,8 +84,11 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.UnknownServiceHandler(func(_ any, down grpc.ServerStream) error { return p.forward(down) }),
-		// The member's limits are the ones that count, and it can change them.
-		grpc.MaxRecvMsgSize(math.MaxInt32),
+		grpc.InTapHandle(admitCall), grpc.ReadBufferSize(0), // see meter
+		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxHeaderListSize(maxMetadataBytes),
+		//lint:ignore SA1019 its replacement is global, and would change the member too
+		grpc.RPCDecompressor(&o.Budget.inflater),
+		grpc.StaticStreamWindowSize(requestWindow), grpc.StaticConnWindowSize(16*requestWindow),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		// As at a member: a client that pings more often gets GOAWAY.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
@@ -90,11 +102,20 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 // and returns nil after [Proxy.Close]. It may be called for any number of
 // listeners.
 func (p *Proxy) Serve(l net.Listener) error {
-	err := p.server.Serve(l)
+	err := p.server.Serve(meteredListener{l, p.memory})
 	if p.lifetime.Err() != nil {
 		return nil
 	}
 	return err
+}
+
+// Reserve charges the memory of a client's connection until release is called. It fails
+// with [ErrMemory].
+func (p *Proxy) Reserve(bytes int) (release func(), err error) {
+	if !p.memory.take(forCalls, bytes) {
+		return nil, ErrMemory
+	}
+	return func() { p.memory.give(forCalls, bytes) }, nil
 }
 
 // Close ends the listeners and all streams, which clients open again elsewhere,
@@ -104,6 +125,9 @@ func (p *Proxy) Close(ctx context.Context) {
 	defer context.AfterFunc(ctx, p.server.Stop)()
 	p.server.GracefulStop()
 	p.group.Wait()
+	if p.memory.close() {
+		p.memory.budget.addProxies(-1)
+	}
 }
 
 // hub returns the shared watches. It is called by handlers only.
@@ -112,7 +136,7 @@ func (p *Proxy) hub(requiresLeader bool) *hub {
 	defer p.mu.Unlock()
 	h := p.hubs[requiresLeader]
 	if h == nil {
-		h = newHub(requiresLeader)
+		h = newHub(requiresLeader, p.memory)
 		p.hubs[requiresLeader] = h
 		p.group.Go(func() { p.runHub(h) })
 	}

@@ -59,7 +59,7 @@ func TestRangeCopy_AnswersAsTheMember(t *testing.T) {
 			m := startMember(t)
 			p := startReading(t, m, Options{Namespace: namespace})
 			direct := pb.NewKVClient(startProxy(t, m.direct, Options{Namespace: namespace})) // reads of the past are never cached
-			lease, err := pb.NewLeaseClient(m.direct).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 1000})
+			lease, err := pb.NewLeaseClient(startProxy(t, m.direct, Options{Namespace: namespace})).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 1000})
 			if err != nil {
 				t.Fatal(err)
 			}

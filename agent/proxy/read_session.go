@@ -219,7 +219,7 @@ func (s *readSession) receive(r *watchResponse) error {
 	c := s.open[r.id]
 	switch {
 	case c == nil: // closed
-	case r.canceled: // its next events were compacted
+	case r.canceled: // its next events were compacted, or its permission was revoked
 		s.remove(c)
 	default:
 		return s.apply(c, r)
@@ -372,7 +372,7 @@ func (s *readSession) store(c *rangeCopy, all records, grown int) {
 	if c.bytes > maxRangeBytes {
 		s.close(c)
 	}
-	for s.bytes > maxSessionBytes {
+	for s.bytes > min(maxSessionBytes, s.proxy.memory.budget.cacheBytes()) {
 		s.remove(s.recent.Back().Value.(*rangeCopy))
 	}
 }

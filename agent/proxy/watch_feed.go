@@ -25,6 +25,9 @@ func feedKeyOf(r *pb.WatchCreateRequest) feedKey {
 	return k
 }
 
+// size is about the memory of a watcher with this key, which its feed may have a copy of.
+func (k feedKey) size() int { return watcherBytes + 2*(len(k.key)+len(k.end)) }
+
 // create returns the request for a watch of the member. Revision 0 means from now
 // on.
 func (k feedKey) create(start int64, progress bool) *pb.WatchRequest {
@@ -135,6 +138,7 @@ type buffer struct {
 	batches list.List
 	bytes   int
 	limit   int
+	budget  *Budget // may lower the limit
 }
 
 // add appends a response to a feed. If there is too much to keep, it drops the
@@ -153,7 +157,7 @@ func (b *buffer) add(f *feed, r *watchResponse) (shortened []*feed) {
 		c.queue()
 	}
 	b.release(f)
-	for b.bytes > b.limit {
+	for limit := min(b.limit, b.budget.cacheBytes()); b.bytes > limit; {
 		oldest := b.batches.Front().Value.(*batch).feed
 		b.dropFirst(oldest)
 		shortened = append(shortened, oldest)

@@ -130,6 +130,11 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 	select {
 	case r.stream.historySlots <- struct{}{}:
 		defer func() { <-r.stream.historySlots }()
+		memory := r.stream.down.memory
+		if !memory.take(forCalls, StreamWindow) {
+			return ErrMemory
+		}
+		defer memory.give(forCalls, StreamWindow)
 		return r.readStream(ctx, retry)
 	case <-ctx.Done():
 		return ctx.Err()
@@ -153,7 +158,12 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 		if err != nil {
 			return err
 		}
-		retry.succeeded()
+		if len(response.events) > 0 && !r.stream.down.connection.admits(response) {
+			return errMessageMemory // the next attempt reads them again
+		}
+		if !response.created {
+			retry.succeeded()
+		}
 		if err := h.observe(r.timeline, response); err != nil {
 			return err
 		}
@@ -168,7 +178,10 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 			retry.wait(ctx)                             // the member may lag behind the feed
 			_ = sendWatchRequest(up, progressRequest()) // as above
 		case len(response.events) > 0:
-			if err := r.emit(ctx, historyEvent{response: response}); err != nil {
+			r.stream.down.connection.pin(response)
+			err := r.emit(ctx, historyEvent{response: response})
+			r.stream.down.connection.unpin(response)
+			if err != nil {
 				return err
 			}
 			r.next = response.lastRevision() + 1

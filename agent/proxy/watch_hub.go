@@ -25,7 +25,8 @@ import (
 // the end, and the watcher asks the member for it (watch_history.go). No feed or
 // watcher outlives a restore of the cluster (watch_timeline.go).
 type hub struct {
-	requiresLeader bool // the member ends the stream if there is no leader
+	requiresLeader bool     // the member ends the stream if there is no leader
+	memory         *account // for creations, which may outlive their watchers
 
 	mu       sync.Mutex // guards the fields below, feeds, cursors and inboxes
 	feeds    map[feedKey]*feed
@@ -66,9 +67,10 @@ type confirmation struct {
 // maxBufferedBytes limits the events that slow watchers of a hub have not read.
 const maxBufferedBytes = 32 << 20
 
-func newHub(requiresLeader bool) *hub {
+func newHub(requiresLeader bool, memory *account) *hub {
 	return &hub{
-		requiresLeader: requiresLeader, feeds: map[feedKey]*feed{}, buffer: buffer{limit: maxBufferedBytes}, inboxes: map[*inbox]bool{},
+		requiresLeader: requiresLeader, memory: memory, buffer: buffer{limit: maxBufferedBytes, budget: memory.budget},
+		feeds: map[feedKey]*feed{}, inboxes: map[*inbox]bool{},
 		timeline: new(timeline), open: map[int64]*feed{}, queued: make(chan struct{}, 1), used: make(chan struct{}, 1),
 	}
 }
@@ -111,6 +113,7 @@ func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*curso
 		asked.timeline = h.timeline
 	}
 	h.creating = append(h.creating, asked)
+	h.memory.force(forWatchers, key.size())
 	h.send(asked.request)
 	signal(h.used)
 	return c, asked.reply
@@ -122,6 +125,16 @@ func (h *hub) detach(c *cursor) {
 	defer h.mu.Unlock()
 	h.buffer.detach(c)
 	h.removeIfUnused(c.feed)
+}
+
+// abandon makes a cursor lost without telling its watcher, which reads history next.
+func (h *hub) abandon(c *cursor) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if c.paused = true; !c.lost {
+		h.buffer.lose(c)
+		h.removeIfUnused(c.feed)
+	}
 }
 
 func (h *hub) removeIfUnused(f *feed) {

@@ -106,8 +106,10 @@ func newWatchModel(t *testing.T, seed uint64) *watchModel {
 	for range 1 + m.random.IntN(3) {
 		p := &modelProgram{ctx: ctx, requests: make(chan *message, 1000), responses: make(chan []byte), watchers: map[int64]*modelWatcher{}}
 		m.programs = append(m.programs, p)
+		down := newCall(ctx, m.proxy.memory.open(2))
+		down.ServerStream = p
 		handlers.Go(func() {
-			if err := m.proxy.serveWatch(p); ctx.Err() == nil {
+			if err := m.proxy.serveWatch(down); ctx.Err() == nil {
 				t.Errorf("a stream has ended: %v", err)
 			}
 		})

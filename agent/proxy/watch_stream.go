@@ -10,7 +10,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -20,13 +19,26 @@ import (
 // maxQueuedWatchRequests is how many requests are received ahead of the sender.
 const maxQueuedWatchRequests = 16
 
+// maxWatchKeyBytes limits the key and range end of a shared watch. A member ends the
+// stream of all watchers if a request exceeds its limit, which is above this one with any
+// setting.
+const maxWatchKeyBytes = 512 << 10
+
+var errWatchKey = status.Errorf(codes.ResourceExhausted, "cleat: the key and range end of a watch through an agent may have at most %d bytes together", maxWatchKeyBytes)
+
+// watchRequest is a request with its charge.
+type watchRequest struct {
+	*pb.WatchRequest
+	charge int
+}
+
 // watchStream is a program's stream with its watchers. Its handler does all the
 // sending, so a program that does not read stops only itself.
 type watchStream struct {
 	proxy    *Proxy
 	hub      *hub
 	inbox    *inbox
-	down     grpc.ServerStream
+	down     *call
 	ctx      context.Context // ends with the stream, or with the proxy
 	watchers map[int64]*watcher
 	active   map[*watcher]bool // those that can still have events
@@ -62,17 +74,17 @@ func (w *watcher) isPast(revision int64) bool { return w.next > revision+1 }
 // newWatcher is a watcher that the member has not confirmed.
 type newWatcher struct {
 	*watcher
-	request *pb.WatchCreateRequest
-	reply   <-chan confirmation
+	wantedID, start int64
+	reply           <-chan confirmation
 }
 
 // serveWatch shares the member's watches between programs. A program with a token
 // has rights of its own, so it gets its own stream to the member.
-func (p *Proxy) serveWatch(down grpc.ServerStream) error {
+func (p *Proxy) serveWatch(down *call) error {
 	if hasToken(down.Context()) {
 		return p.forwardStream(pb.Watch_Watch_FullMethodName, down)
 	}
-	ctx, cancel := p.streamContext(down.Context())
+	ctx, cancel := p.streamContext(down.Context(), down)
 	defer cancel(nil)
 	leader := metadata.ValueFromIncomingContext(down.Context(), rpctypes.MetadataRequireLeaderKey)
 	h := p.hub(len(leader) > 0 && leader[0] == rpctypes.MetadataHasLeader)
@@ -82,7 +94,7 @@ func (p *Proxy) serveWatch(down grpc.ServerStream) error {
 		historySlots: make(chan struct{}, maxHistoryStreams),
 	}
 	defer w.close()
-	requests := make(chan *pb.WatchRequest, maxQueuedWatchRequests)
+	requests := make(chan watchRequest, maxQueuedWatchRequests)
 	broken := make(chan error, 1)
 	p.group.Go(func() { w.read(requests, broken) })
 	return w.run(requests, broken)
@@ -90,24 +102,24 @@ func (p *Proxy) serveWatch(down grpc.ServerStream) error {
 
 // read receives requests until the program closes its side, which does not end
 // the watches.
-func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error) {
+func (w *watchStream) read(requests chan<- watchRequest, broken chan<- error) {
 	for {
-		m := new(message)
-		if err := w.down.RecvMsg(m); err != nil {
+		m, charge, err := w.down.receive()
+		if err != nil {
 			if !errors.Is(err, io.EOF) {
 				broken <- err
 			}
 			return
 		}
 		r := new(pb.WatchRequest)
-		err := proto.Unmarshal(m.data.Materialize(), r)
+		err = proto.Unmarshal(m.data.Materialize(), r)
 		m.free()
 		if err != nil {
 			broken <- status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 			return
 		}
 		select {
-		case requests <- r:
+		case requests <- watchRequest{r, charge}:
 		case <-w.ctx.Done():
 			return
 		}
@@ -115,7 +127,7 @@ func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error
 }
 
 // run is the sender.
-func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error) error {
+func (w *watchStream) run(requests <-chan watchRequest, broken <-chan error) error {
 	for {
 		next, reply := requests, (<-chan confirmation)(nil)
 		if w.creating != nil {
@@ -124,7 +136,8 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 		var err error
 		select {
 		case r := <-next:
-			err = w.handle(r)
+			err = w.handle(r.WatchRequest)
+			w.down.release(r.charge)
 		case r := <-reply:
 			err = w.created(r)
 		case <-w.inbox.signal:
@@ -169,7 +182,7 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 	switch request := r.GetRequestUnion().(type) {
 	case *pb.WatchRequest_CreateRequest:
 		if request.CreateRequest != nil {
-			w.create(request.CreateRequest)
+			return w.create(request.CreateRequest)
 		}
 	case *pb.WatchRequest_CancelRequest:
 		if request.CancelRequest != nil {
@@ -184,14 +197,21 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 	return nil // etcd ignores unknown requests too
 }
 
-func (w *watchStream) create(r *pb.WatchCreateRequest) {
+func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	if w.proxy.namespace != "" {
 		w.proxy.namespace.addToWatch(r)
 	}
 	target := &watcher{key: feedKeyOf(r), fragment: r.Fragment, progress: r.ProgressNotify}
+	if len(r.Key)+len(r.RangeEnd) > maxWatchKeyBytes {
+		return w.send(w.hub.refusal(errWatchKey).encode(allWatchers, nil, false))
+	}
+	if !w.down.memory.take(forWatchers, target.key.size()) {
+		return w.send(w.hub.refusal(ErrMemory).encode(allWatchers, nil, false))
+	}
 	cursor, reply := w.hub.attach(target.key, w.inbox, target, r.StartRevision)
 	target.cursor = cursor
-	w.creating = &newWatcher{target, r, reply}
+	w.creating = &newWatcher{target, r.WatchId, r.StartRevision, reply}
+	return nil
 }
 
 // errDuplicateID is etcd's text.
@@ -199,19 +219,21 @@ const errDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 
 // created passes the member's answer on, and starts the watcher.
 func (w *watchStream) created(c confirmation) error {
-	target, request := w.creating.watcher, w.creating.request
+	target, request := w.creating.watcher, w.creating
 	w.creating = nil
 	if c.response.canceled {
 		w.hub.detach(target.cursor)
+		w.down.memory.give(forWatchers, target.key.size())
 		return w.send(c.response.encode(allWatchers, nil, false))
 	}
 	answer := &watchResponse{header: c.current.header, created: true}
-	if !w.assignID(target, request.WatchId) {
+	if !w.assignID(target, request.wantedID) {
 		w.hub.detach(target.cursor)
+		w.down.memory.give(forWatchers, target.key.size())
 		answer.canceled, answer.cancelReason = true, errDuplicateID
 		return w.send(answer.encode(allWatchers, nil, false))
 	}
-	target.timeline, target.next = c.timeline, request.StartRevision
+	target.timeline, target.next = c.timeline, request.start
 	if target.next == 0 {
 		target.next = c.current.revision + 1
 	}
@@ -245,6 +267,7 @@ func (w *watchStream) cancel(id int64) error {
 		return nil
 	}
 	delete(w.watchers, id)
+	w.down.memory.give(forWatchers, target.key.size())
 	if w.active[target] {
 		w.stop(target)
 	}
@@ -277,6 +300,12 @@ func (w *watchStream) deliverTo(d delivery) error {
 		w.readHistory(target)
 		return nil
 	}
+	if !w.down.connection.admits(d.batch.watchResponse) { // the member keeps the events
+		w.hub.abandon(d.cursor)
+		target.next = max(target.next, d.batch.after+1)
+		w.readHistory(target)
+		return nil
+	}
 	return w.sendEvents(target, d.batch.watchResponse)
 }
 
@@ -296,16 +325,19 @@ func (w *watchStream) sendEvents(target *watcher, r *watchResponse) error {
 	}
 	target.next = r.lastRevision() + 1
 	if !target.fragment {
-		return w.send(r.encode(target.id, r.fields[r.start(first):], false))
+		return w.down.sendEvents(r.encode(target.id, r.fields[r.start(first):], false), r)
 	}
 	return r.fragments(first, maxFragmentBytes, func(events []byte, more bool) error {
-		return w.send(r.encode(target.id, events, more))
+		return w.down.sendEvents(r.encode(target.id, events, more), r)
 	})
 }
 
 // askProgress asks the hub for the answer to a progress request. As at a member,
 // there is none while a watcher reads history.
 func (w *watchStream) askProgress() {
+	if !w.wantsProgress && len(w.active) > 0 {
+		return
+	}
 	for target := range w.active {
 		if target.history != nil {
 			return
@@ -359,4 +391,4 @@ func (w *watchStream) advance(target *watcher, revision int64) (level bool, err 
 	return false, nil
 }
 
-func (w *watchStream) send(m *message) error { return w.down.SendMsg(m) }
+func (w *watchStream) send(m *message) error { return w.down.send(m) }

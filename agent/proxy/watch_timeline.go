@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // timeline is one sequence of revisions. A restore or a recovery begins another one,
@@ -124,6 +126,22 @@ func (t *timeline) observe(r *watchResponse) error {
 		t.newest = r.headerOnly()
 	}
 	return nil
+}
+
+// refusal returns the response to a request for a watch that is refused with an error.
+func (h *hub) refusal(err error) *watchResponse {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.timeline.refusal(err)
+}
+
+func (t *timeline) refusal(err error) *watchResponse {
+	r := &watchResponse{header: []byte{watchHeader<<3 | byte(protowire.BytesType), 0}} // clients expect a header
+	if t.newest != nil {
+		r = t.newest.headerOnly()
+	}
+	r.created, r.canceled, r.cancelReason = true, true, status.Convert(err).Message()
+	return r
 }
 
 // endTimeline removes all feeds, and begins the timeline of a response. Watchers

@@ -32,6 +32,8 @@ func (p *Proxy) runHub(h *hub) {
 		}
 		if final := retry.failed(err); final != nil {
 			h.fail(final)
+		} else if status.Code(err) == codes.ResourceExhausted {
+			h.refuseCreations(err)
 		}
 		p.log.Debug("watch stream to the member ended", "err", err)
 		retry.wait(p.lifetime)
@@ -79,6 +81,8 @@ func (h *hub) restart() {
 	for _, c := range waiting {
 		if c.cursor != nil && (c.cursor.lost || c.feed.cursors[c.cursor]) {
 			h.creating = append(h.creating, c)
+		} else if c.cursor != nil {
+			h.memory.give(forWatchers, c.feed.key.size())
 		}
 	}
 	for _, c := range h.creating {
@@ -86,6 +90,20 @@ func (h *hub) restart() {
 	}
 	h.progressQueued = append(h.progressFor, h.progressQueued...)
 	h.progressAsked, h.progressFor = false, nil // asked again when a feed is open
+}
+
+// refuseCreations passes the member's refusal of the stream on to new watchers. Existing
+// ones wait for the next stream.
+func (h *hub) refuseCreations(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for len(h.creating) > 0 {
+		if h.creating[0].cursor == nil {
+			h.creating = h.creating[1:] // restart asks again
+			continue
+		}
+		h.receiveCreated(h.timeline.refusal(err))
+	}
 }
 
 // sendRequests is a goroutine of its own: the member may read no requests while it
@@ -129,7 +147,7 @@ func (h *hub) receive(t *timeline, r *watchResponse) error {
 	case r.id == allWatchers:
 		h.receiveProgress(r)
 	case f == nil: // cancelled
-	case r.canceled:
+	case r.canceled: // by a compaction, or for lack of permission
 		h.removeFeed(f)
 	default:
 		for _, shortened := range h.buffer.add(f, r) {
@@ -144,8 +162,10 @@ func (h *hub) receiveCreated(r *watchResponse) {
 		return // only a member with a fault sends this
 	}
 	c := h.creating[0]
+	h.creating[0] = nil
 	h.creating = h.creating[1:]
 	if c.reply != nil {
+		h.memory.give(forWatchers, c.feed.key.size())
 		t := cmp.Or(c.timeline, h.timeline)
 		c.reply <- confirmation{response: r, timeline: t, current: t.newest}
 	}

@@ -70,7 +70,7 @@ func TestHub_ContinuesAfterACompactionThatRemovedNothingOfItsRange(t *testing.T)
 }
 
 func TestHub_RemovesAFeedWhoseWatchersHaveAllFallenBehind(t *testing.T) {
-	h := newHub(false)
+	h := newHub(false, NewBudget(0).all.open(3))
 	h.buffer.limit = 0
 	c, _ := h.attach(feedKey{key: "k"}, h.join(), nil, 0)
 	for _, r := range []*watchResponse{{created: true, revision: 1}, {revision: 2, events: []watchedEvent{{revision: 2}}}} {
@@ -115,24 +115,42 @@ func (m *member) addAlice(t testing.TB) pb.AuthClient {
 }
 
 func TestHub_EndsWatchersWhoseRightWasRevoked(t *testing.T) {
-	m := startMember(t)
-	users := m.addAlice(t)
-	conn := startProxy(t, m.conn, Options{})
-	allowed := startWatch(t, conn, &pb.WatchCreateRequest{Key: []byte("a")})
-	denied := startWatch(t, conn, &pb.WatchCreateRequest{Key: []byte("b")})
-	if r := denied.created; !r.Canceled || r.WatchId != allWatchers || !strings.Contains(r.CancelReason, "permission denied") {
-		t.Errorf("got %v, want a refusal", r)
-	}
-	if _, err := users.RoleRevokePermission(t.Context(), &pb.AuthRoleRevokePermissionRequest{Role: "alice", Key: []byte("a")}); err != nil {
-		t.Fatal(err)
-	}
-	allowed.until(m.put(t, "a", "1")) // a member does not check open watches again
-	if r := startWatch(t, conn, &pb.WatchCreateRequest{Key: []byte("a")}).created; !r.Canceled {
-		t.Errorf("got %v, want a refusal", r)
-	}
-	m.cut()
-	if r := allowed.receive(); !r.Canceled || r.WatchId != allowed.created.WatchId || !strings.Contains(r.CancelReason, "permission denied") {
-		t.Errorf("got %v, want the end of the watcher", r)
+	for name, revoke := range map[string]func(pb.AuthClient) (any, error){
+		"the permission is revoked": func(users pb.AuthClient) (any, error) {
+			return users.RoleRevokePermission(t.Context(), &pb.AuthRoleRevokePermissionRequest{Role: "alice", Key: []byte("a")})
+		},
+		"the user is deleted": func(users pb.AuthClient) (any, error) {
+			return users.UserDelete(t.Context(), &pb.AuthUserDeleteRequest{Name: "alice"})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := startMember(t)
+			users := m.addAlice(t)
+			conn := startProxy(t, m.conn, Options{})
+			watch := func(key string, start int64) *testWatch {
+				return startWatch(t, conn, &pb.WatchCreateRequest{Key: []byte(key), StartRevision: start})
+			}
+			if r := watch("b", 0).created; !r.Canceled || r.WatchId != allWatchers || !strings.Contains(r.CancelReason, "permission denied") {
+				t.Errorf("got %v, want a refusal", r)
+			}
+			watchers := []*testWatch{watch("a", 0), watch("a", 0), watch("a", 1), watch("a", 1000)}
+			if _, err := revoke(users); err != nil {
+				t.Fatal(err)
+			}
+			secret := m.put(t, "a", "secret")
+			for _, w := range watchers {
+				r := w.receive()
+				for len(r.Events) > 0 && r.Events[len(r.Events)-1].Kv.ModRevision < secret {
+					r = w.receive()
+				}
+				if !r.Canceled || r.Created || r.WatchId != w.created.WatchId || !strings.Contains(r.CancelReason, "permission denied") {
+					t.Errorf("got %v, want the end of the watcher", r)
+				}
+			}
+			if r := watch("a", 1).created; !r.Canceled {
+				t.Errorf("got %v, want no history", r)
+			}
+		})
 	}
 }
 

@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/mem"
+)
+
+const (
+	// maxRequestBytes is what a member accepts with the largest max-request-bytes. The
+	// member's own setting applies too.
+	maxRequestBytes = 32<<20 + 512<<10
+	// maxMetadataBytes limits the headers of a call.
+	maxMetadataBytes = 64 << 10
+	// requestWindow is how much a client may send on a stream ahead of the handler.
+	requestWindow = 64 << 10
+
+	messagePrefixBytes = 5 // of gRPC's framing
+)
+
+// call is a client's RPC with its memory.
+type call struct {
+	grpc.ServerStream          // set by the handler
+	memory            *account // closed when the call ends
+	connection        *account // for responses, which gRPC may hold for longer
+
+	ended    <-chan struct{}
+	refused  context.Context // done if a request does not fit; the handler then returns the cause
+	refuse   context.CancelCauseFunc
+	unread   atomic.Int64 // bytes that were charged, and are in no received message
+	complete atomic.Bool  // all requests were charged
+}
+
+func newCall(ctx context.Context, connection *account) *call {
+	c := &call{memory: connection.open(connection.quarters), connection: connection, ended: ctx.Done()}
+	c.refused, c.refuse = context.WithCancelCause(context.Background())
+	return c
+}
+
+// arrive charges bytes of requests, or returns false.
+func (c *call) arrive(size int, last bool) bool {
+	if size > 0 && !c.memory.take(messageClass(int(c.unread.Load())+size), size) {
+		return false
+	}
+	c.unread.Add(int64(size))
+	c.complete.Store(last)
+	return true
+}
+
+// receive returns the next request and its charge, which lasts until release or the end of
+// the call.
+func (c *call) receive() (m *message, charge int, err error) {
+	m = new(message)
+	if err := c.RecvMsg(m); err != nil {
+		return nil, 0, err
+	}
+	charge = m.data.Len() + messagePrefixBytes
+	// With compression or padding, a message has another size than its frames.
+	left := int(c.unread.Add(-int64(charge)))
+	correction := min(max(left, 0), 2*requestWindow) - left
+	c.unread.Add(int64(correction))
+	if correction < 0 {
+		c.release(-correction)
+	} else if correction > 0 && !c.memory.take(messageClass(charge), correction) {
+		m.free()
+		return nil, 0, errMessageMemory
+	}
+	return m, charge, nil
+}
+
+func (c *call) release(charge int) { c.memory.give(forSmall, charge) }
+
+// receiveOnly returns the request of a unary call. Only the end of the handler interrupts
+// gRPC's wait for the rest of a message, so another goroutine waits.
+func (p *Proxy) receiveOnly(c *call) (*message, error) {
+	if c.complete.Load() {
+		m, _, err := c.receive()
+		return m, err
+	}
+	var m *message
+	received := make(chan error, 1)
+	p.group.Go(func() {
+		var err error
+		m, _, err = c.receive()
+		received <- err
+	})
+	select {
+	case err := <-received:
+		return m, err
+	case <-c.refused.Done():
+		return nil, context.Cause(c.refused)
+	}
+}
+
+// send sends a response, or fails with errMessageMemory.
+func (c *call) send(m *message) error {
+	size := m.data.Len() + messageOverheadBytes
+	if !c.connection.take(messageClass(size), size) {
+		return errMessageMemory
+	}
+	return c.sendThen(m, func() { c.connection.give(forSmall, size) })
+}
+
+// sendOnly sends the response of a unary call that the member has executed. A small one
+// is never dropped.
+func (c *call) sendOnly(m *message) error {
+	size := m.data.Len() + messageOverheadBytes
+	if size <= smallMessageBytes {
+		c.connection.force(forSmall, size)
+	} else if !c.connection.take(forLarge, size) {
+		return errResponseDropped
+	}
+	return c.sendThen(m, func() { c.connection.give(forSmall, size) })
+}
+
+// sendEvents sends a message that shares the bytes of admitted events.
+func (c *call) sendEvents(m *message, events *watchResponse) error {
+	c.connection.pin(events)
+	c.connection.force(forSmall, messageOverheadBytes)
+	return c.sendThen(m, func() {
+		c.connection.unpin(events)
+		c.connection.give(forSmall, messageOverheadBytes)
+	})
+}
+
+// sendThen calls freed when gRPC has written or discarded a message, which it learns from
+// an empty buffer at the message's end.
+func (c *call) sendThen(m *message, freed func()) error {
+	end := mem.NewBuffer(&noBytes, onFree(freed))
+	defer end.Free()
+	return c.SendMsg(&message{append(slices.Clip(m.data), end)})
+}
+
+// noBytes has a capacity for which gRPC counts references.
+var noBytes = make([]byte, 0, 2<<10)
+
+// onFree is the pool of one buffer.
+type onFree func()
+
+func (onFree) Get(size int) *[]byte { return new(make([]byte, size)) }
+func (f onFree) Put(*[]byte)        { f() }

@@ -1,0 +1,264 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// smallMemory gives a connection 2 MiB of each pool, of which 1.5 MiB are for watchers and
+// large messages.
+const smallMemory = 16 << 20
+
+func (b *Budget) inUse() (sessions, messages int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.all.used[sessionPool], b.all.used[messagePool] + b.all.pinned
+}
+
+func (b *Budget) awaitUnused(t *testing.T) {
+	t.Helper()
+	testprocess.Eventually(t, "all memory is returned", func() error {
+		if sessions, messages := b.inUse(); sessions != 0 || messages != 0 {
+			return fmt.Errorf("%d bytes for sessions, %d for messages", sessions, messages)
+		}
+		return nil
+	})
+}
+
+func wantRefusal(t *testing.T, err, want error) {
+	t.Helper()
+	if !errors.Is(err, want) {
+		t.Errorf("got %v, want %v", err, want)
+	}
+}
+
+func TestBudget_RefusesLargeRequests(t *testing.T) {
+	b := NewBudget(smallMemory)
+	kv := pb.NewKVClient(startProxy(t, startMember(t).conn, Options{Budget: b, Namespace: "tenant/"}))
+	put := func(size int, o ...grpc.CallOption) error {
+		_, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)}, o...)
+		return err
+	}
+	wantRefusal(t, put(4<<20), errMessageMemory)
+	wantRefusal(t, put(4<<20, grpc.UseCompressor(gzip.Name)), errMessageMemory)
+	if err := put(maxRequestBytes + 1); !isOversized(err) {
+		t.Errorf("got %v", err)
+	}
+	many := &pb.TxnRequest{Success: make([]*pb.RequestOp, 10_000)} // 20 KB on the wire
+	_, err := kv.Txn(t.Context(), &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: many}}}})
+	wantRefusal(t, err, errMessageMemory)
+	b.awaitUnused(t)
+	if err := errors.Join(put(300<<10), put(300<<10, grpc.UseCompressor(gzip.Name))); err != nil {
+		t.Error(err)
+	}
+	b.awaitUnused(t)
+}
+
+func TestBudget_RefusesLargeResponses(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	kv := pb.NewKVClient(startProxy(t, m.conn, Options{Budget: b}))
+	m.put(t, "a", strings.Repeat("x", 1<<20))
+	m.put(t, "b", strings.Repeat("x", 1<<20))
+	if _, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")}); err != nil {
+		t.Error(err)
+	}
+	_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
+	wantRefusal(t, err, errMessageMemory)
+	_, err = kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
+	wantRefusal(t, err, errResponseDropped)
+	b.awaitUnused(t)
+}
+
+// gRPC holds a response after its handler has returned.
+func TestBudget_CountsResponsesUntilTheyAreRead(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	conn := startProxy(t, m.conn, Options{Budget: b})
+	stalled, err := grpc.NewClient(conn.Target(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stalled.Close()
+	m.put(t, "a", strings.Repeat("x", 1<<20))
+	request := &pb.RangeRequest{Key: []byte("a")}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	unread, err := stalled.NewStream(ctx, &grpc.StreamDesc{}, pb.KV_Range_FullMethodName)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := unread.SendMsg(request); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := unread.Header(); err != nil {
+		t.Fatal(err)
+	}
+	_, err = pb.NewKVClient(stalled).Range(t.Context(), request)
+	wantRefusal(t, err, errResponseDropped)
+	if _, err := pb.NewKVClient(conn).Range(t.Context(), request); err != nil {
+		t.Errorf("on another connection: %v", err)
+	}
+	cancel()
+	b.awaitUnused(t)
+}
+
+func TestBudget_RefusesWatchers(t *testing.T) {
+	m, b := startMember(t), NewBudget(smallMemory)
+	conn := startProxy(t, m.conn, Options{Budget: b})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stream, err := pb.NewWatchClient(conn).Watch(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &testWatch{TB: t, stream: stream}
+	ask := func(r *pb.WatchRequest) *pb.WatchResponse {
+		_ = stream.Send(r) // receive fails too
+		return w.receive()
+	}
+	create := func(size int) *pb.WatchResponse {
+		return ask(createRequest(&pb.WatchCreateRequest{Key: bytes.Repeat([]byte("k"), size)}))
+	}
+	if r := create(maxWatchKeyBytes + 1); !r.Created || !r.Canceled || r.Header == nil || !strings.Contains(r.CancelReason, "at most 524288 bytes") {
+		t.Errorf("got %v, want a refusal", r)
+	}
+	r := create(1)
+	for i := 0; !r.Canceled && i < smallMemory/watcherBytes; i++ {
+		r = create(1)
+	}
+	if !r.Created || r.WatchId != allWatchers || !strings.Contains(r.CancelReason, "memory-bytes") {
+		t.Fatalf("got %v, want a refusal", r)
+	}
+	if _, err := pb.NewKVClient(conn).Range(t.Context(), &pb.RangeRequest{Key: []byte("a")}); err != nil {
+		t.Errorf("a read beside the watchers: %v", err)
+	}
+	for id := range int64(10) { // more than the read may still hold
+		ask(cancelRequest(id))
+	}
+	if r := create(1); r.Canceled {
+		t.Errorf("after a cancellation: %v", r)
+	}
+	cancel()
+	b.awaitUnused(t)
+}
+
+func TestBudget_RefusesCalls(t *testing.T) {
+	b := NewBudget(smallMemory)
+	leases := pb.NewLeaseClient(startProxy(t, startMember(t).conn, Options{Budget: b}))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var err error
+	for i := 0; err == nil && i < smallMemory/callBytes; i++ {
+		var stream pb.Lease_LeaseKeepAliveClient
+		if stream, err = leases.LeaseKeepAlive(ctx); err == nil {
+			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: 7}) // Recv returns the error
+			_, err = stream.Recv()
+		}
+	}
+	wantRefusal(t, err, ErrMemory)
+	cancel()
+	b.awaitUnused(t)
+}
+
+// The events of all streams together are many times the budget.
+func TestBudget_CountsSharedEventsOnce(t *testing.T) {
+	a, events := NewBudget(smallMemory).all.open(2), &watchResponse{fields: make([]byte, 2<<20)}
+	for range 100 {
+		if !a.admits(events) {
+			t.Fatal("the same events are refused")
+		}
+		a.pin(events)
+	}
+	if a.admits(&watchResponse{fields: make([]byte, 1<<20)}) {
+		t.Error("further events are admitted")
+	}
+	a.close()
+	a.unpin(events) // gRPC may free a message after its connection was closed
+	a.budget.awaitUnused(t)
+}
+
+func TestBudget_DelaysEventsThatDoNotFit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newWatchModel(t, 0)
+		defer m.close()
+		p := m.programs[0]
+		m.request(p, &pb.WatchCreateRequest{Key: []byte("a")})
+		m.settle()
+		m.proxy.memory.force(forSmall, defaultMemory)
+		m.write("a")
+		m.write("a")
+		if n := m.read(p, 1); n > 0 {
+			t.Error("events were sent without memory")
+		}
+		m.proxy.memory.give(forSmall, defaultMemory)
+		m.finish()
+	})
+}
+
+func TestBudget_DividesCachesBetweenProxies(t *testing.T) {
+	b := NewBudget(48 << 20)
+	first := New(nil, Options{Budget: b})
+	defer first.Close(t.Context())
+	second := New(nil, Options{Budget: b})
+	h := newHub(false, first.memory)
+	c, _ := h.attach(feedKey{key: "k"}, h.join(), nil, 0)
+	for _, r := range []*watchResponse{{created: true, revision: 1}, {revision: 2, events: []watchedEvent{{revision: 2}}, fields: make([]byte, 1<<20)}} {
+		if err := h.receive(h.timeline, r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	second.Close(t.Context())
+	if !c.lost || b.cacheBytes() != 2<<20 {
+		t.Errorf("events dropped: %t; a single proxy gets %d bytes for a cache", c.lost, b.cacheBytes())
+	}
+}
+
+// exhaustedMember ends each watch stream for its load.
+type exhaustedMember struct{ pb.UnimplementedWatchServer }
+
+func (exhaustedMember) Watch(pb.Watch_WatchServer) error {
+	return status.Error(codes.ResourceExhausted, "too much")
+}
+
+func TestHub_PassesARefusalOfTheStreamOn(t *testing.T) {
+	s, b := grpc.NewServer(), NewBudget(smallMemory)
+	pb.RegisterWatchServer(s, exhaustedMember{})
+	w := startWatch(t, startProxy(t, serve(t, s.Serve, s.Stop), Options{Budget: b}), &pb.WatchCreateRequest{Key: []byte("k")})
+	if r := w.created; !r.Canceled || r.CancelReason != "too much" {
+		t.Errorf("got %v", r)
+	}
+}
+
+func FuzzCountOperations(f *testing.F) {
+	f.Add([]byte("\x0a\x00\x12\x04\x22\x02\x1a\x00"))
+	var count func(r *pb.TxnRequest) int
+	count = func(r *pb.TxnRequest) int {
+		n := len(r.GetCompare())
+		for _, op := range append(r.GetSuccess(), r.GetFailure()...) {
+			n += 1 + count(op.GetRequestTxn())
+		}
+		return n
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		got, r := countOperations(b, len(b)), new(pb.TxnRequest)
+		if proto.Unmarshal(b, r) == nil && got < count(r) {
+			t.Errorf("counted %d of %d", got, count(r))
+		}
+	})
+}

@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"net"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+)
+
+// Each request fits, but none is ever completed.
+func TestMeter_RefusesIncompleteRequestsThatDoNotFitTogether(t *testing.T) {
+	b := NewBudget(smallMemory)
+	conn, err := net.Dial("tcp", startProxy(t, nil, Options{Budget: b}).Target())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	var headers, frames bytes.Buffer
+	encoder, framer := hpack.NewEncoder(&headers), http2.NewFramer(&frames, conn)
+	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	frames.WriteString(http2.ClientPreface)
+	_ = framer.WriteSettings() // writes to a buffer cannot fail
+	for stream := uint32(1); stream < 100; stream += 2 {
+		headers.Reset()
+		for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "agent"}, {":path", pb.KV_Put_FullMethodName}, {"content-type", "application/grpc"}} {
+			_ = encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]})
+		}
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: headers.Bytes(), EndHeaders: true})
+		_ = framer.WriteData(stream, false, binary.BigEndian.AppendUint32([]byte{0}, 1<<20))
+		for range 3 {
+			_ = framer.WriteData(stream, false, make([]byte, 16<<10))
+		}
+	}
+	if _, err := io.Copy(conn, &frames); err != nil {
+		t.Fatal(err)
+	}
+	for {
+		frame, err := framer.ReadFrame()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if trailer, ok := frame.(*http2.MetaHeadersFrame); ok {
+			if !slices.ContainsFunc(trailer.Fields, func(f hpack.HeaderField) bool { return f.Name == "grpc-status" && f.Value == "8" }) {
+				t.Errorf("got %v, want ResourceExhausted", trailer.Fields)
+			}
+			break
+		}
+	}
+	if _, messages := b.inUse(); messages > 2<<20 {
+		t.Errorf("the connection holds %d bytes", messages)
+	}
+	_ = conn.Close() // its calls end
+	b.awaitUnused(t)
+}
+
+// However reads divide the frames, the meter charges what an HTTP/2 parser finds.
+func FuzzMeter_ChargesTheDataOfAStream(f *testing.F) {
+	var seed bytes.Buffer
+	framer := http2.NewFramer(&seed, nil)
+	_ = framer.WriteSettings() // writes to a buffer cannot fail
+	_ = framer.WriteData(1, false, []byte("abc"))
+	_ = framer.WriteData(3, false, []byte("other"))
+	_ = framer.WriteDataPadded(1, true, nil, make([]byte, 20))
+	for _, size := range []uint8{0, 4, 200} {
+		f.Add(seed.Bytes(), size)
+	}
+	f.Fuzz(func(t *testing.T, frames []byte, size uint8) {
+		m := newMeter(nil, NewBudget(0).all.open(2))
+		m.calls[1] = newCall(t.Context(), m.memory)
+		want := 0
+		for r := bytes.NewReader(frames); ; {
+			h, err := http2.ReadFrameHeader(r)
+			if err != nil {
+				break
+			}
+			if h.Type == http2.FrameData && h.StreamID == 1 {
+				want += int(h.Length)
+			}
+			_, _ = r.Seek(int64(h.Length), io.SeekCurrent) // the offset is valid
+		}
+		for part := range slices.Chunk(append([]byte(http2.ClientPreface), frames...), 1+int(size)) {
+			if err := m.scan(part); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, got := m.memory.budget.inUse(); got != want {
+			t.Errorf("charged %d bytes, want %d", got, want)
+		}
+	})
+}

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// translator translates the messages of one call between a tenant and the member. One
+// goroutine may translate requests while another translates responses.
+type translator struct {
+	proxy  *Proxy
+	method string
+	memory *account
+	leases chan int64 // as the tenant named them, for the responses that are due
+}
+
+func (p *Proxy) newTranslator(method string, down *call) *translator {
+	t := &translator{proxy: p, method: method, memory: down.memory}
+	if p.namespace != "" && leaseMethods[method] {
+		t.leases = make(chan int64, maxQueuedRenewals)
+	}
+	return t
+}
+
+// leaseMethods have one response for each request, in order, and a request names one lease.
+var leaseMethods = methodSet("/etcdserverpb.Lease/", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive")
+
+// request returns a request as the member gets it. The message is used up.
+func (t *translator) request(ctx context.Context, m *message) (*message, error) {
+	n := t.proxy.namespace
+	if n == "" || !translated[t.method] {
+		return m, nil
+	}
+	size := 2 * m.data.Len() // decoded, and encoded again
+	if t.method == pb.KV_Txn_FullMethodName {
+		size += (operationBytes + 4*len(n)) * countOperations(m.data.Materialize(), protowire.DefaultRecursionLimit)
+	}
+	if !t.memory.take(messageClass(size), size) {
+		m.free()
+		return nil, errMessageMemory
+	}
+	if !isUnary(t.method) { // a unary call holds its request until it ends
+		defer t.memory.give(messageClass(size), size)
+	}
+	return n.translate(t.method, m, protoreflect.MethodDescriptor.Input, func(r proto.Message) error {
+		if err := n.addTo(r); err != nil {
+			return err
+		}
+		if named, ok := r.(interface{ GetID() int64 }); ok && t.leases != nil {
+			select {
+			case t.leases <- named.GetID():
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+		return t.proxy.leases.guard(ctx, r)
+	})
+}
+
+// response returns a response as the program gets it. The message is used up.
+func (t *translator) response(m *message) (*message, error) {
+	n := t.proxy.namespace
+	return n.translate(t.method, m, protoreflect.MethodDescriptor.Output, func(response proto.Message) error {
+		var lease int64
+		select {
+		case lease = <-t.leases:
+		default: // not one of leaseMethods
+		}
+		switch r := response.(type) {
+		case *pb.LeaseGrantResponse:
+			t.proxy.leases.remember(r.ID, r.TTL, r.TTL)
+		case *pb.LeaseRevokeResponse:
+			t.proxy.leases.forget(lease)
+		case *pb.LeaseKeepAliveResponse:
+			r.ID = lease
+		case *pb.LeaseTimeToLiveResponse:
+			r.ID = lease
+		}
+		return n.removeFrom(response)
+	})
+}
+
+// operationBytes is about the memory of a decoded operation or compare without its keys
+// and values. On the wire it may take two bytes.
+const operationBytes = 256
+
+// countOperations counts the compares and operations of an encoded TxnRequest, with
+// those of nested transactions.
+func countOperations(txn []byte, depth int) (count int) {
+	const compareField, nestedTxnField = 1, 4
+	// The decoder reports malformed messages and excessive depth.
+	_ = eachField(txn, func(number protowire.Number, _ uint64, op, _ []byte) error {
+		if count++; number == compareField || depth == 0 {
+			return nil
+		}
+		return eachField(op, func(number protowire.Number, _ uint64, inner, _ []byte) error {
+			if number == nestedTxnField {
+				count += countOperations(inner, depth-1)
+			}
+			return nil
+		})
+	})
+	return count
+}
