@@ -190,9 +190,9 @@ permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "sys
 Or a bucket, such as "s3://backups/cleat". Its keys are two lines, AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., in
 /etc/credstore/cleatd.s3-keys (mode 0600), which systemd reads when cleatd starts; without that file, variables with these names.
 AWS_SESSION_TOKEN is optional. There is no other source of keys.`,
-	"backup-every": `The newest backup in the directory decides, whoever has saved it. A failed one is repeated after five minutes.`,
+	"backup-every": `The newest scheduled backup in the directory decides, whoever has saved it. A failed one is repeated after five minutes.`,
 	"backup-keep": `Others are deleted after the next backup has succeeded. That one always stays, and so does every
-backup with a higher revision.`,
+backup with a higher revision. Backups of "cleatctl backup now" are neither counted nor deleted.`,
 	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
 	"backup-s3-region":     `Set it if the keys may not ask for the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
