@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // Exit codes, the same for every command. Only lock ends with that of the
@@ -47,10 +49,10 @@ func printError(stderr io.Writer, err error) int {
 			text += ": " + next
 		}
 		// A script with the line ends of Windows adds \r to its last argument.
-		fmt.Fprintf(stderr, "cleatctl: %s\n", strings.ReplaceAll(strings.TrimSpace(text), "\r", `\r`))
+		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(strings.TrimSpace(text)))
 	}
 	if unserved.outage != "" && !unserved.reported {
-		fmt.Fprintf(stderr, "cleatctl: %s\n", unserved.outage)
+		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(unserved.outage))
 	}
 	if ended := (commandFailed{}); errors.As(err, &ended) {
 		return ended.code()

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // adminFormats are the formats of the commands that need the Unix socket.
@@ -102,7 +103,7 @@ func countMachines(n int32) string {
 
 // note prints a message to standard error.
 func note(c *cli.Context, format string, args ...any) {
-	fmt.Fprintf(c.App.ErrWriter, "cleatctl: "+format+"\n", args...)
+	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
 }
 
 // protoJSON encodes an admin message. The printer removes the library's spaces.
