@@ -16,12 +16,16 @@ import (
 // need only the revisions of one key.
 const freeLookups = 256
 
+// largeRecordBytes is the size from which a compared record counts for admission.
+const largeRecordBytes = 16 << 10
+
 // comparer evaluates the compares of one transaction, all on the same state.
 type comparer struct {
 	view    view
 	budget  *budget
 	lookups int
 	charged int
+	largest int                 // the most bytes that hold has reserved
 	known   map[compareKey]bool // results of charged compares, from the second one on
 }
 
@@ -46,6 +50,9 @@ func (e *comparer) one(c *pb.Compare) (bool, error) {
 	if len(c.RangeEnd) == 0 && c.Target != pb.Compare_VALUE && e.lookups < freeLookups {
 		e.lookups++
 		record, _, err := e.view.LatestHead(c.Key)
+		if err == nil {
+			err = e.hold(record)
+		}
 		return compareRecord(c, record), err
 	}
 	if e.charged++; e.charged == 1 {
@@ -63,6 +70,17 @@ func (e *comparer) one(c *pb.Compare) (bool, error) {
 	return holds, err
 }
 
+// hold reserves the memory of a large record while it is compared, one at a time.
+// That is no part of the budget, and Apply reserves nothing.
+func (e *comparer) hold(record kv.Record) error {
+	if e.budget.reserve == nil || len(record) < largeRecordBytes {
+		return nil
+	}
+	more := max(len(record)-e.largest, 0)
+	e.largest += more
+	return e.budget.reserve(more)
+}
+
 var errCompareFails = errors.New("state: the compare does not hold")
 
 // read evaluates a compare and charges for it. With a range end it must hold for
@@ -71,12 +89,18 @@ var errCompareFails = errors.New("state: the compare does not hold")
 func (e *comparer) read(c *pb.Compare) (bool, error) {
 	if len(c.RangeEnd) == 0 {
 		record, err := e.budget.latest(e.view, c.Key)
+		if err == nil {
+			err = e.hold(record)
+		}
 		return (record != nil || c.Target != pb.Compare_VALUE) && compareRecord(c, record), err
 	}
 	found := false
 	err := e.budget.visit(e.view, rangeOf(c.Key, c.RangeEnd), 0, func(k kv.Visited) error {
 		found = true
 		record, err := k.Record()
+		if err == nil {
+			err = e.hold(record)
+		}
 		if err != nil {
 			return err
 		}

@@ -73,8 +73,8 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 	}
 	filtered := r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 	limited := r.Limit > 0 && !sorted && !filtered && !(m.deletes && m.deleted.overlaps(keys))
-	var count int64
-	return m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), r.Revision, func(k kv.Visited) error {
+	var count, total, largest int64
+	err := m.budget.visit(m.view, rangeOf(r.Key, r.RangeEnd), r.Revision, func(k kv.Visited) error {
 		if count++; len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
 			return m.budget.charge(max(least, len(k.Key)))
 		}
@@ -82,9 +82,14 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 		if err != nil {
 			return err
 		}
-		m.budget.returned += int64(len(record))
+		total, largest = total+int64(len(record)), max(largest, int64(len(record)))
 		return m.budget.charge(max(least, len(record)))
 	})
+	if r.Limit > 0 && r.Limit < count { // a sorted or filtered range reads more than it returns
+		total = min(total, r.Limit*largest)
+	}
+	m.budget.returned += total
+	return err
 }
 
 func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
