@@ -65,6 +65,9 @@ const (
 	// largeReadTimeout is how long a large read waits for a slot and for
 	// memory.
 	largeReadTimeout = time.Minute
+	// slotTurn is how long a read that holds at most yieldBytes, such as a count or a
+	// compare, keeps its slot while others wait.
+	slotTurn, yieldBytes = time.Second, 2 << 20
 )
 
 var errNeedsSlot = errors.New("api: the read needs a slot")
@@ -82,29 +85,35 @@ type admission struct {
 	large, small, streams quota
 	responses             quota        // to writes
 	network, socket       quota        // requests of the TLS listeners and of the Unix socket
+	events                quota        // large watch responses
+	partial               quota        // requests that gRPC has not received completely
+	open, connections     fairQuota    // open is for streams, watchers and waiting calls
+	maxMessageBytes       atomic.Int64 // that gRPC accepts
 	maxReadBytes          atomic.Int64 // the part of large that one read may reserve
 	slots                 *slots
 	writes                writeAdmission
 	cores                 int
 	readTimeout           time.Duration
+	slotTurn              time.Duration
 	shed                  *loadShedding
 
 	mu    sync.Mutex
-	conns map[*connUsage]bool // open connections
+	conns map[*connUsage]*holding // open connections
 }
 
 func newAdmission(memory int64, cores int, m *metrics, log *slog.Logger) *admission {
 	a := &admission{
-		slots: newSlots(0), cores: cores,
-		readTimeout: largeReadTimeout, shed: newLoadShedding(m, log), conns: make(map[*connUsage]bool),
+		slots: newSlots(0), cores: cores, slotTurn: slotTurn,
+		readTimeout: largeReadTimeout, shed: newLoadShedding(m, log), conns: make(map[*connUsage]*holding),
 	}
 	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)
 	a.setMemory(memory)
 	return a
 }
 
-// setMemory divides the process's memory: at most 11/16 of it can be reserved,
-// the rest is for the store and everything else.
+// setMemory divides the process's memory. Requests and their answers can reserve
+// 11/16 of it. The quotas for what clients keep open overlap with that: each is
+// sized for a workload that uses little of the others.
 func (a *admission) setMemory(memory int64) {
 	a.large.resize(memory / 4)
 	a.small.resize(memory / 8)
@@ -112,6 +121,10 @@ func (a *admission) setMemory(memory int64) {
 	a.responses.resize(memory / 16)
 	a.network.resize(memory / 8)
 	a.socket.resize(memory / 16)
+	a.open.limit.Store(max(memory/16*3, 16<<20))
+	a.connections.limit.Store(max(memory/2, 32<<20))
+	a.events.resize(max(memory/16, 16*batchBytes))
+	a.partial.resize(max(memory/4, 64<<20))
 	slots := min(max(int64(a.cores/2), 1), max(memory/4/minSlotBytes, 1))
 	a.maxReadBytes.Store(memory / 4 / slots)
 	a.slots.resize(int(slots))
@@ -121,21 +134,32 @@ func (a *admission) setMemory(memory int64) {
 func (a *admission) newUsage(listener *quota, copies int64) *connUsage {
 	u := &connUsage{admission: a, copies: copies, onRelease: a.slots.recheck}
 	u.requests.shared, u.small.shared, u.large.shared, u.streams.shared = listener, &a.small, &a.large, &a.streams
+	u.events.quota.shared, u.partial.shared = &a.events, &a.partial
 	u.responses.quota.shared, u.responses.turn = &a.responses, make(chan struct{}, 1)
 	return u
 }
 
-// addConn and removeConn keep the set of open connections.
+// addConn and removeConn keep the set of open connections. addConn closes a
+// connection that there is no memory for, unless it is the local administrator's.
 func (a *admission) addConn(c *conn) {
 	c.caller.usage.conn.Store(c)
+	held := &holding{quota: &a.connections, from: c.caller}
+	if !c.caller.identity.Root && !c.caller.gateway && !held.tryGrow(connBytes) {
+		a.shed.count(shedConns)
+		_ = c.Close() // nothing was read from it
+		return
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.conns[c.caller.usage] = true
+	a.conns[c.caller.usage] = held
 }
 
 func (a *admission) removeConn(u *connUsage) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if held := a.conns[u]; held != nil {
+		held.close()
+	}
 	delete(a.conns, u)
 }
 
@@ -149,7 +173,10 @@ func (a *admission) openConns() int {
 // much that is. Once half of the listener's quota is used, no connection may
 // have more than an eighth of it.
 func (a *admission) admit(u *connUsage, bytes int) (int64, error) {
-	cost := int64(requestOverheadBytes + requestCopies*bytes)
+	return a.admitCost(u, int64(requestOverheadBytes+requestCopies*bytes))
+}
+
+func (a *admission) admitCost(u *connUsage, cost int64) (int64, error) {
 	listener := u.requests.shared
 	crowded := listener.used.Load() > listener.limit.Load()/2 && u.requests.held.Load() > listener.limit.Load()/8
 	if crowded || !u.requests.tryAcquire(cost) {
@@ -166,11 +193,13 @@ func (a *admission) registerMetrics(r prometheus.Registerer) {
 		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) }))
 	}
 	gauge("cleat_answers_under_way_bytes", "Memory reserved for answers that are being read or sent, except the smallest.", func() int64 {
-		return a.large.used.Load() + a.small.used.Load() + a.streams.used.Load() + a.responses.used.Load()
+		return a.large.used.Load() + a.small.used.Load() + a.streams.used.Load() + a.responses.used.Load() + a.events.used.Load()
 	})
 	gauge("cleat_requests_under_way_bytes", "Memory reserved for running requests.", func() int64 {
-		return a.network.used.Load() + a.socket.used.Load()
+		return a.network.used.Load() + a.socket.used.Load() + a.partial.used.Load()
 	})
+	gauge("cleat_open_calls_bytes", "Memory reserved for watchers, streams, waiting calls and HTTP request bodies.", a.open.usedBytes)
+	gauge("cleat_open_calls_limit_bytes", "The limit of cleat_open_calls_bytes. Its last quarter is kept for clients that hold little.", a.open.limit.Load)
 	gauge("cleat_large_reads_waiting", "Large reads that wait for a slot.", a.slots.waiting.Load)
 }
 
@@ -187,6 +216,11 @@ func (a *admission) refusal(err error) error {
 		return a.shed.refuse(shedQueue, errReadTimeout)
 	}
 	return err
+}
+
+// waitsForMemory reports whether a read waits for answers to be sent.
+func (a *admission) waitsForMemory() bool {
+	return a.large.waiting.Load() > 0 || a.events.waiting.Load() > 0 || a.slots.waiting.Load() > 0 && a.large.used.Load() > a.large.limit.Load()/2
 }
 
 // closeStalled closes the connections that hold memory and whose clients do not
@@ -213,6 +247,9 @@ const (
 	shedTimeout = "answers"          // a large read has waited too long
 	shedQueue   = "waiting"          // too many large reads wait
 	shedStalled = "stalled"          // a connection whose client does not read was closed
+	shedOpen    = "open_calls"       // no memory for a watcher, a stream or a waiting call
+	shedConns   = "connections"      // no memory for a connection
+	shedPartial = "partial_requests" // a connection with too many incomplete requests was closed
 )
 
 // errTooManyRequests is etcd's error for a backlog of committed entries that
@@ -232,7 +269,7 @@ type loadShedding struct {
 
 func newLoadShedding(m *metrics, log *slog.Logger) *loadShedding {
 	s := &loadShedding{log: log, counts: m.shed, lastLogged: make(map[string]*atomic.Int64)}
-	for _, reason := range []string{shedRequest, shedLarge, shedTimeout, shedQueue, shedStalled} {
+	for _, reason := range []string{shedRequest, shedLarge, shedTimeout, shedQueue, shedStalled, shedOpen, shedConns, shedPartial} {
 		s.counts.WithLabelValues(reason)
 		s.lastLogged[reason] = new(atomic.Int64)
 	}

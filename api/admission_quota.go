@@ -4,6 +4,7 @@ package api
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -152,8 +153,11 @@ type connUsage struct {
 	small    connQuota // answers that needed no slot
 	large    connQuota // answers that needed one
 	streams  connQuota // RangeStreams
+	partial  connQuota // incomplete requests
 
 	responses writeResponses
+	events    watchResponses
+	frames    frameScanner
 
 	admission *admission
 	// copies is how often an answer is in memory on its way to the caller:
@@ -174,7 +178,7 @@ func (u *connUsage) overLimit() bool { return u.large.held.Load() > u.large.shar
 // close may be called more than once.
 func (u *connUsage) close() {
 	u.admission.removeConn(u)
-	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.responses.quota} {
+	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.partial, &u.responses.quota, &u.events.quota} {
 		q.close()
 	}
 	u.onRelease()
@@ -204,14 +208,16 @@ func (u *connUsage) reserveSmall(bytes int) *reservation {
 // reservation is the memory of one answer, from reading it until it is sent.
 // gRPC returns the answer's buffers to it one by one as it sends them, so it is
 // a mem.BufferPool. One goroutine reads the answer; from then on any goroutine
-// may return buffers.
+// may return buffers. gRPC drops the answer of a canceled call without that, so
+// the rest is released when the reservation is garbage.
 type reservation struct {
 	usage    *connUsage
 	quota    *connQuota
 	reserved int64 // final once adjust was called
 	// unsent is the part not sent yet. The slot is held until it is zero.
-	unsent atomic.Int64
-	slot   *slot // nil: none
+	unsent  *atomic.Int64   // set by adjust
+	cleanup runtime.Cleanup // releases unsent
+	slot    *slot           // nil: none
 }
 
 // adjust changes the reservation to the answer's real size, which is smaller if
@@ -230,7 +236,22 @@ func (r *reservation) adjust(p encodedBuffers) {
 		r.quota.release(r.reserved - size)
 	}
 	r.usage.released()
-	if r.unsent.Add(size) <= 0 && r.slot != nil {
+	r.unsent = new(atomic.Int64)
+	if r.unsent.Store(size); size == 0 {
+		r.finish()
+		return
+	}
+	quota, usage := r.quota, r.usage
+	r.cleanup = runtime.AddCleanup(r, func(unsent *atomic.Int64) {
+		quota.release(unsent.Load())
+		usage.released()
+	}, r.unsent)
+}
+
+// finish is called when the whole answer was sent.
+func (r *reservation) finish() {
+	r.cleanup.Stop()
+	if r.slot != nil {
 		r.slot.release()
 	}
 }
@@ -255,9 +276,10 @@ func (r *reservation) sent(bytes int) {
 	n := int64(bytes) * r.usage.copies
 	r.quota.release(n)
 	r.usage.released()
-	if r.unsent.Add(-n) <= 0 && r.slot != nil {
-		r.slot.release()
+	if r.unsent.Add(-n) <= 0 {
+		r.finish()
 	}
+	runtime.KeepAlive(r)
 }
 
 // sharedReservation is a reservation for memory that the store's cache may

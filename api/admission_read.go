@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"time"
 )
 
 // read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
@@ -54,6 +55,9 @@ func (r *readAdmission) step(bytes int) error {
 		runtime.Gosched() // lets waiting requests run
 		if err := context.Cause(r.request); err != nil {
 			return err
+		}
+		if a := r.admission; r.bytes <= yieldBytes && a.slots.waiting.Load() > 0 && time.Since(r.slot.started) >= a.slotTurn {
+			return r.yieldSlot()
 		}
 		return r.reserveLarge(int64(bytes))
 	}
@@ -129,6 +133,19 @@ func (r *readAdmission) waitForSlot() error {
 	}
 	r.slot, r.bytes, r.steps = r.admission.slots.newSlot(), 0, 0
 	return nil
+}
+
+// yieldSlot lets the waiting reads go first, and then continues. It gives up its
+// reservation meanwhile, because they may wait for that.
+func (r *readAdmission) yieldSlot() error {
+	r.cancel()
+	r.slot.release()
+	r.slot = nil
+	if err := r.admission.slots.acquire(r.waitContext(), r.usage); err != nil {
+		return err
+	}
+	r.slot = r.admission.slots.newSlot()
+	return r.reserveLarge(int64(r.bytes))
 }
 
 // waitContext is the request's context, limited to the time that a read may

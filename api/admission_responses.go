@@ -108,9 +108,7 @@ func (w *writeResponses) add(bytes int64) {
 func (u *connUsage) countResponse(payload []byte) mem.BufferPool {
 	bytes := cap(payload)
 	u.addUnsent(bytes)
-	p := &responsePool{release: sync.OnceFunc(func() { u.addUnsent(-bytes) })}
-	p.cleanup = runtime.AddCleanup(p, func(release func()) { release() }, p.release)
-	return p
+	return newResponsePool(func() { u.addUnsent(-bytes) })
 }
 
 func (u *connUsage) addUnsent(bytes int) {
@@ -120,11 +118,17 @@ func (u *connUsage) addUnsent(bytes int) {
 	u.responses.add(n)
 }
 
-// responsePool releases a write's response after it was sent. The memory is not
-// recycled, because raft may share it.
+// responsePool releases a response after it was sent, or when it is garbage. The
+// memory is not recycled, because raft may share it.
 type responsePool struct {
 	release func()
 	cleanup runtime.Cleanup
+}
+
+func newResponsePool(release func()) *responsePool {
+	p := &responsePool{release: sync.OnceFunc(release)}
+	p.cleanup = runtime.AddCleanup(p, func(release func()) { release() }, p.release)
+	return p
 }
 
 func (*responsePool) Get(size int) *[]byte { b := make([]byte, size); return &b }

@@ -52,9 +52,15 @@ func (s *Server) newContender(ctx context.Context, c call, name []byte, lease in
 
 // waitContext returns the context of a call that waits for other clients,
 // without a time limit. It ends when the server stops, and for clients that
-// require a leader when there has been none for a while.
-func (s *Server) waitContext(ctx context.Context) (context.Context, func()) {
-	return s.streams.add(ctx, requiresLeader(ctx))
+// require a leader when there has been none for a while. It fails if there is no
+// memory for the call.
+func (s *Server) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
+	held, err := s.admission.openCall(ctx, c.caller, proto.Size(r))
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, end := s.streams.add(ctx, requiresLeader(ctx))
+	return ctx, func() { end(); held.close() }, nil
 }
 
 // restarted returns the call with a new start time: it has waited for other

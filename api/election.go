@@ -44,7 +44,10 @@ func (s *Server) election() *grpc.ServiceDesc {
 }
 
 func (s *Server) campaign(ctx context.Context, c call, r *recipe.CampaignRequest) (any, error) {
-	ctx, end := s.waitContext(ctx)
+	ctx, end, err := s.waitContext(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
 	defer end()
 	reply, err := s.winElection(ctx, c, r)
 	if err != nil {

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -55,6 +56,9 @@ type gatewayConn struct {
 // it was read, as it was received and decoded, and as text.
 const gatewayCopies = 5
 
+// gatewayWindow is what the gateway buffers of a stream whose client does not read.
+const gatewayWindow = 64 << 10
+
 // maxIdleConns is how many connections without requests are kept.
 const maxIdleConns = 64
 
@@ -70,7 +74,7 @@ func newGateway(handOff func(*conn), maxBytes func() int64, a *admission) (*gate
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}, g.maxBytes},
-	}))
+	}), runtime.WithErrorHandler(writeGatewayError))
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
 		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(g)),
@@ -83,6 +87,15 @@ func newGateway(handOff func(*conn), maxBytes func() int64, a *admission) (*gate
 		recipe.RegisterElectionHandlerClient(ctx, g.mux, recipe.NewElectionClient(g)),
 	)
 	return g, err
+}
+
+// writeGatewayError reports a body that there was no memory for as that, and not as
+// invalid JSON.
+func writeGatewayError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
+	if body := meteredBodyOf(r.Context()); body != nil {
+		err = cmp.Or(body.refused(), err)
+	}
+	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
 }
 
 func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -98,15 +111,15 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer g.release(from.identity, c)
 	if websocket.IsWebSocketUpgrade(r) {
-		g.serveWebsocket(w, r)
+		g.serveWebsocket(w, r, from)
 		return
 	}
-	g.forward(w, r)
+	g.forward(w, r, from)
 }
 
 // forward calls the gRPC method of an HTTP request. The caller's connection
 // must be acquired.
-func (g *gateway) forward(w http.ResponseWriter, r *http.Request) {
+func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *caller) {
 	switch r.URL.Path {
 	case "/v3/watch", "/v3/lease/keepalive":
 		// The client may still be sending when the response starts, so only the
@@ -115,14 +128,59 @@ func (g *gateway) forward(w http.ResponseWriter, r *http.Request) {
 	default:
 		r.Body = http.MaxBytesReader(w, r.Body, g.maxBytes())
 	}
+	r, end := meterBody(r, from)
+	defer end()
 	memory := new(responseMemory)
-	defer func() { g.admission.large.release(memory.bytes.Load()) }()
-	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
+	defer func() {
+		g.admission.large.release(memory.bytes.Load())
+		memory.setStreamed(nil)
+	}()
+	g.mux.ServeHTTP(progressWriter{w, &from.usage.events}, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
 }
+
+// progressWriter tells a client that reads slowly from one that has stopped.
+type progressWriter struct {
+	http.ResponseWriter
+	events *watchResponses
+}
+
+func (w progressWriter) Write(b []byte) (int, error) { return w.events.write(w.ResponseWriter, b) }
+func (w progressWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // responseMemory is the memory of a gRPC response that is being converted to
 // JSON.
-type responseMemory struct{ bytes atomic.Int64 }
+type responseMemory struct {
+	bytes           atomic.Int64
+	releaseStreamed func() // the current response of a stream; nil: it is small
+}
+
+// setStreamed releases the previous response of a stream. Only the request's own
+// goroutine calls it.
+func (m *responseMemory) setStreamed(release func()) {
+	if m.releaseStreamed != nil {
+		m.releaseStreamed()
+	}
+	m.releaseStreamed = release
+}
+
+// countedStream counts a large response like one of a watch, until the next one is
+// asked for: an HTTP client that does not read leaves it in the gateway.
+type countedStream struct {
+	grpc.ClientStream
+	memory *responseMemory
+	events *watchResponses
+}
+
+func (s countedStream) RecvMsg(m any) error {
+	s.memory.setStreamed(nil)
+	err := s.ClientStream.RecvMsg(m)
+	if message, ok := m.(proto.Message); ok && err == nil {
+		if size := int64(proto.Size(message)); size > maxCopiedBytes {
+			s.memory.setStreamed(s.events.add((gatewayCopies - 1) * size))
+		}
+	}
+	return err
+}
 
 type responseMemoryKey struct{}
 
@@ -153,7 +211,11 @@ func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 	whole := m.JSONPb.NewDecoder(bounded)
 	return runtime.DecoderFunc(func(v any) error {
 		bounded.N = m.maxBytes() + 1 // one more than the limit of a request body, whose own error comes first
-		return whole.Decode(v)
+		err := whole.Decode(v)
+		if body, metered := r.(*meteredBody); metered {
+			body.decoded(math.MaxInt)
+		}
+		return err
 	})
 }
 
@@ -175,6 +237,7 @@ func (g *gateway) acquire(from *caller) (*gatewayConn, error) {
 			return near, nil
 		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(gatewayWindow), grpc.WithStaticConnWindowSize(requestWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 	)
 	if err != nil {
@@ -244,7 +307,12 @@ func (g *gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method s
 	if err != nil {
 		return nil, err
 	}
-	return c.NewStream(ctx, desc, method, opts...)
+	stream, err := c.NewStream(ctx, desc, method, opts...)
+	memory, known := ctx.Value(responseMemoryKey{}).(*responseMemory)
+	if from, _ := httpCallerOf(ctx); err == nil && known { // connOf has found the caller
+		stream = countedStream{stream, memory, &from.usage.events}
+	}
+	return stream, err
 }
 
 // connOf returns the connection for a request, and the request's context there.

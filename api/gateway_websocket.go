@@ -32,7 +32,7 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request) {
+func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *caller) {
 	if !g.beginWebsocket() {
 		http.Error(w, errStopping.Error(), http.StatusServiceUnavailable)
 		return
@@ -60,8 +60,8 @@ func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request) {
 		header.Set("Authorization", token)
 	}
 	request.Method, request.Header, request.Body, request.ContentLength = http.MethodPost, header, body, -1
-	response := &messageWriter{conn: conn, header: http.Header{}}
-	g.forward(response, request)
+	response := &messageWriter{conn: conn, events: &from.usage.events, header: http.Header{}}
+	g.forward(response, request, from)
 	_ = response.send() // the client may have disconnected
 	_ = conn.Close()    // without a close message, as in etcd
 	_ = body.Close()    // unblocks readMessages
@@ -112,6 +112,7 @@ func readMessages(conn *websocket.Conn, body *io.PipeWriter) {
 // message.
 type messageWriter struct {
 	conn   *websocket.Conn
+	events *watchResponses
 	header http.Header // not sent: websockets have no response headers
 	line   []byte      // the beginning of the next message
 }
@@ -144,5 +145,15 @@ func (f *messageWriter) send() error {
 	if len(line) == 0 {
 		return nil
 	}
-	return f.conn.WriteMessage(websocket.TextMessage, line)
+	if len(line) <= maxCopiedBytes {
+		return f.conn.WriteMessage(websocket.TextMessage, line)
+	}
+	message, err := f.conn.NextWriter(websocket.TextMessage)
+	if err != nil {
+		return err
+	}
+	if _, err := f.events.write(message, line); err != nil {
+		return err
+	}
+	return message.Close()
 }

@@ -32,6 +32,9 @@ const grpcOverheadBytes = 512 << 10
 // idle stream costs about 10 KB.
 const maxConcurrentStreams = 16 << 10
 
+// maxRequestHeaderBytes limits the headers of a request, and gRPC's metadata.
+const maxRequestHeaderBytes = 64 << 10
+
 // defaultStreamWorkers handle one request after another, so that their stacks have
 // grown already: with a goroutine for each request, copying stacks took a
 // quarter of the time of a get. Requests that find no free worker get their own
@@ -55,6 +58,7 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 		grpc.Creds(acceptedCredentials{s.admission}),
 		grpc.ForceServerCodecV2(codec{sent: s.metrics.sentBytes, received: s.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
+		grpc.MaxHeaderListSize(maxRequestHeaderBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.InitialWindowSize(requestWindow), grpc.InitialConnWindowSize(requestWindow),
 		// Clients multiplex all their watches and requests over one connection
@@ -84,7 +88,7 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 // services, which only root may use. gRPC also passes the streams of our own
 // handlers to interceptStream, which calls them.
 func (s *Server) interceptUnary(ctx context.Context, r any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	if err := authorizeIntercepted(ctx, info.FullMethod); err != nil {
+	if _, err := authorizeIntercepted(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
 	reply, err := handle(ctx, r)
@@ -95,32 +99,38 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService {
 		return handle(srv, ss)
 	}
-	if err := authorizeIntercepted(ss.Context(), info.FullMethod); err != nil {
+	from, err := authorizeIntercepted(ss.Context(), info.FullMethod)
+	if err != nil {
 		return err
 	}
+	held, err := s.admission.openCall(ss.Context(), from, 0)
+	if err != nil {
+		return err
+	}
+	defer held.close()
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
-	err := handle(srv, streamWithContext{ss, ctx})
+	err = handle(srv, streamWithContext{ss, ctx})
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		err = cause
 	}
 	return clientError(s.log, info.FullMethod, err)
 }
 
-func authorizeIntercepted(ctx context.Context, rpc string) error {
+func authorizeIntercepted(ctx context.Context, rpc string) (*caller, error) {
 	caller, err := callerOf(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	switch rpc {
 	case healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,
 		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName:
-		return nil
+		return caller, nil
 	}
 	if !caller.identity.Root {
-		return status.Error(codes.PermissionDenied, "cleat: only the administrator may do this: use the Unix socket as root")
+		return nil, status.Error(codes.PermissionDenied, "cleat: only the administrator may do this: use the Unix socket as root")
 	}
-	return nil
+	return caller, nil
 }
 
 // streamWithContext is a stream whose context the server can end.
@@ -251,6 +261,11 @@ func (c *currentServer) handOff(accepted *conn) {
 func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
+			if from, err := httpCallerOf(r.Context()); err == nil {
+				var end func()
+				r, end = meterBody(r, from) // gRPC reads the body whether or not its handler does
+				defer end()
+			}
 			current().ServeHTTP(w, r)
 			return
 		}

@@ -46,6 +46,7 @@ func (s *Server) newHTTPServer() *http.Server {
 		ConnContext:       withCaller,
 		ConnState:         s.httpRequests.track,
 		ReadHeaderTimeout: handshakeTimeout,
+		MaxHeaderBytes:    maxRequestHeaderBytes,
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // errors of clients
 	}

@@ -29,7 +29,10 @@ func (s *Server) lock() *grpc.ServiceDesc {
 }
 
 func (s *Server) handleLock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {
-	ctx, end := s.waitContext(ctx)
+	ctx, end, err := s.waitContext(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
 	defer end()
 	reply, err := s.acquireLock(ctx, c, r)
 	if err != nil {

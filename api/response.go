@@ -269,21 +269,26 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return out, nil
 }
 
-// sizedMessage is a message that records its encoded size.
-type sizedMessage interface{ withSize(bytes int) proto.Message }
+// sizedMessage is a message that sees its encoding first. It returns nil if it
+// refuses to be decoded.
+type sizedMessage interface {
+	prepare(encoded []byte) proto.Message
+}
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	m, ok := v.(proto.Message)
-	if r, sized := v.(sizedMessage); sized {
-		m, ok = r.withSize(data.Len()), true
-	}
-	if !ok {
-		return fmt.Errorf("api: cannot decode a %T", v)
-	}
 	c.received.Add(float64(data.Len()))
 	b := data.MaterializeToBuffer(&buffers)
 	defer b.Free()
-	return decodeKnown.Unmarshal(b.ReadOnlyData(), m)
+	switch v := v.(type) {
+	case sizedMessage:
+		if m := v.prepare(b.ReadOnlyData()); m != nil {
+			return decodeKnown.Unmarshal(b.ReadOnlyData(), m)
+		}
+		return nil
+	case proto.Message:
+		return decodeKnown.Unmarshal(b.ReadOnlyData(), v)
+	}
+	return fmt.Errorf("api: cannot decode a %T", v)
 }
 
 // decodeKnown drops the fields that this version does not know. Requests become

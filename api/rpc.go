@@ -3,11 +3,13 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
 	"unicode/utf8"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -33,11 +35,28 @@ type request[R any] interface {
 type sizedRequest[R any, P request[R]] struct {
 	message R
 	bytes   int
+
+	// A transaction reserves memory before it is decoded.
+	txnUsage *connUsage // nil for other requests
+	reserved int64
+	refusal  error // the message is empty
 }
 
-func (a *sizedRequest[R, P]) withSize(bytes int) proto.Message {
-	a.bytes = bytes
+func (a *sizedRequest[R, P]) prepare(encoded []byte) proto.Message {
+	a.bytes = len(encoded)
+	if a.txnUsage != nil {
+		a.reserved, a.refusal = a.txnUsage.admission.admitTxn(a.txnUsage, encoded)
+	}
+	if a.refusal != nil {
+		return nil
+	}
 	return P(&a.message)
+}
+
+func (a *sizedRequest[R, P]) release() {
+	if a.reserved > 0 {
+		a.txnUsage.requests.release(a.reserved)
+	}
 }
 
 // unary describes an RPC with one request and one response. The handler returns
@@ -46,19 +65,26 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 	m := s.metrics.method(service, name, "unary")
 	latency := s.metrics.durations(name)
 	handle = traced(s, service, name, handle)
+	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		stack.Grow()
 		c := call{start: time.Now()}
 		m.started.Inc()
 		received := new(sizedRequest[R, P])
-		err := decode(received)
-		if err != nil {
+		defer received.release()
+		from, err := s.checkCall(ctx, &s.metrics.unaryClients)
+		if c.caller = from; isTxn && err == nil {
+			received.txnUsage = from.usage
+		} else if isTxn {
+			received.refusal = err
+		}
+		if err := decode(received); err != nil {
 			m.done(status.Code(err))
 			return nil, err
 		}
 		m.received.Inc()
 		var reply any
-		if c.caller, err = s.checkCall(ctx, &s.metrics.unaryClients); err == nil {
+		if err = cmp.Or(err, received.refusal); err == nil {
 			reply, err = s.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
 		}
 		latency.observe(c.start, err)
@@ -102,7 +128,7 @@ func (s *Server) stream(service, name string, client, server bool, handle func(*
 	m := s.metrics.method(service, name, kind[[2]bool{client, server}])
 	serve := s.tracedStream(service, name, func(ss grpc.ServerStream) error {
 		m.started.Inc()
-		err := s.serveStream(ss, name, m, handle)
+		err := s.serveStream(ss, name, m, client, handle)
 		if err != nil {
 			err = clientError(s.log, name, err)
 		}
@@ -115,15 +141,20 @@ func (s *Server) stream(service, name string, client, server bool, handle func(*
 	}
 }
 
-func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, handle func(*rpcStream) error) error {
+func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
 	start := time.Now()
 	from, err := s.checkCall(ss.Context(), &s.metrics.streamClients)
 	if err != nil {
 		return err
 	}
+	held, err := s.admission.openCall(ss.Context(), from, 0)
+	if err != nil {
+		return err
+	}
+	defer held.close()
 	ctx, end := s.streams.add(ss.Context(), requiresLeader(ss.Context()))
 	defer end()
-	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m}
+	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, body: meteredBodyOf(ctx), clientStreams: clientStreams}
 	err = handle(stream)
 	if s.accessLog.Load() != nil {
 		s.recordAccess(ctx, from, start, name, stream.first, err)
@@ -140,19 +171,40 @@ type rpcStream struct {
 	ctx    context.Context // ends with the stream, or with a cause if the server ends it
 	caller *caller
 	method *rpcMetrics
-	first  proto.Message // that was received; nil before it
+	held   *holding     // closed when the handler returns
+	body   *meteredBody // nil unless the stream came through net/http
+
+	clientStreams bool          // the client may send many requests
+	first         proto.Message // the request of a client that sends only one; nil before it
+	receiving     streamRequest // the last request
+}
+
+// streamRequest is a request of a stream with its encoded size.
+type streamRequest struct {
+	message proto.Message // nil once it is decoded
+	bytes   int
+}
+
+func (r *streamRequest) prepare(encoded []byte) (m proto.Message) {
+	m, r.message, r.bytes = r.message, nil, len(encoded)
+	return m
 }
 
 // receive returns io.EOF when the client has closed its side.
 func (r *rpcStream) receive(m proto.Message) error {
-	if err := r.ss.RecvMsg(m); err != nil {
+	r.receiving.message = m
+	if err := r.ss.RecvMsg(&r.receiving); err != nil {
 		return err
 	}
 	r.method.received.Inc()
-	if r.first == nil {
-		r.first = m
+	if r.body != nil {
+		r.body.decoded(len(partialMessage{}.prefix) + r.receiving.bytes)
 	}
-	return nil
+	if r.clientStreams {
+		return nil
+	}
+	r.first = m
+	return r.held.grow(int64(openRequestCopies * r.receiving.bytes))
 }
 
 func (r *rpcStream) send(m any) error {

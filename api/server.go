@@ -180,6 +180,7 @@ func New(c Config) (*Server, error) {
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
 	s.encode = newResponseEncoder(c.ClusterID, c.MemberID, newTermCache(func() uint64 { return c.Node.Status().Term }).current)
 	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
+	s.admission.maxMessageBytes.Store(int64(c.MaxRequestBytes + grpcOverheadBytes))
 	s.admission.registerMetrics(c.Registerer)
 	s.permits = newPermits(c.Machine.Rules)
 	s.httpListener = handoff.New("http")
@@ -255,16 +256,26 @@ func (s *Server) watchLeader() {
 // sweepInterval is how often the server checks calls that make no progress.
 const sweepInterval = time.Second
 
+// sweepsPerCollection is the number of sweeps in a row that find reads waiting for
+// memory, after which a garbage collection releases the answers that gRPC dropped.
+const sweepsPerCollection = 10
+
 func (s *Server) sweep() {
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
-	for {
+	for waits := 0; ; {
 		select {
 		case <-s.lifetime.Done():
 			return
 		case <-tick.C:
 		}
 		s.permits.refresh()
+		s.admission.closeStalledWatchers(eventStallTimeout)
+		if waits++; !s.admission.waitsForMemory() {
+			waits = 0
+		} else if waits%sweepsPerCollection == 0 {
+			runtime.GC()
+		}
 	}
 }
 
@@ -293,6 +304,7 @@ func (s *Server) SetLimits(l Limits) {
 		s.admission.setMemory(cmp.Or(l.MemoryBytes, defaultMemory))
 	}
 	if l.MaxRequestBytes+grpcOverheadBytes > s.networkGRPC.Load().maxMessageBytes {
+		s.admission.maxMessageBytes.Store(int64(l.MaxRequestBytes + grpcOverheadBytes))
 		s.replaceGRPC(&s.networkGRPC, s.newNetworkServer(l.MaxRequestBytes))
 		s.replaceGRPC(&s.socketGRPC, s.newSocketServer(l.MaxRequestBytes))
 		s.replaceHTTPGRPC(s.newGRPC(l.MaxRequestBytes + grpcOverheadBytes))

@@ -60,7 +60,9 @@ func (s *Server) acceptPlaintext(c net.Conn, from *caller) {
 		s.socketGRPC.handOff(&conn{Conn: replayed, caller: from})
 		return
 	}
-	s.handOffHTTP(&conn{Conn: replayed, caller: from})
+	accepted := &conn{Conn: replayed, caller: from}
+	s.admission.addConn(accepted)
+	s.handOffHTTP(accepted)
 }
 
 func (s *Server) socketCaller(c net.Conn) (*caller, error) {

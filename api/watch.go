@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/cleatd/cleat/watch"
 )
@@ -26,7 +27,7 @@ import (
 // cursors, one batch at a time, and sends. So the response to a creation always
 // precedes the watcher's events. If a client does not read, only its own sender
 // blocks, with one batch in memory. Its cursors wait in the history, and its
-// reader stops after a few more requests.
+// reader stops after one more request.
 
 const watchService = "etcdserverpb.Watch"
 
@@ -37,9 +38,9 @@ func (s *Server) watch() *grpc.ServiceDesc {
 	}
 }
 
-// maxQueuedWatchRequests is how many requests the reader receives ahead of the
-// sender.
-const maxQueuedWatchRequests = 16
+// backlogDelay is how long the reader waits for the sender before it reserves
+// memory for the requests that gRPC buffers meanwhile.
+const backlogDelay = 250 * time.Millisecond
 
 // minProgressInterval is the shortest interval of progress notifications.
 const minProgressInterval = 100 * time.Millisecond
@@ -52,6 +53,8 @@ type watchStream struct {
 	watchers map[int64]*watcher         // by ID, until the client cancels them
 	active   map[*watch.Cursor]*watcher // watchers that can still have events
 	nextID   int64
+	slots    int  // the most watchers that the stream has had
+	reserved bool // batchBytes, for the batch in hand
 	// revoked holds a token when a watcher's permit was revoked; notify puts it
 	// there.
 	revoked chan struct{}
@@ -77,7 +80,7 @@ func (s *Server) serveWatch(stream *rpcStream) error {
 		}
 	}
 	defer w.close()
-	requests := make(chan *pb.WatchRequest, maxQueuedWatchRequests)
+	requests := make(chan *pb.WatchRequest)
 	broken := make(chan error, 1)
 	s.group.Go(func() { w.read(requests, broken) })
 	return w.run(requests, broken)
@@ -87,6 +90,8 @@ func (s *Server) serveWatch(stream *rpcStream) error {
 // the watches: a watch through the gateway sends one request and then nothing.
 // Stop waits for this goroutine, which ends soon after the handler.
 func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error) {
+	delay := time.NewTimer(backlogDelay)
+	defer delay.Stop()
 	for {
 		r := new(pb.WatchRequest)
 		if err := w.stream.receive(r); err != nil {
@@ -95,11 +100,37 @@ func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error
 			}
 			return
 		}
-		select {
-		case requests <- r:
-		case <-w.stream.ctx.Done():
+		if err := w.forward(r, requests, delay); err != nil {
+			broken <- err
+			for w.stream.receive(new(emptypb.Empty)) == nil { // the sender may stay blocked, and gRPC must not buffer
+			}
 			return
 		}
+	}
+}
+
+// forward passes a request to the sender. It fails if the sender is blocked and
+// there is no memory for the backlog.
+func (w *watchStream) forward(r *pb.WatchRequest, requests chan<- *pb.WatchRequest, delay *time.Timer) error {
+	delay.Reset(backlogDelay)
+	defer delay.Stop()
+	select {
+	case requests <- r:
+		return nil
+	case <-w.stream.ctx.Done():
+		return context.Cause(w.stream.ctx)
+	case <-delay.C:
+	}
+	backlog := int64(requestWindow + w.stream.receiving.bytes)
+	if err := w.stream.held.grow(backlog); err != nil {
+		return err
+	}
+	defer w.stream.held.shrink(backlog)
+	select {
+	case requests <- r:
+		return nil
+	case <-w.stream.ctx.Done():
+		return context.Cause(w.stream.ctx)
 	}
 }
 
@@ -159,7 +190,25 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 	return nil // etcd ignores unknown requests too
 }
 
+// reserveBatch waits until there is memory for a large batch.
+func (w *watchStream) reserveBatch() error {
+	if w.reserved {
+		return nil
+	}
+	err := w.stream.caller.usage.events.reserve(w.stream.ctx)
+	w.reserved = err == nil
+	return err
+}
+
+func (w *watchStream) releaseBatch() {
+	if w.reserved {
+		w.reserved = false
+		w.stream.caller.usage.events.quota.release(batchBytes)
+	}
+}
+
 func (w *watchStream) send(m any) error {
+	w.releaseBatch() // the client may not read
 	if err := w.stream.send(m); err != nil {
 		return w.server.countStreamFailure(w.stream, "send", "watch", err)
 	}

@@ -20,10 +20,11 @@ type watcher struct {
 	id       int64
 	cursor   *watch.Cursor // nil after a compaction removed events that it had not sent
 	permit   *permit
-	prevKV   bool // wants the previous value of changed keys
-	fragment bool // accepts one revision in several responses
-	progress bool // wants progress notifications
-	idle     bool // was sent nothing since the last tick
+	bytes    int64 // its part of the stream's holding
+	prevKV   bool  // wants the previous value of changed keys
+	fragment bool  // accepts one revision in several responses
+	progress bool  // wants progress notifications
+	idle     bool  // was sent nothing since the last tick
 	noPut    bool
 	noDelete bool
 }
@@ -90,6 +91,13 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 		return nil, errEmptyRange
 	}
 	id := r.WatchId
+	if id != 0 && w.watchers[id] != nil {
+		return nil, errDuplicateID
+	}
+	cost := int64(watcherBytes + 2*len(keys.Key) + len(keys.End)) // the hub's index copies the key
+	if err := w.reserveWatcher(cost); err != nil {
+		return nil, err
+	}
 	if id == 0 {
 		for w.watchers[w.nextID] != nil {
 			w.nextID++
@@ -97,10 +105,7 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 		id = w.nextID
 		w.nextID++
 	}
-	if w.watchers[id] != nil {
-		return nil, errDuplicateID
-	}
-	created := &watcher{id: id, permit: permit, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
+	created := &watcher{id: id, permit: permit, bytes: cost, prevKV: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify, idle: true}
 	for _, f := range r.Filters {
 		created.noPut = created.noPut || f == pb.WatchCreateRequest_NOPUT
 		created.noDelete = created.noDelete || f == pb.WatchCreateRequest_NODELETE
@@ -108,9 +113,21 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 	return created, nil
 }
 
+func (w *watchStream) reserveWatcher(bytes int64) error {
+	if len(w.watchers) < w.slots {
+		return w.stream.held.grow(bytes)
+	}
+	err := w.stream.held.grow(bytes + watcherSlotBytes)
+	if err == nil {
+		w.slots++
+	}
+	return err
+}
+
 // remove releases what a watcher holds, and its ID.
 func (w *watchStream) remove(target *watcher) {
 	delete(w.watchers, target.id)
+	w.stream.held.shrink(target.bytes)
 	w.server.permits.remove(target.permit)
 	if target.cursor != nil {
 		delete(w.active, target.cursor)
@@ -161,6 +178,12 @@ func (w *watchStream) cancelRevoked() error {
 // deliver sends the group's next batch, if there is one. The group stays ready
 // while it has more, so requests are handled in between.
 func (w *watchStream) deliver() error {
+	defer w.releaseBatch()
+	if w.reserved = w.stream.caller.usage.events.tryReserve(); !w.reserved && !w.group.NextFits(maxCopiedBytes) {
+		if err := w.reserveBatch(); err != nil {
+			return err
+		}
+	}
 	d, ready := w.group.Take()
 	if !ready {
 		return nil
@@ -208,11 +231,26 @@ func (w *watchStream) sendSelected(target *watcher, revision int64, changes []wa
 	}
 	target.idle = false
 	if !target.fragment {
-		return w.send(w.server.encode.watchResponse(target.id, revision, changes, false))
+		return w.sendResponse(target, revision, changes, false)
 	}
 	return fragments(changes, limit, func(piece []watchEvent, more bool) error {
-		return w.send(w.server.encode.watchResponse(target.id, revision, piece, more))
+		return w.sendResponse(target, revision, piece, more)
 	})
+}
+
+// sendResponse counts a large response until it is sent.
+func (w *watchStream) sendResponse(target *watcher, revision int64, changes []watchEvent, more bool) error {
+	size := 0
+	for _, c := range changes {
+		size += c.size()
+	}
+	if size <= maxCopiedBytes {
+		return w.send(w.server.encode.watchResponse(target.id, revision, changes, more))
+	}
+	if err := w.reserveBatch(); err != nil {
+		return err
+	}
+	return w.send(w.stream.caller.usage.events.count(w.server.encode.watchResponse(target.id, revision, changes, more)))
 }
 
 // selectEvents returns the events that the watcher wants. It stops between two

@@ -111,6 +111,22 @@ func (g *Group) Take() (Delivery, bool) {
 	return Delivery{}, false
 }
 
+// NextFits reports whether Take would now return at most that many bytes of events,
+// without reading the history.
+func (g *Group) NextFits(bytes int) bool {
+	g.hub.mu.Lock()
+	defer g.hub.mu.Unlock()
+	for _, c := range g.queue {
+		switch {
+		case c == nil:
+			return true
+		case !c.closed && (!c.synced() || len(c.pending) > 0):
+			return c.synced() && c.bytes <= bytes
+		}
+	}
+	return true
+}
+
 // Next waits for the next delivery. It fails with ctx's error, or with the
 // reason for which the group was closed.
 func (g *Group) Next(ctx context.Context) (Delivery, error) {

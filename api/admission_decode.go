@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"sync"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+const (
+	// txnPartBytes is the memory of a decoded compare or operation, which may take
+	// only two bytes in the request.
+	txnPartBytes = 256
+	// freeTxnParts are covered by requestOverheadBytes.
+	freeTxnParts = requestOverheadBytes / txnPartBytes
+)
+
+var errTooManyTxnParts = status.Error(codes.ResourceExhausted,
+	"cleat: the transaction has too many compares and operations for this member's memory: split it, or raise memory-bytes")
+
+// admitTxn reserves the memory that decoding a transaction takes beyond its size,
+// and returns how much that is.
+func (a *admission) admitTxn(u *connUsage, encoded []byte) (int64, error) {
+	parts := countTxnParts(encoded, 0)
+	if parts <= freeTxnParts {
+		return 0, nil
+	}
+	cost := int64(parts) * txnPartBytes
+	if cost > u.requests.shared.limit.Load()/2 {
+		return 0, a.shed.refuse(shedRequest, errTooManyTxnParts)
+	}
+	return a.admitCost(u, cost)
+}
+
+// countTxnParts counts the compares and operations of an encoded TxnRequest, nested
+// ones too. It stops where protobuf fails.
+func countTxnParts(txn []byte, depth int) (parts int) {
+	const compare, success, failure, nested = 1, 2, 3, 4
+	if depth > protowire.DefaultRecursionLimit {
+		return 0
+	}
+	for field, part := range messageFields(txn) {
+		switch field {
+		case compare:
+			parts++
+		case success, failure:
+			parts++
+			for field, request := range messageFields(part) {
+				if field == nested {
+					parts += countTxnParts(request, depth+2)
+				}
+			}
+		}
+	}
+	return parts
+}
+
+// messageFields yields the length-delimited fields of an encoded message.
+func messageFields(b []byte) func(yield func(protowire.Number, []byte) bool) {
+	return func(yield func(protowire.Number, []byte) bool) {
+		for len(b) > 0 {
+			field, kind, n := protowire.ConsumeTag(b)
+			if n < 0 {
+				return
+			}
+			size := protowire.ConsumeFieldValue(field, kind, b[n:])
+			if size < 0 {
+				return
+			}
+			if kind == protowire.BytesType {
+				if value, _ := protowire.ConsumeBytes(b[n:]); !yield(field, value) {
+					return
+				}
+			}
+			b = b[n+size:]
+		}
+	}
+}
+
+const (
+	// bodyCopies is how often a JSON request is in memory: in the decoder's
+	// buffer, as a raw message, and decoded.
+	bodyCopies = 3
+	// freeBodyBytes are covered by the cost of a request or a stream.
+	freeBodyBytes = 4 << 10
+)
+
+// meteredBody is the body of an HTTP request. It reserves memory for the most bytes
+// that were read and not yet decoded at any time, because buffers do not shrink.
+type meteredBody struct {
+	io.ReadCloser
+	held *holding
+
+	mu      sync.Mutex // guards the fields below
+	pending int
+	most    int
+	refusal error
+}
+
+type meteredBodyKey struct{}
+
+// meterBody returns the request with a metered body. The caller calls end after
+// the request.
+func meterBody(r *http.Request, from *caller) (_ *http.Request, end func()) {
+	body := &meteredBody{ReadCloser: r.Body, held: from.usage.admission.newHolding(from), most: freeBodyBytes}
+	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
+	r.Body = body
+	return r, body.held.close
+}
+
+// meteredBodyOf returns nil if the request did not come through net/http.
+func meteredBodyOf(ctx context.Context) *meteredBody {
+	body, _ := ctx.Value(meteredBodyKey{}).(*meteredBody)
+	return body
+}
+
+func (b *meteredBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.pending += n; b.pending > b.most && b.refusal == nil {
+		b.refusal = b.held.grow(int64(bodyCopies * (b.pending - b.most)))
+		b.most = b.pending
+	}
+	if b.refusal != nil {
+		return 0, b.refusal
+	}
+	return n, err
+}
+
+// decoded records that up to that many bytes have left the buffer.
+func (b *meteredBody) decoded(bytes int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.pending = max(b.pending-bytes, 0)
+}
+
+// refused returns the error with which Read has failed for lack of memory.
+func (b *meteredBody) refused() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.refusal
+}

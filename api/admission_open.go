@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// Connections, streams, watchers and waiting contenders hold memory for as long as
+// their client likes, so nobody can wait for it: what does not fit is refused.
+const (
+	connBytes       = 32 << 10
+	openStreamBytes = 24 << 10
+	watcherBytes    = 896
+	// watcherSlotBytes is what a watcher leaves in the maps of its stream, which
+	// never shrink.
+	watcherSlotBytes = 128
+	// openRequestCopies is how often the request of an open call may be in memory:
+	// a lock's name is also in its key, its range and its cursor.
+	openRequestCopies = 8
+)
+
+var errTooManyOpen = status.Error(codes.ResourceExhausted,
+	"cleat: too many watchers, streams and waiting calls for this member's memory: close some, use shorter keys, or raise memory-bytes")
+
+// fairQuota is a quota whose last quarter is kept for connections that hold little
+// of it, and whose last eighth is kept for users that hold little. A user is the
+// identity of a connection.
+type fairQuota struct {
+	limit atomic.Int64
+
+	mu     sync.Mutex // also guards the holdings of this quota
+	used   int64
+	byUser map[state.Identity]int64
+	byConn map[*connUsage]int64
+}
+
+func (q *fairQuota) usedBytes() int64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.used
+}
+
+func (q *fairQuota) hasRoomLocked(from *caller, n int64) bool {
+	limit := q.limit.Load()
+	little, free := limit/64, limit-q.used-n
+	return free >= 0 && (free >= limit/8 || q.byUser[from.identity]+n <= little) && (free >= limit/4 || q.byConn[from.usage]+n <= little)
+}
+
+func (q *fairQuota) addLocked(from *caller, n int64) {
+	if q.byUser == nil {
+		q.byUser, q.byConn = make(map[state.Identity]int64), make(map[*connUsage]int64)
+	}
+	q.used += n
+	if q.byUser[from.identity] += n; q.byUser[from.identity] == 0 {
+		delete(q.byUser, from.identity)
+	}
+	if q.byConn[from.usage] += n; q.byConn[from.usage] == 0 {
+		delete(q.byConn, from.usage)
+	}
+}
+
+// holding is the part of a fairQuota that one call or connection has. Its methods
+// may be called concurrently, and after close.
+type holding struct {
+	quota *fairQuota
+	from  *caller
+
+	bytes  int64 // under quota.mu
+	closed bool  // under quota.mu
+}
+
+// newHolding returns an empty holding of the quota for open calls. The caller
+// closes it.
+func (a *admission) newHolding(from *caller) *holding { return &holding{quota: &a.open, from: from} }
+
+func (h *holding) tryGrow(n int64) bool {
+	h.quota.mu.Lock()
+	defer h.quota.mu.Unlock()
+	if h.closed {
+		return true // its call ends anyway
+	}
+	if !h.quota.hasRoomLocked(h.from, n) {
+		return false
+	}
+	h.bytes += n
+	h.quota.addLocked(h.from, n)
+	return true
+}
+
+// grow fails with errTooManyOpen.
+func (h *holding) grow(n int64) error {
+	if !h.tryGrow(n) {
+		return h.from.usage.admission.shed.refuse(shedOpen, errTooManyOpen)
+	}
+	return nil
+}
+
+func (h *holding) shrink(n int64) {
+	h.quota.mu.Lock()
+	defer h.quota.mu.Unlock()
+	if !h.closed {
+		h.bytes -= n
+		h.quota.addLocked(h.from, -n)
+	}
+}
+
+func (h *holding) close() {
+	h.quota.mu.Lock()
+	defer h.quota.mu.Unlock()
+	h.quota.addLocked(h.from, -h.bytes)
+	h.bytes, h.closed = 0, true
+}
+
+// openCall reserves the memory of a stream or of a call that waits for other
+// clients. The caller closes the holding.
+func (a *admission) openCall(ctx context.Context, from *caller, requestBytes int) (*holding, error) {
+	const headerFieldBytes = 64
+	bytes := openStreamBytes
+	md, _ := metadata.FromIncomingContext(ctx)
+	for name, values := range md {
+		for _, value := range values {
+			bytes += headerFieldBytes + len(name) + len(value)
+		}
+	}
+	if from.gateway {
+		bytes *= 3 // the HTTP request, and both ends of its gRPC stream
+	}
+	h := a.newHolding(from)
+	return h, h.grow(int64(bytes + openRequestCopies*requestBytes))
+}
