@@ -7,8 +7,9 @@ LDFLAGS := $(shell sh packaging/version.sh ldflags)
 # What packages are made for.
 ARCHES  ?= amd64 arm64
 
-# packaging/dev/setup.sh leaves a Go of its own here when the machine has none.
-export PATH    := $(CURDIR)/.build/go/bin:$(PATH)
+# toolchain.sh leaves a Go here if the machine's is too old, and setup.sh the test
+# tools that it unpacks.
+export PATH    := $(CURDIR)/.build/go/bin:$(PATH):$(CURDIR)/.build/debian/bin
 # All that is built has the same flags, so that nothing is compiled twice but
 # for the race detector.
 export GOFLAGS     := -buildvcs=false -trimpath -tags=$(TAGS)
@@ -17,16 +18,25 @@ export CGO_ENABLED := 0
 # Only root can run the fault tests.
 FAULTY = $(if $(filter 0,$(shell id -u)),faulty)
 
+# Test targets name setup first, because it may install Go. The go command itself
+# uses all cores.
+.NOTPARALLEL:
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
 
+.PHONY: toolchain
+toolchain:
+	@sh packaging/dev/toolchain.sh
+
+# Only test targets may depend on setup: a build changes nothing on the machine.
 .PHONY: setup
-setup: ## install what building and testing need (as root; otherwise say what is missing)
+setup: ## list the missing test tools, unpack them below .build, and as root install the rest
 	@sh packaging/dev/setup.sh install
 
 .PHONY: build
-build: setup ## build bin/cleatd and bin/cleatctl
+build: toolchain ## build bin/cleatd and bin/cleatctl
 	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
 
 .PHONY: run
@@ -38,37 +48,37 @@ run-cluster: build ## start three members below ./run/cluster that join with one
 	@sh packaging/dev/run-cluster.sh
 
 .PHONY: peers
-peers: setup ## build the real etcd, etcdctl and etcdutl that tests compare with
+peers: toolchain ## build the real etcd, etcdctl and etcdutl that tests compare with
 	cd test/peers && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/peers/ tool
 	ln -sf server .build/peers/etcd
-	@sh packaging/dev/debian-etcd.sh .build/peers
+	@sh packaging/dev/setup.sh etcd
 
 .PHONY: step
-step: setup ## build smallstep's step, which tests have ask for certificates
+step: toolchain ## build smallstep's step, which tests have ask for certificates
 	cd test/step && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/step/ tool
 
 .PHONY: coredns
-coredns: setup ## build CoreDNS, which answers with registered services in a test
+coredns: toolchain ## build CoreDNS, which answers with registered services in a test
 	cd test/dns && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/coredns/coredns .
 
 .PHONY: minio
-minio: setup ## build MinIO, a real S3 server (the first time 7 minutes of processor time)
+minio: toolchain ## build MinIO, a real S3 server (the first time 7 minutes of processor time)
 	cd test/s3 && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/minio/ tool
 
 # The version is in the linker's flags, because clients such as helm ask for it.
 .PHONY: kube-apiserver
-kube-apiserver: setup ## build the real kube-apiserver (the first time 8 minutes on two cores)
+kube-apiserver: toolchain ## build the real kube-apiserver (the first time 8 minutes on two cores)
 	cd test/kubernetes && export GOFLAGS='-buildvcs=false -trimpath' && \
 		version=$$(go list -m -f '{{.Version}}' k8s.io/kubernetes) && minor=$${version#v1.} && \
 		from=k8s.io/component-base/version && \
 		go build -ldflags "-s -w -X $$from.gitVersion=$$version -X $$from.gitMajor=1 -X $$from.gitMinor=$${minor%%.*}" -o ../../.build/kubernetes/ tool
 
 .PHONY: versions
-versions: setup ## build the previous version, and one with a newer data format, for the test of upgrades
+versions: toolchain ## build the previous version, and one with a newer data format, for the test of upgrades
 	@sh packaging/dev/versions.sh
 
 .PHONY: helm
-helm: setup ## build the real helm, which renders and tests the chart
+helm: toolchain ## build the real helm, which renders and tests the chart
 	cd test/helm && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/ tool
 
 .PHONY: chart
@@ -76,11 +86,11 @@ chart: helm ## render packaging/kubernetes/cleat.yaml from the chart
 	@sh packaging/kubernetes/render.sh
 
 .PHONY: faulty
-faulty: setup ## build the programs of the fault tests: with a clock that jumps, and with a rule broken
+faulty: toolchain ## build the programs of the fault tests: with a clock that jumps, and with a rule broken
 	sh packaging/dev/faulty.sh '$(TAGS)'
 
 .PHONY: formatted
-formatted: setup
+formatted: toolchain
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$unformatted" || { echo "gofmt these: $$unformatted"; exit 1; }
 
 .PHONY: check
@@ -92,37 +102,37 @@ check: formatted ## gofmt, vet and staticcheck
 	cd packaging/image && go vet ./... && ../../.build/tools/staticcheck ./...
 
 .PHONY: elsewhere
-elsewhere: setup ## compile cleatctl for Windows and macOS
+elsewhere: toolchain ## compile cleatctl for Windows and macOS
 	GOOS=windows GOARCH=amd64 go build -o /dev/null ./cmd/cleatctl
 	GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/cleatctl
 
 .PHONY: test
-test: build peers step coredns formatted packages versions $(FAULTY) ## everything that must pass, `make check` too
+test: setup build peers step coredns formatted packages versions $(FAULTY) ## everything that must pass, `make check` too
 	@bash packaging/dev/test.sh '$(TAGS)'
 
 .PHONY: lab
 lab: ARCHES = $(shell go env GOHOSTARCH)
-lab: packages image ## install, start, upgrade, unplug and remove the packages on booted Debian machines (as root)
+lab: setup packages image ## install, start, upgrade, unplug and remove the packages on booted Debian machines (as root)
 	@sh packaging/dev/lab.sh '$(TAGS)' $(LAB)
 
 .PHONY: faults
-faults: build faulty ## break members, disks, clocks and networks for longer than `make test` does, and measure how long writes stop
+faults: setup build faulty ## break members, disks, clocks and networks for longer than `make test` does, and measure how long writes stop
 	CHECK=1 sh packaging/dev/run-cluster.sh
 	@bash packaging/dev/named.sh ./test/crash -run Kill_ -kills 500
 	@bash packaging/dev/named.sh -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
 	@bash packaging/dev/named.sh -v ./test/faults -for 10m
 
 .PHONY: fleet
-fleet: build ## run SEQUENCES (300) of random operator and fleet events on real members
+fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on real members
 	@bash packaging/dev/named.sh ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 
 .PHONY: simulate
-simulate: setup ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
+simulate: toolchain ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
 	@bash packaging/dev/named.sh -v ./test/simulation -seed 0 -hours $(or $(HOURS),10)
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: build peers kube-apiserver helm image minio fleet ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
+long: setup build peers kube-apiserver helm image minio fleet ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
 	@bash packaging/dev/named.sh ./test/session -long-leases -all-forms -renewals 100
 	@bash packaging/dev/named.sh ./backup/s3 -run Bucket -minio
 	@bash packaging/dev/named.sh ./test/session -run Bucket -minio
@@ -147,11 +157,11 @@ bench: build peers ## measure cleat beside etcd, into docs/bench (docs/performan
 	.build/tools/bench $(BENCH)
 
 .PHONY: nfpm
-nfpm: setup
+nfpm: toolchain
 	cd packaging/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/nfpm github.com/goreleaser/nfpm/v2/cmd/nfpm
 
 .PHONY: sbom
-sbom: setup
+sbom: toolchain
 	cd packaging/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/ ./sbom
 
 .PHONY: stage
@@ -176,7 +186,7 @@ image: stage image-tool ## build dist/cleat_VERSION_image.tar, the container ima
 	@sh packaging/image.sh $(ARCHES)
 
 .PHONY: image-tool
-image-tool: setup
+image-tool: toolchain
 	cd packaging/image && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/image .
 
 .PHONY: dist
@@ -185,7 +195,7 @@ dist: sbom ## build dist/*.tar.gz and *.zip: cleatctl for Linux, macOS and Windo
 
 # URL and KEY are checked before anything is built.
 .PHONY: repository
-repository: setup ## build dist/repository for apt and dnf: URL=https://packages.example.org KEY=releases@example.org
+repository: toolchain ## build dist/repository for apt and dnf: URL=https://packages.example.org KEY=releases@example.org
 	@sh packaging/repository.sh check
 	@$(MAKE) --no-print-directory deb rpm dist
 	@sh packaging/repository.sh dist dist/repository
@@ -195,15 +205,15 @@ reproducible: build nfpm sbom image-tool ## build packages and archives in two o
 	@sh packaging/reproducible.sh $(ARCHES)
 
 .PHONY: lint-packages
-lint-packages: deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on the packages
+lint-packages: setup deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on the packages
 	@sh packaging/dev/lint.sh
 
 .PHONY: fuzz
-fuzz: ## fuzz each decoder for FUZZTIME (10s)
+fuzz: toolchain ## fuzz each decoder for FUZZTIME (10s)
 	@sh packaging/dev/fuzz.sh $(or $(FUZZTIME),10s)
 
 .PHONY: generate
-generate: ## make the generated sources anew (needs protoc)
+generate: toolchain ## make the generated sources anew (needs protoc)
 	go generate ./...
 
 .PHONY: clean

@@ -9,6 +9,9 @@ set -eu
 umask 022
 cd "$(dirname "$0")/.."
 [ $# -gt 0 ] || set -- linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64
+case $* in
+*windows/*) command -v zip >/dev/null || { echo "make dist: the archive for Windows needs zip: sudo apt-get install zip" >&2; exit 1; } ;;
+esac
 version=$(sh packaging/version.sh version)
 epoch=$(sh packaging/version.sh epoch)
 ldflags=$(sh packaging/version.sh ldflags)

@@ -2,25 +2,12 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Checks the packages in dist with lintian and rpmlint, and the scripts and the
-# AppArmor profile with shellcheck and apparmor_parser. As root on Debian it
-# installs missing tools.
+# AppArmor profile with shellcheck and apparmor_parser. setup.sh gets the missing
+# tools.
 set -eu
 cd "$(dirname "$0")/../.."
 PATH=$PATH:/usr/sbin:/sbin
-missing=
-for pair in lintian:lintian rpmlint:rpmlint rpm:rpm mandoc:mandoc systemd-analyze:systemd apparmor_parser:apparmor shellcheck:shellcheck; do
-	command -v "${pair%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
-done
-if [ -n "$missing" ]; then
-	if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
-		echo "Some tools are missing: sudo apt-get install$missing" >&2
-		exit 1
-	fi
-	echo "installing$missing"
-	apt-get update -qq
-	# shellcheck disable=SC2086 # a list of words
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
-fi
+sh packaging/dev/setup.sh lint
 
 failed=0
 run() {

@@ -1,114 +1,125 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Installs the tools that building and testing need.
-#   setup.sh install   install them as root on Debian
-#   setup.sh podman    install podman, which the lab starts the container image with
+# Gets the tools that tests need. Only test targets run it; a build needs none of them.
+# It lists what is missing first. A tool that runs from any directory is unpacked below
+# .build. The others are installed, as root on Debian, with their services disabled.
+#   setup.sh install   the tools of make test
+#   setup.sh etcd      Debian's etcd, as .build/peers/etcd-debian
+#   setup.sh podman    podman, which the lab starts the container image with
+#   setup.sh lint      the tools of make lint-packages
 #   setup.sh race      print -race if the race detector can be built
 #   setup.sh missing   list skipped tests and missing packages
+# shellcheck disable=SC2046,SC2086 # lists of words
 set -eu
 cd "$(dirname "$0")/../.."
-PATH=$PATH:/usr/sbin:/sbin # not in every user's PATH
-want_go=$(sed -n 's/^go //p' go.mod)
+top=$PWD
+unpacked=$top/.build/debian
+PATH=$PATH:/usr/sbin:/sbin:$unpacked/bin # sbin is not in every user's PATH
 
-# needs: the programs that tests run, each with its Debian package.
-needs() {
-	cat <<-END
-		cc gcc
-		git git
-		curl curl
-		etcdctl etcd-client
-		systemd-socket-activate systemd
-		ip iproute2
-		nft nftables
-		nsenter util-linux
-		pod2usage perl
-		zsh zsh
-		fish fish
-		apparmor_parser apparmor
-		node nodejs
-		npm npm
-		rpm rpm
-		createrepo_c createrepo-c
-		apt-ftparchive apt-utils
-		gpg gnupg
-		gpgv gpgv
-		mandoc mandoc
-		groff groff-base
-		zip zip
-		lego lego
-		certbot certbot
-		age age
-		strace strace
-		patroni patroni
-		haproxy haproxy
-	END
+# Each of these is a program and a Debian package of the same name.
+portable='age certbot haproxy lego mandoc strace zip'
+
+# These need their files at fixed paths, or run as other users, who cannot read .build.
+system='cc:gcc git curl etcdctl:etcd-client systemd-socket-activate:systemd ip:iproute2
+	nft:nftables nsenter:util-linux pod2usage:perl zsh fish apparmor_parser:apparmor
+	node:nodejs npm rpm createrepo_c:createrepo-c apt-ftparchive:apt-utils gpg:gnupg gpgv
+	groff:groff-base patroni'
+
+has() { command -v "$1" >/dev/null 2>&1; }
+
+as_root() { [ "$(id -u)" = 0 ] && has apt-get; }
+
+# lacking PROGRAM[:PACKAGE]... prints the packages of the programs that are missing.
+lacking() {
+	for pair; do has "${pair%:*}" || echo "${pair#*:}"; done
 }
 
-lacking() {
-	needs | while read -r program package; do
-		command -v "$program" >/dev/null 2>&1 || echo "$package"
-	done
+lacking_system() {
+	has go || echo golang-go ca-certificates
+	lacking $system
 	[ -e /usr/include/stdio.h ] || echo libc6-dev
 	/usr/bin/python3 -c 'import etcd3' >/dev/null 2>&1 || echo python3-etcd3
 	ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || echo postgresql
 }
 
-# Go before 1.21 does not download the toolchain that go.mod asks for. But any Go
-# can download it as the module golang.org/toolchain.
-install_go() {
-	if GOTOOLCHAIN=auto go version >/dev/null 2>&1 && go env GOTOOLCHAIN 2>/dev/null | grep -q .; then
+# list_install PACKAGE... says what install_packages will do.
+list_install() {
+	if [ $# = 0 ]; then
 		return
+	elif as_root; then
+		echo "Installing test tools on this machine, with their services disabled: $*"
+	else
+		echo "Test tools that only root on Debian can install are missing: $*"
 	fi
-	if ! command -v go >/dev/null 2>&1; then
-		if ! as_root; then
-			echo "Go is not installed: install Go $want_go or newer." >&2
-			exit 1
-		fi
-		packages golang-go ca-certificates
-	fi
-	if go env GOTOOLCHAIN 2>/dev/null | grep -q .; then
-		return
-	fi
-	case $(uname -m) in aarch64) arch=arm64 ;; *) arch=amd64 ;; esac
-	version=v0.0.1-go$want_go.linux-$arch
-	echo "downloading Go $want_go with $(go version)"
-	from=$(cd / && GOFLAGS='' go mod download -json "golang.org/toolchain@$version" | sed -n 's/^.*"Dir": "\(.*\)".*/\1/p')
-	mkdir -p .build
-	rm -rf .build/go
-	cp -r "$from" .build/go
-	chmod -R u+w .build/go
-	find .build/go/bin .build/go/pkg/tool -type f -exec chmod +x {} +
 }
 
-# promtool checks the alert rules. Its package has the Prometheus server, which
-# would start, so promtool is only extracted.
-fetch_promtool() {
-	if [ -x .build/promtool ] || ! command -v apt-get >/dev/null 2>&1; then return; fi
-	if command -v promtool >/dev/null 2>&1; then
-		mkdir -p .build
-		ln -sf "$(command -v promtool)" .build/promtool
-		return
-	fi
-	from=$(mktemp -d)
-	echo "downloading promtool"
-	if ! (cd "$from" && apt-get download -qq prometheus 2>/dev/null); then
-		as_root && apt-get update -qq
-		(cd "$from" && apt-get download -qq prometheus 2>/dev/null) || true
-	fi
-	mkdir -p .build
-	for package in "$from"/*.deb; do
-		[ -e "$package" ] && dpkg-deb --fsys-tarfile "$package" | tar -xf - -O ./usr/bin/promtool >.build/promtool && chmod +x .build/promtool
+install_packages() {
+	if [ $# = 0 ] || ! as_root; then return; fi
+	shims=$top/.build/no-service
+	mkdir -p "$shims"
+	for name in deb-systemd-helper deb-systemd-invoke update-rc.d invoke-rc.d systemctl pg_createcluster; do
+		ln -sf "$top/packaging/dev/no-service.sh" "$shims/$name"
 	done
-	rm -rf "$from"
+	apt-get update -qq
+	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-remove \
+		-o Dpkg::Options::=--force-confold -o "DPkg::Path=$shims:/usr/sbin:/usr/bin:/sbin:/bin" "$@" >/dev/null
 }
 
-# The modules of test/node are installed outside the checkout, without running
-# their install scripts.
+# apt_get runs apt-get, with the package lists in $lists if that is set.
+apt_get() { apt-get -qq ${lists:+-o "Dir::State::lists=$lists" -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=} "$@"; }
+
+# alone PACKAGE and with_dependencies PACKAGE print what to download. A dependency that
+# is installed in any version is left out.
+alone() { echo "$1"; }
+with_dependencies() {
+	echo "$1"
+	apt_get --simulate --no-install-recommends install "$1" | awk '$1 == "Inst" && $3 !~ /^\[/ { print $2 }'
+}
+
+download() { (cd "$debs" && apt_get download $("$1" "$2" | sort -u)) >"$debs/log" 2>&1; }
+
+# unpack alone|with_dependencies PACKAGE unpacks into $unpacked/PACKAGE. If the machine's
+# package lists are missing or stale, it downloads its own.
+unpack() {
+	debs=$unpacked/$2.debs
+	rm -rf "$debs" "${unpacked:?}/$2"
+	mkdir -p "$debs" "$unpacked/lists/partial"
+	if ! download "$@" && ! { lists=$unpacked/lists && { apt_get update >/dev/null 2>&1 || true; } && download "$@"; }; then
+		echo "Debian's $2 cannot be downloaded, and its tests cannot run: $(tail -n 1 "$debs/log")" >&2
+		return 1
+	fi
+	for deb in "$debs"/*.deb; do dpkg-deb -x "$deb" "$unpacked/$2" || return 1; done
+	rm -rf "$debs"
+}
+
+# unpack_tool PACKAGE puts a script into $unpacked/bin that runs the package's program
+# with the libraries that came with it.
+unpack_tool() {
+	unpack with_dependencies "$1" || return 0
+	mkdir -p "$unpacked/bin"
+	cat >"$unpacked/bin/$1" <<-END
+		#!/bin/sh
+		root=\${0%/*}/../$1
+		export LD_LIBRARY_PATH="\$root/usr/lib/$(uname -m)-linux-gnu:\$root/lib/$(uname -m)-linux-gnu:\$root/usr/lib"
+		export PYTHONPATH="\$root/usr/lib/python3/dist-packages"
+		exec "\$root/$(cd "$unpacked/$1" && find usr/*bin -name "$1")" "\$@"
+	END
+	chmod +x "$unpacked/bin/$1"
+}
+
+# extract PACKAGE PROGRAM PATH takes one program from the package of a server.
+extract() {
+	unpack alone "$1" || return 0
+	mkdir -p "$(dirname "$3")"
+	mv "$unpacked/$1/usr/bin/$2" "$3" 2>/dev/null || true # the test of the program reports it
+	rm -rf "${unpacked:?}/$1"
+}
+
+lacks_node_modules() { ! cmp -s test/node/package-lock.json .build/node/package-lock.json || [ ! -d .build/node/node_modules ]; }
+
+# The modules of test/node are installed without running their install scripts.
 install_node_modules() {
-	command -v npm >/dev/null 2>&1 || return 0
-	if cmp -s test/node/package-lock.json .build/node/package-lock.json && [ -d .build/node/node_modules ]; then return; fi
-	echo "installing npm's etcd3"
 	rm -rf .build/node
 	mkdir -p .build/node
 	cp test/node/package.json test/node/package-lock.json test/node/.npmrc .build/node/
@@ -118,55 +129,64 @@ install_node_modules() {
 	fi
 }
 
-as_root() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; }
-
-packages() {
-	echo "installing $*"
-	apt-get update -qq
-	# Tests start PostgreSQL themselves. Without this the package would create and
-	# start a server.
-	if [ ! -e /etc/postgresql-common/createcluster.conf ]; then
-		mkdir -p /etc/postgresql-common
-		echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.conf
+install_test_tools() {
+	mkdir -p .build
+	if [ ! -x .build/promtool ] && has promtool; then ln -sf "$(command -v promtool)" .build/promtool; fi
+	packages=$(lacking_system) tools='' promtool='' modules=''
+	if has apt-get; then
+		tools=$(lacking $portable)
+		[ -x .build/promtool ] || promtool=promtool
 	fi
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends -o Dpkg::Options::=--force-confold "$@" >/dev/null
+	if lacks_node_modules && { has npm || as_root; }; then modules="npm's etcd3"; fi
+	list_install $packages
+	[ -z "$tools$promtool$modules" ] || echo "Unpacking test tools below .build:" $tools $promtool $modules
+
+	install_packages $packages # first: certbot needs Python, and the modules need npm
+	for tool in $tools; do unpack_tool "$tool"; done
+	for package in ${promtool:+prometheus promtool}; do # newer Debians have a package of its own
+		[ -x .build/promtool ] || extract "$package" promtool .build/promtool
+	done
+	[ -z "$modules" ] || install_node_modules
 }
 
 case ${1:-} in
 install)
-	install_go
-	fetch_promtool
-	packages=$(lacking)
-	if [ -n "$packages" ] && as_root; then
-		# shellcheck disable=SC2086 # a list of words
-		packages $packages
-	fi
-	install_node_modules
+	install_test_tools
+	;;
+etcd)
+	if [ -x .build/peers/etcd-debian ] || ! has apt-get; then exit 0; fi
+	echo "Unpacking test tools below .build: etcd-server"
+	extract etcd-server etcd .build/peers/etcd-debian
 	;;
 podman)
-	if command -v podman-compose >/dev/null 2>&1 && command -v iptables >/dev/null 2>&1; then exit; fi
-	if as_root; then packages podman podman-compose runc netavark aardvark-dns iptables; fi
+	if has podman-compose && has iptables; then exit; fi
+	set -- podman podman-compose runc netavark aardvark-dns iptables
+	list_install "$@"
+	install_packages "$@"
+	;;
+lint)
+	set -- $(lacking lintian rpmlint rpm systemd-analyze:systemd apparmor_parser:apparmor shellcheck)
+	list_install "$@"
+	[ $# = 0 ] || as_root || exit 1
+	install_packages "$@"
 	;;
 race)
-	if command -v cc >/dev/null 2>&1 && [ -e /usr/include/stdio.h ]; then echo -race; fi
+	if has cc && [ -e /usr/include/stdio.h ]; then echo -race; fi
 	;;
 missing)
-	packages=$(lacking | tr '\n' ' ')
+	set -- $(lacking_system) $(lacking $portable)
 	if [ -s .build/skipped ]; then
 		echo "Skipped tests:"
 		sort -u .build/skipped | sed 's|^github.com/cleatd/cleat/||; s/^/  /'
 	fi
-	if [ -n "$packages" ]; then
-		echo "Some tests need packages that are not installed:"
-		echo "  sudo apt-get install $packages"
-	fi
-	if [ "$(id -u)" != 0 ] && [ -s .build/skipped ]; then
-		echo "To install them and run all tests:"
+	[ $# = 0 ] || echo "Some tests need Debian packages that are missing: $*"
+	if [ "$(id -u)" != 0 ] && { [ $# != 0 ] || [ -s .build/skipped ]; }; then
+		echo "To install them with their services disabled, and run all tests:"
 		echo "  sudo make test"
 	fi
 	;;
 *)
-	sed -n '3,8s/^# *//p' "$0"
+	sed -n '4,12s/^# *//p' "$0"
 	exit 2
 	;;
 esac
