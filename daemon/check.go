@@ -31,6 +31,7 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	}
 	_, err = auth.ParseTokenSetting(c.TokenSetting())
 	add("auth-token", err)
+	add("", CheckEtcdVariables(&c, environ))
 	m, err := readMember(c.DataDir)
 	isAgent, _ := agent.Exists(filepath.Join(c.DataDir, agentDir)) // if it is unreadable, so is member.json
 	switch {

@@ -23,6 +23,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
 // Build identifies the program.
@@ -89,6 +91,13 @@ func disableCoreDumps(*cli.Context) error {
 	return nil
 }
 
+// usageError names the replacement of a flag of etcd. Package flag reports an unknown
+// flag only as text.
 func usageError(_ *cli.Context, err error, _ bool) error {
+	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
+	isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
+	if advice := etcdflags.Advice(name); unknown && advice != "" && !isSetting {
+		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
+	}
 	return fmt.Errorf("%w: %v", daemon.ErrConfig, err)
 }

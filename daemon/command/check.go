@@ -3,6 +3,7 @@
 package command
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
 const jsonFlag = "json"
@@ -64,7 +66,10 @@ const warningPrefix = "cleatd: warning: "
 // semicolon.
 func warnings(config settings.Config, environ []string, host string) (list []string) {
 	for _, name := range settings.UnknownVariables(environ) {
-		list = append(list, fmt.Sprintf("unknown variable %s is ignored; cleatd --help lists all settings", name))
+		list = append(list, fmt.Sprintf("unknown variable %s is ignored; %s", name, cmp.Or(etcdflags.Advice(name), "cleatd --help lists all settings")))
+	}
+	for _, name := range etcdflags.Variables(environ) {
+		list = append(list, fmt.Sprintf("etcd's variable %s is ignored; %s", name, variableAdvice(name)))
 	}
 	if changedName(host, config.Name) {
 		list = append(list, fmt.Sprintf("the host name %q cannot be a member's name, so this one is called %s; set name to choose another", host, config.Name))

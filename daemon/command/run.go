@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
 // flags returns a flag for every setting. All take text, because package
@@ -58,6 +60,20 @@ func logUnknownVariables(log *slog.Logger, environ []string) {
 	if unknown := settings.UnknownVariables(environ); len(unknown) > 0 {
 		log.Warn("unknown variables ignored; cleatd --help lists all settings", "variables", unknown)
 	}
+	for _, name := range etcdflags.Variables(environ) {
+		log.Warn("variable of etcd ignored", "variable", name, "advice", variableAdvice(name))
+	}
+}
+
+// variableAdvice says what replaces a variable of etcd, with cleatd's variable if it has
+// the same name.
+func variableAdvice(name string) string {
+	for _, s := range settings.All() {
+		if s.Env() == "CLEATD_"+strings.TrimPrefix(name, "ETCD_") {
+			return fmt.Sprintf("%s (%s)", etcdflags.Advice(name), s.Env())
+		}
+	}
+	return etcdflags.Advice(name)
 }
 
 // logChangedName explains a default name that is not the host name.
@@ -81,6 +97,9 @@ func (b Build) run(c *cli.Context) error {
 	level.Set(config.LogLevel)
 	log := daemon.NewLogger(os.Stderr, level)
 	logUnknownVariables(log, os.Environ())
+	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
+		return err
+	}
 	if host, err := os.Hostname(); err == nil {
 		logChangedName(log, host, config.Name)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/BurntSushi/toml"
 
+	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -178,8 +179,11 @@ func explainUnknown(known map[string]Setting, name string, value any) string {
 	if _, table := value.(map[string]any); table {
 		return fmt.Sprintf("unknown table %q; the settings stand in the file without one: remove the line", name)
 	}
-	if s, is := known[strings.ToLower(strings.ReplaceAll(name, "_", "-"))]; is {
+	if s, is := known[strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, "ETCD_"), "_", "-"))]; is {
 		return fmt.Sprintf("unknown setting %q; write %s", name, s.Name)
+	}
+	if advice := etcdflags.Advice(name); advice != "" {
+		return fmt.Sprintf("unknown setting %q, which is etcd's; %s", name, advice)
 	}
 	return fmt.Sprintf("unknown setting %q; cleatd --help lists all", name)
 }

@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package command
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/etcdflags"
+)
+
+// The list of flags is that of the real programs.
+func TestEtcdFlags_AllHaveAReplacement(t *testing.T) {
+	for _, program := range []string{"etcd", "etcd-debian"} {
+		t.Run(program, func(t *testing.T) {
+			help, err := exec.Command("../../.build/peers/"+program, "--help").CombinedOutput()
+			if err != nil {
+				t.Skipf("%v: run make peers", err)
+			}
+			flags := regexp.MustCompile(`(?m)^  (?:etcd )?--([a-z0-9-]+)`).FindAllStringSubmatch(string(help), -1)
+			if len(flags) < 70 {
+				t.Fatalf("only %d flags in\n%s", len(flags), help)
+			}
+			for _, flag := range flags {
+				if flag[1] != "version" {
+					expectReplacement(t, flag[1])
+				}
+			}
+		})
+	}
+}
+
+func expectReplacement(t *testing.T, flag string) {
+	t.Helper()
+	advice, variable := etcdflags.Advice(flag), "ETCD_"+strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+	if got := warnings(settings.Default(), []string{variable + "=x"}, settings.Default().Name); advice == "" || len(got) != 1 || !strings.Contains(got[0], variable+" is ignored; "+advice) {
+		t.Errorf("%s: %q", variable, got)
+	}
+	if slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == flag }) {
+		return
+	}
+	if code, stderr := run("check", "--"+flag+"=x"); code != 2 || !strings.Contains(stderr, "--"+flag+" is a flag of etcd; "+advice) || strings.Contains(advice, "same name") {
+		t.Errorf("--%s: exit code %d, %s", flag, code, stderr)
+	}
+}
+
+func TestEtcdFlags_AreExplainedInEverySpelling(t *testing.T) {
+	file := func(text string) string {
+		path := filepath.Join(t.TempDir(), "cleatd.toml")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return "--config=" + path
+	}
+	for _, c := range [][2]string{
+		{"--listen-client-urls", "set listen-client to"},
+		{"-listen-client-urls=http://a:1", "set listen-client to"},
+		{file(`listen-client-urls = "http://a:1"`), "set listen-client to"},
+		{file(`ETCD_LISTEN_CLIENT_URLS="http://a:1"`), "set listen-client to"},
+		{file(`ETCD_NAME="a"`), "write name"},
+		{"--listen-clinet", "flag provided but not defined: -listen-clinet"},
+	} {
+		if code, stderr := run(c[0]); code != 2 || !strings.Contains(stderr, c[1]) {
+			t.Errorf("%s: exit code %d, %s", c[0], code, stderr)
+		}
+	}
+}
+
+func TestEtcdVariables_AreLoggedWithoutTheirValues(t *testing.T) {
+	output := new(strings.Builder)
+	log := slog.New(slog.NewTextHandler(output, nil))
+	logUnknownVariables(log, []string{
+		"ETCD_VERSION=v3.5.9", "ETCD_BIN=/opt", "ETCD_PORT=tcp://10.96.0.7:2379", "ETCD_SERVICE_HOST=10.96.0.7", "ETCD_DISCOVERY_PORT=1", "ETCD_LOCK_KEY=a", "ETCD_NAME=", "NAME=a",
+	})
+	if output.Len() != 0 {
+		t.Errorf("harmless variables: %s", output)
+	}
+	logUnknownVariables(log, []string{"ETCD_NAME=a", "ETCD_DISCOVERY_PASSWORD=hunter2"})
+	if got := output.String(); !strings.Contains(got, "CLEATD_NAME") || !strings.Contains(got, "ETCD_DISCOVERY_PASSWORD") || strings.Contains(got, "hunter2") {
+		t.Errorf("logged %s", got)
+	}
+}
+
+func TestEtcdVariables_RefuseOnlyAFirstStartWithoutJoin(t *testing.T) {
+	t.Setenv("ETCD_INITIAL_CLUSTER_STATE", "existing")
+	const refusal = "ETCD_INITIAL_CLUSTER_STATE says that this machine belongs to a cluster"
+	dir := filepath.Join(t.TempDir(), "data")
+	flags := []string{"--data-dir", dir, "--socket", dir + "/s", "--listen-client", "127.0.0.1:0"}
+	check := func(more ...string) string {
+		_, stderr := run(slices.Concat([]string{"check"}, flags, more)...)
+		return stderr
+	}
+
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel() // a member that starts in spite of the variable stops at once
+	if err := (Build{}).App().RunContext(canceled, append([]string{"cleatd"}, flags...)); err == nil || !strings.Contains(err.Error(), refusal) {
+		t.Errorf("first start: %v", err)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("the refused start has created the data directory")
+	}
+	if got := check(); !strings.Contains(got, refusal) {
+		t.Errorf("check before the first start: %s", got)
+	}
+	if got := check("--join", "127.0.0.1:1"); strings.Contains(got, refusal) {
+		t.Errorf("with join: %s", got)
+	}
+	if err := os.MkdirAll(filepath.Join(dir, "state"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if got := check(); got != "" {
+		t.Errorf("a member that has run: %s", got)
+	}
+}

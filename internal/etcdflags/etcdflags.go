@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package etcdflags knows the server flags of etcd, and what replaces each in cleat.
+//
+// No flag or variable of etcd configures cleatd. The one table here is the source of
+// the messages that say so, in daemon/command and daemon/settings, and of
+// docs/etcd-settings.md. Package daemon asks it whether a machine was meant to join.
+package etcdflags
+
+import (
+	"os"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Advice returns what to do instead of a flag of etcd, which is given without dashes
+// or as its variable. It returns "" for any other name.
+func Advice(name string) string {
+	flag := strings.TrimPrefix(flagName(name), "experimental-")
+	for _, section := range table {
+		for _, r := range section.rows {
+			if slices.Contains(strings.Fields(r.flags), flag) {
+				return strings.ReplaceAll(r.advice, "`", "")
+			}
+		}
+	}
+	return ""
+}
+
+// flagName returns the flag of a variable. CLEATD_ counts like ETCD_, because people
+// rename the variables of an environment file.
+func flagName(name string) string {
+	name = strings.TrimPrefix(strings.TrimPrefix(name, "ETCD_"), "CLEATD_")
+	return strings.ToLower(strings.ReplaceAll(name, "_", "-"))
+}
+
+// Variables returns the sorted names of the ETCD_* variables that would configure
+// etcd. Others, such as ETCD_VERSION or the ETCD_PORT of a Kubernetes Service, are left
+// out, and so are empty ones, which etcd ignores.
+func Variables(environ []string) (names []string) {
+	for _, pair := range environ {
+		if name, value, _ := strings.Cut(pair, "="); strings.HasPrefix(name, "ETCD_") && value != "" && Advice(name) != "" {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// JoinVariable returns a variable with which etcd would not start as a cluster of one,
+// or "" if there is none. It reads the file that ETCD_CONFIG_FILE names.
+func JoinVariable(environ []string) string {
+	for _, pair := range environ {
+		name, value, _ := strings.Cut(pair, "=")
+		if !strings.HasPrefix(name, "ETCD_") && !strings.HasPrefix(name, "CLEATD_") {
+			continue
+		}
+		if joins(flagName(name), value) || name == "ETCD_CONFIG_FILE" && fileJoins(value) {
+			return name
+		}
+	}
+	return ""
+}
+
+// joins reports whether a flag's value refers to other members.
+func joins(flag, value string) bool {
+	value = strings.Trim(value, `"' `) // docker run --env-file keeps the quotes
+	switch flag {
+	case "initial-cluster-state":
+		return strings.EqualFold(value, "existing")
+	case "initial-cluster":
+		names := map[string]bool{} // a member with several URLs is repeated
+		for _, member := range strings.FieldsFunc(value, func(r rune) bool { return r == ',' || r == ' ' || r == '\n' }) {
+			name, _, _ := strings.Cut(member, "=")
+			names[name] = true
+		}
+		return len(names) > 1
+	case "discovery", "discovery-endpoints", "discovery-srv", "discovery-token":
+		return value != ""
+	case "proxy":
+		return value == "on" || value == "readonly"
+	}
+	return false
+}
+
+// fileJoins reports whether etcd's configuration file refers to other members. A file
+// that etcd could not read either refers to none.
+func fileJoins(path string) bool {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return false
+	}
+	raw, err := os.ReadFile(path)
+	var flags map[string]any
+	if err != nil || yaml.Unmarshal(raw, &flags) != nil {
+		return false
+	}
+	for flag, value := range flags {
+		if text, _ := value.(string); joins(flag, text) {
+			return true
+		}
+	}
+	discovery, _ := flags["discovery-config"].(map[string]any) // v3 discovery is a table
+	token, _ := discovery["token"].(string)
+	return token != ""
+}
