@@ -33,7 +33,8 @@ for target in "$@"; do
 	go build -ldflags "$ldflags" -o "$work/$name/" ./cmd/cleatctl
 	unset GOOS GOARCH
 	.build/tools/sbom "$work/$name"/cleatctl* "$version" "$epoch" >"dist/$name.cdx.json"
-	install -m 644 LICENSE README.md "$work/$name/" # whatever their modes in the checkout
+	install -m 644 LICENSE "$work/$name/" # whatever its mode in the checkout
+	sh packaging/docs.sh "$work/$name"
 	find "$work/$name" -exec touch -d "@$epoch" {} +
 	if [ "$os" = windows ]; then
 		(cd "$work" && find "$name" | LC_ALL=C sort | TZ=UTC zip -q -X "../$name.zip" -@)

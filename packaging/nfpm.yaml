@@ -57,14 +57,12 @@ contents:
   - { src: usr/share/cleat/grafana/cleat.json, dst: /usr/share/cleat/grafana/cleat.json }
   - { src: usr/share/cleat/prometheus/cleat.rules.yml, dst: /usr/share/cleat/prometheus/cleat.rules.yml }
 
-  - { src: usr/share/doc/cleat/README.md, dst: /usr/share/doc/cleat/README.md, packager: deb }
   - { src: usr/share/doc/cleat/copyright, dst: /usr/share/doc/cleat/copyright, packager: deb }
   - { src: usr/share/doc/cleat/changelog.gz, dst: /usr/share/doc/cleat/changelog.gz, packager: deb }
   - { src: usr/share/doc/cleat/third-party.txt.gz, dst: /usr/share/doc/cleat/third-party.txt.gz, packager: deb }
   - { src: usr/share/lintian/overrides/cleat, dst: /usr/share/lintian/overrides/cleat, packager: deb }
   - { src: etc/apparmor.d/usr.bin.cleatd, dst: /etc/apparmor.d/usr.bin.cleatd, type: config, packager: deb }
 
-  - { src: usr/share/doc/cleat/README.md, dst: /usr/share/doc/cleat/README.md, type: doc, packager: rpm }
   - { src: usr/share/doc/cleat/changelog.gz, dst: /usr/share/doc/cleat/changelog.gz, type: doc, packager: rpm }
   - { src: usr/share/licenses/cleat/LICENSE, dst: /usr/share/licenses/cleat/LICENSE, type: license, packager: rpm }
   - { src: usr/share/doc/cleat/third-party.txt.gz, dst: /usr/share/licenses/cleat/third-party.txt.gz, type: license, packager: rpm }

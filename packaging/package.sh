@@ -16,8 +16,8 @@ export VERSION SOURCE_DATE_EPOCH # the date of every file
 # comment.
 nfpm_config() {
 	(cd "dist/stage/$ARCH" && {
-		find usr/share/man usr/share/doc/cleat/docs -type f | LC_ALL=C sort | sed 's|.*|  - { src: &, dst: /&, type: doc, packager: rpm }|'
-		find usr/share/doc/cleat/docs -type f | LC_ALL=C sort | sed 's|.*|  - { src: &, dst: /&, packager: deb }|'
+		find usr/share/man usr/share/doc/cleat/*.md usr/share/doc/cleat/docs -type f | LC_ALL=C sort | sed 's|.*|  - { src: &, dst: /&, type: doc, packager: rpm }|'
+		find usr/share/doc/cleat/*.md usr/share/doc/cleat/docs -type f | LC_ALL=C sort | sed 's|.*|  - { src: &, dst: /&, packager: deb }|'
 	}) >"dist/stage/$ARCH/pages"
 	sed "/^  # package.sh lists them here/r dist/stage/$ARCH/pages" packaging/nfpm.yaml
 }

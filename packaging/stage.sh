@@ -71,10 +71,11 @@ for arch in "$@"; do
 	place packaging/systemd/cleat.tmpfiles usr/lib/tmpfiles.d/cleat.conf
 	place packaging/grafana/cleat.json usr/share/cleat/grafana/cleat.json
 	place packaging/prometheus/cleat.rules.yml usr/share/cleat/prometheus/cleat.rules.yml
-	place README.md usr/share/doc/cleat/README.md
-	find docs -name '*.md' -o -name '*.svg' | while read -r page; do
-		place "$page" "usr/share/doc/cleat/$page"
-	done
+	mkdir -p "$root/usr/share/doc/cleat"
+	sh packaging/docs.sh "$root/usr/share/doc/cleat"
+	# Packages have the changelog under the name that Debian prescribes.
+	rm "$root/usr/share/doc/cleat/CHANGELOG.md"
+	find "$root/usr/share/doc/cleat" -name '*.md' -exec sed -i 's|\(](\(\.\./\)*\)CHANGELOG\.md|\1changelog.gz|g' {} +
 	place packaging/copyright usr/share/doc/cleat/copyright
 	place "$top/shared/licences.gz" usr/share/doc/cleat/third-party.txt.gz
 	place "$top/shared/changelog.gz" usr/share/doc/cleat/changelog.gz
