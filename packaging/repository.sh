@@ -68,14 +68,36 @@ add_release() {
 	touch -d "@$epoch" "$release"/*
 }
 
-# keep_releases copies the releases of EARLIER. Their signatures are checked,
-# because the new indexes vouch for them.
+# list_offered prints the releases in the signed index of EARLIER.
+list_offered() {
+	signed=$EARLIER/dists/stable/InRelease
+	[ -e "$signed" ] || fail "EARLIER=$EARLIER has no dists/stable/InRelease: copy the whole published repository"
+	gpgv --quiet --keyring "$work/key" --output "$work/offered.sums" "$signed" 2>"$work/log" || fail "$signed is not signed with this key: $(tail -n 1 "$work/log")"
+	for arch in amd64 arm64; do
+		index=$EARLIER/dists/stable/main/binary-$arch/Packages
+		grep -q "^ $(sha256sum <"$index" | cut -c -64) .* main/binary-$arch/Packages\$" "$work/offered.sums" || fail "$index has changed since it was signed"
+		sed -n 's|^Filename: \([^/]*\)/.*|\1|p' "$index"
+	done
+}
+
+# keep_releases copies the releases that EARLIER offers. Their signatures are checked,
+# because the new indexes vouch for them. A folder that is in no index is a withdrawn
+# release, whose files have stayed on the web server.
 keep_releases() {
 	gpg --batch --export "$key" >"$work/key"
+	list_offered >"$work/offered"
+	if grep -qxF "$(basename "$release")" "$work/offered" && [ ! -e "$EARLIER/$(basename "$release")" ]; then
+		fail "$(basename "$release") was deleted from $EARLIER, but is this checkout's version: check out the release that replaces it"
+	fi
 	for sums in "$EARLIER"/*/SHA256SUMS; do
-		[ -e "$sums" ] || fail "EARLIER=$EARLIER has no releases"
+		[ -e "$sums" ] || continue # all were withdrawn
 		old=$(dirname "$sums")
 		new=$to/$(basename "$old")
+		if ! grep -qxF "$(basename "$old")" "$work/offered"; then
+			[ ! -e "$new" ] || fail "$(basename "$old") was withdrawn: raise VERSION, or delete $old to publish it again"
+			echo "make repository: leaving out $(basename "$old"), which the published index does not offer" >&2
+			continue
+		fi
 		gpgv --quiet --keyring "$work/key" "$sums.asc" "$sums" 2>"$work/log" || fail "$sums is not signed with this key: $(tail -n 1 "$work/log")"
 		(cd "$old" && sha256sum --quiet --strict -c SHA256SUMS) >&2 || fail "$old has changed since it was signed"
 		if [ -e "$new" ]; then

@@ -122,6 +122,26 @@ func TestRepository_KeepsEarlierReleases(t *testing.T) {
 	}
 }
 
+// The upload deletes nothing, so the server keeps the folder of a withdrawn release.
+func TestRepository_WithdrawnReleaseDoesNotReturn(t *testing.T) {
+	makeSigningKey(t)
+	server := mustMakeRepository(t, "CLEAT_VERSION=1.2.3")
+	published := filepath.Join(t.TempDir(), "published")
+	runCommand(t, "cp", "-a", server, published)
+	runCommand(t, "rm", "-r", published+"/1.2.3")
+	runCommand(t, "cp", "-aT", mustMakeRepository(t, "CLEAT_VERSION=1.2.4", "EARLIER="+published), server)
+
+	next := mustMakeRepository(t, "CLEAT_VERSION=1.2.5", "EARLIER="+server)
+	if got, _ := runCommand(t, "ls", next); strings.Contains(got, "1.2.3") || !strings.Contains(got, "1.2.4") {
+		t.Errorf("the next repository has\n%s", got)
+	}
+	for earlier, want := range map[string]string{published: "is this checkout's version", server: "1.2.3 was withdrawn"} {
+		if output, err := makeRepository(t, next, "CLEAT_VERSION=1.2.3", "EARLIER="+earlier); err == nil || !strings.Contains(output, want) {
+			t.Errorf("built from the withdrawn release: %v: %s, want %q", err, output, want)
+		}
+	}
+}
+
 func TestRepository_NeedsAnAddressAndAKey(t *testing.T) {
 	useNewKeyRing(t)
 	for _, c := range []struct{ setting, want string }{
