@@ -130,9 +130,17 @@ fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on
 simulate: toolchain ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
 	@bash packaging/dev/named.sh -v ./test/simulation -seed 0 -hours $(or $(HOURS),10)
 
+.PHONY: dapr
+dapr: build ## run Dapr's state conformance suite on cleat
+	GOFLAGS='-buildvcs=false -trimpath' go test -C test/dapr -timeout 10m -count 1 .
+
+.PHONY: vitess
+vitess: build ## run Vitess' topology suite on cleat
+	GOFLAGS='-buildvcs=false -trimpath' go test -C test/vitess -timeout 10m -count 1 .
+
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers kube-apiserver helm image minio fleet ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes on cleat, backups in MinIO
+long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@bash packaging/dev/named.sh ./test/session -long-leases -all-forms -renewals 100
 	@bash packaging/dev/named.sh ./backup/s3 -run Bucket -minio
 	@bash packaging/dev/named.sh ./test/session -run Bucket -minio

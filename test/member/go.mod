@@ -1,0 +1,3 @@
+module github.com/cleatd/cleat/test/member
+
+go 1.26.0
