@@ -40,6 +40,8 @@ lacking_system() {
 	lacking $system
 	[ -e /usr/include/stdio.h ] || echo libc6-dev
 	/usr/bin/python3 -c 'import etcd3' >/dev/null 2>&1 || echo python3-etcd3
+	# Patroni's TLS needs it where pyOpenSSL is installed, and does not depend on it.
+	/usr/bin/python3 -c 'import idna' >/dev/null 2>&1 || echo python3-idna
 	ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || echo postgresql
 }
 
