@@ -35,9 +35,6 @@ const (
 
 	// maxDrain is how long requests may go on after their connection was replaced.
 	maxDrain = time.Hour
-
-	// connWindow is the flow control window of a connection: the largest that gRPC would choose.
-	connWindow = 16 << 20
 )
 
 // upstream is the connection of one user of the cluster to a member. When the member
@@ -80,18 +77,17 @@ func newUpstream(b *client.Bundle, dials prometheus.Counter) (*upstream, error) 
 
 func (u *upstream) newLink() (*link, error) {
 	l := new(link)
+	options := proxy.DialOptions(func(ctx context.Context, _ string) (net.Conn, error) { return u.dial(ctx, l) })
 	var err error
-	l.ClientConn, err = grpc.NewClient("passthrough:///cleat",
+	l.ClientConn, err = grpc.NewClient("passthrough:///cleat", append(options,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // the connections are TLS already
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return u.dial(ctx, l) }),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: minRedial, Multiplier: 1.6, Jitter: 0.2, MaxDelay: maxRedial},
 			MinConnectTimeout: reconnectTimeout,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}),
-		grpc.WithStaticStreamWindowSize(proxy.StreamWindow), grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0),
-	)
+	)...)
 	return l, err
 }
 

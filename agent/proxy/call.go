@@ -4,8 +4,10 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
@@ -21,7 +23,13 @@ const (
 	requestWindow = 64 << 10
 
 	messagePrefixBytes = 5 // of gRPC's framing
+
+	// refusalTimeout is how long a refused call may take to end before its connection is
+	// closed. It cannot end while its client reads no responses.
+	refusalTimeout = 5 * time.Second
 )
+
+var errRefusalIgnored = errors.New("proxy: the client sends requests but reads no responses")
 
 // call is a client's RPC with its memory.
 type call struct {
@@ -42,14 +50,21 @@ func newCall(ctx context.Context, connection *account) *call {
 	return c
 }
 
-// arrive charges bytes of requests, or returns false.
-func (c *call) arrive(size int, last bool) bool {
-	if size > 0 && !c.memory.take(messageClass(int(c.unread.Load())+size), size) {
-		return false
+// charge returns when the call may have more bytes of requests, or has ended so that gRPC
+// discards them.
+func (c *call) charge(size int, last bool) error {
+	if size == 0 || c.memory.take(messageClass(int(c.unread.Load())+size), size) {
+		c.unread.Add(int64(size))
+		c.complete.Store(last)
+		return nil
 	}
-	c.unread.Add(int64(size))
-	c.complete.Store(last)
-	return true
+	c.refuse(errMessageMemory)
+	select {
+	case <-c.ended:
+		return nil
+	case <-time.After(refusalTimeout):
+		return errRefusalIgnored
+	}
 }
 
 // receive returns the next request and its charge, which lasts until release or the end of

@@ -112,7 +112,13 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	var header, trailer metadata.MD
 	reply := new(message)
 	options = append(options, grpc.Header(&header), grpc.Trailer(&trailer))
+	ctx, download := newDownload(ctx, down.memory)
 	err = p.conn.Invoke(ctx, method, m, reply, options...)
+	download.end()
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errResponseDropped) {
+		p.answered.NoteUnknown() // it may have been a write
+		return cause
+	}
 	down.SetTrailer(trailer)
 	if method == pb.KV_Range_FullMethodName && isOversized(err) && m.data.Len() <= maxWatchKeyBytes {
 		return errMessageMemory // the response, because every member accepts such a request
@@ -165,7 +171,7 @@ var anyStream = &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 // forwardStream has a goroutine for each direction. The stream ends when the
 // member ends it.
 func (p *Proxy) forwardStream(method string, down *call) error {
-	if !down.memory.take(forWatchers, StreamWindow) {
+	if !down.memory.take(forWatchers, streamWindow) {
 		return ErrMemory
 	}
 	t := p.newTranslator(method, down)

@@ -36,10 +36,6 @@ const defaultMemory = 1 << 30
 const (
 	callBytes    = 24 << 10 // the stacks of two goroutines, and gRPC's state on both sides
 	watcherBytes = 4 << 10  // with a feed of its own, or a goroutine that waits to read history
-
-	// StreamWindow is the flow control window that streams to the member should have. A
-	// stream whose client does not read holds that much.
-	StreamWindow = 256 << 10
 )
 
 const (

@@ -6,10 +6,8 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
-	"errors"
 	"net"
 	"sync"
-	"time"
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/codes"
@@ -18,35 +16,35 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// meter is a client's connection. It charges requests to their calls as they arrive,
+// meter is a connection of a client or to a member. It charges messages to their calls as they arrive,
 // because gRPC collects a whole message before a handler sees it, on any number of
 // streams at once.
 //
 // The meter reads only the headers of HTTP/2 frames. gRPC has no read buffer of its own
-// here, so when it starts a call, the last HEADERS frame is that call's.
+// here, so when it reports the headers of a call, the last HEADERS frame is that call's.
 type meter struct {
 	net.Conn
 	buffered *bufio.Reader
-	memory   *account
+	memory   *account // of a client's connection; nil for one to a member
 
 	// Only gRPC's reader uses these.
 	skip   int // bytes until the next frame header
 	header []byte
 	opened uint32 // the stream of the last HEADERS frame
 
-	mu    sync.Mutex
-	calls map[uint32]*call // by stream; under mu
+	mu     sync.Mutex
+	payers map[uint32]payer // by stream; under mu
+}
+
+// payer is charged for the DATA frames of a stream. An error closes the connection.
+type payer interface {
+	charge(size int, last bool) error
 }
 
 const (
 	frameHeaderBytes = 9
 	readBufferBytes  = 8 << 10
-	// refusalTimeout is how long a refused call may take to end before its connection is
-	// closed. It cannot end while its client reads no responses.
-	refusalTimeout = 5 * time.Second
 )
-
-var errRefusalIgnored = errors.New("proxy: the client sends requests but reads no responses")
 
 // meteredListener gives each connection an account.
 type meteredListener struct {
@@ -63,7 +61,11 @@ func (l meteredListener) Accept() (net.Conn, error) {
 }
 
 func newMeter(c net.Conn, memory *account) *meter {
-	return &meter{Conn: c, buffered: bufio.NewReaderSize(c, readBufferBytes), memory: memory, skip: len(http2.ClientPreface), calls: map[uint32]*call{}}
+	m := &meter{Conn: c, buffered: bufio.NewReaderSize(c, readBufferBytes), memory: memory, payers: map[uint32]payer{}}
+	if memory != nil {
+		m.skip = len(http2.ClientPreface)
+	}
+	return m
 }
 
 // meterAddr leads from the context of a call to its meter.
@@ -83,7 +85,9 @@ func (m *meter) Read(p []byte) (int, error) {
 }
 
 func (m *meter) Close() error {
-	m.memory.close()
+	if m.memory != nil {
+		m.memory.close()
+	}
 	return m.Conn.Close()
 }
 
@@ -110,21 +114,28 @@ func (m *meter) scan(b []byte) error {
 	}
 }
 
-// charge returns when a call may have more data, or has ended so that gRPC discards it.
 func (m *meter) charge(stream uint32, size int, last bool) error {
 	m.mu.Lock()
-	c := m.calls[stream]
+	p := m.payers[stream]
 	m.mu.Unlock()
-	if c == nil || c.arrive(size, last) {
+	if p == nil {
 		return nil
 	}
-	c.refuse(errMessageMemory)
-	select {
-	case <-c.ended:
-		return nil
-	case <-time.After(refusalTimeout):
-		return errRefusalIgnored
-	}
+	return p.charge(size, last)
+}
+
+// add assigns the stream of the last HEADERS frame to a payer. Only gRPC's reader calls it.
+func (m *meter) add(p payer) (stream uint32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.payers[m.opened] = p
+	return m.opened
+}
+
+func (m *meter) remove(stream uint32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.payers, stream)
 }
 
 type callKey struct{}
@@ -142,18 +153,14 @@ func admitCall(ctx context.Context, info *tap.Info) (context.Context, error) {
 			size += 3 * (len(name) + len(value) + 32) // received, copied and sent on
 		}
 	}
-	c, stream := newCall(ctx, m.memory), m.opened
+	c := newCall(ctx, m.memory)
 	if !c.memory.take(forCalls, size) {
 		return ctx, ErrMemory
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.calls[stream] = c
+	stream := m.add(c)
 	context.AfterFunc(ctx, func() {
 		c.memory.close()
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.calls, stream)
+		m.remove(stream)
 	})
 	return context.WithValue(ctx, callKey{}, c), nil
 }

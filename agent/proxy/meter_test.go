@@ -4,15 +4,20 @@ package proxy
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"io"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
 // Each request fits, but none is ever completed.
@@ -61,6 +66,46 @@ func TestMeter_RefusesIncompleteRequestsThatDoNotFitTogether(t *testing.T) {
 	b.awaitUnused(t)
 }
 
+// The response exceeds the limit of its connection, so the call ends before the rest is sent.
+func TestMeter_DropsAResponseWhileItArrives(t *testing.T) {
+	member := startFake(t, &fakeMember{put: func(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
+		return &pb.PutResponse{PrevKv: &mvccpb.KeyValue{Value: make([]byte, r.Lease)}}, nil
+	}})
+	var received atomic.Int64
+	conn, err := grpc.NewClient("passthrough:///member", append(DialOptions(func(ctx context.Context, _ string) (net.Conn, error) {
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", member.Target())
+		return stallingConn{c, &received, t.Context().Done()}, err
+	}), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	b := NewBudget(smallMemory)
+	kv := pb.NewKVClient(startProxy(t, conn, Options{Budget: b}))
+	if _, err := kv.Put(t.Context(), &pb.PutRequest{Lease: 1 << 20}); err != nil {
+		t.Fatal(err)
+	}
+	_, err = kv.Put(t.Context(), &pb.PutRequest{Lease: 8 << 20})
+	wantRefusal(t, err, errResponseDropped)
+	b.awaitUnused(t)
+}
+
+// stallingConn delivers 4 MiB, and then nothing until the test ends.
+type stallingConn struct {
+	net.Conn
+	received *atomic.Int64
+	done     <-chan struct{}
+}
+
+func (c stallingConn) Read(p []byte) (int, error) {
+	if c.received.Load() > 4<<20 {
+		<-c.done
+	}
+	n, err := c.Conn.Read(p)
+	c.received.Add(int64(n))
+	return n, err
+}
+
 // However reads divide the frames, the meter charges what an HTTP/2 parser finds.
 func FuzzMeter_ChargesTheDataOfAStream(f *testing.F) {
 	var seed bytes.Buffer
@@ -74,7 +119,7 @@ func FuzzMeter_ChargesTheDataOfAStream(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, frames []byte, size uint8) {
 		m := newMeter(nil, NewBudget(0).all.open(2))
-		m.calls[1] = newCall(t.Context(), m.memory)
+		m.payers[1] = newCall(t.Context(), m.memory)
 		want := 0
 		for r := bytes.NewReader(frames); ; {
 			h, err := http2.ReadFrameHeader(r)

@@ -131,10 +131,10 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 	case r.stream.historySlots <- struct{}{}:
 		defer func() { <-r.stream.historySlots }()
 		memory := r.stream.down.memory
-		if !memory.take(forCalls, StreamWindow) {
+		if !memory.take(forCalls, streamWindow) {
 			return ErrMemory
 		}
-		defer memory.give(forCalls, StreamWindow)
+		defer memory.give(forCalls, streamWindow)
 		return r.readStream(ctx, retry)
 	case <-ctx.Done():
 		return ctx.Err()
