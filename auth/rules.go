@@ -144,7 +144,7 @@ func (r *Rules) CheckWrite(c Caller, key, end []byte) error {
 type FirstKey func(from, to []byte) ([]byte, error)
 
 // CheckReadAll is CheckRead for all keys of a set, or returns the error of first.
-// Its cost does not grow with the set.
+// It calls first at most once for each of the user's ranges, and once more.
 func (r *Rules) CheckReadAll(c Caller, first FirstKey) error {
 	return r.checkAll(c, first, r.rightsOf(c.Name).reads, r.CheckRead)
 }

@@ -116,5 +116,6 @@ func (a *applier) attach(key []byte, from, to int64) error {
 	if to == 0 {
 		return nil
 	}
+	a.machine.writers.attached(to, key)
 	return a.machine.leases.Attach(leaseTable{a.batch}, to, key)
 }

@@ -63,6 +63,7 @@ type Machine struct {
 	lastWriter writer   // who made the newest revision
 	users      userRuns // of the entry being applied
 	digest     uint32   // of the commands applied so far
+	writers    leaseWriters
 
 	digests recentDigests
 

@@ -86,10 +86,11 @@ func (m *Machine) Rules() *auth.Rules { return m.currentRules().Rules }
 // authorizer checks the permissions of one caller, in etcd's order and with
 // etcd's errors.
 type authorizer struct {
-	rules  *auth.Rules
-	caller auth.Caller
-	leases *lease.Table
-	keys   lease.Seeker // the keys attached to leases
+	rules   *auth.Rules
+	caller  auth.Caller
+	leases  *lease.Table
+	keys    lease.Seeker  // the keys attached to leases
+	writers *leaseWriters // nil outside of Apply
 
 	// writableLeases contains leases whose keys the caller may all write. A
 	// transaction may name the same lease in each of its puts.
@@ -97,7 +98,7 @@ type authorizer struct {
 }
 
 func (a *applier) authorizer() authorizer {
-	return authorizer{rules: a.rules, caller: a.caller, leases: a.machine.leases, keys: leaseTable{a.batch}}
+	return authorizer{rules: a.rules, caller: a.caller, leases: a.machine.leases, keys: leaseTable{a.batch}, writers: &a.machine.writers}
 }
 
 func (m *Machine) authorizer(rules *activeRules, id Identity) authorizer {
@@ -169,14 +170,17 @@ func (a authorizer) op(op *pb.RequestOp) error {
 // writeLease checks write permission for all keys of a lease, because they are
 // deleted with it. A missing lease has no keys.
 func (a authorizer) writeLease(id int64) error {
-	if a.writableLeases[id] || a.rules.CheckAdmin(a.caller) == nil {
+	if a.writableLeases[id] || a.rules.CheckAdmin(a.caller) == nil || a.writers.contains(a.rules, id, a.caller) {
 		return nil
 	}
-	err := a.rules.CheckWriteAll(a.caller, a.keysOf(id))
-	if err == nil && a.writableLeases != nil {
+	if err := a.rules.CheckWriteAll(a.caller, a.keysOf(id)); err != nil {
+		return err
+	}
+	a.writers.add(a.rules, id, a.caller.Name)
+	if a.writableLeases != nil {
 		a.writableLeases[id] = true
 	}
-	return err
+	return nil
 }
 
 func (a authorizer) keysOf(id int64) auth.FirstKey {
