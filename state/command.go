@@ -86,6 +86,8 @@ const (
 	kindReplayRules
 	kindTakeOver
 	kindReplayPartial
+	kindStorePart
+	kindReplayParts
 )
 
 const (

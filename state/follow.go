@@ -170,6 +170,10 @@ func (a *applier) dispatchFollow(k kind, body []byte) (Reply, error) {
 		return a.replay(body)
 	case kindReplayPartial:
 		return a.replayPartial(body)
+	case kindStorePart:
+		return a.storePart(body)
+	case kindReplayParts:
+		return a.replayParts(body)
 	case kindReplayCompact:
 		return a.replayCompact(body)
 	case kindReplayLeases:
@@ -199,6 +203,9 @@ func (a *applier) follow(body []byte) (Reply, error) {
 }
 
 func (a *applier) takeOver() (Reply, error) {
+	if err := a.deleteParts(); err != nil {
+		return Reply{}, err
+	}
 	a.source = 0
 	return a.updateCluster(func() { a.batch.Delete(tableMeta, metaFollow) })
 }
@@ -335,7 +342,7 @@ func (k kind) forbiddenWhileFollowing() bool {
 }
 
 // isReplay reports whether a command is valid only while the cluster follows another.
-func (k kind) isReplay() bool { return k > kindFollow && k <= kindReplayPartial }
+func (k kind) isReplay() bool { return k > kindFollow && k <= kindReplayParts }
 
 // checkSource returns the reason why a command is refused because the cluster follows
 // another one, or does not.

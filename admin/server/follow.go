@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -187,6 +188,9 @@ var followErrors = []struct {
 
 func (f *Follower) propose(ctx context.Context, command []byte) error {
 	result, err := f.Propose(ctx, command)
+	if errors.Is(err, raft.ErrTooLarge) {
+		return f.proposeInParts(ctx, command)
+	}
 	if err == nil {
 		_, err = state.ParseResult(result)
 	}
@@ -196,4 +200,13 @@ func (f *Follower) propose(ctx context.Context, command []byte) error {
 		}
 	}
 	return err
+}
+
+func (f *Follower) proposeInParts(ctx context.Context, command []byte) error {
+	for _, part := range state.InParts(command) {
+		if err := f.propose(ctx, part); err != nil {
+			return err
+		}
+	}
+	return nil
 }

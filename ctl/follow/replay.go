@@ -89,8 +89,7 @@ func (f *Follower) sendParts(ctx context.Context, r *admin.ReplayRequest) (*admi
 // refuse marks an error of this cluster as final.
 func refuse(err error) error {
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrRequestTooLarge) { // whose hint does not apply
-		err = errors.New("a revision of the source exceeds the 32 MiB of a raft log entry: " +
-			"compact the source beyond it, then follow again with an empty cluster")
+		err = errors.New("a revision of the source is too large for this version of cleatd: upgrade all members of this cluster")
 	}
 	return refusal{err}
 }
