@@ -174,7 +174,8 @@ func (f *Follower) lease(ctx context.Context, id int64) (l *admin.SourceLease, k
 
 // compareHash compares the hashes of all keys with their history. They depend on the
 // compact revision, so this cluster is compacted first. If the compact revisions still
-// differ, it compares the keys. reach succeeds once this cluster has a revision.
+// differ, it compares the keys. So it does if the hashes differ: etcd's has both changes
+// of a key that one transaction puts and deletes. reach succeeds once this cluster has a revision.
 func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Context, revision int64) error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -193,10 +194,15 @@ func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Conte
 		switch {
 		case err != nil && !isCompacted(err):
 			return fmt.Errorf("ask this cluster for its hash: %w", err)
-		case err == nil && here.CompactRevision == there.CompactRevision:
-			if here.Hash != there.Hash {
-				return errDiffers
+		case err == nil && here.CompactRevision == there.CompactRevision && here.Hash != there.Hash:
+			err := f.compareKeys(ctx, revision)
+			if err == nil {
+				f.Report("Revision %d has the same keys as at the source, but another hash of their history (%s)", revision, time.Since(began).Round(time.Millisecond))
 			}
+			if !errors.Is(err, errSourceCompacted) || attempt == maxHashes {
+				return err
+			}
+		case err == nil && here.CompactRevision == there.CompactRevision:
 			f.Report("Revision %d has the same hash as at the source: %08x (%s)", revision, here.Hash, time.Since(began).Round(time.Millisecond))
 			return nil
 		case attempt == maxHashes:

@@ -83,13 +83,7 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 	case here.Hash == there.Hash:
 		return nil
 	}
-	if _, err = f.source.Get(ctx, "\x00", clientv3.WithRev(revision-1)); isCompacted(err) {
-		return f.compareKeys(ctx, revision)
-	}
-	if err != nil {
-		return fmt.Errorf("ask the source for revision %d: %w", revision-1, err)
-	}
-	return errDiffers
+	return f.compareKeys(ctx, revision) // equal keys can have other hashes, see compareHash
 }
 
 // compareKeys compares all keys at a revision. It is slower than a hash, but does not

@@ -74,15 +74,15 @@ func mustDo(t testing.TB, client *clientv3.Client, ops ...clientv3.Op) int64 {
 // The second site accepts messages of little more than 512 KiB.
 func TestFollow_ReplaysLargeRevisionsAndBacklogs(t *testing.T) {
 	t.Parallel()
-	first, second := startCleatd(t, "--max-request-bytes=8388608"), startCleatd(t, "--max-request-bytes=4096")
+	first, second := startCleatd(t, "--max-request-bytes=16777216"), startCleatd(t, "--max-request-bytes=4096")
 	from := "unix://" + first.socket
 	source := faultyClient(t, nil, from)
 	mustDo(t, source, clientv3.OpPut("in the snapshot", strings.Repeat("v", 1<<20)))
 	second.followOnce(t, from)
-	for i := range 3 {
+	for i := range 3 { // their deletion exceeds a log entry
 		var puts []clientv3.Op
-		for j := range 100 {
-			puts = append(puts, clientv3.OpPut(fmt.Sprint("/jobs/", i, "/", j, strings.Repeat("k", 10_000)), ""))
+		for j := range 120 {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("/jobs/", i, "/", j, strings.Repeat("k", 100_000)), ""))
 		}
 		mustDo(t, source, puts...)
 	}
@@ -94,6 +94,19 @@ func TestFollow_ReplaysLargeRevisionsAndBacklogs(t *testing.T) {
 	}
 	if out := first.must(t, "history large --values"); len(out) < 5<<20 {
 		t.Errorf("the history of a large value is %q", out)
+	}
+}
+
+func TestFollow_TakesOverFromAnEtcdThatChangedAKeyTwiceAtOnce(t *testing.T) {
+	t.Parallel()
+	address, _ := startEtcdIn(t, t.TempDir())
+	source, second := faultyClient(t, nil, address), startCleatd(t)
+	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
+	mustDo(t, source, nested(clientv3.OpPut("k", "v")), nested(clientv3.OpDelete("k")))
+	second.followOnce(t, "http://"+address)
+	mustDo(t, source, nested(clientv3.OpPut("k", "v")), nested(clientv3.OpDelete("k")), clientv3.OpPut("other", ""))
+	if out := second.must(t, "follow --take-over --fence --from=http://"+address); !strings.Contains(out, "the same keys") {
+		t.Errorf("the take-over printed %s", out)
 	}
 }
 
