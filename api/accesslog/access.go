@@ -12,7 +12,10 @@
 package accesslog
 
 import (
+	"bytes"
 	"encoding/json"
+	"iter"
+	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -23,26 +26,39 @@ type Access struct {
 	Call  string // of etcd's API, such as Put
 	Write bool
 	Keys  []Range
-	Lease int64  // of a request for a lease, else zero
-	Name  string // of the user, role, lock or election that the request is for
+	Reads []Range // those of Keys that a write also reads
+	Lease int64   // of a request for a lease, else zero
+	Name  string  // of the user, role, lock or election that the request is for
 
 	User   string // on whose behalf; empty if nobody is known
 	UID    int64  // of the process at the Unix socket; -1 for the network
 	Remote string // address and port on the network
 	Result string // OK, or a gRPC code such as PermissionDenied
+
+	// Refused means that the request neither read nor changed anything. It gets one
+	// line, however many keys it has.
+	Refused bool
 }
 
 // Range is a key, or the keys from Key on and before End. An End of one zero byte means
 // all that follow.
 type Range struct{ Key, End []byte }
 
-// maxKeys is how many ranges of a transaction are logged.
-const maxKeys = 100
+const (
+	// A line ends after maxKeys ranges, or after the range with which it has
+	// maxLineBytes of keys. The rest follows in further lines.
+	maxKeys      = 100
+	maxLineBytes = 8 << 10
+
+	// maxKeyBytes is the length at which keys and names are truncated.
+	maxKeyBytes = 1 << 10
+)
 
 // entry is the form of an Access in the log, which programs read.
 type entry struct {
 	Time   string     `json:"time"`
 	Call   string     `json:"call"`
+	Part   int        `json:"part,omitempty"` // from the second line on
 	Keys   []keyRange `json:"keys,omitempty"`
 	More   int        `json:"more_keys,omitempty"`
 	Lease  int64      `json:"lease,omitempty"`
@@ -59,30 +75,100 @@ type keyRange struct {
 	End       *string `json:"end,omitempty"`
 	KeyBase64 []byte  `json:"key_base64,omitempty"`
 	EndBase64 []byte  `json:"end_base64,omitempty"`
+	Truncated bool    `json:"truncated,omitempty"`
 }
 
-// encode returns the line of an access.
-func (a *Access) encode() ([]byte, error) {
-	e := entry{
-		Time: a.Time.UTC().Format("2006-01-02T15:04:05.000000Z"), Call: a.Call, Lease: a.Lease, Name: a.Name,
-		User: a.User, Remote: a.Remote, Result: a.Result, More: max(0, len(a.Keys)-maxKeys),
+// queued is an access that waits for the writer. It keeps only what will be written.
+type queued struct {
+	Access
+	omitted int // ranges of a refused request
+	bytes   int // estimated memory
+}
+
+// rangeOverhead is the memory of a Range without its keys.
+const rangeOverhead = 64
+
+func newQueued(a *Access, rules Rules) *queued {
+	q := &queued{Access: *a}
+	keys := a.Keys
+	if a.Refused && lineLength(keys) < len(keys) {
+		keys = rules.wantedFirst(a)
+		keys = keys[:lineLength(keys)]
 	}
-	if a.UID >= 0 {
-		e.UID = &a.UID
+	q.Keys, q.Reads, q.omitted = make([]Range, len(keys)), nil, len(a.Keys)-len(keys)
+	for i, r := range keys {
+		q.Keys[i] = Range{shorten(r.Key), shorten(r.End)}
+		q.bytes += rangeOverhead + q.Keys[i].loggedBytes()
 	}
-	for _, r := range a.Keys[:min(len(a.Keys), maxKeys)] {
-		var k keyRange
-		k.Key, k.KeyBase64 = text(r.Key)
-		if len(r.End) > 0 {
-			k.End, k.EndBase64 = text(r.End)
+	if len(q.Name) > maxKeyBytes {
+		q.Name = strings.Clone(q.Name[:maxKeyBytes])
+	}
+	q.bytes += len(q.Name)
+	return q
+}
+
+// shorten keeps one byte more than is logged, which marks the key as truncated.
+func shorten(key []byte) []byte {
+	if len(key) <= maxKeyBytes {
+		return key
+	}
+	return bytes.Clone(key[:maxKeyBytes+1])
+}
+
+func (r Range) loggedBytes() int { return min(len(r.Key), maxKeyBytes) + min(len(r.End), maxKeyBytes) }
+
+// lineLength returns how many of the ranges fit into one line.
+func lineLength(keys []Range) (n int) {
+	for size := 0; n < min(len(keys), maxKeys) && size < maxLineBytes; n++ {
+		size += keys[n].loggedBytes()
+	}
+	return n
+}
+
+// lines returns the lines of an access, each with its newline.
+func (q *queued) lines() iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		e := entry{
+			Time: q.Time.UTC().Format("2006-01-02T15:04:05.000000Z"), Call: q.Call, Lease: q.Lease, Name: q.Name,
+			User: q.User, Remote: q.Remote, Result: q.Result,
 		}
-		e.Keys = append(e.Keys, k)
+		if q.UID >= 0 {
+			e.UID = &q.UID
+		}
+		for rest, part := q.Keys, 1; ; part++ {
+			n := lineLength(rest)
+			e.Keys = e.Keys[:0]
+			for _, r := range rest[:n] {
+				e.Keys = append(e.Keys, r.logged())
+			}
+			rest = rest[n:]
+			e.More = len(rest) + q.omitted
+			line, _ := json.Marshal(e) // strings and numbers cannot fail
+			if !yield(append(line, '\n')) || len(rest) == 0 {
+				return
+			}
+			e.Part = part + 1
+		}
 	}
-	line, err := json.Marshal(e)
-	return append(line, '\n'), err
+}
+
+func (r Range) logged() keyRange {
+	k := keyRange{Truncated: max(len(r.Key), len(r.End)) > maxKeyBytes}
+	k.Key, k.KeyBase64 = text(r.Key)
+	if len(r.End) > 0 {
+		k.End, k.EndBase64 = text(r.End)
+	}
+	return k
 }
 
 func text(key []byte) (plain *string, encoded []byte) {
+	if len(key) > maxKeyBytes {
+		n := maxKeyBytes
+		for n > maxKeyBytes-utf8.UTFMax && !utf8.RuneStart(key[n]) { // so that text stays text
+			n--
+		}
+		key = key[:n]
+	}
 	if !utf8.Valid(key) {
 		return nil, key
 	}

@@ -4,6 +4,8 @@ package accesslog
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -35,6 +37,15 @@ func TestRules_FirstMatchDecides(t *testing.T) {
 		{"reads:secret/", read("a", append(key("a"), key("secret/x")...)), true},
 		{"writes:k", write("a", nil), false}, // such as a lease without keys
 		{"writes", write("a", nil), true},
+		{"reads:secret/", write("a", key("secret/x")), false},
+		{"reads:secret/", Access{Write: true, Keys: key("secret/x"), Reads: key("secret/x")}, true},
+		{"none:tmp/,all", read("a", key("tmp/x")), false},
+		{"none:tmp/,all", read("a", []Range{{[]byte("tmp/"), []byte("tmp0")}}), false},
+		{"none:tmp/,all", read("a", []Range{{[]byte("tmp/"), []byte("tmp1")}}), true},
+		{"none:tmp/,all", read("a", []Range{{[]byte("tmp/"), []byte{0}}}), true},
+		{"none:tmp/,all", read("a", []Range{{[]byte{0}, []byte{0}}}), true},
+		{"none:t\xff,all", read("a", []Range{{[]byte("t\xff"), []byte("u")}}), false},
+		{"none@a,all", read("a", []Range{{[]byte{0}, []byte{0}}}), false},
 	} {
 		var lines []string
 		if c.rules != "" {
@@ -83,12 +94,10 @@ func TestLog_GoesOnAfterARotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	file.checked = time.Time{} // as if it was long ago
-	line, err := a("two\xff").encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := file.Write(line); err != nil {
-		t.Fatal(err)
+	for line := range newQueued(a("two\xff"), nil).lines() {
+		if _, err := file.Write(line); err != nil {
+			t.Fatal(err)
+		}
 	}
 	if err := file.Close(); err != nil {
 		t.Fatal(err)
@@ -98,5 +107,94 @@ func TestLog_GoesOnAfterARotation(t *testing.T) {
 		if err != nil || strings.Count(string(text), "\n") != 1 || !strings.Contains(string(text), want) || !json.Valid(text) {
 			t.Errorf("%s: %s, %v", path, text, err)
 		}
+	}
+}
+
+// entries returns the lines of an access, decoded, and their size.
+func entries(t *testing.T, a *Access, rules Rules) (all []entry, size int) {
+	t.Helper()
+	for line := range newQueued(a, rules).lines() {
+		var e entry
+		if err := json.Unmarshal(line, &e); err != nil {
+			t.Fatal(err)
+		}
+		all, size = append(all, e), size+len(line)
+	}
+	return all, size
+}
+
+func TestLines_NameEveryKey(t *testing.T) {
+	a := new(Access)
+	for i := range 250 {
+		a.Keys = append(a.Keys, Range{Key: fmt.Append(nil, i)})
+	}
+	all, _ := entries(t, a, nil)
+	got := ""
+	for _, e := range all {
+		got += fmt.Sprintf("part %d: %d from %s, %d more; ", e.Part, len(e.Keys), *e.Keys[0].Key, e.More)
+	}
+	if want := "part 0: 100 from 0, 150 more; part 2: 100 from 100, 50 more; part 3: 50 from 200, 0 more; "; got != want {
+		t.Errorf("got %s\nwant %s", got, want)
+	}
+}
+
+func TestLines_OfARefusedRequestAreOneShortLine(t *testing.T) {
+	long := strings.Repeat("€", 100_000)
+	a := &Access{Refused: true, Name: long}
+	for range 500 {
+		a.Keys = append(a.Keys, Range{Key: []byte("a" + long[:3000]), End: []byte("bc" + long[:3000])})
+	}
+	a.Keys = append(a.Keys, Range{Key: []byte("secret/" + long)})
+	rules, _ := ParseRules([]string{"reads:secret/"})
+	all, size := entries(t, a, rules)
+	if len(all) != 1 || size > 2*maxLineBytes || len(all[0].Keys)+all[0].More != len(a.Keys) {
+		t.Fatalf("%d lines, %d bytes", len(all), size)
+	}
+	if k := all[0].Keys[0]; k.Key == nil || !strings.HasPrefix(*k.Key, "secret/€") || !k.Truncated || all[0].Keys[1].End == nil {
+		t.Errorf("the first keys are %+v", all[0].Keys[:2])
+	}
+}
+
+// faultyTarget fails its first writes.
+type faultyTarget struct {
+	journalWriter
+	faults int
+	text   strings.Builder
+}
+
+func (f *faultyTarget) Write(line []byte) (int, error) {
+	if f.faults--; f.faults >= 0 {
+		return 0, errors.New("disk full")
+	}
+	return f.text.Write(line)
+}
+
+func TestLog_CountsWhatItLoses(t *testing.T) {
+	target := &faultyTarget{faults: 3}
+	l := &Log{target: target, log: slog.New(slog.DiscardHandler), queue: make(chan *queued, queueSize), quit: make(chan struct{})}
+	for range 4 {
+		l.Record(new(Access))
+	}
+	l.waiting.Add(queueBytes + 1) // as if large entries were waiting
+	l.Record(new(Access))
+	close(l.quit)
+	l.write()
+	if text := target.text.String(); strings.Count(text, "\n") != 2 || !strings.Contains(text, `"4 entries lost"`) {
+		t.Errorf("the log has\n%s", text)
+	}
+}
+
+func TestLogFile_IsReopenedAfterAFailedRotation(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "logs")
+	file := &logFile{path: filepath.Join(dir, "audit.log")}
+	if err := errors.Join(os.Mkdir(dir, 0o700), file.open(), os.RemoveAll(dir)); err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	if file.followRotation() == nil {
+		t.Error("no error without the directory")
+	}
+	if err := errors.Join(os.Mkdir(dir, 0o700), file.followRotation()); err != nil {
+		t.Error(err)
 	}
 }

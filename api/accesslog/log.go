@@ -19,31 +19,39 @@ import (
 // Journal is the target that writes to systemd's journal.
 const Journal = "journal"
 
-// queueSize is how many entries wait for the writer: a few hundredths of a second under
-// the highest load.
-const queueSize = 16 << 10
+const (
+	// queueSize is how many entries wait for the writer: a few hundredths of a second under
+	// the highest load.
+	queueSize = 16 << 10
+	// queueBytes limits their keys. The entry that exceeds it is the last one accepted.
+	queueBytes = 16 << 20
+)
 
 // Log writes accesses. Its methods may be called concurrently. Close is called once.
 type Log struct {
-	rules  Rules
-	target target
-	log    *slog.Logger
-	queue  chan *Access
-	lost   atomic.Int64
-	quit   chan struct{} // closed by Close
-	writer sync.WaitGroup
+	rules   Rules
+	target  target
+	log     *slog.Logger
+	queue   chan *queued
+	waiting atomic.Int64  // bytes in queue
+	lost    atomic.Int64  // entries that the log has not reported as lost yet
+	quit    chan struct{} // closed by Close
+	writer  sync.WaitGroup
+
+	unflushed int64 // entries that are lost if the target fails now; the writer's own
 }
 
 // target is where lines go.
 type target interface {
 	io.WriteCloser
 	Flush() error
+	Buffered() int // bytes that wait for Flush
 }
 
 // Open opens a log: Journal, or the path of a file, which is appended to and reopened
 // when something has renamed or deleted it.
 func Open(where string, rules Rules, log *slog.Logger) (*Log, error) {
-	l := &Log{rules: rules, log: log, queue: make(chan *Access, queueSize), quit: make(chan struct{})}
+	l := &Log{rules: rules, log: log, queue: make(chan *queued, queueSize), quit: make(chan struct{})}
 	if where == Journal {
 		if !journal.Enabled() {
 			return nil, errors.New("this machine has no journal: use the path of a file")
@@ -65,9 +73,16 @@ func (l *Log) Record(a *Access) {
 	if !l.rules.Log(a) {
 		return
 	}
+	if l.waiting.Load() > queueBytes {
+		l.lost.Add(1)
+		return
+	}
+	q := newQueued(a, l.rules)
+	l.waiting.Add(int64(q.bytes))
 	select {
-	case l.queue <- a:
+	case l.queue <- q:
 	default:
+		l.waiting.Add(-int64(q.bytes))
 		l.lost.Add(1)
 	}
 }
@@ -86,10 +101,16 @@ func (l *Log) Close() error {
 // write writes entries until Close, and then those that are queued.
 func (l *Log) write() {
 	failing := false
-	put := func(a *Access) {
-		err := l.writeEntry(a)
+	put := func(q *queued) {
+		err := l.writeEntry(q)
 		if err != nil && !failing {
 			l.log.Error("cannot write the audit log; entries are lost", "err", err)
+		}
+		if err != nil {
+			l.lost.Add(l.unflushed)
+		}
+		if err != nil || l.target.Buffered() == 0 {
+			l.unflushed = 0
 		}
 		failing = err != nil
 	}
@@ -111,21 +132,26 @@ func (l *Log) write() {
 	}
 }
 
+// flushBytes is below the size of a file's buffer, so that the writer knows which
+// entries have been flushed.
+const flushBytes = 32 << 10
+
 // writeEntry writes one entry, and flushes when none is waiting.
-func (l *Log) writeEntry(a *Access) error {
-	line, err := a.encode()
-	if err != nil {
-		return err
-	}
-	if _, err := l.target.Write(line); err != nil {
-		return err
+func (l *Log) writeEntry(q *queued) error {
+	l.waiting.Add(-int64(q.bytes))
+	l.unflushed++
+	for line := range q.lines() {
+		if _, err := l.target.Write(line); err != nil {
+			return err
+		}
 	}
 	if lost := l.lost.Swap(0); lost > 0 {
+		l.unflushed += lost // with the line that reports them
 		if _, err := fmt.Fprintf(l.target, "{\"time\":%q,\"call\":\"\",\"result\":\"%d entries lost\"}\n", time.Now().UTC().Format(time.RFC3339), lost); err != nil {
 			return err
 		}
 	}
-	if len(l.queue) > 0 {
+	if len(l.queue) > 0 && l.target.Buffered() < flushBytes {
 		return nil
 	}
 	return l.target.Flush()
@@ -138,8 +164,9 @@ func (journalWriter) Write(line []byte) (int, error) {
 	return len(line), journal.Send(string(line[:len(line)-1]), journal.PriInfo, map[string]string{"SYSLOG_IDENTIFIER": "cleat-audit"})
 }
 
-func (journalWriter) Flush() error { return nil }
-func (journalWriter) Close() error { return nil }
+func (journalWriter) Flush() error  { return nil }
+func (journalWriter) Buffered() int { return 0 }
+func (journalWriter) Close() error  { return nil }
 
 // logFile is a file that logrotate may rename at any time.
 type logFile struct {
@@ -165,6 +192,7 @@ func (f *logFile) Write(line []byte) (int, error) {
 	if time.Since(f.checked) > rotationCheckInterval {
 		f.checked = time.Now()
 		if err := f.followRotation(); err != nil {
+			f.buffer.Reset(f.file) // the writer counts these entries as lost
 			return 0, err
 		}
 	}
@@ -185,12 +213,21 @@ func (f *logFile) followRotation() error {
 	if err == nil && os.SameFile(open, named) {
 		return nil
 	}
-	if err := errors.Join(f.buffer.Flush(), f.file.Close()); err != nil {
-		return err
+	old := *f
+	if err := f.open(); err != nil {
+		return err // the next check tries again
 	}
-	return f.open()
+	return old.Close()
 }
 
-func (f *logFile) Flush() error { return f.buffer.Flush() }
+func (f *logFile) Flush() error {
+	err := f.buffer.Flush()
+	if err != nil {
+		f.buffer.Reset(f.file) // as in Write
+	}
+	return err
+}
+
+func (f *logFile) Buffered() int { return f.buffer.Buffered() }
 
 func (f *logFile) Close() error { return errors.Join(f.buffer.Flush(), f.file.Close()) }

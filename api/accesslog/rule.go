@@ -5,6 +5,7 @@ package accesslog
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -55,27 +56,54 @@ func (rules Rules) Log(a *Access) bool {
 		return true
 	}
 	if len(a.Keys) == 0 {
-		return rules.wants(a, Range{})
+		return rules.wants(a.User, a.Write, Range{})
 	}
-	for _, keys := range a.Keys {
-		if rules.wants(a, keys) {
+	return slices.ContainsFunc(a.Keys, func(r Range) bool { return rules.wants(a.User, a.Write, r) }) ||
+		slices.ContainsFunc(a.Reads, func(r Range) bool { return rules.wants(a.User, false, r) })
+}
+
+// wantedFirst returns the keys of an access, beginning with those that a rule is for.
+func (rules Rules) wantedFirst(a *Access) []Range {
+	var wanted, others []Range
+	for _, r := range a.Keys {
+		if rules.wants(a.User, false, r) || a.Write && rules.wants(a.User, true, r) {
+			wanted = append(wanted, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	return append(wanted, others...)
+}
+
+func (rules Rules) wants(user string, write bool, keys Range) bool {
+	for _, r := range rules {
+		switch {
+		case r.user != "" && r.user != user:
+		case !r.reads && !r.writes:
+			if keys.within(r.prefix) { // a wider range has keys that the rule is not for
+				return false
+			}
+		case (r.prefix == "" || keys.touches(r.prefix)) && (r.writes && write || r.reads && !write):
 			return true
 		}
 	}
 	return false
 }
 
-func (rules Rules) wants(a *Access, keys Range) bool {
-	for _, r := range rules {
-		if r.user != "" && r.user != a.User || r.prefix != "" && !keys.touches(r.prefix) {
-			continue
-		}
-		none := !r.reads && !r.writes
-		if none || r.writes && a.Write || r.reads && !a.Write {
-			return !none
-		}
+// within reports whether all keys of a range have a prefix.
+func (r Range) within(prefix string) bool {
+	if !bytes.HasPrefix(r.Key, []byte(prefix)) {
+		return false
 	}
-	return false
+	end := []byte(prefix) // becomes the first key after those with the prefix
+	for len(end) > 0 && end[len(end)-1] == 0xff {
+		end = end[:len(end)-1]
+	}
+	if len(r.End) == 0 || len(end) == 0 {
+		return true
+	}
+	end[len(end)-1]++
+	return !r.toLast() && bytes.Compare(r.End, end) <= 0
 }
 
 // touches reports whether a range has keys with a prefix.
