@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/state"
 )
 
 // SetAccessLog makes l record all requests for data from now on; nil ends that.
@@ -24,23 +25,53 @@ func (s *Server) SetAccessLog(l *accesslog.Log) { s.accessLog.Store(l) }
 
 // recordAccess records a request with its result.
 func (s *Server) recordAccess(ctx context.Context, from *caller, start time.Time, call string, request any, err error) {
+	if a, isAccess := describeAccess(request); isAccess {
+		a.Time, a.Call = start, call
+		s.record(ctx, from, &a, err)
+	}
+}
+
+// record adds the caller and the result to an access, and logs it.
+func (s *Server) record(ctx context.Context, from *caller, a *accesslog.Access, err error) {
 	l := s.accessLog.Load()
 	if l == nil || from == nil {
 		return
 	}
-	a, isAccess := describeAccess(request)
-	if !isAccess {
-		return
-	}
-	a.Time, a.Call, a.Result = start, call, resultCode(err).String()
-	a.Remote, a.UID = from.remote, from.uid
+	code := resultCode(err)
+	a.Result = code.String()
+	// A write that fails otherwise may have run.
+	a.Refused = err != nil && !a.Write || code == codes.PermissionDenied || code == codes.Unauthenticated || code == codes.InvalidArgument
+	a.Remote, a.UID = from.origin(ctx)
 	if id, err := s.identifyLocally(ctx, from); err == nil {
 		a.User = id.Name
 	}
-	if from.gateway {
-		a.Remote, a.UID = forwardedPeer(ctx)
+	l.Record(a)
+}
+
+// recordLease records a request with the keys of its lease, which only its handler
+// knows.
+func (s *Server) recordLease(ctx context.Context, c call, a accesslog.Access, keys [][]byte, err error) {
+	a.Time = c.start
+	for _, key := range keys {
+		a.Keys = append(a.Keys, accesslog.Range{Key: key})
 	}
-	l.Record(&a)
+	s.record(ctx, c.caller, &a, err)
+}
+
+// recordRevocation is called before a lease is revoked. The function that it returns
+// records the request, with the keys that it has deleted or would have deleted.
+func (s *Server) recordRevocation(ctx context.Context, c call, lease int64) func(error) {
+	stop := s.config.Machine.ObserveRevocation(lease)
+	return func(err error) {
+		var keys [][]byte
+		if err != nil { // before stop, because the revocation may be applied at any moment
+			keys, _ = s.config.Machine.LeaseKeys(state.Identity{Root: true}, lease) // a missing lease has none
+		}
+		if deleted := stop(); deleted != nil {
+			keys = deleted
+		}
+		s.recordLease(ctx, c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: lease}, keys, err)
+	}
 }
 
 func resultCode(err error) codes.Code {
@@ -54,8 +85,8 @@ func resultCode(err error) codes.Code {
 	return status.Code(answer)
 }
 
-// describeAccess returns what a request reads or writes. Requests that concern the
-// cluster and not its data are no accesses.
+// describeAccess returns what a request reads, writes or administers. Queries about the
+// cluster are no accesses. For revocations and TTLs of leases see recordLease.
 func describeAccess(request any) (a accesslog.Access, isAccess bool) {
 	one := func(key []byte) []accesslog.Range { return []accesslog.Range{{Key: key}} }
 	write := accesslog.Access{Write: true}
@@ -69,86 +100,68 @@ func describeAccess(request any) (a accesslog.Access, isAccess bool) {
 	case *pb.SnapshotRequest:
 		a.Keys = []accesslog.Range{{Key: []byte{0}, End: []byte{0}}}
 	case *recipe.LeaderRequest:
-		a.Keys = one(r.Name)
+		a.Keys = contenders(r.Name)
 	case *pb.PutRequest:
-		a, a.Keys = write, one(r.Key)
+		addWrite(&a, accesslog.Range{Key: r.Key}, r.PrevKv)
 	case *pb.DeleteRangeRequest:
-		a, a.Keys = write, []accesslog.Range{{Key: r.Key, End: r.RangeEnd}}
+		addWrite(&a, accesslog.Range{Key: r.Key, End: r.RangeEnd}, r.PrevKv)
 	case *pb.TxnRequest:
 		addTxn(&a, r)
-	case *pb.CompactionRequest:
-		a = write
 	case *pb.LeaseGrantRequest:
 		a, a.Lease = write, r.ID
-	case *pb.LeaseRevokeRequest:
-		a, a.Lease = write, r.ID
-	case *pb.LeaseTimeToLiveRequest:
-		a.Lease = r.ID
 	case *recipe.LockRequest:
-		a, a.Keys, a.Lease = write, one(r.Name), r.Lease
+		a, a.Keys, a.Lease = write, contenders(r.Name), r.Lease
 	case *recipe.UnlockRequest:
 		a, a.Keys = write, one(r.Key)
 	case *recipe.CampaignRequest:
-		a, a.Keys, a.Lease = write, one(r.Name), r.Lease
+		a, a.Keys, a.Lease = write, contenders(r.Name), r.Lease
 	case *recipe.ProclaimRequest:
 		a, a.Keys = write, one(r.Leader.GetKey())
 	case *recipe.ResignRequest:
 		a, a.Keys = write, one(r.Leader.GetKey())
+	case *pb.AuthenticateRequest:
+		a, a.Name = write, r.Name
 	default:
-		return describeAuth(request)
+		a = write
+		a.Name, isAccess = describeAdministration(request)
+		return a, isAccess
 	}
 	return a, true
 }
 
-// describeAuth describes a change of users and roles, or a login.
-func describeAuth(request any) (accesslog.Access, bool) {
-	name := ""
-	switch r := request.(type) {
-	case *pb.AuthEnableRequest, *pb.AuthDisableRequest:
-	case *pb.AuthenticateRequest:
-		name = r.Name
-	case *pb.AuthUserAddRequest:
-		name = r.Name
-	case *pb.AuthUserDeleteRequest:
-		name = r.Name
-	case *pb.AuthUserChangePasswordRequest:
-		name = r.Name
-	case *pb.AuthUserGrantRoleRequest:
-		name = r.User
-	case *pb.AuthUserRevokeRoleRequest:
-		name = r.Name
-	case *pb.AuthRoleAddRequest:
-		name = r.Name
-	case *pb.AuthRoleDeleteRequest:
-		name = r.Role
-	case *pb.AuthRoleGrantPermissionRequest:
-		name = r.Name
-	case *pb.AuthRoleRevokePermissionRequest:
-		name = r.Role
-	default:
-		return accesslog.Access{}, false
-	}
-	return accesslog.Access{Write: true, Name: name}, true
+// contenders returns the name of a lock or an election, and the range of its keys.
+func contenders(name []byte) []accesslog.Range {
+	return []accesslog.Range{{Key: name}, {Key: []byte(string(name) + "/"), End: []byte(string(name) + "0")}}
 }
 
 // addTxn adds the keys of a transaction, whichever branch it takes.
 func addTxn(a *accesslog.Access, r *pb.TxnRequest) {
 	for _, c := range r.Compare {
-		a.Keys = append(a.Keys, accesslog.Range{Key: c.Key, End: c.RangeEnd})
+		addRead(a, accesslog.Range{Key: c.Key, End: c.RangeEnd})
 	}
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range ops {
-			switch {
-			case op.GetRequestRange() != nil:
-				a.Keys = append(a.Keys, accesslog.Range{Key: op.GetRequestRange().Key, End: op.GetRequestRange().RangeEnd})
-			case op.GetRequestPut() != nil:
-				a.Write, a.Keys = true, append(a.Keys, accesslog.Range{Key: op.GetRequestPut().Key})
-			case op.GetRequestDeleteRange() != nil:
-				a.Write, a.Keys = true, append(a.Keys, accesslog.Range{Key: op.GetRequestDeleteRange().Key, End: op.GetRequestDeleteRange().RangeEnd})
-			case op.GetRequestTxn() != nil:
-				addTxn(a, op.GetRequestTxn())
+			if get := op.GetRequestRange(); get != nil {
+				addRead(a, accesslog.Range{Key: get.Key, End: get.RangeEnd})
+			} else if put := op.GetRequestPut(); put != nil {
+				addWrite(a, accesslog.Range{Key: put.Key}, put.PrevKv)
+			} else if del := op.GetRequestDeleteRange(); del != nil {
+				addWrite(a, accesslog.Range{Key: del.Key, End: del.RangeEnd}, del.PrevKv)
+			} else if nested := op.GetRequestTxn(); nested != nil {
+				addTxn(a, nested)
 			}
 		}
+	}
+}
+
+func addRead(a *accesslog.Access, keys accesslog.Range) {
+	a.Keys, a.Reads = append(a.Keys, keys), append(a.Reads, keys)
+}
+
+func addWrite(a *accesslog.Access, keys accesslog.Range, returnsPrevious bool) {
+	a.Write, a.Keys = true, append(a.Keys, keys)
+	if returnsPrevious {
+		a.Reads = append(a.Reads, keys)
 	}
 }
 
@@ -163,7 +176,11 @@ func withForwardedPeer(ctx context.Context, from *caller) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.remote, forwardedUID, strconv.FormatInt(from.uid, 10))
 }
 
-func forwardedPeer(ctx context.Context) (remote string, uid int64) {
+// origin returns the address or the user ID from which a request came.
+func (c *caller) origin(ctx context.Context) (remote string, uid int64) {
+	if !c.gateway {
+		return c.remote, c.uid
+	}
 	last := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
 			return values[len(values)-1]

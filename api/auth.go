@@ -22,23 +22,23 @@ func (s *Server) auth() *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: authService,
 		Methods: []grpc.MethodDesc{
-			unary(s, authService, "AuthEnable", proposeAuth[*pb.AuthEnableRequest](s)),
-			unary(s, authService, "AuthDisable", proposeAuth[*pb.AuthDisableRequest](s)),
+			unary(s, authService, "AuthEnable", logged(s, proposeAuth[*pb.AuthEnableRequest](s))),
+			unary(s, authService, "AuthDisable", logged(s, proposeAuth[*pb.AuthDisableRequest](s))),
 			unary(s, authService, "AuthStatus", s.authStatus),
 			unary(s, authService, "Authenticate", s.authenticate),
-			unary(s, authService, "UserAdd", s.userAdd),
+			unary(s, authService, "UserAdd", logged(s, s.userAdd)),
 			unary(s, authService, "UserGet", s.userGet),
 			unary(s, authService, "UserList", s.userList),
-			unary(s, authService, "UserDelete", proposeAuth[*pb.AuthUserDeleteRequest](s)),
-			unary(s, authService, "UserChangePassword", s.userChangePassword),
-			unary(s, authService, "UserGrantRole", proposeAuth[*pb.AuthUserGrantRoleRequest](s)),
-			unary(s, authService, "UserRevokeRole", proposeAuth[*pb.AuthUserRevokeRoleRequest](s)),
-			unary(s, authService, "RoleAdd", proposeAuth[*pb.AuthRoleAddRequest](s)),
+			unary(s, authService, "UserDelete", logged(s, proposeAuth[*pb.AuthUserDeleteRequest](s))),
+			unary(s, authService, "UserChangePassword", logged(s, s.userChangePassword)),
+			unary(s, authService, "UserGrantRole", logged(s, proposeAuth[*pb.AuthUserGrantRoleRequest](s))),
+			unary(s, authService, "UserRevokeRole", logged(s, proposeAuth[*pb.AuthUserRevokeRoleRequest](s))),
+			unary(s, authService, "RoleAdd", logged(s, proposeAuth[*pb.AuthRoleAddRequest](s))),
 			unary(s, authService, "RoleGet", s.roleGet),
 			unary(s, authService, "RoleList", s.roleList),
-			unary(s, authService, "RoleDelete", proposeAuth[*pb.AuthRoleDeleteRequest](s)),
-			unary(s, authService, "RoleGrantPermission", proposeAuth[*pb.AuthRoleGrantPermissionRequest](s)),
-			unary(s, authService, "RoleRevokePermission", proposeAuth[*pb.AuthRoleRevokePermissionRequest](s)),
+			unary(s, authService, "RoleDelete", logged(s, proposeAuth[*pb.AuthRoleDeleteRequest](s))),
+			unary(s, authService, "RoleGrantPermission", logged(s, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s))),
+			unary(s, authService, "RoleRevokePermission", logged(s, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s))),
 		},
 	}
 }
@@ -47,6 +47,11 @@ func (s *Server) auth() *grpc.ServiceDesc {
 // response is only a header.
 func proposeAuth[P proto.Message](s *Server) func(context.Context, call, P) (any, error) {
 	return func(ctx context.Context, c call, r P) (any, error) {
+		if s.tlsConns.rootOnly.Load() { // the state does not know this member's settings
+			if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+				return nil, err
+			}
+		}
 		id, err := s.identify(ctx, c.caller)
 		if err != nil {
 			return nil, err
@@ -104,7 +109,7 @@ func (s *Server) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckAdmin(auth.Caller(id)); err != nil && r.Name != id.Name {
+	if err := s.checkAdmin(rules, id); err != nil && r.Name != id.Name {
 		return nil, err
 	}
 	u, known := rules.User(r.Name)
@@ -119,7 +124,7 @@ func (s *Server) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckAdmin(auth.Caller(id)); err != nil {
+	if err := s.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
 	return &pb.AuthUserListResponse{Header: s.encode.header(s.revision()), Users: rules.Users()}, nil
@@ -131,7 +136,7 @@ func (s *Server) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckAdmin(auth.Caller(id)); err != nil && !rules.HasRole(id.Name, r.Role) {
+	if err := s.checkAdmin(rules, id); err != nil && !rules.HasRole(id.Name, r.Role) {
 		return nil, err
 	}
 	role, known := rules.Role(r.Role)
@@ -150,7 +155,7 @@ func (s *Server) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckAdmin(auth.Caller(id)); err != nil {
+	if err := s.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
 	return &pb.AuthRoleListResponse{Header: s.encode.header(s.revision()), Roles: rules.Roles()}, nil

@@ -29,10 +29,10 @@ func (s *Server) cluster() *grpc.ServiceDesc {
 		ServiceName: clusterService,
 		Methods: []grpc.MethodDesc{
 			unary(s, clusterService, "MemberList", s.memberList),
-			unary(s, clusterService, "MemberAdd", s.memberAdd),
-			unary(s, clusterService, "MemberRemove", s.memberRemove),
-			unary(s, clusterService, "MemberUpdate", s.memberUpdate),
-			unary(s, clusterService, "MemberPromote", s.memberPromote),
+			unary(s, clusterService, "MemberAdd", logged(s, s.memberAdd)),
+			unary(s, clusterService, "MemberRemove", logged(s, s.memberRemove)),
+			unary(s, clusterService, "MemberUpdate", logged(s, s.memberUpdate)),
+			unary(s, clusterService, "MemberPromote", logged(s, s.memberPromote)),
 		},
 	}
 }

@@ -78,16 +78,26 @@ func (s *Server) requireUser(ctx context.Context, from *caller) (state.Identity,
 	return id, s.config.Machine.Rules().CheckAuthenticated(auth.Caller(id))
 }
 
-// requireAdmin is identify for requests that need the role root.
-func (s *Server) requireAdmin(ctx context.Context, from *caller) (state.Identity, error) {
+// identifyAdmin is identify for administrative requests.
+func (s *Server) identifyAdmin(ctx context.Context, from *caller) (state.Identity, error) {
 	id, err := s.identify(ctx, from)
 	if err != nil {
 		return id, err
 	}
-	return id, s.config.Machine.Rules().CheckAdmin(auth.Caller(id))
+	return id, s.checkAdmin(s.config.Machine.Rules(), id)
 }
 
-// confirmAdmin is requireAdmin for changes of the membership. The state does not
+// requireAdmin is identifyAdmin for a handler that is not wrapped by logged. It logs
+// the request before it runs.
+func (s *Server) requireAdmin(ctx context.Context, from *caller) (state.Identity, error) {
+	id, err := s.identifyAdmin(ctx, from)
+	if err == nil {
+		logAdministration(ctx, s.log, from, id.Name, "", "Authorized")
+	}
+	return id, err
+}
+
+// confirmAdmin is identifyAdmin for changes of the membership. The state does not
 // authorize them again when it applies them, so a member that lags must not
 // decide by its own rules. waitError is that of syncWith.
 func (s *Server) confirmAdmin(ctx context.Context, c call, waitError func(context.Context, error) error) error {
@@ -97,7 +107,7 @@ func (s *Server) confirmAdmin(ctx context.Context, c call, waitError func(contex
 	if err := s.syncWith(ctx, c.start, waitError); err != nil {
 		return err
 	}
-	_, err := s.requireAdmin(ctx, c.caller)
+	_, err := s.identifyAdmin(ctx, c.caller)
 	return err
 }
 
@@ -116,7 +126,7 @@ func adminOnly[P any](s *Server, handle func(context.Context, call, P) (any, err
 		if err := s.awaitRules(ctx, c.caller); err != nil {
 			return nil, err
 		}
-		if _, err := s.requireAdmin(ctx, c.caller); err != nil {
+		if _, err := s.identifyAdmin(ctx, c.caller); err != nil {
 			return nil, err
 		}
 		return handle(ctx, c, r)
@@ -129,7 +139,7 @@ func (s *Server) adminOnlyStream(handle func(*rpcStream) error) func(*rpcStream)
 		if err := s.awaitRules(stream.ctx, stream.caller); err != nil {
 			return err
 		}
-		if _, err := s.requireAdmin(stream.ctx, stream.caller); err != nil {
+		if _, err := s.identifyAdmin(stream.ctx, stream.caller); err != nil {
 			return err
 		}
 		return handle(stream)
@@ -230,7 +240,7 @@ func (s *Server) checkPassword(ctx context.Context, rules *auth.Rules, r *pb.Aut
 // hashPassword replaces a password by its hash, if the caller may set
 // passwords.
 func (s *Server) hashPassword(ctx context.Context, c call, password, hashed *string) error {
-	if _, err := s.requireAdmin(ctx, c.caller); err != nil {
+	if _, err := s.identifyAdmin(ctx, c.caller); err != nil {
 		return err
 	}
 	hash, err := s.config.Passwords.Hash(ctx, *password)

@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
@@ -50,7 +51,11 @@ func (s *Server) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest
 	return s.write(ctx, c, state.LeaseGrantCommand(id, r))
 }
 
-func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (any, error) {
+func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
+	if s.accessLog.Load() != nil {
+		record := s.recordRevocation(ctx, c, r.ID)
+		defer func() { record(err) }()
+	}
 	id, err := s.requireUser(ctx, c.caller)
 	if err != nil {
 		return nil, err
@@ -67,7 +72,13 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	return response, err
 }
 
-func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (any, error) {
+func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (response any, err error) {
+	if s.accessLog.Load() != nil {
+		defer func() {
+			reply, _ := response.(*pb.LeaseTimeToLiveResponse) // nil after an error
+			s.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, reply.GetKeys(), err)
+		}()
+	}
 	if err := s.syncWith(ctx, c.start, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
 	}

@@ -32,14 +32,14 @@ func (s *Server) maintenance() *grpc.ServiceDesc {
 		ServiceName: maintenanceService,
 		Methods: []grpc.MethodDesc{
 			unary(s, maintenanceService, "Status", s.status),
-			unary(s, maintenanceService, "Alarm", s.alarm),
-			unary(s, maintenanceService, "Defragment", adminOnly(s, s.defragment)),
+			unary(s, maintenanceService, "Alarm", logged(s, s.alarm)),
+			unary(s, maintenanceService, "Defragment", logged(s, adminOnly(s, s.defragment))),
 			unary(s, maintenanceService, "Hash", adminOnly(s, s.hash)),
 			unary(s, maintenanceService, "HashKV", adminOnly(s, s.hashKV)),
-			unary(s, maintenanceService, "MoveLeader", adminOnly(s, s.moveLeader)),
-			unary(s, maintenanceService, "Downgrade", adminOnly(s, s.downgrade)),
+			unary(s, maintenanceService, "MoveLeader", logged(s, adminOnly(s, s.moveLeader))),
+			unary(s, maintenanceService, "Downgrade", logged(s, adminOnly(s, s.downgrade))),
 		},
-		Streams: []grpc.StreamDesc{s.stream(maintenanceService, "Snapshot", false, true, s.adminOnlyStream(s.snapshot))},
+		Streams: []grpc.StreamDesc{s.stream(maintenanceService, "Snapshot", false, true, s.loggedStream(s.adminOnlyStream(s.snapshot)))},
 	}
 }
 
@@ -114,7 +114,7 @@ func (s *Server) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, er
 		}
 		return s.listAlarms(ctx, c, r.Alarm)
 	}
-	id, err := s.requireAdmin(ctx, c.caller)
+	id, err := s.identifyAdmin(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}

@@ -149,6 +149,7 @@ func (d *Daemon) applyConfig(next settings.Config, moves []listenerMove) {
 		d.memoryBytes = memoryLimit(next.MemoryBytes, d.goMemLimit, d.log)
 	}
 	d.server.SetLimits(d.limits())
+	d.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
 	d.ca.SetPolicy(next.ACMEPolicy())
 	for _, m := range moves {
 		for _, l := range m.opened {

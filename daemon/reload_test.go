@@ -129,6 +129,7 @@ var effects = map[string]struct {
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
 		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
+	"administrators":       {"", nil}, // TestAdministrators_FollowReloads
 	"audit-log":            {"", nil}, // TestAccessLog_FollowsReloads
 	"audit-log-rules":      {"", nil}, // likewise
 	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Allow), 1) }},

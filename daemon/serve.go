@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -31,8 +32,8 @@ func (d *Daemon) serve(run context.Context) error {
 		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(),
 		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
 		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),
-		RegisterAdmin:       d.registerAdmin,
 		PartialStatus:       d.adminServer.PartialStatus,
+		RegisterAdmin:       api.LogAdministration(d.log, d.registerAdmin),
 		Tracer:              d.tracer(),
 		Logger:              d.log, Registerer: d.registry, Gatherer: d.registry,
 		Snapshot:           d.snapshot,
@@ -46,6 +47,7 @@ func (d *Daemon) serve(run context.Context) error {
 		return err
 	}
 	d.replaceAccessLog(accesses)
+	d.server.RestrictAdministration(d.config().Administrators == settings.RootAdministrator)
 	for _, l := range d.listeners.socket {
 		d.supervise(run, "listener "+listenerSocket, func(context.Context) error { return d.server.ServeSocket(l.borrow()) })
 	}

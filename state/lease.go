@@ -50,6 +50,7 @@ func (a *applier) revoke(id int64) (Reply, error) {
 	if err != nil {
 		return Reply{}, err
 	}
+	a.machine.revocations.notify(id, keys)
 	t := a.batch.Begin()
 	defer t.End()
 	for _, key := range keys {

@@ -71,6 +71,7 @@ type Machine struct {
 	rules   atomic.Pointer[activeRules] // written under mu; never nil after New
 
 	ledgerWaiters ledgerWaiters // notified when a bucket changes
+	revocations   revocationObservers
 
 	// compactions contains the running compactions by compact revision. It has
 	// its own lock because readers use it too.

@@ -133,8 +133,8 @@ address: everybody who can connect reads them, and nothing is encrypted.`,
 	"listen-agent": `For example "web@127.0.0.1:2379". Only an agent uses it (cleatctl login --agent), and only if it has an identity of
 that user. Prefer the Unix socket, which tells the agent who is calling.`,
 	"acme-names": `For example ["*.example.internal", "10.0.0.0/8"]; as a flag or variable, separate the names with commas. Anyone who
-controls port 80 of a matching name can get a server certificate for it, which gives no access to the cluster. Use the same value on
-all members: each applies its own.`,
+controls port 80 of a matching name can get a server certificate for it, which gives no access to the cluster. Names and addresses
+of members are always refused. Use the same value on all members: each applies its own.`,
 	"acme-allow": `For example ["127.0.0.0/8"]. To validate a name, the member fetches a page from it. By default it does not connect to
 such addresses, because an ACME client could then reach services that only listen locally.`,
 	"acme-deny": `For example ["10.9.0.0/16"]. Takes precedence over acme-allow.`,
@@ -181,8 +181,8 @@ the collector's certificate is verified with the system's certificate authoritie
 	"audit-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
 cannot follow, requests go on, and it says how many entries are lost.`,
 	"audit-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
-	"administrators": `Administration is every change of members, alarms, users, roles and certificates, and snapshots. Set it on all members.
-With authentication on, these need the role root whatever this setting is.`,
+	"administrators": `Administration is everything that needs the role root when authentication is on: members, alarms, users, roles,
+snapshots, hashes and compaction. With authentication on, this setting has no effect. Set it on all members: each applies its own.`,
 	"backup-to": `For example "/srv/cleat-backups", on another disk or a network file system. Each file is a snapshot in etcd's format,
 which is read back before it counts; "cleatctl backup list" shows them. The directory is made if only it is missing. The unit must
 permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "systemctl edit cleatd".

@@ -1,0 +1,202 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/state"
+)
+
+// Administration is what needs the role root when authentication is on. While it is
+// off, every caller may administer, unless RestrictAdministration limits that. Either
+// way the member's log names the caller of each action.
+
+// RestrictAdministration limits administration to the Unix socket and the user root
+// while authentication is off, or lifts that limit.
+func (s *Server) RestrictAdministration(rootOnly bool) { s.tlsConns.rootOnly.Store(rootOnly) }
+
+// checkAdmin returns an error unless the identity may administer.
+func (s *Server) checkAdmin(rules *auth.Rules, id state.Identity) error {
+	if rules.Enabled || !s.tlsConns.rootOnly.Load() || id.Root || id.Name == "root" {
+		return rules.CheckAdmin(auth.Caller(id))
+	}
+	return status.Errorf(codes.PermissionDenied,
+		"cleat: user %q may not administer the cluster (administrators = \"root\"): use a member's Unix socket, or a certificate of the user root", id.Name)
+}
+
+// logged wraps an administrative handler, and logs its requests unless they are queries.
+func logged[P any](s *Server, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+	denials := new(denialLimiter)
+	return func(ctx context.Context, c call, r P) (any, error) {
+		subject, changes := describeAdministration(r)
+		if !changes {
+			return handle(ctx, c, r)
+		}
+		user := s.userName(ctx, c.caller) // now: the request may invalidate its token
+		reply, err := handle(ctx, c, r)
+		if denials.allow(err) {
+			logAdministration(ctx, s.log, c.caller, user, subject, resultCode(err).String())
+		}
+		return reply, err
+	}
+}
+
+// loggedStream is logged for streams.
+func (s *Server) loggedStream(handle func(*rpcStream) error) func(*rpcStream) error {
+	denials := new(denialLimiter)
+	return func(stream *rpcStream) error {
+		user := s.userName(stream.ctx, stream.caller)
+		err := handle(stream)
+		if denials.allow(err) {
+			logAdministration(stream.ctx, s.log, stream.caller, user, "", resultCode(err).String())
+		}
+		return err
+	}
+}
+
+// userName returns the user of a request, or that of its connection if its token is
+// invalid.
+func (s *Server) userName(ctx context.Context, from *caller) string {
+	if id, err := s.identifyLocally(ctx, from); err == nil {
+		return id.Name
+	}
+	return from.identity.Name
+}
+
+// denialLimiter admits one refused request a second to the log, because anybody can
+// cause them.
+type denialLimiter struct{ second atomic.Int64 }
+
+func (d *denialLimiter) allow(err error) bool {
+	switch resultCode(err) {
+	case codes.PermissionDenied, codes.Unauthenticated, codes.InvalidArgument, codes.FailedPrecondition: // the last for unknown users
+		now := time.Now().Unix()
+		return d.second.Swap(now) != now
+	}
+	return true
+}
+
+// maxSubjectBytes limits the part of a log line that the caller chooses.
+const maxSubjectBytes = 256
+
+func logAdministration(ctx context.Context, log *slog.Logger, from *caller, user, subject, result string) {
+	method, _ := grpc.Method(ctx)
+	call, own := strings.CutPrefix(method, "/cleat.admin.v1.")
+	if !own {
+		call = path.Base(method)
+	}
+	attrs := []any{"call", call}
+	if subject != "" {
+		attrs = append(attrs, "subject", subject[:min(len(subject), maxSubjectBytes)])
+	}
+	attrs = append(attrs, "user", user)
+	if remote, uid := from.origin(ctx); uid >= 0 {
+		attrs = append(attrs, "uid", uid)
+	} else {
+		attrs = append(attrs, "remote", remote)
+	}
+	log.Info("administrative request", append(attrs, "result", result)...)
+}
+
+// describeAdministration returns the member, alarm, user or role that an administrative
+// request changes, and false for all other requests. It never returns keys or secrets.
+func describeAdministration(request any) (subject string, changes bool) {
+	switch r := request.(type) {
+	case *pb.AuthEnableRequest, *pb.AuthDisableRequest, *pb.DefragmentRequest, *pb.DowngradeRequest, *pb.CompactionRequest:
+		return "", true
+	case *pb.AlarmRequest:
+		return fmt.Sprintf("%v %v %x", r.Action, r.Alarm, r.MemberID), r.Action != pb.AlarmRequest_GET
+	case *pb.MemberAddRequest:
+		return strings.Join(r.PeerURLs, ","), true
+	case *pb.MemberUpdateRequest:
+		return fmt.Sprintf("%x %s", r.ID, strings.Join(r.PeerURLs, ",")), true
+	case *pb.MemberRemoveRequest:
+		return strconv.FormatUint(r.ID, 16), true
+	case *pb.MemberPromoteRequest:
+		return strconv.FormatUint(r.ID, 16), true
+	case *pb.MoveLeaderRequest:
+		return strconv.FormatUint(r.TargetID, 16), true
+	case *pb.AuthUserAddRequest:
+		return r.Name, true
+	case *pb.AuthUserDeleteRequest:
+		return r.Name, true
+	case *pb.AuthUserChangePasswordRequest:
+		return r.Name, true
+	case *pb.AuthUserGrantRoleRequest:
+		return r.User, true
+	case *pb.AuthUserRevokeRoleRequest:
+		return r.Name, true
+	case *pb.AuthRoleAddRequest:
+		return r.Name, true
+	case *pb.AuthRoleDeleteRequest:
+		return r.Role, true
+	case *pb.AuthRoleGrantPermissionRequest:
+		return r.Name, true
+	case *pb.AuthRoleRevokePermissionRequest:
+		return r.Role, true
+	}
+	return "", false
+}
+
+// unloggedMethods are the queries of the admin services, and Replay, which a follower
+// calls for each batch of revisions.
+var unloggedMethods = []string{
+	admin.Admin_Status_FullMethodName, admin.Admin_CAStatus_FullMethodName, admin.Admin_Audit_FullMethodName,
+	admin.Admin_ListTokens_FullMethodName, admin.Admin_ListCertificates_FullMethodName, admin.Admin_RevocationList_FullMethodName,
+	admin.Backup_List_FullMethodName, admin.Backup_Verify_FullMethodName,
+	admin.Follow_State_FullMethodName, admin.Follow_Replay_FullMethodName,
+}
+
+// LogAdministration wraps a function for [Config.RegisterAdmin], so that the services
+// which it registers log their callers. Requests may have secrets and are not logged.
+func LogAdministration(log *slog.Logger, register func(grpc.ServiceRegistrar)) func(grpc.ServiceRegistrar) {
+	return func(r grpc.ServiceRegistrar) { register(loggingRegistrar{r, log}) }
+}
+
+type loggingRegistrar struct {
+	next grpc.ServiceRegistrar
+	log  *slog.Logger
+}
+
+func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
+	service := *original
+	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
+	for i, m := range service.Methods {
+		service.Methods[i].Handler = func(server any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+			reply, err := m.Handler(server, ctx, decode, intercept)
+			r.logCall(ctx, err)
+			return reply, err
+		}
+	}
+	for i, m := range service.Streams {
+		service.Streams[i].Handler = func(server any, stream grpc.ServerStream) error {
+			err := m.Handler(server, stream)
+			r.logCall(stream.Context(), err)
+			return err
+		}
+	}
+	r.next.RegisterService(&service, implementation)
+}
+
+func (r loggingRegistrar) logCall(ctx context.Context, err error) {
+	method, _ := grpc.Method(ctx)
+	if from, refusal := callerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
+		logAdministration(ctx, r.log, from, from.identity.Name, "", resultCode(err).String())
+	}
+}

@@ -1,0 +1,145 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// Methods that neither list has are administrative actions.
+var (
+	dataMethods = strings.Fields(`Range RangeStream Put DeleteRange Txn Watch LeaseGrant LeaseRevoke LeaseTimeToLive LeaseLeases LeaseKeepAlive
+		Lock Unlock Campaign Proclaim Leader Observe Resign Changes Locate Status MemberList AuthStatus Authenticate Check List ServerReflectionInfo`)
+	adminQueries = strings.Fields("Hash HashKV UserGet UserList RoleGet RoleList")
+)
+
+// firstResult returns the error of a call, or of a stream's first response.
+func firstResult(ctx context.Context, conn *grpc.ClientConn, r rpc) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: r.streams}, r.method)
+	if err != nil {
+		return err
+	}
+	_ = stream.SendMsg(r.request) // RecvMsg has the error
+	return stream.RecvMsg(proto.Clone(r.reply))
+}
+
+func TestAdministration_IsRestrictedAndLoggedForEveryMethod(t *testing.T) {
+	ours := newAuthority(t)
+	s := startServer(t, nil)
+	address := startTLS(t, s, ours.serverConfig(t))
+	dial := func(user string) *grpc.ClientConn {
+		conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(ours.clientConfig(ours.issue(t, user, time.Now().Add(time.Hour))))))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	alice, root, socket := dial("alice"), dial("root"), s.dial(t)
+	denied := func(conn *grpc.ClientConn, r rpc) bool {
+		return status.Code(firstResult(t.Context(), conn, r)) == codes.PermissionDenied
+	}
+	for _, r := range rpcs(t, s) {
+		name := path.Base(r.method)
+		s.RestrictAdministration(true)
+		if slices.Contains(dataMethods, name) {
+			if !r.recipe && denied(alice, r) { // recipes may wait
+				t.Errorf("%s is denied", r.method)
+			}
+			continue
+		}
+		if name == "MemberAdd" {
+			r.request = &pb.MemberAddRequest{PeerURLs: []string{"https://x:1"}}
+		}
+		s.RestrictAdministration(false)
+		if denied(alice, r) {
+			t.Errorf("%s is denied by default", name)
+		}
+		logged := slices.ContainsFunc(strings.Split(s.logs.String(), "\n"), func(line string) bool {
+			return strings.Contains(line, " call="+name+" ") && strings.Contains(line, " user=alice remote=127.0.0.1:")
+		})
+		if logged == slices.Contains(adminQueries, name) {
+			t.Errorf("%s is logged: %v", name, logged)
+		}
+		s.RestrictAdministration(true)
+		if got := []bool{denied(alice, r), denied(root, r), denied(socket, r)}; !slices.Equal(got, []bool{true, false, false}) {
+			t.Errorf("%s is denied to alice, root and the socket: %v", name, got)
+		}
+		if name == "Alarm" {
+			r.request = &pb.AlarmRequest{Action: pb.AlarmRequest_GET}
+			wantStatus(t, "alice lists alarms", firstResult(t.Context(), alice, r), nil)
+		}
+	}
+}
+
+func TestAdministration_IsRestrictedAndLoggedThroughTheGateway(t *testing.T) {
+	ours := newAuthority(t)
+	s := startServer(t, nil)
+	address := startTLS(t, s, ours.serverConfig(t))
+	s.RestrictAdministration(true)
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))}}
+	defer web.CloseIdleConnections()
+	text := s.accessesOf(t, "writes", func() {
+		reply, err := web.Post("https://"+address+"/v3/maintenance/alarm", "application/json", strings.NewReader(`{"action":"ACTIVATE","alarm":"CORRUPT"}`))
+		if code, body := answer(t, reply, err); code != http.StatusForbidden || !strings.Contains(body, "administrators") {
+			t.Errorf("%d %s", code, body)
+		}
+	})
+	if !strings.Contains(text, `"call":"Alarm","name":"ACTIVATE CORRUPT 0","user":"alice"`) {
+		t.Errorf("the access log has %q", text)
+	}
+	if s.logged(`call=Alarm subject="ACTIVATE CORRUPT 0" user=alice remote=127.0.0.1:`) != 1 {
+		t.Errorf("the log has %s", s.logs)
+	}
+}
+
+func TestAdministration_RestrictionLeavesTheRoleRootAlone(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	s.RestrictAdministration(true)
+	if _, err := s.client(t).UserGrantRole(t.Context(), "alice", "root"); err != nil {
+		t.Fatal(err)
+	}
+	conn := s.dial(t)
+	_, err := pb.NewAuthClient(conn).AuthDisable(withToken(t.Context(), logIn(t, conn, "alice")), new(pb.AuthDisableRequest))
+	if err != nil || s.logged("call=AuthDisable user=alice uid=") != 1 {
+		t.Errorf("%v; the log has %s", err, s.logs)
+	}
+}
+
+func TestAdministration_LogsTheAdminServices(t *testing.T) {
+	s := startServer(t, func(c *Config) {
+		c.RegisterAdmin = LogAdministration(c.Logger, func(r grpc.ServiceRegistrar) { admin.RegisterAdminServer(r, admin.UnimplementedAdminServer{}) })
+	})
+	conn := s.dial(t)
+	for _, r := range rpcs(t, s) {
+		call, is := strings.CutPrefix(r.method, "/cleat.admin.v1.")
+		if !is || !strings.HasPrefix(call, "Admin/") {
+			continue
+		}
+		_ = firstResult(t.Context(), conn, r) // the log has the result
+		lines := s.logged(fmt.Sprintf(`call=%s user="" uid=%d result=Unimplemented`, call, os.Getuid()))
+		if (lines == 0) != slices.Contains(unloggedMethods, r.method) {
+			t.Errorf("%s: %d lines", call, lines)
+		}
+	}
+}
