@@ -55,6 +55,7 @@ func Examine(ctx context.Context, s Subject) Findings {
 		e.disk()
 		e.certificates()
 		e.exportedKey()
+		e.administrators(ctx)
 		e.ports(ctx)
 	}
 	e.socketFile()
