@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/servercheck"
 )
 
 // The files of a bundle. The key and its certificate are one file, so that they
@@ -37,10 +38,11 @@ var ErrBundle = errors.New("client: not a client's bundle")
 // bundleInfo is the content of bundle.json.
 type bundleInfo struct {
 	Format    int       `json:"format"`
-	Endpoints []string  `json:"endpoints"`       // URLs of the client listeners
-	Fixed     bool      `json:"fixed,omitempty"` // the user named the endpoints: renewals leave them
-	Door      string    `json:"door"`            // host and port of the CA listener at the login
-	Serial    string    `json:"serial"`          // of the certificate that came at Issued
+	Endpoints []string  `json:"endpoints"`         // URLs of the client listeners
+	Fixed     bool      `json:"fixed,omitempty"`   // the user named the endpoints: renewals leave them
+	Members   []string  `json:"members,omitempty"` // URLs that the cluster has reported; none in older bundles
+	Door      string    `json:"door"`              // host and port of the CA listener at the login
+	Serial    string    `json:"serial"`            // of the certificate that came at Issued
 	Issued    time.Time `json:"issued"`
 }
 
@@ -145,7 +147,7 @@ func (b *Bundle) SetEndpoints(reported []string) error {
 	if slices.Equal(endpoints, about.Endpoints) {
 		return nil
 	}
-	about.Endpoints = endpoints
+	about.Endpoints, about.Members = endpoints, reported
 	text, err := about.encode()
 	if err != nil {
 		return err
@@ -202,9 +204,10 @@ func (b *Bundle) TLS() *tls.Config {
 }
 
 // Credentials returns gRPC credentials that read the files again for each handshake.
-// They check the name or address that was dialed.
+// They check the name or address that was dialed, and call [Bundle.CheckServer] as for a
+// chosen endpoint.
 func (b *Bundle) Credentials() credentials.TransportCredentials {
-	return &reloadingCredentials{files: b.files}
+	return servercheck.Credentials(&reloadingCredentials{files: b.files}, func(leaf *x509.Certificate) error { return b.CheckServer(leaf, true) })
 }
 
 // RenewAt returns when the certificate should be renewed: at a random point between

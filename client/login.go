@@ -52,7 +52,7 @@ func Login(ctx context.Context, address, token, dir string, endpoints ...string)
 	if err != nil {
 		return nil, err
 	}
-	about := bundleInfo{Format: infoFormat, Door: address, Endpoints: endpoints, Fixed: len(endpoints) > 0}
+	about := bundleInfo{Format: infoFormat, Door: address, Endpoints: endpoints, Members: got.Endpoints, Fixed: len(endpoints) > 0}
 	if !about.Fixed {
 		about.Endpoints = reachableEndpoints(got.Endpoints, address)
 	}

@@ -5,10 +5,14 @@ package client
 import (
 	"crypto/sha256"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -40,10 +44,58 @@ func verifyMember(chain []*x509.Certificate, roots *x509.CertPool) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCluster, err)
 	}
-	if len(leaf.URIs) != 1 || !memberURI.MatchString(leaf.URIs[0].String()) {
+	if !isMember(leaf) {
 		return fmt.Errorf("%w: the certificate of %q is not a member's", ErrCluster, leaf.Subject.CommonName)
 	}
 	return nil
+}
+
+func isMember(leaf *x509.Certificate) bool {
+	return len(leaf.URIs) == 1 && memberURI.MatchString(leaf.URIs[0].String())
+}
+
+// CheckServer refuses a server that poses as a member: its certificate has a member's
+// name or address, but is not a member's. The caller has verified the chain and the name.
+// If the user has chosen the endpoint, at the login or later, it may be a proxy, so
+// only a certificate from ACME is refused. The error is ErrCluster or ErrBundle.
+func (b *Bundle) CheckServer(leaf *x509.Certificate, chosen bool) error {
+	if isMember(leaf) {
+		return nil
+	}
+	about, err := b.info()
+	if err != nil || (chosen || about.Fixed) && !issuedByACME(leaf) {
+		return err
+	}
+	if about.Members == nil && !about.Fixed {
+		about.Members = about.Endpoints
+	}
+	hosts := []string{"localhost", "127.0.0.1", "::1"} // of every member
+	for _, endpoint := range about.Members {
+		if parsed, err := url.Parse(endpoint); err == nil {
+			hosts = append(hosts, parsed.Hostname())
+		}
+	}
+	for _, host := range hosts {
+		if leaf.VerifyHostname(host) == nil {
+			return fmt.Errorf("%w: the server's certificate %s has the member's name %s, but was issued to another service", ErrCluster, leaf.SerialNumber, host)
+		}
+	}
+	return nil
+}
+
+// issuedByACME reads the extension in which smallstep's CA names the provisioner.
+func issuedByACME(leaf *x509.Certificate) bool {
+	return slices.ContainsFunc(leaf.Extensions, func(e pkix.Extension) bool {
+		var provisioner struct {
+			Type int
+			Name []byte
+		}
+		if !e.Id.Equal(asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 37476, 9000, 64, 1}) {
+			return false
+		}
+		_, err := asn1.Unmarshal(e.Value, &provisioner)
+		return err == nil && string(provisioner.Name) == "acme"
+	})
 }
 
 // parseToken returns the digest of the root certificate: cleat1.<root

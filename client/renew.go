@@ -53,6 +53,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	about.Members = got.Endpoints
 	if !about.Fixed {
 		about.Endpoints = reachableEndpoints(got.Endpoints, address)
 	}

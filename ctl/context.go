@@ -52,6 +52,7 @@ func contextDialer(c *cli.Context, name string, files client.Config) (dialer, er
 	}
 	d := newDialer(endpoints, files, verificationFromFlags(c))
 	d.context = name
+	d.verify.bundle, d.verify.chosen = bundle, instead("endpoints") || instead("discovery-srv") || instead("cacert")
 	return d, nil
 }
 

@@ -5,6 +5,7 @@ package ctl
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -24,6 +25,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/servercheck"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -334,6 +336,17 @@ type verification struct {
 	requireTLS bool   // TLS to addresses without a scheme, also without files
 	skipVerify bool   // accept any certificate of the member
 	serverName string // the name that the member's certificate must contain; empty: the address
+
+	bundle *client.Bundle // of the context, which knows the members; nil without one
+	chosen bool           // flags replace the context's endpoints or CA
+}
+
+// checkServer refuses a server that poses as a member of the context's cluster.
+func (v verification) checkServer(leaf *x509.Certificate) error {
+	if v.bundle == nil || v.skipVerify {
+		return nil
+	}
+	return v.bundle.CheckServer(leaf, v.chosen)
 }
 
 // verificationFromFlags warns if verification is disabled.
@@ -364,6 +377,7 @@ func (d dialer) credentials() (credentials.TransportCredentials, error) {
 	if err != nil {
 		return nil, explainFiles(err)
 	}
+	certificates = servercheck.Credentials(certificates, d.verify.checkServer)
 	if d.verify.serverName == "" {
 		return certificates, nil
 	}
@@ -378,6 +392,7 @@ func (d dialer) tlsConfig() (*tls.Config, error) {
 		return nil, explainFiles(err)
 	}
 	config.ServerName, config.InsecureSkipVerify = d.verify.serverName, d.verify.skipVerify
+	config.VerifyConnection = func(c tls.ConnectionState) error { return d.verify.checkServer(c.PeerCertificates[0]) }
 	return config, nil
 }
 

@@ -138,6 +138,9 @@ func (d *Daemon) loginAddress() string {
 func (d *Daemon) superviseRevocation(run context.Context) {
 	d.supervise(run, "revocations", d.pki.FollowRevocations)
 	d.supervise(run, "closing revoked connections", d.closeRevokedConnections)
+	d.supervise(run, "member names in ACME certificates", func(ctx context.Context) error {
+		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.GuardMemberNames(ctx) })
+	})
 	d.supervise(run, "CRL publication", func(ctx context.Context) error {
 		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.PublishCRLs(ctx) })
 	})

@@ -59,6 +59,9 @@ func (t *acmeDatabase) CreateCertificate(ctx context.Context, c *acme.Certificat
 		default:
 			return acme.NewDetailedError(acme.ErrorOrderNotReadyType, "order %s became %s while its certificate was made", c.OrderID, order.Status)
 		}
+		if err := t.checkMemberNames(ctx, order.Identifiers); err != nil { // a member may have joined since the order
+			return err
+		}
 		account.Used, order.Status, order.Certificate = now, acme.StatusValid, c.ID
 		ops := append(slices.Clip(records), account.op(c.AccountID, oldAccount), order.op(c.OrderID, oldOrder))
 		done, err := t.ledger.Commit(ctx, ops)

@@ -119,6 +119,20 @@ func (t *acmeDatabase) CreateAuthorization(_ context.Context, az *acme.Authoriza
 	return nil
 }
 
+// checkMemberNames refuses the names and addresses of members.
+func (t *acmeDatabase) checkMemberNames(ctx context.Context, ids []acme.Identifier) error {
+	members, err := t.authority.MemberNames(ctx)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := members.Check(id.Value); err != nil {
+			return acme.NewDetailedError(acme.ErrorRejectedIdentifierType, "%v", err)
+		}
+	}
+	return nil
+}
+
 // CreateOrder writes the order with its authorizations and challenges.
 func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
 	now := time.Now().UTC().Truncate(time.Second)
@@ -128,6 +142,9 @@ func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
 	}
 	if len(recent) >= maxOrders {
 		return acme.NewDetailedError(acme.ErrorRateLimitedType, "the account has created %d orders in the last %v, which is the limit", len(recent), orderTTL)
+	}
+	if err := t.checkMemberNames(ctx, o.Identifiers); err != nil {
+		return err
 	}
 	o.ID, o.ExpiresAt = t.order, now.Add(orderTTL)
 	record := orderRecord{

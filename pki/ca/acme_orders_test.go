@@ -29,7 +29,7 @@ func readyOrder(t testing.TB, s served, account string) string {
 
 func readyOrderIn(t testing.TB, tables *acmeDatabase, by, account string) string {
 	t.Helper()
-	who := acme.Identifier{Type: acme.IP, Value: "127.0.0.1"}
+	who := acme.Identifier{Type: acme.IP, Value: "127.0.0.2"}
 	ch := &acme.Challenge{Type: acme.HTTP01, Status: acme.StatusPending, Token: "token"}
 	o := &acme.Order{AccountID: account, ProvisionerID: by, Status: acme.StatusReady, Identifiers: []acme.Identifier{who}}
 	if err := errors.Join(
@@ -88,7 +88,7 @@ func newAccount(t testing.TB, s served) string {
 // the id of the certificate.
 func finalize(ctx context.Context, t testing.TB, s served, order string) (string, error) {
 	t.Helper()
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}, newKey(t))
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 2)}}, newKey(t))
 	if err != nil {
 		return "", err
 	}

@@ -58,7 +58,12 @@ var (
 func challenges(t testing.TB) *responder {
 	t.Helper()
 	respond.Do(func() {
-		server := httptest.NewServer(responds)
+		l, err := net.Listen("tcp", "127.0.0.2:0") // 127.0.0.1 is every member's address
+		if err != nil {
+			t.Fatal(err)
+		}
+		server := &httptest.Server{Listener: l, Config: &http.Server{Handler: responds}}
+		server.Start()
 		respondAddress = server.Listener.Addr().String()
 		smallstep.InsecurePortHTTP01 = server.Listener.Addr().(*net.TCPAddr).Port
 	})
@@ -170,7 +175,7 @@ func prove(ctx context.Context, t testing.TB, c *acme.Client, url string) error 
 func TestACME_ServesAClientThatChangesMembers(t *testing.T) {
 	servers := cluster(t, 3, local(t))
 	c := registered(t, servers)
-	chain, err := obtain(t, c, acme.IPIDs("127.0.0.1"))
+	chain, err := obtain(t, c, acme.IPIDs("127.0.0.2"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -178,7 +183,7 @@ func TestACME_ServesAClientThatChangesMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(chain) != 2 || leaf.VerifyHostname("127.0.0.1") != nil || !slices.Equal(leaf.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}) {
+	if len(chain) != 2 || leaf.VerifyHostname("127.0.0.2") != nil || !slices.Equal(leaf.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}) {
 		t.Errorf("%d certificates, %v %v", len(chain), leaf.IPAddresses, leaf.ExtKeyUsage)
 	}
 	if life := leaf.NotAfter.Sub(leaf.NotBefore); life > pki.DefaultClientTTL+time.Hour {
@@ -209,7 +214,7 @@ func TestACMEOrders_OfOneAccountCanBeConcurrent(t *testing.T) {
 	var all sync.WaitGroup
 	for range 12 {
 		all.Go(func() {
-			if _, err := obtain(t, c, acme.IPIDs("127.0.0.1")); err != nil {
+			if _, err := obtain(t, c, acme.IPIDs("127.0.0.2")); err != nil {
 				t.Error(err)
 			}
 		})
@@ -223,7 +228,7 @@ func TestACMEOrders_OfOneAccountCanBeConcurrent(t *testing.T) {
 func TestACME_StoresNothingWithoutAnExpiry(t *testing.T) {
 	p := local(t)
 	s := cluster(t, 1, p)
-	if _, err := obtain(t, registered(t, s), acme.IPIDs("127.0.0.1")); err != nil {
+	if _, err := obtain(t, registered(t, s), acme.IPIDs("127.0.0.2")); err != nil {
 		t.Fatal(err)
 	}
 	alice := s[0].holder(t, pki.Client, "alice")
@@ -274,7 +279,7 @@ func TestACME_WritesNothingForUnsignedRequests(t *testing.T) {
 	forger := user(t, s, newKey(t))
 	forger.KID = acme.KeyID(mustAccount(t, c).URI)
 	before := s[0].ledger.written()
-	if _, err := forger.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.1")); err == nil || !strings.Contains(err.Error(), "signature") {
+	if _, err := forger.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2")); err == nil || !strings.Contains(err.Error(), "signature") {
 		t.Errorf("got %v", err)
 	}
 	if after := s[0].ledger.written(); after != before {
@@ -318,12 +323,12 @@ func FuzzACME(f *testing.F) {
 func FuzzACMEPayload(f *testing.F) {
 	servers := cluster(f, 1, local(f))
 	s, c := servers[0], registered(f, servers)
-	order, err := c.AuthorizeOrder(f.Context(), acme.IPIDs("127.0.0.1"))
+	order, err := c.AuthorizeOrder(f.Context(), acme.IPIDs("127.0.0.2"))
 	if err != nil {
 		f.Fatal(err)
 	}
 	account := path.Base(mustAccount(f, c).URI)
-	f.Add([]byte(`{"identifiers":[{"type":"ip","value":"127.0.0.1"}],"notAfter":"2026-01-01T00:00:00Z"}`), "new-order")
+	f.Add([]byte(`{"identifiers":[{"type":"ip","value":"127.0.0.2"}],"notAfter":"2026-01-01T00:00:00Z"}`), "new-order")
 	f.Add([]byte(`{"csr":"MAA"}`), "order/"+path.Base(order.URI)+"/finalize")
 	f.Add([]byte(`{"contact":["mailto:a@example.org"],"status":"valid"}`), "account/"+account)
 	f.Add([]byte(`{"certificate":"MAA","reason":1}`), "revoke-cert")

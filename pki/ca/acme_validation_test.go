@@ -67,7 +67,7 @@ func TestACMEValidation_ReportsForbiddenAddresses(t *testing.T) {
 	p := local(t)
 	p.Allow = nil
 	c := registered(t, cluster(t, 1, p))
-	order, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.1"))
+	order, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,10 +132,10 @@ func TestACMEValidation_ConnectsOnlyToAllowedAddresses(t *testing.T) {
 	}
 }
 
-// begun returns the challenge of a new order for 127.0.0.1, with its URLs.
+// begun returns the challenge of a new order for 127.0.0.2, with its URLs.
 func begun(t *testing.T, c *acme.Client) (*acme.Order, *acme.Challenge) {
 	t.Helper()
-	order, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.1"))
+	order, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@
 package ca
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -114,10 +115,17 @@ func containsAddress(networks []netip.Prefix, address netip.Addr) bool {
 }
 
 // checkRenewal refuses to renew an ACME certificate if the policy does not allow its
-// names any more.
-func (s *Server) checkRenewal(held *x509.Certificate) error {
+// names any more, or a member has taken one of them.
+func (s *Server) checkRenewal(ctx context.Context, held *x509.Certificate) error {
 	if !pki.IssuedByACME(held) {
 		return nil
 	}
-	return s.currentPolicy().Names.check(held)
+	if err := s.currentPolicy().Names.check(held); err != nil {
+		return err
+	}
+	members, err := s.authority.MemberNames(ctx)
+	if err != nil {
+		return err
+	}
+	return members.CheckCertificate(held)
 }

@@ -59,7 +59,7 @@ func TestACMEPolicy_RefusesOtherNamesBeforeAnOrderIsWritten(t *testing.T) {
 
 func TestACMEPolicy_AppliesToRenewals(t *testing.T) {
 	s, key := cluster(t, 1, local(t)), newKey(t)
-	chain, err := obtainFor(t, registered(t, s), acme.IPIDs("127.0.0.1"), key)
+	chain, err := obtainFor(t, registered(t, s), acme.IPIDs("127.0.0.2"), key)
 	if err != nil {
 		t.Fatal(err)
 	}

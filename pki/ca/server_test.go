@@ -118,6 +118,7 @@ type served struct {
 	authority *pki.Authority
 	ledger    *memoryLedger
 	address   string
+	keyFile   string
 }
 
 // cluster returns the servers of members that share a ledger. Most tests use the
@@ -146,7 +147,7 @@ func cluster(t testing.TB, n int, p Policy) []served {
 		}
 		challenges(t)
 		d.validator.network, d.validator.delays = ownNetwork(respondAddress), []time.Duration{time.Millisecond, time.Millisecond}
-		servers = append(servers, served{d, a, ledger, serve(t, d)})
+		servers = append(servers, served{d, a, ledger, serve(t, d), key})
 	}
 	return servers
 }
@@ -364,13 +365,13 @@ func TestAuditLog_HasRefusedRequests(t *testing.T) {
 		"ACME, signed with another key": {func(t *testing.T, s served) {
 			forger := user(t, []served{s}, newKey(t))
 			forger.KID = acme.KeyID(mustAccount(t, registered(t, []served{s})).URI)
-			_, _ = forger.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.1")) // as above
+			_, _ = forger.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2")) // as above
 		}, "the signature does not match"},
 		"ACME, a name that is not allowed": {func(t *testing.T, s served) { order(t, s, acme.DomainIDs("web.example.org")) }, `does not allow "web.example.org"`},
 		"ACME, a name without a server": {func(t *testing.T, s served) {
 			challenges(t) // no answers are set
 			c := registered(t, []served{s})
-			o, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.1"))
+			o, err := c.AuthorizeOrder(t.Context(), acme.IPIDs("127.0.0.2"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -379,7 +380,7 @@ func TestAuditLog_HasRefusedRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, _ = c.Accept(t.Context(), az.Challenges[0]) // as above
-		}, "127.0.0.1: "},
+		}, "127.0.0.2: "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := cluster(t, 1, local(t))[0]
@@ -396,7 +397,7 @@ func TestAuditLog_HasRevocationsByACMEOnce(t *testing.T) {
 	t.Parallel()
 	s := cluster(t, 1, local(t))
 	c := registered(t, s)
-	chain, err := obtain(t, c, acme.IPIDs("127.0.0.1"))
+	chain, err := obtain(t, c, acme.IPIDs("127.0.0.2"))
 	if err != nil {
 		t.Fatal(err)
 	}

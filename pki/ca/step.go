@@ -221,7 +221,7 @@ func (s *Server) renewFor(w http.ResponseWriter, r *http.Request, key crypto.Pub
 		rejectRequest(w, http.StatusBadRequest, "no client certificate: renew over mutual TLS with the certificate that is to be replaced")
 		return
 	}
-	if err := s.checkRenewal(held); err != nil {
+	if err := s.checkRenewal(r.Context(), held); err != nil {
 		s.writeFailure(w, err)
 		return
 	}
