@@ -4569,7 +4569,13 @@ type RevokeCertificateRequest struct {
 	Certificate string `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// reason is a reason of revocation lists, such as "key-compromise"; empty for
 	// "unspecified".
-	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// der replaces certificate: a certificate that the CA's key has signed,
+	// whether or not the cluster has a record of it.
+	Der []byte `protobuf:"bytes,3,opt,name=der,proto3" json:"der,omitempty"`
+	// unrecorded revokes the serial number in certificate even if the cluster has
+	// no record of it.
+	Unrecorded    bool `protobuf:"varint,4,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4616,6 +4622,20 @@ func (x *RevokeCertificateRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *RevokeCertificateRequest) GetDer() []byte {
+	if x != nil {
+		return x.Der
+	}
+	return nil
+}
+
+func (x *RevokeCertificateRequest) GetUnrecorded() bool {
+	if x != nil {
+		return x.Unrecorded
+	}
+	return false
 }
 
 type RevokeCertificateResponse struct {
@@ -6826,10 +6846,14 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"Revocation\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"T\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x86\x01\n" +
 	"\x18RevokeCertificateRequest\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\tR\vcertificate\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"b\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x10\n" +
+	"\x03der\x18\x03 \x01(\fR\x03der\x12\x1e\n" +
+	"\n" +
+	"unrecorded\x18\x04 \x01(\bR\n" +
+	"unrecorded\"b\n" +
 	"\x19RevokeCertificateResponse\x12E\n" +
 	"\fcertificates\x18\x01 \x03(\v2!.cleat.admin.v1.IssuedCertificateR\fcertificates\"/\n" +
 	"\x15RevocationListRequest\x12\x16\n" +

@@ -6,9 +6,12 @@ import (
 	"context"
 	"encoding/pem"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -23,19 +26,25 @@ func certRevokeCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "revoke",
 		Usage:     "Revoke certificates",
-		ArgsUsage: "SERIAL|NAME",
+		ArgsUsage: "SERIAL|NAME|FILE",
 		Description: `All members reject a revoked certificate and close its connections. This cannot be
 undone. SERIAL revokes one certificate, NAME all certificates of that name. A member
 whose certificate is revoked issues itself a new one; to shut a member out, use
 "cleatctl member remove".
 
+The cluster has no record of a certificate that was signed elsewhere with an imported
+CA key. Revoke it by its FILE, or by its SERIAL with --unrecorded. Write a hexadecimal
+SERIAL, as openssl prints it, after 0x.
+
 Reasons: ` + strings.Join(revocationReasons, ", ") + `.
 
 Examples:
   cleatctl cert revoke alice --reason key-compromise
+  cleatctl cert revoke ./alice.crt
   cleatctl cert revoke 220873540167354160239410264512345871912`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "reason", Value: "unspecified", Usage: "`REASON` in the revocation list"},
+			&cli.BoolFlag{Name: "unrecorded", Usage: "Revoke SERIAL even if the cluster has no record of it"},
 		},
 		Action: certRevoke,
 	}
@@ -54,20 +63,46 @@ func parseReason(text string) (string, error) {
 func certRevoke(c *cli.Context) error {
 	which := strings.TrimSpace(c.Args().First())
 	if c.NArg() != 1 || which == "" {
-		return usageErrorf("cert revoke needs one SERIAL or NAME from cert list")
+		return usageErrorf("cert revoke needs one SERIAL or NAME from cert list, or a FILE")
 	}
 	reason, err := parseReason(c.String("reason"))
 	if err != nil {
 		return err
 	}
 	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).RevokeCertificate(ctx,
-			&admin.RevokeCertificateRequest{Certificate: which, Reason: reason})
+		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
+		reply, err := revokeByNameOrFile(ctx, admin.NewAdminClient(s.ActiveConnection()), request)
 		if err != nil {
 			return fmt.Errorf("revoke %s: %w", which, err)
 		}
+		if request.Unrecorded && strings.Trim(which, "0123456789") == "" {
+			note(c, "%s was read as a decimal number; if openssl printed it, revoke 0x%[1]s", which)
+		}
 		return s.printCertificates(reply.GetCertificates())
 	})
+}
+
+// revokeByNameOrFile prefers a name to a file, which would leave the other certificates
+// of that name valid.
+func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
+	reply, err := member.RevokeCertificate(ctx, r)
+	if status.Code(err) != codes.NotFound {
+		return reply, err
+	}
+	if info, missing := os.Stat(r.Certificate); missing != nil || info.IsDir() {
+		if r.Unrecorded {
+			return nil, err
+		}
+		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file, or its serial number with --unrecorded", err)
+	}
+	leaf, err := readCertificate(r.Certificate)
+	if err != nil {
+		return nil, err
+	}
+	if leaf == nil {
+		return nil, os.ErrNotExist // deleted meanwhile
+	}
+	return member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
 }
 
 func certCRLCommand() *cli.Command {

@@ -8,7 +8,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func TestCRL_IsWrittenInPEMOrDER(t *testing.T) {
@@ -27,5 +32,22 @@ func TestCRL_IsWrittenInPEMOrDER(t *testing.T) {
 	r.fault = errors.New("no list")
 	if code, stdout, _ := cleatctl(t, "cert", "crl", "--socket", socket); code != exitFailed || stdout != "" {
 		t.Errorf("without one: exit code %d, %q", code, stdout)
+	}
+}
+
+func TestCertRevoke_TakesAFileOrAnUnrecordedSerial(t *testing.T) {
+	ownContexts(t)
+	file := filepath.Join(makeContext(t, "c", "eve", time.Hour), "client.pem")
+	r := &fakeCertAdmin{}
+	socket := r.serve(t, r)
+	if _, _, stderr := cleatctl(t, "cert", "revoke", "1000", "--unrecorded", "--socket", socket); !r.revoked.GetUnrecorded() || !strings.Contains(stderr, "0x1000") {
+		t.Errorf("asked for %v; %q", r.revoked, stderr)
+	}
+	r.fault = status.Error(codes.NotFound, "no record")
+	if cleatctl(t, "cert", "revoke", file, "--socket", socket); len(r.revoked.GetDer()) == 0 {
+		t.Errorf("asked for %v", r.revoked)
+	}
+	if _, _, stderr := cleatctl(t, "cert", "revoke", "1000", "--socket", socket); !strings.Contains(stderr, "--unrecorded") {
+		t.Errorf("an unknown serial number: %q", stderr)
 	}
 }

@@ -24,6 +24,9 @@ type IssuedCertificate struct {
 	Profile Profile
 	Member  uint64      // 0: not a member's
 	Revoked *Revocation // nil: not revoked
+
+	unrecorded bool // it was signed elsewhere; see findRevocable
+	mustRecord bool // its revocation adds it to the ledger
 }
 
 // Name returns the user, host or member that the certificate names.

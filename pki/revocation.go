@@ -70,6 +70,10 @@ type RevokeRequest struct {
 	Which  string // a serial number, or a name: all certificates with it
 	Reason string // one of RevocationReasons; "": unspecified
 	By     string // who requested it
+
+	// The ledger lacks certificates that were signed elsewhere with an imported key.
+	DER        []byte // such a certificate, or any other of this CA; replaces Which
+	Unrecorded bool   // Which may be the serial number of one
 }
 
 // Revoke revokes certificates and returns them. Each member refuses them, and closes
@@ -88,7 +92,7 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertif
 		return nil, fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(RevocationReasons(), ", "))
 	}
 	for range maxAttempts {
-		found, err := a.FindIssued(ctx, r.Which)
+		found, err := a.findRevocable(ctx, r)
 		if err != nil {
 			return nil, err
 		}
@@ -110,7 +114,7 @@ func (a *Authority) revoke(ctx context.Context, certs []IssuedCertificate, r Rev
 	var ops []Op
 	var changed []int
 	for i, c := range certs {
-		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) {
+		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) && (!c.unrecorded || revocationEnd(c.Revoked.record) == 0) {
 			continue
 		}
 		op, err := revokeOp(c, r.Reason, now)
@@ -118,6 +122,9 @@ func (a *Authority) revoke(ctx context.Context, certs []IssuedCertificate, r Rev
 			return false, err
 		}
 		ops, changed = append(ops, op), append(changed, i)
+		if c.mustRecord {
+			ops = append(ops, setOp([]byte(certificatesTable), op.Key, c.Raw))
+		}
 	}
 	if len(ops) == 0 {
 		return true, nil
@@ -148,6 +155,9 @@ func revokeOp(c IssuedCertificate, reason string, now time.Time) (Op, error) {
 	}}
 	if c.Revoked != nil {
 		record.RevokedAt = c.Revoked.Time
+	}
+	if c.unrecorded || c.Revoked != nil && revocationEnd(c.Revoked.record) == 0 {
+		record.ExpiresAt = time.Time{} // nobody knows which certificates have this number, and when they expire
 	}
 	value, err := json.Marshal(record)
 	if err != nil {

@@ -58,7 +58,9 @@ func (s *Server) listCertificates(ctx context.Context, r *admin.ListCertificates
 
 // RevokeCertificate revokes certificates.
 func (s *Server) RevokeCertificate(ctx context.Context, r *admin.RevokeCertificateRequest) (*admin.RevokeCertificateResponse, error) {
-	done, err := s.config.Authority.Revoke(ctx, pki.RevokeRequest{Which: r.Certificate, Reason: r.Reason, By: s.config.Name})
+	done, err := s.config.Authority.Revoke(ctx, pki.RevokeRequest{
+		Which: r.Certificate, DER: r.Der, Unrecorded: r.Unrecorded, Reason: r.Reason, By: s.config.Name,
+	})
 	if err != nil {
 		return nil, statusError(s.log, "RevokeCertificate", err)
 	}

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package pki
+
+import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"math/big"
+	"testing"
+)
+
+func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
+	c := configWithReplica(t)
+	a := open(t, c)
+	for serial, request := range map[int64]func(*x509.Certificate) RevokeRequest{
+		7:      func(leaf *x509.Certificate) RevokeRequest { return RevokeRequest{DER: leaf.Raw} },
+		1000:   func(*x509.Certificate) RevokeRequest { return RevokeRequest{Which: "1000", Unrecorded: true} },
+		0x1001: func(*x509.Certificate) RevokeRequest { return RevokeRequest{Which: "0x1001", Unrecorded: true} },
+		0xa1b:  func(*x509.Certificate) RevokeRequest { return RevokeRequest{Which: "0A:1B", Unrecorded: true} },
+	} {
+		leaf := signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "eve"}})
+		if err := a.verify(leaf); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 { // idempotent
+			if done, err := a.Revoke(t.Context(), request(leaf)); err != nil || len(done) != 1 || done[0].Revoked == nil {
+				t.Fatalf("%d: %v, %v", serial, done, err)
+			}
+		}
+		if err := a.readRevocations(); err != nil {
+			t.Fatal(err)
+		}
+		if err := a.verify(leaf); RefusalReason(err) != ReasonRevoked {
+			t.Errorf("%d: %v", serial, err)
+		}
+		if end := c.Ledger.(*memoryLedger).ends[revokedBucket+"\x00"+leaf.SerialNumber.String()]; !end.IsZero() {
+			t.Errorf("%d: the revocation ends at %v", serial, end)
+		}
+	}
+	if entries, err := a.crlEntries(t.Context()); err != nil || len(entries[a.ca().keyID()]) != 4 {
+		t.Errorf("the revocation list has %v, %v", entries, err)
+	}
+	if found, err := a.FindIssued(t.Context(), "eve"); err != nil || len(found) != 1 {
+		t.Errorf("listed %v, %v; want the one that was revoked by its file", found, err)
+	}
+	for name, r := range map[string]RevokeRequest{
+		"another CA's":     {DER: newExternalCA(t).cert.Raw},
+		"the intermediate": {DER: a.ca().intermediate.Raw},
+		"no certificate":   {DER: []byte("x")},
+		"a name":           {Which: "mallory", Unrecorded: true},
+	} {
+		if _, err := a.Revoke(t.Context(), r); !errors.Is(err, ErrCertificateUnknown) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
