@@ -51,14 +51,14 @@ func (p *permit) allowedBy(rules *auth.Rules) bool {
 // permits are the permits that can be revoked, which excludes those of the local
 // administrator.
 type permits struct {
-	rules   func() *auth.Rules
-	checked atomic.Pointer[auth.Rules] // allow all permits in byUser; written under mu
+	rules   func() *state.RulesChange
+	checked atomic.Pointer[state.RulesChange] // allow all permits in byUser; written under mu
 
 	mu     sync.Mutex
 	byUser map[string]map[*permit]struct{}
 }
 
-func newPermits(rules func() *auth.Rules) *permits {
+func newPermits(rules func() *state.RulesChange) *permits {
 	t := &permits{rules: rules, byUser: make(map[string]map[*permit]struct{})}
 	t.checked.Store(rules())
 	return t
@@ -72,7 +72,7 @@ func (t *permits) add(p *permit) error {
 	t.refresh()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !p.allowedBy(t.checked.Load()) {
+	if !p.allowedBy(t.checked.Load().Rules) {
 		return auth.ErrDenied
 	}
 	if t.byUser[p.id.Name] == nil {
@@ -99,17 +99,21 @@ func (t *permits) removeLocked(p *permit) {
 	}
 }
 
-// refresh revokes the permits that the current rules do not allow.
+// refresh revokes the permits that any rules since the last call do not allow.
 func (t *permits) refresh() {
 	if t.rules() == t.checked.Load() {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before, now := t.checked.Load(), t.rules()
-	if before == now {
-		return
+	for before := t.checked.Load(); before.Next() != nil; before = before.Next() {
+		now := before.Next()
+		t.revokeLocked(before.Rules, now.Rules)
+		t.checked.Store(now)
 	}
+}
+
+func (t *permits) revokeLocked(before, now *auth.Rules) {
 	for user, held := range t.byUser {
 		if samePermissions(before, now, user) {
 			continue
@@ -122,7 +126,6 @@ func (t *permits) refresh() {
 			}
 		}
 	}
-	t.checked.Store(now)
 }
 
 // samePermissions spares a change the check of other users' permits.

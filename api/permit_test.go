@@ -103,6 +103,16 @@ func TestPermit_WatcherGetsNoEventAfterItsRevocation(t *testing.T) {
 	}
 }
 
+func TestPermit_StaysRevokedWhenTheUserIsAddedAgain(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	w := s.watchAs(t, s.asAlice(t))
+	id := w.create(key("a")).WatchId
+	s.changeRules(t, &pb.AuthUserDeleteRequest{Name: "alice"}, &pb.AuthUserAddRequest{Name: "alice"}, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "writer"})
+	s.putAsRoot(t, "a", "secret")
+	w.wantDenied(id)
+}
+
 func TestPermit_IdleWatcherIsCanceledAndOthersContinue(t *testing.T) {
 	s := startServer(t, nil)
 	s.enableAuth(t)

@@ -182,7 +182,7 @@ func New(c Config) (*Server, error) {
 	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
 	s.admission.maxMessageBytes.Store(int64(c.MaxRequestBytes + grpcOverheadBytes))
 	s.admission.registerMetrics(c.Registerer)
-	s.permits = newPermits(c.Machine.Rules)
+	s.permits = newPermits(c.Machine.LastRulesChange)
 	s.httpListener = handoff.New("http")
 	s.limits.Store(&c.Limits)
 	if c.Registerer != nil {

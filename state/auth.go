@@ -106,6 +106,7 @@ func (a *applier) changedRules(next *auth.Rules, err error) (Reply, error) {
 		return Reply{}, err
 	}
 	a.rules = next
+	a.machine.recordRules(next)
 	return Reply{Revision: a.revision()}, nil
 }
 

@@ -70,6 +70,8 @@ type Machine struct {
 	cluster atomic.Pointer[cluster]     // written under mu; never nil after New
 	rules   atomic.Pointer[activeRules] // written under mu; never nil after New
 
+	lastRulesChange atomic.Pointer[RulesChange] // written under mu; never nil after New
+
 	ledgerWaiters ledgerWaiters // notified when a bucket changes
 	revocations   revocationObservers
 
@@ -113,6 +115,7 @@ func New(c Config) *Machine {
 	}
 	m.cluster.Store(&cluster{format: firstFormat, changed: make(chan struct{})})
 	m.rules.Store(&activeRules{Rules: auth.NewRules()})
+	m.recordRules(m.Rules())
 	err := m.reloadCluster()
 	if err == nil {
 		err = m.reloadRules()

@@ -69,6 +69,7 @@ func (m *Machine) reloadRules() error {
 	if err != nil {
 		return fmt.Errorf("read users and roles: %w", err)
 	}
+	m.recordRules(r)
 	m.rules.Store(&activeRules{Rules: r})
 	return nil
 }
