@@ -89,6 +89,7 @@ type admission struct {
 	partial               quota        // requests that gRPC has not received completely
 	open, connections     fairQuota    // open is for streams, watchers and waiting calls
 	maxMessageBytes       atomic.Int64 // that gRPC accepts
+	maxLeases             atomic.Int64
 	maxReadBytes          atomic.Int64 // the part of large that one read may reserve
 	slots                 *slots
 	writes                writeAdmission
@@ -123,6 +124,7 @@ func (a *admission) setMemory(memory int64) {
 	a.socket.resize(memory / 16)
 	a.open.limit.Store(max(memory/16*3, 16<<20))
 	a.connections.limit.Store(max(memory/2, 32<<20))
+	a.maxLeases.Store(memory / 4 / leaseBytes)
 	a.events.resize(max(memory/16, 16*batchBytes))
 	a.partial.resize(max(memory/4, 64<<20))
 	slots := min(max(int64(a.cores/2), 1), max(memory/4/minSlotBytes, 1))
@@ -249,6 +251,7 @@ const (
 	shedStalled = "stalled"          // a connection whose client does not read was closed
 	shedOpen    = "open_calls"       // no memory for a watcher, a stream or a waiting call
 	shedConns   = "connections"      // no memory for a connection
+	shedLeases  = "leases"           // no memory for a lease
 	shedPartial = "partial_requests" // a connection with too many incomplete requests was closed
 )
 
@@ -269,7 +272,7 @@ type loadShedding struct {
 
 func newLoadShedding(m *metrics, log *slog.Logger) *loadShedding {
 	s := &loadShedding{log: log, counts: m.shed, lastLogged: make(map[string]*atomic.Int64)}
-	for _, reason := range []string{shedRequest, shedLarge, shedTimeout, shedQueue, shedStalled, shedOpen, shedConns, shedPartial} {
+	for _, reason := range []string{shedRequest, shedLarge, shedTimeout, shedQueue, shedStalled, shedOpen, shedConns, shedLeases, shedPartial} {
 		s.counts.WithLabelValues(reason)
 		s.lastLogged[reason] = new(atomic.Int64)
 	}

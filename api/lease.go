@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/lease"
@@ -44,6 +45,9 @@ func (s *Server) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest
 	if err != nil {
 		return nil, err
 	}
+	if err := s.admitGrant(id); err != nil {
+		return nil, err
+	}
 	for r.ID == 0 {
 		r.ID = rand.Int64()
 	}
@@ -72,12 +76,10 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	return response, err
 }
 
-func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (response any, err error) {
+func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
+	var keys [][]byte
 	if s.accessLog.Load() != nil {
-		defer func() {
-			reply, _ := response.(*pb.LeaseTimeToLiveResponse) // nil after an error
-			s.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, reply.GetKeys(), err)
-		}()
+		defer func() { s.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, keys, err) }()
 	}
 	if err := s.syncWith(ctx, c.start, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
@@ -86,7 +88,18 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 	if err != nil {
 		return nil, err
 	}
-	reply, err := s.timeToLive(s.deadlines.context(ctx, c.start), id, r)
+	reply, err := s.timeToLive(s.deadlines.context(ctx, c.start), r.ID)
+	if err == nil && r.Keys {
+		var response any
+		response, err = s.readList(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
+			reply.Keys, err = s.config.Machine.ReadLeaseKeys(id, r.ID, reserve)
+			return reply, err
+		})
+		if !errors.Is(err, lease.ErrNotFound) {
+			keys = reply.Keys
+			return response, err
+		}
+	}
 	if errors.Is(err, lease.ErrNotFound) {
 		reply, err = &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 	}
@@ -97,20 +110,16 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 	return reply, nil
 }
 
-func (s *Server) timeToLive(ctx context.Context, id state.Identity, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	l, known := s.config.Machine.Leases().Lookup(r.ID)
+func (s *Server) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
+	l, known := s.config.Machine.Leases().Lookup(id)
 	if !known {
 		return nil, lease.ErrNotFound
 	}
-	remaining, err := s.remainingTTL(ctx, r.ID)
+	remaining, err := s.remainingTTL(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	reply := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: int64(remaining / time.Second), GrantedTTL: l.TTL}
-	if r.Keys {
-		reply.Keys, err = s.config.Machine.LeaseKeys(id, r.ID)
-	}
-	return reply, err
+	return &pb.LeaseTimeToLiveResponse{ID: id, TTL: int64(remaining / time.Second), GrantedTTL: l.TTL}, nil
 }
 
 func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {
@@ -128,18 +137,23 @@ func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesReque
 	if err != nil {
 		return nil, err
 	}
-	leases, err := s.config.Machine.ListLeases(id)
-	if err != nil {
-		return nil, err
-	}
-	leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
-	defer cancel()
-	s.sortByExpiry(leaderCtx, leases)
-	reply := &pb.LeaseLeasesResponse{Header: s.encode.header(s.revision())}
-	for _, l := range leases {
-		reply.Leases = append(reply.Leases, &pb.LeaseStatus{ID: l.ID})
-	}
-	return reply, nil
+	return s.readList(ctx, c, func(reserve func(int) error) (proto.Message, error) {
+		if err := reserve(s.config.Machine.Leases().Len() * listedLeaseBytes); err != nil {
+			return nil, err
+		}
+		leases, err := s.config.Machine.ListLeases(id)
+		if err != nil {
+			return nil, err
+		}
+		leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
+		defer cancel()
+		s.sortByExpiry(leaderCtx, leases)
+		reply := new(pb.LeaseLeasesResponse)
+		for _, l := range leases {
+			reply.Leases = append(reply.Leases, &pb.LeaseStatus{ID: l.ID})
+		}
+		return reply, nil
+	})
 }
 
 // leaseKeepAlive serves the stream in a goroutine of its own: when the server

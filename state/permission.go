@@ -207,8 +207,13 @@ func (m *Machine) MayRenew(id Identity, lease int64) error {
 // read all of them. It fails with lease.ErrNotFound. It checks the list that it
 // returns, because keys may be attached at any time.
 func (m *Machine) LeaseKeys(id Identity, lease int64) (keys [][]byte, err error) {
+	return m.ReadLeaseKeys(id, lease, func(int) error { return nil })
+}
+
+// ReadLeaseKeys is LeaseKeys that calls reserve as Range does.
+func (m *Machine) ReadLeaseKeys(id Identity, lease int64, reserve func(bytes int) error) (keys [][]byte, err error) {
 	err = m.authorize(id, func(p authorizer) (err error) {
-		keys, err = m.leases.Keys(leaseReader{m.store}, lease)
+		keys, err = m.leases.Keys(reservingReader{leaseReader{m.store}, reserve}, lease)
 		if err != nil || p.rules.CheckAdmin(p.caller) == nil {
 			return err
 		}
@@ -221,6 +226,27 @@ func (m *Machine) LeaseKeys(id Identity, lease int64) (keys [][]byte, err error)
 		return nil
 	})
 	return keys, err
+}
+
+// reservingReader reserves memory for keeping the keys that it reads, and for
+// encoding them.
+type reservingReader struct {
+	lease.Reader
+	reserve func(bytes int) error
+}
+
+func (r reservingReader) Scan(prefix []byte, fn func(key, value []byte) error) error {
+	const overhead = 48
+	unreserved := 0
+	return r.Reader.Scan(prefix, func(key, value []byte) error {
+		if unreserved += overhead + 2*len(key); unreserved >= stepCost {
+			if err := r.reserve(unreserved); err != nil {
+				return err
+			}
+			unreserved = 0
+		}
+		return fn(key, value)
+	})
 }
 
 // ListLeases returns all leases by ID. Like in etcd, the caller must have read
