@@ -3,12 +3,14 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -267,6 +269,9 @@ func (d dialer) config(c *cli.Context) (clientv3.Config, error) {
 		Token:                user.token,
 		Logger:               clientLogger(c),
 	}
+	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
+	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
+	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive))
 	if d.socket != "" {
 		if sourceOf(c, "dial-timeout") == fromDefault {
 			config.DialTimeout = socketTimeout

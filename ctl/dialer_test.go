@@ -284,3 +284,11 @@ func TestDiscovery_UsesEtcdsSRVRecords(t *testing.T) {
 		}
 	}
 }
+
+func TestDialer_ReceivesLargeResponsesOfTheAdminServices(t *testing.T) {
+	ownContexts(t)
+	o := &fakeAdmin{status: &admin.StatusResponse{Version: strings.Repeat("v", 5<<20)}}
+	if _, stdout, stderr := cleatctl(t, "status", "--json", "--socket", o.open(t)); len(stdout) < 5<<20 {
+		t.Errorf("status printed %d bytes and %.200s", len(stdout), stderr)
+	}
+}
