@@ -72,13 +72,13 @@ type Log struct {
 	queue   []Event // under mu
 	dropped int     // under mu: events that a full queue lost since the last write
 
-	writing sync.Mutex        // held during a write
+	writing chan struct{}     // a lock, held during a write, that a canceled caller does not wait for
 	next    map[string]uint64 // under writing: the next sequence of each ring; nil until read from the ledger
 }
 
 // New returns a member's audit log. Run must be called for it to be written.
 func New(l Ledger, member uint64, log *slog.Logger) *Log {
-	return &Log{ledger: l, member: member, log: log, queued: make(chan struct{}, 1)}
+	return &Log{ledger: l, member: member, log: log, queued: make(chan struct{}, 1), writing: make(chan struct{}, 1)}
 }
 
 // Record logs an event and queues it for the ledger.
@@ -162,8 +162,12 @@ func (l *Log) Run(ctx context.Context) error {
 // flush writes the whole queue. A batch whose write failed keeps its sequence
 // numbers, so that writing it again overwrites what may have been stored.
 func (l *Log) flush(ctx context.Context) error {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	select {
+	case l.writing <- struct{}{}:
+		defer func() { <-l.writing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	for {
 		batch, dropped := l.batch()
 		if len(batch) == 0 {

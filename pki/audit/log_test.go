@@ -159,6 +159,28 @@ func TestAuditLog_WritesTheQueueInOrderAfterAnOutage(t *testing.T) {
 	})
 }
 
+// leaderlessLedger is a ledger whose writes wait for a quorum.
+type leaderlessLedger struct{ memoryLedger }
+
+func (*leaderlessLedger) Write(ctx context.Context, _ []Entry) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestAuditLog_ReaderGivesUpBehindAWaitingWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLog(t, new(leaderlessLedger))
+		l.Store(Event{Kind: Issue})
+		go l.flush(t.Context())
+		synctest.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := l.flush(ctx); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
 func TestAuditLog_StoresAnEventOnceWhenTheOutcomeOfAWriteIsUnknown(t *testing.T) {
 	ledger := new(memoryLedger)
 	l := newLog(t, ledger)
