@@ -29,11 +29,11 @@ import (
 
 // RestrictAdministration limits administration to the Unix socket and the user root
 // while authentication is off, or lifts that limit.
-func (s *Server) RestrictAdministration(rootOnly bool) { s.tlsConns.rootOnly.Store(rootOnly) }
+func (s *Server) RestrictAdministration(rootOnly bool) { s.rootOnly.Store(rootOnly) }
 
 // checkAdmin returns an error unless the identity may administer.
 func (s *Server) checkAdmin(rules *auth.Rules, id state.Identity) error {
-	if rules.Enabled || !s.tlsConns.rootOnly.Load() || id.Root || id.Name == "root" {
+	if rules.Enabled || !s.rootOnly.Load() || id.Root || id.Name == "root" {
 		return rules.CheckAdmin(auth.Caller(id))
 	}
 	return status.Errorf(codes.PermissionDenied,
@@ -154,13 +154,13 @@ func describeAdministration(request any) (subject string, changes bool) {
 	return "", false
 }
 
-// unloggedMethods are the queries of the admin services, and Replay, which a follower
+// unloggedMethods are the queries of the admin services, and the replays, which a follower
 // calls for each batch of revisions.
 var unloggedMethods = []string{
 	admin.Admin_Status_FullMethodName, admin.Admin_CAStatus_FullMethodName, admin.Admin_Audit_FullMethodName,
 	admin.Admin_ListTokens_FullMethodName, admin.Admin_ListCertificates_FullMethodName, admin.Admin_RevocationList_FullMethodName,
 	admin.Backup_List_FullMethodName, admin.Backup_Verify_FullMethodName,
-	admin.Follow_State_FullMethodName, admin.Follow_Replay_FullMethodName,
+	admin.Follow_State_FullMethodName, admin.Follow_Replay_FullMethodName, admin.Follow_ReplayParts_FullMethodName,
 }
 
 // LogAdministration wraps a function for [Config.RegisterAdmin], so that the services

@@ -47,7 +47,7 @@ func (s *Server) auth() *grpc.ServiceDesc {
 // response is only a header.
 func proposeAuth[P proto.Message](s *Server) func(context.Context, call, P) (any, error) {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		if s.tlsConns.rootOnly.Load() { // the state does not know this member's settings
+		if s.rootOnly.Load() { // the state does not know this member's settings
 			if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
 				return nil, err
 			}

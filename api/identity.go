@@ -87,16 +87,6 @@ func (s *Server) identifyAdmin(ctx context.Context, from *caller) (state.Identit
 	return id, s.checkAdmin(s.config.Machine.Rules(), id)
 }
 
-// requireAdmin is identifyAdmin for a handler that is not wrapped by logged. It logs
-// the request before it runs.
-func (s *Server) requireAdmin(ctx context.Context, from *caller) (state.Identity, error) {
-	id, err := s.identifyAdmin(ctx, from)
-	if err == nil {
-		logAdministration(ctx, s.log, from, id.Name, "", "Authorized")
-	}
-	return id, err
-}
-
 // confirmAdmin is identifyAdmin for changes of the membership. The state does not
 // authorize them again when it applies them, so a member that lags must not
 // decide by its own rules. waitError is that of syncWith.

@@ -26,7 +26,7 @@ func (s *Server) kv() *grpc.ServiceDesc {
 			unary(s, kvService, "Put", s.put),
 			unary(s, kvService, "DeleteRange", s.deleteRange),
 			unary(s, kvService, "Txn", s.txn),
-			unary(s, kvService, "Compact", s.compact),
+			unary(s, kvService, "Compact", logged(s, s.compact)),
 		},
 		Streams: []grpc.StreamDesc{s.stream(kvService, "RangeStream", false, true, s.rangeStream)},
 	}
@@ -230,7 +230,7 @@ func (s *Server) checkTxn(r *pb.TxnRequest) error {
 }
 
 func (s *Server) compact(ctx context.Context, c call, r *pb.CompactionRequest) (any, error) {
-	id, err := s.requireAdmin(ctx, c.caller)
+	id, err := s.identifyAdmin(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}

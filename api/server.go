@@ -159,6 +159,7 @@ type Server struct {
 	endLifetime context.CancelFunc
 
 	accessLog atomic.Pointer[accesslog.Log] // nil: requests are not recorded
+	rootOnly  atomic.Bool                   // see RestrictAdministration
 
 	limits   atomic.Pointer[Limits] // written by New and SetLimits
 	limitsMu sync.Mutex             // serializes SetLimits

@@ -6,15 +6,12 @@ import (
 	"crypto/x509"
 	"net"
 	"sync"
-	"sync/atomic"
 	"unique"
 )
 
 // tlsConns are the open TLS connections by client certificate, so that they can
 // be closed when the certificate is revoked.
 type tlsConns struct {
-	rootOnly atomic.Bool // only root's may administer; see RestrictAdministration
-
 	mu  sync.Mutex
 	all map[*conn]tlsConn // under mu
 }
