@@ -31,8 +31,8 @@ repeated for --command-timeout while the cluster has no leader.
 With --scaled-down, a pod runs it before it stops. The member leaves only if the pod's
 StatefulSet has been scaled down and does not want the pod any more, and stays if it has
 been scaled to zero. The pod's service account must be allowed to get the StatefulSet.
-If the pod is only replaced while another member is down, and the quorum needs this
-one, the command waits for the other, at most for --command-timeout.
+If the pod is only replaced while another member is down or catching up, and the quorum
+needs this one, the command waits for the other, at most for --command-timeout.
 
 Examples:
   cleatctl member leave
@@ -57,8 +57,8 @@ func memberLeave(c *cli.Context) error {
 			}
 			account := c.String("service-account")
 			if surplus, err := podIsSurplus(ctx, account, pod); err != nil || !surplus {
-				stopping := func(ctx context.Context) bool { return setIsStopping(ctx, account, pod) }
-				return errors.Join(err, waitWhileNeeded(ctx, admin.NewAdminClient(s.ActiveConnection()), stopping, quorumCheckInterval))
+				pods := func(ctx context.Context) int { return wantedPods(ctx, account, pod) }
+				return errors.Join(err, waitWhileNeeded(ctx, admin.NewAdminClient(s.ActiveConnection()), pods, quorumCheckInterval))
 			}
 		}
 		return s.leave(ctx)

@@ -3,10 +3,12 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
@@ -15,6 +17,9 @@ import (
 const (
 	quorumCheckInterval = 2 * time.Second
 	quorumCheckTimeout  = 6 * time.Second
+	quorumCheckAttempts = 3 // consecutive failures after which the member counts as down
+
+	fewestWithSpare = 3 // a cluster with fewer voters needs them all
 )
 
 // waitWhileNeeded holds a pod back from stopping while its member's stop would cost the
@@ -22,56 +27,84 @@ const (
 // update although another is down, and ignores the disruption budget. The policy
 // OrderedReady is no way out: the first member is not ready before a second one runs.
 //
-// A member that does not respond is not held back, and neither is one whose StatefulSet
-// stops as a whole.
-func waitWhileNeeded(ctx context.Context, member admin.AdminClient, stopping func(context.Context) bool, pause time.Duration) error {
-	for {
+// A member that does not respond is not held back, and neither is one for which waiting
+// cannot help: its cluster or its StatefulSet is too small, or stops as a whole.
+func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(context.Context) int, pause time.Duration) error {
+	var q quorumWatch
+	for failures := 0; ; {
 		check, cancel := context.WithTimeout(ctx, quorumCheckTimeout)
 		own, err := member.Status(check, &admin.StatusRequest{Members: true})
-		if err != nil {
-			cancel()
-			return fmt.Errorf("get the status: %w", err)
-		}
-		missing := quorumLacks(own)
-		free := len(missing) == 0 || stopping(check)
+		free := err == nil && (!q.needs(own) || pods(check) < fewestWithSpare)
 		cancel()
 		if free {
 			return nil
 		}
-		if sleepUntil(ctx, time.Now().Add(pause)); ctx.Err() != nil {
-			return fmt.Errorf("the quorum still needs this member, because it lacks %s", strings.Join(missing, ", "))
+		if failures++; err == nil {
+			failures = 0
+		}
+		if failures < quorumCheckAttempts {
+			sleepUntil(ctx, time.Now().Add(pause))
+		}
+		if failures == quorumCheckAttempts || err != nil && ctx.Err() != nil {
+			return fmt.Errorf("get the status: %w", err)
+		}
+		if ctx.Err() != nil {
+			return errors.New("the quorum still needs this member: cleatctl status shows which other is down or catching up")
 		}
 	}
 }
 
-// quorumLacks returns the voters that are down, if the cluster has a quorum only with the
-// member that reports the status.
-func quorumLacks(own *admin.StatusResponse) (missing []string) {
-	voters, voting := 0, false
+// quorumWatch compares successive statuses of one member.
+type quorumWatch struct {
+	// size is the highest number of present and future voters so far. It does not drop
+	// between the removal of a dead member and the arrival of its replacement.
+	size int
+	// commit is the index in the previous status. A voter that has not applied it may be
+	// waiting for a snapshot. Under load, a healthy one is always behind the current index.
+	commit uint64
+}
+
+// needs reports whether the cluster has a quorum only with the member that reports the
+// status, and can expect one without it.
+func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
+	commit := cmp.Or(q.commit, own.GetRaft().GetCommit())
+	var voters, joining, up, current int // the last two count only other voters
+	voting := false
 	for _, m := range own.GetMembers() {
 		if m.GetLearner() || m.GetAnnounced() {
+			if !m.GetLearnerForGood() {
+				joining++
+			}
 			continue
 		}
 		voters++
 		switch s := m.GetStatus(); {
 		case m.GetId() == own.GetMemberId():
 			voting = true
-		case s == nil || s.GetSpace().GetStalled() || s.GetRaft().GetReplaying():
-			missing = append(missing, m.GetName())
+		case s == nil || s.GetSpace().GetStalled():
+		case s.GetRaft().GetReplaying() || s.GetRaft().GetApplied() < commit:
+			up++
+		default:
+			up++
+			current++
 		}
 	}
-	if !voting || voters-len(missing) != voters/2+1 {
-		return nil
-	}
-	return missing
+	q.size, q.commit = max(q.size, voters+joining), own.GetRaft().GetCommit()
+	quorum := voters/2 + 1
+	return voting && q.size >= fewestWithSpare && up+1 >= quorum && current < quorum
 }
 
-// setIsStopping reports whether all pods of a pod's StatefulSet are to stop. An uninstall
-// may take the pod's permissions before it takes the StatefulSet.
-func setIsStopping(ctx context.Context, account, pod string) bool {
+// wantedPods returns how many pods a pod's StatefulSet is to have, or math.MaxInt if that
+// is unknown. An uninstall may take the pod's permissions before it takes the StatefulSet.
+func wantedPods(ctx context.Context, account, pod string) int {
 	set, _, err := statefulSetOf(ctx, account, pod)
-	if err != nil {
-		return hasCode(err, http.StatusNotFound) || hasCode(err, http.StatusUnauthorized) || hasCode(err, http.StatusForbidden)
+	switch {
+	case hasCode(err, http.StatusNotFound), hasCode(err, http.StatusUnauthorized), hasCode(err, http.StatusForbidden):
+		return 0
+	case err != nil:
+		return math.MaxInt
+	case set.Metadata.DeletionTimestamp != "":
+		return 0
 	}
-	return set.Spec.Replicas == 0 || set.Metadata.DeletionTimestamp != ""
+	return set.Spec.Replicas
 }

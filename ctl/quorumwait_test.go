@@ -4,6 +4,7 @@ package ctl
 
 import (
 	"context"
+	"math"
 	"net/http"
 	"testing"
 
@@ -13,51 +14,78 @@ import (
 )
 
 // scriptedStatus reports one state of the cluster for each call. A state has a letter for
-// each member, this one first: u is up, d down, r replaying, l a learner.
+// each member, this one first: u is up, d down, r replaying, b behind, l a learner,
+// L a permanent one, a announced. An empty state is a failed call.
 type scriptedStatus struct {
 	admin.AdminClient
-	states []string
+	states      []string
+	commit, lag uint64 // lag is that of a member that is behind
 }
 
 func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.CallOption) (*admin.StatusResponse, error) {
 	if len(s.states) == 0 {
 		return nil, context.DeadlineExceeded
 	}
-	own := new(admin.StatusResponse)
-	for id, letter := range s.states[0] {
-		m := &admin.MemberStatus{Id: uint64(id), Learner: letter == 'l'}
-		if letter != 'd' {
-			m.Status = &admin.StatusResponse{Raft: &admin.Raft{Replaying: letter == 'r'}}
+	state := s.states[0]
+	if s.states = s.states[1:]; state == "" {
+		return nil, context.DeadlineExceeded
+	}
+	s.commit += 10
+	own := &admin.StatusResponse{Raft: &admin.Raft{Commit: s.commit}}
+	for id, letter := range state {
+		m := &admin.MemberStatus{Id: uint64(id), Learner: letter == 'l' || letter == 'L', LearnerForGood: letter == 'L', Announced: letter == 'a'}
+		if letter != 'd' && letter != 'a' {
+			m.Status = &admin.StatusResponse{Raft: &admin.Raft{Replaying: letter == 'r', Applied: s.commit}}
+		}
+		if letter == 'b' {
+			m.Status.Raft.Applied -= min(s.lag, s.commit)
 		}
 		own.Members = append(own.Members, m)
 	}
-	s.states = s.states[1:]
 	return own, nil
 }
 
 func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 	for name, c := range map[string]struct {
-		states   []string // it returns after the last
-		stopping bool
+		states []string // it returns after the last
+		pods   int
+		lag    uint64
 	}{
-		"all are up":                {states: []string{"uuu"}},
-		"one of three returns":      {states: []string{"udu", "udu", "uru", "uuu"}},
-		"two of five are down":      {states: []string{"udduu", "uduuu"}},
-		"learners do not count":     {states: []string{"udul", "uuul"}},
-		"this one is a learner":     {states: []string{"luud"}},
-		"the quorum is lost anyway": {states: []string{"udd"}},
-		"waiting cannot help two":   {states: []string{"uu"}},
-		"or one":                    {states: []string{"u"}},
-		"all pods stop":             {states: []string{"udu"}, stopping: true},
+		"all are up":                {states: []string{"uuu"}, pods: 3},
+		"one of three returns":      {states: []string{"udu", "udu", "uru", "uuu"}, pods: 3},
+		"it needs a snapshot":       {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3, lag: 1000},
+		"the only other is behind":  {states: []string{"udb", "uuu"}, pods: 3, lag: 1000},
+		"both trail under load":     {states: []string{"ubb", "ubb"}, pods: 3, lag: 5},
+		"one of three is replaced":  {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
+		"the third is joining":      {states: []string{"uul", "uuu"}, pods: 3},
+		"the third is announced":    {states: []string{"uua", "uuu"}, pods: 3},
+		"two of five are down":      {states: []string{"udduu", "uduuu"}, pods: 5},
+		"some calls fail":           {states: []string{"", "udu", "", "", "udu", "", "uuu"}, pods: 3},
+		"learners do not count":     {states: []string{"udul", "uuul"}, pods: 4},
+		"this one is a learner":     {states: []string{"luud"}, pods: 4},
+		"the quorum is lost anyway": {states: []string{"udd"}, pods: 3},
+		"waiting cannot help two":   {states: []string{"uu"}, pods: math.MaxInt},
+		"or one":                    {states: []string{"u"}, pods: math.MaxInt},
+		"or one that becomes two":   {states: []string{"ul"}, pods: math.MaxInt},
+		"a permanent learner":       {states: []string{"uuL"}, pods: 3},
+		"the third is scaled away":  {states: []string{"uul"}, pods: 2},
+		"all pods stop":             {states: []string{"udu"}},
 	} {
-		member := &scriptedStatus{states: c.states}
-		if err := waitWhileNeeded(t.Context(), member, func(context.Context) bool { return c.stopping }, 0); err != nil || len(member.states) > 0 {
+		member := &scriptedStatus{states: c.states, lag: c.lag}
+		if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return c.pods }, 0); err != nil || len(member.states) > 0 {
 			t.Errorf("%s: %v before %v", name, err, member.states)
 		}
 	}
 }
 
-func TestSetIsStopping_OnlyIfTheAPIServerSaysSo(t *testing.T) {
+func TestWaitWhileNeeded_ReleasesAMemberThatStopsResponding(t *testing.T) {
+	member := &scriptedStatus{states: []string{"udu", "", "", "", "udu"}}
+	if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return 3 }, 0); err == nil || len(member.states) != 1 {
+		t.Errorf("%v before %v", err, member.states)
+	}
+}
+
+func TestWantedPods_AreNoneOnlyIfTheAPIServerSaysSo(t *testing.T) {
 	type response struct {
 		code int
 		body string
@@ -67,17 +95,17 @@ func TestSetIsStopping_OnlyIfTheAPIServerSaysSo(t *testing.T) {
 		w.WriteHeader(current.code)
 		_, _ = w.Write([]byte(current.body))
 	}))
-	for r, want := range map[response]bool{
-		{http.StatusOK, `{"spec": {"replicas": 3}}`}:                                                            false,
-		{http.StatusOK, `{"spec": {"replicas": 0}}`}:                                                            true,
-		{http.StatusOK, `{"metadata": {"deletionTimestamp": "2026-12-20T12:00:00Z"}, "spec": {"replicas": 3}}`}: true,
-		{http.StatusNotFound, ""}:                                                                               true,
-		{http.StatusUnauthorized, ""}:                                                                           true,
-		{http.StatusServiceUnavailable, ""}:                                                                     false,
+	for r, want := range map[response]int{
+		{http.StatusOK, `{"spec": {"replicas": 3}}`}:                                                            3,
+		{http.StatusOK, `{"spec": {"replicas": 0}}`}:                                                            0,
+		{http.StatusOK, `{"metadata": {"deletionTimestamp": "2026-12-20T12:00:00Z"}, "spec": {"replicas": 3}}`}: 0,
+		{http.StatusNotFound, ""}:                                                                               0,
+		{http.StatusUnauthorized, ""}:                                                                           0,
+		{http.StatusServiceUnavailable, ""}:                                                                     math.MaxInt,
 	} {
 		current = r
-		if got := setIsStopping(t.Context(), account, "cleat-2"); got != want {
-			t.Errorf("%v: %t, want %t", r, got, want)
+		if got := wantedPods(t.Context(), account, "cleat-2"); got != want {
+			t.Errorf("%v: %d, want %d", r, got, want)
 		}
 	}
 }
