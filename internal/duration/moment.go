@@ -53,7 +53,7 @@ var (
 	agoSuffix = regexp.MustCompile(`(?i) ago$`)
 	unixTime  = regexp.MustCompile(`^@(-?\d{1,12})(\.\d+)?$|^(\d{10})(\.\d{6})$`) // the second is journalctl's short-unix
 	// basicTime is ISO 8601's basic format, alone or in the name of a backup.
-	basicTime = regexp.MustCompile(`^(?:.*cleat-[0-9a-f]{16}-)?(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(?:(Z)-r\d+\S*|(Z|[+-]\d{4}))?$`)
+	basicTime = regexp.MustCompile(`^(?:.*cleat-[0-9a-f]{16}-)?(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(?:(Z)(?:-manual)?-r\d+\S*|(Z|[+-]\d{4}))?$`)
 	// remark follows the time in systemctl status and in JavaScript's dates.
 	remark    = regexp.MustCompile(`;( .* ago)?$| \([A-Za-z ]+\)$`)
 	isoDay    = regexp.MustCompile(`(\d{4}-\d\d-\d\d)(?:[Tt]|([Zz+]))`)
