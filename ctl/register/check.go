@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os/exec"
 	"regexp"
 	"strings"
 
@@ -32,6 +33,8 @@ func ParseCheck(text string, r Record) (Check, error) {
 		return nil, errors.New("the check is empty: use tcp, http, https, a URL or a command")
 	case !known && isURL:
 		return nil, fmt.Errorf("the check cannot be a URL with %s://: use tcp://, http://, https:// or a command", kind)
+	case !known && lacksScheme(text):
+		return nil, errors.New("the check looks like a URL without a scheme: begin it with http://, https:// or tcp://")
 	case !known:
 		return func(ctx context.Context) error { return shell.Run(ctx, text) }, nil
 	case !isURL && r.Port == 0:
@@ -51,12 +54,31 @@ func ParseCheck(text string, r Record) (Check, error) {
 
 var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*$`)
 
-// withoutSecrets returns a URL, valid or not, without its user, password and query. Each
-// of them may be a token.
+// urlParts matches a password, a user, a query or a port.
+var urlParts = regexp.MustCompile(`:.*@|^[^/]*@.*/|\?.*=|^[\w.-]+:\d+`)
+
+// lacksScheme reports whether a text is the rest of a URL. A shell would print it, with its
+// secrets, as a command that was not found.
+func lacksScheme(text string) bool {
+	words := strings.Fields(text)
+	if len(words) != 1 || !urlParts.MatchString(words[0]) {
+		return false
+	}
+	_, err := exec.LookPath(words[0])
+	return err != nil
+}
+
+// withoutSecrets returns a URL, valid or not, without its user, password, query and
+// fragment. Each of them may be a token.
 func withoutSecrets(address string) string {
 	kind, rest, _ := strings.Cut(address, "://")
-	rest, _, _ = strings.Cut(rest[strings.LastIndex(rest, "@")+1:], "?")
-	return kind + "://" + rest
+	if end := strings.IndexAny(rest, "?#"); end >= 0 {
+		if _, err := url.Parse(address); err != nil && strings.Contains(rest[end:], "@") {
+			return kind + "://…" // either side of the @ may be the secret
+		}
+		rest = rest[:end]
+	}
+	return kind + "://" + rest[strings.LastIndex(rest, "@")+1:]
 }
 
 func connects(ctx context.Context, address string) error {

@@ -71,6 +71,13 @@ func TestCheck_PrintsNoSecrets(t *testing.T) {
 		"http://me:secret/ %@" + address:        "is not a URL",
 		"tcp://me:secret@127.0.0.1":             "is not a URL",
 		"postgres://me:secret@" + address:       "cannot be a URL with postgres://",
+		service.URL + "/up?a=me@h&b=secret":     service.URL + "/up answers 403",
+		service.URL + "/up#secret":              service.URL + "/up answers 403",
+		"http://me:secret?secret@" + address:    "is not a URL",
+		"http://a b/?a=me@h&b=secret":           "is not a URL",
+		"me:secret@" + address + "/up":          "without a scheme",
+		"secret@localhost/up":                   "without a scheme",
+		"localhost/up?token=secret":             "without a scheme",
 		"echo redis://me:secret@h; false":       "exit status 1: redis://xxxxx@h",
 	} {
 		check, err := ParseCheck(text, Record{})
