@@ -295,7 +295,11 @@ func (d *Daemon) makeBackup(ctx context.Context, c *settings.Config, manual bool
 		deleted, err = archive.PruneAfter(ctx, store, keep, before, saved)
 	}
 	if errors.Is(err, archive.ErrUndeletable) {
-		d.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", c.BackupTo)
+		if deleted > 0 {
+			d.log.Warn("cannot delete some old backups", "folder", c.BackupTo, "cause", err)
+		} else { // keys that cannot delete are a supported setup
+			d.log.Info("the keys may not delete old backups, so backup-keep has no effect; let a lifecycle rule expire them", "folder", c.BackupTo, "cause", err)
+		}
 		err = nil
 	}
 	d.log.Info("backup saved", "folder", c.BackupTo, "file", saved.Name(), "bytes", saved.Size, "took", time.Since(began).Round(time.Millisecond), "deleted", deleted)

@@ -4,7 +4,9 @@ package archive
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
@@ -111,12 +113,27 @@ func Prune(ctx context.Context, s Store, k Keep) (deleted int, err error) {
 	return remove(ctx, s, k.Surplus(slices.DeleteFunc(all, func(b Backup) bool { return b.Diverged })))
 }
 
+// remove continues after a backup that cannot be deleted, but not if the store seems to be
+// down. The error is ErrUndeletable only if all failures were.
 func remove(ctx context.Context, s Store, surplus []Backup) (deleted int, err error) {
+	const patience = 3 // consecutive failures that are not about the backup
+	failures := 0
 	for _, b := range surplus {
-		if err := s.Remove(ctx, b); err != nil {
-			return deleted, err
+		failed := s.Remove(ctx, b)
+		if failed == nil {
+			deleted, failures = deleted+1, 0
+			continue
 		}
-		deleted++
+		refused := errors.Is(failed, ErrUndeletable)
+		if err == nil || !refused && errors.Is(err, ErrUndeletable) {
+			err = fmt.Errorf("delete %s: %w", b.Name(), failed)
+		}
+		if !refused && !errors.Is(failed, fs.ErrPermission) {
+			failures++
+		}
+		if failures == patience || ctx.Err() != nil {
+			break
+		}
 	}
-	return deleted, nil
+	return deleted, err
 }

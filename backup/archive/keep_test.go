@@ -3,6 +3,9 @@
 package archive
 
 import (
+	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -141,5 +144,40 @@ func TestName_OfAManualBackupHasAFourthPart(t *testing.T) {
 	}
 	if _, ok := ParseName("cleat-00000000000000ab-manual-20261220T120000Z-r7.db"); ok {
 		t.Error("a name that no member writes is a backup")
+	}
+}
+
+// failingRemove fails to delete the backups with some revisions.
+type failingRemove struct {
+	Folder
+	errs map[int64]error
+}
+
+func (f failingRemove) Remove(ctx context.Context, b Backup) error {
+	if err := f.errs[b.Revision]; err != nil {
+		return err
+	}
+	return f.Folder.Remove(ctx, b)
+}
+
+func TestPrune_ContinuesAfterAnUndeletableBackup(t *testing.T) {
+	down := errors.New("no response")
+	for name, c := range map[string]struct {
+		errs    map[int64]error
+		deleted int
+		want    error
+	}{
+		"some are locked":            {map[int64]error{1: ErrUndeletable, 2: ErrUndeletable, 3: ErrUndeletable}, 2, ErrUndeletable},
+		"some are another's":         {map[int64]error{1: fs.ErrPermission, 2: fs.ErrPermission, 3: fs.ErrPermission}, 2, fs.ErrPermission},
+		"a refusal hides no failure": {map[int64]error{1: ErrUndeletable, 2: down}, 3, down},
+		"the store is down":          {map[int64]error{1: down, 2: down, 3: down}, 0, down},
+	} {
+		f := Folder{t.TempDir(), 1}
+		for i := range 6 {
+			save(t, f, time.Duration(i)*time.Hour, int64(i+1))
+		}
+		if deleted, err := Prune(t.Context(), failingRemove{f, c.errs}, Keep{Hourly: 1}); deleted != c.deleted || !errors.Is(err, c.want) {
+			t.Errorf("%s: deleted %d, %v; want %d, %v", name, deleted, err, c.deleted, c.want)
+		}
 	}
 }
