@@ -72,7 +72,7 @@ func (f File) replace(ctx context.Context, text []byte) (changed bool, err error
 	}
 	_, err = candidate.Write(text)
 	if err == nil {
-		err = candidate.SetAccess(newFileMode, f.owner())
+		err = f.giveAccess(candidate)
 	}
 	if err == nil && f.Mode != 0 {
 		err = candidate.Chmod(f.Mode)
@@ -105,6 +105,18 @@ func (f File) replace(ctx context.Context, text []byte) (changed bool, err error
 	return err == nil, err
 }
 
+// giveAccess sets the owner, mode and ACL of the candidate, as far as the file needs them.
+func (f File) giveAccess(candidate *durable.File) error {
+	err := candidate.SetAccess(newFileMode, f.owner())
+	switch {
+	case err != nil && isMountPoint(f.Path): // the candidate is only for the check
+		return candidate.SetAccess(newFileMode, durable.Owner{UID: os.Geteuid(), GID: -1})
+	case errors.Is(err, fs.ErrPermission) && f.keepGroup: // only root can keep a group of others
+		return candidate.SetAccess(newFileMode, f.Owner)
+	}
+	return err
+}
+
 // overwrite writes into a file that cannot be replaced. This is not atomic.
 func (f File) overwrite(text []byte) (err error) {
 	file, err := os.OpenFile(f.Path, os.O_WRONLY, 0)
@@ -116,10 +128,10 @@ func (f File) overwrite(text []byte) (err error) {
 	if err != nil {
 		return err
 	}
-	if owner := f.owner(); owner != durable.KeepOwner {
+	if owner := f.owner(); owner != durable.KeepOwner && owner != durable.OwnerOf(old) {
 		err = file.Chown(owner.UID, owner.GID)
 	}
-	if err == nil && f.Mode != 0 {
+	if err == nil && f.Mode != 0 && f.Mode != old.Mode().Perm() {
 		err = file.Chmod(f.Mode)
 	}
 	if err != nil {

@@ -4,7 +4,9 @@ package render
 
 import (
 	"bytes"
+	"errors"
 	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -62,6 +64,16 @@ func TestFile_KeepsItsACL(t *testing.T) {
 	if _, err := unix.Getxattr(file.Path, name, got); err != nil || !bytes.Equal(got, acl) {
 		t.Errorf("the ACL is %x, %v", got, err)
 	}
+
+	old, fresh := f.file(t, "old", "new", "", ""), f.file(t, "fresh", "new", "", "")
+	save(t, old.Path, "old")
+	must(t, unix.Setxattr(f.dir, "system.posix_acl_default", acl, 0))
+	must(t, f.Once(t.Context(), []File{old, fresh}))
+	for path, want := range map[string]error{old.Path: unix.ENODATA, fresh.Path: nil} {
+		if _, err := unix.Getxattr(path, name, got); !errors.Is(err, want) {
+			t.Errorf("with a default ACL, reading that of %s: %v, want %v", path, err, want)
+		}
+	}
 }
 
 func TestFile_IsOverwrittenIfItIsAMountPoint(t *testing.T) {
@@ -92,4 +104,37 @@ func TestFile_IsOverwrittenIfItIsAMountPoint(t *testing.T) {
 		t.Errorf("a read-only mount: %v", err)
 	}
 	f.want(t, "runs", "\n\n") // not after the failure
+}
+
+func TestFile_IsWrittenWithoutRoot(t *testing.T) {
+	const user = 54321
+	f := newFixture(t)
+	own, mounted := f.file(t, "own", "new", "", ""), f.file(t, "mounted", "new", "", "")
+	own.Owner, own.keepGroup = durable.Owner{UID: user, GID: user}, true
+	mounted.Mode = 0o666
+	for _, path := range []string{own.Path, mounted.Path, f.dir + "/host"} {
+		save(t, path, "old")
+	}
+	runtime.LockOSThread() // the thread exits with the test, and its namespace and IDs with it
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil || os.Getuid() != 0 {
+		t.Skipf("only root can mount a file: %v", err)
+	}
+	must(t, errors.Join(os.Chmod(filepath.Dir(f.dir), 0o755), os.Chmod(f.dir, 0o777), os.Chmod(f.dir+"/host", 0o666), os.Chown(own.Path, user, 34)))
+	must(t, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
+	must(t, unix.Mount(f.dir+"/host", mounted.Path, "", unix.MS_BIND, ""))
+	defer func() { must(t, unix.Unmount(mounted.Path, 0)) }()
+	become := func(id uintptr) { // syscall.Seteuid would change all threads
+		for _, call := range []uintptr{unix.SYS_SETRESGID, unix.SYS_SETRESUID} {
+			if _, _, errno := unix.RawSyscall(call, ^uintptr(0), id, ^uintptr(0)); errno != 0 {
+				t.Fatal(errno)
+			}
+		}
+	}
+	become(user)
+	defer become(0)
+	for _, file := range []File{own, mounted} {
+		if _, err := file.replace(t.Context(), []byte("new")); err != nil || !file.holds([]byte("new")) {
+			t.Errorf("%s: %v", file.Path, err)
+		}
+	}
 }
