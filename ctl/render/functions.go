@@ -31,8 +31,8 @@ func functions(ctx context.Context, v *view) template.FuncMap {
 		"key": k.value, "keyOrDefault": k.filledValue, "keyExists": k.exists, // names of consul-template
 
 		"json": parseJSON, "jsonArray": parseJSONArray, "parseJSON": parseJSON,
-		"toJSON": toJSON, "shell": quoteShell, "haproxy": quoteHAProxy, "word": onlyWord, rawName: func(text string) verbatim { return verbatim(text) },
-		guardName: output,
+		"toJSON": toJSON, "shell": quoteShell, "haproxy": quoteHAProxy, "word": onlyWord, "raw": func(text string) verbatim { return verbatim(text) },
+		guardName: output, literalName: func(text string) literal { return literal(text) }, charactersName: characters, sliceableName: sliceable,
 
 		"print": composing(fmt.Sprint), "printf": printFormat, "println": printLine, "html": composing(template.HTMLEscaper),
 		"base": transforming(path.Base), "dir": transforming(path.Dir), "join": join, "split": split, "replace": replace, "contains": strings.Contains,
@@ -51,12 +51,19 @@ func functions(ctx context.Context, v *view) template.FuncMap {
 	for name, function := range all {
 		all[name] = acceptText(function)
 	}
+	for _, name := range []string{
+		"print", "printf", "println", "html", "base", "dir", "join", "replace", "trimSpace", "trimPrefix", "trimSuffix", "toUpper", "toLower",
+	} {
+		all[name] = dropPadding(all[name])
+	}
 	return all
 }
 
 func functionNames() string {
 	all := functions(context.Background(), nil)
-	delete(all, guardName)
+	for _, name := range []string{guardName, literalName, charactersName, sliceableName} {
+		delete(all, name)
+	}
 	return strings.Join(slices.Sorted(maps.Keys(all)), ", ")
 }
 
@@ -199,13 +206,13 @@ func parseJSON(text string) (any, error) {
 	return withNumbers(value), nil
 }
 
-func parseJSONArray(text string) ([]any, error) {
+// parseJSONArray also accepts objects. It refuses an integer, which range would count up to.
+func parseJSONArray(text string) (any, error) {
 	value, err := parseJSON(text)
-	list, is := value.([]any)
-	if value != nil && !is {
+	if _, is := value.(int); is {
 		return nil, valueError{text, "is not a JSON array"}
 	}
-	return list, err
+	return value, err
 }
 
 func withNumbers(value any) any {
@@ -240,11 +247,15 @@ func toJSON(value any) (string, error) {
 }
 
 // quoteShell returns one word for a shell. A line break is harmless between its quotes.
-func quoteShell(text string) (verbatim, error) {
-	if strings.ContainsRune(text, 0) {
+func quoteShell(t anyText) (any, error) {
+	if strings.ContainsRune(t.text, 0) {
 		return "", errors.New("the value has a zero byte, which no shell accepts")
 	}
-	return verbatim("'" + strings.ReplaceAll(text, "'", `'\''`) + "'"), nil
+	word := "'" + strings.ReplaceAll(t.text, "'", `'\''`) + "'"
+	if t.foreign {
+		return quoted(word), nil
+	}
+	return t.with(word), nil
 }
 
 // haproxyEscapes are the characters that HAProxy does not take as part of a word. Line

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"strings"
 	"text/template"
 	"text/template/parse"
 
@@ -51,11 +52,13 @@ func (t *Template) execute(ctx context.Context, v *view) ([]byte, error) {
 	return text.Bytes(), nil
 }
 
-// guardName is the function through which all output passes.
-const guardName = "output"
-
-// rawName is the function that makes a text verbatim.
-const rawName = "raw"
+// The functions that guard adds to a template.
+const (
+	guardName      = "output" // all output passes through it
+	literalName    = "literal"
+	charactersName = "characters"
+	sliceableName  = "sliceable"
+)
 
 // guard appends the function output to each pipeline that prints, so that a value
 // cannot add a line to the result. Literals are the template's own.
@@ -90,7 +93,8 @@ func guardBranches(n *parse.BranchNode) {
 	guard(n.ElseList)
 }
 
-// markLiterals passes each literal with a line break through raw.
+// markLiterals passes each literal with a line break or a verb through the function
+// literal, and adapts the arguments of built-in functions.
 func markLiterals(p *parse.PipeNode) {
 	if p == nil { // a template without an argument
 		return
@@ -104,12 +108,49 @@ func markLiterals(p *parse.PipeNode) {
 			case *parse.PipeNode:
 				markLiterals(n)
 			case *parse.StringNode:
-				if hasBreak(n.Text) {
-					command.Args[i] = &parse.PipeNode{NodeType: parse.NodePipe, Pos: n.Pos, Cmds: []*parse.CommandNode{call(rawName, n.Pos, n)}}
+				if hasBreak(n.Text) || strings.Contains(n.Text, "%") {
+					command.Args[i] = through(literalName, n)
 				}
 			}
 		}
 	}
+	adaptBuiltins(p)
+}
+
+// adaptBuiltins converts the arguments of text/template's own functions, which do not know
+// the types of text.
+func adaptBuiltins(p *parse.PipeNode) {
+	var commands []*parse.CommandNode
+	for i, command := range p.Cmds {
+		if adapter := adapterFor(command.Args[0]); adapter != "" {
+			for j, arg := range command.Args[1:] {
+				if arg.Type() != parse.NodeNil {
+					command.Args[j+1] = through(adapter, arg)
+				}
+			}
+			if i > 0 { // the last argument is the previous result
+				commands = append(commands, call(adapter, command.Pos))
+			}
+		}
+		commands = append(commands, command)
+	}
+	p.Cmds = commands
+}
+
+func adapterFor(function parse.Node) string {
+	if name, is := function.(*parse.IdentifierNode); is {
+		switch name.Ident {
+		case "index", "len", "eq", "ne", "lt", "le", "gt", "ge":
+			return charactersName
+		case "slice":
+			return sliceableName
+		}
+	}
+	return ""
+}
+
+func through(function string, arg parse.Node) parse.Node {
+	return &parse.PipeNode{NodeType: parse.NodePipe, Pos: arg.Position(), Cmds: []*parse.CommandNode{call(function, arg.Position(), arg)}}
 }
 
 func call(function string, at parse.Pos, args ...parse.Node) *parse.CommandNode {

@@ -151,6 +151,7 @@ func FuzzTemplate_Values(f *testing.F) {
 			"{{with $x := json (getv `/v`)}}{{$x}}{{end}}\n", "{{toJSON (getv `/v`)}}\n", "{{haproxy (getv `/v`)}}\n", "{{word (getv `/v`)}}\n",
 			`{{printf "%s\n" (getv "/v")}}`, `{{println (getv "/v")}}`, `{{print (getv "/v") "\n" | toUpper}}`, `{{printf "%c\n" (json (getv "/v"))}}`,
 			`{{replace "x\n" "x" (getv "/v") 1}}`, `{{printf "%q\n" (getv "/v")}}`,
+			`{{printf "%.4s\n" (shell (getv "/v") | html)}}`, `{{join (getvs "/*") "," | println}}`,
 		} {
 			if got, err := result(t, newMemory("/v", value), text); err == nil && strings.IndexFunc(got, func(r rune) bool { return r < ' ' && r != '\t' }) != len(got)-1 {
 				t.Errorf("%s with the value %q renders %q", text, value, got)

@@ -15,12 +15,17 @@ import (
 // The type of a text says where its line breaks and control characters come from:
 //
 //	string    from values; output drops line breaks at the end and refuses the others
-//	verbatim  from the template's literals, raw or shell; output prints them
-//	mixed     from both; output refuses them
+//	literal   a literal of the template; output prints them
+//	verbatim  from literals or raw; output prints them
+//	quoted    also from values, between the quotes of shell; output prints them, but a
+//	          part or a transformation of the text is mixed
+//	mixed     from the template and from values; output refuses them
 //
-// The characters are the same in each, so a function that only reads a text takes all three.
+// The characters are the same in each, so a function that only reads a text takes them all.
 type (
+	literal  string
 	verbatim string
+	quoted   string
 	mixed    string
 )
 
@@ -35,10 +40,14 @@ func output(value any) (string, error) {
 	switch value := value.(type) {
 	case nil:
 		return "", errNoValue
-	case verbatim:
-		return string(value), nil
+	case literal, verbatim, quoted:
+		return fmt.Sprint(value), nil
+	case padded:
+		return output(value.trimmed)
 	case mixed:
-		return "", errLineBreak
+		if hasBreak(string(value)) {
+			return "", errLineBreak
+		}
 	}
 	text := strings.TrimRight(fmt.Sprint(value), "\r\n")
 	if hasBreak(text) {
@@ -67,20 +76,25 @@ func typed(text string, own, foreign bool) any {
 	return verbatim(text)
 }
 
-// anyText is a parameter that takes a string, verbatim or mixed, and remembers which.
+// anyText is a parameter that takes each type of text, and remembers which.
 type anyText struct {
 	text         string
 	own, foreign bool
+	literal      bool
 }
 
 func textOf(value any) (t anyText, ok bool) {
 	switch v := value.(type) {
 	case string:
-		return anyText{v, false, hasBreak(v)}, true
+		return anyText{text: v, foreign: hasBreak(v)}, true
+	case literal:
+		return anyText{text: string(v), own: hasBreak(string(v)), literal: true}, true
 	case verbatim:
-		return anyText{string(v), hasBreak(string(v)), false}, true
-	case mixed:
-		return anyText{string(v), true, true}, true
+		return anyText{text: string(v), own: hasBreak(string(v))}, true
+	case quoted, mixed:
+		return anyText{text: fmt.Sprint(v), own: true, foreign: true}, true
+	case padded:
+		return textOf(v.exact)
 	}
 	return anyText{}, false
 }
@@ -123,7 +137,7 @@ func acceptText(function any) any {
 
 // kindOf describes a value for a message, without its content.
 func kindOf(value any) string {
-	switch reflect.ValueOf(value).Kind() {
+	switch reflect.ValueOf(exact(value)).Kind() {
 	case reflect.Invalid:
 		return "missing"
 	case reflect.String:
@@ -143,14 +157,29 @@ func kindOf(value any) string {
 // %c makes them of numbers.
 func compose(f func(...any) string, args ...any) any {
 	blanked, own := slices.Clone(args), false
+	var words []int // the arguments that are quoted
 	for i, arg := range args {
 		t, _ := textOf(arg)
 		own = own || t.own
-		if t.own && !t.foreign {
+		_, isQuoted := arg.(quoted)
+		if isQuoted {
+			words = append(words, i)
+		}
+		if isQuoted || t.own && !t.foreign {
 			blanked[i] = strings.Map(blank, t.text)
 		}
 	}
-	return typed(f(args...), own, own && hasBreak(f(blanked...)))
+	foreign := own && hasBreak(f(blanked...))
+	for _, i := range words { // quotes protect only a text that stays whole
+		one := slices.Clone(blanked)
+		one[i] = args[i]
+		foreign = foreign || hasBreak(strings.ReplaceAll(f(one...), fmt.Sprint(args[i]), ""))
+	}
+	result := typed(f(args...), own, foreign)
+	if text, is := result.(verbatim); is && len(words) > 0 {
+		return quoted(text)
+	}
+	return result
 }
 
 func blank(r rune) rune {
@@ -165,8 +194,8 @@ func composing(f func(...any) string) func(...any) any {
 }
 
 func printLine(args ...any) any {
-	line, _ := textOf(compose(func(args ...any) string { return strings.TrimSuffix(fmt.Sprintln(args...), "\n") }, args...))
-	return typed(line.text+"\n", true, line.foreign)
+	line := compose(func(args ...any) string { return strings.TrimSuffix(fmt.Sprintln(args...), "\n") }, args...)
+	return compose(fmt.Sprint, line, verbatim("\n"))
 }
 
 // whole is an integer that also takes the verbs of a float. In confd, all numbers of JSON
@@ -193,11 +222,10 @@ func printFormat(format anyText, args ...any) (any, error) {
 		if number, is := arg.(int); is && floatVerb.MatchString(format.text) {
 			arg = whole(number)
 		}
-		all = append(all, arg)
-		if strings.ContainsAny(fmt.Sprint(arg), "%!") {
-			arg = reflect.Zero(reflect.TypeOf(arg)).Interface()
+		if t, _ := textOf(arg); t.own && !format.literal { // a value may choose where its line breaks go
+			arg = mixed(t.text)
 		}
-		harmless = append(harmless, arg)
+		all, harmless = append(all, arg), append(harmless, withoutText(arg))
 	}
 	if badVerb.MatchString(fmt.Sprintf(strings.ReplaceAll(format.text, "%%", "%% "), harmless...)) {
 		kinds := make([]string, len(args))
@@ -209,8 +237,32 @@ func printFormat(format anyText, args ...any) (any, error) {
 	return compose(func(all ...any) string { return fmt.Sprintf(fmt.Sprint(all[0]), all[1:]...) }, all...), nil
 }
 
+// withoutText returns a value that takes the same verbs, with all its texts empty.
+func withoutText(value any) any {
+	switch v := reflect.ValueOf(exact(value)); v.Kind() {
+	case reflect.String, reflect.Struct:
+		return reflect.Zero(v.Type()).Interface()
+	case reflect.Slice:
+		list := make([]any, v.Len())
+		for i := range list {
+			list[i] = withoutText(v.Index(i).Interface())
+		}
+		return list
+	case reflect.Map:
+		object := map[string]any{}
+		for _, each := range v.Seq2() {
+			object[fmt.Sprint(len(object))] = withoutText(each.Interface())
+		}
+		return object
+	}
+	return value
+}
+
 // join joins texts, also those from JSON.
-func join(list any, separator anyText) (any, error) {
+func join(list any, separator any) (any, error) {
+	if _, ok := textOf(separator); !ok {
+		return nil, fmt.Errorf("argument 2 is %s, not text", kindOf(separator))
+	}
 	items := reflect.ValueOf(list)
 	if items.Kind() != reflect.Slice {
 		return nil, fmt.Errorf("join needs a list and a separator, not %s", kindOf(list))
@@ -218,7 +270,7 @@ func join(list any, separator anyText) (any, error) {
 	var parts []any
 	for i := range items.Len() {
 		if i > 0 {
-			parts = append(parts, separator.with(separator.text))
+			parts = append(parts, separator)
 		}
 		parts = append(parts, items.Index(i).Interface())
 	}
@@ -252,4 +304,20 @@ func transforming(f func(string) string) func(anyText) any {
 
 func trimming(f func(text, part string) string) func(anyText, string) any {
 	return func(t anyText, part string) any { return t.with(f(t.text, part)) }
+}
+
+// characters returns a text as a string, which text/template can compare and use as a key.
+func characters(value any) any {
+	if t, ok := textOf(value); ok {
+		return t.text
+	}
+	return value
+}
+
+// sliceable returns a text with the type of its parts, because slice keeps the type.
+func sliceable(value any) any {
+	if t, ok := textOf(value); ok {
+		return t.with(t.text)
+	}
+	return value
 }

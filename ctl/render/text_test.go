@@ -43,11 +43,50 @@ func TestText_KeepsTheTemplatesLineBreaks(t *testing.T) {
 	})
 	refused := map[string]string{}
 	for _, text := range []string{
-		`printf "%s\n" (getv "/two")`, `printf "%s\n" (getv "/end")`, `println (getv "/end")`, `print "\n" (getv "/two") | toUpper`,
+		`printf "%s\n" (getv "/two")`, `print "\n" (getv "/two") | toUpper`,
 		`printf "%c\n" (atoi (getv "/ten"))`, `printf (getv "/two")`, `printf (print (getv "/format") "\n") 10`, `print (println (getv "/two")) "\n"`,
 		`join (getvs "/t*") "\n"`, `replace "x\n" "x" (getv "/two") 1`, `replace (getv "/two") "a" "\n" 1`, `index (split (println (getv "/two")) ",") 0`,
 	} {
 		refused["{{"+text+"}}"] = "the value has a line break"
+	}
+	wantErrors(t, store, refused)
+}
+
+func TestText_DropsLineBreaksAtTheEndOfValuesOnlyToPrint(t *testing.T) {
+	const x = `{{$x := printf "%s\n" (getv "/l/a")}}`
+	wantResults(t, newMemory("/l/a", "80\n", "/l/b", "b\r\n"), map[string]string{
+		`{{printf "port %s\n" (getv "/l/a")}}{{println "port" (getv "/l/a")}}`: "port 80\nport 80\n",
+		`{{printf "%s:%s" (getv "/l/b") (getv "/l/a") | toUpper}}`:             "B:80",
+		`{{join (getvs "/l/*") "\n"}}|{{join (getvs "/l/*") ","}}`:             "80\nb|80,b",
+		`{{printf "%q\n" (getv "/l/a")}}`:                                      "\"80\\n\"\n",
+		x + `{{$x}}{{print $x $x}}{{(map "a" $x).a}}`:                          "80\n80\n80\n80\n",
+		x + `{{raw $x}}{{base64Encode $x}} {{toJSON $x}} {{urlquery $x}}`:      "80\n\nODAKCg== \"80\\n\\n\" 80%0A%0A",
+		x + `{{len $x}} {{$x | len}} {{eq $x "80\n\n"}} {{slice $x 0 1}}`:      "4 4 true 8",
+	})
+}
+
+func TestText_WorksWithBuiltinFunctions(t *testing.T) {
+	const j = `{{$j := jsonArray (getv "/j")}}`
+	wantResults(t, newMemory("/j", `{"port":80,"a\nb":1,"5%":2,"l":[1,2]}`), map[string]string{
+		j + `{{$j.port}} {{index $j "a\nb"}} {{"a\nb" | index $j}} {{$k := "5%"}}{{index $j $k}}`:                              "80 1 1 2",
+		j + `{{eq $j.none nil}} {{eq $j.none "a"}} {{lt $j.port 81}} {{slice $j.l 1}} {{index $j "l" 0}} {{slice "a\nb" 0 2}}`: "true false true [2] 1 a\n",
+	})
+}
+
+func TestText_OnlyWholeWordsOfShellHaveLineBreaks(t *testing.T) {
+	store := newMemory("/v", "a,b\nevil,c", "/format", "%[1]sevil%[1]s", "/copy", "'a,b\nevil,c'")
+	const q, word = `{{$q := shell (getv "/v")}}`, "'a,b\nevil,c'"
+	wantResults(t, store, map[string]string{
+		q + `{{printf "A=%s\n" $q | printf "%sB=1"}}{{println $q}}`:             "A=" + word + "\nB=1" + word + "\n",
+		`{{$f := "%s%s"}}{{printf $f "a" "\n"}}{{printf (getv "/format") "-"}}`: "a\n-evil-",
+	})
+	refused := map[string]string{}
+	for _, text := range []string{
+		`html $q`, `replace $q "'" "" -1`, `index (split $q ",") 1`, `printf "%.8s" $q`, `slice $q 1 8`, `trimPrefix $q "'"`, `base $q`,
+		`println $q | printf "%.8s"`, `slice (print $q "\n") 1 8`, `print $q (getv "/copy")`, `printf $q`,
+		`printf (getv "/format") "\n"`, `printf (print (getv "/format") "\n") "\n"`, `printf (getv "/format") $q`,
+	} {
+		refused[q+"{{"+text+"}}"] = "the value has a line break"
 	}
 	wantErrors(t, store, refused)
 }
@@ -58,11 +97,15 @@ func TestText_FormatsNumbersOrFails(t *testing.T) {
 	wantResults(t, store, map[string]string{
 		j + `{{printf "%.0f %7.1f %d %v %.2f" $j.port $j.port $j.big $j.big $j.half}}`: "1790  1790.0 1000000 1000000 0.50",
 		`{{printf "%*d|%03d|%x|%%!(%T" 3 1 2 255 0}}`:                                  "  1|002|ff|%!(int",
+		`{{printf "%s %v" (getvs "/o*") (map "%!d(" 1)}}`:                              "[%!f(int=1)] map[%!d(:1]",
 		`{{printf "%s %[1]s" (getv "/odd")}}`:                                          "%!f(int=1) %!f(int=1)",
 	})
 	wantErrors(t, store, map[string]string{
 		`{{printf "%d" (getv "/odd")}}`:          "does not fit its arguments (text)",
 		j + `{{printf "%s %s" $j.port $j.none}}`: "(a number, missing)",
+		`{{printf "%d" (json "[\"a!\"]")}}`:      "does not fit its arguments (a list)",
+		`{{printf "%d" (getvs "/o*")}}`:          "does not fit",
+		`{{printf "%s" (map "%" 1)}}`:            "does not fit its arguments (an object)",
 		`{{printf "%s"}}`:                        "does not fit",
 		`{{printf "a" "secret"}}`:                "does not fit",
 		j + `{{eq $j.port 1790.0}}`:              "compares with 80, not 80.0",
