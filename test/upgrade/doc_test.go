@@ -5,8 +5,8 @@
 // context, an exported cluster key and a configuration file.
 //
 // testdata has folders for data formats, named by their numbers. testdata/1 was
-// written by commit 31eb6d5, testdata/3 by cbde841, testdata/4 by 913e5f9 and
-// testdata/5 by 2cc0430. A new format gets a folder in the same way:
+// written by commit 31eb6d5, testdata/3 by cbde841, testdata/4 by 913e5f9, testdata/5
+// by 2cc0430 and testdata/6 by e4b014e. A new format gets a folder in the same way:
 //
 //	bash testdata/write.sh BIN FORMAT
 //

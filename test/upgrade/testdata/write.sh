@@ -106,7 +106,13 @@ for log in wal boltdb; do
 	login
 	snapshot
 	revisions late
+	if [ "$2" -ge 6 ]; then # puts and deletes k5
+		curl -sf --unix-socket "$work/cleat.sock" http://cleat/v3/kv/txn \
+			-d '{"success":[{"request_txn":{"success":[{"request_put":{"key":"azU="}}]}},{"request_txn":{"success":[{"request_delete_range":{"key":"azU="}}]}}]}'
+	fi
 	ctl snapshot save "$work/backup.db"
+	# The leader records the time of a revision up to a second later; until then it is the present.
+	until [ "$(ctl --json history k5)" = "$(ctl --json history k5)" ]; do sleep 0.1; done
 	# A raised alarm refuses writes.
 	curl -sf --unix-socket "$work/cleat.sock" http://cleat/v3/maintenance/alarm -d '{"action":"ACTIVATE","alarm":"NOSPACE"}'
 
