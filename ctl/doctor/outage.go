@@ -36,19 +36,20 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		f.What = fmt.Sprintf("the cluster has no leader: %s reaches %d of %d voters and needs %d; %s %s missing",
 			self, reached, voters, quorum, english.WordSeries(missing, "and"), english.PluralWord(len(missing), "is", "are"))
 	}
-	switch leader, recovered, second := leaderOfOthers(s), Recovered(s), secondCluster(s); {
+	switch leader, recovered := leaderOfOthers(s), Recovered(s); {
 	case recovered != nil:
 		f.Mend = fmt.Sprintf("%s was recovered as cluster %x, so do not recover this member too: run cleatctl invite at %s, and its command here with --discard",
 			cluster.Name(s, recovered.GetMemberId()), recovered.GetClusterId(), recovered.GetAddress())
 	case leader != 0:
 		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, cluster.Name(s, leader))
 		f.Mend = "check that these two can connect to each other's peer listeners"
-	case second != nil:
-		f.Mend = fmt.Sprintf("a second cluster runs at %s, so do not recover this member: if that cluster replaces this one, join it; otherwise start the missing members", second.GetAddress())
 	case len(missing) == 0 || reached >= quorum:
 		f.Mend = "wait for the election; if it does not end, check that the members can connect to each other's peer listeners"
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
+		if second := secondCluster(s); second != nil { // a reinstalled machine founds one, and this member may be the last copy
+			f.Mend = fmt.Sprintf("start them with their data, and do not discard this member's: the second cluster at %s may be empty or outdated", second.GetAddress())
+		}
 		lastResort = fmt.Sprintf("if they are lost for good, use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster", newestLog(s))
 	}
 	return f, lastResort

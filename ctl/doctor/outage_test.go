@@ -28,7 +28,9 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		}, "cleatctl recover on member 4", true},
 		"two voters and an announced member": {func(s *admin.StatusResponse) { cluster.Member(s, 3).Announced = true }, "1 of 2 voters and needs 2; two (2) is missing", true},
 		"a member was recovered":             {sees("former", 2), "two (2) was recovered as cluster c2, so do not recover this member too: run cleatctl invite at b:2380", false},
-		"a backup was restored":              {sees("member", 9), "a second cluster runs at b:2380, so do not recover", false},
+		"a machine was reinstalled":          {sees("member", 9), "do not discard this member's: the second cluster at b:2380 may be empty", true},
+		"join names another cluster":         {sees("join", 9), "cleatctl recover on one (1)", true},
+		"the disks were copied":              {sees("copy", 2), "cleatctl recover on one (1)", true},
 		"an election": {func(s *admin.StatusResponse) {
 			cluster.Member(s, 2).Status = &admin.StatusResponse{Raft: new(admin.Raft)}
 		}, "three (3) is missing: wait for the election", false},
@@ -45,7 +47,7 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 			got += f.String() + "\n"
 		}
 		if !strings.Contains(got, c.want) || strings.Contains(got, "cleatctl recover") != c.recovery ||
-			strings.Contains(got, "member remove") || strings.Contains(got, "remove one") {
+			c.recovery && strings.Contains(got, "do not recover") || strings.Contains(got, "member remove") || strings.Contains(got, "remove one") {
 			t.Errorf("%s: want %q, got\n%s", name, c.want, got)
 		}
 	}
