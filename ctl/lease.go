@@ -4,10 +4,13 @@ package ctl
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/internal/duration"
@@ -206,7 +209,8 @@ func leaseKeepAliveCommand() *cli.Command {
 		Usage:     "Renew a lease until the command is stopped",
 		ArgsUsage: "ID",
 		Description: `Prints a line for each renewal. The command ends when the lease has expired or was
-revoked. After the command is stopped, the lease expires after its TTL.
+revoked, and fails if a renewal is refused. After the command is stopped, the lease
+expires after its TTL.
 
 Examples:
   cleatctl lease keep-alive 694d5765fc71500b
@@ -238,29 +242,62 @@ func leaseKeepAlive(c *cli.Context) error {
 	return s.renew(id)
 }
 
+// renew keeps a lease alive until it is gone. etcd's client hides why its stream renews
+// nothing, so a single renewal finds the reason.
 func (s *session) renew(id clientv3.LeaseID) error {
-	replies, err := s.KeepAlive(s.c.Context, id)
-	if err != nil {
-		return err
-	}
-	for reply := range replies {
-		if err := s.out.print(keepAliveAnswer(reply)); err != nil {
+	for {
+		replies, err := s.KeepAlive(s.c.Context, id)
+		if err != nil {
+			return err
+		}
+		if err := s.printRenewals(id, replies); err != nil {
+			return err
+		}
+		// The client also gives up when no member responds, while the lease may live on.
+		err = s.renewOnce(id)
+		switch gone := errors.Is(err, rpctypes.ErrLeaseNotFound); {
+		case gone && s.out.format == simpleFormat:
+			return s.out.printf("lease %016x expired or revoked.", id)
+		case gone:
+			return nil
+		case err != nil && isUnserved(err):
+			return explainedError{err}
+		case err != nil:
 			return err
 		}
 	}
-	// The client also gives up when no member responds, while the lease may live on.
+}
+
+// printRenewals returns when replies is closed, or the user may not renew the lease.
+func (s *session) printRenewals(id clientv3.LeaseID, replies <-chan *clientv3.LeaseKeepAliveResponse) error {
+	var interval time.Duration // of the client's renewals
+	for {
+		select {
+		case reply, ok := <-replies:
+			if !ok {
+				return nil
+			}
+			if err := s.out.print(keepAliveAnswer(reply)); err != nil {
+				return err
+			}
+			interval = time.Duration(reply.TTL) * time.Second / 3
+		case <-time.After(interval + s.c.Duration("command-timeout")):
+			err := s.renewOnce(id)
+			if errors.Is(err, rpctypes.ErrPermissionDenied) || errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrAuthFailed) {
+				return err
+			}
+		}
+	}
+}
+
+func (s *session) renewOnce(id clientv3.LeaseID) error {
 	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("command-timeout"))
 	defer cancel()
-	switch left, err := s.TimeToLive(ctx, id); {
-	case err != nil && isUnserved(err):
-		return explainedError{fmt.Errorf("lease %016x was not renewed, and may expire: %w", id, err)}
-	case err == nil && left.TTL > 0:
-		return s.renew(id)
+	reply, err := s.KeepAliveOnce(ctx, id)
+	if err != nil {
+		return fmt.Errorf("lease %016x was not renewed, and may expire: %w", id, err)
 	}
-	if s.out.format == simpleFormat {
-		return s.out.printf("lease %016x expired or revoked.", id)
-	}
-	return nil
+	return s.out.print(keepAliveAnswer(reply))
 }
 
 func keepAliveAnswer(r *clientv3.LeaseKeepAliveResponse) answer {
