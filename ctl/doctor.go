@@ -75,11 +75,13 @@ func doctorSubject(c *cli.Context) doctor.Subject {
 		return s
 	}
 	s.Socket = dialer.socket
+	dialer.remember(c)
 	client, err := dialer.connect(c)
 	if err != nil {
 		s.Down = err
 		return s
 	}
+	attemptOf(c).connected(c)
 	defer func() { _ = client.Close() }() // all answers have arrived
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
 	defer cancel()

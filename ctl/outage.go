@@ -31,10 +31,11 @@ import (
 const outageTimeout = 4 * time.Second
 
 var (
-	// knowOutages are the commands that report an outage themselves, or end one.
+	// knowOutages are the commands that report an outage themselves, or end one, once they
+	// are connected. With --user they do not get that far.
 	knowOutages = []string{"status", "top", "doctor", "recover", "join"}
 	// readingVerbs are the last words of the commands that change nothing.
-	readingVerbs = []string{"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl"}
+	readingVerbs = []string{"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render"}
 )
 
 // unservedError is the failure of a command whose requests were not served.
@@ -76,13 +77,18 @@ func attemptOf(c *cli.Context) *attempt {
 // remember makes d the dialer with which an outage is explained.
 func (d dialer) remember(c *cli.Context) { attemptOf(c).dialer.Store(&d) }
 
+// connected leaves the outage to a command that knows about it.
+func (a *attempt) connected(c *cli.Context) {
+	if slices.Contains(knowOutages, commandPath(c)) {
+		a.dialer.Store(nil)
+	}
+}
+
 // explainingOutages wraps the action of a command.
 func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := commandPath(c), new(attempt)
-		if !slices.Contains(knowOutages, path) {
-			c.App.Metadata[attemptKey] = a
-		}
+		c.App.Metadata[attemptKey] = a
 		ctx, cancel := context.WithCancel(c.Context)
 		var reported string
 		var waiting sync.WaitGroup

@@ -4,6 +4,8 @@ package ctl
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -18,6 +20,11 @@ import (
 type unservedMember struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedMaintenanceServer
+	pb.UnimplementedAuthServer
+}
+
+func (unservedMember) Authenticate(context.Context, *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	return nil, rpctypes.ErrGRPCTimeout
 }
 
 func (unservedMember) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -52,6 +59,39 @@ func TestOutage_ExplainsATimeout(t *testing.T) {
 				t.Errorf("%s: exit code %d, want %q in %q", line, code, want, stderr)
 			}
 		}
+	}
+}
+
+func TestOutage_ExplainsAFailedLogin(t *testing.T) {
+	o := &fakeAdmin{status: threeMembers()}
+	o.status.Raft.Leader = 0
+	socket := o.serve(t, o, func(r grpc.ServiceRegistrar) { pb.RegisterAuthServer(r, unservedMember{}) })
+	for _, line := range []string{"status", "recover --force-new-cluster"} {
+		code, _, stderr := cleatctl(t, append(strings.Fields(line), "--user=root:pw", "--socket", socket)...)
+		if code != exitFailed || !strings.Contains(stderr, "has no leader") || strings.Contains(stderr, "may or may not") {
+			t.Errorf("%s: exit code %d, %q", line, code, stderr)
+		}
+	}
+}
+
+// silentStore responds to no read.
+type silentStore struct{ pb.UnimplementedKVServer }
+
+func (silentStore) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestOutage_ExplainsATemplatesTimeout(t *testing.T) {
+	o, template := &fakeAdmin{status: threeMembers()}, filepath.Join(t.TempDir(), "template")
+	o.status.Raft.Leader = 0
+	if err := os.WriteFile(template, []byte(`{{ getv "k" }}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	socket := o.serve(t, o, func(r grpc.ServiceRegistrar) { pb.RegisterKVServer(r, silentStore{}) })
+	code, _, stderr := cleatctl(t, "render", template, template+".out", "--once", "--command-timeout=50ms", "--socket", socket)
+	if code != exitFailed || !strings.Contains(stderr, "has no leader") || strings.Contains(stderr, "may or may not") {
+		t.Errorf("exit code %d, %q", code, stderr)
 	}
 }
 

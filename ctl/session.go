@@ -36,6 +36,7 @@ func openSession(c *cli.Context, forms []string, choose func(*cli.Context) (dial
 		attemptOf(c).unconnected.Store(true)
 		return nil, err
 	}
+	attemptOf(c).connected(c)
 	return &session{Client: connected, out: out, c: c}, nil
 }
 
