@@ -14,7 +14,7 @@ import (
 // variables say that the machine is one of several. A member or an agent that has run
 // starts as before, and so does a machine with the setting join. Errors wrap ErrConfig.
 func CheckEtcdVariables(c *settings.Config, environ []string) error {
-	variable := etcdflags.JoinVariable(environ)
+	variable, unreadable := etcdflags.JoinVariable(environ)
 	if variable == "" {
 		return nil
 	}
@@ -27,6 +27,10 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 	if !dir.isNew() || dir.joinPending() {
 		return nil
 	}
-	return fmt.Errorf("%w: %s says that this machine belongs to a cluster, but cleatd does not use etcd's variables and would found an empty one; "+
-		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/etcd-settings.md)", ErrConfig, variable)
+	reason := "says that this machine belongs to a cluster"
+	if unreadable != nil {
+		reason = fmt.Sprintf("may say that this machine belongs to a cluster (%v)", unreadable)
+	}
+	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
+		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/etcd-settings.md)", ErrConfig, variable, reason)
 }

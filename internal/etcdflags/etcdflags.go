@@ -8,6 +8,7 @@
 package etcdflags
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -50,23 +51,32 @@ func Variables(environ []string) (names []string) {
 }
 
 // JoinVariable returns a variable with which etcd would not start as a cluster of one,
-// or "" if there is none. It reads the file that ETCD_CONFIG_FILE names.
-func JoinVariable(environ []string) string {
+// or "" if there is none. It reads the file that ETCD_CONFIG_FILE names. If that fails,
+// it returns the variable with the error, because the file may refer to other members.
+func JoinVariable(environ []string) (string, error) {
 	for _, pair := range environ {
 		name, value, _ := strings.Cut(pair, "=")
 		if !strings.HasPrefix(name, "ETCD_") && !strings.HasPrefix(name, "CLEATD_") {
 			continue
 		}
-		if joins(flagName(name), value) || name == "ETCD_CONFIG_FILE" && fileJoins(value) {
-			return name
+		if joins(flagName(name), value) {
+			return name, nil
+		}
+		if path := unquote(value); flagName(name) == "config-file" && path != "" {
+			if found, err := fileJoins(path); found || err != nil {
+				return name, err
+			}
 		}
 	}
-	return ""
+	return "", nil
 }
+
+// unquote removes the quotes that docker run --env-file keeps.
+func unquote(value string) string { return strings.Trim(value, `"' `) }
 
 // joins reports whether a flag's value refers to other members.
 func joins(flag, value string) bool {
-	value = strings.Trim(value, `"' `) // docker run --env-file keeps the quotes
+	value = unquote(value)
 	switch flag {
 	case "initial-cluster-state":
 		return strings.EqualFold(value, "existing")
@@ -85,23 +95,25 @@ func joins(flag, value string) bool {
 	return false
 }
 
-// fileJoins reports whether etcd's configuration file refers to other members. A file
-// that etcd could not read either refers to none.
-func fileJoins(path string) bool {
-	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-		return false
+// fileJoins reports whether etcd's configuration file refers to other members.
+func fileJoins(path string) (bool, error) {
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a pipe would block
+		return false, fmt.Errorf("%s is not a regular file", path)
 	}
 	raw, err := os.ReadFile(path)
+	if err != nil {
+		return false, err
+	}
 	var flags map[string]any
-	if err != nil || yaml.Unmarshal(raw, &flags) != nil {
-		return false
+	if yaml.Unmarshal(raw, &flags) != nil { // its message may quote a password
+		return false, fmt.Errorf("%s is not a valid configuration of etcd", path)
 	}
 	for flag, value := range flags {
 		if text, _ := value.(string); joins(flag, text) {
-			return true
+			return true, nil
 		}
 	}
 	discovery, _ := flags["discovery-config"].(map[string]any) // v3 discovery is a table
 	token, _ := discovery["token"].(string)
-	return token != ""
+	return token != "", nil
 }

@@ -59,30 +59,36 @@ func TestJoinVariable_FindsOtherMembers(t *testing.T) {
 		return "ETCD_CONFIG_FILE=" + path
 	}
 	for pair, joins := range map[string]bool{
-		"ETCD_INITIAL_CLUSTER_STATE=existing":                   true,
-		`ETCD_INITIAL_CLUSTER_STATE="existing"`:                 true,
-		"ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1":        true,
-		"CLEATD_INITIAL_CLUSTER=a=http://a:1, b=http://b:1":     true,
-		"ETCD_DISCOVERY=https://discovery.example.org/1":        true,
-		"ETCD_DISCOVERY_SRV=example.org":                        true,
-		"ETCD_DISCOVERY_ENDPOINTS=a:1":                          true,
-		"ETCD_PROXY=on":                                         true,
-		file("initial-cluster: a=http://a:1,b=http://b:1"):      true,
-		file(`{"initial-cluster-state": "existing"}`):           true,
-		file("discovery-config: {token: a}"):                    true,
-		"ETCD_INITIAL_CLUSTER_STATE=new":                        false,
-		"ETCD_INITIAL_CLUSTER=a=http://a:1,a=http://other:1,":   false,
-		"ETCD_INITIAL_CLUSTER_TOKEN=x":                          false,
-		"ETCD_DISCOVERY=":                                       false,
-		"ETCD_PROXY=off":                                        false,
-		"ETCD_VERSION=v3.5.9":                                   false,
-		"DISCOVERY=x":                                           false,
-		"ETCD_CONFIG_FILE=/":                                    false,
-		file("name: a\ndiscovery:\ninitial-cluster-state: new"): false,
-		file("{"): false,
+		"ETCD_INITIAL_CLUSTER_STATE=existing":                      true,
+		`ETCD_INITIAL_CLUSTER_STATE="existing"`:                    true,
+		"ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1":           true,
+		"CLEATD_INITIAL_CLUSTER=a=http://a:1, b=http://b:1":        true,
+		"ETCD_DISCOVERY=https://discovery.example.org/1":           true,
+		"ETCD_DISCOVERY_SRV=example.org":                           true,
+		"ETCD_DISCOVERY_ENDPOINTS=a:1":                             true,
+		"ETCD_PROXY=on":                                            true,
+		file("initial-cluster: a=http://a:1,b=http://b:1"):         true,
+		file(`{"initial-cluster-state": "existing"}`):              true,
+		file("discovery-config: {token: a}"):                       true,
+		"ETCD_INITIAL_CLUSTER_STATE=new":                           false,
+		"ETCD_INITIAL_CLUSTER=a=http://a:1,a=http://other:1,":      false,
+		"ETCD_INITIAL_CLUSTER_TOKEN=x":                             false,
+		"ETCD_DISCOVERY=":                                          false,
+		"ETCD_PROXY=off":                                           false,
+		"ETCD_VERSION=v3.5.9":                                      false,
+		"DISCOVERY=x":                                              false,
+		"ETCD_CONFIG_FILE=":                                        false,
+		"CLEATD" + strings.TrimPrefix(file("proxy: 'on'"), "ETCD"): true,
+		strings.Replace(file("name: a"), "=", `="`, 1) + `"`:       false,
+		file("name: a\ndiscovery:\ninitial-cluster-state: new"):    false,
 	} {
-		if got := JoinVariable([]string{pair}); (got != "") != joins || !strings.HasPrefix(pair, got) {
-			t.Errorf("%s: got %q", pair, got)
+		if got, err := JoinVariable([]string{pair}); err != nil || (got != "") != joins || !strings.HasPrefix(pair, got) {
+			t.Errorf("%s: got %q, %v", pair, got, err)
+		}
+	}
+	for _, unreadable := range []string{"ETCD_CONFIG_FILE=" + t.TempDir(), file("") + ".missing", file("{"), file("join = ['a:1']")} {
+		if got, err := JoinVariable([]string{unreadable}); err == nil || got != "ETCD_CONFIG_FILE" {
+			t.Errorf("%s: got %q, %v", unreadable, got, err)
 		}
 	}
 }
@@ -93,7 +99,7 @@ func FuzzJoinVariable(f *testing.F) {
 	f.Add("DISCOVERY_SRV", `""`)
 	f.Fuzz(func(t *testing.T, name, value string) {
 		environ := []string{"ETCD_" + name + "=" + value}
-		if got := JoinVariable(environ); got != "" && len(Variables(environ)) != 1 {
+		if got, _ := JoinVariable(environ); got != "" && len(Variables(environ)) != 1 {
 			t.Errorf("%q refuses a start, and has no advice", environ)
 		}
 	})
