@@ -29,8 +29,10 @@ func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
 		Usage: "Show the state of the cluster and what to do about problems",
-		Description: `One member asks the others: this machine's, or else one of the current context. Over
-the network, paths, listeners and the cluster key are not shown or checked.
+		Description: `One member asks the others. If this machine has a member, it is that one, and the
+command fails while it is down; --context or --endpoints selects another. Other machines
+use the current context. Over the network, paths, listeners and the cluster key are not
+shown or checked.
 
 REACHED shows whether a member answered, and BEHIND how many log entries it has not
 applied yet. Without a leader, LOG ENDS AT shows each member's last log entry, by which
@@ -70,19 +72,6 @@ func showStatus(c *cli.Context) error {
 		}
 		return advice.Err()
 	})
-}
-
-// chooseStatusDialer prefers this machine's member, which knows more, to the current
-// context and to endpoints in the environment.
-func chooseStatusDialer(c *cli.Context) (dialer, error) {
-	if sourceOf(c, "endpoints") == fromCommandLine || sourceOf(c, "context") == fromCommandLine {
-		return chooseDialer(c)
-	}
-	d, err := chooseSocketDialer(c)
-	if err != nil && failedStart(socketPaths()[0]) == "" {
-		return chooseDialer(c)
-	}
-	return d, err
 }
 
 func explainNoStatus(err error) error {
@@ -321,7 +310,7 @@ func validity(end, now time.Time) string {
 	if end.Before(now) {
 		return "EXPIRED on " + end.Format(time.RFC3339)
 	}
-	return fmt.Sprintf("valid until %s (%s)", end.Format(time.RFC3339), humanize.RelTime(now, end, "left", "ago"))
+	return fmt.Sprintf("valid until %s (%s)", end.Format(time.RFC3339), humanize.RelTime(now, end, "from now", "ago"))
 }
 
 func clusterKeyState(s *admin.StatusResponse, key *admin.ClusterKey) string {

@@ -110,7 +110,7 @@ func TestStatus_DescribesThisMember(t *testing.T) {
 		"database      20 kB, 16 kB in use, no quota\n",
 		"disk          5.0 GB free, writes stop below 1.0 GB: WRITES ARE REFUSED",
 		"listeners     socket /s, client 127.0.0.1:1\n",
-		"certificate   root, valid until ", "(2 days left)\n",
+		"certificate   root, valid until ", "(2 days from now)\n",
 		"certificate   member, EXPIRED on ",
 	} {
 		if !strings.Contains(stdout, want) {

@@ -24,9 +24,9 @@ func topCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "top",
 		Usage: "Show live request rates and resource use of all members",
-		Description: `One member asks the others: this machine's, or else one of the current context. In a
-terminal the display updates until q or Ctrl-C is pressed; otherwise one report follows
-the other. With --json each report is one line.
+		Description: `One member asks the others; it is chosen as for cleatctl status. In a terminal the
+display updates until q or Ctrl-C is pressed; otherwise one report follows the other.
+With --json each report is one line.
 
 Rates are per second over the last interval. P50 and P99 are the latencies that 50 %
 and 99 % of the requests, or of the log's fsyncs, did not exceed. BEHIND is the number
@@ -80,11 +80,7 @@ func (s *session) printReport(r top.Report, err error) error {
 		return err
 	}
 	return s.out.print(answer{json: r, simple: func(p *printer) {
-		lines := r.Lines()
-		if width := terminalWidth(s.c.App.Writer); width > 0 {
-			lines = r.Fit(width)
-		}
-		p.lines(lines)
+		p.lines(r.Fit(terminalWidth(s.c.App.Writer)))
 		p.linef("")
 	}})
 }

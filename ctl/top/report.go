@@ -142,8 +142,8 @@ func (s *MemberStats) fill(now, was metrics) {
 	s.Watchers, s.Leases, s.Memory = now.value(metricWatchers), now.value(metricLeases), now.value(metricMemory)
 }
 
-// Lines formats the report for 80 columns.
-func (r Report) Lines() []string { return r.Fit(80) }
+// Lines formats the report for a pipe, without a limit to its width.
+func (r Report) Lines() []string { return r.Fit(0) }
 
 // Fit formats the report as two tables, requests and the members' state, within width
 // columns. An outage comes first, because a screen may lack the room for the rest.
@@ -180,6 +180,11 @@ func (r Report) table(width int, heading string, row func(MemberStats) []any) []
 			cells = append(cells, fmt.Sprint(cell))
 		}
 		rows = append(rows, cells)
+	}
+	if width == 0 { // scripts may count on a gap before the first column too
+		for _, cells := range rows {
+			cells[0] = "  " + cells[0]
+		}
 	}
 	return append([]string{""}, layout.Table(rows, width, true)...)
 }
