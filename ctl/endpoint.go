@@ -139,8 +139,10 @@ func endpointHealthCommand() *cli.Command {
 		Name:  "health",
 		Usage: "Check that members can commit requests",
 		Description: `Reads a key, which needs a quorum, and checks for alarms. The exit code is 1 if a
-member is unhealthy. With --cluster on the Unix socket and without certificates, this
-machine's member reads the key and asks the others whether they follow a leader.
+member is unhealthy. With --cluster on the Unix socket and without certificates,
+only this machine's member reads the key. It asks the others over their peer listeners
+whether they follow a leader. Their lines have etcdctl's wording, but no request was sent
+to their client listeners: add --cacert, --cert and --key to check those.
 
 Example:
   cleatctl endpoint health --cluster`,
