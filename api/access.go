@@ -23,8 +23,26 @@ import (
 // SetAccessLog makes l record all requests for data from now on; nil ends that.
 func (s *Server) SetAccessLog(l *accesslog.Log) { s.accessLog.Store(l) }
 
+type userKey struct{}
+
+// withUser notes the user for the access log before a call runs: by its end the token may
+// have expired, or authentication may be off. The rules before the replay do not tell it.
+func (s *Server) withUser(ctx context.Context, from *caller) context.Context {
+	if s.accessLog.Load() == nil || from == nil || s.replaying() {
+		return ctx
+	}
+	id, err := s.identifyLocally(ctx, from)
+	if err != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, userKey{}, id.Name)
+}
+
 // recordAccess records a request with its result.
 func (s *Server) recordAccess(ctx context.Context, from *caller, start time.Time, call string, request any, err error) {
+	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
+		ctx = s.withUser(ctx, from)
+	}
 	if a, isAccess := describeAccess(request); isAccess {
 		a.Time, a.Call = start, call
 		s.record(ctx, from, &a, err)
@@ -42,7 +60,9 @@ func (s *Server) record(ctx context.Context, from *caller, a *accesslog.Access, 
 	// A write that fails otherwise may have run.
 	a.Refused = err != nil && !a.Write || code == codes.PermissionDenied || code == codes.Unauthenticated || code == codes.InvalidArgument
 	a.Remote, a.UID = from.origin(ctx)
-	if id, err := s.identifyLocally(ctx, from); err == nil {
+	if user, noted := ctx.Value(userKey{}).(string); noted {
+		a.User = user
+	} else if id, err := s.identifyLocally(ctx, from); err == nil {
 		a.User = id.Name
 	}
 	l.Record(a)

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"os"
@@ -94,5 +95,40 @@ func TestAccessLog_BoundsDeniedRequests(t *testing.T) {
 	})
 	if len(text) > 10_000 || !strings.Contains(text, `"more_keys":92,"user":"alice"`) || !strings.Contains(text, "PermissionDenied") {
 		t.Errorf("%d bytes that end with %q", len(text), text[max(0, len(text)-200):])
+	}
+}
+
+func TestAccessLog_NamesTheUserWhoseTokenEndsDuringTheCall(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	conn := s.dial(t)
+	_, e1 := s.client(t).UserGrantRole(t.Context(), "alice", "root")
+	lease, e2 := s.client(t).Grant(t.Context(), 600)
+	if err := errors.Join(e1, e2); err != nil {
+		t.Fatal(err)
+	}
+	alice := func() context.Context { return withToken(t.Context(), logIn(t, conn, "alice")) }
+	election, users := recipe.NewElectionClient(conn), pb.NewAuthClient(conn)
+	text := s.accessesOf(t, "all@alice", func() {
+		_, e1 := election.Campaign(alice(), &recipe.CampaignRequest{Name: []byte("a"), Lease: int64(lease.ID)})
+		observed, e2 := election.Observe(alice(), &recipe.LeaderRequest{Name: []byte("a")})
+		if err := errors.Join(e1, e2); err != nil {
+			t.Fatal(err)
+		}
+		_, e1 = observed.Recv()
+		_, e2 = users.UserChangePassword(alice(), &pb.AuthUserChangePasswordRequest{Name: "alice", Password: "alice"})
+		_, e3 := users.AuthDisable(alice(), new(pb.AuthDisableRequest))
+		if err := errors.Join(e1, e2, e3); err != nil {
+			t.Fatal(err)
+		}
+		s.streams.stop()
+		for e1 == nil { // until the handler has returned
+			_, e1 = observed.Recv()
+		}
+	})
+	for _, call := range []string{"Observe", "UserChangePassword", "AuthDisable"} {
+		if !strings.Contains(text, `"call":"`+call+`"`) {
+			t.Errorf("alice's log lacks %s: %s", call, text)
+		}
 	}
 }

@@ -83,6 +83,7 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 			return nil, err
 		}
 		m.received.Inc()
+		ctx = s.withUser(ctx, from)
 		var reply any
 		if err = cmp.Or(err, received.refusal); err == nil {
 			reply, err = s.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
@@ -152,7 +153,7 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 		return err
 	}
 	defer held.close()
-	ctx, end := s.streams.add(ss.Context(), requiresLeader(ss.Context()))
+	ctx, end := s.streams.add(s.withUser(ss.Context(), from), requiresLeader(ss.Context()))
 	defer end()
 	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, body: meteredBodyOf(ctx), clientStreams: clientStreams}
 	err = handle(stream)
