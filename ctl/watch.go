@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -153,8 +154,22 @@ func (s *session) printChanges(w watchRequest) error {
 			return err
 		}
 	}
-	return nil
+	return s.watchRefusal(ctx, w)
 }
+
+// watchRefusal returns the reason for which a watch is refused now, if any. etcd's client
+// drops the reason when the member cancels a running watch, as it does after a revocation.
+func (s *session) watchRefusal(ctx context.Context, w watchRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, watchRefusalTimeout)
+	defer cancel()
+	r := <-s.Watch(ctx, w.key, slices.Concat(w.options, []clientv3.OpOption{clientv3.WithRev(0), clientv3.WithCreatedNotify()})...)
+	if !r.Canceled || ctx.Err() != nil || s.Ctx().Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("watch was canceled (%w)", r.Err())
+}
+
+const watchRefusalTimeout = 5 * time.Second
 
 // runOnEach runs the command for each change, one after the other.
 func (s *session) runOnEach(ctx context.Context, command []string, r *clientv3.WatchResponse) error {
