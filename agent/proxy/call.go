@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,6 +37,7 @@ type call struct {
 	grpc.ServerStream          // set by the handler
 	memory            *account // closed when the call ends
 	connection        *account // for responses, which gRPC may hold for longer
+	pipelined         int      // how many bytes of small requests may wait for the handler
 
 	ended    <-chan struct{}
 	refused  context.Context // done if a request does not fit; the handler then returns the cause
@@ -53,7 +55,7 @@ func newCall(ctx context.Context, connection *account) *call {
 // charge returns when the call may have more bytes of requests, or has ended so that gRPC
 // discards them.
 func (c *call) charge(size int, last bool) error {
-	if size == 0 || c.memory.take(messageClass(int(c.unread.Load())+size), size) {
+	if size == 0 || c.memory.take(messageClass(int(c.unread.Load())+size-c.pipelined), size) {
 		c.unread.Add(int64(size))
 		c.complete.Store(last)
 		return nil
@@ -88,7 +90,7 @@ func (c *call) receive() (m *message, charge int, err error) {
 	return m, charge, nil
 }
 
-func (c *call) release(charge int) { c.memory.give(forSmall, charge) }
+func (c *call) release(charge int) { c.memory.giveRequest(charge) }
 
 // receiveOnly returns the request of a unary call. Only the end of the handler interrupts
 // gRPC's wait for the rest of a message, so another goroutine waits.
@@ -114,41 +116,45 @@ func (p *Proxy) receiveOnly(c *call) (*message, error) {
 
 // send sends a response, or fails with errMessageMemory.
 func (c *call) send(m *message) error {
-	size := m.data.Len() + messageOverheadBytes
+	size := responseBytes(m)
 	if !c.connection.take(messageClass(size), size) {
 		return errMessageMemory
 	}
-	return c.sendThen(m, func() { c.connection.give(forSmall, size) })
+	return c.sendCharged(m)
 }
 
-// sendOnly sends the response of a unary call that the member has executed. A small one
-// is never dropped.
-func (c *call) sendOnly(m *message) error {
-	size := m.data.Len() + messageOverheadBytes
-	if size <= smallMessageBytes {
-		c.connection.force(forSmall, size)
-	} else if !c.connection.take(forLarge, size) {
-		return errResponseDropped
-	}
-	return c.sendThen(m, func() { c.connection.give(forSmall, size) })
+func responseBytes(m *message) int { return m.data.Len() + messageOverheadBytes }
+
+// sendCharged sends a response whose responseBytes were charged to the connection.
+func (c *call) sendCharged(m *message) error {
+	size := responseBytes(m)
+	return c.sendThen(m, func() { c.connection.give(messageClass(size), size) })
 }
 
 // sendEvents sends a message that shares the bytes of admitted events.
 func (c *call) sendEvents(m *message, events *watchResponse) error {
 	c.connection.pin(events)
-	c.connection.force(forSmall, messageOverheadBytes)
+	c.connection.force(forEvents, messageOverheadBytes)
 	return c.sendThen(m, func() {
 		c.connection.unpin(events)
-		c.connection.give(forSmall, messageOverheadBytes)
+		c.connection.give(forEvents, messageOverheadBytes)
 	})
 }
 
 // sendThen calls freed when gRPC has written or discarded a message, which it learns from
-// an empty buffer at the message's end.
+// an empty buffer at the message's end. gRPC does not free a message that it queues behind
+// the reset of its stream, but it cancels the call before it queues a reset.
 func (c *call) sendThen(m *message, freed func()) error {
+	freed = sync.OnceFunc(freed)
 	end := mem.NewBuffer(&noBytes, onFree(freed))
 	defer end.Free()
-	return c.SendMsg(&message{append(slices.Clip(m.data), end)})
+	err := c.SendMsg(&message{append(slices.Clip(m.data), end)})
+	select {
+	case <-c.ended:
+		freed()
+	default:
+	}
+	return err
 }
 
 // noBytes has a capacity for which gRPC counts references.

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"io"
 	"math"
+	"slices"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -95,46 +97,98 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	if err != nil {
 		return err
 	}
-	options := callOptions[:len(callOptions):len(callOptions)]
 	if method == pb.KV_Range_FullMethodName {
 		if reply := p.reads.answer(down.Context(), m); reply != nil {
-			m.free()
-			defer reply.free()
-			return down.send(reply)
+			err := down.send(reply)
+			reply.free()
+			if !errors.Is(err, errMessageMemory) { // a forwarded read waits for memory
+				m.free()
+				return err
+			}
 		}
-		options = append(options, grpc.MaxCallRecvMsgSize(down.connection.limit(forLarge)))
 	}
 	ctx, t := outgoing(down.Context()), p.newTranslator(method, down)
 	if m, err = t.request(ctx, m); err != nil {
 		return err
 	}
 	defer m.free()
+	for reserved := 0; ; {
+		attempt, d := newDownload(ctx, down.connection, reserved)
+		err := p.invoke(attempt, t, m, d, down)
+		size := d.end()
+		if !errors.Is(err, errResponseDropped) {
+			return err
+		}
+		if !isRead(method, m) {
+			p.answered.NoteUnknown()
+			return err
+		}
+		// A read is repeated with a reservation, which grows until the response fits.
+		limit := down.connection.limit(forLarge)
+		reserved = max(size, min(max(2*size, limit/16), limit/2))
+		if err := down.connection.await(ctx, forLarge, reserved); err != nil {
+			return err
+		}
+	}
+}
+
+// invoke sends a unary request to the member, and its response to the client.
+func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *download, down *call) error {
 	var header, trailer metadata.MD
+	options := append(callOptions[:len(callOptions):len(callOptions)], grpc.Header(&header), grpc.Trailer(&trailer))
+	isRange := t.method == pb.KV_Range_FullMethodName
+	if isRange {
+		options = append(options, grpc.MaxCallRecvMsgSize(down.connection.limit(forLarge)))
+	}
 	reply := new(message)
-	options = append(options, grpc.Header(&header), grpc.Trailer(&trailer))
-	ctx, download := newDownload(ctx, down.memory)
-	err = p.conn.Invoke(ctx, method, m, reply, options...)
-	download.end()
-	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errResponseDropped) {
-		p.answered.NoteUnknown() // it may have been a write
-		return cause
-	}
-	down.SetTrailer(trailer)
-	if method == pb.KV_Range_FullMethodName && isOversized(err) && m.data.Len() <= maxWatchKeyBytes {
+	switch err := p.conn.Invoke(ctx, t.method, m, reply, options...); {
+	case err == nil:
+	case errors.Is(context.Cause(ctx), errResponseDropped):
+		return errResponseDropped
+	case isRange && isOversized(err) && m.data.Len() <= maxWatchKeyBytes:
 		return errMessageMemory // the response, because every member accepts such a request
+	default:
+		down.SetTrailer(trailer)
+		return err
 	}
+	p.answered.noteResponse(t.method, reply)
+	reply, err := t.response(reply)
 	if err != nil {
 		return err
 	}
-	p.answered.noteResponse(method, reply)
-	if reply, err = t.response(reply); err != nil {
-		return err
-	}
 	defer reply.free()
-	if err := down.SetHeader(header); err != nil {
-		return err
+	if !d.keep(reply) {
+		return errResponseDropped
 	}
-	return down.sendOnly(reply)
+	d.end()
+	down.SetTrailer(trailer)
+	_ = down.SetHeader(header) // if the call has ended, sending fails too
+	return down.sendCharged(reply)
+}
+
+// readMethods are the unary methods that change nothing and may have large responses.
+var readMethods = methodSet("/etcdserverpb.", "KV/Range", "Lease/LeaseTimeToLive", "Lease/LeaseLeases",
+	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet")
+
+// isRead reports whether a request may be repeated.
+func isRead(method string, m *message) bool {
+	switch method {
+	case pb.KV_Txn_FullMethodName:
+		txn := new(pb.TxnRequest)
+		return m.data.Len() <= maxReadTxnBytes && proto.Unmarshal(m.data.Materialize(), txn) == nil && onlyReads(txn)
+	case recipe.Election_Leader_FullMethodName:
+		return true
+	}
+	return readMethods[method]
+}
+
+// maxReadTxnBytes bounds the memory for decoding a transaction, which no account knows of.
+const maxReadTxnBytes = 64 << 10
+
+func onlyReads(txn *pb.TxnRequest) bool {
+	return !slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), func(op *pb.RequestOp) bool {
+		return op.GetRequestRange() == nil && (op.GetRequestTxn() == nil || !onlyReads(op.GetRequestTxn()))
+	})
 }
 
 // isOversized reports whether gRPC, here or at the member, has refused a message for its size.
@@ -186,7 +240,7 @@ func (p *Proxy) forwardStream(method string, down *call) error {
 			cancel(err)
 		}
 	})
-	err = p.forwardResponses(t, up, down)
+	err = p.forwardResponses(t, up, down, cancel)
 	down.SetTrailer(up.Trailer())
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		return cause
@@ -218,7 +272,13 @@ func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.Cli
 	}
 }
 
-func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call) error {
+// forwardedStallTimeout is how long the client of a forwarded watch stream may read nothing.
+// A member closes a connection that holds back large events for five seconds.
+const forwardedStallTimeout = 2 * time.Second
+
+var errStalled = status.Error(codes.Unavailable, "cleat: the watch stream was closed because its responses were not read: watch again from the next revision")
+
+func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call, cancel context.CancelCauseFunc) error {
 	header, err := up.Header()
 	if err != nil {
 		return err
@@ -240,7 +300,12 @@ func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call
 		if err != nil {
 			return err
 		}
+		stop := func() bool { return false }
+		if t.method == pb.Watch_Watch_FullMethodName {
+			stop = time.AfterFunc(forwardedStallTimeout, func() { cancel(errStalled) }).Stop
+		}
 		err = down.send(m)
+		stop()
 		m.free()
 		if err != nil {
 			return err

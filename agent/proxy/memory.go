@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"context"
 	"sync"
 
 	"google.golang.org/grpc/codes"
@@ -16,8 +17,8 @@ import (
 //	1/8  caches: unread events and copies of ranges, in equal parts for each
 //
 // The rest is for short-lived copies and the garbage collector. Of the first two pools,
-// one proxy gets three quarters and one connection half. Watchers and large messages may
-// fill only three quarters of each of these limits, so that small requests still pass.
+// one proxy gets three quarters and one connection half. Watchers, events and large messages
+// may fill only a part of each of these limits, so that small requests still pass.
 //
 // The proxies of a process share one Budget. Its methods may be called concurrently.
 type Budget struct {
@@ -81,20 +82,41 @@ func (b *Budget) addProxies(n int) {
 	b.proxies += n
 }
 
-// class says from which pool memory comes, and how many quarters of it may be in use.
-type class struct{ pool, quarters int }
-
-const (
-	sessionPool = iota
-	messagePool
-)
+// class is a pool, or a part of another class. Each has its own counter and limit in every
+// account, so no account can exhaust a class of its parent:
+//
+//	forCalls ⊃ forWatchers        forSmall ⊃ forEvents ⊃ forLarge
+type class struct {
+	index   int
+	eighths int // of the pool
+	within  *class
+}
 
 var (
-	forCalls, forWatchers = class{sessionPool, 4}, class{sessionPool, 3}
-	forSmall, forLarge    = class{messagePool, 4}, class{messagePool, 3}
+	forCalls    = &class{0, 8, nil}
+	forWatchers = &class{1, 6, forCalls}
+	forSmall    = &class{2, 8, nil}
+	forEvents   = &class{3, 7, forSmall}
+	forLarge    = &class{4, 6, forEvents}
 )
 
-func messageClass(size int) class {
+// usage has the bytes of each class.
+type usage [5]int
+
+func (u *usage) add(c *class, n int) {
+	for ; c != nil; c = c.within {
+		u[c.index] += n
+	}
+}
+
+func eventClass(r *watchResponse) *class {
+	if r.size() > smallMessageBytes {
+		return forLarge
+	}
+	return forEvents
+}
+
+func messageClass(size int) *class {
 	if size > smallMessageBytes {
 		return forLarge
 	}
@@ -109,82 +131,109 @@ type account struct {
 	quarters int // of each pool
 
 	closed bool
-	used   [2]int                 // by pool
-	pins   map[*watchResponse]int // events count once, however many watchers they are sent to
-	pinned int                    // their bytes, which belong to the message pool
+	used   usage
+	pins   map[*watchResponse]pin // events count once, however many watchers they are sent to
 }
+
+type pin struct{ count, bytes int }
 
 func (a *account) open(quarters int) *account {
 	return &account{budget: a.budget, parent: a, quarters: quarters}
 }
 
-// take charges n bytes, unless that exceeds a limit.
-func (a *account) take(c class, n int) bool {
+// take charges n bytes, unless that exceeds a limit. n may be negative.
+func (a *account) take(c *class, n int) bool {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	if !a.fitsLocked(c, n) {
+	if n > 0 && !a.fitsLocked(c, n, nil) {
 		return false
 	}
-	a.addLocked(c.pool, n)
+	a.addLocked(c, n)
 	return true
 }
 
-// force charges n bytes that cannot be refused any more.
-func (a *account) force(c class, n int) {
-	a.budget.mu.Lock()
-	defer a.budget.mu.Unlock()
-	a.addLocked(c.pool, n)
+// await charges n bytes when they fit. It fails with errMessageMemory if they never will.
+func (a *account) await(ctx context.Context, c *class, n int) error {
+	for retry := newRetry(); !a.take(c, n); retry.wait(ctx) {
+		if n > a.limit(c) {
+			return errMessageMemory
+		}
+		if ctx.Err() != nil {
+			return status.FromContextError(ctx.Err()).Err()
+		}
+	}
+	return nil
 }
 
-func (a *account) give(c class, n int) { a.force(c, -n) }
+// force charges n bytes that cannot be refused any more.
+func (a *account) force(c *class, n int) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.addLocked(c, n)
+}
 
-func (a *account) limit(c class) int {
+func (a *account) give(c *class, n int) { a.force(c, -n) }
+
+// giveRequest returns bytes of requests, which were charged as small until they grew.
+func (a *account) giveRequest(n int) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	large := min(n, a.used[forLarge.index])
+	a.addLocked(forLarge, -large)
+	a.addLocked(forSmall, large-n)
+}
+
+func (a *account) limit(c *class) int {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	return a.limitLocked(c)
 }
 
-func (a *account) limitLocked(c class) int { return a.budget.memory / 64 * a.quarters * c.quarters }
+func (a *account) limitLocked(c *class) int { return a.budget.memory / 128 * a.quarters * c.eighths }
 
-func (a *account) fitsLocked(c class, n int) bool {
-	for ; a != nil && !a.closed; a = a.parent {
-		used := a.used[c.pool]
-		if c.pool == messagePool {
-			used += a.pinned
-		}
-		if used+n > a.limitLocked(c) {
-			return false
+// fitsLocked checks the accounts up to the first that has pinned r, which may be nil.
+func (a *account) fitsLocked(c *class, n int, r *watchResponse) bool {
+	for ; a != nil && !a.closed && a.pins[r].count == 0; a = a.parent {
+		for c := c; c != nil; c = c.within {
+			if a.used[c.index]+n > a.limitLocked(c) {
+				return false
+			}
 		}
 	}
 	return true
 }
 
-func (a *account) addLocked(pool, n int) {
+func (a *account) addLocked(c *class, n int) {
 	for ; a != nil && !a.closed; a = a.parent {
-		a.used[pool] += n
+		a.used.add(c, n)
 	}
 }
 
-// admits reports whether events may be pinned. They may exceed the limit once, because
-// a revision cannot be refused for its size.
+// weightLocked is the charge of events for a connection. A revision cannot be refused for
+// its size, and must leave room for others, so it counts for at most half the limit.
+func (a *account) weightLocked(r *watchResponse) int { return min(r.size(), a.limitLocked(forLarge)/2) }
+
+// admits reports whether events may be pinned and sent.
 func (a *account) admits(r *watchResponse) bool {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	return a.pins[r] > 0 || a.fitsLocked(messageClass(r.size()), 0)
+	return a.fitsLocked(eventClass(r), a.weightLocked(r), r) && a.fitsLocked(forEvents, messageOverheadBytes, nil)
 }
 
 // pin charges events until unpin is called as often.
 func (a *account) pin(r *watchResponse) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	for ; a != nil && !a.closed; a = a.parent {
-		if a.pins == nil {
-			a.pins = map[*watchResponse]int{}
-		}
-		if a.pins[r]++; a.pins[r] > 1 {
+	for weight := a.weightLocked(r); a != nil && !a.closed; a = a.parent {
+		if p := a.pins[r]; p.count > 0 {
+			a.pins[r] = pin{p.count + 1, p.bytes}
 			return
 		}
-		a.pinned += r.size()
+		if a.pins == nil {
+			a.pins = map[*watchResponse]pin{}
+		}
+		a.pins[r] = pin{1, weight}
+		a.used.add(eventClass(r), weight)
 	}
 }
 
@@ -196,11 +245,13 @@ func (a *account) unpin(r *watchResponse) {
 
 func (a *account) unpinLocked(r *watchResponse) {
 	for ; a != nil && !a.closed; a = a.parent {
-		if a.pins[r]--; a.pins[r] > 0 {
+		p := a.pins[r]
+		if p.count > 1 {
+			a.pins[r] = pin{p.count - 1, p.bytes}
 			return
 		}
 		delete(a.pins, r)
-		a.pinned -= r.size()
+		a.used.add(eventClass(r), -p.bytes)
 	}
 }
 
@@ -211,11 +262,14 @@ func (a *account) close() bool {
 	if a.closed {
 		return false
 	}
-	for pool, n := range a.used {
-		a.parent.addLocked(pool, -n)
-	}
-	for r := range a.pins {
+	for r, p := range a.pins {
+		a.used.add(eventClass(r), -p.bytes)
 		a.parent.unpinLocked(r)
+	}
+	for above := a.parent; above != nil && !above.closed; above = above.parent {
+		for i, n := range a.used {
+			above.used[i] -= n
+		}
 	}
 	a.closed, a.pins = true, nil
 	return true

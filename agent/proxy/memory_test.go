@@ -29,14 +29,16 @@ const smallMemory = 16 << 20
 func (b *Budget) inUse() (sessions, messages int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.all.used[sessionPool], b.all.used[messagePool] + b.all.pinned
+	return b.all.used[forCalls.index], b.all.used[forSmall.index]
 }
 
 func (b *Budget) awaitUnused(t *testing.T) {
 	t.Helper()
 	testprocess.Eventually(t, "all memory is returned", func() error {
-		if sessions, messages := b.inUse(); sessions != 0 || messages != 0 {
-			return fmt.Errorf("%d bytes for sessions, %d for messages", sessions, messages)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if b.all.used != (usage{}) {
+			return fmt.Errorf("bytes by class: %v", b.all.used)
 		}
 		return nil
 	})
@@ -109,7 +111,7 @@ func TestBudget_CountsResponsesUntilTheyAreRead(t *testing.T) {
 	if _, err := unread.Header(); err != nil {
 		t.Fatal(err)
 	}
-	_, err = pb.NewKVClient(stalled).Range(t.Context(), request)
+	_, err = pb.NewKVClient(stalled).Put(t.Context(), &pb.PutRequest{Key: request.Key, IgnoreValue: true, PrevKv: true})
 	wantRefusal(t, err, errResponseDropped)
 	if _, err := pb.NewKVClient(conn).Range(t.Context(), request); err != nil {
 		t.Errorf("on another connection: %v", err)
@@ -185,6 +187,7 @@ func TestBudget_CountsSharedEventsOnce(t *testing.T) {
 		}
 		a.pin(events)
 	}
+	a.force(forLarge, 1)
 	if a.admits(&watchResponse{fields: make([]byte, 1<<20)}) {
 		t.Error("further events are admitted")
 	}

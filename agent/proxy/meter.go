@@ -154,6 +154,9 @@ func admitCall(ctx context.Context, info *tap.Info) (context.Context, error) {
 		}
 	}
 	c := newCall(ctx, m.memory)
+	if !isUnary(info.FullMethodName) {
+		c.pipelined = requestWindow
+	}
 	if !c.memory.take(forCalls, size) {
 		return ctx, ErrMemory
 	}

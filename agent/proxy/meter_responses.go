@@ -52,9 +52,10 @@ type download struct {
 type downloadKey struct{}
 
 // newDownload returns the context for a call to the member. It is canceled with
-// errResponseDropped if the response does not fit.
-func newDownload(ctx context.Context, memory *account) (context.Context, *download) {
-	d := &download{memory: memory}
+// errResponseDropped if the response does not fit. The download takes over the bytes
+// that were reserved for it.
+func newDownload(ctx context.Context, memory *account, reserved int) (context.Context, *download) {
+	d := &download{memory: memory, charged: reserved}
 	ctx, d.cancel = context.WithCancelCause(ctx)
 	return context.WithValue(ctx, downloadKey{}, d), d
 }
@@ -62,7 +63,7 @@ func newDownload(ctx context.Context, memory *account) (context.Context, *downlo
 func (d *download) charge(size int, _ bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.size += size; d.ended || d.size <= smallMessageBytes {
+	if d.size += size; d.ended || d.size <= max(smallMessageBytes, d.charged) {
 		return nil
 	}
 	if d.memory.take(forLarge, d.size-d.charged) {
@@ -74,11 +75,30 @@ func (d *download) charge(size int, _ bool) error {
 	return nil
 }
 
-func (d *download) end() {
+// keep replaces the download's charge by that of the complete response, which outlasts
+// end. A small response is never dropped.
+func (d *download) keep(m *message) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.size = responseBytes(m)
+	switch {
+	case d.size <= smallMessageBytes:
+		d.memory.force(forSmall, d.size)
+	case d.memory.take(forLarge, d.size-d.charged):
+		d.charged = 0
+	default:
+		return false
+	}
+	return true
+}
+
+// end returns how many bytes the response has at least.
+func (d *download) end() int {
 	d.cancel(nil)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.endLocked()
+	return d.size
 }
 
 func (d *download) endLocked() {

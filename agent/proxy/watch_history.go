@@ -5,12 +5,16 @@ package proxy
 import (
 	"context"
 	"errors"
+	"time"
 )
 
 // maxHistoryStreams limits the streams to the member that one client stream takes for
 // history. All calls share the connection's streams, and would wait if none were left.
 // The limit is not shared, so a client that does not read delays only its own watchers.
 const maxHistoryStreams = 16
+
+// historyStallTimeout is how long a reader keeps its stream while it waits for the program.
+const historyStallTimeout = 100 * time.Millisecond
 
 // errNotJoined makes a reader of history try again.
 var errNotJoined = errors.New("proxy: the watcher has not joined its feed yet")
@@ -23,9 +27,12 @@ var errNotJoined = errors.New("proxy: the watcher has not joined its feed yet")
 //	                                    └────────── ask again ──────────────┘
 //
 // The reader waits for the program before it receives more from the member, so
-// flow control bounds its memory. The member sends no progress before the start
-// revision, so a watcher that is ahead of the member would hold its stream indefinitely.
-// It has no history to read, and joins a feed without a stream.
+// flow control bounds its memory. If the program stalls, the reader closes the stream and
+// later opens another: backpressure would delay all programs that share the connection.
+//
+// The member sends no progress before the start revision, so a watcher that is ahead of the
+// member would hold its stream indefinitely. It has no history to read, and joins a feed
+// without a stream.
 type historyReader struct {
 	stream   *watchStream
 	target   *watcher
@@ -33,6 +40,8 @@ type historyReader struct {
 	timeline *timeline
 	next     int64   // the first revision that the watcher has not got
 	cursor   *cursor // paused
+
+	closeStream context.CancelFunc // of the last stream to the member; may be nil
 }
 
 // historyEvent is what a reader of history has for the handler of its stream.
@@ -107,6 +116,9 @@ func (r *historyReader) run(ctx context.Context) {
 // emit waits until the stream's handler takes an event.
 func (r *historyReader) emit(ctx context.Context, e historyEvent) error {
 	e.target = r.target
+	if r.closeStream != nil {
+		defer time.AfterFunc(historyStallTimeout, r.closeStream).Stop()
+	}
 	select {
 	case r.stream.history <- e:
 		return nil
@@ -144,9 +156,10 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 // readStream is read with a stream to the member.
 func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 	h := r.stream.hub
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream
-	up, err := r.stream.proxy.openMemberWatch(ctx, h, r.timeline)
+	open, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r.closeStream = cancel
+	up, err := r.stream.proxy.openMemberWatch(open, h, r.timeline)
 	if err != nil {
 		return err
 	}
