@@ -215,6 +215,7 @@ func (d dialer) connect(c *cli.Context) (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	config.DialOptions = append(config.DialOptions, attemptOf(c).observe()...)
 	opened, err := clientv3.New(config)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, d.explainUnreachable(c, err)

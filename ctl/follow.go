@@ -69,6 +69,7 @@ func followCluster(c *cli.Context) error {
 			return bytes, bytes.Close
 		},
 	}
+	here.remember(c)
 	if f.Here, err = here.connect(c); err != nil {
 		return err
 	}
@@ -76,6 +77,7 @@ func followCluster(c *cli.Context) error {
 	if c.Bool("force") {
 		return f.TakeOverWithoutSource(c.Context)
 	}
+	source.rememberAs(c, "source")
 	if f.Source, err = source.connect(c); err != nil {
 		return err
 	}

@@ -98,6 +98,8 @@ func makeMirror(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	here.remember(c)
+	destination.rememberAs(c, "destination")
 	if m.to, err = destination.connect(c); err != nil {
 		return err
 	}

@@ -62,7 +62,15 @@ func isUnserved(err error) bool {
 // attempt is what a command has tried. It is in the App's Metadata.
 type attempt struct {
 	dialer      atomic.Pointer[dialer]
+	other       atomic.Pointer[otherCluster]
 	unconnected atomic.Bool // it could not connect, so it has sent nothing
+	read, wrote atomic.Bool // it has sent such a request; see observe
+}
+
+// otherCluster is the second cluster of a command that copies keys.
+type otherCluster struct {
+	dialer
+	role string
 }
 
 const attemptKey = "attempt"
@@ -76,6 +84,11 @@ func attemptOf(c *cli.Context) *attempt {
 
 // remember makes d the dialer with which an outage is explained.
 func (d dialer) remember(c *cli.Context) { attemptOf(c).dialer.Store(&d) }
+
+// rememberAs adds d as the dialer of a second cluster, such as the source.
+func (d dialer) rememberAs(c *cli.Context, role string) {
+	attemptOf(c).other.Store(&otherCluster{d, role})
+}
 
 // connected leaves the outage to a command that knows about it.
 func (a *attempt) connected(c *cli.Context) {
@@ -101,7 +114,7 @@ func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 		}
 		outage, _ := a.findOutage(c.Context, c)
 		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])
-		return unservedError{err, outage, outage == reported, !reads && !a.unconnected.Load()}
+		return unservedError{err, outage, outage == reported, !reads && a.mayHaveChanged()}
 	}
 }
 
@@ -124,14 +137,24 @@ func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
 	}
 }
 
-// findOutage returns why the member serves no requests, or "". It opens a connection
-// without a password, because logging in needs a leader.
+// findOutage returns why one of the command's clusters serves no requests, or "".
 func (a *attempt) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
-	used := a.dialer.Load()
-	if used == nil {
-		return "", false
+	if d := a.dialer.Load(); d != nil {
+		outage, timedOut = d.findOutage(ctx, c)
 	}
-	d := *used
+	other := a.other.Load()
+	if outage != "" || other == nil {
+		return outage, timedOut
+	}
+	outage, late := other.findOutage(ctx, c)
+	if outage != "" {
+		outage = "at the " + other.role + ", " + outage
+	}
+	return outage, timedOut || late
+}
+
+// findOutage opens a connection without a password, because logging in needs a leader.
+func (d dialer) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
 	d.identity, d.maxAttempts = &identity{}, 1
 	config, err := d.config(c)
 	if err != nil {

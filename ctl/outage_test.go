@@ -74,12 +74,55 @@ func TestOutage_ExplainsAFailedLogin(t *testing.T) {
 	}
 }
 
+func TestOutage_NamesTheClusterOfACopy(t *testing.T) {
+	serve := func(leader uint64) string {
+		o := &fakeAdmin{status: threeMembers()}
+		o.status.Raft.Leader = leader
+		return o.serve(t, o, func(r grpc.ServiceRegistrar) {
+			pb.RegisterKVServer(r, unservedMember{})
+			pb.RegisterClusterServer(r, unservedCluster{})
+		})
+	}
+	up, down := serve(1), serve(0)
+	for line, want := range map[string]string{
+		"follow --from=unix://" + down + " --socket=" + up: "cleatctl: at the source, the cluster has no leader",
+		"follow --from=unix://" + up + " --socket=" + down: "cleatctl: the cluster has no leader",
+		"make-mirror unix://" + down + " --socket=" + up:   "cleatctl: at the destination, the cluster has no leader",
+	} {
+		if code, _, stderr := cleatctl(t, append(strings.Fields(line), "--command-timeout=50ms")...); code != exitFailed || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit code %d, want %q in %q", line, code, want, stderr)
+		}
+	}
+}
+
+type unservedCluster struct{ pb.UnimplementedClusterServer }
+
+func (unservedCluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	return nil, rpctypes.ErrGRPCTimeout
+}
+
 // silentStore responds to no read.
 type silentStore struct{ pb.UnimplementedKVServer }
 
 func (silentStore) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
+}
+
+func (silentStore) Txn(ctx context.Context, _ *pb.TxnRequest) (*pb.TxnResponse, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestOutage_AFailedReadChangesNothing(t *testing.T) {
+	o := &fakeAdmin{status: threeMembers()}
+	socket := o.serve(t, o, func(r grpc.ServiceRegistrar) { pb.RegisterKVServer(r, silentStore{}) })
+	for _, line := range []string{"check perf", "undo k --to=5"} {
+		code, _, stderr := cleatctl(t, append(strings.Fields(line), "--command-timeout=200ms", "--socket", socket)...)
+		if code != exitFailed || !strings.Contains(stderr, "timed out") || strings.Contains(stderr, "may or may not") {
+			t.Errorf("%s: exit code %d, %q", line, code, stderr)
+		}
+	}
 }
 
 func TestOutage_ExplainsATemplatesTimeout(t *testing.T) {
