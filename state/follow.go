@@ -34,6 +34,10 @@ var (
 // followFormat is the format that the commands of this file require.
 const followFormat = 2
 
+// attachedFormat is the format from which a replayed lease stays as long as it has keys,
+// and a take-over attaches every key to the lease that it names.
+const attachedFormat = 6
+
 var metaFollow = []byte("follow")
 
 func followCommand(k kind) []byte {
@@ -132,8 +136,8 @@ func CompactReplayCommand(revision int64) []byte {
 }
 
 // ReplayLeasesCommand returns the command that sets leases as they are at the source,
-// and removes others without their keys, which the source deletes itself. Granted is
-// ignored.
+// and removes others. The source deletes their keys; from format 6 on, a lease stays
+// while it has any. Granted is ignored.
 func ReplayLeasesCommand(set []lease.Lease, removed []int64) []byte {
 	b := followCommand(kindReplayLeases)
 	for _, l := range set {
@@ -206,8 +210,44 @@ func (a *applier) takeOver() (Reply, error) {
 	if err := a.deleteParts(); err != nil {
 		return Reply{}, err
 	}
+	if a.format >= attachedFormat && a.machine.leases.Len() > 0 {
+		if err := a.attachAll(); err != nil {
+			return Reply{}, err
+		}
+	}
 	a.source = 0
 	return a.updateCluster(func() { a.batch.Delete(tableMeta, metaFollow) })
+}
+
+// attachAll attaches every key to the lease that it names, if that exists. Leases are not
+// replayed in order with the keys, so a key may have arrived before its lease.
+func (a *applier) attachAll() error {
+	type attachment struct {
+		key   []byte
+		lease int64
+	}
+	var all []attachment
+	t := a.batch.Begin()
+	defer t.End()
+	err := t.Visit(kv.Range{Key: []byte{0}, End: []byte{0}}, 0, func(k kv.Visited) error {
+		if !k.Exists {
+			return nil
+		}
+		record, err := k.Record()
+		if err == nil && record.Lease() != 0 {
+			all = append(all, attachment{slices.Clone(k.Key), record.Lease()})
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, each := range all {
+		if err := a.attach(each.key, 0, each.lease); err != nil && !errors.Is(err, lease.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
 }
 
 func (a *applier) replay(body []byte) (Reply, error) {
@@ -295,7 +335,7 @@ func (a *applier) replayLeases(body []byte) (Reply, error) {
 	for n := range slices.Chunk(numbers, 3) {
 		l := lease.Lease{ID: int64(n[0]), TTL: int64(n[1]), Remaining: int64(n[2]), Granted: a.index}
 		if l.TTL == 0 {
-			if _, err := table.Revoke(w, l.ID); err != nil && !errors.Is(err, lease.ErrNotFound) {
+			if err := a.removeReplayedLease(l.ID); err != nil {
 				return Reply{}, err
 			}
 			continue
@@ -305,6 +345,21 @@ func (a *applier) replayLeases(body []byte) (Reply, error) {
 		}
 	}
 	return Reply{Revision: a.revision()}, nil
+}
+
+// removeReplayedLease keeps a lease that has keys: their deletion is yet to be replayed, or
+// the source has granted the ID again.
+func (a *applier) removeReplayedLease(id int64) error {
+	w := leaseTable{a.batch}
+	if a.format >= attachedFormat {
+		if key, err := lease.FirstKey(w, id, nil, nil); err != nil || key != nil {
+			return err
+		}
+	}
+	if _, err := a.machine.leases.Revoke(w, id); !errors.Is(err, lease.ErrNotFound) {
+		return err
+	}
+	return nil
 }
 
 func (a *applier) replayRules(body []byte) (Reply, error) {

@@ -132,6 +132,27 @@ func TestFollow_RefusesOtherChangesUntilItTakesOver(t *testing.T) {
 	}
 }
 
+// Key a arrives before its lease, lease 8 is removed too early, and c names no lease that exists.
+func TestTakeOver_AttachesEveryKeyToItsLease(t *testing.T) {
+	root := Identity{Root: true}
+	change := func(main int64, key string, id int64) kv.Change {
+		return kv.Change{Main: main, Key: []byte(key), Record: kv.NewRecord([]byte(key), nil, main, main, 1, id)}
+	}
+	for format, want := range map[uint32]string{attachedFormat - 1: `[] []`, attachedFormat: `["a"] ["b"]`} {
+		m := newFollower(t)
+		mustFollow(t, m, MemberSetCommand(root, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format),
+			ReplayLeasesCommand([]lease.Lease{{ID: 8, TTL: 60}, {ID: 10, TTL: 60}}, nil),
+			ReplayCommand(1, []kv.Change{change(2, "a", 7), change(3, "b", 8), change(4, "c", 9), change(5, "deleted", 7), {Main: 6, Key: []byte("deleted"), Deleted: true}}),
+			ReplayLeasesCommand([]lease.Lease{{ID: 7, TTL: 60}}, []int64{8, 10}), TakeOverCommand())
+		seven, _ := m.LeaseKeys(root, 7)
+		eight, _ := m.LeaseKeys(root, 8) // gone in the older format
+		_, kept := m.Leases().Lookup(10)
+		if got := fmt.Sprintf("%q %q", seven, eight); got != want || kept || m.Store().Revision() != 6 {
+			t.Errorf("format %d: the leases have %s at revision %d, want %s; one without keys stays: %t", format, got, m.Store().Revision(), want, kept)
+		}
+	}
+}
+
 func TestFollow_ReplacesUsersAndRoles(t *testing.T) {
 	m := newFollower(t)
 	first := auth.Content{Users: []auth.User{{Name: "ann", NoPassword: true, Roles: []string{"r"}}}, Roles: []auth.Role{{Name: "r"}}, Revision: 5}

@@ -89,7 +89,7 @@ func (c limitedConn) Invoke(ctx context.Context, method string, request, reply a
 // isSlow reports whether the work for a request grows with the data.
 func isSlow(request any) bool {
 	switch r := request.(type) {
-	case *pb.HashKVRequest, *pb.LeaseLeasesRequest, *admin.ReplayRequest:
+	case *pb.HashKVRequest, *pb.LeaseLeasesRequest, *admin.ReplayRequest, *admin.TakeOverRequest:
 		return true
 	case *pb.RangeRequest:
 		return len(r.RangeEnd) > 0
