@@ -98,68 +98,92 @@ func (f *Follower) usersDiffer(ctx context.Context) (bool, error) {
 
 // compareLeases adds leases that are new at the source, and removes those that are gone
 // there. all renews the remaining times of the others too.
+//
+// The lists only tell which leases to ask for: another follower may add one between them,
+// and a member of etcd lists its own, even if it lags. The source's leader decides.
 func (f *Follower) compareLeases(ctx context.Context, all bool) error {
-	there, err := f.source.Leases(ctx)
-	if err != nil {
-		return fmt.Errorf("ask the source for its leases: %w", err)
-	}
 	here, err := f.here.Leases(ctx)
 	if err != nil {
 		return err
 	}
+	var revision int64
+	if all {
+		revision = here.GetRevision()
+	}
+	there, err := f.sourceLeases(ctx, revision)
+	if err != nil {
+		return err
+	}
 	f.leases = map[int64]bool{}
-	gone := map[int64]bool{}
 	for _, l := range here.Leases {
-		gone[int64(l.ID)] = true
+		f.leases[int64(l.ID)] = true
 	}
-	var missing []int64
-	for _, l := range there.Leases {
-		id := int64(l.ID)
-		if f.leases[id] = true; all || !gone[id] {
-			missing = append(missing, id)
+	doubtful := maps.Clone(f.leases)
+	for _, l := range there {
+		if id := int64(l.ID); all || !f.leases[id] {
+			doubtful[id] = true
+		} else {
+			delete(doubtful, id)
 		}
-		delete(gone, id)
 	}
-	for ids := range slices.Chunk(missing, batchLeases) {
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(doubtful)), batchLeases) {
 		r := &admin.ReplayRequest{}
-		if r.Leases, err = f.readLeases(ctx, ids); err != nil {
+		if r.Leases, r.RemovedLeases, err = f.readLeases(ctx, ids); err != nil {
 			return err
 		}
 		if _, err := f.send(ctx, r); err != nil {
 			return err
 		}
-	}
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(gone)), batchLeases) {
-		if _, err := f.send(ctx, &admin.ReplayRequest{RemovedLeases: ids}); err != nil {
-			return err
+		for _, l := range r.Leases {
+			f.leases[l.Id] = true
+		}
+		for _, id := range r.RemovedLeases {
+			delete(f.leases, id)
 		}
 	}
 	return nil
 }
 
-func (f *Follower) readLeases(ctx context.Context, ids []int64) ([]*admin.SourceLease, error) {
-	found := make([]*admin.SourceLease, len(ids))
+// sourceLeases lists the leases of a member of the source that has reached a revision.
+func (f *Follower) sourceLeases(ctx context.Context, revision int64) ([]clientv3.LeaseStatus, error) {
+	for began := time.Now(); ; pause(ctx, pollInterval) {
+		r, err := f.source.Leases(ctx)
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("ask the source for its leases: %w", err)
+		case r.GetRevision() >= revision:
+			return r.Leases, nil
+		case time.Since(began) > f.slowTimeout():
+			return nil, fmt.Errorf("a member of the source stays at revision %d, and this cluster is at %d: name the other members in --from", r.GetRevision(), revision)
+		}
+	}
+}
+
+// readLeases returns the leases that the source has, and the IDs of the others.
+func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.SourceLease, gone []int64, err error) {
+	read := make([]*admin.SourceLease, len(ids))
 	requests, ctx := errgroup.WithContext(ctx)
 	requests.SetLimit(maxLeaseRequests)
 	for i, id := range ids {
 		requests.Go(func() error {
 			l, known, err := f.lease(ctx, id)
 			if known {
-				found[i] = l
+				read[i] = l
 			}
 			return err
 		})
 	}
 	if err := requests.Wait(); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	kept := found[:0]
-	for _, l := range found {
-		if l != nil {
-			kept = append(kept, l)
+	for i, l := range read {
+		if l == nil {
+			gone = append(gone, ids[i])
+		} else {
+			found = append(found, l)
 		}
 	}
-	return kept, nil
+	return found, gone, nil
 }
 
 // lease reads a lease of the source. It may have been revoked meanwhile. One that has

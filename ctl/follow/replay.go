@@ -24,6 +24,9 @@ const (
 	// A request ends with the revision that brings it to batchBytes, or at batchLeases.
 	batchBytes  = 256 << 10
 	batchLeases = 10_000
+	// revokedTTL is the TTL, in seconds, of a lease that an event names and the source has
+	// revoked since. Its keys must expire if the source is lost before their deletion arrives.
+	revokedTTL = 60
 )
 
 // replay hands events to the cluster in batches. A revision is never split.
@@ -42,8 +45,12 @@ func (f *Follower) replay(ctx context.Context, after int64, events []*clientv3.E
 		if i+1 < len(events) && (bytes < batchBytes || events[i+1].Kv.ModRevision == e.Kv.ModRevision) {
 			continue
 		}
-		if r.Leases, err = f.readLeases(ctx, leases); err != nil {
+		var revoked []int64
+		if r.Leases, revoked, err = f.readLeases(ctx, leases); err != nil {
 			return err
+		}
+		for _, id := range revoked {
+			r.Leases = append(r.Leases, &admin.SourceLease{Id: id, Ttl: revokedTTL, Remaining: revokedTTL})
 		}
 		if _, err := f.send(ctx, r); err != nil {
 			return err

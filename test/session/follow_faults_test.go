@@ -193,18 +193,11 @@ func TestFollow_CopiesALeaseThatExpiresBehindTheFence(t *testing.T) {
 	from := "unix://" + first.socket
 	second.followOnce(t, from)
 	first.must(t, "put k v --lease "+strings.Fields(first.must(t, "lease grant 600"))[1])
-	source, err := clientv3.New(clientv3.Config{Endpoints: []string{from}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(
-		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-			err := invoke(ctx, method, request, reply, conn, options...)
-			if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
-				r.TTL = -3 // as etcd reports it
-			}
-			return err
-		})}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer source.Close()
+	source := editingClient(t, from, func(reply any) {
+		if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
+			r.TTL = -3 // as etcd reports it
+		}
+	})
 	if err := newFollower(t, source, faultyClient(t, nil, "unix://"+second.socket)).TakeOver(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}

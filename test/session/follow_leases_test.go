@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package session
+
+import (
+	"cmp"
+	"context"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// editingClient connects to an endpoint, and lets edit change each unary response.
+func editingClient(t testing.TB, endpoint string, edit func(reply any)) *clientv3.Client {
+	t.Helper()
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(
+		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			err := invoke(ctx, method, request, reply, conn, options...)
+			if err == nil {
+				edit(reply)
+			}
+			return err
+		})}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+func mustGrant(t testing.TB, client *clientv3.Client) clientv3.LeaseID {
+	t.Helper()
+	l, err := client.Grant(t.Context(), 600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l.ID
+}
+
+// A list lacks a lease if its member lags, or if the lease is granted just after it.
+func TestFollow_KeepsLeasesThatAListLacks(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	from := "unix://" + first.socket
+	source, here := faultyClient(t, nil, from), faultyClient(t, nil, "unix://"+second.socket)
+	withKey, without := mustGrant(t, source), mustGrant(t, source)
+	mustDo(t, source, clientv3.OpPut("k", "v", clientv3.WithLease(withKey)))
+	second.followOnce(t, from)
+	stale := editingClient(t, from, func(reply any) {
+		if r, ok := reply.(*pb.LeaseLeasesResponse); ok {
+			r.Leases = nil
+		}
+	})
+	if err := newFollower(t, stale, here).TakeOver(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
+	for id, keys := range map[clientv3.LeaseID]int{withKey: 1, without: 0} {
+		if r, err := here.TimeToLive(t.Context(), id, clientv3.WithAttachedKeys()); err != nil || r.GrantedTTL != 600 || len(r.Keys) != keys {
+			t.Errorf("the lease with %d keys is %+v, %v", keys, r, err)
+		}
+	}
+}
+
+// The source is lost after a put was replayed, and before the revocation of its lease was.
+func TestFollow_AttachesAKeyWhoseLeaseIsRevokedAlready(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	from, to := "unix://"+first.socket, "unix://"+second.socket
+	second.followOnce(t, from)
+	source := faultyClient(t, nil, from)
+	id := mustGrant(t, source)
+	revision := mustDo(t, source, clientv3.OpPut("k", "v", clientv3.WithLease(id)))
+	revoked := editingClient(t, from, func(reply any) {
+		if r, ok := reply.(*pb.LeaseTimeToLiveResponse); ok {
+			r.TTL, r.GrantedTTL = -1, 0
+		}
+	})
+	ctx, lose := context.WithCancel(t.Context())
+	defer lose()
+	here := editingClient(t, to, func(reply any) {
+		if r, ok := reply.(*admin.FollowState); ok && r.Revision == revision {
+			lose()
+		}
+	})
+	f := newFollower(t, revoked, here)
+	if err := cmp.Or(f.Run(ctx), f.TakeOverWithoutSource(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := here.TimeToLive(t.Context(), id, clientv3.WithAttachedKeys()); err != nil || len(r.Keys) != 1 {
+		t.Errorf("the key never expires: its lease is %+v, %v", r, err)
+	}
+}
