@@ -15,7 +15,10 @@ import (
 // those of expiring leases included. It still serves reads. A nil fence does nothing.
 //
 // Two clusters that accept writes are worse than none. So a take-over lifts only a fence
-// that it has raised itself, and only if this cluster accepts no writes.
+// that it has raised itself, and only if this cluster confirms that it still follows.
+//
+// One command may lift the fence just as another takes over. Each looks at the other
+// cluster again after its own step, so at least one of them notices, and raises it again.
 type sourceFence struct {
 	*Follower
 	found bool // the source was fenced already
@@ -70,22 +73,57 @@ func (s *sourceFence) lift(ctx context.Context, cause error) error {
 		return nil
 	case errors.Is(cause, errMaybeTakenOver):
 		return errors.New("the source stays fenced, or both clusters might accept writes")
-	case s.hasTakenOver(ctx):
-		return errors.New("the source stays fenced, because another command has made this cluster take over")
-	case s.found:
+	}
+	if err := s.checkFollowing(ctx); err != nil {
+		return fmt.Errorf("the source stays fenced, because %w", err)
+	}
+	if s.found {
 		return errors.New("the source stays fenced, as it was before: if no cluster has taken over from it, run etcdctl alarm disarm there")
 	}
 	if _, err := s.alarm(ctx, pb.AlarmRequest_DEACTIVATE); err != nil {
 		return fmt.Errorf("the source may still be fenced (%v): run etcdctl alarm disarm there", err)
 	}
+	if err := s.checkFollowing(ctx); err != nil {
+		return errors.Join(s.raiseAgain(ctx), fmt.Errorf("the source must stay fenced, because %w", err))
+	}
 	s.Report("The fence is lifted: the source accepts writes again")
 	return nil
 }
 
-// hasTakenOver reports whether this cluster is known to follow no longer.
-func (s *sourceFence) hasTakenOver(ctx context.Context) bool {
-	state, err := s.confirmedState(ctx)
-	return err == nil && state.Source == 0
+// checkFollowing fails unless this cluster confirms that it follows. It outlasts an election.
+func (s *sourceFence) checkFollowing(ctx context.Context) error {
+	for attempt := 1; ; attempt++ {
+		state, err := s.confirmedState(ctx)
+		switch {
+		case err == nil && state.Source != 0:
+			return nil
+		case err == nil:
+			return errors.New("another command has made this cluster take over")
+		case attempt == maxTakeOverFailures:
+			return fmt.Errorf("this cluster does not confirm that it still follows (%v): "+
+				"run the command again, or etcdctl alarm disarm at the source if this cluster has not taken over", err)
+		}
+		pause(ctx, retryDelay)
+	}
+}
+
+// keep raises the fence again if it was lifted while this cluster took over.
+func (s *sourceFence) keep(ctx context.Context) error {
+	if s == nil {
+		return nil
+	}
+	if raised, err := s.isRaised(ctx); err != nil || raised { // the source may be shut down by now
+		return nil
+	}
+	return s.raiseAgain(ctx)
+}
+
+func (s *sourceFence) raiseAgain(ctx context.Context) error {
+	if _, err := s.alarm(ctx, pb.AlarmRequest_ACTIVATE); err != nil {
+		return fmt.Errorf("both clusters may accept writes, because the fence was lifted and cannot be raised again (%v): stop the source", err)
+	}
+	s.Report("The source is fenced again; writes that it has accepted in between are only there")
+	return nil
 }
 
 // isRaised ignores the alarms of members, which have found real corruption.

@@ -46,6 +46,9 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 		return errors.Join(err, raised.lift(context.WithoutCancel(ctx), err))
 	}
 	f.Report("This cluster has taken over at revision %d", state.Revision)
+	if err := raised.keep(context.WithoutCancel(ctx)); err != nil {
+		return err
+	}
 	if last, err := f.sourceRevision(ctx); err == nil && last > state.Revision {
 		return fmt.Errorf("the source was changed after that, up to revision %d; these changes are only there: next time stop its clients first, or use --fence", last)
 	}

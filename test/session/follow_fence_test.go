@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package session
+
+import (
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Each case has the faults of one command, and what another one does meanwhile.
+func TestFollow_KeepsTheFenceWhenTwoCommandsMeet(t *testing.T) {
+	t.Parallel()
+	errBroken := status.Error(codes.Internal, "broken")
+	for name, c := range map[string]struct {
+		fails          []string // the methods that fail at the second site behind the fence
+		before, other  string   // before this call, the other command runs this line
+		atSource, done bool
+	}{
+		"the second site does not respond": {fails: []string{"Range", "State"}, before: "Range", other: "follow --take-over --force"},
+		"a take-over just before the lift": {fails: []string{"HashKV"}, before: "DEACTIVATE", other: "follow --take-over --force"},
+		"a lift just before the take-over": {before: "TakeOver", other: "alarm disarm", atSource: true, done: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			first, second := startCleatd(t), startCleatd(t)
+			from, site := "unix://"+first.socket, second
+			if c.atSource {
+				site = first
+			}
+			second.followOnce(t, from)
+			var fenced, met atomic.Bool
+			fault := func(fails []string) callFault {
+				return func(method string, request any, call func() error) error {
+					if alarm, ok := request.(*pb.AlarmRequest); ok {
+						method = alarm.Action.String()
+						fenced.CompareAndSwap(false, alarm.Action == pb.AlarmRequest_ACTIVATE)
+					}
+					if fenced.Load() && method == c.before && !met.Swap(true) {
+						site.ctl(t, c.other) // a failure shows below
+					}
+					if fenced.Load() && slices.Contains(fails, method) {
+						return errBroken
+					}
+					return call()
+				}
+			}
+			err := newFollower(t, faultyClient(t, fault(nil), from), faultyClient(t, fault(c.fails), "unix://"+second.socket)).TakeOver(t.Context(), true)
+			if (err == nil) != c.done || err != nil && !strings.Contains(err.Error(), "fenced, because") {
+				t.Errorf("the take-over returned %v", err)
+			}
+			second.must(t, "put k v")
+			if _, _, writable := first.ctl(t, "put k v"); writable {
+				t.Error("both clusters accept writes")
+			}
+		})
+	}
+}
