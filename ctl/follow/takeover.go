@@ -186,16 +186,32 @@ func (f *Follower) requireRevision(ctx context.Context, revision int64) error {
 }
 
 // usersChanged reports whether users or roles may differ. etcd 3.4 does not tell when they
-// have changed.
+// have changed, so they may unless neither cluster has any.
 func (f *Follower) usersChanged(ctx context.Context) (bool, error) {
 	if differ, err := f.usersDiffer(ctx); status.Code(err) != codes.Unimplemented {
 		return differ, err
 	}
-	users, err := f.source.UserList(ctx)
+	there, err := hasUsersOrRoles(ctx, f.source)
 	if err != nil {
 		return false, fmt.Errorf("ask the source for its users: %w", err)
 	}
-	return len(users.Users) > 0, nil
+	here, err := hasUsersOrRoles(ctx, f.here)
+	if err != nil {
+		return false, fmt.Errorf("ask this cluster for its users: %w", err)
+	}
+	return there || here, nil
+}
+
+func hasUsersOrRoles(ctx context.Context, cluster clientv3.Auth) (bool, error) {
+	users, err := cluster.UserList(ctx)
+	if err != nil {
+		return false, err
+	}
+	roles, err := cluster.RoleList(ctx)
+	if err != nil {
+		return false, err
+	}
+	return len(users.Users)+len(roles.Roles) > 0, nil
 }
 
 // acceptWrites is the point of no return. It ignores the end of ctx, so as to learn the result.

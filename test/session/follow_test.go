@@ -132,6 +132,24 @@ func TestFollow_OldEtcd(t *testing.T) {
 	}
 }
 
+func TestFollow_OldEtcdWithoutUsers(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ before, after, roles string }{{"user add ann:word", "user delete ann", ""}, {"put k v", "role add new", "new\n"}} {
+		t.Run(c.after, func(t *testing.T) {
+			t.Parallel()
+			address, source := startOldEtcd(t)
+			m := startCleatd(t)
+			source.ctl(strings.Fields(c.before)...)
+			m.followOnce(t, "http://"+address)
+			source.ctl(strings.Fields(c.after)...)
+			m.must(t, "follow --take-over --fence --from=http://"+address)
+			if users, roles := m.must(t, "user list"), m.must(t, "role list"); users != "" || roles != c.roles {
+				t.Errorf("after the take-over: users %q, roles %q", users, roles)
+			}
+		})
+	}
+}
+
 // A second site follows the first one over mutual TLS.
 func TestFollow_AnotherCleat(t *testing.T) {
 	t.Parallel()
