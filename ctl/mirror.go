@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -252,6 +253,7 @@ func exceedsRequestLimit(err error) bool {
 // if there are more than maxOps.
 func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 	var ops []clientv3.Op
+	events = lastOfEachKey(events)
 	for i, event := range events {
 		key := m.name(event.GetKv().GetKey())
 		if event.GetType() == mvccpb.Event_DELETE {
@@ -273,6 +275,21 @@ func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
 		}
 	}
 	return nil
+}
+
+// lastOfEachKey leaves out the events of a key that the same revision changes again. etcd's
+// nested transactions can do that, but a flat one that repeats them is refused.
+func lastOfEachKey(events []*clientv3.Event) []*clientv3.Event {
+	kept := make([]*clientv3.Event, 0, len(events))
+	later := map[string]int64{} // the revision of each key's next event
+	for _, event := range slices.Backward(events) {
+		key, revision := string(event.GetKv().GetKey()), event.GetKv().GetModRevision()
+		if later[key] != revision {
+			kept, later[key] = append(kept, event), revision
+		}
+	}
+	slices.Reverse(kept)
+	return kept
 }
 
 // name returns a key's name at the destination.

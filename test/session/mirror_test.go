@@ -147,6 +147,25 @@ func TestMakeMirror_CopiesLargeValuesAndRevisions(t *testing.T) {
 	}
 }
 
+func TestMakeMirror_CopiesARevisionThatChangesAKeyTwice(t *testing.T) {
+	t.Parallel()
+	address, _ := startEtcdIn(t, t.TempDir())
+	source, second := faultyClient(t, nil, address), startCleatd(t)
+	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
+	mustDo(t, source, clientv3.OpPut("k", "old"))
+	mustDo(t, source, nested(clientv3.OpPut("k", "new")), nested(clientv3.OpDelete("k")), clientv3.OpPut("other", "v"))
+	mirror := testprocess.Start(t, exec.Command(program(t, cleatctl), "--endpoints="+address, "make-mirror", "--rev=2", "unix://"+second.socket))
+	testprocess.Eventually(t, "both revisions are copied", func() error {
+		if got := second.must(t, "get --from-key a"); got != "other\nv\n" {
+			return fmt.Errorf("the copy has %q, and make-mirror printed %q", got, mirror)
+		}
+		return nil
+	})
+	if got := second.must(t, "get k --rev=2"); got != "k\nold\n" {
+		t.Errorf("the first revision has %q", got)
+	}
+}
+
 func (s store) txn(text string) {
 	s.t.Helper()
 	command := exec.Command(program(s.t, etcdctl), append(s.flags, "txn")...)
