@@ -55,7 +55,8 @@ var (
 	// basicTime is ISO 8601's basic format, alone or in the name of a backup.
 	basicTime = regexp.MustCompile(`^(?:.*cleat-[0-9a-f]{16}-)?(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(?:(Z)(?:-manual)?-r\d+\S*|(Z|[+-]\d{4}))?$`)
 	// remark follows the time in systemctl status and in JavaScript's dates.
-	remark    = regexp.MustCompile(`;( .* ago)?$| \([A-Za-z ]+\)$`)
+	remark    = regexp.MustCompile(`;( .* ago)?$| \(([A-Za-z ]+)\)$`)
+	hasYear   = regexp.MustCompile(`\d{4}`)
 	isoDay    = regexp.MustCompile(`(\d{4}-\d\d-\d\d)(?:[Tt]|([Zz+]))`)
 	clockTime = regexp.MustCompile(`(?i)(?:^|\s)(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?)(?:[\s\p{Zs}]*([ap]m)\b)?`)
 )
@@ -73,7 +74,7 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		return time.Unix(seconds, int64(fraction)), nil
 	}
 	text = basicTime.ReplaceAllString(text, "$1-$2-$3 $4:$5:$6$7$8")
-	w, ok := split(isoDay.ReplaceAllString(remark.ReplaceAllString(text, ""), "$1 $2"))
+	w, ok := splitWithRemark(isoDay.ReplaceAllString(text, "$1 $2"))
 	if !ok {
 		return time.Time{}, errSyntax
 	}
@@ -86,6 +87,20 @@ type writtenTime struct {
 	clock        time.Duration // since midnight
 	hasClock     bool
 	zone         writtenZone
+}
+
+// splitWithRemark ignores a remark only if the rest leaves no doubt. Otherwise the remark
+// may be the day or the zone, and must be read or refused.
+func splitWithRemark(text string) (writtenTime, bool) {
+	found := remark.FindStringSubmatch(text)
+	if found == nil {
+		return split(text)
+	}
+	rest, ago, words := strings.TrimSuffix(text, found[0]), found[1], found[2]
+	if w, ok := split(rest); ok && hasYear.MatchString(w.day) && (words == "" || w.zone != writtenZone{}) {
+		return w, true
+	}
+	return split(rest + ago + " " + words)
 }
 
 // split takes the parts in any order: each program has its own.

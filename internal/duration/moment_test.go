@@ -80,6 +80,35 @@ func TestParseMoment_AsProgramsPrintTimes(t *testing.T) {
 	}
 }
 
+func TestParseMoment_IgnoresNoPartThatMatters(t *testing.T) {
+	for _, c := range []struct{ tz, text, want string }{
+		{berlin, "2026-05-01 14:00 (UTC)", "2026-05-01T14:00:00Z"},
+		{berlin, "2026-05-01 14:00 (CEST)", "2026-05-01T12:00:00Z"},
+		{berlin, "Fri, 1 May 2026 07:00:00 -0700 (PDT)", "2026-05-01T14:00:00Z"},
+		{berlin, "2026-05-01 14:00 (PDT)", "the zone PDT"},
+		{berlin, "May 1, 2026, 2:00:00 PM (Pacific Daylight Time)", "not a time"},
+		{berlin, "14:00 (yesterday)", "2026-05-01T12:00:00Z"},
+		{berlin, "14:00 UTC (yesterday)", "2026-05-01T14:00:00Z"},
+		{berlin, "14:00 +0200 (last week)", "not a time"},
+		{berlin, "14:00; 2 days ago", "not a time"},
+		{"GMT+2", "Fri May  1 12:00:00 GMT 2026", "also uses for -02:00"},
+		{"UTC+5", "Fri 2026-05-01 09:00:00 UTC", "also uses for -05:00"},
+		{"UTC+5", "2026-05-01 14:00:00 +0000 UTC", "2026-05-01T14:00:00Z"},
+		{"UTC+5", "2026-05-01T14:00:00Z", "2026-05-01T14:00:00Z"},
+		{"GMT+2", "2026-05-01 14:00 UTC", "2026-05-01T14:00:00Z"},
+		{"GMT0BST,M3.5.0/1,M10.5.0", "2026-05-01 14:00 GMT", "2026-05-01T14:00:00Z"},
+	} {
+		when, err := ParseMoment(c.text, time.Date(2026, 5, 2, 18, 0, 0, 0, time.UTC).In(mustZone(t, c.tz)))
+		got := when.UTC().Format(time.RFC3339)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, c.want) {
+			t.Errorf("TZ=%s %q: %s, want %s", c.tz, c.text, got, c.want)
+		}
+	}
+}
+
 // On 25 October 2026, 02:30 is at 00:30 UTC in Berlin, and again at 01:30 UTC.
 func TestParseMoment_InTheRepeatedHour(t *testing.T) {
 	zone := mustZone(t, berlin)
@@ -135,7 +164,7 @@ func FuzzParseTZ(f *testing.F) {
 
 func FuzzParseMoment(f *testing.F) {
 	for _, text := range []string{"10 minutes ago", "14:00", "yesterday 14:00", "2026-02-03T14:00:05Z", "Feb  3 14:00:05", "@1770123605", "2026-02-03 14:00 UTC",
-		"Fri May  1 02:00:30 PM CET 2026", "20260501T120030Z", "14:00 GMT+2"} {
+		"Fri May  1 02:00:30 PM CET 2026", "20260501T120030Z", "14:00 GMT+2", "2026-02-03 14:00 (UTC)"} {
 		f.Add(text)
 	}
 	now := time.Date(2026, 3, 1, 9, 30, 15, 0, time.FixedZone("CET", 3600))

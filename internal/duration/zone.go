@@ -63,13 +63,18 @@ func (z writtenZone) location(now time.Time) (*time.Location, error) {
 		return z.offset, nil
 	case z.name == "":
 		return now.Location(), nil
-	case isUTC(z.name):
-		return time.UTC, nil
 	}
 	for months := range 13 {
-		if name, offset := now.AddDate(0, -months, 0).Zone(); name == z.name {
+		switch name, offset := now.AddDate(0, -months, 0).Zone(); {
+		case isUTC(z.name) && strings.EqualFold(name, z.name) && offset != 0: // date prints GMT under TZ=GMT+2
+			return nil, fmt.Errorf("has the zone %s, which TZ also uses for %s: use an offset instead, such as that or +00:00",
+				z.name, now.AddDate(0, -months, 0).Format("-07:00"))
+		case name == z.name:
 			return time.FixedZone(name, offset), nil
 		}
+	}
+	if isUTC(z.name) {
+		return time.UTC, nil
 	}
 	return nil, fmt.Errorf("has the zone %s, which is not this machine's: set TZ, or use an offset such as +02:00", z.name)
 }
