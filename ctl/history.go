@@ -82,9 +82,9 @@ func history(c *cli.Context) error {
 	return nil
 }
 
-// firstSince returns the first revision after a time, or the given one.
+// firstSince returns the first revision after a time or a backup, or the given one.
 func (s *session) firstSince(ctx context.Context, p pointInTime) (int64, error) {
-	if p.revision != 0 {
+	if p.time.IsZero() {
 		return p.revision, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"strconv"
 	"time"
 
@@ -18,11 +19,19 @@ import (
 	"github.com/cleatd/cleat/internal/duration"
 )
 
-// pointInTime is a revision that a person names by its number or by a time.
+// pointInTime is a revision that a person names by its number, by a time or by a backup.
 type pointInTime struct {
-	revision int64
-	time     time.Time // zero: the revision is given
+	revision int64     // zero: only the time is given
+	time     time.Time // zero: only the revision is given
+	cluster  uint64    // of a backup, which has both
 }
+
+// backupName has a backup's cluster and revision. Its time is cut to the second, and so may
+// be before that revision.
+var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-manual)?-r([1-9]\d{0,17})(?:[^\d\s]\S*)?\s*$`)
+
+// backupSlack is how much later than the time in its name a backup's revision may be dated.
+const backupSlack = time.Minute
 
 // pointFromFlag reads a flag. A number is a revision.
 func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
@@ -39,6 +48,11 @@ func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
 	when, err := parseTime(text, now)
 	if err != nil {
 		return pointInTime{}, usageErrorf("invalid --%s: %v, or a revision", name, err)
+	}
+	if found := backupName.FindStringSubmatch(text); found != nil {
+		cluster, _ := strconv.ParseUint(found[1], 16, 64) // the pattern allows only numbers that fit
+		revision, _ := strconv.ParseInt(found[2], 10, 64)
+		return pointInTime{revision, when, cluster}, nil
 	}
 	if when.After(now) {
 		return pointInTime{}, usageErrorf("--%s %s is in the future", name, formatTime(when))
@@ -99,6 +113,9 @@ func parseTime(text string, now time.Time) (time.Time, error) {
 // locate returns the revision that was current at a point in time. Members that
 // do not know times, such as those of etcd, only take revisions.
 func (s *session) locate(ctx context.Context, p pointInTime) (moment, error) {
+	if p.cluster != 0 {
+		return s.locateBackup(ctx, p)
+	}
 	question := &admin.LocateRequest{Revision: p.revision}
 	if p.revision == 0 {
 		question.Time = timestamppb.New(p.time)
@@ -123,4 +140,20 @@ func (s *session) locate(ctx context.Context, p pointInTime) (moment, error) {
 		return moment{}, fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d", oldest.Revision, newest.Revision)
 	}
 	return moment{}, fmt.Errorf("%s is before the history, which has times since %v", formatTime(p.time), momentOf(reply.GetTimed()))
+}
+
+// locateBackup returns the revision of a backup, unless that number means something else here.
+func (s *session) locateBackup(ctx context.Context, p pointInTime) (moment, error) {
+	reply, err := s.Txn(ctx).Commit() // needs no permission
+	if err != nil {
+		return moment{}, fmt.Errorf("ask the cluster for its ID: %w", err)
+	}
+	if id := reply.Header.GetClusterId(); id != p.cluster {
+		return moment{}, fmt.Errorf("the backup is of cluster %x, and this is cluster %x: if this one was restored or copied from it, use revision %d instead of the name", p.cluster, id, p.revision)
+	}
+	at, err := s.locate(ctx, pointInTime{revision: p.revision})
+	if err == nil && at.Time.After(p.time.Add(backupSlack)) {
+		return moment{}, fmt.Errorf("%v is newer than the backup, so the cluster has lost changes or a clock was wrong: use the revision or a time instead of the name", at)
+	}
+	return at, err
 }

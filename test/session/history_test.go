@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -112,6 +113,28 @@ func TestHistoryAndUndo_SuggestWhatWasMeant(t *testing.T) {
 		out, err := exec.Command(program(t, cleatctl), append([]string{"--socket=" + m.socket}, strings.Fields(line)...)...).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), want) || want == "" && strings.Contains(string(out), " --") {
 			t.Errorf("cleatctl %s: %v, %s, want %q", line, err, out, want)
+		}
+	}
+}
+
+func TestHistory_TakesTheRevisionFromTheNameOfABackup(t *testing.T) {
+	t.Parallel()
+	m := startTimed(t, "--backup-to="+t.TempDir())
+	m.must(t, "put k good")
+	name := regexp.MustCompile(`cleat-\w{16}-\S+\.db`).FindString(m.must(t, "backup now"))
+	m.must(t, "put k bad")
+	dated := func(when string) string { return regexp.MustCompile(`\d{8}T`).ReplaceAllString(name, when) }
+	for _, name := range []string{name, "/var/backups/" + strings.Replace(name, "-manual", "", 1), dated("29990101T")} {
+		if got := m.must(t, "get k --print-value-only --at "+name); got != "good\n" {
+			t.Errorf("at %s: %q", name, got)
+		}
+	}
+	if got := m.must(t, "history k --values --since "+name); strings.Contains(got, "good") || !strings.Contains(got, "bad") {
+		t.Errorf("since the backup: %q", got)
+	}
+	for name, want := range map[string]string{"cleat-00000000000000ab" + name[22:]: "is of cluster ab", dated("20200101T"): "is newer than the backup"} {
+		if _, stderr, ok := m.ctl(t, "undo k --yes --to "+name); ok || !strings.Contains(stderr, want) {
+			t.Errorf("undo to %s: %q, want %q", name, stderr, want)
 		}
 	}
 }
