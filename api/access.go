@@ -142,7 +142,7 @@ func describeAccess(request any) (a accesslog.Access, isAccess bool) {
 	case *pb.AuthenticateRequest:
 		a, a.Name = write, r.Name
 	default:
-		a = write
+		a, a.Grant = write, describeGrant(request)
 		a.Name, isAccess = describeAdministration(request)
 		return a, isAccess
 	}

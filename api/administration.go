@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
@@ -51,7 +52,7 @@ func logged[P any](s *Server, handle func(context.Context, call, P) (any, error)
 		user := s.userName(ctx, c.caller) // now: the request may invalidate its token
 		reply, err := handle(ctx, c, r)
 		if denials.allow(err) {
-			logAdministration(ctx, s.log, c.caller, user, subject, resultCode(err).String())
+			logAdministration(ctx, s.log, c.caller, user, subject, describeGrant(r), resultCode(err).String())
 		}
 		return reply, err
 	}
@@ -64,7 +65,7 @@ func (s *Server) loggedStream(handle func(*rpcStream) error) func(*rpcStream) er
 		user := s.userName(stream.ctx, stream.caller)
 		err := handle(stream)
 		if denials.allow(err) {
-			logAdministration(stream.ctx, s.log, stream.caller, user, "", resultCode(err).String())
+			logAdministration(stream.ctx, s.log, stream.caller, user, "", accesslog.Grant{}, resultCode(err).String())
 		}
 		return err
 	}
@@ -95,15 +96,17 @@ func (d *denialLimiter) allow(err error) bool {
 // maxSubjectBytes limits the part of a log line that the caller chooses.
 const maxSubjectBytes = 256
 
-func logAdministration(ctx context.Context, log *slog.Logger, from *caller, user, subject, result string) {
+func logAdministration(ctx context.Context, log *slog.Logger, from *caller, user, subject string, grant accesslog.Grant, result string) {
 	method, _ := grpc.Method(ctx)
 	call, own := strings.CutPrefix(method, "/cleat.admin.v1.")
 	if !own {
 		call = path.Base(method)
 	}
 	attrs := []any{"call", call}
-	if subject != "" {
-		attrs = append(attrs, "subject", subject[:min(len(subject), maxSubjectBytes)])
+	for _, a := range [][2]string{{"subject", subject}, {"role", grant.Role}, {"permission", grant.Permission}} { // never keys
+		if a[1] != "" {
+			attrs = append(attrs, a[0], a[1][:min(len(a[1]), maxSubjectBytes)])
+		}
 	}
 	attrs = append(attrs, "user", user)
 	if remote, uid := from.origin(ctx); uid >= 0 {
@@ -154,6 +157,21 @@ func describeAdministration(request any) (subject string, changes bool) {
 	return "", false
 }
 
+// describeGrant returns the role or permission that a request grants or revokes.
+func describeGrant(request any) (g accesslog.Grant) {
+	switch r := request.(type) {
+	case *pb.AuthUserGrantRoleRequest:
+		g.Role = r.Role
+	case *pb.AuthUserRevokeRoleRequest:
+		g.Role = r.Role
+	case *pb.AuthRoleGrantPermissionRequest:
+		g.Permission, g.Range = r.Perm.GetPermType().String(), &accesslog.Range{Key: r.Perm.GetKey(), End: r.Perm.GetRangeEnd()}
+	case *pb.AuthRoleRevokePermissionRequest:
+		g.Range = &accesslog.Range{Key: r.Key, End: r.RangeEnd}
+	}
+	return g
+}
+
 // unloggedMethods are the queries of the admin services, and the replays, which a follower
 // calls for each batch of revisions.
 var unloggedMethods = []string{
@@ -197,6 +215,6 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
 	if from, refusal := callerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
-		logAdministration(ctx, r.log, from, from.identity.Name, "", resultCode(err).String())
+		logAdministration(ctx, r.log, from, from.identity.Name, "", accesslog.Grant{}, resultCode(err).String())
 	}
 }

@@ -143,3 +143,24 @@ func TestAdministration_LogsTheAdminServices(t *testing.T) {
 		}
 	}
 }
+
+func TestAdministration_LogsWhatIsGrantedAndRevoked(t *testing.T) {
+	s := startServer(t, nil)
+	text := s.accessesOf(t, "writes", func() {
+		s.enableAuth(t)
+		_, err := s.client(t).UserRevokeRole(t.Context(), "alice", "writer")
+		wantStatus(t, "revoke the role", err, nil)
+		_, err = s.client(t).RoleRevokePermission(t.Context(), "writer", "a", "b")
+		wantStatus(t, "revoke the permission", err, nil)
+	})
+	for access, member := range map[string]string{
+		`"UserGrantRole","name":"alice","role":"writer"`:                         "UserGrantRole subject=alice role=writer user=",
+		`"UserRevokeRole","name":"alice","role":"writer"`:                        "UserRevokeRole subject=alice role=writer user=",
+		`"name":"writer","permission":"READWRITE","range":{"key":"a","end":"b"}`: "RoleGrantPermission subject=writer permission=READWRITE user=",
+		`"RoleRevokePermission","name":"writer","range":{"key":"a","end":"b"}`:   "RoleRevokePermission subject=writer user=",
+	} {
+		if !strings.Contains(text, access) || s.logged(member) != 1 {
+			t.Errorf("want %s in\n%s\nand %s in\n%s", access, text, member, s.logs)
+		}
+	}
+}

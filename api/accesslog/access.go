@@ -29,6 +29,7 @@ type Access struct {
 	Reads []Range // those of Keys that a write also reads
 	Lease int64   // of a request for a lease, else zero
 	Name  string  // of the user, role, lock or election that the request is for
+	Grant Grant
 
 	User   string // on whose behalf; empty if nobody is known
 	UID    int64  // of the process at the Unix socket; -1 for the network
@@ -38,6 +39,14 @@ type Access struct {
 	// Refused means that the request neither read nor changed anything. It gets one
 	// line, however many keys it has.
 	Refused bool
+}
+
+// Grant is what a request gives to the user or role in Name, or takes from it. The rules
+// ignore it.
+type Grant struct {
+	Role       string
+	Permission string // READ, WRITE or READWRITE; empty for a revocation
+	Range      *Range // of a permission
 }
 
 // Range is a key, or the keys from Key on and before End. An End of one zero byte means
@@ -56,17 +65,20 @@ const (
 
 // entry is the form of an Access in the log, which programs read.
 type entry struct {
-	Time   string     `json:"time"`
-	Call   string     `json:"call"`
-	Part   int        `json:"part,omitempty"` // from the second line on
-	Keys   []keyRange `json:"keys,omitempty"`
-	More   int        `json:"more_keys,omitempty"`
-	Lease  int64      `json:"lease,omitempty"`
-	Name   string     `json:"name,omitempty"`
-	User   string     `json:"user,omitempty"`
-	UID    *int64     `json:"uid,omitempty"`
-	Remote string     `json:"remote,omitempty"`
-	Result string     `json:"result"`
+	Time       string     `json:"time"`
+	Call       string     `json:"call"`
+	Part       int        `json:"part,omitempty"` // from the second line on
+	Keys       []keyRange `json:"keys,omitempty"`
+	More       int        `json:"more_keys,omitempty"`
+	Lease      int64      `json:"lease,omitempty"`
+	Name       string     `json:"name,omitempty"`
+	Role       string     `json:"role,omitempty"`
+	Permission string     `json:"permission,omitempty"`
+	Range      *keyRange  `json:"range,omitempty"`
+	User       string     `json:"user,omitempty"`
+	UID        *int64     `json:"uid,omitempty"`
+	Remote     string     `json:"remote,omitempty"`
+	Result     string     `json:"result"`
 }
 
 // keyRange has the keys as text if they are UTF-8, else in base64.
@@ -100,11 +112,20 @@ func newQueued(a *Access, rules Rules) *queued {
 		q.Keys[i] = Range{shorten(r.Key), shorten(r.End)}
 		q.bytes += rangeOverhead + q.Keys[i].loggedBytes()
 	}
-	if len(q.Name) > maxKeyBytes {
-		q.Name = strings.Clone(q.Name[:maxKeyBytes])
+	q.Name, q.Grant.Role = shortenName(q.Name), shortenName(q.Grant.Role)
+	q.bytes += len(q.Name) + len(q.Grant.Role)
+	if r := q.Grant.Range; r != nil {
+		q.Grant.Range = &Range{shorten(r.Key), shorten(r.End)}
+		q.bytes += rangeOverhead + r.loggedBytes()
 	}
-	q.bytes += len(q.Name)
 	return q
+}
+
+func shortenName(name string) string {
+	if len(name) <= maxKeyBytes {
+		return name
+	}
+	return strings.Clone(name[:maxKeyBytes])
 }
 
 // shorten keeps one byte more than is logged, which marks the key as truncated.
@@ -130,7 +151,10 @@ func (q *queued) lines() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		e := entry{
 			Time: q.Time.UTC().Format("2006-01-02T15:04:05.000000Z"), Call: q.Call, Lease: q.Lease, Name: q.Name,
-			User: q.User, Remote: q.Remote, Result: q.Result,
+			Role: q.Grant.Role, Permission: q.Grant.Permission, User: q.User, Remote: q.Remote, Result: q.Result,
+		}
+		if q.Grant.Range != nil {
+			e.Range = new(q.Grant.Range.logged())
 		}
 		if q.UID >= 0 {
 			e.UID = &q.UID
