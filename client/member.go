@@ -56,18 +56,23 @@ func isMember(leaf *x509.Certificate) bool {
 
 // CheckServer refuses a server that poses as a member: its certificate has a member's
 // name or address, but is not a member's. The caller has verified the chain and the name.
-// If the user has chosen the endpoint, at the login or later, it may be a proxy, so
-// only a certificate from ACME is refused. The error is ErrCluster or ErrBundle.
+// An endpoint that the cluster has not reported, because the user chose it or the login
+// guessed it, may be a proxy, so there only a certificate from ACME is refused. The members
+// are those of the last login or renewal. The error is ErrCluster or ErrBundle.
 func (b *Bundle) CheckServer(leaf *x509.Certificate, chosen bool) error {
 	if isMember(leaf) {
 		return nil
 	}
 	about, err := b.info()
-	if err != nil || (chosen || about.Fixed) && !issuedByACME(leaf) {
+	if err != nil {
 		return err
 	}
-	if about.Members == nil && !about.Fixed {
-		about.Members = about.Endpoints
+	if about.Members == nil && !about.Fixed && !slices.Equal(about.Endpoints, reachableEndpoints(nil, about.Door)) {
+		about.Members = about.Endpoints // an older bundle, whose endpoints are not the guess
+	}
+	reported := slices.ContainsFunc(about.Endpoints, func(e string) bool { return slices.Contains(about.Members, e) })
+	if (chosen || about.Fixed || !reported) && !issuedByACME(leaf) {
+		return nil
 	}
 	hosts := []string{"localhost", "127.0.0.1", "::1"} // of every member
 	for _, endpoint := range about.Members {

@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package client
+
+import (
+	"crypto/x509"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestCheckServer_AcceptsAProxyAtTheGuessedEndpoint(t *testing.T) {
+	proxy := &x509.Certificate{DNSNames: []string{"proxy.test", "localhost"}}
+	for name, test := range map[string]struct {
+		endpoint string
+		members  []string
+		want     error
+	}{
+		"guessed":                      {"https://proxy.test:2379", []string{"https://127.0.0.1:2379"}, nil},
+		"guessed by an older version":  {"https://proxy.test:2379", nil, nil},
+		"reported":                     {"https://proxy.test:2379", []string{"https://proxy.test:2379"}, ErrCluster},
+		"reported to an older version": {"https://proxy.test:12379", nil, ErrCluster},
+	} {
+		b := &Bundle{dir: t.TempDir()}
+		text, err := bundleInfo{Format: infoFormat, Door: "proxy.test:2381", Endpoints: []string{test.endpoint}, Members: test.members}.encode()
+		if err := errors.Join(err, os.WriteFile(filepath.Join(b.dir, infoFile), text, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		if err := b.CheckServer(proxy, false); !errors.Is(err, test.want) {
+			t.Errorf("%s: %v, want %v", name, err, test.want)
+		}
+	}
+}
