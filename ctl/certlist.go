@@ -17,6 +17,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/pemtext"
@@ -173,11 +174,13 @@ func certShow(c *cli.Context) error {
 	if c.NArg() != 1 || which == "" {
 		return usageErrorf("cert show needs one SERIAL from cert list, or a FILE")
 	}
-	leaf, err := readCertificate(which)
+	certs, err := readCertificates(which)
 	if err != nil {
 		return err
 	}
-	if leaf != nil {
+	var leaf *x509.Certificate
+	if certs != nil {
+		leaf = certs[0]
 		which = leaf.SerialNumber.String()
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
@@ -191,6 +194,10 @@ func certShow(c *cli.Context) error {
 			return fmt.Errorf("show certificate %s: %w", which, err)
 		}
 		for _, i := range reply.GetCertificates() {
+			if len(i.GetDer()) == 0 {
+				note(c, "the cluster has no record of this certificate, only the revocation of its serial number")
+				return s.printUnrecorded(leaf, i)
+			}
 			issued, err := x509.ParseCertificate(i.GetDer())
 			if err != nil {
 				return fmt.Errorf("parse certificate %s from the member: %w", i.GetSerial(), err)
@@ -207,9 +214,23 @@ func certShow(c *cli.Context) error {
 	})
 }
 
-// readCertificate returns the first certificate in a file. It returns nil if
+// printUnrecorded prints a revoked serial number, with the details of leaf if there is one.
+func (s *session) printUnrecorded(leaf *x509.Certificate, i *admin.IssuedCertificate) error {
+	if leaf != nil {
+		i.Name, i.NotBefore, i.NotAfter = leaf.Subject.CommonName, timestamppb.New(leaf.NotBefore), timestamppb.New(leaf.NotAfter)
+		return s.printDetails(leaf, i)
+	}
+	d := certificateDetails{certificate: certificateOf(i), Usages: []string{}}
+	d.State = d.state(time.Now())
+	return s.out.print(answer{json: d, simple: func(p *printer) {
+		p.linef("serial: %s", d.Serial)
+		p.linef("state: %s", d.State)
+	}})
+}
+
+// readCertificates returns the certificates in a file. It returns nil if
 // there is no such file and the text may be a serial number.
-func readCertificate(path string) (*x509.Certificate, error) {
+func readCertificates(path string) ([]*x509.Certificate, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) && !strings.ContainsAny(path, "/.") {
 		return nil, nil
@@ -221,7 +242,7 @@ func readCertificate(path string) (*x509.Certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s contains no certificate in PEM: use the .crt file that cert issue wrote (%w)", path, err)
 	}
-	return certs[0], nil
+	return certs, nil
 }
 
 // certificateDetails is the JSON output of cert show.

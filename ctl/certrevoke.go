@@ -4,9 +4,12 @@ package ctl
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -34,7 +37,8 @@ whose certificate is revoked issues itself a new one; to shut a member out, use
 
 The cluster has no record of a certificate that was signed elsewhere with an imported
 CA key. Revoke it by its FILE, or by its SERIAL with --unrecorded. Write a hexadecimal
-SERIAL, as openssl prints it, after 0x.
+SERIAL, as openssl prints it, after 0x. All certificates in FILE are revoked, except
+those of CAs.
 
 Reasons: ` + strings.Join(revocationReasons, ", ") + `.
 
@@ -73,6 +77,9 @@ func certRevoke(c *cli.Context) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
 		reply, err := revokeByNameOrFile(ctx, admin.NewAdminClient(s.ActiveConnection()), request)
 		if err != nil {
+			if len(reply.GetCertificates()) > 0 { // others of the file
+				err = errors.Join(err, s.printCertificates(reply.GetCertificates()))
+			}
 			return fmt.Errorf("revoke %s: %w", which, err)
 		}
 		if request.Unrecorded && strings.Trim(which, "0123456789") == "" {
@@ -95,14 +102,26 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 		}
 		return nil, fmt.Errorf("%w; for a certificate that was signed elsewhere, give its file, or its serial number with --unrecorded", err)
 	}
-	leaf, err := readCertificate(r.Certificate)
+	certs, err := readCertificates(r.Certificate)
 	if err != nil {
 		return nil, err
 	}
-	if leaf == nil {
+	if certs == nil {
 		return nil, os.ErrNotExist // deleted meanwhile
 	}
-	return member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
+	if leaves := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return c.IsCA }); len(leaves) > 0 {
+		certs = leaves // the rest is their chain
+	}
+	reply = new(admin.RevokeCertificateResponse)
+	var failed []error
+	for _, leaf := range certs {
+		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
+		if err != nil {
+			failed = append(failed, fmt.Errorf("certificate %s: %w", leaf.SerialNumber, err))
+		}
+		reply.Certificates = append(reply.Certificates, done.GetCertificates()...)
+	}
+	return reply, errors.Join(failed...)
 }
 
 func certCRLCommand() *cli.Command {

@@ -73,7 +73,7 @@ type RevokeRequest struct {
 
 	// The ledger lacks certificates that were signed elsewhere with an imported key.
 	DER        []byte // such a certificate, or any other of this CA; replaces Which
-	Unrecorded bool   // Which may be the serial number of one
+	Unrecorded bool   // Which is a serial number, and may be that of one
 }
 
 // Revoke revokes certificates and returns them. Each member refuses them, and closes

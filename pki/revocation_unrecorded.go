@@ -6,9 +6,10 @@ import (
 	"bytes"
 	"context"
 	"crypto/x509"
-	"errors"
 	"fmt"
+	"maps"
 	"math/big"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -19,18 +20,69 @@ func (a *Authority) findRevocable(ctx context.Context, r RevokeRequest) ([]Issue
 	if len(r.DER) > 0 {
 		return a.findSigned(ctx, r.DER)
 	}
-	found, err := a.FindIssued(ctx, r.Which)
-	if !r.Unrecorded || !errors.Is(err, ErrCertificateUnknown) {
-		return found, err
+	which := strings.TrimSpace(r.Which)
+	if !r.Unrecorded {
+		return a.FindIssued(ctx, which)
 	}
-	serials := parseSerial(strings.TrimSpace(r.Which))
-	if len(serials) == 0 {
-		return nil, fmt.Errorf("%w: %s is not a serial number: write it in decimal, or in hexadecimal after 0x", ErrCertificateUnknown, quoteName(r.Which))
+	serial := parseExactSerial(which)
+	if serial == nil {
+		return nil, fmt.Errorf("%w: %s is not a serial number: write it in decimal, or in hexadecimal after 0x or with colons", ErrCertificateUnknown, quoteName(which))
+	}
+	recorded, _, err := a.recorded(ctx, serial)
+	if err != nil {
+		return nil, err
+	}
+	if recorded != nil {
+		return a.FindIssued(ctx, serial.String())
+	}
+	revoked, err := a.listRevocations(ctx)
+	return []IssuedCertificate{a.unrecordedCertificate(serial, revoked[serial.String()])}, err
+}
+
+// exactSerial matches serial numbers that have one reading and do not look like a name.
+var exactSerial = regexp.MustCompile(`(?i)^([0-9]+|0x[0-9a-f]+|[0-9a-f]{2}(:[0-9a-f]{2})+)$`)
+
+// parseExactSerial returns nil for other texts.
+func parseExactSerial(text string) *big.Int {
+	serials := parseSerial(text)
+	if len(serials) == 0 || !exactSerial.MatchString(text) {
+		return nil
 	}
 	serial, _ := new(big.Int).SetString(serials[0], 10) // decimal if it can be
-	revoked, err := a.listRevocations(ctx)
+	return serial
+}
+
+// unrecordedCertificate stands for whichever certificate has the serial number.
+func (a *Authority) unrecordedCertificate(serial *big.Int, revoked *Revocation) IssuedCertificate {
 	leaf := &x509.Certificate{SerialNumber: serial, NotAfter: a.ca().intermediate.NotAfter}
-	return []IssuedCertificate{{Certificate: leaf, Revoked: revoked[serials[0]], unrecorded: true}}, err
+	return IssuedCertificate{Certificate: leaf, Revoked: revoked, unrecorded: true}
+}
+
+// ListUnrecorded returns the revoked serial numbers that have no certificate in the
+// ledger: all for "", else the one that which names. They have no name and no DER, and
+// expire with the intermediate.
+func (a *Authority) ListUnrecorded(ctx context.Context, which string) ([]IssuedCertificate, error) {
+	revoked, err := a.listRevocations(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var out []IssuedCertificate
+	wanted := parseSerial(strings.TrimSpace(which))
+	wanted = wanted[:min(len(wanted), 1)] // digits alone are decimal
+	for _, text := range slices.Sorted(maps.Keys(revoked)) {
+		serial := parseExactSerial(text)
+		if serial == nil || revocationEnd(revoked[text].record) != 0 || which != "" && !slices.Contains(wanted, text) {
+			continue
+		}
+		recorded, _, err := a.recorded(ctx, serial)
+		if err != nil {
+			return nil, err
+		}
+		if recorded == nil {
+			out = append(out, a.unrecordedCertificate(serial, revoked[text]))
+		}
+	}
+	return out, nil
 }
 
 func (a *Authority) findSigned(ctx context.Context, der []byte) ([]IssuedCertificate, error) {

@@ -44,14 +44,31 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 	if found, err := a.FindIssued(t.Context(), "eve"); err != nil || len(found) != 1 {
 		t.Errorf("listed %v, %v; want the one that was revoked by its file", found, err)
 	}
+	for which, want := range map[string]int{"": 3, "4097": 1, "0x1001": 1, "1001": 0, "7": 0, "eve": 0} {
+		if found, err := a.ListUnrecorded(t.Context(), which); err != nil || len(found) != want {
+			t.Errorf("unrecorded %q: %v, %v; want %d", which, found, err, want)
+		}
+	}
 	for name, r := range map[string]RevokeRequest{
-		"another CA's":     {DER: newExternalCA(t).cert.Raw},
-		"the intermediate": {DER: a.ca().intermediate.Raw},
-		"no certificate":   {DER: []byte("x")},
-		"a name":           {Which: "mallory", Unrecorded: true},
+		"another CA's":                 {DER: newExternalCA(t).cert.Raw},
+		"the intermediate":             {DER: a.ca().intermediate.Raw},
+		"no certificate":               {DER: []byte("x")},
+		"a name of hexadecimal digits": {Which: "ada", Unrecorded: true},
+		"a name":                       {Which: "mallory", Unrecorded: true},
 	} {
 		if _, err := a.Revoke(t.Context(), r); !errors.Is(err, ErrCertificateUnknown) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+func FuzzParseExactSerial(f *testing.F) {
+	for _, seed := range []string{"1000", "0x1A", "0A:1B", "ada", "0", "0x", "-1"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if serial := parseExactSerial(text); serial != nil && parseExactSerial(serial.String()).Cmp(serial) != 0 {
+			t.Errorf("%q is %v, which is read differently", text, serial)
+		}
+	})
 }

@@ -4,7 +4,9 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -43,17 +45,20 @@ func (s *Server) listCertificates(ctx context.Context, r *admin.ListCertificates
 		}
 		return true
 	}
+	unrecorded, err := s.config.Authority.ListUnrecorded(ctx, r.Certificate)
+	if err != nil {
+		return nil, err
+	}
+	var found []pki.IssuedCertificate
 	if r.Certificate == "" {
-		return s.config.Authority.ListIssued(ctx, matches)
+		found, err = s.config.Authority.ListIssued(ctx, matches)
+	} else {
+		found, err = s.config.Authority.FindIssued(ctx, r.Certificate)
 	}
-	found, err := s.config.Authority.FindIssued(ctx, r.Certificate)
-	var out []pki.IssuedCertificate
-	for _, i := range found {
-		if matches(i) {
-			out = append(out, i)
-		}
+	if errors.Is(err, pki.ErrCertificateUnknown) && len(unrecorded) > 0 {
+		err = nil
 	}
-	return out, err
+	return slices.DeleteFunc(append(found, unrecorded...), func(i pki.IssuedCertificate) bool { return !matches(i) }), err
 }
 
 // RevokeCertificate revokes certificates.
