@@ -107,7 +107,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{hour / 2, []string{"pki/used_ott"}},
 		{2 * hour, []string{"pki/acme_account_orders", "pki/acme_nonces"}},
 		{26 * hour, []string{"pki/acme_orders", "pki/tokens"}},
-		{80 * day, nil},
+		{80 * day, []string{"pki/member-certs"}},
 		{100 * day, []string{"pki/audit", "pki/revoked_x509_certs", "pki/x509_certs", "pki/x509_certs_data"}},
 		{401 * day, []string{"pki/acme_accounts"}},
 	} {

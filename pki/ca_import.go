@@ -236,10 +236,7 @@ func chainToRoot(intermediate *x509.Certificate, candidates []*x509.Certificate)
 // Certificates tell the second of their issue only, so all of the newest second
 // count.
 func (a *Authority) memberSubjects(ctx context.Context) ([]subject, error) {
-	now := time.Now()
-	certs, err := a.ListIssued(ctx, func(i IssuedCertificate) bool {
-		return i.Member != 0 && i.Member != a.config.MemberID && now.Before(i.NotAfter) && (a.config.Removed == nil || !a.config.Removed(i.Member))
-	})
+	certs, err := a.memberCertificates(ctx)
 	if err != nil {
 		return nil, err
 	}

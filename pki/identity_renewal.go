@@ -281,13 +281,13 @@ func (a *Authority) recordCertificates(ctx context.Context) {
 }
 
 // recordIdentity applies the cluster's current CA, and records the certificate in
-// use unless the ledger has it.
+// use unless the ledger has it, also in the index that older versions did not write.
 func (a *Authority) recordIdentity(ctx context.Context) error {
 	if err := a.refreshCA(ctx); err != nil {
 		return err
 	}
 	leaf := a.identity.Load().certificate.Leaf
-	known, err := a.config.Ledger.Get(ctx, bucketPrefix+certificatesTable, []byte(leaf.SerialNumber.String()))
+	known, err := a.config.Ledger.Get(ctx, memberCertificatesBucket, []byte(leaf.SerialNumber.String()))
 	if err != nil || known != nil {
 		return err
 	}

@@ -41,12 +41,14 @@ func (m MemberNames) Check(hosts ...string) error {
 }
 
 // CheckCertificate is Check for the hosts of a certificate.
-func (m MemberNames) CheckCertificate(leaf *x509.Certificate) error {
+func (m MemberNames) CheckCertificate(leaf *x509.Certificate) error { return m.Check(hostsOf(leaf)...) }
+
+func hostsOf(leaf *x509.Certificate) []string {
 	hosts := append(slices.Clone(leaf.DNSNames), leaf.Subject.CommonName)
 	for _, ip := range leaf.IPAddresses {
 		hosts = append(hosts, ip.String())
 	}
-	return m.Check(hosts...)
+	return hosts
 }
 
 func canonicalHost(host string) string {
@@ -56,58 +58,89 @@ func canonicalHost(host string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-// memberNamesInterval throttles GuardMemberNames, which reads all certificates.
-const memberNamesInterval = 10 * time.Second
+// memberCertificatesBucket has a copy of each member's certificate, so that they are found
+// without reading those of all clients. Older versions do not write it.
+const memberCertificatesBucket = bucketPrefix + "member-certs"
 
-// GuardMemberNames revokes ACME certificates whose name a member has taken since they
-// were issued. The leader runs it until ctx ends.
+// indexMemberCertificates adds those copies to a commit.
+func indexMemberCertificates(ops []Op) []Op {
+	for _, op := range ops {
+		if op.Bucket != certificatesBucket {
+			continue
+		}
+		if i, err := issuedCertificate(string(op.Key), op.Value, nil); err == nil && i.Member != 0 {
+			ops = append(ops, Op{Bucket: memberCertificatesBucket, Key: op.Key, Value: op.Value, Expires: op.Expires})
+		}
+	}
+	return ops
+}
+
+// memberCertificates returns the unexpired certificates of the other members. It reads
+// all certificates only while a member is missing from the index.
+func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate, error) {
+	now := time.Now()
+	current := func(i IssuedCertificate) bool { // a restored ledger has the members of the old cluster
+		return i.Member != a.config.MemberID && now.Before(i.NotAfter) && a.checkMember(i.Certificate) == nil
+	}
+	items, err := a.config.Ledger.List(ctx, memberCertificatesBucket, nil)
+	if err != nil {
+		return nil, fmt.Errorf("list the members' certificates: %w", err)
+	}
+	var found []IssuedCertificate
+	indexed := map[uint64]bool{a.config.MemberID: true}
+	for _, item := range items {
+		i, err := issuedCertificate(string(item.Key), item.Value, nil)
+		if err != nil {
+			return nil, err
+		}
+		if current(i) {
+			found, indexed[i.Member] = append(found, i), true
+		}
+	}
+	if a.config.Members != nil && slices.ContainsFunc(a.config.Members(), func(id uint64) bool { return !indexed[id] }) {
+		return a.ListIssued(ctx, current)
+	}
+	return found, nil
+}
+
+// GuardMemberNames warns about ACME certificates that have a member's name, at first and
+// whenever a member gets a certificate. It does not revoke them: a service may depend on
+// one, and clients do not read revocation lists. The leader runs it until ctx ends.
 func (a *Authority) GuardMemberNames(ctx context.Context) error {
 	if a.config.Replica == nil {
 		return nil
 	}
 	for {
-		changed := a.config.Replica.Changed(certificatesBucket)
-		err := a.revokeMemberNames(ctx)
-		if err != nil && ctx.Err() == nil {
+		changed := a.config.Replica.Changed(memberCertificatesBucket)
+		var retry <-chan time.Time
+		if err := a.warnOfMemberNames(ctx); err != nil && ctx.Err() == nil {
 			a.log.Warn("ACME certificates not checked for names of members; retrying", "err", err)
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(memberNamesInterval):
-		}
-		if err != nil {
-			continue
+			retry = time.After(maxRetry)
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
+		case <-retry:
 		}
 	}
 }
 
-func (a *Authority) revokeMemberNames(ctx context.Context) error {
-	now := time.Now()
-	found, err := a.ListIssued(ctx, func(i IssuedCertificate) bool {
-		return i.Revoked == nil && now.Before(i.NotAfter) && IssuedByACME(i.Certificate)
-	})
-	if err != nil || len(found) == 0 {
-		return err
-	}
+func (a *Authority) warnOfMemberNames(ctx context.Context) error {
 	names, err := a.MemberNames(ctx)
 	if err != nil {
 		return err
 	}
+	now := time.Now()
+	found, err := a.ListIssued(ctx, func(i IssuedCertificate) bool {
+		return i.Revoked == nil && now.Before(i.NotAfter) && IssuedByACME(i.Certificate)
+	})
 	for _, c := range found {
-		if names.CheckCertificate(c.Certificate) == nil {
-			continue
+		if taken := slices.DeleteFunc(hostsOf(c.Certificate), func(host string) bool { return names.Check(host) == nil }); len(taken) > 0 {
+			a.log.Warn("an ACME certificate has a member's name and will not be renewed; order one without that name before it expires. "+
+				"etcd clients accept it as the member: if you do not trust its holder, run cleatctl ca rotate",
+				"name", taken[0], "serial", c.SerialNumber, "not_after", c.NotAfter)
 		}
-		if _, err := a.Revoke(ctx, RevokeRequest{Which: c.SerialNumber.String(), Reason: "affiliation-changed"}); err != nil {
-			return err
-		}
-		a.log.Warn("revoked an ACME certificate with a member's name; clients that ignore revocation lists accept it as that member until it expires or the CA's root is rotated",
-			"name", c.Name(), "serial", c.SerialNumber, "not_after", c.NotAfter)
 	}
-	return nil
+	return err
 }

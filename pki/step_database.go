@@ -165,7 +165,7 @@ func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]
 	if len(read) != 0 {
 		return nil, fmt.Errorf("read without a write in a transaction: %w", database.ErrOpNotSupported)
 	}
-	return expireTogether(ops), nil
+	return indexMemberCertificates(expireTogether(ops)), nil
 }
 
 // expireTogether gives the data of a certificate the same expiry as the certificate.
