@@ -4,6 +4,7 @@ package watch
 
 import (
 	"context"
+	"slices"
 
 	"github.com/cleatd/cleat/kv"
 )
@@ -64,6 +65,33 @@ func (c *Cursor) Next(ctx context.Context) (Batch, error) {
 		err = d.Err
 	}
 	return d.Batch, err
+}
+
+// PutBack makes Take return events again. They are the end of the batch that it has
+// just returned for this cursor, and begin with a whole revision.
+func (c *Cursor) PutBack(events []*Event) {
+	h, rev := c.group.hub, events[0].Revision
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if c.closed {
+		return
+	}
+	if c.synced() {
+		c.attachedFrom = min(c.attachedFrom, rev)
+		for _, e := range slices.Concat(events, h.removePendingLocked(c, len(c.pending))) {
+			if !c.overflowed {
+				h.addPendingLocked(c, e)
+			}
+		}
+		if h.overflowed = h.overflowed[:0]; c.overflowed || h.pendingBytes > h.limits.total {
+			h.detachLocked(c)
+		}
+	}
+	c.next = min(c.next, rev)
+	if c.set == nil {
+		c.next = rev
+	}
+	c.group.enqueueLocked(c)
 }
 
 // Progress returns the revision up to which Next or Take has returned all

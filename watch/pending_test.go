@@ -44,6 +44,39 @@ func TestPending_LimitDropsTheLeastRecentlyServed(t *testing.T) {
 	}
 }
 
+func TestCursor_PutBackRepeatsEvents(t *testing.T) {
+	for name, change := range map[string]func(*Hub){
+		"as pending events":    nil,
+		"from the history":     func(h *Hub) { h.limits.attachDistance = 0 },
+		"when they do not fit": func(h *Hub) { h.limits.events = 1 },
+		"when the hub is full": func(h *Hub) { h.limits.total = 1 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := open(t, change)
+			live := h.hub.Watch(key("k"), 0)
+			for i := range 3 {
+				h.write(fmt.Sprint("k=", i))
+			}
+			h.waitIdle()
+			cursors := []*Cursor{live, h.hub.Watch(key("k"), 1)}
+			for _, c := range cursors {
+				b, err := c.Next(testContext(t))
+				if err != nil || len(b.Events) != 3 {
+					t.Fatalf("got %d events, %v", len(b.Events), err)
+				}
+				c.PutBack(b.Events[1:])
+				if rev, _ := c.Progress(); rev != 2 {
+					t.Errorf("progress is %d, want 2", rev)
+				}
+			}
+			h.write("k=3")
+			for _, c := range cursors {
+				want(t, c, "3 k=1", "4 k=2", "5 k=3")
+			}
+		})
+	}
+}
+
 // manyWatchers is a fixture with a cursor for each key. Every transaction puts
 // the next hundred keys, in a cycle.
 type manyWatchers struct {
