@@ -83,12 +83,14 @@ var (
 // admission decides whether a request starts now, waits or is refused.
 type admission struct {
 	large, small, streams quota
-	responses             quota        // to writes
-	network, socket       quota        // requests of the TLS listeners and of the Unix socket
-	events                quota        // large watch responses
-	partial               quota        // requests that gRPC has not received completely
-	open, connections     fairQuota    // open is for streams, watchers and waiting calls
-	maxMessageBytes       atomic.Int64 // that gRPC accepts
+	responses             quota // to writes
+	network, socket       quota // requests of the TLS listeners and of the Unix socket
+	events                eventQuota
+	backlog               quota         // requests that no handler has received
+	calls                 fairQuota     // see callTable
+	open, connections     fairQuota     // open is for streams, watchers and waiting calls
+	batchReads            chan struct{} // has a token for each watch stream that prepares a batch
+	maxMessageBytes       atomic.Int64  // that gRPC accepts
 	maxLeases             atomic.Int64
 	maxReadBytes          atomic.Int64 // the part of large that one read may reserve
 	slots                 *slots
@@ -104,7 +106,7 @@ type admission struct {
 
 func newAdmission(memory int64, cores int, m *metrics, log *slog.Logger) *admission {
 	a := &admission{
-		slots: newSlots(0), cores: cores, slotTurn: slotTurn,
+		slots: newSlots(0), cores: cores, slotTurn: slotTurn, batchReads: make(chan struct{}, 4*cores),
 		readTimeout: largeReadTimeout, shed: newLoadShedding(m, log), conns: make(map[*connUsage]*holding),
 	}
 	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)
@@ -125,8 +127,9 @@ func (a *admission) setMemory(memory int64) {
 	a.open.limit.Store(max(memory/16*3, 16<<20))
 	a.connections.limit.Store(max(memory/2, 32<<20))
 	a.maxLeases.Store(memory / 4 / leaseBytes)
-	a.events.resize(max(memory/16, 16*batchBytes))
-	a.partial.resize(max(memory/4, 64<<20))
+	a.events.resize(max(memory/8, 32<<20))
+	a.calls.limit.Store(max(memory/4, 64<<20))
+	a.backlog.resize(max(memory/2, 128<<20))
 	slots := min(max(int64(a.cores/2), 1), max(memory/4/minSlotBytes, 1))
 	a.maxReadBytes.Store(memory / 4 / slots)
 	a.slots.resize(int(slots))
@@ -136,7 +139,7 @@ func (a *admission) setMemory(memory int64) {
 func (a *admission) newUsage(listener *quota, copies int64) *connUsage {
 	u := &connUsage{admission: a, copies: copies, onRelease: a.slots.recheck}
 	u.requests.shared, u.small.shared, u.large.shared, u.streams.shared = listener, &a.small, &a.large, &a.streams
-	u.events.quota.shared, u.partial.shared = &a.events, &a.partial
+	u.calls.backlog.shared = &a.backlog
 	u.responses.quota.shared, u.responses.turn = &a.responses, make(chan struct{}, 1)
 	return u
 }
@@ -198,7 +201,7 @@ func (a *admission) registerMetrics(r prometheus.Registerer) {
 		return a.large.used.Load() + a.small.used.Load() + a.streams.used.Load() + a.responses.used.Load() + a.events.used.Load()
 	})
 	gauge("cleat_requests_under_way_bytes", "Memory reserved for running requests.", func() int64 {
-		return a.network.used.Load() + a.socket.used.Load() + a.partial.used.Load()
+		return a.network.used.Load() + a.socket.used.Load() + a.calls.usedBytes()
 	})
 	gauge("cleat_open_calls_bytes", "Memory reserved for watchers, streams, waiting calls and HTTP request bodies.", a.open.usedBytes)
 	gauge("cleat_open_calls_limit_bytes", "The limit of cleat_open_calls_bytes. Its last quarter is kept for clients that hold little.", a.open.limit.Load)
@@ -222,7 +225,7 @@ func (a *admission) refusal(err error) error {
 
 // waitsForMemory reports whether a read waits for answers to be sent.
 func (a *admission) waitsForMemory() bool {
-	return a.large.waiting.Load() > 0 || a.events.waiting.Load() > 0 || a.slots.waiting.Load() > 0 && a.large.used.Load() > a.large.limit.Load()/2
+	return a.large.waiting.Load() > 0 || a.events.starves() || a.slots.waiting.Load() > 0 && a.large.used.Load() > a.large.limit.Load()/2
 }
 
 // closeStalled closes the connections that hold memory and whose clients do not
@@ -252,7 +255,7 @@ const (
 	shedOpen    = "open_calls"       // no memory for a watcher, a stream or a waiting call
 	shedConns   = "connections"      // no memory for a connection
 	shedLeases  = "leases"           // no memory for a lease
-	shedPartial = "partial_requests" // a connection with too many incomplete requests was closed
+	shedPartial = "partial_requests" // a connection with too many unread requests was closed
 )
 
 // errTooManyRequests is etcd's error for a backlog of committed entries that

@@ -2,150 +2,261 @@
 
 package api
 
-import "encoding/binary"
+import (
+	"context"
+	"sync"
 
-// gRPC buffers a request until it is complete, before any handler can refuse it, and
-// clients interleave the frames of all their requests. So the connection follows
-// the frames that it reads, and counts the bytes of incomplete messages. gRPC has no
-// way to refuse one of them: above the quota, the connection with the most is closed.
-//
-//	frame:    length (3) ─ type (1) ─ flags (1) ─ stream (4) ─ payload
-//	DATA:     [padding length (1)] ─ a part of the stream's messages ─ [padding]
-//	message:  compressed (1) ─ length (4) ─ protobuf
-const (
-	clientPrefaceBytes = 24
-	frameTypeData      = 0
-	frameTypeReset     = 3
-	frameFlagEndStream = 0x1
-	frameFlagPadded    = 0x8
-
-	// partialEntryBytes is what an incomplete message costs beside its bytes.
-	partialEntryBytes = 64
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/tap"
+	"google.golang.org/protobuf/proto"
 )
 
-// Read counts incomplete requests.
-func (c *conn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if c.pings == nil || c.caller.gateway { // HTTP bodies are counted by meteredBody
-		return n, err
-	}
-	u := c.caller.usage
-	before := u.frames.held
-	u.frames.scan(b[:n], u.admission.maxMessageBytes.Load())
-	switch grown := u.frames.held - before; {
-	case grown < 0:
-		u.partial.release(-grown)
-	case grown > 0:
-		u.partial.forceAcquire(grown)
-		if excess := u.partial.shared.used.Load() - u.partial.shared.limit.Load(); excess > 0 {
-			u.admission.closeLargest(excess, shedPartial, func(u *connUsage) int64 { return u.partial.held.Load() })
-		}
-	}
-	return n, err
+// gRPC holds memory for a call before its handler runs and after it has returned.
+// So each connection has a table of its calls, from their headers until a frame
+// in either direction ends them:
+//
+//	headers ── length of the request ── request ── handler ── response ── trailers
+//	   │ no room: refused  │ no room: refused
+//
+// Requests that no handler has received cannot be refused or freed. They have a
+// quota of their own, above which the connection with the most is closed.
+const (
+	// callBytes is a gRPC stream and its goroutine.
+	callBytes = 8 << 10
+	// callStep is the unit in which a table reserves memory. The first is free, so
+	// that most calls touch nothing that connections share.
+	callStep = 64 << 10
+	// unreadStep is that unit for unread requests.
+	unreadStep = 16 << 10
+	// maxUnannouncedBytes is the largest request that is not refused by its length.
+	maxUnannouncedBytes = 16 << 10
+)
+
+// callTable has the calls of one gRPC connection.
+type callTable struct {
+	frames frameScanner // only the connection's reader uses it
+
+	mu       sync.Mutex // guards the fields below, and those of the calls
+	calls    map[uint32]*trackedCall
+	bytes    int64    // of all calls
+	reserved int64    // the part of bytes that is in held
+	held     *holding // nil before the first call
+	unread   int64    // of all calls
+	backlog  connQuota
+	closed   bool
 }
 
-// frameScanner follows what a gRPC client sends. It does not validate: gRPC closes a
-// connection that violates the protocol. Only the connection's reader uses it.
-type frameScanner struct {
-	held    int64 // the cost of all messages in partial
-	partial map[uint32]partialMessage
+// trackedCall is the context of a call in a table. Its methods may be called on nil,
+// which stands for a call that came through net/http.
+type trackedCall struct {
+	context.Context
+	table *callTable
+	kind  callKind
 
-	preface     int // bytes of it that were read
-	header      [frameHeaderBytes]byte
-	headerBytes int
-	payload     int // bytes of the current frame that are missing
-	padding     int // the end of payload; -1 until its length is read
-	message     partialMessage
+	message   partialMessage
+	bytes     int64 // includes announced and expected
+	announced int64 // the length of a large request, until it is received
+	expected  int64 // the size of the response, if expect was called
+	unread    int64
+	open      *holding // closed when the call ends; may be nil
+	ended     bool
 }
 
-// partialMessage is the message that a stream is in. The zero value is between two.
-type partialMessage struct {
-	prefix      [5]byte
-	prefixBytes int
-	received    int64
-	counted     int64 // its part of frameScanner.held
-}
+type callKind uint8
 
-func (s *frameScanner) scan(b []byte, maxMessageBytes int64) {
-	n := min(clientPrefaceBytes-s.preface, len(b))
-	s.preface += n
-	for b = b[n:]; len(b) > 0; b = b[n:] {
-		if s.headerBytes < len(s.header) {
-			n = copy(s.header[s.headerBytes:], b)
-			if s.headerBytes += n; s.headerBytes < len(s.header) {
-				return
-			}
-			s.beginFrame()
-		} else {
-			n = s.scanPayload(b[:min(len(b), s.payload)])
-			s.payload -= n
-		}
-		if s.payload == 0 {
-			s.endFrame(maxMessageBytes)
-		}
+const (
+	generatedCall callKind = iota // of a generated service, or of none
+	unaryCall
+	streamCall // its handler starts at once and calls openCall
+)
+
+func addCallKinds(kinds map[string]callKind, service *grpc.ServiceDesc) {
+	for _, m := range service.Methods {
+		kinds["/"+service.ServiceName+"/"+m.MethodName] = unaryCall
+	}
+	for _, s := range service.Streams {
+		kinds["/"+service.ServiceName+"/"+s.StreamName] = streamCall
 	}
 }
 
-func (s *frameScanner) stream() uint32 { return binary.BigEndian.Uint32(s.header[5:]) &^ (1 << 31) }
-
-func (s *frameScanner) beginFrame() {
-	s.payload = int(binary.BigEndian.Uint32(s.header[:]) >> 8)
-	switch {
-	case s.header[3] != frameTypeData:
-		s.padding = s.payload
-	case s.header[4]&frameFlagPadded != 0:
-		s.padding = -1
-	default:
-		s.padding = 0
+// trackCall adds a call to its connection's table, or refuses it. gRPC calls it in
+// the connection's reader, right after the headers.
+func (a *admission) trackCall(ctx context.Context, info *tap.Info, kind callKind) (context.Context, error) {
+	from, _ := callerOf(ctx) // the handler reports a refusal
+	t := &from.usage.calls
+	c := &trackedCall{Context: ctx, table: t, kind: kind}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed {
+		return ctx, errStopping // nobody receives it
 	}
-	s.message = s.partial[s.stream()]
+	if t.held == nil {
+		t.held, t.calls = &holding{quota: &a.calls, from: from}, make(map[uint32]*trackedCall)
+	}
+	if kind != streamCall && !c.tryGrowLocked(int64(callBytes+metadataBytes(info.Header))) {
+		return ctx, a.shed.refuse(shedRequest, errTooManyRequests)
+	}
+	t.calls[t.frames.stream()] = c
+	return c, nil
 }
 
-// scanPayload returns how much of b it has used, at least one byte.
-func (s *frameScanner) scanPayload(b []byte) int {
-	if s.padding < 0 {
-		s.padding = int(b[0])
-		return 1
+type trackedCallKey struct{}
+
+func (c *trackedCall) Value(key any) any {
+	if key == (trackedCallKey{}) {
+		return c
 	}
-	s.message.add(b[:min(len(b), max(s.payload-s.padding, 0))])
-	return len(b)
+	return c.Context.Value(key)
 }
 
-func (s *frameScanner) endFrame(maxMessageBytes int64) {
-	s.headerBytes = 0
-	kind, stream := s.header[3], s.stream()
-	if before, known := s.partial[stream]; known {
-		s.held -= before.counted
-		delete(s.partial, stream)
+func trackedCallOf(ctx context.Context) *trackedCall {
+	c, _ := ctx.Value(trackedCallKey{}).(*trackedCall)
+	return c
+}
+
+// announceLocked reports whether there is room for a request of that length.
+func (c *trackedCall) announceLocked(length, maxMessageBytes int64) bool {
+	if c.kind != unaryCall || c.announced > 0 || length <= maxUnannouncedBytes || length > maxMessageBytes {
+		return true // gRPC refuses one that is too long
 	}
-	ended := kind == frameTypeReset || kind == frameTypeData && s.header[4]&frameFlagEndStream != 0
-	if ended || s.message.prefixBytes == 0 {
+	if !c.tryGrowLocked(length) {
+		return false
+	}
+	c.announced = length
+	return true
+}
+
+// received records that the handler has taken a request of that size.
+func (c *trackedCall) received(bytes int) {
+	if c == nil {
 		return
 	}
-	s.message.counted = partialEntryBytes
-	if s.message.length() <= maxMessageBytes { // gRPC discards a longer one, and its client may never end it
-		s.message.counted += s.message.received
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if c.ended {
+		return
 	}
-	if s.partial == nil {
-		s.partial = make(map[uint32]partialMessage)
-	}
-	s.partial[stream] = s.message
-	s.held += s.message.counted
+	c.addUnreadLocked(-min(c.unread, int64(messagePrefixBytes+bytes)))
+	c.growLocked(-c.announced)
+	c.announced = 0
 }
 
-func (m *partialMessage) length() int64 { return int64(binary.BigEndian.Uint32(m.prefix[1:])) }
+// respond counts the response of a unary call, even if there is no room: then the
+// connection's next calls are refused.
+func (c *trackedCall) respond(response any) {
+	if c == nil {
+		return
+	}
+	var size int
+	switch r := response.(type) {
+	case encodedMessage:
+		size = cap(r)
+	case encodedBuffers: // what follows the first buffer has a reservation
+		size = min(cap(r[0].ReadOnlyData()), maxCopiedBytes)
+	case proto.Message:
+		size = proto.Size(r)
+	}
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if !c.ended {
+		c.growLocked(int64(size) - c.expected)
+	}
+}
 
-// add follows the next bytes of the stream, which may span several messages.
-func (m *partialMessage) add(b []byte) {
-	for len(b) > 0 {
-		n := copy(m.prefix[m.prefixBytes:], b)
-		if m.prefixBytes += n; m.prefixBytes < len(m.prefix) {
+// expect reserves the memory of a response that can still be refused.
+func (c *trackedCall) expect(bytes int) bool {
+	if c == nil {
+		return true
+	}
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if c.ended || !c.tryGrowLocked(int64(bytes)) {
+		return false
+	}
+	c.expected = int64(bytes)
+	return true
+}
+
+// closeAtEnd closes a stream's holding once gRPC has nothing left of the stream.
+func (c *trackedCall) closeAtEnd(h *holding) {
+	if c != nil {
+		c.table.mu.Lock()
+		defer c.table.mu.Unlock()
+		if !c.ended {
+			c.open = h
 			return
 		}
-		body := min(int64(len(b)-n), m.length()-m.received)
-		if m.received += body; m.received == m.length() {
-			*m = partialMessage{}
-		}
-		b = b[int64(n)+body:]
 	}
+	h.close()
+}
+
+func (c *trackedCall) tryGrowLocked(n int64) bool {
+	if c.growLocked(n) {
+		return true
+	}
+	c.growLocked(-n)
+	return false
+}
+
+// growLocked adds n bytes, which may be negative, and reports whether the table's
+// reservation covers all its calls.
+func (c *trackedCall) growLocked(n int64) bool {
+	t := c.table
+	c.bytes += n
+	t.bytes += n
+	switch wanted := t.bytes / callStep * callStep; {
+	case wanted < t.reserved:
+		t.held.shrink(t.reserved - wanted)
+		t.reserved = wanted
+	case wanted > t.reserved:
+		if !t.held.tryGrow(wanted - t.reserved) {
+			return false
+		}
+		t.reserved = wanted
+	}
+	return true
+}
+
+func (c *trackedCall) addUnreadLocked(n int64) {
+	t := c.table
+	grown := ((t.unread+n)/unreadStep - t.unread/unreadStep) * unreadStep
+	c.unread += n
+	t.unread += n
+	if grown > 0 {
+		t.backlog.forceAcquire(grown)
+	} else if grown < 0 {
+		t.backlog.release(-grown)
+	}
+}
+
+// end is called when a stream is reset or its trailers are written.
+func (t *callTable) end(stream uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.endLocked(stream)
+}
+
+func (t *callTable) endLocked(stream uint32) {
+	c := t.calls[stream]
+	if c == nil {
+		return
+	}
+	delete(t.calls, stream)
+	c.ended = true
+	c.growLocked(-c.bytes)
+	c.addUnreadLocked(-c.unread)
+	if c.open != nil {
+		c.open.close()
+	}
+}
+
+// close ends all calls. Later ones are refused.
+func (t *callTable) close() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for stream := range t.calls {
+		t.endLocked(stream)
+	}
+	t.closed = true
+	t.backlog.close()
 }

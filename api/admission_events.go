@@ -4,123 +4,202 @@ package api
 
 import (
 	"cmp"
-	"context"
-	"io"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/mem"
 
-	"github.com/cleatd/cleat/watch"
+	"github.com/cleatd/cleat/state"
 )
 
-// Watch responses above maxCopiedBytes count against a quota until they are sent.
-// A stream reserves batchBytes before it reads or encodes a large batch, and waits
-// if there is no room; its cursors need no memory meanwhile. Small batches never
-// wait. While streams wait, connections that do not read their responses are closed.
-const (
-	// batchBytes is a batch of events and its response.
-	batchBytes = 2 * watch.MaxBatchBytes
-	// eventStallTimeout is how long a connection may keep others waiting without
-	// reading pieceBytes.
-	eventStallTimeout = 5 * time.Second
-	pieceBytes        = 128 << 10
-)
+// eventQuota limits the unsent responses of watches and observers that are above
+// maxCopiedBytes. gRPC keeps a response until the client reads it or cancels, even
+// if the server ends the stream, so a stream claims the memory before it encodes
+// one. While it waits for its claim, its events stay in the hub or the history.
+//
+// A claim needs more free memory the larger it is, and the more its connection and
+// its user hold. So stalled streams leave room for smaller responses of their own
+// connection, which may be an agent's, and for other connections and users.
+type eventQuota struct {
+	limit, used atomic.Int64 // used changes under mu
 
-// watchResponses is the memory of one connection's large watch responses.
-type watchResponses struct {
-	quota    connQuota
-	unsent   atomic.Int64 // the part of quota that is in responses
-	progress atomic.Int64 // when a piece was sent, or the first response became unsent; Unix time in nanoseconds
+	mu      sync.Mutex
+	byUser  map[state.Identity]int64
+	waiting []*claim // oldest first
 }
 
-// tryReserve reserves batchBytes. Once half of the quota is used, no connection
-// gets more than a sixteenth of it.
-func (w *watchResponses) tryReserve() bool {
-	limit := w.quota.shared.limit.Load()
-	crowded := w.quota.shared.used.Load() > limit/2 && w.quota.held.Load() > limit/16
-	return !crowded && w.quota.tryAcquire(batchBytes)
+// connEvents is one connection's part of the eventQuota. It changes under its lock.
+type connEvents struct {
+	held   atomic.Int64
+	user   state.Identity
+	closed bool
+
+	// progress is when the connection began to hold memory, or a write to it
+	// ended since; Unix time in nanoseconds. Writes set it without the lock.
+	progress atomic.Int64
 }
 
-func (w *watchResponses) reserve(ctx context.Context) error {
-	return w.quota.shared.await(ctx, w.tryReserve)
+// claim is the memory of one response.
+type claim struct {
+	quota   *eventQuota
+	from    *caller
+	bytes   int64
+	granted chan struct{} // closed when the memory is reserved
+	held    bool          // under quota.mu
 }
 
-// add counts a response that is in memory already, until release is called. It counts
-// for at most a quarter of the quota, so that one huge revision does not block others.
-func (w *watchResponses) add(bytes int64) (release func()) {
-	bytes = min(bytes, w.quota.shared.limit.Load()/4)
-	if w.unsent.Add(bytes) == bytes {
-		w.progressed()
+// newClaim counts at most an eighth of the quota, so that any revision fits.
+func (q *eventQuota) newClaim(from *caller, bytes int64) *claim {
+	return &claim{quota: q, from: from, bytes: min(bytes, q.limit.Load()/8), granted: make(chan struct{})}
+}
+
+// claim reserves the memory of a response of that size, or queues for it. It
+// replaces an earlier claim, which may be nil. The caller releases the result.
+func (q *eventQuota) claim(from *caller, size int, earlier *claim) (_ *claim, granted bool) {
+	_, capacity := classOf(size)
+	c := q.newClaim(from, int64(capacity)*from.usage.copies)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	covered := earlier != nil && earlier.held && earlier.bytes >= c.bytes
+	if earlier != nil {
+		q.removeLocked(earlier)
+		defer q.dispatchLocked()
 	}
-	w.quota.forceAcquire(bytes)
-	return func() {
-		w.unsent.Add(-bytes)
-		w.quota.release(bytes)
+	if granted = covered || q.fitsLocked(c); granted {
+		q.grantLocked(c)
+	} else {
+		q.waiting = append(q.waiting, c)
+	}
+	return c, granted
+}
+
+// force counts memory that is in use already, even beyond the limit.
+func (q *eventQuota) force(from *caller, bytes int64) *claim {
+	c := q.newClaim(from, bytes)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.grantLocked(c)
+	return c
+}
+
+// release returns the memory, or leaves the queue. It may be called more than once,
+// and on nil.
+func (c *claim) release() {
+	if c == nil {
+		return
+	}
+	c.quota.mu.Lock()
+	defer c.quota.mu.Unlock()
+	c.quota.removeLocked(c)
+	c.quota.dispatchLocked()
+}
+
+// attach makes a response release the claim when gRPC has sent or dropped it. Then
+// the returned channel is closed.
+func (c *claim) attach(response encodedBuffers) (sent <-chan struct{}) {
+	whole, done := response[0], make(chan struct{})
+	data := whole.ReadOnlyData()
+	pool := newResponsePool(func() {
+		whole.Free()
+		c.release()
+		close(done)
+	})
+	if response[0] = mem.NewBuffer(&data, pool); mem.IsBelowBufferPoolingThreshold(cap(data)) {
+		pool.Put(nil) // gRPC does not return a tiny last fragment
+	}
+	return done
+}
+
+func (q *eventQuota) resize(limit int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.limit.Store(limit)
+	q.dispatchLocked()
+}
+
+// closeConn releases all that a connection holds: gRPC does not return the buffers
+// of a broken connection.
+func (q *eventQuota) closeConn(e *connEvents) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	held := e.held.Load()
+	if q.addLocked(e, -held); held > 0 {
+		defer q.dispatchLocked()
+	}
+	e.closed = true
+}
+
+func (q *eventQuota) fitsLocked(c *claim) bool {
+	limit := q.limit.Load()
+	spare := limit - q.used.Load() - 3*min(c.bytes, limit/8) - c.from.usage.events.held.Load()/2
+	return spare > 0 && spare >= q.byUser[c.from.identity]/4
+}
+
+func (q *eventQuota) grantLocked(c *claim) {
+	e := &c.from.usage.events
+	if e.held.Load() == 0 {
+		e.user = c.from.identity
+		e.progress.Store(time.Now().UnixNano())
+	}
+	q.addLocked(e, c.bytes)
+	c.held = true
+	close(c.granted)
+}
+
+func (q *eventQuota) removeLocked(c *claim) {
+	if c.held {
+		c.held = false
+		q.addLocked(&c.from.usage.events, -c.bytes)
+	} else if i := slices.Index(q.waiting, c); i >= 0 {
+		q.waiting = slices.Delete(q.waiting, i, i+1)
 	}
 }
 
-func (w *watchResponses) progressed() { w.progress.Store(time.Now().UnixNano()) }
+func (q *eventQuota) addLocked(e *connEvents, n int64) {
+	if e.closed || n == 0 {
+		return
+	}
+	if q.byUser == nil {
+		q.byUser = make(map[state.Identity]int64)
+	}
+	e.held.Add(n)
+	q.used.Add(n)
+	if q.byUser[e.user] += n; q.byUser[e.user] == 0 {
+		delete(q.byUser, e.user)
+	}
+}
 
-// count returns a response that counts until gRPC has sent or dropped it. It counts
-// twice, because the stream keeps its events while it waits to send it.
-func (w *watchResponses) count(response encodedBuffers) (pieces encodedBuffers) {
-	data := response[0].ReadOnlyData()
-	pool := &piecePool{responsePool: newResponsePool(w.add(2 * int64(cap(data)))), events: w, whole: response[0]}
-	for len(data) > 0 {
-		n := len(data)
-		if n >= 2*pieceBytes { // gRPC does not return a tiny rest
-			n = pieceBytes
+func (q *eventQuota) dispatchLocked() {
+	q.waiting = slices.DeleteFunc(q.waiting, func(c *claim) bool {
+		if q.fitsLocked(c) {
+			q.grantLocked(c)
 		}
-		piece := data[:n:n]
-		pieces, data = append(pieces, mem.NewBuffer(&piece, pool)), data[n:]
-	}
-	pool.left.Store(int64(len(pieces)))
-	return pieces
+		return c.held
+	})
 }
 
-// piecePool receives the pieces of a response as they are sent.
-type piecePool struct {
-	*responsePool
-	events *watchResponses
-	whole  mem.Buffer
-	left   atomic.Int64
+// starves reports whether a client waits that holds nothing itself. The gateway's
+// connection stands for many clients.
+func (q *eventQuota) starves() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.ContainsFunc(q.waiting, func(c *claim) bool { return c.from.gateway || c.from.usage.events.held.Load() == 0 })
 }
 
-func (p *piecePool) Put(*[]byte) {
-	p.events.progressed()
-	if p.left.Add(-1) == 0 {
-		p.responsePool.Put(nil)
-		p.whole.Free()
-	}
-}
-
-// write is for responses that do not go through gRPC.
-func (w *watchResponses) write(to io.Writer, b []byte) (written int, err error) {
-	for piece := range slices.Chunk(b, pieceBytes) {
-		n, err := to.Write(piece)
-		if written += n; err != nil {
-			return written, err
-		}
-		if len(b) > maxCopiedBytes {
-			w.progressed()
-		}
-	}
-	return written, nil
-}
-
-// closeStalledWatchers makes room if streams wait for it. It closes connections that
-// have read nothing of their large watch responses for a while.
+// closeStalledWatchers is the last resort when others starve. It closes connections
+// that hold memory and have not accepted a byte for that long. For the gateway, these
+// are the HTTP connections.
 func (a *admission) closeStalledWatchers(timeout time.Duration) {
-	if a.events.waiting.Load() == 0 {
+	if !a.events.starves() {
 		return
 	}
 	a.closeLargest(a.events.used.Load()-a.events.limit.Load()/2, shedStalled, func(u *connUsage) int64 {
-		if time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
+		if u.conn.Load().caller.gateway || time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
 			return 0
 		}
-		return u.events.unsent.Load()
+		return u.events.held.Load()
 	})
 }
 

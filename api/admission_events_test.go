@@ -3,16 +3,20 @@
 package api
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/state"
 )
 
 func watchOfList() *pb.WatchCreateRequest {
@@ -27,74 +31,152 @@ func (w *testWatch) readList() {
 	}
 }
 
-func TestWatchResponses_StreamsThatAreNotReadStayWithinTheQuota(t *testing.T) {
-	s := startSmall(t, 64<<20)
-	events := &s.admission.events
-	for range 4 {
-		conn := s.dialNarrow(t)
-		for range 16 {
-			stream, err := pb.NewWatchClient(conn).Watch(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
-			(&testWatch{t: t, stream: stream}).send(watchCreate(watchOfList()))
-		}
+func watchOn(t *testing.T, conn *grpc.ClientConn) *testWatch {
+	t.Helper()
+	stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+	if err != nil {
+		t.Fatal(err)
 	}
-	eventually(t, func() error {
-		if events.waiting.Load() == 0 {
-			return errors.New("no stream waits")
-		}
-		return nil
-	})
-	if used, limit := events.used.Load(), events.limit.Load(); used > 2*limit {
-		t.Errorf("%d bytes are used, the limit is %d", used, limit)
-	}
-	live := s.watchStream(t)
-	live.create(key("k"))
-	s.put(t, "k", "v")
-	live.want(0, "PUT k=v")
+	return &testWatch{t: t, stream: stream}
+}
 
+func (s *testServer) awaitWaitingClaims(t *testing.T, least int) {
+	t.Helper()
 	eventually(t, func() error {
-		if s.admission.closeStalledWatchers(0); events.waiting.Load() > 0 {
-			return errors.New("streams wait")
+		q := &s.admission.events
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if len(q.waiting) < least {
+			return errors.New("too few streams wait")
 		}
 		return nil
 	})
-	if !s.shed(t, shedStalled) {
-		t.Error("no connection was closed")
+}
+
+// An agent has all its applications on one connection.
+func TestWatchResponses_StalledStreamsDoNotDelayOthersOfTheirConnection(t *testing.T) {
+	s := startSmall(t, 64<<20)
+	conn := s.dialNarrow(t)
+	for range 32 {
+		watchOn(t, conn).create(watchOfList())
 	}
+	s.awaitWaitingClaims(t, 8)
+	s.admission.closeStalledWatchers(0)
+	live := watchOn(t, conn)
+	live.create(key("k"))
+	s.put(t, "k", strings.Repeat("v", 100<<10))
+	live.receive()
 	reader := s.watchStream(t)
 	reader.create(watchOfList())
 	reader.readList()
 }
 
-func TestWatchResponses_SmallBatchesPassAFullQuota(t *testing.T) {
+func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T) {
 	s := startSmall(t, 64<<20)
-	w := s.watchStream(t)
-	w.create(key("k"))
-	s.admission.events.resize(0)
+	for range 32 {
+		watchOn(t, s.dialNarrow(t)).create(watchOfList())
+	}
+	s.awaitWaitingClaims(t, 1)
+	if used, limit := s.admission.events.used.Load(), s.admission.events.limit.Load(); used > limit {
+		t.Errorf("%d bytes are used, the limit is %d", used, limit)
+	}
+	if s.admission.closeStalledWatchers(time.Hour); s.shed(t, shedStalled) {
+		t.Error("a connection was closed early")
+	}
+	if s.admission.closeStalledWatchers(0); !s.shed(t, shedStalled) {
+		t.Error("no connection was closed")
+	}
+}
+
+func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
+	s := startSmall(t, 64<<20)
 	s.put(t, "k", "v")
-	w.want(0, "PUT k=v")
+	s.admission.events.resize(0)
+	w := s.watchStream(t)
 	w.create(watchOfList())
-	s.admission.events.resize(batchBytes)
+	s.awaitWaitingClaims(t, 1)
+	w.stop(0)
+	if r := w.receive(); !r.Canceled {
+		t.Fatalf("got %v, want the cancellation", r)
+	}
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
+	w.want(1, "PUT k=v")
+	w.create(watchOfList())
+	s.awaitWaitingClaims(t, 1)
+	s.admission.events.resize(32 << 20)
 	w.readList()
 	w.cancel()
 	s.awaitNothingOpen(t)
 }
 
-func TestWatchResponses_EachPieceIsProgress(t *testing.T) {
-	s := startServer(t, nil)
-	events := &s.admission.newUsage(&s.admission.network, 1).events
-	data := bytes.Repeat([]byte("abc"), pieceBytes+1)
-	pieces := mem.BufferSlice(events.count(pooledBuffer(len(data), func(b []byte) []byte { return append(b, data...) })))
-	if len(pieces) != 3 || !bytes.Equal(pieces.Materialize(), data) {
-		t.Fatalf("%d pieces with %d bytes", len(pieces), pieces.Len())
+func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
+	a := startServer(t, nil).admission
+	claim := func(user string) bool {
+		_, granted := a.events.claim(&caller{identity: state.Identity{Name: user}, usage: a.newUsage(&a.network, 1)}, 2<<20, nil)
+		return granted
 	}
-	for i, piece := range pieces {
-		events.progress.Store(0)
-		piece.Free()
-		if last := i == len(pieces)-1; events.progress.Load() == 0 || (events.unsent.Load() == 0) != last {
-			t.Errorf("after piece %d: progress %d, %d bytes unsent", i, events.progress.Load(), events.unsent.Load())
+	for claim("alice") {
+	}
+	if !claim("bob") {
+		t.Error("one user has left no room for another")
+	}
+}
+
+func TestCloseStalledWatchers_SparesReadersAndTheGateway(t *testing.T) {
+	a := startServer(t, nil).admission
+	connect := func(gateway bool) *conn {
+		c := &conn{Conn: new(fakeConn), caller: &caller{usage: a.newUsage(&a.network, 1), gateway: gateway}}
+		a.addConn(c)
+		for range 3 {
+			a.events.force(c.caller, 1<<30)
+		}
+		c.caller.usage.events.progress.Store(0)
+		return c
+	}
+	reader, gateway, stalled := connect(false), connect(true), connect(false)
+	if _, err := reader.Write([]byte{0}); err != nil {
+		t.Fatal(err)
+	}
+	a.events.claim(&caller{usage: a.newUsage(&a.network, 1)}, 1<<20, nil)
+	a.closeStalledWatchers(time.Hour)
+	for _, c := range []*conn{reader, gateway, stalled} {
+		if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {
+			t.Errorf("closed: %t; reader: %t, gateway: %t", closed, c == reader, c == gateway)
+		}
+	}
+}
+
+// fakeConn accepts every write.
+type fakeConn struct {
+	net.Conn
+	closed bool
+}
+
+func (c *fakeConn) Write(b []byte) (int, error) { return len(b), nil }
+func (c *fakeConn) Close() error                { c.closed = true; return nil }
+
+func TestObserve_LargeValuesWaitForMemory(t *testing.T) {
+	s := startServer(t, nil)
+	large := strings.Repeat("v", 100<<10)
+	s.put(t, "e/1", "0"+large)
+	s.admission.events.resize(0)
+	leaders, err := recipe.NewElectionClient(s.dial(t)).Observe(t.Context(), &recipe.LeaderRequest{Name: []byte("e")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, values := range []string{"0", "123"} {
+		if values != "0" {
+			s.admission.events.resize(0)
+			for _, v := range values {
+				s.put(t, "e/1", string(v)+large)
+			}
+		}
+		s.awaitWaitingClaims(t, 1)
+		s.admission.events.resize(32 << 20)
+		for _, v := range values {
+			if r, err := leaders.Recv(); err != nil || string(r.Kv.Value) != string(v)+large {
+				t.Fatalf("got %.1s, %v, want %c", r.GetKv().GetValue(), err, v)
+			}
 		}
 	}
 }

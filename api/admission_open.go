@@ -18,6 +18,7 @@ import (
 // their client likes, so nobody can wait for it: what does not fit is refused.
 const (
 	connBytes       = 32 << 10
+	maxConnBytes    = 1 << 20 // with the streams of openKeepAlive
 	openStreamBytes = 24 << 10
 	watcherBytes    = 896
 	// watcherSlotBytes is what a watcher leaves in the maps of its stream, which
@@ -47,6 +48,12 @@ func (q *fairQuota) usedBytes() int64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.used
+}
+
+func (q *fairQuota) heldBy(u *connUsage) int64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.byConn[u]
 }
 
 func (q *fairQuota) hasRoomLocked(from *caller, n int64) bool {
@@ -123,17 +130,40 @@ func (h *holding) close() {
 // openCall reserves the memory of a stream or of a call that waits for other
 // clients. The caller closes the holding.
 func (a *admission) openCall(ctx context.Context, from *caller, requestBytes int) (*holding, error) {
-	const headerFieldBytes = 64
-	bytes := openStreamBytes
+	h := a.newHolding(from)
+	return h, h.grow(openCallBytes(ctx, from) + int64(openRequestCopies*requestBytes))
+}
+
+// openKeepAlive is openCall for a stream that renews leases. Leases must not expire
+// because watchers have used up the quota, so then a few streams count as a part of
+// their connection.
+func (a *admission) openKeepAlive(ctx context.Context, from *caller) (*holding, error) {
+	bytes := openCallBytes(ctx, from)
+	if h := a.newHolding(from); h.tryGrow(bytes) {
+		return h, nil
+	}
+	h := &holding{quota: &a.connections, from: from}
+	if h.quota.heldBy(from.usage) >= maxConnBytes {
+		return nil, a.shed.refuse(shedOpen, errTooManyOpen)
+	}
+	return h, h.grow(bytes)
+}
+
+func openCallBytes(ctx context.Context, from *caller) int64 {
 	md, _ := metadata.FromIncomingContext(ctx)
+	bytes := int64(openStreamBytes + metadataBytes(md))
+	if from.gateway {
+		bytes *= 3 // the HTTP request, and both ends of its gRPC stream
+	}
+	return bytes
+}
+
+func metadataBytes(md metadata.MD) (bytes int) {
+	const headerFieldBytes = 64
 	for name, values := range md {
 		for _, value := range values {
 			bytes += headerFieldBytes + len(name) + len(value)
 		}
 	}
-	if from.gateway {
-		bytes *= 3 // the HTTP request, and both ends of its gRPC stream
-	}
-	h := a.newHolding(from)
-	return h, h.grow(int64(bytes + openRequestCopies*requestBytes))
+	return bytes
 }

@@ -128,19 +128,15 @@ func TestOpenCalls_StreamsContendersAndBodiesBeyondTheQuotaAreRefused(t *testing
 	s.awaitNothingOpen(t)
 }
 
-// gRPC would buffer a window of requests for each such stream.
-func TestOpenCalls_BacklogOfAStreamThatIsNotReadCounts(t *testing.T) {
-	s := smallServer{startServer(t, nil)}
-	s.admission.open.limit.Store(requestWindow)
-	stream, err := pb.NewWatchClient(s.dialNarrow(t)).Watch(t.Context())
-	refused := watchCreate(&pb.WatchCreateRequest{Key: make([]byte, 1<<10), StartRevision: -1})
-	for sent := 0; err == nil && sent < 3*requestWindow; sent += len(refused.GetCreateRequest().Key) {
-		err = stream.Send(refused)
+func TestOpenCalls_LeasesAreRenewedWhenTheQuotaIsUsedUp(t *testing.T) {
+	s := startServer(t, nil)
+	s.admission.open.limit.Store(0)
+	renewals, err := pb.NewLeaseClient(s.dial(t)).LeaseKeepAlive(t.Context())
+	if err == nil {
+		_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv has the error
+		_, err = renewals.Recv()
 	}
-	for err = nil; err == nil; {
-		_, err = stream.Recv()
-	}
-	wantStatus(t, "the stream", err, errTooManyOpen)
+	wantStatus(t, "a renewal", err, nil)
 }
 
 func TestConnections_BeyondTheQuotaAreClosed(t *testing.T) {

@@ -153,11 +153,10 @@ type connUsage struct {
 	small    connQuota // answers that needed no slot
 	large    connQuota // answers that needed one
 	streams  connQuota // RangeStreams
-	partial  connQuota // incomplete requests
 
 	responses writeResponses
-	events    watchResponses
-	frames    frameScanner
+	events    connEvents
+	calls     callTable
 
 	admission *admission
 	// copies is how often an answer is in memory on its way to the caller:
@@ -178,9 +177,11 @@ func (u *connUsage) overLimit() bool { return u.large.held.Load() > u.large.shar
 // close may be called more than once.
 func (u *connUsage) close() {
 	u.admission.removeConn(u)
-	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.partial, &u.responses.quota, &u.events.quota} {
+	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.responses.quota} {
 		q.close()
 	}
+	u.calls.close()
+	u.admission.events.closeConn(&u.events)
 	u.onRelease()
 }
 

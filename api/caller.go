@@ -3,10 +3,14 @@
 package api
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"runtime"
+	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -72,15 +76,40 @@ func httpCallerOf(ctx context.Context) (*caller, error) {
 // requests had reserved.
 type conn struct {
 	net.Conn
-	caller   *caller
-	pings    *pingAcks // nil until a gRPC server has the connection
-	onServed func()    // called when a server accepts it or it is closed; may be called twice; may be nil
-	onClose  func()    // called when it is closed; may be called twice; may be nil
+	caller     *caller
+	pings      *pingAcks // nil until a gRPC server has the connection
+	grpcReader io.Reader // likewise
+	onServed   func()    // called when a server accepts it or it is closed; may be called twice; may be nil
+	onClose    func()    // called when it is closed; may be called twice; may be nil
 }
 
-// Write yields the processor while large answers are sent: TLS and the kernel
+// progressBytes is how much of a write to an HTTP client counts as progress. gRPC's
+// writes are small anyway.
+const progressBytes = 32 << 10
+
+// Write records the progress of a connection that has large events to send.
+func (c *conn) Write(b []byte) (written int, err error) {
+	events := &c.caller.usage.events
+	if events.held.Load() == 0 {
+		return c.write(b)
+	}
+	size := progressBytes
+	if c.pings != nil {
+		size = max(len(b), size)
+	}
+	for piece := range slices.Chunk(b, size) {
+		n, err := c.write(piece)
+		if written += n; err != nil {
+			return written, err
+		}
+		events.progress.Store(time.Now().UnixNano())
+	}
+	return written, nil
+}
+
+// write yields the processor while large answers are sent: TLS and the kernel
 // take as much of it as reading does.
-func (c *conn) Write(b []byte) (int, error) {
+func (c *conn) write(b []byte) (int, error) {
 	write := c.Conn.Write
 	if c.pings != nil {
 		write = c.pings.write
@@ -108,6 +137,9 @@ func (c *conn) Close() error {
 // listener has done the handshake and stored its result in the connection.
 type acceptedCredentials struct{ admission *admission }
 
+// socketReadBytes is the read buffer of a connection to the Unix socket.
+const socketReadBytes = 32 << 10
+
 var errNotAccepted = errors.New("api: connection was not accepted by a listener of this server")
 
 func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -116,7 +148,11 @@ func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		return nil, nil, errNotAccepted
 	}
 	a.admission.addConn(c)
-	c.pings = newPingAcks(c.Conn)
+	c.pings, c.grpcReader = newPingAcks(c.Conn), c.Conn
+	c.pings.sent.onStreamEnd = c.caller.usage.calls.end
+	if c.caller.usage.requests.shared == &a.admission.socket { // TLS has a buffer of its own
+		c.grpcReader = bufio.NewReaderSize(c.Conn, socketReadBytes)
+	}
 	if c.onServed != nil {
 		c.onServed()
 	}

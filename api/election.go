@@ -147,7 +147,11 @@ func (s *Server) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (a
 	case len(first) == 0:
 		return nil, errNoLeader
 	}
-	return &recipe.LeaderResponse{Header: s.encode.header(revision), Kv: first[0]}, nil
+	response := &recipe.LeaderResponse{Header: s.encode.header(revision), Kv: first[0]}
+	if !trackedCallOf(ctx).expect(proto.Size(response)) {
+		return nil, s.admission.shed.refuse(shedRequest, errTooManyRequests)
+	}
+	return response, nil
 }
 
 // observe sends the current leader, or the next one if there is none, then each
@@ -159,48 +163,108 @@ func (s *Server) observe(stream *rpcStream) error {
 	}
 	name := string(r.Name) + "/"
 	return s.recipeError("Observe", s.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
+		o := &observer{server: s, stream: stream, permit: p, name: name}
+		defer func() { o.claim.release() }()
 		for {
 			// After a compaction it starts again: only the current leader matters.
-			if err := s.observeLeader(ctx, stream, p, name); err != nil && !errors.Is(err, kv.ErrCompacted) {
+			if err := o.observeLeader(ctx); err != nil && !errors.Is(err, kv.ErrCompacted) {
 				return err
 			}
 		}
 	}))
 }
 
-// observeLeader returns when the current leader is gone.
-func (s *Server) observeLeader(ctx context.Context, stream *rpcStream, p *permit, name string) error {
-	response, err := s.readPermitted(ctx, stream.caller, p, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(name))}})
+// observer is one Observe stream. If there is no memory for a large value, it drops
+// the value, waits for its claim, and reads again.
+type observer struct {
+	server *Server
+	stream *rpcStream
+	permit *permit
+	name   string
+	claim  *claim // for the value that was dropped; nil: there is none
+}
+
+var errClaimWaits = errors.New("api: the response waits for memory")
+
+// observeLeader returns when the current leader is gone, or has to be read again.
+func (o *observer) observeLeader(ctx context.Context) error {
+	key, next, err := o.sendLeader(ctx)
+	if errors.Is(err, errClaimWaits) {
+		return o.awaitClaim(ctx)
+	}
+	for err == nil {
+		err = o.server.watchRange(ctx, kv.Range{Key: key}, next, func(revision int64, e kv.Event) (bool, error) {
+			if e.Delete {
+				return true, nil
+			}
+			value, err := keyValue(e)
+			if err != nil {
+				return false, err
+			}
+			next = value.ModRevision
+			return false, o.send(revision, value)
+		})
+		if !errors.Is(err, errClaimWaits) {
+			break
+		}
+		err = o.awaitClaim(ctx)
+	}
+	return err
+}
+
+// sendLeader returns the leader's key and the revision from which to watch it.
+func (o *observer) sendLeader(ctx context.Context) (key []byte, next int64, err error) {
+	response, err := o.server.readPermitted(ctx, o.stream.caller, o.permit, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(o.name))}})
 	if err != nil {
-		return err
+		return nil, 0, err
 	}
 	leaders, revision := response.Responses[0].GetResponseRange().Kvs, response.Header.Revision
 	if len(leaders) == 0 {
-		next, err := s.awaitContender(ctx, name, revision)
+		o.claim.release()
+		first, err := o.server.awaitContender(ctx, o.name, revision)
 		if err != nil {
-			return err
+			return nil, 0, err
 		}
-		leaders, revision = []*mvccpb.KeyValue{next}, next.ModRevision
+		leaders, revision = []*mvccpb.KeyValue{first}, first.ModRevision
 	}
-	send := func(revision int64, found *mvccpb.KeyValue) error {
-		if err := s.checkPermit(p); err != nil {
-			return err
-		}
-		return stream.send(&recipe.LeaderResponse{Header: s.encode.header(revision), Kv: found})
-	}
-	if err := send(revision, leaders[0]); err != nil {
+	return leaders[0].Key, revision + 1, o.send(revision, leaders[0])
+}
+
+// send fails with errClaimWaits if there is no memory for the response.
+func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
+	if err := o.server.checkPermit(o.permit); err != nil {
 		return err
 	}
-	return s.watchRange(ctx, kv.Range{Key: leaders[0].Key}, revision+1, func(revision int64, e kv.Event) (bool, error) {
-		if e.Delete {
-			return true, nil
-		}
-		value, err := keyValue(e)
-		if err != nil {
-			return false, err
-		}
-		return false, send(revision, value)
+	response := &recipe.LeaderResponse{Header: o.server.encode.header(revision), Kv: leader}
+	size := proto.Size(response)
+	if size <= maxCopiedBytes {
+		o.claim.release()
+		return o.stream.send(response)
+	}
+	var granted bool
+	if o.claim, granted = o.server.admission.events.claim(o.stream.caller, size, o.claim); !granted {
+		return errClaimWaits
+	}
+	encoded := pooledBuffer(size, func(b []byte) []byte {
+		b, err = proto.MarshalOptions{}.MarshalAppend(b, response)
+		return b
 	})
+	if err != nil {
+		return err
+	}
+	o.claim.attach(encoded)
+	o.claim = nil
+	return o.stream.send(encoded)
+}
+
+func (o *observer) awaitClaim(ctx context.Context) error {
+	_ = o.stream.ss.SendHeader(nil) // clients may wait for it; fails if it was sent
+	select {
+	case <-o.claim.granted:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // awaitContender waits for the first contender under a name without any.

@@ -133,34 +133,16 @@ func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *caller) 
 	memory := new(responseMemory)
 	defer func() {
 		g.admission.large.release(memory.bytes.Load())
-		memory.setStreamed(nil)
+		memory.streamed.release()
 	}()
-	g.mux.ServeHTTP(progressWriter{w, &from.usage.events}, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
+	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
 }
-
-// progressWriter tells a client that reads slowly from one that has stopped.
-type progressWriter struct {
-	http.ResponseWriter
-	events *watchResponses
-}
-
-func (w progressWriter) Write(b []byte) (int, error) { return w.events.write(w.ResponseWriter, b) }
-func (w progressWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // responseMemory is the memory of a gRPC response that is being converted to
 // JSON.
 type responseMemory struct {
-	bytes           atomic.Int64
-	releaseStreamed func() // the current response of a stream; nil: it is small
-}
-
-// setStreamed releases the previous response of a stream. Only the request's own
-// goroutine calls it.
-func (m *responseMemory) setStreamed(release func()) {
-	if m.releaseStreamed != nil {
-		m.releaseStreamed()
-	}
-	m.releaseStreamed = release
+	bytes    atomic.Int64
+	streamed *claim // the current response of a stream; only the request's own goroutine uses it
 }
 
 // countedStream counts a large response like one of a watch, until the next one is
@@ -168,15 +150,16 @@ func (m *responseMemory) setStreamed(release func()) {
 type countedStream struct {
 	grpc.ClientStream
 	memory *responseMemory
-	events *watchResponses
+	from   *caller
 }
 
 func (s countedStream) RecvMsg(m any) error {
-	s.memory.setStreamed(nil)
+	s.memory.streamed.release()
+	s.memory.streamed = nil
 	err := s.ClientStream.RecvMsg(m)
 	if message, ok := m.(proto.Message); ok && err == nil {
 		if size := int64(proto.Size(message)); size > maxCopiedBytes {
-			s.memory.setStreamed(s.events.add((gatewayCopies - 1) * size))
+			s.memory.streamed = s.from.usage.admission.events.force(s.from, (gatewayCopies-1)*size)
 		}
 	}
 	return err
@@ -310,7 +293,7 @@ func (g *gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method s
 	stream, err := c.NewStream(ctx, desc, method, opts...)
 	memory, known := ctx.Value(responseMemoryKey{}).(*responseMemory)
 	if from, _ := httpCallerOf(ctx); err == nil && known { // connOf has found the caller
-		stream = countedStream{stream, memory, &from.usage.events}
+		stream = countedStream{stream, memory, from}
 	}
 	return stream, err
 }

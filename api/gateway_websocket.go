@@ -60,7 +60,7 @@ func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *c
 		header.Set("Authorization", token)
 	}
 	request.Method, request.Header, request.Body, request.ContentLength = http.MethodPost, header, body, -1
-	response := &messageWriter{conn: conn, events: &from.usage.events, header: http.Header{}}
+	response := &messageWriter{conn: conn, header: http.Header{}}
 	g.forward(response, request, from)
 	_ = response.send() // the client may have disconnected
 	_ = conn.Close()    // without a close message, as in etcd
@@ -112,7 +112,6 @@ func readMessages(conn *websocket.Conn, body *io.PipeWriter) {
 // message.
 type messageWriter struct {
 	conn   *websocket.Conn
-	events *watchResponses
 	header http.Header // not sent: websockets have no response headers
 	line   []byte      // the beginning of the next message
 }
@@ -145,15 +144,5 @@ func (f *messageWriter) send() error {
 	if len(line) == 0 {
 		return nil
 	}
-	if len(line) <= maxCopiedBytes {
-		return f.conn.WriteMessage(websocket.TextMessage, line)
-	}
-	message, err := f.conn.NextWriter(websocket.TextMessage)
-	if err != nil {
-		return err
-	}
-	if _, err := f.events.write(message, line); err != nil {
-		return err
-	}
-	return message.Close()
+	return f.conn.WriteMessage(websocket.TextMessage, line)
 }

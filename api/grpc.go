@@ -20,6 +20,7 @@ import (
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/internal/tlsconn"
@@ -54,7 +55,12 @@ const requestWindow = 2 << 20
 // newGRPC returns a gRPC server with etcd's services and the history, which
 // accepts messages up to maxMessageBytes.
 func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grpc.Server {
+	kinds := make(map[string]callKind)
 	g := grpc.NewServer(append(options,
+		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
+			return s.admission.trackCall(ctx, info, kinds[info.FullMethodName])
+		}),
+		grpc.ReadBufferSize(0), // see conn.Read
 		grpc.Creds(acceptedCredentials{s.admission}),
 		grpc.ForceServerCodecV2(codec{sent: s.metrics.sentBytes, received: s.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -78,6 +84,7 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 	for _, service := range []*grpc.ServiceDesc{s.kv(), s.watch(), s.lease(), s.cluster(), s.maintenance(), s.auth(), s.lock(), s.election(), s.history()} {
 		service.HandlerType = (*any)(nil)
 		g.RegisterService(service, nil)
+		addCallKinds(kinds, service)
 	}
 	healthpb.RegisterHealthServer(g, s.health)
 	return g
@@ -107,7 +114,7 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	if err != nil {
 		return err
 	}
-	defer held.close()
+	defer trackedCallOf(ss.Context()).closeAtEnd(held)
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
 	err = handle(srv, streamWithContext{ss, ctx})
@@ -153,10 +160,8 @@ type serverHandle struct {
 	pending  sync.WaitGroup // connections handed off and not yet accepted by gRPC; added to under mu until draining
 }
 
-// newNetworkServer returns a server without read buffers: each connection would keep one
-// while it is idle, and TLS has its own.
 func (s *Server) newNetworkServer(maxRequest int) *serverHandle {
-	h := s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.ReadBufferSize(0), grpc.WriteBufferSize(tlsconn.MaxJoined))
+	h := s.newServerHandle("grpc", maxRequest, defaultStreamWorkers, grpc.WriteBufferSize(tlsconn.MaxJoined))
 	s.registerPartialStatus(h)
 	return h
 }

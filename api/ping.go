@@ -130,6 +130,8 @@ type frameEnd struct {
 	header  [frameHeaderBytes]byte
 	known   int // bytes of header that were written
 	payload int // bytes that are still to come
+
+	onStreamEnd func(stream uint32) // called for trailers and resets; may be nil
 }
 
 // follow notes that b is written, and reports whether it has a ping or an answer to one.
@@ -147,6 +149,10 @@ func (e *frameEnd) follow(b []byte) (hasPing bool) {
 		if e.known == len(e.header) {
 			e.known, e.payload = 0, int(e.header[0])<<16|int(e.header[1])<<8|int(e.header[2])
 			hasPing = hasPing || e.header[3] == pingType
+			ends := e.header[3] == frameTypeReset || e.header[3] == frameTypeHeaders && e.header[4]&frameFlagEndStream != 0
+			if ends && e.onStreamEnd != nil {
+				e.onStreamEnd(frameStream(&e.header))
+			}
 		}
 	}
 	return hasPing

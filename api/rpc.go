@@ -44,7 +44,9 @@ type sizedRequest[R any, P request[R]] struct {
 
 func (a *sizedRequest[R, P]) prepare(encoded []byte) proto.Message {
 	a.bytes = len(encoded)
-	if a.txnUsage != nil {
+	if string(encoded) == refusedRequest {
+		a.refusal = errTooManyRequests
+	} else if a.txnUsage != nil {
 		a.reserved, a.refusal = a.txnUsage.admission.admitTxn(a.txnUsage, encoded)
 	}
 	if a.refusal != nil {
@@ -84,6 +86,8 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 		}
 		m.received.Inc()
 		ctx = s.withUser(ctx, from)
+		tracked := trackedCallOf(ctx)
+		tracked.received(received.bytes)
 		var reply any
 		if err = cmp.Or(err, received.refusal); err == nil {
 			reply, err = s.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
@@ -101,6 +105,7 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 		}
 		m.done(0)
 		m.sent.Inc()
+		tracked.respond(reply)
 		return reply, nil
 	}
 	return grpc.MethodDesc{MethodName: name, Handler: serve}
@@ -148,14 +153,20 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 	if err != nil {
 		return err
 	}
-	held, err := s.admission.openCall(ss.Context(), from, 0)
+	var held *holding
+	if name == "LeaseKeepAlive" {
+		held, err = s.admission.openKeepAlive(ss.Context(), from)
+	} else {
+		held, err = s.admission.openCall(ss.Context(), from, 0)
+	}
 	if err != nil {
 		return err
 	}
-	defer held.close()
+	tracked := trackedCallOf(ss.Context())
+	defer tracked.closeAtEnd(held)
 	ctx, end := s.streams.add(s.withUser(ss.Context(), from), requiresLeader(ss.Context()))
 	defer end()
-	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, body: meteredBodyOf(ctx), clientStreams: clientStreams}
+	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, tracked: tracked, body: meteredBodyOf(ctx), clientStreams: clientStreams}
 	err = handle(stream)
 	if s.accessLog.Load() != nil {
 		s.recordAccess(ctx, from, start, name, stream.first, err)
@@ -168,12 +179,13 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 
 // stream is one running stream. One goroutine may receive while another sends.
 type rpcStream struct {
-	ss     grpc.ServerStream
-	ctx    context.Context // ends with the stream, or with a cause if the server ends it
-	caller *caller
-	method *rpcMetrics
-	held   *holding     // closed when the handler returns
-	body   *meteredBody // nil unless the stream came through net/http
+	ss      grpc.ServerStream
+	ctx     context.Context // ends with the stream, or with a cause if the server ends it
+	caller  *caller
+	method  *rpcMetrics
+	held    *holding // closed when the stream has ended
+	tracked *trackedCall
+	body    *meteredBody // nil unless the stream came through net/http
 
 	clientStreams bool          // the client may send many requests
 	first         proto.Message // the request of a client that sends only one; nil before it
@@ -198,8 +210,9 @@ func (r *rpcStream) receive(m proto.Message) error {
 		return err
 	}
 	r.method.received.Inc()
+	r.tracked.received(r.receiving.bytes)
 	if r.body != nil {
-		r.body.decoded(len(partialMessage{}.prefix) + r.receiving.bytes)
+		r.body.decoded(messagePrefixBytes + r.receiving.bytes)
 	}
 	if r.clientStreams {
 		return nil

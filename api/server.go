@@ -271,7 +271,7 @@ func (s *Server) sweep() {
 		case <-tick.C:
 		}
 		s.permits.refresh()
-		s.admission.closeStalledWatchers(eventStallTimeout)
+		s.admission.closeStalledWatchers(s.admission.readTimeout)
 		if waits++; !s.admission.waitsForMemory() {
 			waits = 0
 		} else if waits%sweepsPerCollection == 0 {

@@ -11,7 +11,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/cleatd/cleat/watch"
 )
@@ -25,9 +24,9 @@ import (
 // The reader only receives. The sender, which is the handler itself, does
 // everything else: it creates and cancels watchers, takes events from the
 // cursors, one batch at a time, and sends. So the response to a creation always
-// precedes the watcher's events. If a client does not read, only its own sender
-// blocks, with one batch in memory. Its cursors wait in the history, and its
-// reader stops after one more request.
+// precedes the watcher's events. After a large response the sender takes no
+// events until gRPC has sent it, so a client that does not read keeps one in
+// memory. Its cursors wait in the history.
 
 const watchService = "etcdserverpb.Watch"
 
@@ -37,10 +36,6 @@ func (s *Server) watch() *grpc.ServiceDesc {
 		Streams:     []grpc.StreamDesc{s.stream(watchService, "Watch", true, true, s.serveWatch)},
 	}
 }
-
-// backlogDelay is how long the reader waits for the sender before it reserves
-// memory for the requests that gRPC buffers meanwhile.
-const backlogDelay = 250 * time.Millisecond
 
 // minProgressInterval is the shortest interval of progress notifications.
 const minProgressInterval = 100 * time.Millisecond
@@ -53,8 +48,10 @@ type watchStream struct {
 	watchers map[int64]*watcher         // by ID, until the client cancels them
 	active   map[*watch.Cursor]*watcher // watchers that can still have events
 	nextID   int64
-	slots    int  // the most watchers that the stream has had
-	reserved bool // batchBytes, for the batch in hand
+	slots    int             // the most watchers that the stream has had
+	claim    *claim          // for a batch that was put back; nil: there is none
+	claimant *watcher        // whose batch that is
+	sent     <-chan struct{} // closed when the last large response was sent; nil: it was
 	// revoked holds a token when a watcher's permit was revoked; notify puts it
 	// there.
 	revoked chan struct{}
@@ -90,8 +87,6 @@ func (s *Server) serveWatch(stream *rpcStream) error {
 // the watches: a watch through the gateway sends one request and then nothing.
 // Stop waits for this goroutine, which ends soon after the handler.
 func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error) {
-	delay := time.NewTimer(backlogDelay)
-	defer delay.Stop()
 	for {
 		r := new(pb.WatchRequest)
 		if err := w.stream.receive(r); err != nil {
@@ -100,37 +95,11 @@ func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error
 			}
 			return
 		}
-		if err := w.forward(r, requests, delay); err != nil {
-			broken <- err
-			for w.stream.receive(new(emptypb.Empty)) == nil { // the sender may stay blocked, and gRPC must not buffer
-			}
+		select {
+		case requests <- r:
+		case <-w.stream.ctx.Done():
 			return
 		}
-	}
-}
-
-// forward passes a request to the sender. It fails if the sender is blocked and
-// there is no memory for the backlog.
-func (w *watchStream) forward(r *pb.WatchRequest, requests chan<- *pb.WatchRequest, delay *time.Timer) error {
-	delay.Reset(backlogDelay)
-	defer delay.Stop()
-	select {
-	case requests <- r:
-		return nil
-	case <-w.stream.ctx.Done():
-		return context.Cause(w.stream.ctx)
-	case <-delay.C:
-	}
-	backlog := int64(requestWindow + w.stream.receiving.bytes)
-	if err := w.stream.held.grow(backlog); err != nil {
-		return err
-	}
-	defer w.stream.held.shrink(backlog)
-	select {
-	case requests <- r:
-		return nil
-	case <-w.stream.ctx.Done():
-		return context.Cause(w.stream.ctx)
 	}
 }
 
@@ -145,7 +114,9 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 		select {
 		case r := <-requests:
 			err = w.handle(r)
-		case <-w.group.Ready():
+		case <-w.sent:
+			w.sent = nil
+		case <-w.ready():
 			err = w.deliver()
 		case <-w.revoked:
 			err = w.cancelRevoked()
@@ -162,7 +133,19 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 	}
 }
 
+// ready returns the channel that tells when to take the next batch.
+func (w *watchStream) ready() <-chan struct{} {
+	switch {
+	case w.sent != nil:
+		return nil
+	case w.claim != nil:
+		return w.claim.granted
+	}
+	return w.group.Ready()
+}
+
 func (w *watchStream) close() {
+	w.dropClaim()
 	for _, open := range w.watchers {
 		w.remove(open)
 	}
@@ -190,25 +173,12 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 	return nil // etcd ignores unknown requests too
 }
 
-// reserveBatch waits until there is memory for a large batch.
-func (w *watchStream) reserveBatch() error {
-	if w.reserved {
-		return nil
-	}
-	err := w.stream.caller.usage.events.reserve(w.stream.ctx)
-	w.reserved = err == nil
-	return err
-}
-
-func (w *watchStream) releaseBatch() {
-	if w.reserved {
-		w.reserved = false
-		w.stream.caller.usage.events.quota.release(batchBytes)
-	}
+func (w *watchStream) dropClaim() {
+	w.claim.release()
+	w.claim = nil
 }
 
 func (w *watchStream) send(m any) error {
-	w.releaseBatch() // the client may not read
 	if err := w.stream.send(m); err != nil {
 		return w.server.countStreamFailure(w.stream, "send", "watch", err)
 	}

@@ -6,10 +6,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/mem"
 
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/watch"
@@ -126,6 +128,9 @@ func (w *watchStream) reserveWatcher(bytes int64) error {
 
 // remove releases what a watcher holds, and its ID.
 func (w *watchStream) remove(target *watcher) {
+	if target == w.claimant {
+		w.dropClaim()
+	}
 	delete(w.watchers, target.id)
 	w.stream.held.shrink(target.bytes)
 	w.server.permits.remove(target.permit)
@@ -178,16 +183,16 @@ func (w *watchStream) cancelRevoked() error {
 // deliver sends the group's next batch, if there is one. The group stays ready
 // while it has more, so requests are handled in between.
 func (w *watchStream) deliver() error {
-	defer w.releaseBatch()
-	if w.reserved = w.stream.caller.usage.events.tryReserve(); !w.reserved && !w.group.NextFits(maxCopiedBytes) {
-		if err := w.reserveBatch(); err != nil {
-			return err
-		}
-	}
-	d, ready := w.group.Take()
+	d, responses, ready := w.take()
 	if !ready {
+		w.dropClaim()
 		return nil
 	}
+	defer func() {
+		for _, unsent := range responses {
+			mem.BufferSlice(unsent).Free()
+		}
+	}()
 	if err := w.checkPermits(); err != nil { // after Take: the rules are at least as new as the events
 		return err
 	}
@@ -201,56 +206,73 @@ func (w *watchStream) deliver() error {
 	if d.Err != nil {
 		return w.end(target, d.Err)
 	}
-	return w.sendEvents(target, d.Batch)
-}
-
-// sendEvents sends a batch. It splits it between revisions if previous values
-// make it large, because the limit of a batch does not count them.
-func (w *watchStream) sendEvents(target *watcher, b watch.Batch) error {
-	limit := w.server.limits.Load().MaxRequestBytes + grpcOverheadBytes
-	for events := b.Events; len(events) > 0; {
-		changes, n, err := target.selectEvents(events, limit)
-		if err != nil {
+	for len(responses) > 0 {
+		next := responses[0]
+		responses, target.idle = responses[1:], false
+		if err := w.send(next); err != nil {
 			return err
 		}
-		revision := b.Revision
-		if n < len(events) {
-			revision = events[n-1].Revision
-		}
-		if err := w.sendSelected(target, revision, changes, limit); err != nil {
-			return err
-		}
-		events = events[n:]
 	}
 	return nil
 }
 
-func (w *watchStream) sendSelected(target *watcher, revision int64, changes []watchEvent, limit int) error {
-	if len(changes) == 0 {
-		return nil
+// take returns the next delivery with responses in place of its events. A batch has
+// no claim yet, so only a few streams at a time may have a large one.
+func (w *watchStream) take() (d watch.Delivery, responses []encodedBuffers, ready bool) {
+	turns := w.server.admission.batchReads
+	select {
+	case turns <- struct{}{}:
+		defer func() { <-turns }()
+	default:
+		if !w.group.NextFits(maxCopiedBytes) {
+			turns <- struct{}{} // no holder waits for a client
+			defer func() { <-turns }()
+		}
 	}
-	target.idle = false
-	if !target.fragment {
-		return w.sendResponse(target, revision, changes, false)
+	d, ready = w.group.Take()
+	if target := w.active[d.Cursor]; target != nil && len(d.Events) > 0 {
+		responses, d.Err = w.encodeBatch(target, d.Batch)
 	}
-	return fragments(changes, limit, func(piece []watchEvent, more bool) error {
-		return w.sendResponse(target, revision, piece, more)
-	})
+	d.Events = nil
+	return d, responses, ready
 }
 
-// sendResponse counts a large response until it is sent.
-func (w *watchStream) sendResponse(target *watcher, revision int64, changes []watchEvent, more bool) error {
-	size := 0
+// encodeBatch returns one response, or its fragments. It puts back the events that
+// there is no memory for, and those that previous values have pushed out: the limit
+// of a batch does not count them.
+func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []encodedBuffers, err error) {
+	limit := w.server.limits.Load().MaxRequestBytes + grpcOverheadBytes
+	changes, n, err := target.selectEvents(b.Events, limit)
+	if err != nil || len(changes) == 0 {
+		return nil, err
+	}
+	size := maxWatchHeadBytes
 	for _, c := range changes {
 		size += c.size()
 	}
-	if size <= maxCopiedBytes {
-		return w.send(w.server.encode.watchResponse(target.id, revision, changes, more))
+	if size > maxCopiedBytes {
+		var granted bool
+		w.claimant = target
+		if w.claim, granted = w.server.admission.events.claim(w.stream.caller, size, w.claim); !granted {
+			target.cursor.PutBack(b.Events)
+			return nil, nil
+		}
 	}
-	if err := w.reserveBatch(); err != nil {
-		return err
+	if n < len(b.Events) {
+		b.Revision = b.Events[n-1].Revision
+		target.cursor.PutBack(b.Events[n:])
 	}
-	return w.send(w.stream.caller.usage.events.count(w.server.encode.watchResponse(target.id, revision, changes, more)))
+	if !target.fragment {
+		limit = math.MaxInt
+	}
+	err = fragments(changes, limit, func(piece []watchEvent, more bool) error {
+		responses = append(responses, w.server.encode.watchResponse(target.id, b.Revision, piece, more))
+		return nil
+	})
+	if size > maxCopiedBytes {
+		w.sent, w.claim = w.claim.attach(responses[len(responses)-1]), nil
+	}
+	return responses, err
 }
 
 // selectEvents returns the events that the watcher wants. It stops between two

@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import "encoding/binary"
+
+// A connection follows the HTTP/2 frames that gRPC reads from it, for its table of
+// calls. It does not validate: gRPC closes a connection that violates the protocol.
+//
+//	frame:    length (3) ─ type (1) ─ flags (1) ─ stream (4) ─ payload
+//	DATA:     [padding length (1)] ─ a part of the stream's messages ─ [padding]
+//	message:  compressed (1) ─ length (4) ─ protobuf
+const (
+	clientPrefaceBytes = 24
+	messagePrefixBytes = 5
+	frameTypeData      = 0
+	frameTypeHeaders   = 1
+	frameTypeReset     = 3
+	frameFlagEndStream = 0x1
+	frameFlagPadded    = 0x8
+)
+
+// refusedMessage replaces the beginning of a request that there is no room for. gRPC
+// has no other way to refuse a request before it has buffered all of it. The one
+// byte is invalid protobuf, so the request cannot be mistaken for another.
+const (
+	refusedRequest = "\x07"
+	refusedMessage = "\x00\x00\x00\x00\x01" + refusedRequest
+)
+
+// Read passes what gRPC reads to the table. gRPC must not read ahead, or the table
+// would not know which stream a new call is.
+func (c *conn) Read(b []byte) (int, error) {
+	if c.grpcReader == nil { // HTTP bodies are counted by meteredBody
+		return c.Conn.Read(b)
+	}
+	n, err := c.grpcReader.Read(b)
+	a, t := c.caller.usage.admission, &c.caller.usage.calls
+	t.scan(b[:n], a.maxMessageBytes.Load())
+	if t.backlog.held.Load() > 0 {
+		if excess := a.backlog.used.Load() - a.backlog.limit.Load(); excess > 0 {
+			a.closeLargest(excess, shedPartial, func(u *connUsage) int64 { return u.calls.backlog.held.Load() })
+		}
+	}
+	return n, err
+}
+
+// frameScanner is the position in what a client sends.
+type frameScanner struct {
+	preface     int // bytes of it that were read
+	header      [frameHeaderBytes]byte
+	headerBytes int
+	payload     int // bytes of the current frame that are missing
+	padding     int // the end of payload; -1 until its length is read
+}
+
+// stream returns the stream of the frame that was read last.
+func (s *frameScanner) stream() uint32 { return frameStream(&s.header) }
+
+func frameStream(header *[frameHeaderBytes]byte) uint32 {
+	return binary.BigEndian.Uint32(header[5:]) &^ (1 << 31)
+}
+
+// scan follows the next bytes of the connection, and may change them.
+func (t *callTable) scan(b []byte, maxMessageBytes int64) {
+	s := &t.frames
+	n := min(clientPrefaceBytes-s.preface, len(b))
+	s.preface += n
+	for b = b[n:]; len(b) > 0; b = b[n:] {
+		switch {
+		case s.headerBytes < len(s.header):
+			n = copy(s.header[s.headerBytes:], b)
+			if s.headerBytes += n; s.headerBytes < len(s.header) {
+				return
+			}
+			t.beginFrame()
+		case s.padding < 0:
+			n, s.padding = 1, int(b[0])
+			s.payload--
+		default:
+			n = min(len(b), s.payload)
+			if data := min(n, s.payload-s.padding); data > 0 {
+				t.scanData(b[:data], maxMessageBytes)
+			}
+			s.payload -= n
+		}
+		if s.payload == 0 {
+			s.headerBytes = 0
+		}
+	}
+}
+
+func (t *callTable) beginFrame() {
+	s := &t.frames
+	s.payload = int(binary.BigEndian.Uint32(s.header[:]) >> 8)
+	switch {
+	case s.header[3] != frameTypeData:
+		s.padding = s.payload
+	case s.header[4]&frameFlagPadded != 0:
+		s.padding = -1
+	default:
+		s.padding = 0
+	}
+	if s.header[3] == frameTypeReset {
+		t.end(s.stream())
+	}
+}
+
+// partialMessage is the message that a stream is in. The zero value is between two.
+type partialMessage struct {
+	prefix      [messagePrefixBytes]byte
+	prefixBytes int
+	missing     int64
+}
+
+// scanData follows the next bytes of a stream, which may span several messages.
+func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.calls[t.frames.stream()]
+	if c == nil {
+		return // gRPC discards them
+	}
+	// Generated handlers do not report what they receive, but flow control limits it.
+	c.addUnreadLocked(min(int64(len(b)), requestWindow+maxMessageBytes-c.unread))
+	for m := &c.message; len(b) > 0; {
+		n := copy(m.prefix[m.prefixBytes:], b)
+		if m.prefixBytes += n; m.prefixBytes < len(m.prefix) {
+			return
+		}
+		if n > 0 {
+			m.missing = int64(binary.BigEndian.Uint32(m.prefix[1:]))
+			if !c.announceLocked(m.missing, maxMessageBytes) && n == len(m.prefix) && len(b) >= len(refusedMessage) {
+				t.held.from.usage.admission.shed.count(shedRequest)
+				copy(b, refusedMessage)
+			}
+		}
+		body := min(int64(len(b)-n), m.missing)
+		if m.missing -= body; m.missing == 0 {
+			*m = partialMessage{}
+		}
+		b = b[int64(n)+body:]
+	}
+}
