@@ -159,8 +159,9 @@ func newComparison(t testing.TB, want, got *server) *comparison {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
 	c.cancelWatchers = cancel
-	for i := range c.servers {
-		w, _, err := createWatch(ctx, c.servers[i], &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, PrevKv: true})
+	// Unlike etcd, cleat would cancel alice's watch when authentication is enabled.
+	for i, s := range []*server{want, connect(t, got.name, endpoint{socket: got.adminSocket})} {
+		w, _, err := createWatch(ctx, s, &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, PrevKv: true})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -32,6 +32,7 @@ type endpoint struct {
 	address      string        // HOST:PORT; empty for a Unix socket
 	socket       string        // empty for TCP
 	memberSocket string        // serves HTTP, and all of the cluster, if socket is that of a proxy
+	adminSocket  string        // of cleatd, beside its TLS address
 	tls          *tls.Config   // nil for plaintext
 	certificates string        // with TLS, the directory of alice.crt, alice.key and ca.crt
 	cachedReads  *atomic.Int64 // reads that a proxy has answered itself; nil without one
@@ -177,7 +178,8 @@ func issueCertificate(t testing.TB, socket, address string) endpoint {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(bundle)
 	return endpoint{
-		address: address, certificates: dir,
+		adminSocket: socket,
+		address:     address, certificates: dir,
 		tls: &tls.Config{Certificates: []tls.Certificate{certificate}, RootCAs: roots, MinVersion: tls.VersionTLS13},
 	}
 }

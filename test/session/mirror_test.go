@@ -53,11 +53,12 @@ func mirrorToEtcd(t *testing.T, what string, flags ...string) mirrorTarget {
 }
 
 func mirrorToEtcdWithAuth(t *testing.T, flags ...string) mirrorTarget {
-	d := mirrorToEtcd(t, "etcd with authentication", flags...)
+	const slowLogin = "--dial-timeout=30s" // on a busy machine
+	d := mirrorToEtcd(t, "etcd with authentication", append(flags, slowLogin)...)
 	for _, line := range []string{"user add root:word", "role add root", "user grant-role root root", "auth enable"} {
 		mustRun(t, etcdctl, append(d.readFlags, strings.Fields(line)...)...)
 	}
-	d.readFlags = append(d.readFlags, "--user=root:word")
+	d.readFlags = append(d.readFlags, "--user=root:word", slowLogin)
 	return d
 }
 
