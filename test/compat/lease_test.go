@@ -41,7 +41,7 @@ func grants(s *server) {
 	for _, ttl := range []int64{math.MinInt64, -1, 0, 1, 2, 3, 1000, 8_999_999_999, 9_000_000_000, 9_000_000_001, math.MaxInt64} {
 		s.send(&pb.LeaseGrantRequest{TTL: ttl}, &pb.LeaseGrantRequest{TTL: ttl, ID: ttl + 5})
 	}
-	for _, id := range []int64{7, 7, -7, -7, math.MaxInt64, math.MinInt64} {
+	for _, id := range []int64{70, 70, -70, -70, math.MaxInt64, math.MinInt64} {
 		s.send(&pb.LeaseGrantRequest{ID: id, TTL: 1000}, &pb.LeaseGrantRequest{ID: id, TTL: 9_000_000_001})
 	}
 	s.send(allKeys(), put("a", ""))
