@@ -271,7 +271,7 @@ func (s *Server) sweep() {
 		case <-tick.C:
 		}
 		s.permits.refresh()
-		s.admission.closeStalledWatchers(s.admission.readTimeout)
+		s.admission.closeStalledWatchers(largeReadTimeout)
 		if waits++; !s.admission.waitsForMemory() {
 			waits = 0
 		} else if waits%sweepsPerCollection == 0 {
