@@ -5,6 +5,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -92,6 +93,12 @@ func (c *call) receive() (m *message, charge int, err error) {
 
 func (c *call) release(charge int) { c.memory.giveRequest(charge) }
 
+// park moves the request of a unary call from the messages pool to the waiting pool.
+func (c *call) park(request *message) bool {
+	c.release(math.MaxInt)
+	return c.memory.take(forWaiting, request.data.Len())
+}
+
 // receiveOnly returns the request of a unary call. Only the end of the handler interrupts
 // gRPC's wait for the rest of a message, so another goroutine waits.
 func (p *Proxy) receiveOnly(c *call) (*message, error) {
@@ -131,6 +138,31 @@ func (c *call) sendCharged(m *message) error {
 	return c.sendThen(m, func() { c.connection.give(messageClass(size), size) })
 }
 
+// sendStreamed sends a response of a forwarded stream when it fits, whatever its size. It
+// fails with errStreamMemory if the waiting pool is full too.
+func (c *call) sendStreamed(ctx context.Context, m *message) error {
+	class, weight := streamClass(responseBytes(m)), c.connection.weight(responseBytes(m))
+	if !c.connection.take(class, weight) {
+		if !c.memory.take(forWaiting, weight) {
+			return errStreamMemory
+		}
+		err := c.connection.await(ctx, class, weight)
+		c.memory.give(forWaiting, weight)
+		if err != nil {
+			return resumable(err)
+		}
+	}
+	return c.sendThen(m, func() { c.connection.give(class, weight) })
+}
+
+// resumable replaces the refusal of a response by an error that does not end a watch for good.
+func resumable(err error) error {
+	if errors.Is(err, errMessageMemory) {
+		return errStreamMemory
+	}
+	return err
+}
+
 // sendEvents sends a message that shares the bytes of admitted events.
 func (c *call) sendEvents(m *message, events *watchResponse) error {
 	c.connection.pin(events)
@@ -141,20 +173,25 @@ func (c *call) sendEvents(m *message, events *watchResponse) error {
 	})
 }
 
-// sendThen calls freed when gRPC has written or discarded a message, which it learns from
-// an empty buffer at the message's end. gRPC does not free a message that it queues behind
+// sendThen is sendMessage to the client. gRPC does not free a message that it queues behind
 // the reset of its stream, but it cancels the call before it queues a reset.
 func (c *call) sendThen(m *message, freed func()) error {
 	freed = sync.OnceFunc(freed)
-	end := mem.NewBuffer(&noBytes, onFree(freed))
-	defer end.Free()
-	err := c.SendMsg(&message{append(slices.Clip(m.data), end)})
+	err := sendMessage(c.SendMsg, m, freed)
 	select {
 	case <-c.ended:
 		freed()
 	default:
 	}
 	return err
+}
+
+// sendMessage calls freed when gRPC has written or discarded a message, which it learns from
+// an empty buffer at the message's end.
+func sendMessage(send func(any) error, m *message, freed func()) error {
+	end := mem.NewBuffer(&noBytes, onFree(freed))
+	defer end.Free()
+	return send(&message{append(slices.Clip(m.data), end)})
 }
 
 // noBytes has a capacity for which gRPC counts references.

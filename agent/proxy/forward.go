@@ -9,7 +9,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -122,6 +121,9 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		if !isRead(method, m) {
 			p.answered.NoteUnknown()
 			return err
+		}
+		if reserved == 0 && !down.park(m) {
+			return errMessageMemory
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
 		limit := down.connection.limit(forLarge)
@@ -240,7 +242,7 @@ func (p *Proxy) forwardStream(method string, down *call) error {
 			cancel(err)
 		}
 	})
-	err = p.forwardResponses(t, up, down, cancel)
+	err = p.forwardResponses(ctx, t, up, down)
 	down.SetTrailer(up.Trailer())
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		return cause
@@ -251,7 +253,6 @@ func (p *Proxy) forwardStream(method string, down *call) error {
 // forwardRequests returns nil when the client has closed its side or the call has
 // ended.
 func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.ClientStream) error {
-	queued := 0 // gRPC may hold a request until it accepts the next one
 	for {
 		m, charge, err := down.receive()
 		if errors.Is(err, io.EOF) {
@@ -262,23 +263,15 @@ func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.Cli
 		if m, err = t.request(ctx, m); err != nil {
 			return err
 		}
-		err = up.SendMsg(m)
+		err = sendMessage(up.SendMsg, m, func() { down.release(charge) })
 		m.free()
-		down.release(queued)
-		queued = charge
 		if err != nil {
 			return nil // forwardResponses receives the reason
 		}
 	}
 }
 
-// forwardedStallTimeout is how long the client of a forwarded watch stream may read nothing.
-// A member closes a connection that holds back large events for five seconds.
-const forwardedStallTimeout = 2 * time.Second
-
-var errStalled = status.Error(codes.Unavailable, "cleat: the watch stream was closed because its responses were not read: watch again from the next revision")
-
-func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call, cancel context.CancelCauseFunc) error {
+func (p *Proxy) forwardResponses(ctx context.Context, t *translator, up grpc.ClientStream, down *call) error {
 	header, err := up.Header()
 	if err != nil {
 		return err
@@ -300,12 +293,7 @@ func (p *Proxy) forwardResponses(t *translator, up grpc.ClientStream, down *call
 		if err != nil {
 			return err
 		}
-		stop := func() bool { return false }
-		if t.method == pb.Watch_Watch_FullMethodName {
-			stop = time.AfterFunc(forwardedStallTimeout, func() { cancel(errStalled) }).Stop
-		}
-		err = down.send(m)
-		stop()
+		err = down.sendStreamed(ctx, m)
 		m.free()
 		if err != nil {
 			return err

@@ -14,11 +14,15 @@ import (
 //
 //	1/4  sessions: connections, calls, watchers, streams to the member
 //	1/4  messages: requests from their first byte, responses until their last
+//	1/8  waiting: what calls hold while they wait for the messages pool
 //	1/8  caches: unread events and copies of ranges, in equal parts for each
 //
-// The rest is for short-lived copies and the garbage collector. Of the first two pools,
+// The rest is for short-lived copies and the garbage collector. Of the first three pools,
 // one proxy gets three quarters and one connection half. Watchers, events and large messages
 // may fill only a part of each of these limits, so that small requests still pass.
+//
+// Calls wait only for the messages pool, and hold none of it meanwhile, so they cannot
+// block each other.
 //
 // The proxies of a process share one Budget. Its methods may be called concurrently.
 type Budget struct {
@@ -49,6 +53,7 @@ var (
 	ErrMemory = status.Error(codes.ResourceExhausted, "cleat: too many connections, calls and watches for the agent's memory: close some, or raise memory-bytes on the agent")
 
 	errMessageMemory   = status.Error(codes.ResourceExhausted, "cleat: the messages in flight are too large for the agent's memory: send or read less at once, or raise memory-bytes on the agent")
+	errStreamMemory    = status.Error(codes.Unavailable, "cleat: the stream was closed because unread responses fill the agent's memory: open it again, or raise memory-bytes on the agent") // etcd's client resumes a watch after this code
 	errResponseDropped = status.Error(codes.ResourceExhausted, "cleat: the request was executed, but its response was dropped because it is too large for the agent's memory: read less at once, or raise memory-bytes on the agent")
 )
 
@@ -85,7 +90,7 @@ func (b *Budget) addProxies(n int) {
 // class is a pool, or a part of another class. Each has its own counter and limit in every
 // account, so no account can exhaust a class of its parent:
 //
-//	forCalls ⊃ forWatchers        forSmall ⊃ forEvents ⊃ forLarge
+//	forCalls ⊃ forWatchers        forSmall ⊃ forEvents ⊃ forLarge        forWaiting
 type class struct {
 	index   int
 	eighths int // of the pool
@@ -98,10 +103,11 @@ var (
 	forSmall    = &class{2, 8, nil}
 	forEvents   = &class{3, 7, forSmall}
 	forLarge    = &class{4, 6, forEvents}
+	forWaiting  = &class{5, 4, nil}
 )
 
 // usage has the bytes of each class.
-type usage [5]int
+type usage [6]int
 
 func (u *usage) add(c *class, n int) {
 	for ; c != nil; c = c.within {
@@ -109,8 +115,10 @@ func (u *usage) add(c *class, n int) {
 	}
 }
 
-func eventClass(r *watchResponse) *class {
-	if r.size() > smallMessageBytes {
+func eventClass(r *watchResponse) *class { return streamClass(r.size()) }
+
+func streamClass(size int) *class {
+	if size > smallMessageBytes {
 		return forLarge
 	}
 	return forEvents
@@ -175,9 +183,11 @@ func (a *account) force(c *class, n int) {
 func (a *account) give(c *class, n int) { a.force(c, -n) }
 
 // giveRequest returns bytes of requests, which were charged as small until they grew.
+// It returns at most what the account has.
 func (a *account) giveRequest(n int) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
+	n = min(n, a.used[forSmall.index])
 	large := min(n, a.used[forLarge.index])
 	a.addLocked(forLarge, -large)
 	a.addLocked(forSmall, large-n)
@@ -211,20 +221,26 @@ func (a *account) addLocked(c *class, n int) {
 
 // weightLocked is the charge of events for a connection. A revision cannot be refused for
 // its size, and must leave room for others, so it counts for at most half the limit.
-func (a *account) weightLocked(r *watchResponse) int { return min(r.size(), a.limitLocked(forLarge)/2) }
+func (a *account) weightLocked(size int) int { return min(size, a.limitLocked(forLarge)/2) }
+
+func (a *account) weight(size int) int {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	return a.weightLocked(size)
+}
 
 // admits reports whether events may be pinned and sent.
 func (a *account) admits(r *watchResponse) bool {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	return a.fitsLocked(eventClass(r), a.weightLocked(r), r) && a.fitsLocked(forEvents, messageOverheadBytes, nil)
+	return a.fitsLocked(eventClass(r), a.weightLocked(r.size()), r) && a.fitsLocked(forEvents, messageOverheadBytes, nil)
 }
 
 // pin charges events until unpin is called as often.
 func (a *account) pin(r *watchResponse) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	for weight := a.weightLocked(r); a != nil && !a.closed; a = a.parent {
+	for weight := a.weightLocked(r.size()); a != nil && !a.closed; a = a.parent {
 		if p := a.pins[r]; p.count > 0 {
 			a.pins[r] = pin{p.count + 1, p.bytes}
 			return

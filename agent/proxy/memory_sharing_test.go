@@ -57,7 +57,7 @@ func TestBudget_UnreadEventsLeaveRoomForSmallRequests(t *testing.T) {
 }
 
 func TestBudget_NoAccountExhaustsAClassOfItsParent(t *testing.T) {
-	classes := []*class{forCalls, forWatchers, forSmall, forEvents, forLarge}
+	classes := []*class{forCalls, forWatchers, forSmall, forEvents, forLarge, forWaiting}
 	for _, filled := range classes {
 		for _, wanted := range classes {
 			b := NewBudget(smallMemory)

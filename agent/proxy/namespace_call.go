@@ -45,10 +45,9 @@ func (t *translator) request(ctx context.Context, m *message) (*message, error) 
 		m.free()
 		return nil, errMessageMemory
 	}
-	if !isUnary(t.method) { // a unary call holds its request until it ends
-		defer t.memory.give(messageClass(size), size)
-	}
-	return n.translate(t.method, m, protoreflect.MethodDescriptor.Input, func(r proto.Message) error {
+	defer t.memory.give(messageClass(size), size)
+	received := m.data.Len()
+	m, err := n.translate(t.method, m, protoreflect.MethodDescriptor.Input, func(r proto.Message) error {
 		if err := n.addTo(r); err != nil {
 			return err
 		}
@@ -61,6 +60,10 @@ func (t *translator) request(ctx context.Context, m *message) (*message, error) 
 		}
 		return t.proxy.leases.guard(ctx, r)
 	})
+	if err == nil && isUnary(t.method) { // a unary call holds its request until it ends
+		t.memory.force(messageClass(m.data.Len()), max(m.data.Len()-received, 0))
+	}
+	return m, err
 }
 
 // response returns a response as the program gets it. The message is used up.

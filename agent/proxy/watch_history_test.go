@@ -3,13 +3,11 @@
 package proxy
 
 import (
-	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/metadata"
 )
 
 // createMany requests more watchers of the key a than may read history at once.
@@ -88,33 +86,5 @@ func TestHistory_StalledProgramHoldsNoStream(t *testing.T) {
 			m.wantStreams(1)
 		}
 		m.finish()
-	})
-}
-
-func (*modelMemberStream) Header() (metadata.MD, error) { return nil, nil }
-func (*modelMemberStream) Trailer() metadata.MD         { return nil }
-func (*modelProgram) SetTrailer(metadata.MD)            {}
-
-func TestForward_ClosesAStalledWatchStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := newWatchModel(t, 0)
-		defer m.close()
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		p := &modelProgram{ctx: ctx, requests: make(chan *message, 1), responses: make(chan []byte)}
-		p.requests <- encoded(t, createRequest(&pb.WatchCreateRequest{Key: []byte("a")}))
-		down := newCall(ctx, m.proxy.memory.open(2))
-		down.ServerStream = p
-		ended := make(chan error)
-		go func() { ended <- m.proxy.forwardStream(pb.Watch_Watch_FullMethodName, down) }()
-		<-p.responses
-		time.Sleep(2 * forwardedStallTimeout) // of the test's own clock; an idle stream stays open
-		m.write("a")
-		<-p.responses
-		m.write("a")
-		time.Sleep(2 * forwardedStallTimeout)
-		m.wantStreams(0)
-		<-p.responses
-		wantRefusal(t, <-ended, errStalled)
 	})
 }

@@ -391,4 +391,4 @@ func (w *watchStream) advance(target *watcher, revision int64) (level bool, err 
 	return false, nil
 }
 
-func (w *watchStream) send(m *message) error { return w.down.send(m) }
+func (w *watchStream) send(m *message) error { return resumable(w.down.send(m)) }
