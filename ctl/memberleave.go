@@ -55,14 +55,27 @@ func memberLeave(c *cli.Context) error {
 			if err != nil {
 				return err
 			}
-			account := c.String("service-account")
-			if surplus, err := podIsSurplus(ctx, account, pod); err != nil || !surplus {
-				pods := func(ctx context.Context) int { return wantedPods(ctx, account, pod) }
-				return errors.Join(err, waitWhileNeeded(ctx, admin.NewAdminClient(s.ActiveConnection()), pods, quorumCheckInterval))
+			member := admin.NewAdminClient(s.ActiveConnection())
+			if surplus, err := holdUnlessSurplus(ctx, member, c.String("service-account"), pod, quorumCheckInterval); !surplus {
+				return err
 			}
 		}
 		return s.leave(ctx)
 	})
+}
+
+// holdUnlessSurplus reports whether a stopping pod's member must leave. The StatefulSet
+// may be scaled down while the pod is held.
+func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, pod string, pause time.Duration) (bool, error) {
+	surplus, err := podIsSurplus(ctx, account, pod)
+	if surplus {
+		return true, nil
+	}
+	pods := func(ctx context.Context) int { return wantedPods(ctx, account, pod) }
+	if err := errors.Join(err, waitWhileNeeded(ctx, member, pods, pause)); err != nil {
+		return false, err
+	}
+	return podIsSurplus(ctx, account, pod)
 }
 
 // leaveRetryInterval is the pause while the cluster has no leader, for example because

@@ -19,6 +19,8 @@ const (
 	quorumCheckTimeout  = 6 * time.Second
 	quorumCheckAttempts = 3 // consecutive failures after which the member counts as down
 
+	quorumTurnChecks = 5 // enough for a released member to stop
+
 	fewestWithSpare = 3 // a cluster with fewer voters needs them all
 )
 
@@ -34,7 +36,7 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 	for failures := 0; ; {
 		check, cancel := context.WithTimeout(ctx, quorumCheckTimeout)
 		own, err := member.Status(check, &admin.StatusRequest{Members: true})
-		free := err == nil && (!q.needs(own) || pods(check) < fewestWithSpare)
+		free := err == nil && (!q.needs(own) || !q.expectsSpare(own, pods(check)))
 		cancel()
 		if free {
 			return nil
@@ -56,19 +58,23 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 
 // quorumWatch compares successive statuses of one member.
 type quorumWatch struct {
-	// size is the highest number of present and future voters so far. It does not drop
-	// between the removal of a dead member and the arrival of its replacement.
+	// size is the highest number of voters, future voters and wanted pods so far. It does
+	// not drop between the removal of a dead member and the arrival of its replacement.
 	size int
 	// commit is the index in the previous status. A voter that has not applied it may be
 	// waiting for a snapshot. Under load, a healthy one is always behind the current index.
 	commit uint64
+	// needed counts the statuses in which the quorum needed the member, and spare those since.
+	needed, spare int
 }
 
 // needs reports whether the cluster has a quorum only with the member that reports the
-// status, and can expect one without it.
+// status. A member that was needed stays so when the quorum seems lost, because one missing
+// status looks the same. Members that were held leave in the order of their IDs, so that
+// the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 	commit := cmp.Or(q.commit, own.GetRaft().GetCommit())
-	var voters, joining, up, current int // the last two count only other voters
+	var voters, joining, rank, up, current int // the last two count only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
 		if m.GetLearner() || m.GetAnnounced() {
@@ -78,6 +84,9 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 			continue
 		}
 		voters++
+		if m.GetId() < own.GetMemberId() {
+			rank++
+		}
 		switch s := m.GetStatus(); {
 		case m.GetId() == own.GetMemberId():
 			voting = true
@@ -91,7 +100,26 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 	}
 	q.size, q.commit = max(q.size, voters+joining), own.GetRaft().GetCommit()
 	quorum := voters/2 + 1
-	return voting && q.size >= fewestWithSpare && up+1 >= quorum && current < quorum
+	if current < quorum && (up+1 >= quorum || q.needed > 0) {
+		q.needed, q.spare = q.needed+1, 0
+		return voting
+	}
+	q.spare++
+	return voting && q.needed > 1 && q.spare <= rank*quorumTurnChecks // the first status may only show load
+}
+
+// expectsSpare reports whether the cluster is to have a quorum without one of its voters.
+func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
+	if pods != math.MaxInt {
+		learners := 0 // their pods will never vote
+		for _, m := range own.GetMembers() {
+			if m.GetLearnerForGood() {
+				learners++
+			}
+		}
+		q.size = max(q.size, pods-learners)
+	}
+	return min(q.size, pods) >= fewestWithSpare
 }
 
 // wantedPods returns how many pods a pod's StatefulSet is to have, or math.MaxInt if that

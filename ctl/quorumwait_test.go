@@ -4,8 +4,11 @@ package ctl
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"net/http"
+	"slices"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -14,12 +17,13 @@ import (
 )
 
 // scriptedStatus reports one state of the cluster for each call. A state has a letter for
-// each member, this one first: u is up, d down, r replaying, b behind, l a learner,
+// each member, by default this one first: u is up, d down, r replaying, b behind, l a learner,
 // L a permanent one, a announced. An empty state is a failed call.
 type scriptedStatus struct {
 	admin.AdminClient
 	states      []string
 	commit, lag uint64 // lag is that of a member that is behind
+	self        uint64
 }
 
 func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.CallOption) (*admin.StatusResponse, error) {
@@ -31,7 +35,7 @@ func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.C
 		return nil, context.DeadlineExceeded
 	}
 	s.commit += 10
-	own := &admin.StatusResponse{Raft: &admin.Raft{Commit: s.commit}}
+	own := &admin.StatusResponse{MemberId: s.self, Raft: &admin.Raft{Commit: s.commit}}
 	for id, letter := range state {
 		m := &admin.MemberStatus{Id: uint64(id), Learner: letter == 'l' || letter == 'L', LearnerForGood: letter == 'L', Announced: letter == 'a'}
 		if letter != 'd' && letter != 'a' {
@@ -50,6 +54,7 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		states []string // it returns after the last
 		pods   int
 		lag    uint64
+		self   uint64
 	}{
 		"all are up":                {states: []string{"uuu"}, pods: 3},
 		"one of three returns":      {states: []string{"udu", "udu", "uru", "uuu"}, pods: 3},
@@ -57,6 +62,10 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		"the only other is behind":  {states: []string{"udb", "uuu"}, pods: 3, lag: 1000},
 		"both trail under load":     {states: []string{"ubb", "ubb"}, pods: 3, lag: 5},
 		"one of three is replaced":  {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
+		"one status is missing":     {states: []string{"udu", "udd", "udu", "uuu"}, pods: 3},
+		"the third was removed":     {states: []string{"uu", "uua", "uul", "uuu"}, pods: 3},
+		"load causes no turns":      {states: []string{"bbu", "bbu"}, pods: 3, lag: 5, self: 2},
+		"another is released first": {states: slices.Concat([]string{"uud", "uud", "uuu", "uuu", "duu"}, slices.Repeat([]string{"uuu"}, quorumTurnChecks+1)), pods: 3, self: 1},
 		"the third is joining":      {states: []string{"uul", "uuu"}, pods: 3},
 		"the third is announced":    {states: []string{"uua", "uuu"}, pods: 3},
 		"two of five are down":      {states: []string{"udduu", "uduuu"}, pods: 5},
@@ -71,7 +80,7 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		"the third is scaled away":  {states: []string{"uul"}, pods: 2},
 		"all pods stop":             {states: []string{"udu"}},
 	} {
-		member := &scriptedStatus{states: c.states, lag: c.lag}
+		member := &scriptedStatus{states: c.states, lag: c.lag, self: c.self}
 		if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return c.pods }, 0); err != nil || len(member.states) > 0 {
 			t.Errorf("%s: %v before %v", name, err, member.states)
 		}
@@ -82,6 +91,21 @@ func TestWaitWhileNeeded_ReleasesAMemberThatStopsResponding(t *testing.T) {
 	member := &scriptedStatus{states: []string{"udu", "", "", "", "udu"}}
 	if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return 3 }, 0); err == nil || len(member.states) != 1 {
 		t.Errorf("%v before %v", err, member.states)
+	}
+}
+
+func TestHoldUnlessSurplus_NoticesAScaleDownDuringTheHold(t *testing.T) {
+	var calls atomic.Int64
+	account := enterPod(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		replicas := 3
+		if calls.Add(1) > 2 {
+			replicas = 2
+		}
+		_, _ = fmt.Fprintf(w, `{"spec": {"replicas": %d}}`, replicas)
+	}))
+	member := &scriptedStatus{states: []string{"udu", "udu"}}
+	if surplus, err := holdUnlessSurplus(t.Context(), member, account, "cleat-2", 0); !surplus {
+		t.Errorf("the member stays: %v", err)
 	}
 }
 
