@@ -116,6 +116,9 @@ func revokeByNameOrFile(ctx context.Context, member admin.AdminClient, r *admin.
 	var failed []error
 	for _, leaf := range certs {
 		done, err := member.RevokeCertificate(ctx, &admin.RevokeCertificateRequest{Der: leaf.Raw, Reason: r.Reason})
+		if status.Code(err) == codes.NotFound { // it has ignored the certificate
+			err = errors.New("this version of cleatd cannot revoke by file: give the serial number, or upgrade the member")
+		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("certificate %s: %w", leaf.SerialNumber, err))
 		}
