@@ -106,7 +106,7 @@ func fileJoins(path string) (bool, error) {
 	}
 	var flags map[string]any
 	if yaml.Unmarshal(raw, &flags) != nil { // its message may quote a password
-		return false, fmt.Errorf("%s is not a valid configuration of etcd", path)
+		return false, fmt.Errorf("%s is not a valid configuration of etcd; cleatd's own file is given with --config", path)
 	}
 	for flag, value := range flags {
 		if text, _ := value.(string); joins(flag, text) {
