@@ -7,7 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/daemon/replica"
@@ -137,6 +140,9 @@ func (d *Daemon) confirmLeadership(ctx context.Context, term uint64) error {
 }
 
 func (d *Daemon) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
+	if slices.ContainsFunc(d.machine.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT }) {
+		return state.ErrCorrupt // older formats would apply it
+	}
 	refs, done, postponed := d.admitExpiry(refs)
 	defer done()
 	if len(refs) == 0 {

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/lease"
 )
 
 func TestAlarm_CorruptRefusesWrites(t *testing.T) {
@@ -39,5 +41,20 @@ func TestAlarm_CorruptRefusesWrites(t *testing.T) {
 	}
 	if len(again.Alarms()) != 0 {
 		t.Errorf("alarms %v", again.Alarms())
+	}
+}
+
+func TestAlarm_CorruptPostponesExpiries(t *testing.T) {
+	for format, leases := range map[uint32]int{fencedExpiryFormat - 1: 0, fencedExpiryFormat: 1} {
+		m, root, alarm := newMachine(t), Identity{Root: true}, Alarm{Type: pb.AlarmType_CORRUPT}
+		mustApply(t, m, 1, MemberSetCommand(root, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format),
+			LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: 1, TTL: 10}))
+		expire := ExpireCommand(term, []lease.Ref{{ID: 1, Granted: 1}})
+		if mustApply(t, m, 2, AlarmCommand(root, alarm, true), expire); m.Leases().Len() != leases {
+			t.Errorf("format %d: %d leases under the alarm, want %d", format, m.Leases().Len(), leases)
+		}
+		if mustApply(t, m, 3, AlarmCommand(root, alarm, false), expire); m.Leases().Len() != 0 {
+			t.Errorf("format %d: the lease does not expire after the alarm", format)
+		}
 	}
 }

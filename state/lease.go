@@ -74,7 +74,14 @@ func (a *applier) leaderNumbers(body []byte, group int) ([]uint64, error) {
 	return numbers, err
 }
 
+// fencedExpiryFormat is the format from which no lease expires under the alarm
+// CORRUPT, as in etcd. A take-over relies on that alarm to stop all changes.
+const fencedExpiryFormat = 6
+
 func (a *applier) expire(body []byte) (Reply, error) {
+	if a.alarms.corrupt && a.format >= fencedExpiryFormat {
+		return Reply{}, ErrCorrupt
+	}
 	numbers, err := a.leaderNumbers(body, 2)
 	if err != nil {
 		return Reply{}, err
