@@ -214,12 +214,15 @@ func (s *session) alarms(ctx context.Context) string {
 	if len(reply.Alarms) == 0 {
 		return ""
 	}
-	text := "Active Alarm(s): "
+	text := activeAlarms
 	for _, alarm := range reply.Alarms {
 		text += alarm.GetAlarm().String() + " "
 	}
 	return text
 }
+
+// activeAlarms begins etcdctl's text for an endpoint with alarms.
+const activeAlarms = "Active Alarm(s): "
 
 func healthAnswer(all []health) answer {
 	return answer{
