@@ -3,17 +3,21 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/stats"
 
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
@@ -107,6 +111,55 @@ func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	w.readList()
 	w.cancel()
 	s.awaitNothingOpen(t)
+}
+
+// A progress request that is ahead of the events in the stream's queue must not make
+// the stream give up the memory that it has waited for.
+func TestWatchResponses_ProgressRequestKeepsTheClaim(t *testing.T) {
+	s := startSmall(t, 64<<20)
+	s.put(t, "k", strings.Repeat("v", 100<<10))
+	s.admission.events.resize(0)
+	w := s.watchStream(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
+	s.awaitWaitingClaims(t, 1)
+	w.requestProgress()
+	w.create(key("other"))
+	grant := func(most int64) { // the limit stays 0, so nothing else gets memory
+		s.awaitWaitingClaims(t, 1)
+		q := &s.admission.events
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.waiting[0].bytes = most
+		q.grantLocked(q.waiting[0])
+		q.waiting = nil
+	}
+	grant(-1) // too little: the events go back, behind the request
+	grant(0)
+	if r := w.receive(); len(r.Events) != 1 {
+		t.Errorf("got %v, want the event", r)
+	}
+}
+
+// gRPC would free a response's memory early, and keep a compressed copy.
+func TestResponses_AreNotCompressed(t *testing.T) {
+	s := startServer(t, nil)
+	s.put(t, "k", strings.Repeat("v", 100<<10))
+	var received receivedBytes
+	kv := pb.NewKVClient(s.dial(t, grpc.WithStatsHandler(&received)))
+	if _, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("k")}, grpc.UseCompressor(gzip.Name)); err != nil || received.Load() < 100<<10 {
+		t.Errorf("%d bytes were received: %v", received.Load(), err)
+	}
+}
+
+type receivedBytes struct{ atomic.Int64 }
+
+func (*receivedBytes) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
+func (*receivedBytes) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+func (*receivedBytes) HandleConn(context.Context, stats.ConnStats)                       {}
+func (b *receivedBytes) HandleRPC(_ context.Context, s stats.RPCStats) {
+	if in, ok := s.(*stats.InPayload); ok {
+		b.Add(int64(in.WireLength))
+	}
 }
 
 func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {

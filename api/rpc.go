@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -244,10 +245,20 @@ func (s *Server) checkCall(ctx context.Context, count *clientVersions) (*caller,
 		return nil, rpctypes.ErrGRPCInvalidClientAPIVersion
 	}
 	count.count(version)
+	respondUncompressed(ctx)
 	if requiresLeader(ctx) && s.config.Node.Status().Leader == 0 {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
 	return from, nil
+}
+
+// respondUncompressed keeps gRPC from compressing the responses to a compressed
+// request. It would free their reserved memory, and hold a copy that nothing counts.
+func respondUncompressed(ctx context.Context) {
+	s, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ SendCompress() string })
+	if ok && s.SendCompress() != "" {
+		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // fails only after the headers
+	}
 }
 
 func requiresLeader(ctx context.Context) bool {

@@ -125,10 +125,10 @@ func newHub(t testing.TB, store *kv.Store, log *slog.Logger) *watch.Hub {
 }
 
 // dial returns a plain gRPC connection to the socket.
-func (s *testServer) dial(t testing.TB) *grpc.ClientConn {
+func (s *testServer) dial(t testing.TB, options ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
-	c, err := grpc.NewClient("unix:"+s.socket, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	c, err := grpc.NewClient("unix:"+s.socket, append(options, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -185,7 +185,6 @@ func (w *watchStream) cancelRevoked() error {
 func (w *watchStream) deliver() error {
 	d, responses, ready := w.take()
 	if !ready {
-		w.dropClaim()
 		return nil
 	}
 	defer func() {
@@ -230,8 +229,12 @@ func (w *watchStream) take() (d watch.Delivery, responses []encodedBuffers, read
 		}
 	}
 	d, ready = w.group.Take()
+	claim, claimant := w.claim, w.claimant
 	if target := w.active[d.Cursor]; target != nil && len(d.Events) > 0 {
 		responses, d.Err = w.encodeBatch(target, d.Batch)
+	}
+	if claim != nil && claim == w.claim && d.Cursor == claimant.cursor { // its batch needs none after all
+		w.dropClaim()
 	}
 	d.Events = nil
 	return d, responses, ready
