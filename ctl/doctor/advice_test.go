@@ -74,6 +74,8 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a failed backup":        {func(s *admin.StatusResponse) { third(s).Status.BackupFailure = "the disk is full" }, "warning three (3) cannot make its backups: the disk is full: remove the cause"},
 		"a NOSPACE alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "NOSPACE", Member: 3}} },
 			"fault three (3) raised the NOSPACE alarm: delete keys and compact"},
+		"a fence": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "CORRUPT"}} },
+			"fault a take-over has fenced this cluster with the CORRUPT alarm: use the cluster that has taken over"},
 		"a CORRUPT alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "CORRUPT", Member: 3}} },
 			"fault three (3) raised the CORRUPT alarm: the member's data differs"},
 		"an expired certificate":             {func(s *admin.StatusResponse) { expire(third(s).Status, "member", now.Add(-time.Hour)) }, "fault the certificate of three (3) expired on "},
