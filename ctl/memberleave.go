@@ -67,15 +67,20 @@ func memberLeave(c *cli.Context) error {
 // holdUnlessSurplus reports whether a stopping pod's member must leave. The StatefulSet
 // may be scaled down while the pod is held.
 func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, pod string, pause time.Duration) (bool, error) {
-	surplus, err := podIsSurplus(ctx, account, pod)
-	if surplus {
+	if surplus, _ := podIsSurplus(ctx, account, pod); surplus { // an error shows again below
 		return true, nil
 	}
 	pods := func(ctx context.Context) int { return wantedPods(ctx, account, pod) }
-	if err := errors.Join(err, waitWhileNeeded(ctx, member, pods, pause)); err != nil {
+	if err := waitWhileNeeded(ctx, member, pods, pause); err != nil {
 		return false, err
 	}
-	return podIsSurplus(ctx, account, pod)
+	for attempt := 1; ; attempt++ {
+		surplus, err := podIsSurplus(ctx, account, pod)
+		if err == nil || attempt == quorumCheckAttempts || hasCode(err, http.StatusForbidden) {
+			return surplus, err
+		}
+		sleepUntil(ctx, time.Now().Add(pause/4))
+	}
 }
 
 // leaveRetryInterval is the pause while the cluster has no leader, for example because

@@ -104,7 +104,9 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		q.needed, q.spare = q.needed+1, 0
 		return voting
 	}
-	q.spare++
+	if q.spare++; current < quorum {
+		return voting && q.spare == 1 // a second status must confirm that the quorum is lost
+	}
 	return voting && q.needed > 1 && q.spare <= rank*quorumTurnChecks // the first status may only show load
 }
 
@@ -123,15 +125,16 @@ func (q *quorumWatch) expectsSpare(own *admin.StatusResponse, pods int) bool {
 }
 
 // wantedPods returns how many pods a pod's StatefulSet is to have, or math.MaxInt if that
-// is unknown. An uninstall may take the pod's permissions before it takes the StatefulSet.
+// is unknown, and zero if the pod has to go for good. An uninstall may take the pod's
+// permissions before it takes the StatefulSet.
 func wantedPods(ctx context.Context, account, pod string) int {
-	set, _, err := statefulSetOf(ctx, account, pod)
+	set, ordinal, err := statefulSetOf(ctx, account, pod)
 	switch {
 	case hasCode(err, http.StatusNotFound), hasCode(err, http.StatusUnauthorized), hasCode(err, http.StatusForbidden):
 		return 0
 	case err != nil:
 		return math.MaxInt
-	case set.Metadata.DeletionTimestamp != "":
+	case set.Metadata.DeletionTimestamp != "", set.excludes(ordinal):
 		return 0
 	}
 	return set.Spec.Replicas

@@ -56,29 +56,30 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		lag    uint64
 		self   uint64
 	}{
-		"all are up":                {states: []string{"uuu"}, pods: 3},
-		"one of three returns":      {states: []string{"udu", "udu", "uru", "uuu"}, pods: 3},
-		"it needs a snapshot":       {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3, lag: 1000},
-		"the only other is behind":  {states: []string{"udb", "uuu"}, pods: 3, lag: 1000},
-		"both trail under load":     {states: []string{"ubb", "ubb"}, pods: 3, lag: 5},
-		"one of three is replaced":  {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
-		"one status is missing":     {states: []string{"udu", "udd", "udu", "uuu"}, pods: 3},
-		"the third was removed":     {states: []string{"uu", "uua", "uul", "uuu"}, pods: 3},
-		"load causes no turns":      {states: []string{"bbu", "bbu"}, pods: 3, lag: 5, self: 2},
-		"another is released first": {states: slices.Concat([]string{"uud", "uud", "uuu", "uuu", "duu"}, slices.Repeat([]string{"uuu"}, quorumTurnChecks+1)), pods: 3, self: 1},
-		"the third is joining":      {states: []string{"uul", "uuu"}, pods: 3},
-		"the third is announced":    {states: []string{"uua", "uuu"}, pods: 3},
-		"two of five are down":      {states: []string{"udduu", "uduuu"}, pods: 5},
-		"some calls fail":           {states: []string{"", "udu", "", "", "udu", "", "uuu"}, pods: 3},
-		"learners do not count":     {states: []string{"udul", "uuul"}, pods: 4},
-		"this one is a learner":     {states: []string{"luud"}, pods: 4},
-		"the quorum is lost anyway": {states: []string{"udd"}, pods: 3},
-		"waiting cannot help two":   {states: []string{"uu"}, pods: math.MaxInt},
-		"or one":                    {states: []string{"u"}, pods: math.MaxInt},
-		"or one that becomes two":   {states: []string{"ul"}, pods: math.MaxInt},
-		"a permanent learner":       {states: []string{"uuL"}, pods: 3},
-		"the third is scaled away":  {states: []string{"uul"}, pods: 2},
-		"all pods stop":             {states: []string{"udu"}},
+		"all are up":                  {states: []string{"uuu"}, pods: 3},
+		"one of three returns":        {states: []string{"udu", "udu", "uru", "uuu"}, pods: 3},
+		"it needs a snapshot":         {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3, lag: 1000},
+		"the only other is behind":    {states: []string{"udb", "uuu"}, pods: 3, lag: 1000},
+		"both trail under load":       {states: []string{"ubb", "ubb"}, pods: 3, lag: 5},
+		"one of three is replaced":    {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
+		"one status is missing":       {states: []string{"udu", "udd", "udu", "uuu"}, pods: 3},
+		"the third was removed":       {states: []string{"uu", "uua", "uul", "uuu"}, pods: 3},
+		"load causes no turns":        {states: []string{"bbu", "bbu"}, pods: 3, lag: 5, self: 2},
+		"another is released first":   {states: slices.Concat([]string{"uud", "uud", "uuu", "uuu", "duu"}, slices.Repeat([]string{"uuu"}, quorumTurnChecks+1)), pods: 3, self: 1},
+		"the third is joining":        {states: []string{"uul", "uuu"}, pods: 3},
+		"the third is announced":      {states: []string{"uua", "uuu"}, pods: 3},
+		"two of five are down":        {states: []string{"udduu", "uduuu"}, pods: 5},
+		"some calls fail":             {states: []string{"", "udu", "", "", "udu", "", "uuu"}, pods: 3},
+		"learners do not count":       {states: []string{"udul", "uuul"}, pods: 4},
+		"this one is a learner":       {states: []string{"luud"}, pods: 4},
+		"the quorum is lost anyway":   {states: []string{"udd", "udd"}, pods: 3},
+		"the first status misses one": {states: []string{"udd", "udu", "uuu"}, pods: 3},
+		"waiting cannot help two":     {states: []string{"uu"}, pods: math.MaxInt},
+		"or one":                      {states: []string{"u"}, pods: math.MaxInt},
+		"or one that becomes two":     {states: []string{"ul"}, pods: math.MaxInt},
+		"a permanent learner":         {states: []string{"uuL"}, pods: 3},
+		"the third is scaled away":    {states: []string{"uul"}, pods: 2},
+		"all pods stop":               {states: []string{"udu"}},
 	} {
 		member := &scriptedStatus{states: c.states, lag: c.lag, self: c.self}
 		if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return c.pods }, 0); err != nil || len(member.states) > 0 {
@@ -131,5 +132,27 @@ func TestWantedPods_AreNoneOnlyIfTheAPIServerSaysSo(t *testing.T) {
 		if got := wantedPods(t.Context(), account, "cleat-2"); got != want {
 			t.Errorf("%v: %d, want %d", r, got, want)
 		}
+	}
+}
+
+func TestHoldUnlessSurplus_LeavesWhateverTheFirstAnswersAre(t *testing.T) {
+	for name, replicas := range map[string][]int{ // zero is an error; the last repeats
+		"scaled down while still needed": {4, 4, 3},
+		"the API server is busy":         {0, 3, 0, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var calls atomic.Int64
+			account := enterPod(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				if n := replicas[min(int(calls.Add(1)), len(replicas))-1]; n > 0 {
+					_, _ = fmt.Fprintf(w, `{"spec": {"replicas": %d}}`, n)
+					return
+				}
+				w.WriteHeader(http.StatusTooManyRequests)
+			}))
+			member := &scriptedStatus{states: slices.Concat(slices.Repeat([]string{"uduu"}, 5), []string{"", "", ""})}
+			if surplus, err := holdUnlessSurplus(t.Context(), member, account, "cleat-3", 0); !surplus {
+				t.Errorf("the member stops as a voter: %v", err)
+			}
+		})
 	}
 }
