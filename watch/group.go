@@ -23,6 +23,8 @@ type Group struct {
 	queue          []*Cursor // cursors with something to do; nil stands for a progress notification
 	wantedProgress int64     // minimum revision of the requested progress notification; zero if none is requested
 	nextWanted     int64     // the same for a request that came later
+	progressDue    bool      // the notification is queued, and waits only for events up to wantedProgress
+	delivered      int64     // the highest revision of an event that Take has returned
 	ended          error
 }
 
@@ -104,7 +106,11 @@ func (g *Group) Take() (Delivery, bool) {
 		if h.tryAttachLocked(c); !c.synced() {
 			return h.readHistoryLocked(c)
 		}
-		if len(c.pending) > 0 {
+		switch {
+		case len(c.pending) == 0:
+		case g.heldBackLocked(c.pending[0]):
+			g.enqueueLocked(c) // behind the notification
+		default:
 			return h.takePendingLocked(c), true
 		}
 	}
@@ -120,7 +126,7 @@ func (g *Group) NextFits(bytes int) bool {
 		switch {
 		case c == nil:
 			return true
-		case !c.closed && (!c.synced() || len(c.pending) > 0):
+		case !c.closed && (!c.synced() || len(c.pending) > 0 && !g.heldBackLocked(c.pending[0])):
 			return c.synced() && c.bytes <= bytes
 		}
 	}
@@ -236,7 +242,7 @@ func (h *Hub) takePendingLocked(c *Cursor) Delivery {
 	n, size := 0, 0
 	for n < len(c.pending) {
 		e := c.pending[n]
-		if size >= h.limits.batch && e.Revision != c.pending[n-1].Revision {
+		if size >= h.limits.batch && e.Revision != c.pending[n-1].Revision || c.group.heldBackLocked(e) {
 			break
 		}
 		size += e.size()
@@ -251,6 +257,9 @@ func (h *Hub) takePendingLocked(c *Cursor) Delivery {
 
 func (h *Hub) deliveryLocked(c *Cursor, events []*Event) Delivery {
 	h.metrics.events.Add(float64(len(events)))
+	if n := len(events); n > 0 {
+		c.group.delivered = max(c.group.delivered, events[n-1].Revision)
+	}
 	return Delivery{Cursor: c, Batch: Batch{Events: events, Revision: h.progressLocked(c)}}
 }
 

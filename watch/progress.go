@@ -6,6 +6,10 @@ package watch
 // The notification has a place in the group's queue, behind the cursors that
 // had events when the hub reached the requested revision. If some of them still
 // have events when it is its turn, it goes to the end of the queue again.
+//
+// A client resumes all watchers after the notification's revision, so it is never
+// below an event that was delivered. Constant writes would keep some cursor ahead
+// of the others; so while it only waits for them, none passes that revision.
 
 // RequestProgress makes Take return a progress notification with a revision
 // that is at least the current one. There is none as long as a cursor is behind
@@ -45,11 +49,13 @@ func (g *Group) enqueueProgressLocked() {
 // the latest start.
 func (g *Group) takeProgressLocked() (Delivery, bool) {
 	rev, start, lagging := g.progressLocked()
+	g.wantedProgress, g.progressDue = max(g.wantedProgress, g.delivered), false
 	if start > rev+1 {
 		g.wantProgressLocked(max(g.wantedProgress, start-1))
 		return Delivery{}, false
 	}
 	if lagging || rev < g.wantedProgress {
+		g.progressDue = !lagging
 		g.enqueueProgressLocked()
 		return Delivery{}, false
 	}
@@ -60,6 +66,9 @@ func (g *Group) takeProgressLocked() (Delivery, bool) {
 	g.nextWanted = 0
 	return Delivery{Batch: Batch{Revision: rev}}, true
 }
+
+// heldBackLocked reports whether an event must wait for the progress notification.
+func (g *Group) heldBackLocked(e *Event) bool { return g.progressDue && e.Revision > g.wantedProgress }
 
 // progressLocked returns the revision up to which all cursors have received
 // everything, the latest start, and whether a cursor is behind.

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package watch
+
+import (
+	"math/rand/v2"
+	"testing"
+)
+
+// Writes never pause, so some cursor always has events.
+func TestProgress_IsNeverBelowADeliveredEvent(t *testing.T) {
+	h, random := open(t, nil), rand.New(rand.NewPCG(1, 2))
+	g := h.hub.Group()
+	defer g.Close()
+	keys := []string{"a", "b", "c"}
+	for _, k := range keys {
+		g.Watch(key(k), 0)
+	}
+	var delivered int64
+	for range 50 {
+		g.RequestProgress()
+		for takes := 0; ; takes++ {
+			if takes > 10*len(keys) {
+				t.Fatalf("no notification after %d deliveries", takes)
+			}
+			for range 1 + random.IntN(4) {
+				h.write(keys[random.IntN(len(keys))] + "=v")
+			}
+			h.waitIdle()
+			d, ok := g.Take()
+			if n := len(d.Events); n > 0 {
+				delivered = max(delivered, d.Events[n-1].Revision)
+			}
+			if !ok || d.Cursor != nil {
+				continue
+			}
+			if d.Revision < delivered {
+				t.Fatalf("progress %d after an event of revision %d", d.Revision, delivered)
+			}
+			break
+		}
+	}
+}
