@@ -142,15 +142,16 @@ func (c *call) sendCharged(m *message) error {
 // fails with errStreamMemory if the waiting pool is full too.
 func (c *call) sendStreamed(ctx context.Context, m *message) error {
 	class, weight := streamClass(responseBytes(m)), c.connection.weight(responseBytes(m))
-	if !c.connection.take(class, weight) {
-		if !c.memory.take(forWaiting, weight) {
-			return errStreamMemory
-		}
+	switch {
+	case !c.connection.mustQueue(responseBytes(m)) && c.connection.take(class, weight):
+	case c.memory.take(forWaiting, weight):
 		err := c.connection.await(ctx, class, weight)
 		c.memory.give(forWaiting, weight)
 		if err != nil {
 			return resumable(err)
 		}
+	case !c.connection.take(class, weight): // overtaking is better than closing the stream
+		return errStreamMemory
 	}
 	return c.sendThen(m, func() { c.connection.give(class, weight) })
 }

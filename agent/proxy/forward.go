@@ -98,7 +98,10 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	}
 	if method == pb.KV_Range_FullMethodName {
 		if reply := p.reads.answer(down.Context(), m); reply != nil {
-			err := down.send(reply)
+			err := errMessageMemory
+			if !down.connection.mustQueue(responseBytes(reply)) {
+				err = down.send(reply)
+			}
 			reply.free()
 			if !errors.Is(err, errMessageMemory) { // a forwarded read waits for memory
 				m.free()
@@ -113,6 +116,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	defer m.free()
 	for reserved := 0; ; {
 		attempt, d := newDownload(ctx, down.connection, reserved)
+		d.isRead = func() bool { return isRead(method, m) }
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.end()
 		if !errors.Is(err, errResponseDropped) {
@@ -127,8 +131,12 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
 		limit := down.connection.limit(forLarge)
-		reserved = max(size, min(max(2*size, limit/16), limit/2))
-		if err := down.connection.await(ctx, forLarge, reserved); err != nil {
+		least := max(size, min(max(2*size, limit/16), limit/2))
+		want := least
+		if size > limit/2 {
+			want = limit // or later reads would take the room that it needs to grow
+		}
+		if reserved, err = down.connection.reserve(ctx, least, want); err != nil {
 			return err
 		}
 	}

@@ -22,7 +22,7 @@ import (
 // may fill only a part of each of these limits, so that small requests still pass.
 //
 // Calls wait only for the messages pool, and hold none of it meanwhile, so they cannot
-// block each other.
+// block each other. Large messages wait in a [queue].
 //
 // The proxies of a process share one Budget. Its methods may be called concurrently.
 type Budget struct {
@@ -32,6 +32,7 @@ type Budget struct {
 	memory  int
 	proxies int
 	all     account
+	queue   queue
 }
 
 // defaultMemory applies to a proxy without a Budget.
@@ -162,6 +163,10 @@ func (a *account) take(c *class, n int) bool {
 
 // await charges n bytes when they fit. It fails with errMessageMemory if they never will.
 func (a *account) await(ctx context.Context, c *class, n int) error {
+	if c == forLarge {
+		_, err := a.reserve(ctx, n, n)
+		return err
+	}
 	for retry := newRetry(); !a.take(c, n); retry.wait(ctx) {
 		if n > a.limit(c) {
 			return errMessageMemory
@@ -178,6 +183,9 @@ func (a *account) force(c *class, n int) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	a.addLocked(c, n)
+	if c == forLarge && n < 0 {
+		a.budget.serveLocked()
+	}
 }
 
 func (a *account) give(c *class, n int) { a.force(c, -n) }
@@ -191,6 +199,9 @@ func (a *account) giveRequest(n int) {
 	large := min(n, a.used[forLarge.index])
 	a.addLocked(forLarge, -large)
 	a.addLocked(forSmall, large-n)
+	if large > 0 {
+		a.budget.serveLocked()
+	}
 }
 
 func (a *account) limit(c *class) int {
@@ -203,14 +214,19 @@ func (a *account) limitLocked(c *class) int { return a.budget.memory / 128 * a.q
 
 // fitsLocked checks the accounts up to the first that has pinned r, which may be nil.
 func (a *account) fitsLocked(c *class, n int, r *watchResponse) bool {
+	return a.fullLocked(c, n, r) == nil
+}
+
+// fullLocked returns the lowest of those accounts that has no room for n bytes, or nil.
+func (a *account) fullLocked(c *class, n int, r *watchResponse) *account {
 	for ; a != nil && !a.closed && a.pins[r].count == 0; a = a.parent {
 		for c := c; c != nil; c = c.within {
 			if a.used[c.index]+n > a.limitLocked(c) {
-				return false
+				return a
 			}
 		}
 	}
-	return true
+	return nil
 }
 
 func (a *account) addLocked(c *class, n int) {
@@ -257,6 +273,9 @@ func (a *account) unpin(r *watchResponse) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	a.unpinLocked(r)
+	if eventClass(r) == forLarge {
+		a.budget.serveLocked()
+	}
 }
 
 func (a *account) unpinLocked(r *watchResponse) {
@@ -288,5 +307,8 @@ func (a *account) close() bool {
 		}
 	}
 	a.closed, a.pins = true, nil
+	if a.used[forLarge.index] > 0 {
+		a.budget.serveLocked()
+	}
 	return true
 }

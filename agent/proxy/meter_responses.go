@@ -40,6 +40,7 @@ func DialOptions(dial func(context.Context, string) (net.Conn, error)) []grpc.Di
 type download struct {
 	memory *account
 	cancel context.CancelCauseFunc
+	isRead func() bool // nil means no
 
 	mu      sync.Mutex // guards the fields below
 	meter   *meter
@@ -66,13 +67,22 @@ func (d *download) charge(size int, _ bool) error {
 	if d.size += size; d.ended || d.size <= max(smallMessageBytes, d.charged) {
 		return nil
 	}
-	if d.memory.take(forLarge, d.size-d.charged) {
+	if d.growLocked() {
 		d.charged = d.size
 		return nil
 	}
 	d.cancel(errResponseDropped)
 	d.endLocked() // at once, or the other responses would be dropped too
 	return nil
+}
+
+// growLocked charges the rest of the size. A read without a charge yields to waiters. A write
+// does not, because it cannot be repeated.
+func (d *download) growLocked() bool {
+	if d.charged == 0 && d.isRead != nil && d.memory.mustQueue(d.size) && d.isRead() {
+		return false
+	}
+	return d.memory.take(forLarge, d.size-d.charged)
 }
 
 // keep replaces the download's charge by that of the complete response, which outlasts
@@ -84,7 +94,7 @@ func (d *download) keep(m *message) bool {
 	switch {
 	case d.size <= smallMessageBytes:
 		d.memory.force(forSmall, d.size)
-	case d.memory.take(forLarge, d.size-d.charged):
+	case d.growLocked():
 		d.charged = 0
 	default:
 		return false

@@ -42,6 +42,9 @@ type historyReader struct {
 	cursor   *cursor // paused
 
 	closeStream context.CancelFunc // of the last stream to the member; may be nil
+
+	wanted   int // the weight of large events that did not fit, which the next attempt reserves
+	reserved int // charged to the connection until they arrive again
 }
 
 // historyEvent is what a reader of history has for the handler of its stream.
@@ -139,6 +142,14 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 		}
 		return errNotJoined // the next attempt checks the timeline before it uses the new cursor
 	}
+	if wanted := r.wanted; wanted > 0 {
+		r.wanted = 0
+		if err := r.stream.down.connection.await(ctx, forLarge, wanted); err != nil {
+			return err
+		}
+		r.reserved = wanted
+		defer r.release()
+	}
 	select {
 	case r.stream.historySlots <- struct{}{}:
 		defer func() { <-r.stream.historySlots }()
@@ -171,7 +182,7 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 		if err != nil {
 			return err
 		}
-		if len(response.events) > 0 && !r.stream.down.connection.admits(response) {
+		if len(response.events) > 0 && !r.admit(response) {
 			return errMessageMemory // the next attempt reads them again
 		}
 		if !response.created {
@@ -182,8 +193,10 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 		}
 		switch {
 		case response.canceled:
+			r.release()
 			return r.end(ctx, response)
 		case response.id == allWatchers:
+			r.release()
 			r.next = max(r.next, response.revision+1)
 			if done, err := r.join(ctx); done || err != nil {
 				return err
@@ -192,6 +205,7 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 			_ = sendWatchRequest(up, progressRequest()) // as above
 		case len(response.events) > 0:
 			r.stream.down.connection.pin(response)
+			r.release()
 			err := r.emit(ctx, historyEvent{response: response})
 			r.stream.down.connection.unpin(response)
 			if err != nil {
@@ -200,6 +214,30 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 			r.next = response.lastRevision() + 1
 		}
 	}
+}
+
+// admit reports whether events may be pinned. If not, the next attempt waits for their memory.
+func (r *historyReader) admit(events *watchResponse) bool {
+	memory := r.stream.down.connection
+	weight := memory.weight(events.size())
+	switch {
+	case r.reserved == 0:
+		if !memory.mustQueue(events.size()) && memory.admits(events) {
+			return true
+		}
+	case memory.take(forLarge, weight-r.reserved):
+		r.reserved = weight
+		return true
+	}
+	if eventClass(events) == forLarge {
+		r.wanted = weight
+	}
+	return false
+}
+
+func (r *historyReader) release() {
+	r.stream.down.connection.give(forLarge, r.reserved)
+	r.reserved = 0
 }
 
 // end cancels the watcher with a response.
