@@ -131,8 +131,8 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
 		limit := down.connection.limit(forLarge)
-		least := max(size, min(max(2*size, limit/16), limit/2))
-		want := least
+		least := max(size, min(2*size, limit/2))
+		want := max(least, limit/reservationsPerLimit)
 		if size > limit/2 {
 			want = limit // or later reads would take the room that it needs to grow
 		}

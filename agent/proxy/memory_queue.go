@@ -16,6 +16,8 @@ const (
 	// queueCheckInterval bounds how late the queue notices a timeout, a new limit, or room
 	// that small messages have left.
 	queueCheckInterval = 100 * time.Millisecond
+	// reservationsPerLimit is how many repeated reads of a connection run at once.
+	reservationsPerLimit = 16
 )
 
 // queue serves those who wait for large messages in order of arrival. Budget.mu guards it.
@@ -64,14 +66,15 @@ func (a *account) reserve(ctx context.Context, least, want int) (int, error) {
 	return 0, status.FromContextError(ctx.Err()).Err()
 }
 
-// mustQueue reports whether a new read of this size would overtake a waiter.
+// mustQueue reports whether a new read of this size would overtake a waiter. One
+// below the least reservation may: queueing it would take more memory than serving it.
 func (a *account) mustQueue(size int) bool {
 	if size <= smallMessageBytes {
 		return false
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	return a.isBlockedLocked()
+	return size > a.limitLocked(forLarge)/reservationsPerLimit && a.isBlockedLocked()
 }
 
 func (a *account) isBlockedLocked() bool {

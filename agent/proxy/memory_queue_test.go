@@ -35,6 +35,7 @@ func TestBudget_LaterReadsDoNotOvertakeAWaiter(t *testing.T) {
 		}{
 			{"a large read", a, limit / 8, true, false},
 			{"a small read", a, smallMessageBytes, true, true},
+			{"a read below the least reservation", a, limit / reservationsPerLimit, true, true},
 			{"a write", a, limit / 8, false, true},
 			{"a read of another connection", tenant.open(2), limit / 8, true, true},
 		} {
