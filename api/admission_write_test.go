@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -99,7 +100,9 @@ func (n *crowdedNode) Propose(ctx context.Context, command []byte) ([]byte, erro
 
 func TestAdmission_WriteInAFullEntryIsProposedAgain(t *testing.T) {
 	node := &crowdedNode{before: state.TxnCommand(state.Identity{Root: true}, listing(64, "other"))}
-	s := smallServer{startServer(t, func(c *Config) { node.soloNode, c.Node = c.Node.(*soloNode), node })}
+	s := smallServer{startServer(t, func(c *Config) {
+		node.soloNode, c.Node, c.RequestTimeout = c.Node.(*soloNode), node, time.Hour // a full entry takes seconds
+	})}
 	c := pb.NewKVClient(s.dial(t))
 	put(t, c, "list/1", make([]byte, 1<<20))
 	s.raiseFormat(t)

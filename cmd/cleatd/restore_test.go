@@ -107,6 +107,9 @@ func TestRestore_ReportsProgress(t *testing.T) {
 	}
 	total := fmt.Sprint(3 * len(pages))
 	for line := range strings.Lines(string(output)) {
+		if line == "0 0\n" {
+			continue // the file is not open yet
+		}
 		if words := strings.Fields(line); len(words) != 2 || words[1] != total {
 			t.Errorf("progress %q, want a total of %s", line, total)
 		}
