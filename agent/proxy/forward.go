@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -116,7 +117,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 	defer m.free()
 	for reserved := 0; ; {
 		attempt, d := newDownload(ctx, down.connection, reserved)
-		d.isRead = func() bool { return isRead(method, m) }
+		d.isRead = sync.OnceValue(func() bool { return isRead(method, m) })
 		err := p.invoke(attempt, t, m, d, down)
 		size := d.end()
 		if !errors.Is(err, errResponseDropped) {

@@ -41,7 +41,9 @@ func TestBudget_LaterReadsDoNotOvertakeAWaiter(t *testing.T) {
 		} {
 			ctx, d := newDownload(t.Context(), c.memory, 0)
 			d.isRead = func() bool { return c.read }
-			_ = d.charge(c.size, false) // it reports through ctx
+			for left := c.size; left > 0; left -= 16 << 10 { // frame by frame
+				_ = d.charge(min(left, 16<<10), false) // it reports through ctx
+			}
 			if passes := ctx.Err() == nil; passes != c.passes {
 				t.Errorf("%s passes: %t", c.name, passes)
 			}

@@ -38,9 +38,10 @@ func DialOptions(dial func(context.Context, string) (net.Conn, error)) []grpc.Di
 // download is the response of a unary call while it arrives. A member with more memory than
 // the agent may send many large ones at once.
 type download struct {
-	memory *account
-	cancel context.CancelCauseFunc
-	isRead func() bool // nil means no
+	memory   *account
+	cancel   context.CancelCauseFunc
+	isRead   func() bool // nil means no
+	reserved bool        // it has waited for its turn
 
 	mu      sync.Mutex // guards the fields below
 	meter   *meter
@@ -56,7 +57,7 @@ type downloadKey struct{}
 // errResponseDropped if the response does not fit. The download takes over the bytes
 // that were reserved for it.
 func newDownload(ctx context.Context, memory *account, reserved int) (context.Context, *download) {
-	d := &download{memory: memory, charged: reserved}
+	d := &download{memory: memory, charged: reserved, reserved: reserved > 0}
 	ctx, d.cancel = context.WithCancelCause(ctx)
 	return context.WithValue(ctx, downloadKey{}, d), d
 }
@@ -76,10 +77,10 @@ func (d *download) charge(size int, _ bool) error {
 	return nil
 }
 
-// growLocked charges the rest of the size. A read without a charge yields to waiters. A write
-// does not, because it cannot be repeated.
+// growLocked charges the rest of the size. A read without a reservation yields to waiters.
+// A write does not, because it cannot be repeated.
 func (d *download) growLocked() bool {
-	if d.charged == 0 && d.isRead != nil && d.memory.mustQueue(d.size) && d.isRead() {
+	if !d.reserved && d.isRead != nil && d.memory.mustQueue(d.size) && d.isRead() {
 		return false
 	}
 	return d.memory.take(forLarge, d.size-d.charged)
