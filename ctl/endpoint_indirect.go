@@ -36,7 +36,7 @@ func (m indirectMember) health(ctx context.Context, c *cli.Context, endpoint str
 	case own.GetSpace().GetStalled():
 		return verdict.failed(errors.New("it does not replicate, because its disk is full"))
 	case !own.GetSpace().GetOk():
-		return verdict.failed(errors.New(activeAlarms + "NOSPACE "))
+		return verdict.failed(fmt.Errorf("%s%s ", activeAlarms, pb.AlarmType_NOSPACE))
 	}
 	verdict = check(ctx, c, memberEndpoint{endpoint: endpoint, dialer: m.through})
 	verdict.Took = m.GetRoundTrip().AsDuration().String()
