@@ -131,12 +131,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 			return errMessageMemory
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
-		limit := down.connection.limit(forLarge)
-		least := max(size, min(2*size, limit/2))
-		want := max(least, limit/reservationsPerLimit)
-		if size > limit/2 {
-			want = limit // or later reads would take the room that it needs to grow
-		}
+		least, want := nextReservation(size, reserved, down.connection.limit(forLarge))
 		if reserved, err = down.connection.reserve(ctx, least, want); err != nil {
 			return err
 		}

@@ -66,6 +66,20 @@ func (a *account) reserve(ctx context.Context, least, want int) (int, error) {
 	return 0, status.FromContextError(ctx.Err()).Err()
 }
 
+// nextReservation returns what to reserve for a read that was dropped at a size, with
+// the reservation that it had.
+func nextReservation(size, reserved, limit int) (least, want int) {
+	least = max(size, min(2*size, limit/2))
+	want = max(least, limit/reservationsPerLimit)
+	if size > limit/2 {
+		want = limit // or later reads would take the room that it needs to grow
+	}
+	if reserved == 0 {
+		least = size // it may only have yielded, and fit as it is
+	}
+	return least, want
+}
+
 // mustQueue reports whether a new read of this size would overtake a waiter. One
 // below the least reservation may: queueing it would take more memory than serving it.
 func (a *account) mustQueue(size int) bool {
