@@ -131,8 +131,9 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 			return errMessageMemory
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
-		least, want := nextReservation(size, reserved, down.connection.limit(forLarge))
-		if reserved, err = down.connection.reserve(ctx, least, want); err != nil {
+		// Behind stalled clients it settles for what it had: it may only have yielded.
+		want := nextReservation(size, down.connection.limit(forLarge))
+		if reserved, err = down.connection.reserve(ctx, size, want); err != nil {
 			return err
 		}
 	}

@@ -66,18 +66,13 @@ func (a *account) reserve(ctx context.Context, least, want int) (int, error) {
 	return 0, status.FromContextError(ctx.Err()).Err()
 }
 
-// nextReservation returns what to reserve for a read that was dropped at a size, with
-// the reservation that it had.
-func nextReservation(size, reserved, limit int) (least, want int) {
-	least = max(size, min(2*size, limit/2))
-	want = max(least, limit/reservationsPerLimit)
+// nextReservation returns what to reserve for a read that was dropped at a size, which
+// may have been a part of it.
+func nextReservation(size, limit int) int {
 	if size > limit/2 {
-		want = limit // or later reads would take the room that it needs to grow
+		return limit // or later reads would take the room that it needs to grow
 	}
-	if reserved == 0 {
-		least = size // it may only have yielded, and fit as it is
-	}
-	return least, want
+	return max(min(2*size, limit/2), limit/reservationsPerLimit)
 }
 
 // mustQueue reports whether a new read of this size would overtake a waiter. One

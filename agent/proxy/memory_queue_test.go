@@ -86,13 +86,11 @@ func TestBudget_StalledClientDoesNotBlockTheQueue(t *testing.T) {
 	})
 }
 
-func TestNextReservation_AsksNoMoreOfAReadThatOnlyYielded(t *testing.T) {
+func TestNextReservation_LeavesRoomToGrow(t *testing.T) {
 	const limit = 1600
-	for _, c := range []struct{ size, reserved, least, want int }{
-		{10, 0, 10, 100}, {110, 0, 110, 220}, {120, 110, 240, 240}, {900, 800, 900, limit},
-	} {
-		if least, want := nextReservation(c.size, c.reserved, limit); least != c.least || want != c.want {
-			t.Errorf("%+v: at least %d, want %d", c, least, want)
+	for size, want := range map[int]int{10: 100, 110: 220, 500: 800, 900: limit} {
+		if got := nextReservation(size, limit); got != want {
+			t.Errorf("%d for %d bytes, want %d", got, size, want)
 		}
 	}
 }
