@@ -142,7 +142,8 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 	recovered := startMember(t, options[0])
 	recovered.awaitFinding(doctor.Warning, "told to refuse writes")
 	for _, m := range old {
-		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexID(recovered.d.dir.clusterID()))
+		// A member without a leader names the recovery too, before it has yielded.
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexID(recovered.d.dir.clusterID())+", so this cluster accepts no more writes")
 	}
 	must(t, recovered.put("new", 10), recovered.shutdown(), old[0].shutdown(), old[1].shutdown())
 
