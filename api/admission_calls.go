@@ -53,7 +53,7 @@ type trackedCall struct {
 	table *callTable
 	kind  callKind
 
-	message   partialMessage
+	messages  messageScanner
 	bytes     int64 // includes announced and expected
 	announced int64 // the length of a large request, until it is received
 	expected  int64 // the size of the response, if expect was called
@@ -136,7 +136,7 @@ func (c *trackedCall) received(bytes int) {
 	if c.ended {
 		return
 	}
-	c.addUnreadLocked(-min(c.unread, int64(messagePrefixBytes+bytes)))
+	c.addUnreadLocked(-min(c.unread, c.messages.take(bytes)))
 	c.growLocked(-c.announced)
 	c.announced = 0
 }

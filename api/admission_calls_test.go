@@ -60,8 +60,8 @@ func TestCallTable_FollowsFrames(t *testing.T) {
 			for piece := range slices.Chunk(step.input, size) {
 				table.scan(piece, 1000)
 			}
-			if table.unread != step.unread || call.message.missing != step.missing {
-				t.Errorf("%s in pieces of %d: %d bytes are unread and %d missing", step.name, size, table.unread, call.message.missing)
+			if table.unread != step.unread || call.messages.missing != step.missing {
+				t.Errorf("%s in pieces of %d: %d bytes are unread and %d missing", step.name, size, table.unread, call.messages.missing)
 			}
 		}
 	}

@@ -97,10 +97,11 @@ type meteredBody struct {
 	io.ReadCloser
 	held *holding
 
-	mu      sync.Mutex // guards the fields below
-	pending int
-	most    int
-	refusal error
+	mu       sync.Mutex      // guards the fields below
+	messages *messageScanner // nil unless the body is that of a gRPC call
+	pending  int
+	most     int
+	refusal  error
 }
 
 type meteredBodyKey struct{}
@@ -112,6 +113,13 @@ func meterBody(r *http.Request, from *caller) (_ *http.Request, end func()) {
 	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
 	r.Body = body
 	return r, body.held.close
+}
+
+// meterGRPCBody is meterBody for a gRPC call.
+func meterGRPCBody(r *http.Request, from *caller) (_ *http.Request, end func()) {
+	r, end = meterBody(r, from)
+	meteredBodyOf(r.Context()).messages = new(messageScanner)
+	return r, end
 }
 
 // meteredBodyOf returns nil if the request did not come through net/http.
@@ -131,14 +139,28 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 	if b.refusal != nil {
 		return 0, b.refusal
 	}
+	if b.messages != nil {
+		b.messages.scan(p[:n], nil)
+	}
 	return n, err
 }
 
-// decoded records that up to that many bytes have left the buffer.
-func (b *meteredBody) decoded(bytes int) {
+// decoded records that all bytes have left the buffer.
+func (b *meteredBody) decoded() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pending = max(b.pending-bytes, 0)
+	b.pending = 0
+}
+
+// received records that a gRPC request of that size has left the buffer. It may be
+// called on nil.
+func (b *meteredBody) received(bytes int) {
+	if b == nil || b.messages == nil {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.pending -= int(b.messages.take(bytes))
 }
 
 // refused returns the error with which Read has failed for lack of memory.

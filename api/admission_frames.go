@@ -9,10 +9,8 @@ import "encoding/binary"
 //
 //	frame:    length (3) ─ type (1) ─ flags (1) ─ stream (4) ─ payload
 //	DATA:     [padding length (1)] ─ a part of the stream's messages ─ [padding]
-//	message:  compressed (1) ─ length (4) ─ protobuf
 const (
 	clientPrefaceBytes = 24
-	messagePrefixBytes = 5
 	frameTypeData      = 0
 	frameTypeHeaders   = 1
 	frameTypeReset     = 3
@@ -106,13 +104,6 @@ func (t *callTable) beginFrame() {
 	}
 }
 
-// partialMessage is the message that a stream is in. The zero value is between two.
-type partialMessage struct {
-	prefix      [messagePrefixBytes]byte
-	prefixBytes int
-	missing     int64
-}
-
 // scanData follows the next bytes of a stream, which may span several messages.
 func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 	t.mu.Lock()
@@ -121,24 +112,12 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 	if c == nil {
 		return // gRPC discards them
 	}
-	// Generated handlers do not report what they receive, but flow control limits it.
+	// Generated unary handlers do not report what they receive, but flow control limits it.
 	c.addUnreadLocked(min(int64(len(b)), requestWindow+maxMessageBytes-c.unread))
-	for m := &c.message; len(b) > 0; {
-		n := copy(m.prefix[m.prefixBytes:], b)
-		if m.prefixBytes += n; m.prefixBytes < len(m.prefix) {
-			return
+	c.messages.scan(b, func(length int64, start []byte) {
+		if !c.announceLocked(length, maxMessageBytes) && len(start) >= len(refusedMessage) {
+			t.held.from.usage.admission.shed.count(shedRequest)
+			copy(start, refusedMessage)
 		}
-		if n > 0 {
-			m.missing = int64(binary.BigEndian.Uint32(m.prefix[1:]))
-			if !c.announceLocked(m.missing, maxMessageBytes) && n == len(m.prefix) && len(b) >= len(refusedMessage) {
-				t.held.from.usage.admission.shed.count(shedRequest)
-				copy(b, refusedMessage)
-			}
-		}
-		body := min(int64(len(b)-n), m.missing)
-		if m.missing -= body; m.missing == 0 {
-			*m = partialMessage{}
-		}
-		b = b[int64(n)+body:]
-	}
+	})
 }

@@ -196,7 +196,7 @@ func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 		bounded.N = m.maxBytes() + 1 // one more than the limit of a request body, whose own error comes first
 		err := whole.Decode(v)
 		if body, metered := r.(*meteredBody); metered {
-			body.decoded(math.MaxInt)
+			body.decoded()
 		}
 		return err
 	})

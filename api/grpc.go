@@ -117,7 +117,7 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	defer trackedCallOf(ss.Context()).closeAtEnd(held)
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
-	err = handle(srv, streamWithContext{ss, ctx})
+	err = handle(srv, generatedStream{streamWithContext{ss, ctx}})
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		err = cause
 	}
@@ -147,6 +147,19 @@ type streamWithContext struct {
 }
 
 func (w streamWithContext) Context() context.Context { return w.ctx }
+
+// generatedStream releases the requests that a generated handler receives. It does not
+// know their sizes.
+type generatedStream struct{ grpc.ServerStream }
+
+func (g generatedStream) RecvMsg(m any) error {
+	err := g.ServerStream.RecvMsg(m)
+	if err == nil {
+		trackedCallOf(g.Context()).received(0)
+		meteredBodyOf(g.Context()).received(0)
+	}
+	return err
+}
 
 // serverHandle is a gRPC server with the listener that feeds it.
 type serverHandle struct {
@@ -268,7 +281,7 @@ func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 			if from, err := httpCallerOf(r.Context()); err == nil {
 				var end func()
-				r, end = meterBody(r, from) // gRPC reads the body whether or not its handler does
+				r, end = meterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
 				defer end()
 			}
 			current().ServeHTTP(w, r)

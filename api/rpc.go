@@ -212,9 +212,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 	}
 	r.method.received.Inc()
 	r.tracked.received(r.receiving.bytes)
-	if r.body != nil {
-		r.body.decoded(messagePrefixBytes + r.receiving.bytes)
-	}
+	r.body.received(r.receiving.bytes)
 	if r.clientStreams {
 		return nil
 	}

@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+)
+
+// Releasing more would hide a backlog, and releasing less would use up the quota.
+func TestMessageScanner_ReleasesWhatHasArrived(t *testing.T) {
+	type message struct{ size, sent int }
+	for seed := range uint64(200) {
+		random, compresses := rand.New(rand.NewPCG(seed, 0)), seed%2 == 1
+		var scanner messageScanner
+		var backlog []message
+		var counted, held, mostHeld int
+		for step := 0; step < 300 || len(backlog) > 0; step++ {
+			if step < 300 && (len(backlog) == 0 || random.IntN(2) == 0) {
+				length := random.IntN(100)
+				encoded, size := grpcMessage(length, length), length
+				if compresses && random.IntN(2) == 0 {
+					encoded[0], size = 1, random.IntN(1000)
+				}
+				for piece := range slices.Chunk(encoded, 1+random.IntN(20)) {
+					scanner.scan(piece, nil)
+				}
+				backlog = append(backlog, message{size, len(encoded)})
+				counted, held = counted+len(encoded), held+len(encoded)
+			} else {
+				counted, held = counted-int(scanner.take(backlog[0].size)), held-backlog[0].sent
+				backlog = backlog[1:]
+			}
+			mostHeld = max(mostHeld, held)
+			if exact := !compresses || held == 0; counted < held || counted > 2*mostHeld || exact && counted != held {
+				t.Fatalf("seed %d, step %d: %d bytes are counted, and %d held", seed, step, counted, held)
+			}
+		}
+	}
+}
+
+// gzip makes a small request longer than the size that its handler sees.
+func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
+	for _, offered := range [][]string{{"h2"}, {"h2", "http/1.1"}} {
+		ours, s := newAuthority(t), startServer(t, nil)
+		config := ours.clientConfig(ours.issue(t, "alice", time.Now().Add(time.Hour)))
+		config.NextProtos = offered
+		conn := clientOver(t, startTLS(t, s, ours.serverConfig(t)), config).ActiveConnection()
+		renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(t.Context(), grpc.UseCompressor(gzip.Name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		countedAfter := func(requests int) int64 {
+			for range requests {
+				_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv has the error
+				if _, err := renewals.Recv(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			_, unread := s.trackedCalls()
+			return unread + s.admission.open.usedBytes() + s.admission.calls.usedBytes()
+		}
+		if first, later := countedAfter(1), countedAfter(500); later != first {
+			t.Errorf("offered %q: %d bytes are counted after one renewal, and %d later", offered, first, later)
+		}
+	}
+}
+
+// Each request is answered before the next is sent, so nothing is unread.
+func TestCalls_GeneratedStreamLeavesNothingCounted(t *testing.T) {
+	s := startServer(t, nil)
+	conn := s.dial(t)
+	stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	request := &reflectionpb.ServerReflectionRequest{Host: "one.example.com:2379", MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{ListServices: "*"}}
+	countedAfter := func(requests int) int64 {
+		for range requests {
+			_ = stream.Send(request) // Recv has the error
+			if _, err := stream.Recv(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, unread := s.trackedCalls()
+		return unread + s.admission.open.usedBytes()
+	}
+	if first, later := countedAfter(1), countedAfter(2000); later != first {
+		t.Errorf("%d bytes are counted after one request, and %d later", first, later)
+	}
+}
