@@ -78,9 +78,10 @@ func (c *call) receive() (m *message, charge int, err error) {
 		return nil, 0, err
 	}
 	charge = m.data.Len() + messagePrefixBytes
-	// With compression or padding, a message has another size than its frames.
+	// With compression or padding, a message has another size than its frames. Flow
+	// control lets at most a window follow it.
 	left := int(c.unread.Add(-int64(charge)))
-	correction := min(max(left, 0), 2*requestWindow) - left
+	correction := min(max(left, 0), requestWindow) - left
 	c.unread.Add(int64(correction))
 	if correction < 0 {
 		c.release(-correction)

@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
@@ -171,6 +172,29 @@ func TestBudget_ManyKeepAlivesAreNoLargeMessage(t *testing.T) {
 	for range requestWindow / 16 {
 		if err := ctx.Value(callKey{}).(*call).charge(16, false); err != nil {
 			t.Fatal(err)
+		}
+	}
+}
+
+// gzip makes a renewal longer, and the difference adds up on a long stream.
+func TestBudget_CompressedRenewalsStaySmallMessages(t *testing.T) {
+	b := NewBudget(smallMemory)
+	leases := pb.NewLeaseClient(startProxy(t, startMember(t).conn, Options{Budget: b}))
+	lease, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 600})
+	if err != nil {
+		t.Fatal(err)
+	}
+	others := b.all.open(4)
+	defer others.close()
+	others.force(forLarge, others.limit(forLarge))
+	renewals, err := leases.LeaseKeepAlive(t.Context(), grpc.UseCompressor(gzip.Name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range 4000 {
+		_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID}) // Recv has the error
+		if _, err := renewals.Recv(); err != nil {
+			t.Fatalf("renewal %d: %v", i, err)
 		}
 	}
 }
