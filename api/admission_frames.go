@@ -112,12 +112,13 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 	if c == nil {
 		return // gRPC discards them
 	}
-	// Generated unary handlers do not report what they receive, but flow control limits it.
-	c.addUnreadLocked(min(int64(len(b)), requestWindow+maxMessageBytes-c.unread))
+	// Flow control limits each of the scanner's two batches. gRPC discards the rest.
+	c.addUnreadLocked(min(int64(len(b)), 2*(requestWindow+maxMessageBytes)-c.unread))
 	c.messages.scan(b, func(length int64, start []byte) {
 		if !c.announceLocked(length, maxMessageBytes) && len(start) >= len(refusedMessage) {
 			t.held.from.usage.admission.shed.count(shedRequest)
 			copy(start, refusedMessage)
+			c.messages.shorten(length - int64(len(refusedRequest))) // gRPC holds the rest until the call ends
 		}
 	})
 }

@@ -96,3 +96,60 @@ func TestCalls_GeneratedStreamLeavesNothingCounted(t *testing.T) {
 		t.Errorf("%d bytes are counted after one request, and %d later", first, later)
 	}
 }
+
+func scanInFrames(table *callTable, b []byte, maxMessageBytes int64) {
+	for piece := range slices.Chunk(b, 16<<10) {
+		table.scan(http2Frame(frameTypeData, 0, 1, piece), maxMessageBytes)
+	}
+}
+
+// The client stays within the flow control window at every step.
+func TestCallTable_FullBatchDoesNotHideTheNextOne(t *testing.T) {
+	compressed := func(bytes int) []byte {
+		b := grpcMessage(bytes-messagePrefixBytes, bytes-messagePrefixBytes)
+		b[0] = 1
+		return b
+	}
+	const small = 16 << 10
+	const perWindow = requestWindow / small
+	for _, c := range []struct {
+		name       string
+		max, first int
+	}{
+		{"default limit", 2 << 20, 2 << 20}, // a window arrives while gRPC decompresses the first request
+		{"max-request-bytes of 64 KiB", 64<<10 + grpcOverheadBytes, small},
+	} {
+		table := newTestTable(1)
+		call := table.calls[1]
+		scanInFrames(table, compressed(c.first), int64(c.max))
+		for range perWindow {
+			scanInFrames(table, compressed(small), int64(c.max))
+		}
+		call.received(100)
+		for range perWindow { // each request that is taken makes room for another
+			call.received(100)
+			scanInFrames(table, compressed(small), int64(c.max))
+		}
+		if table.unread < requestWindow {
+			t.Errorf("%s: gRPC holds %d bytes, and %d are counted", c.name, requestWindow, table.unread)
+		}
+	}
+}
+
+// The handler takes only the six bytes of refusedMessage. gRPC holds the rest until
+// it has written the trailers.
+func TestCallTable_RefusedRequestStaysCounted(t *testing.T) {
+	s := startServer(t, nil)
+	a := s.admission
+	a.calls.limit.Store(0)
+	table := newTestTable(1)
+	table.held = &holding{quota: &a.calls, from: &caller{usage: a.newUsage(&a.network, 1)}}
+	call := table.calls[1]
+	call.kind = unaryCall
+	request := grpcMessage(1<<20, 1<<20)
+	scanInFrames(table, request, 2<<20)
+	call.received(len(refusedRequest))
+	if held := int64(len(request) - len(refusedMessage)); table.unread < held {
+		t.Errorf("gRPC holds %d bytes, and %d are counted", held, table.unread)
+	}
+}
