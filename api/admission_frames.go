@@ -112,8 +112,13 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 	if c == nil {
 		return // gRPC discards them
 	}
-	// Flow control limits each of the scanner's two batches. gRPC discards the rest.
-	c.addUnreadLocked(min(int64(len(b)), 2*(requestWindow+maxMessageBytes)-c.unread))
+	// Generated handlers may keep their requests, so these stay counted up to what flow
+	// control allows. Other streams may have that much in each of the scanner's batches.
+	most := requestWindow + maxMessageBytes
+	if c.kind == streamCall {
+		most *= 2
+	}
+	c.addUnreadLocked(min(int64(len(b)), most-c.unread))
 	c.messages.scan(b, func(length int64, start []byte) {
 		if !c.announceLocked(length, maxMessageBytes) && len(start) >= len(refusedMessage) {
 			t.held.from.usage.admission.shed.count(shedRequest)

@@ -59,8 +59,8 @@ func (m *messageScanner) scan(b []byte, begin func(length int64, start []byte)) 
 // shorten records that the handler will see that many bytes less of the newest message.
 func (m *messageScanner) shorten(bytes int64) { m.arriving.bytes -= bytes }
 
-// take records that the handler has taken a message of at least that decompressed
-// size, and returns how many bytes to release.
+// take records that the handler has taken a message of that decompressed size,
+// and returns how many bytes to release.
 func (m *messageScanner) take(size int) (released int64) {
 	b := &m.taking
 	if b.count == 0 {

@@ -11,7 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding/gzip"
-	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 )
 
 // Releasing more would hide a backlog, and releasing less would use up the quota.
@@ -73,30 +72,6 @@ func TestCalls_CompressedRequestsLeaveNothingCounted(t *testing.T) {
 	}
 }
 
-// Each request is answered before the next is sent, so nothing is unread.
-func TestCalls_GeneratedStreamLeavesNothingCounted(t *testing.T) {
-	s := startServer(t, nil)
-	conn := s.dial(t)
-	stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	request := &reflectionpb.ServerReflectionRequest{Host: "one.example.com:2379", MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{ListServices: "*"}}
-	countedAfter := func(requests int) int64 {
-		for range requests {
-			_ = stream.Send(request) // Recv has the error
-			if _, err := stream.Recv(); err != nil {
-				t.Fatal(err)
-			}
-		}
-		_, unread := s.trackedCalls()
-		return unread + s.admission.open.usedBytes()
-	}
-	if first, later := countedAfter(1), countedAfter(2000); later != first {
-		t.Errorf("%d bytes are counted after one request, and %d later", first, later)
-	}
-}
-
 func scanInFrames(table *callTable, b []byte, maxMessageBytes int64) {
 	for piece := range slices.Chunk(b, 16<<10) {
 		table.scan(http2Frame(frameTypeData, 0, 1, piece), maxMessageBytes)
@@ -121,6 +96,7 @@ func TestCallTable_FullBatchDoesNotHideTheNextOne(t *testing.T) {
 	} {
 		table := newTestTable(1)
 		call := table.calls[1]
+		call.kind = streamCall
 		scanInFrames(table, compressed(c.first), int64(c.max))
 		for range perWindow {
 			scanInFrames(table, compressed(small), int64(c.max))

@@ -117,7 +117,7 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	defer trackedCallOf(ss.Context()).closeAtEnd(held)
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
-	err = handle(srv, generatedStream{streamWithContext{ss, ctx}})
+	err = handle(srv, streamWithContext{ss, ctx})
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		err = cause
 	}
@@ -147,19 +147,6 @@ type streamWithContext struct {
 }
 
 func (w streamWithContext) Context() context.Context { return w.ctx }
-
-// generatedStream releases the requests that a generated handler receives. It does not
-// know their sizes.
-type generatedStream struct{ grpc.ServerStream }
-
-func (g generatedStream) RecvMsg(m any) error {
-	err := g.ServerStream.RecvMsg(m)
-	if err == nil {
-		trackedCallOf(g.Context()).received(0)
-		meteredBodyOf(g.Context()).received(0)
-	}
-	return err
-}
 
 // serverHandle is a gRPC server with the listener that feeds it.
 type serverHandle struct {
