@@ -139,7 +139,7 @@ type Server struct {
 	permits   *permits
 	tlsConns  tlsConns
 	garbage   handshakeGarbage
-	health    *health.Server
+	health    healthService
 	replayed  atomic.Bool // spares requests the node's status; see replaying
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves
@@ -175,7 +175,7 @@ func New(c Config) (*Server, error) {
 	if c.Node == nil || c.Machine == nil || c.Hub == nil || c.LeaseKeeper == nil || c.Members == nil || c.Passwords == nil || c.Logger == nil {
 		return nil, errors.New("api: a required field of the configuration is missing")
 	}
-	s := &Server{config: c, log: c.Logger, metrics: newMetrics(c.Registerer), tokens: c.Machine.Tokens(), health: health.NewServer()}
+	s := &Server{config: c, log: c.Logger, metrics: newMetrics(c.Registerer), tokens: c.Machine.Tokens(), health: healthService{health.NewServer()}}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
 	s.handshakes.init(s.lifetime)
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
