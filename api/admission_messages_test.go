@@ -96,7 +96,6 @@ func TestCallTable_FullBatchDoesNotHideTheNextOne(t *testing.T) {
 	} {
 		table := newTestTable(1)
 		call := table.calls[1]
-		call.kind = streamCall
 		scanInFrames(table, compressed(c.first), int64(c.max))
 		for range perWindow {
 			scanInFrames(table, compressed(small), int64(c.max))

@@ -117,6 +117,9 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	defer trackedCallOf(ss.Context()).closeAtEnd(held)
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
+	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
+		ss = reflectionStream{ss}
+	}
 	err = handle(srv, streamWithContext{ss, ctx})
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		err = cause

@@ -34,3 +34,15 @@ func TestHealthWatch_KeepsNoUnknownNames(t *testing.T) {
 		t.Errorf("%d MiB remain after all watches have ended", grown>>20)
 	}
 }
+
+// The handler holds its request for as long as it runs.
+func TestHealthWatch_RequestStaysCounted(t *testing.T) {
+	s := startServer(t, nil)
+	stream, err := healthpb.NewHealthClient(s.dial(t)).Watch(t.Context(), &healthpb.HealthCheckRequest{Service: strings.Repeat("x", 1000)})
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if _, unread := s.trackedCalls(); err != nil || unread < 1000 {
+		t.Errorf("%d bytes are counted: %v", unread, err)
+	}
+}

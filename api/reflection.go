@@ -8,9 +8,12 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/reflection"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -35,6 +38,23 @@ func (s *Server) registerReflection(g *grpc.Server) {
 	o := reflection.ServerOptions{Services: g, DescriptorResolver: resolver(known)}
 	reflectionpb.RegisterServerReflectionServer(g, reflection.NewServerV1(o))
 	reflectionalpha.RegisterServerReflectionServer(g, reflection.NewServer(o))
+}
+
+// maxReflectionRequestBytes is ample for a name. A response repeats its request, and no
+// quota counts it.
+const maxReflectionRequestBytes = 4 << 10
+
+var errReflectionRequest = status.Errorf(codes.ResourceExhausted, "cleat: a reflection request may have at most %d bytes", maxReflectionRequestBytes)
+
+// reflectionStream refuses large requests.
+type reflectionStream struct{ grpc.ServerStream }
+
+func (r reflectionStream) RecvMsg(m any) error {
+	err := r.ServerStream.RecvMsg(m)
+	if request, ok := m.(proto.Message); err == nil && ok && proto.Size(request) > maxReflectionRequestBytes {
+		return errReflectionRequest
+	}
+	return err
 }
 
 // resolver builds the descriptors on first use: few callers need them, and it

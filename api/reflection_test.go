@@ -3,6 +3,7 @@
 package api
 
 import (
+	"strings"
 	"testing"
 
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
@@ -89,4 +90,13 @@ func TestReflection_DescribesAllServices(t *testing.T) {
 	if _, offered := s.networkGRPC.Load().GetServiceInfo()[reflectionpb.ServerReflection_ServiceDesc.ServiceName]; offered {
 		t.Error("the network listener offers reflection too")
 	}
+}
+
+func TestReflection_RefusesLargeRequests(t *testing.T) {
+	stream, err := reflectionpb.NewServerReflectionClient(startServer(t, nil).dial(t)).ServerReflectionInfo(t.Context())
+	if err == nil {
+		_ = stream.Send(&reflectionpb.ServerReflectionRequest{Host: strings.Repeat("x", maxReflectionRequestBytes)}) // Recv has the error
+		_, err = stream.Recv()
+	}
+	wantStatus(t, "a large request", err, errReflectionRequest)
 }
