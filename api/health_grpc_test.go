@@ -35,7 +35,7 @@ func TestHealthWatch_KeepsNoUnknownNames(t *testing.T) {
 	}
 }
 
-// The handler holds its request for as long as it runs.
+// A generated handler may keep its request.
 func TestHealthWatch_RequestStaysCounted(t *testing.T) {
 	s := startServer(t, nil)
 	stream, err := healthpb.NewHealthClient(s.dial(t)).Watch(t.Context(), &healthpb.HealthCheckRequest{Service: strings.Repeat("x", 1000)})
