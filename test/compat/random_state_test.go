@@ -75,17 +75,22 @@ func (g *generator) compareHistory(t testing.TB) {
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}
 		last--
 	}
-	var events [2][]*mvccpb.Event
-	for i := range g.servers {
+	history := func(i int) []*mvccpb.Event {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
 		w, _, err := createWatch(g.withToken(ctx, i), g.servers[i], r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		events[i] = g.receive(t, i, w, last)
-		cancel()
+		return g.receive(t, i, w, last)
 	}
-	compareEvents(t, describe(r), events[1], events[0])
+	want, got := history(0), history(1)
+	// etcd starts a watcher before it notes prev_kv, and may send old events in between.
+	hasPrevious := func(e *mvccpb.Event) bool { return e.PrevKv != nil }
+	if slices.ContainsFunc(got, hasPrevious) && !slices.ContainsFunc(want, hasPrevious) {
+		want = history(0)
+	}
+	compareEvents(t, describe(r), got, want)
 }
 
 // compareSnapshots compares the contents of two snapshots. The files themselves
