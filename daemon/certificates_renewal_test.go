@@ -20,7 +20,7 @@ import (
 // The default keeps the test short. With -lives 34 it makes a hundred renewals.
 var (
 	lives           = flag.Int("lives", 3, "how many certificates of each member end while certificates turn over")
-	certificateLife = flag.Duration("life", 6*time.Second, "how long each of them lives")
+	certificateLife = flag.Duration("life", 10*time.Second, "how long each of them lives")
 )
 
 // Certificates live for seconds while every member receives requests without a

@@ -166,7 +166,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 
 	never := clientv3.Compare(clientv3.Version("none"), "=", 1)
 	for range 10 * smallKeyParts { // together far more than the limit
-		if _, err := m.client.Txn(ctx).If(never).Then(clientv3.OpDelete(partPrefix(0), clientv3.WithPrefix())).Commit(); err != nil {
+		if _, err := m.client.Txn(testContext(t)).If(never).Then(clientv3.OpDelete(partPrefix(0), clientv3.WithPrefix())).Commit(); err != nil {
 			t.Fatalf("deletes that did not run are counted: %v", err)
 		}
 	}
@@ -174,7 +174,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 	if compactions := m.deleteInParts(); compactions == 0 {
 		t.Error("all parts were accepted without a compaction")
 	}
-	if _, err := m.client.Revoke(ctx, granted.ID); err != nil {
+	if _, err := m.client.Revoke(testContext(t), granted.ID); err != nil {
 		t.Errorf("revoke the empty lease: %v", err)
 	}
 }

@@ -84,7 +84,13 @@ func stopAll(members []*testMember) {
 // remove removes a member and waits until it has ended.
 func (m *testMember) remove(other *testMember) {
 	m.t.Helper()
-	_, err := m.client.MemberRemove(testContext(m.t), other.d.dir.memberID())
+	ctx, id := testContext(m.t), other.d.dir.memberID()
+	_, err := m.client.MemberRemove(ctx, id)
+	for errors.Is(err, rpctypes.ErrTimeout) { // a change of leader leaves the outcome unknown
+		if _, err = m.client.MemberRemove(ctx, id); errors.Is(err, rpctypes.ErrMemberNotFound) {
+			err = nil
+		}
+	}
 	must(m.t, err)
 	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
 		m.t.Fatalf("the removed member ended with %v", err)
