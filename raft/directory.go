@@ -146,7 +146,7 @@ func (t *storedState) check(c *Config, logPath string) error {
 // verifyEntries reads each entry after the snapshot, and counts the log's
 // bytes.
 func verifyEntries(log *raftLog, t storedState) error {
-	if trailing := min(t.last, t.snapshot); t.first > 0 && t.first <= trailing && !logstore.Uncorrected("trailing") {
+	if trailing := min(t.last, t.snapshot); t.first > 0 && t.first <= trailing {
 		log.countTrailing(t.first, trailing)
 	}
 	for index := max(t.first, t.snapshot+1); index <= t.last && t.last > 0; index++ {

@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-
-	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // How a follower gets large results.
@@ -39,9 +37,6 @@ const (
 
 // acceptIndexes marks a group whose sender needs no large results.
 func acceptIndexes(group []byte) []byte {
-	if logstore.Uncorrected("large") {
-		return group
-	}
 	_, n := binary.Uvarint(group[1:])
 	marked := slices.Insert(slices.Clone(group), n+1, 0)
 	marked[n] |= 0x80

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
-
-	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // How a follower answers heartbeats while its disk is slow.
@@ -58,7 +56,7 @@ func (t *transport) awaitSilence(id hraft.ServerID, term uint64) {
 // changed, so no leader is confirmed after this member has voted for another.
 func (t *transport) answerHeartbeat(request *hraft.AppendEntriesRequest) *hraft.AppendEntriesResponse {
 	follower := t.raft.Load()
-	if follower == nil || follower.State() != hraft.Follower || logstore.Uncorrected("heartbeat") {
+	if follower == nil || follower.State() != hraft.Follower {
 		return nil
 	}
 	_, leader := follower.LeaderWithID()

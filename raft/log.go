@@ -259,7 +259,7 @@ func (r *raftLog) IsMonotonic() bool { return true }
 func (r *raftLog) trailingEntries(maxBytes int64) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.sizes.fit(maxBytes) && !logstore.Uncorrected("trailing") {
+	if r.sizes.fit(maxBytes) {
 		return math.MaxUint64
 	}
 	return max(1, r.sizes.countNewest(maxBytes))

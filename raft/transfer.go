@@ -8,8 +8,6 @@ import (
 	"fmt"
 
 	hraft "github.com/hashicorp/raft"
-
-	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // TransferLeadership makes a voter the leader; 0 chooses the one with the
@@ -88,9 +86,6 @@ func (n *Node) handOver(ctx context.Context, to uint64) error {
 	successor, err := n.successor(ctx, to)
 	if err != nil {
 		return err
-	}
-	if logstore.Uncorrected("transfer") {
-		return n.raft.LeadershipTransferToServer(successor.ID, successor.Address).Error()
 	}
 	if err := n.catchUp(ctx, successor.ID); err != nil { // proposals continue meanwhile
 		return err

@@ -54,14 +54,14 @@ type voteStore struct {
 
 func (v *voteStore) Set(key, value []byte) error {
 	err := v.check(v.StableStore.Set(key, value))
-	if err == nil && !logstore.Uncorrected("vote") && bytes.Equal(key, keyVoteCandidate) {
+	if err == nil && bytes.Equal(key, keyVoteCandidate) {
 		err = v.check(v.StableStore.SetUint64(keyVoteTerm, v.voteTerm))
 	}
 	return err
 }
 
 func (v *voteStore) SetUint64(key []byte, value uint64) error {
-	if bytes.Equal(key, keyVoteTerm) && !logstore.Uncorrected("vote") {
+	if bytes.Equal(key, keyVoteTerm) {
 		v.voteTerm = value
 		return nil
 	}

@@ -9,7 +9,6 @@ import (
 	"io"
 
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/raft/logstore"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -46,11 +45,7 @@ type Progress struct {
 // ProgressOf returns the progress of a member now.
 func ProgressOf(node *raft.Node, machine *state.Machine) Progress {
 	s := node.Status()
-	p := Progress{Committed: s.Commit, Applied: s.Applied, Steps: machine.ApplySteps()}
-	if logstore.Uncorrected("watchdog") {
-		p.Steps = 0
-	}
-	return p
+	return Progress{Committed: s.Commit, Applied: s.Applied, Steps: machine.ApplySteps()}
 }
 
 // Stuck reports whether entries wait to be applied and nothing has happened

@@ -75,9 +75,7 @@ func (w *walStore) StoreLogs(logs []*hraft.Log) error {
 func (w *walStore) DeleteRange(first, last uint64) error {
 	w.closing.RLock()
 	defer w.closing.RUnlock()
-	if !Uncorrected("rotation") {
-		w.rotation.await()
-	}
+	w.rotation.await()
 	return w.WAL.DeleteRange(first, last)
 }
 
