@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package mutants holds small patches that each put one bug into cleat. The
+// share of them that test/simulation catches measures the simulator.
+//
+// Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
+// A file NAME.patch has a header, an empty line, and the output of git diff -U2
+// for product files:
+//
+//	Breaks: the documented invariant, and where it is documented
+//	Effect: what a user would see, and what has to happen for that
+//	Reverses: the commits of the fix; required in fixes
+//	Test: a package and a test that fails with the patch; optional
+//
+// To try a mutant, run git apply on its file. A change that keeps a patch from
+// applying also updates that patch.
+package mutants
