@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// finishTimeout is how long each step of Finish may take.
+const finishTimeout = 90 * time.Second
+
+// Finish stops the clients of a cluster that is healthy. It checks that abandoned leases
+// expire, that all watchers drain, and that every target has the model's state. Then it
+// closes the connections.
+func (w *Workload) Finish(ctx context.Context) {
+	defer w.close()
+	w.stopTraffic()
+	c := (&client{w: w, ctx: ctx, Rand: rand.New(rand.NewPCG(w.config.Seed, 0xc120)), keys: w.profile.keys}).fork()
+	c.eventually(func() string {
+		c := c.fork().asRoot()
+		err := c.setAlarm(pb.AlarmRequest_DEACTIVATE)
+		if err == nil { // checks in doubt wait for a write
+			err = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("end"), Value: c.bytes(16)}, new(pb.PutResponse))
+		}
+		return unless(err == nil, "the last write fails: %v", err)
+	})
+	c.eventually(w.unexpired)
+	final := c.now().revision
+	c.eventually(func() string { return w.undrained(final) })
+	// The checks of the last reads need later writes, too.
+	fencing := c.fork()
+	var stop context.CancelFunc
+	fencing.ctx, stop = context.WithCancel(ctx)
+	defer stop()
+	fencing.spawn(func(c *client) {
+		for c.sleep(time.Second) {
+			_ = c.fork().asRoot().write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}, new(pb.DeleteRangeResponse))
+		}
+	})
+	for _, t := range w.targets {
+		c.eventually(func() string {
+			err := c.fork().on(t, root).compareState()
+			return unless(err == nil, "%s: %v", t.Name, err)
+		})
+	}
+}
+
+// eventually fails if a problem lasts.
+func (c *client) eventually(check func() string) {
+	w := c.w
+	for end := w.config.Now() + finishTimeout; ; {
+		var violated bool
+		if w.locked(func() { violated = w.violated }); violated {
+			return
+		}
+		problem := check()
+		if problem == "" {
+			return
+		}
+		if w.config.Now() > end || !c.sleep(250*time.Millisecond) {
+			w.locked(func() { w.failf(ruleFinish, "%s", problem) })
+		}
+	}
+}
+
+func (w *Workload) unexpired() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, g := range w.leases {
+		if g.ttl <= maxShortTTL {
+			return fmt.Sprintf("lease %x with TTL %d does not expire", g.id, g.ttl)
+		}
+	}
+	return ""
+}
+
+func (w *Workload) undrained(final int64) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, s := range w.streams {
+		if s == nil {
+			return "a watch stream does not stay open"
+		}
+		if problem := s.undrainedLocked(final); problem != "" {
+			return fmt.Sprint(s, " ", problem)
+		}
+	}
+	return ""
+}
+
+// compareState reads all that a target has. The requests check their responses.
+func (c *client) compareState() error {
+	if _, err := c.get(&pb.RangeRequest{Key: allKeys.key, RangeEnd: allKeys.end}); err != nil {
+		return err
+	}
+	if err := c.hash(0); err != nil {
+		return err
+	}
+	for _, r := range ruleQueries() {
+		if err := c.query(r); err != nil && !isVerdict(err) {
+			return err
+		}
+	}
+	got, err := c.listLeases()
+	var want []int64
+	c.w.locked(func() {
+		for _, g := range c.w.leases {
+			want = append(want, g.id)
+		}
+	})
+	if slices.Sort(want); err == nil && !slices.Equal(got, want) {
+		return fmt.Errorf("it has the leases %x; want %x", got, want)
+	}
+	for _, id := range got[:min(len(got), 10)] {
+		c.timeToLive(id)
+	}
+	return err
+}
+
+func (w *Workload) close() {
+	w.stop()
+	w.locked(w.advanced.Broadcast)
+	w.clients.Wait()
+	w.watching.Wait()
+	for _, t := range w.targets {
+		for _, name := range w.usersOf(t) {
+			_ = t.conns[name].Close() // it fails only if it is closed
+		}
+	}
+}

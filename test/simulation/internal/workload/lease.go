@@ -1,0 +1,270 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+const (
+	// sharedLeases is the number of IDs that clients grant again and again.
+	sharedLeases = 4
+	// maxShortTTL is the longest TTL that is meant to expire during a run.
+	maxShortTTL = 12
+	// maxLateness is how many seconds a working leader may take to expire a lease.
+	maxLateness = 15
+	// maxRenewalDelay is after how many seconds a renewal can no longer arrive.
+	maxRenewalDelay = 60
+)
+
+// lease returns the ID of a lease that may or may not exist.
+func (c *client) lease() int64 {
+	if id := c.liveLease(); id != 0 && c.chance(75) {
+		return id
+	}
+	return 1 + c.Int64N(sharedLeases)
+}
+
+// liveLease returns a recent lease, or 0.
+func (c *client) liveLease() (id int64) {
+	c.w.locked(func() {
+		if n := len(c.w.leases); n > 0 {
+			id = c.w.leases[n-1-c.IntN(min(n, pick(c.Rand, 2, 20)))].id
+		}
+	})
+	return id
+}
+
+// grant returns the granted lease, or nil.
+func (c *client) grant(id, ttl int64) *pb.LeaseGrantResponse {
+	r, out := &pb.LeaseGrantRequest{ID: id, TTL: ttl}, new(pb.LeaseGrantResponse)
+	if c.write(pb.Lease_LeaseGrant_FullMethodName, r, out) != nil {
+		return nil
+	}
+	if out.ID == 0 || id != 0 && out.ID != id || out.TTL < max(ttl, 1) {
+		c.w.locked(func() { c.w.failf(ruleLease, "{%s} is granted as {%s}", text(r), text(out)) })
+	}
+	return out
+}
+
+func (c *client) newLeaseID() int64 {
+	return (sharedLeases + 1 + c.Int64N(1<<62)) * pick[int64](c.Rand, 1, 1, -1)
+}
+
+func (c *client) grantLease() {
+	id, ttl := pick(c.Rand, 0, c.newLeaseID(), 1+c.Int64N(sharedLeases), 1+c.Int64N(sharedLeases)), c.Int64N(maxShortTTL+1)
+	if c.chance(4) {
+		id, ttl = c.newLeaseID(), pick[int64](c.Rand, 400, maxTTL, maxTTL+1)
+	}
+	if l := c.grant(id, ttl); l != nil && c.chance(60) {
+		_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.value(), Lease: l.ID}, new(pb.PutResponse))
+	}
+}
+
+func (c *client) revoke(id int64) {
+	_ = c.write(pb.Lease_LeaseRevoke_FullMethodName, &pb.LeaseRevokeRequest{ID: id}, new(pb.LeaseRevokeResponse))
+}
+
+func (c *client) revokeLease() {
+	id := c.lease()
+	if c.revoke(id); c.chance(30) {
+		c.renew(id)
+	}
+}
+
+func (c *client) renewLeases() {
+	ids := []int64{c.lease()}
+	for c.chance(40) {
+		ids = append(ids, c.lease())
+	}
+	c.renew(ids...)
+}
+
+// session keeps a lease alive on one stream, sometimes until the last moment, and
+// then abandons it.
+func (c *client) session() {
+	l := c.grant(c.newLeaseID(), 2+c.Int64N(5))
+	if l == nil {
+		return
+	}
+	_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.value(), Lease: l.ID}, new(pb.PutResponse))
+	ctx, cancel := context.WithCancel(c.context())
+	defer cancel()
+	var stream pb.Lease_LeaseKeepAliveClient
+	ttl := time.Duration(l.TTL) * time.Second
+	for n := c.IntN(8); n > 0 && c.sleep(pick(c.Rand, ttl/3, ttl/3, c.upTo(ttl), ttl-5*time.Millisecond+c.upTo(10*time.Millisecond))); n-- {
+		watchdog := time.AfterFunc(requestTimeout, cancel)
+		stream = c.renewOn(ctx, stream, l.ID)
+		if !watchdog.Stop() {
+			return
+		}
+	}
+}
+
+func (c *client) renew(ids ...int64) {
+	ctx, cancel := c.deadline()
+	defer cancel()
+	c.renewOn(ctx, nil, ids...)
+}
+
+// renewOn sends all renewals before it reads a response. It opens a stream if it gets
+// none, and returns nil if that has failed.
+func (c *client) renewOn(ctx context.Context, stream pb.Lease_LeaseKeepAliveClient, ids ...int64) pb.Lease_LeaseKeepAliveClient {
+	w := c.w
+	var calls []*call
+	for _, id := range ids {
+		calls = append(calls, c.newCall(pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: id}))
+		w.locked(func() { w.renewals[id] = w.config.Now() })
+	}
+	var err error
+	if stream == nil {
+		if stream, err = pb.NewLeaseClient(c.conn).LeaseKeepAlive(ctx); err != nil {
+			_ = c.noteError(calls[0], err)
+			return nil
+		}
+	}
+	for _, k := range calls {
+		_ = stream.SendMsg(k.request) // Recv returns the reason
+	}
+	for i, k := range calls {
+		out, err := stream.Recv()
+		if c.noteError(k, err) != nil {
+			c.checkVerdict(k, err, 0, func(at int) error { return w.begin(at).mayEnd(w.points[at].rules.as(k.user), ids[i]) })
+			return nil
+		}
+		w.verify(ruleLease, k, func() string { return w.checkRenewalLocked(k, ids[i], out) })
+	}
+	return stream
+}
+
+// livesSince returns the grants of an ID that exist at some point from first on.
+func (w *Workload) livesSince(id int64, first int) []*grant {
+	return slices.DeleteFunc(slices.Clone(w.grants[id]), func(g *grant) bool { return g.last < first })
+}
+
+func (w *Workload) goneSince(id int64, first int) bool {
+	return w.since(first, func(at int) bool { return w.grantAt(id, at) == nil })
+}
+
+// early reports whether a lease has expired before its TTL, counted from a time.
+func (w *Workload) early(g *grant, from time.Duration) bool {
+	return g.expired != 0 && g.expired-from < w.fastest(time.Duration(g.ttl)*time.Second)
+}
+
+// The leader serves renewals, and may apply a command later than a follower. So only
+// acknowledged writes are certain to precede one.
+func (w *Workload) checkRenewalLocked(k *call, id int64, got *pb.LeaseKeepAliveResponse) string {
+	if got.ID != id {
+		return fmt.Sprintf("gets the response for lease %x", got.ID)
+	}
+	lives := w.livesSince(id, k.acked)
+	if got.TTL == 0 {
+		if all := w.grants[id]; len(all) > 0 && all[len(all)-1].expired != 0 {
+			w.config.Reach(reachLateRenewal)
+		}
+		return unless(w.goneSince(id, k.acked), "finds no lease, but it exists")
+	}
+	if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.TTL && !w.early(g, k.sent) }) {
+		return fmt.Sprintf("renews for %d seconds, but no such lease has lasted that long", got.TTL)
+	}
+	if len(lives) == 1 {
+		lives[0].renewed = max(lives[0].renewed, k.sent)
+	}
+	return ""
+}
+
+// ageLeasesLocked is called for each acknowledged write. A quick one shows that the
+// leader works, which then has no excuse for keeping leases.
+func (w *Workload) ageLeasesLocked(k *call) {
+	now := w.config.Now()
+	if now-k.sent > time.Second || now-w.aged < time.Second {
+		return
+	}
+	w.aged = now
+	for _, g := range w.leases {
+		if sent, known := w.renewals[g.id]; known && now-sent < maxRenewalDelay*time.Second {
+			g.age = 0
+		}
+		if g.age++; g.ttl <= maxShortTTL && time.Duration(g.age-maxLateness)*time.Second > w.slowest(time.Duration(g.ttl)*time.Second) {
+			w.failf(ruleLease, "lease %x with TTL %d still exists at %v, after %d seconds without a renewal under one leader", g.id, g.ttl, now, g.age)
+		}
+	}
+}
+
+func (c *client) timeToLive(id int64) {
+	w, r, got := c.w, &pb.LeaseTimeToLiveRequest{ID: id, Keys: c.chance(70)}, new(pb.LeaseTimeToLiveResponse)
+	var before grant
+	w.locked(func() {
+		if g := w.grantAt(id, w.newest()); g != nil {
+			before = *g
+		}
+	})
+	k := c.newCall(pb.Lease_LeaseTimeToLive_FullMethodName, r)
+	keys := func(at int) (keys [][]byte, err error) {
+		if p := w.points[at]; r.Keys {
+			keys = w.attached(id, p.revision)
+			err = p.rules.mayReadAll(k.user, keys)
+		}
+		return keys, err
+	}
+	if err := c.invoke(k, got); err != nil {
+		c.checkVerdict(k, err, k.from, func(at int) error { _, err := keys(at); return err })
+		return
+	}
+	elapsed := w.config.Now() - before.renewed
+	w.verify(ruleLease, k, func() string {
+		if got.TTL == -1 && got.GrantedTTL == 0 {
+			return unless(w.goneSince(id, k.acked), "finds no lease, but it exists")
+		}
+		lives := w.livesSince(id, k.from)
+		if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.GrantedTTL && got.TTL <= g.ttl }) {
+			return fmt.Sprintf("gets {%s}, but there is no such lease", text(got))
+		}
+		if spent := time.Duration(got.GrantedTTL-got.TTL-1) * time.Second; len(lives) == 1 && lives[0].first == before.first && w.fastest(spent) > elapsed {
+			return fmt.Sprintf("gets {%s}, only %v after a renewal", text(got), elapsed)
+		}
+		return unless(w.since(k.from, func(at int) bool {
+			want, err := keys(at)
+			return err == nil && slices.EqualFunc(got.Keys, want, bytes.Equal)
+		}), "gets the keys %q, which the lease did not have or the user may not read", got.Keys)
+	})
+}
+
+// listLeases returns the IDs in order. A member without a leader may list old ones.
+func (c *client) listLeases() (ids []int64, err error) {
+	w, out := c.w, new(pb.LeaseLeasesResponse)
+	k := c.newCall(pb.Lease_LeaseLeases_FullMethodName, new(pb.LeaseLeasesRequest))
+	if err := c.invoke(k, out); err != nil {
+		c.checkVerdict(k, err, 0, func(at int) error {
+			if p := w.points[at]; p.rules.mayAdminister(p.rules.as(k.user)) != nil {
+				return rpctypes.ErrGRPCPermissionDenied
+			}
+			return nil
+		})
+		return nil, err
+	}
+	for _, l := range out.Leases {
+		ids = append(ids, l.ID)
+	}
+	slices.Sort(ids)
+	w.verify(ruleLease, k, func() string {
+		first := 0
+		if out.GetHeader().GetMemberId() == k.floor.member {
+			first = w.pointOf(k.floor.revision)
+		}
+		for i, id := range ids {
+			if len(w.livesSince(id, first)) == 0 || i > 0 && id == ids[i-1] {
+				return fmt.Sprintf("lists lease %x twice, or although it does not exist", id)
+			}
+		}
+		return ""
+	})
+	return ids, nil
+}

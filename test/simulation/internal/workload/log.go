@@ -1,0 +1,247 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// The kinds of commands, as the log stores them.
+const (
+	kindExpire   = 8
+	kindAlarmOn  = 17
+	kindAlarmOff = 18
+)
+
+// requestKinds are the commands whose body is a request of etcd's API.
+var requestKinds = map[byte]proto.Message{
+	2: new(pb.PutRequest), 3: new(pb.DeleteRangeRequest), 4: new(pb.TxnRequest), 5: new(pb.CompactionRequest),
+	6: new(pb.LeaseGrantRequest), 7: new(pb.LeaseRevokeRequest),
+	40: new(pb.AuthEnableRequest), 41: new(pb.AuthDisableRequest),
+	43: new(pb.AuthUserAddRequest), 44: new(pb.AuthUserDeleteRequest), 45: new(pb.AuthUserChangePasswordRequest),
+	46: new(pb.AuthUserGrantRoleRequest), 47: new(pb.AuthUserRevokeRoleRequest),
+	48: new(pb.AuthRoleAddRequest), 49: new(pb.AuthRoleDeleteRequest),
+	50: new(pb.AuthRoleGrantPermissionRequest), 51: new(pb.AuthRoleRevokePermissionRequest),
+}
+
+// outcome is what a command did in the model.
+type outcome struct {
+	who      caller
+	calls    uint64 // that were sent before it was applied
+	response proto.Message
+	err      error
+	point    int // after it
+}
+
+// appliedEntry is what an entry did in the model.
+type appliedEntry struct {
+	outcomes []*outcome // nil for commands that have no response in the model
+	point    int        // after it
+	leases   int
+}
+
+// logState is how far the model has come in the log.
+type logState struct {
+	index, term uint64
+	entries     map[uint64]appliedEntry
+	announced   []state.Entry // after index: a member was about to apply them
+	alarms      map[alarm]bool
+}
+
+// Applied is called after each Apply of any member, also when it replays its log. The
+// first member that reports an index defines it, and all are compared with the model.
+//
+// If a member can die between its Apply and this call, the call is also made before
+// Apply, with nil results. The model then misses no entry that only this member applied.
+func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]byte) {
+	if len(entries) == 0 {
+		return
+	}
+	index, revision, compacted, leases := m.AppliedIndex(), m.Store().Revision(), m.Store().Compacted(), m.Leases().Len()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if results == nil {
+		w.announceLocked(entries)
+		return
+	}
+	defer w.advanced.Broadcast()
+	for _, e := range entries {
+		for ; len(w.announced) > 0 && w.announced[0].Index <= e.Index; w.announced = w.announced[1:] {
+			if missed := w.announced[0]; missed.Index < e.Index {
+				w.executeLocked(missed, make([][]byte, len(missed.Commands)))
+			}
+		}
+		own := results[:len(e.Commands)]
+		results = results[len(own):]
+		w.executeLocked(e, own)
+		w.compareResultsLocked(e.Index, own)
+	}
+	want, known := w.entries[index]
+	if p := w.points[want.point]; known && index == entries[len(entries)-1].Index &&
+		(revision != p.revision || compacted != p.compacted || leases != want.leases) {
+		w.failf(ruleState, "after entry %d a member has revision %d, compact revision %d and %d leases; want %d, %d and %d",
+			index, revision, compacted, leases, p.revision, p.compacted, want.leases)
+	}
+}
+
+func (w *Workload) announceLocked(entries []state.Entry) {
+	for _, e := range entries {
+		if n := len(w.announced); e.Index > w.index && (n == 0 || e.Index > w.announced[n-1].Index) {
+			e.Commands = slices.Clone(e.Commands)
+			for i, c := range e.Commands {
+				e.Commands[i] = bytes.Clone(c)
+			}
+			w.announced = append(w.announced, e)
+		}
+	}
+}
+
+// executeLocked adds an entry to the model, unless that has it.
+func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
+	if e.Index <= w.index {
+		return
+	}
+	if e.Term != w.term {
+		for _, g := range w.leases {
+			g.age = 0
+		}
+	}
+	w.index, w.term = e.Index, e.Term
+	outcomes := make([]*outcome, len(e.Commands))
+	for i, c := range e.Commands {
+		_, err := state.ParseResult(results[i])
+		kind, who, body := splitCommand(c)
+		switch {
+		case errors.Is(err, state.ErrFormat):
+		case requestKinds[kind] != nil:
+			request := requestKinds[kind].ProtoReflect().New().Interface()
+			if err := proto.Unmarshal(body, request); err != nil {
+				w.failf(ruleState, "entry %d has a malformed command: %v", e.Index, err)
+				continue
+			}
+			outcomes[i] = w.requestLocked(who, request, err)
+		case kind == kindExpire && !errors.Is(err, state.ErrCorrupt):
+			w.expireLocked(body)
+		case (kind == kindAlarmOn || kind == kindAlarmOff) && w.now().rules.mayAdminister(who) == nil:
+			w.alarms[alarm{pb.AlarmType(body[0]), binary.BigEndian.Uint64(body[1:])}] = kind == kindAlarmOn
+		}
+	}
+	w.entries[e.Index] = appliedEntry{outcomes, w.newest(), len(w.leases)}
+}
+
+func splitCommand(c []byte) (kind byte, who caller, body []byte) {
+	const localFlag, revisionFlag = 1, 2
+	length, n := binary.Uvarint(c[3:])
+	body = c[3+n:]
+	who, body = caller{local: c[2]&localFlag != 0, name: string(body[:length])}, body[length:]
+	if c[2]&revisionFlag != 0 {
+		who.revision, n = binary.Uvarint(body)
+		body = body[n:]
+	}
+	return c[1], who, body
+}
+
+// requestLocked executes a request whose result on the member was err.
+func (w *Workload) requestLocked(who caller, request proto.Message, err error) *outcome {
+	o := &outcome{who: who, calls: w.calls, err: w.limitLocked(request, err)}
+	if o.err == nil {
+		if r, ok := request.(*pb.TxnRequest); ok && overlap(w.begin(w.newest()).path(r)) {
+			w.config.Reach(reachRepeat)
+		}
+		o.response, o.err = w.execute(who, request, w.index)
+	}
+	o.point = w.newest()
+	w.noteCommandLocked(request, o)
+	return o
+}
+
+type alarm struct {
+	kind   pb.AlarmType
+	member uint64
+}
+
+// ownAlarm is the alarm that clients raise. No member clears it.
+var ownAlarm = alarm{pb.AlarmType_NOSPACE, 0x5eed}
+
+// limitLocked returns the error of a request that an alarm or the read budget refuses.
+// The model follows neither the budget nor the members' own alarms exactly, so it
+// accepts the member's result where that is plausible.
+func (w *Workload) limitLocked(request proto.Message, result error) error {
+	raised := func(kind pb.AlarmType) bool {
+		for a, on := range w.alarms {
+			if on && a.kind == kind {
+				return true
+			}
+		}
+		return false
+	}
+	switch {
+	case errors.Is(result, state.ErrCorrupt) && raised(pb.AlarmType_CORRUPT):
+		return rpctypes.ErrGRPCCorrupt
+	case grows(request) && (w.alarms[ownAlarm] || errors.Is(result, state.ErrNoSpace) && raised(pb.AlarmType_NOSPACE)):
+		return rpctypes.ErrGRPCNoSpace
+	case errors.Is(result, state.ErrEntryFull), errors.Is(result, state.ErrReadLimit):
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	return nil
+}
+
+// grows reports whether the alarm NOSPACE refuses a request.
+func grows(request proto.Message) bool {
+	switch r := request.(type) {
+	case *pb.PutRequest, *pb.LeaseGrantRequest:
+		return true
+	case *pb.TxnRequest:
+		return slices.ContainsFunc(leaves(r), func(op *pb.RequestOp) bool { return op.GetRequestPut() != nil })
+	}
+	return false
+}
+
+// expireLocked executes an expiry: a term, then the ID and log index of each grant.
+func (w *Workload) expireLocked(body []byte) {
+	next := func() uint64 {
+		v, n := binary.Uvarint(body)
+		body = body[n:]
+		return v
+	}
+	if next() != w.term {
+		return
+	}
+	for len(body) > 0 {
+		g, index := w.grantAt(int64(next()), w.newest()), next()
+		if g == nil || g.index != index {
+			continue
+		}
+		before := w.now()
+		_ = w.revoke(g.id) // it exists
+		w.addPoint(before, change{expired: true})
+		if g.expired = w.config.Now(); w.early(g, g.renewed) {
+			w.failf(ruleLease, "lease %x with TTL %d expired at %v, but was granted or renewed after %v", g.id, g.ttl, g.expired, g.renewed)
+		}
+		if w.revision() > before.revision {
+			w.config.Reach(reachExpiry)
+		}
+	}
+}
+
+func (w *Workload) compareResultsLocked(index uint64, results [][]byte) {
+	for i, want := range w.entries[index].outcomes {
+		if want == nil || i >= len(results) || len(results[i]) == 0 { // empty: applied before a restart
+			continue
+		}
+		reply, err := state.ParseResult(results[i])
+		revision := w.points[want.point].revision
+		if !errors.Is(err, state.ErrNoResponse) && ((err == nil) != (want.err == nil) || err == nil && reply.Revision != revision) {
+			w.failf(ruleState, "command %d of entry %d ends at revision %d with error %v; want %d and %v", i, index, reply.Revision, err, revision, want.err)
+		}
+	}
+}

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"time"
+)
+
+// kind is a kind of request, or a short story of several.
+type kind struct {
+	name   string
+	weight int
+	run    func(*client)
+}
+
+func allKinds() []kind {
+	return []kind{
+		{"put", 30, (*client).put}, // the first one is in every profile
+		{"delete", 8, (*client).delete},
+		{"get", 12, (*client).getKey},
+		{"range", 20, func(c *client) { _, _ = c.get(c.rangeRequest()) }},
+		{"stream", 4, (*client).streamRange},
+		{"poll", 6, (*client).poll},
+		{"txn", 20, func(c *client) { c.txn(c.txnRequest(0, false, new(writeSet))) }},
+		{"read-txn", 8, func(c *client) { c.txn(c.txnRequest(0, true, new(writeSet))) }},
+		{"swap", 6, (*client).swap},
+		{"repeat", 2, (*client).putAndDelete},
+		{"heavy", 1, (*client).heavyTxn},
+		{"invalid", 1, (*client).invalid},
+		{"compact", 3, (*client).compact},
+		{"grant", 5, (*client).grantLease},
+		{"revoke", 2, (*client).revokeLease},
+		{"renew", 4, (*client).renewLeases},
+		{"session", 1, func(c *client) { c.fork().spawn((*client).session) }},
+		{"ttl", 4, func(c *client) { c.timeToLive(c.lease()) }},
+		{"leases", 1, func(c *client) { _, _ = c.listLeases() }},
+		{"lock", 1, func(c *client) { c.fork().spawn((*client).lock) }},
+		{"elect", 1, func(c *client) { c.fork().spawn((*client).elect) }},
+		{"history", 2, (*client).history},
+		{"locate", 1, (*client).locate},
+		{"hash", 1, func(c *client) { _ = c.hash(c.someRevision()) }},
+		{"status", 1, (*client).status},
+		{"rules", 2, (*client).changeRules},
+		{"users", 1, func(c *client) { _ = c.readRules() }},
+		{"login", 1, (*client).login},
+	}
+}
+
+// profile is what a seed has chosen for a whole run. Leaving kinds out makes the others
+// reach states that an even mix never does.
+type profile struct {
+	kinds     []kind
+	keys      [][]byte
+	filler    int // keys that are written once, so that ranges are long
+	sizes     []int
+	leased    int           // percent of puts with a lease
+	streams   int           // of watches
+	pause     time.Duration // between bursts, on average
+	width     int           // the most clients of a burst
+	auth      bool
+	passwords bool
+	alarms    bool
+	snapshots bool
+}
+
+func newProfile(r *rand.Rand) profile {
+	p := profile{
+		filler: pick(r, 0, 0, 0, 0, 40, 300, 1200), leased: pick(r, 0, 10, 30, 70), streams: pick(r, 1, 2, 4, 6),
+		sizes: pick(r, []int{0, 1, 12}, []int{12, 40}, []int{12, 225, 240, 255, 256}, []int{0, 12, 240, 300, 1500},
+			[]int{12, 12, 12, 12, 240, 300, 300, 2000, 5000, 20_000}),
+		width: pick(r, 4, 8, 16, 32), auth: r.IntN(3) == 0, passwords: r.IntN(2) == 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
+	}
+	p.pause = time.Duration(p.width) * pick[time.Duration](r, 100, 200, 300) * time.Millisecond
+	for i, k := range allKinds() {
+		if i == 0 || r.IntN(3) > 0 {
+			k.weight *= pick(r, 1, 1, 2, 4)
+			p.kinds = append(p.kinds, k)
+		}
+	}
+	// Keys are prefixes and neighbours of each other, and have the bytes at which
+	// encodings and bounds go wrong.
+	suffixes := []string{"", "\x00", "/", "/a", "\xff", "\x00\x00", "\x01", "\xff\xff", "/" + strings.Repeat("long", 40)}
+	for range pick(r, 2, 5, 12, 30, 80) {
+		key := string(rune('a'+r.IntN(4))) + pick(r, suffixes...)
+		if len(p.keys) > 12 {
+			key += fmt.Sprint(r.IntN(10))
+		}
+		p.keys = append(p.keys, []byte(key))
+	}
+	return p
+}
+
+func (p profile) String() string {
+	var names []string
+	for _, k := range p.kinds {
+		names = append(names, k.name)
+	}
+	return fmt.Sprintf("%d+%d keys, values of %v bytes, auth %t, kinds %s", len(p.keys), p.filler, p.sizes, p.auth, strings.Join(names, " "))
+}
+
+func pick[T any](r *rand.Rand, among ...T) T { return among[r.IntN(len(among))] }
+
+func pickKind(r *rand.Rand, kinds []kind) kind {
+	total := 0
+	for _, k := range kinds {
+		total += k.weight
+	}
+	for i, n := 0, r.IntN(total); ; i++ {
+		if n -= kinds[i].weight; n < 0 {
+			return kinds[i]
+		}
+	}
+}

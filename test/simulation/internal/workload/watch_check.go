@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+)
+
+// allWatchers is the ID of a response that concerns the whole stream.
+const allWatchers = -1
+
+// acceptLocked checks a response. If it finds a problem, it may be called again.
+func (s *watchStream) acceptLocked(r *pb.WatchResponse) string {
+	revision := r.GetHeader().GetRevision()
+	i := slices.IndexFunc(s.watchers, func(v *watcher) bool { return v.id == r.WatchId })
+	switch {
+	case revision > s.w.revision():
+		return fmt.Sprintf("gets revision %d, but the log ends at %d", revision, s.w.revision())
+	case r.Created && (len(s.creating) == 0 || i >= 0):
+		return fmt.Sprintf("gets an unexpected {%s}", text(r))
+	case r.Created:
+		v := s.creating[0]
+		return about(v, s.createdLocked(v, r))
+	case r.WatchId == allWatchers:
+		for _, v := range s.watchers {
+			if problem := s.w.progressLocked(v, revision); problem != "" {
+				return about(v, problem)
+			}
+		}
+		return ""
+	case i < 0: // a watcher may be compacted while its client cancels it
+		return unless(r.Canceled && r.CompactRevision == 0, "gets {%s} for no watcher", text(r))
+	case r.Canceled:
+		if problem := s.w.canceledLocked(s.watchers[i], r); problem != "" {
+			return about(s.watchers[i], problem)
+		}
+		s.watchers = slices.Delete(s.watchers, i, i+1)
+		return ""
+	case len(r.Events) == 0 && !s.watchers[i].create.ProgressNotify:
+		return about(s.watchers[i], "gets progress that it has not asked for")
+	case len(r.Events) == 0:
+		return about(s.watchers[i], s.w.progressLocked(s.watchers[i], revision))
+	}
+	return about(s.watchers[i], s.w.eventsLocked(s.watchers[i], r))
+}
+
+func about(v *watcher, problem string) string {
+	if problem == "" {
+		return ""
+	}
+	return fmt.Sprintf("has a watcher (%v) before revision %d, which %s", v.call, v.next, problem)
+}
+
+func (v *watcher) span() span { return span{v.create.Key, v.create.RangeEnd} }
+
+// permitted reports whether the watcher's permission was as given at a point from first on.
+func (w *Workload) permitted(v *watcher, first int, want bool) bool {
+	return w.rulesSince(first, func(r *rules) bool { return (r.mayRead(r.as(v.user), v.span()) == nil) == want })
+}
+
+func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
+	w, empty := s.w, !v.span().contains(v.create.Key)
+	because := func(err error) bool { return strings.HasSuffix(r.CancelReason, rpctypes.ErrorDesc(err)) }
+	switch revision := r.GetHeader().GetRevision(); {
+	case r.Canceled && because(rpctypes.ErrGRPCPermissionDenied):
+		if !w.permitted(v, 0, false) {
+			return "is denied"
+		}
+	case r.Canceled && strings.HasSuffix(r.CancelReason, "range is empty"):
+		if !empty {
+			return "is refused as empty"
+		}
+	case r.Canceled && (because(rpctypes.ErrGRPCAuthOldRevision) || because(rpctypes.ErrGRPCUserEmpty)):
+	case r.Canceled:
+		w.failures = append(w.failures, failure{v.call, fmt.Errorf("refused: %s", r.CancelReason)})
+	case empty || v.create.WatchId != 0 && r.WatchId != v.create.WatchId:
+		return fmt.Sprintf("is created as {%s}", text(r))
+	case v.next == 0 && r.GetHeader().GetMemberId() == v.floor.member && revision < v.floor.revision:
+		return fmt.Sprintf("begins after revision %d, but its member has responded with %d before", revision, v.floor.revision)
+	default:
+		if v.id = r.WatchId; v.next == 0 {
+			v.next = revision + 1
+		}
+		s.watchers = append(s.watchers, v)
+	}
+	s.creating = s.creating[1:]
+	return ""
+}
+
+// due returns the versions that a watcher still has to get, up to a revision.
+func (w *Workload) due(v *watcher, last int64) (kvs []*mvccpb.KeyValue) {
+	for revision := v.next; revision <= last; revision++ {
+		for _, kv := range w.changes[revision].kvs {
+			filter := pb.WatchCreateRequest_NOPUT
+			if kv.Version == 0 {
+				filter = pb.WatchCreateRequest_NODELETE
+			}
+			if v.span().contains(kv.Key) && !slices.Contains(v.create.Filters, filter) {
+				kvs = append(kvs, kv)
+			}
+		}
+	}
+	return kvs
+}
+
+func (w *Workload) progressLocked(v *watcher, revision int64) string {
+	if revision < v.next-1 {
+		return fmt.Sprintf("is led back by progress at %d", revision)
+	}
+	if due := w.due(v, revision); len(due) > 0 {
+		return fmt.Sprintf("gets progress at %d without {%s}", revision, text(due[0]))
+	}
+	v.next = revision + 1
+	w.config.Reach(reachProgress)
+	return ""
+}
+
+func (w *Workload) canceledLocked(v *watcher, r *pb.WatchResponse) string {
+	switch {
+	case r.CompactRevision != 0:
+		if r.CompactRevision <= v.next || !w.since(0, func(at int) bool { return w.points[at].compacted == r.CompactRevision }) {
+			return fmt.Sprintf("is canceled by a compaction at %d (%q) that it does not need or that never was", r.CompactRevision, r.CancelReason)
+		}
+		w.config.Reach(reachCompacted)
+	case v.canceled:
+	case strings.HasSuffix(r.CancelReason, rpctypes.ErrorDesc(rpctypes.ErrGRPCPermissionDenied)) && w.permitted(v, 0, false):
+		w.config.Reach(reachRevoked)
+	default:
+		return fmt.Sprintf("is canceled: %q", r.CancelReason)
+	}
+	return ""
+}
+
+func (w *Workload) eventsLocked(v *watcher, r *pb.WatchResponse) string {
+	events := slices.Concat(v.fragments, r.Events)
+	if r.Fragment {
+		v.fragments = events
+		return unless(v.create.Fragment, "gets a fragment that it has not asked for")
+	}
+	last := events[len(events)-1].GetKv().GetModRevision()
+	if last > r.GetHeader().GetRevision() {
+		return fmt.Sprintf("gets an event of revision %d with the header {%s}", last, text(r.Header))
+	}
+	due := w.due(v, last)
+	for i, got := range events {
+		if i == len(due) {
+			return fmt.Sprintf("gets the surplus event {%s}", text(got))
+		}
+		if want := w.event(v, due[i], got.PrevKv != nil); !proto.Equal(got, want) {
+			return "gets an event that " + mismatch(got, want)
+		}
+	}
+	if len(due) > len(events) {
+		return fmt.Sprintf("gets a revision without {%s}", text(due[len(events)]))
+	}
+	if !w.permitted(v, w.pointOf(last), true) {
+		return fmt.Sprintf("gets revision %d without permission", last)
+	}
+	v.next, v.fragments = last+1, nil
+	w.events += len(events)
+	return ""
+}
+
+// event returns a version as a watcher gets it. It may lack a compacted previous one.
+func (w *Workload) event(v *watcher, kv *mvccpb.KeyValue, hasPrevious bool) *mvccpb.Event {
+	e := &mvccpb.Event{Kv: kv}
+	if kv.Version == 0 {
+		e.Type = mvccpb.Event_DELETE
+	}
+	if v.create.PrevKv && kv.Version != 1 && (hasPrevious || kv.ModRevision > w.now().compacted) {
+		e.PrevKv = w.get(kv.Key, kv.ModRevision-1)
+	}
+	return e
+}
+
+// undrainedLocked tells what the stream still waits for, or returns "". While a watcher
+// begins in the future, a stream gets no progress.
+func (s *watchStream) undrainedLocked(final int64) string {
+	if len(s.creating) > 0 {
+		return about(s.creating[0], "is not created")
+	}
+	future := slices.ContainsFunc(s.watchers, func(v *watcher) bool { return v.create.StartRevision > final })
+	for _, v := range s.watchers {
+		switch due := s.w.due(v, final); {
+		case v.canceled:
+			return about(v, "is not canceled")
+		case len(due) > 0:
+			return about(v, fmt.Sprintf("does not get {%s}", text(due[0])))
+		case v.next <= final && !future:
+			return about(v, fmt.Sprintf("gets no progress up to %d", final))
+		}
+	}
+	return ""
+}

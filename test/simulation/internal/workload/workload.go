@@ -1,0 +1,216 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+)
+
+// Target is a machine that clients talk to.
+type Target struct {
+	Name  string
+	Agent bool // an agent has only the user root
+	// Dial returns a connection that is authenticated as a user by its certificate, and
+	// reaches whichever process runs on the machine. The workload closes it.
+	Dial func(user string) *grpc.ClientConn
+}
+
+// Config describes a workload. Its functions must neither block nor call the workload.
+type Config struct {
+	Seed    uint64
+	Cluster uint64 // the ID
+	Targets []Target
+	Drift   float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
+	Now     func() time.Duration    // the simulation's true clock
+	Fail    func(rule, text string) // reports a violation
+	Reach   func(state string)      // reports one of States
+}
+
+// The rules that Config.Fail gets.
+const (
+	ruleState      = "members apply commands as the model does"
+	ruleResponse   = "responses match the model"
+	ruleOnce       = "a write is applied at most once, and never if refused"
+	ruleFresh      = "reads do not go back"
+	rulePermission = "permissions hold"
+	ruleLease      = "leases last for their TTL"
+	ruleWatch      = "watchers get every event once and in order"
+	ruleLock       = "the oldest contender holds the lock"
+	ruleFinish     = "a healthy cluster serves its clients"
+)
+
+const (
+	reachLateWrite     = "a write is applied after its client gave up"
+	reachRepeat        = "a transaction puts and deletes one key"
+	reachStaleRead     = "a serializable read is stale"
+	reachCompactedRead = "a read finds its revision compacted"
+	reachChunks        = "a range is streamed in chunks"
+	reachDenied        = "a read is denied"
+	reachToken         = "a token is refused after its password has changed"
+	reachExpiry        = "a lease expires with its keys"
+	reachLateRenewal   = "a renewal finds its lease expired"
+	reachResumed       = "a watcher resumes on a new stream"
+	reachCompacted     = "a watcher is canceled by a compaction"
+	reachRevoked       = "a watcher loses its permission"
+	reachProgress      = "a watcher is told its progress"
+	reachLockWait      = "a lock passes to a waiting contender"
+)
+
+// States are the rare states that a long run must reach.
+var States = []string{
+	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
+	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachProgress, reachLockWait,
+}
+
+// Workload is the clients of one run with their checker. Its methods may be called
+// concurrently.
+type Workload struct {
+	config  Config
+	profile profile
+	targets []*target
+
+	// Set by Start. Requests end with traffic, and watch streams with lifetime.
+	traffic, lifetime context.Context
+	stopTraffic, stop context.CancelFunc
+	clients, watching sync.WaitGroup
+
+	mu       sync.Mutex // guards the fields below; nobody blocks while holding it
+	advanced sync.Cond  // the model has new entries, or checks have to give up
+	*model
+	logState
+	calls      uint64 // the last ID
+	writes     map[string]*equalWrites
+	fence      uint64                  // the highest ID that is known to be in the log
+	acked      int                     // the newest point of an acknowledged write
+	aged       time.Duration           // when the leases last became older
+	alarmUntil time.Duration           // until then NOSPACE is the clients' own doing
+	renewals   map[int64]time.Duration // when the last one of a lease was sent
+	sightings  map[uint64][]sighting
+	streams    []*watchStream // by slot; nil while it has none
+	bursting   chan struct{}  // closed when the next burst begins
+	failures   []failure
+	events     int // that watchers have received
+	violated   bool
+}
+
+// target is a Target with its connections.
+type target struct {
+	Target
+	conns map[string]*grpc.ClientConn // by user; complete after Start
+	floor position                    // under the workload's lock
+}
+
+type failure struct {
+	call *call
+	err  error
+}
+
+// New returns a workload that has no clients yet. It must learn of all entries.
+func New(c Config) *Workload {
+	w := &Workload{
+		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
+		logState: logState{entries: map[uint64]appliedEntry{}, alarms: map[alarm]bool{}},
+		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
+	}
+	w.advanced.L, w.bursting = &w.mu, make(chan struct{})
+	for _, t := range c.Targets {
+		w.targets = append(w.targets, &target{Target: t, conns: map[string]*grpc.ClientConn{}})
+	}
+	return w
+}
+
+// Start starts the clients of a cluster that is formed.
+func (w *Workload) Start() {
+	w.lifetime, w.stop = context.WithCancel(context.Background())
+	w.traffic, w.stopTraffic = context.WithCancel(w.lifetime)
+	for _, t := range w.targets {
+		for _, name := range w.usersOf(t) {
+			t.conns[name] = t.Dial(name)
+		}
+	}
+	first := &client{w: w, ctx: w.traffic, Rand: rand.New(rand.NewPCG(w.config.Seed, 0xc11f)), keys: w.profile.keys}
+	first.fork().spawn((*client).prepare)
+	first.fork().spawn((*client).runBursts)
+	for _, t := range w.targets {
+		first.fork().on(t, root).spawn((*client).runSteadily)
+	}
+	w.locked(func() { w.streams = make([]*watchStream, w.profile.streams) })
+	for slot := range w.profile.streams {
+		c := first.fork()
+		w.watching.Go(func() { c.runWatches(slot) })
+	}
+}
+
+func (w *Workload) usersOf(t *target) []string {
+	if t.Agent || !w.profile.auth {
+		return users[:1]
+	}
+	return users
+}
+
+// Failures returns the requests that were sent since a time and failed for another
+// reason than what they asked for.
+func (w *Workload) Failures(since time.Duration) (all []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, f := range w.failures {
+		if f.call.sent >= since {
+			all = append(all, fmt.Sprintf("%v: %v", f.call, f.err))
+		}
+	}
+	return all
+}
+
+// Summary tells what the clients have done.
+func (w *Workload) Summary() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return fmt.Sprintf("%d requests, %d failed; %d revisions, %d lease IDs, %d events watched; %v",
+		w.calls, len(w.failures), w.revision(), len(w.grants), w.events, w.profile)
+}
+
+// verify runs a check, which returns a problem or "", under the lock. While the model
+// may be behind the response, it repeats a check that fails.
+func (w *Workload) verify(rule string, subject fmt.Stringer, check func() string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	problem := check()
+	for sent := w.calls; problem != "" && w.fence <= sent && !w.violated && w.lifetime.Err() == nil; problem = check() {
+		w.advanced.Wait()
+	}
+	if problem != "" {
+		w.failf(rule, "%v %s", subject, problem)
+	}
+	return problem == ""
+}
+
+// failf reports the first violation, of which later ones are mostly consequences. The
+// caller holds the lock.
+func (w *Workload) failf(rule, format string, args ...any) {
+	if !w.violated {
+		w.violated = true
+		w.config.Fail(rule, fmt.Sprintf(format, args...))
+		w.advanced.Broadcast()
+	}
+}
+
+func (w *Workload) locked(fn func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	fn()
+}
+
+// fastest and slowest return the true time in which a member's clock may advance by d.
+func (w *Workload) fastest(d time.Duration) time.Duration {
+	return time.Duration(float64(d) / (1 + w.config.Drift))
+}
+
+func (w *Workload) slowest(d time.Duration) time.Duration {
+	return time.Duration(float64(d) / (1 - w.config.Drift))
+}
