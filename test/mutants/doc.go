@@ -10,7 +10,7 @@
 //	Breaks: the documented invariant, and where it is documented
 //	Effect: what a user would see, and what has to happen for that
 //	Reverses: the commits of the fix; required in fixes
-//	Test: a package and a test that fails with the patch; optional
+//	Test: a package and a test that fails or hangs with the patch; optional
 //
 // To try a mutant, run git apply on its file. A change that keeps a patch from
 // applying also updates that patch.
