@@ -4,6 +4,7 @@ package raft
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 
 	hraft "github.com/hashicorp/raft"
@@ -21,6 +22,7 @@ type guardedLog struct {
 
 	tail      position    // the last entry that StoreLogs stored; only hraft's main loop uses it
 	rewinding atomic.Bool // see transport.rewindLastIndex
+	deleting  sync.Mutex  // hraft deletes from both ends of the log at once, and each deletion depends on what is left
 }
 
 func (g *guardedLog) StoreLog(l *hraft.Log) error { return g.StoreLogs([]*hraft.Log{l}) }
@@ -72,12 +74,14 @@ func (g *guardedLog) DeleteRange(first, last uint64) error {
 	if g.rewinding.Load() {
 		return nil
 	}
+	g.deleting.Lock()
+	defer g.deleting.Unlock()
 	oldest, err := g.FirstIndex()
 	if err != nil {
 		return g.failWrite(fmt.Errorf("read raft log %s: %w", g.path, err))
 	}
-	if first <= oldest && first <= g.snapshots.newestPosition().index { // the snapshot replaces them
-		return g.raftLog.DeleteRange(first, last)
+	if first <= oldest && first <= g.snapshots.newestPosition().index {
+		return g.deleteSnapshotted(first, last)
 	}
 	if applied := g.applied(); first <= applied {
 		return g.failWrite(fmt.Errorf("%w: the leader's log differs from entry %d on, and this member has applied entry %d",
@@ -87,6 +91,27 @@ func (g *guardedLog) DeleteRange(first, last uint64) error {
 		if err := g.expectEmpty(); err != nil {
 			return g.failWrite(err)
 		}
+	}
+	return g.raftLog.DeleteRange(first, last)
+}
+
+// deleteSnapshotted deletes entries that the snapshot replaces. It keeps the snapshot's
+// own entry if that is the last one: hraft counts trailing entries that a new leader may
+// have just deleted, and after a crash an empty log would look like a lost one. An
+// installation clears only a log that lacks this entry.
+func (g *guardedLog) deleteSnapshotted(first, last uint64) error {
+	end, err := g.LastIndex()
+	if err != nil {
+		return g.failWrite(fmt.Errorf("read raft log %s: %w", g.path, err))
+	}
+	if snapshot := g.snapshots.newestPosition(); last == end && end == snapshot.index {
+		var l hraft.Log
+		if g.raftLog.GetLog(end, &l) == nil && l.Term == snapshot.term {
+			last--
+		}
+	}
+	if last < first {
+		return nil
 	}
 	return g.raftLog.DeleteRange(first, last)
 }

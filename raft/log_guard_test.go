@@ -5,6 +5,8 @@ package raft
 import (
 	"errors"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
@@ -76,6 +78,63 @@ func TestGuardedLog_MayCrashWhileAllEntriesAreOverwritten(t *testing.T) {
 	}, func(l *scriptedLeader) {
 		l.send(10, 13, 10)
 	}, func(l *scriptedLeader) {
+		l.mustSend(10, 13, 10)
+		l.wantLog(13)
+	})
+}
+
+// hookedLog calls a function before each write, which fails with its error.
+type hookedLog struct {
+	logstore.Store
+	beforeWrite func() error
+}
+
+func (h hookedLog) StoreLogs(logs []*hraft.Log) error {
+	if err := h.beforeWrite(); err != nil {
+		return err
+	}
+	return h.Store.StoreLogs(logs)
+}
+
+// A snapshot completes after a new leader's message has deleted all later entries, and
+// the member crashes before it has written the new ones.
+func TestGuardedLog_MayCrashWhileASnapshotMeetsAnOverwrite(t *testing.T) {
+	withEachLogStore(t, func(t *testing.T, l *scriptedLeader) {
+		persisting, deleted, snapshotted := make(chan struct{}), make(chan struct{}), make(chan struct{})
+		var overwriting atomic.Bool
+		crash := func() error {
+			if !overwriting.Load() {
+				return nil
+			}
+			close(deleted)
+			<-snapshotted
+			return errCrash
+		}
+		l.kill(2)
+		m := l.start(2, func(c *Config) {
+			c.TrailingBytes = 1
+			c.faults.log = func(s logstore.Store) logstore.Store { return hookedLog{s, crash} }
+		})
+		l.mustSend(0, 12, 10)
+		if err := m.awaitApplied(timeout(t), 10); err != nil {
+			t.Fatal(err)
+		}
+		pause := sync.OnceFunc(func() { close(persisting); <-deleted })
+		m.state.mu.Lock()
+		m.state.onWrite = func() error { pause(); return nil }
+		m.state.mu.Unlock()
+		go func() { m.takeSnapshot(); close(snapshotted) }()
+		<-persisting
+
+		l.overwrite(11)
+		overwriting.Store(true)
+		if l.send(10, 13, 10) {
+			t.Fatal("the write did not fail")
+		}
+		l.kill(2)
+		if got := l.start(2).snapshots.newestPosition().index; got != 10 {
+			t.Fatalf("the snapshot is at entry %d, want 10", got)
+		}
 		l.mustSend(10, 13, 10)
 		l.wantLog(13)
 	})
