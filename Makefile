@@ -130,6 +130,10 @@ fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on
 simulate: toolchain ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
 	@bash packaging/dev/named.sh -v ./test/simulation -seed 0 -hours $(or $(HOURS),10)
 
+.PHONY: model
+model: setup ## check the Promela model of replication with spin, at its large bounds
+	@bash packaging/dev/named.sh -v ./test/model -large
+
 .PHONY: dapr
 dapr: build ## run Dapr's state conformance suite on cleat
 	GOFLAGS='-buildvcs=false -trimpath' go test -C test/dapr -timeout 10m -count 1 .

@@ -18,7 +18,7 @@ unpacked=$top/.build/debian
 PATH=$PATH:/usr/sbin:/sbin:$unpacked/bin # sbin is not in every user's PATH
 
 # Each of these is a program and a Debian package of the same name.
-portable='age certbot haproxy lego mandoc strace zip'
+portable='age certbot haproxy lego mandoc spin strace zip'
 
 # These need their files at fixed paths, or run as other users, who cannot read .build.
 system='cc:gcc git curl etcdctl:etcd-client systemd-socket-activate:systemd ip:iproute2
