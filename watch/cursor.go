@@ -123,6 +123,7 @@ func (h *Hub) closeLocked(c *Cursor, reason error) {
 		h.detachLocked(c)
 	}
 	delete(c.group.cursors, c)
+	c.group.reconsiderProgressLocked()
 	if c.group.single {
 		c.group.endLocked(reason)
 	}

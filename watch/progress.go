@@ -22,6 +22,7 @@ func (g *Group) RequestProgress() {
 	switch {
 	case g.ended != nil:
 	case g.wantedProgress == 0:
+		g.askedProgress = present
 		g.wantProgressLocked(present)
 	default:
 		g.nextWanted = present
@@ -36,6 +37,16 @@ func (g *Group) wantProgressLocked(rev int64) {
 	}
 	g.hub.progressWaiters[g] = struct{}{}
 	g.hub.minWanted = min(g.hub.minWanted, rev)
+}
+
+// reconsiderProgressLocked is called when a cursor is closed, because the
+// notification may wait for its start.
+func (g *Group) reconsiderProgressLocked() {
+	if _, waiting := g.hub.progressWaiters[g]; waiting {
+		delete(g.hub.progressWaiters, g)
+		g.askedProgress = max(g.askedProgress, g.nextWanted)
+		g.wantProgressLocked(g.askedProgress)
+	}
 }
 
 // enqueueProgressLocked adds the progress notification to the queue.
@@ -61,6 +72,7 @@ func (g *Group) takeProgressLocked() (Delivery, bool) {
 	}
 	g.wantedProgress = 0
 	if g.nextWanted > rev {
+		g.askedProgress = g.nextWanted
 		g.wantProgressLocked(g.nextWanted)
 	}
 	g.nextWanted = 0

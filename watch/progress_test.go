@@ -3,8 +3,10 @@
 package watch
 
 import (
+	"context"
 	"math/rand/v2"
 	"testing"
+	"time"
 )
 
 // Writes never pause, so some cursor always has events.
@@ -39,5 +41,25 @@ func TestProgress_IsNeverBelowADeliveredEvent(t *testing.T) {
 			}
 			break
 		}
+	}
+}
+
+func TestProgress_ArrivesWhenTheCursorInTheFutureIsClosed(t *testing.T) {
+	h := open(t, nil)
+	g := h.hub.Group()
+	defer g.Close()
+	g.Watch(key("a"), 0)
+	future := g.Watch(key("b"), 1000)
+	g.RequestProgress()
+	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if d, err := g.Next(short); err == nil {
+		t.Fatalf("got %v before the start of a cursor", d)
+	}
+
+	future.Close()
+
+	if d, err := g.Next(testContext(t)); err != nil || d.Cursor != nil || d.Revision != 1 {
+		t.Fatalf("got %v, %v, want progress at revision 1", d, err)
 	}
 }
