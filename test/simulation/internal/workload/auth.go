@@ -64,6 +64,15 @@ func (c *client) permission() *authpb.Permission {
 	return &authpb.Permission{Key: s.key, RangeEnd: s.end, PermType: authpb.Permission_Type(min(c.IntN(4), 2))}
 }
 
+// granted returns the permissions of the client's user.
+func (c *client) granted() (all []*authpb.Permission) {
+	now := c.now().rules
+	for _, role := range now.users[c.user].roles {
+		all = append(all, now.roles[role]...)
+	}
+	return all
+}
+
 func (c *client) prepareUsers() {
 	steps := []proto.Message{addUser(root), &pb.AuthUserGrantRoleRequest{User: root, Role: root}}
 	for _, role := range roles {

@@ -115,6 +115,9 @@ func (c *client) runBursts() {
 		if p.alarms && c.Int64N(int64(30*time.Second/p.pause)) == 0 {
 			c.fork().spawn((*client).raiseAlarm)
 		}
+		if p.floods && c.Int64N(int64(90*time.Second/p.pause)) == 0 {
+			c.fork().asRoot().spawn((*client).flood)
+		}
 		if p.snapshots && c.Int64N(int64(time.Minute/p.pause)) == 0 {
 			c.fork().asRoot().spawn((*client).snapshot)
 		}

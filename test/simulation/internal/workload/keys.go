@@ -288,6 +288,24 @@ func (c *client) heavyTxn() {
 	c.txn(r)
 }
 
+// flood writes more than a member buffers for a watcher while some of them stall, and
+// then deletes it in a revision whose previous values need fragments.
+func (c *client) flood() {
+	c.w.locked(func() {
+		for _, s := range c.w.streams {
+			if s != nil && c.chance(50) {
+				s.stall = c.upTo(10 * time.Second)
+			}
+		}
+	})
+	for i := 0; i < 22 && !c.failed; i++ {
+		_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: fmt.Appendf(nil, "z/%d", i), Value: c.bytes(100 << 10)}, new(pb.PutResponse))
+	}
+	c.insist(func(c *client) error {
+		return c.write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: []byte("z/"), RangeEnd: []byte("z0")}, new(pb.DeleteRangeResponse))
+	})
+}
+
 func (c *client) compact() {
 	if !c.w.profile.auth || !c.now().rules.enabled || c.chance(80) {
 		c = c.asRoot()

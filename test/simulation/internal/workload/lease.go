@@ -22,6 +22,8 @@ const (
 	maxLateness = 15
 	// maxRenewalDelay is after how many seconds a renewal can no longer arrive.
 	maxRenewalDelay = 60
+	// maxLeaderCheck is too short for a member to lose its leader and find it again.
+	maxLeaderCheck = 20 * time.Millisecond
 )
 
 // lease returns the ID of a lease that may or may not exist.
@@ -237,9 +239,9 @@ func (c *client) timeToLive(id int64) {
 	})
 }
 
-// listLeases returns the IDs in order. A member without a leader may list old ones.
+// listLeases returns the IDs in order. Only a member without a leader may list old ones.
 func (c *client) listLeases() (ids []int64, err error) {
-	w, out := c.w, new(pb.LeaseLeasesResponse)
+	w, out, before := c.w, new(pb.LeaseLeasesResponse), c.status()
 	k := c.newCall(pb.Lease_LeaseLeases_FullMethodName, new(pb.LeaseLeasesRequest))
 	if err := c.invoke(k, out); err != nil {
 		c.checkVerdict(k, err, 0, func(at int) error {
@@ -254,14 +256,22 @@ func (c *client) listLeases() (ids []int64, err error) {
 		ids = append(ids, l.ID)
 	}
 	slices.Sort(ids)
+	after := c.status()
+	led := !c.target.Agent && before.GetLeader() != 0 && after.GetLeader() == before.Leader && after.RaftTerm == before.RaftTerm &&
+		w.config.Now()-k.sent < maxLeaderCheck
 	w.verify(ruleLease, k, func() string {
-		first := 0
-		if out.GetHeader().GetMemberId() == k.floor.member {
-			first = w.pointOf(k.floor.revision)
+		first := w.floorOf(k, out.Header)
+		if led {
+			first = k.from
 		}
 		for i, id := range ids {
 			if len(w.livesSince(id, first)) == 0 || i > 0 && id == ids[i-1] {
 				return fmt.Sprintf("lists lease %x twice, or although it does not exist", id)
+			}
+		}
+		for _, g := range w.leases {
+			if _, listed := slices.BinarySearch(ids, g.id); !listed && g.first <= first {
+				return fmt.Sprintf("lacks lease %x", g.id)
 			}
 		}
 		return ""

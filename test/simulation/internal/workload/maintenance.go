@@ -42,17 +42,20 @@ func (c *client) hash(revision int64) error {
 	return nil
 }
 
-func (c *client) status() {
+// status returns nil if it fails.
+func (c *client) status() *pb.StatusResponse {
 	w, got := c.w, new(pb.StatusResponse)
 	k := c.newCall(pb.Maintenance_Status_FullMethodName, new(pb.StatusRequest))
 	ctx, cancel := c.deadline()
 	defer cancel()
 	// A member responds during its replay too, so the header is no position.
-	if c.noteError(k, c.conn.Invoke(ctx, k.method, k.request, got)) == nil {
-		w.verify(ruleResponse, k, func() string {
-			return unless(got.GetHeader().GetRevision() <= w.revision(), "gets {%s}, but the log ends at revision %d", text(got), w.revision())
-		})
+	if c.noteError(k, c.conn.Invoke(ctx, k.method, k.request, got)) != nil {
+		return nil
 	}
+	w.verify(ruleResponse, k, func() string {
+		return unless(got.GetHeader().GetRevision() <= w.revision(), "gets {%s}, but the log ends at revision %d", text(got), w.revision())
+	})
+	return got
 }
 
 // snapshot checks the length and the checksum of a snapshot.

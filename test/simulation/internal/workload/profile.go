@@ -42,7 +42,7 @@ func allKinds() []kind {
 		{"history", 2, (*client).history},
 		{"locate", 1, (*client).locate},
 		{"hash", 1, func(c *client) { _ = c.hash(c.someRevision()) }},
-		{"status", 1, (*client).status},
+		{"status", 1, func(c *client) { c.status() }},
 		{"rules", 2, (*client).changeRules},
 		{"users", 1, func(c *client) { _ = c.readRules() }},
 		{"login", 1, (*client).login},
@@ -64,6 +64,7 @@ type profile struct {
 	passwords bool
 	alarms    bool
 	snapshots bool
+	floods    bool
 }
 
 func newProfile(r *rand.Rand) profile {
@@ -73,9 +74,13 @@ func newProfile(r *rand.Rand) profile {
 			[]int{12, 12, 12, 12, 240, 300, 300, 2000, 5000, 20_000}),
 		width: pick(r, 4, 8, 16, 32), auth: r.IntN(3) == 0, passwords: r.IntN(2) == 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
 	}
+	p.floods = r.IntN(6) == 0
 	p.pause = time.Duration(p.width) * pick[time.Duration](r, 100, 200, 300) * time.Millisecond
 	for i, k := range allKinds() {
-		if i == 0 || r.IntN(3) > 0 {
+		if p.auth && (k.name == "rules" || k.name == "login") {
+			k.weight *= 2
+			p.kinds = append(p.kinds, k)
+		} else if i == 0 || r.IntN(3) > 0 {
 			k.weight *= pick(r, 1, 1, 2, 4)
 			p.kinds = append(p.kinds, k)
 		}

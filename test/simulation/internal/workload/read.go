@@ -102,6 +102,14 @@ func (c *client) checkVerdict(k *call, err error, first int, refusal func(at int
 	}
 }
 
+// floorOf returns a point that the member of a response had reached before the call.
+func (w *Workload) floorOf(k *call, h *pb.ResponseHeader) int {
+	if h.GetMemberId() != k.floor.member {
+		return 0
+	}
+	return w.pointOf(k.floor.revision)
+}
+
 // staleLocked checks the revision of a read's response.
 func (w *Workload) staleLocked(k *call, h *pb.ResponseHeader, serializable bool) string {
 	revision, applied := h.GetRevision(), w.points[k.from].revision

@@ -142,6 +142,10 @@ func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 	} else if s.chance(30) {
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_FilterType(s.IntN(2))}
 	}
+	if granted := s.granted(); len(granted) > 0 && s.chance(70) {
+		p := pick(s.Rand, granted...)
+		keys = span{p.Key, p.RangeEnd}
+	}
 	r.Key, r.RangeEnd = keys.key, keys.end
 	if s.chance(60) {
 		revision := s.now().revision

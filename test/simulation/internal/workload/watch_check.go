@@ -84,6 +84,8 @@ func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
 		return fmt.Sprintf("is created as {%s}", text(r))
 	case v.next == 0 && r.GetHeader().GetMemberId() == v.floor.member && revision < v.floor.revision:
 		return fmt.Sprintf("begins after revision %d, but its member has responded with %d before", revision, v.floor.revision)
+	case !w.permitted(v, w.floorOf(v.call, r.Header), true):
+		return "is created without permission"
 	default:
 		if v.id = r.WatchId; v.next == 0 {
 			v.next = revision + 1
@@ -142,6 +144,7 @@ func (w *Workload) eventsLocked(v *watcher, r *pb.WatchResponse) string {
 	events := slices.Concat(v.fragments, r.Events)
 	if r.Fragment {
 		v.fragments = events
+		w.config.Reach(reachFragment)
 		return unless(v.create.Fragment, "gets a fragment that it has not asked for")
 	}
 	last := events[len(events)-1].GetKv().GetModRevision()

@@ -58,6 +58,7 @@ const (
 	reachResumed       = "a watcher resumes on a new stream"
 	reachCompacted     = "a watcher is canceled by a compaction"
 	reachRevoked       = "a watcher loses its permission"
+	reachFragment      = "a revision arrives in fragments"
 	reachProgress      = "a watcher is told its progress"
 	reachLockWait      = "a lock passes to a waiting contender"
 )
@@ -65,7 +66,7 @@ const (
 // States are the rare states that a long run must reach.
 var States = []string{
 	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
-	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachProgress, reachLockWait,
+	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
 }
 
 // Workload is the clients of one run with their checker. Its methods may be called
