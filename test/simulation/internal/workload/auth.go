@@ -173,15 +173,19 @@ func (r *rules) query(request proto.Message) (proto.Message, error) {
 
 // login gets a token and uses it on any member, also after its password has changed.
 func (c *client) login() {
-	if !slices.Contains(hashes, c.now().rules.users[passwordUser].hash) || c.target.Agent {
+	w, n, out := c.w, slices.Index(hashes, c.now().rules.users[passwordUser].hash), new(pb.AuthenticateResponse)
+	if n < 0 || c.target.Agent {
 		return
 	}
-	w, n, out := c.w, c.IntN(len(passwords)), new(pb.AuthenticateResponse)
+	if c.chance(20) {
+		n = c.IntN(len(passwords))
+	}
 	k := c.newCall(pb.Auth_Authenticate_FullMethodName, &pb.AuthenticateRequest{Name: passwordUser, Password: passwords[n]})
 	refusal := func(at int) error {
-		if r := w.points[at].rules; !r.enabled {
+		switch r := w.points[at].rules; {
+		case !r.enabled:
 			return rpctypes.ErrGRPCAuthNotEnabled
-		} else if r.users[passwordUser].hash != hashes[n] {
+		case r.users[passwordUser].hash != hashes[n]:
 			return rpctypes.ErrGRPCAuthFailed
 		}
 		return nil
