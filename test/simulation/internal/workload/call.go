@@ -33,7 +33,7 @@ type call struct {
 	from    int      // the newest point that any member had applied
 	acked   int      // the newest point that a client had a write's response of
 	floor   position // of the target
-	hasty   bool     // its deadline is too short on purpose
+	mayFail bool     // for example because its deadline is too short on purpose
 }
 
 func (c *call) String() string {
@@ -66,7 +66,7 @@ func (c *client) newCall(method string, request proto.Message) *call {
 	w.calls++
 	return &call{
 		id: w.calls, target: c.target, user: c.user, method: method, request: request,
-		sent: w.config.Now(), from: w.newest(), acked: w.acked, floor: c.target.floor, hasty: c.timeout < requestTimeout,
+		sent: w.config.Now(), from: w.newest(), acked: w.acked, floor: c.target.floor, mayFail: c.timeout < requestTimeout,
 	}
 }
 
@@ -142,7 +142,7 @@ func (c *client) noteError(k *call, err error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c.failed = true
-	if !k.hasty && c.ctx.Err() == nil && !(is(err, rpctypes.ErrGRPCNoSpace) && w.config.Now() < w.alarmUntil) {
+	if !k.mayFail && c.ctx.Err() == nil && !(is(err, rpctypes.ErrGRPCNoSpace) && w.config.Now() < w.alarmUntil) {
 		w.failures = append(w.failures, failure{k, err})
 	}
 	return err

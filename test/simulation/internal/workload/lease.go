@@ -122,7 +122,9 @@ func (c *client) renewOn(ctx context.Context, stream pb.Lease_LeaseKeepAliveClie
 	w := c.w
 	var calls []*call
 	for _, id := range ids {
-		calls = append(calls, c.newCall(pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: id}))
+		k := c.newCall(pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: id})
+		k.mayFail = k.mayFail || stream != nil // it may have broken long ago
+		calls = append(calls, k)
 		w.locked(func() { w.renewals[id] = w.config.Now() })
 	}
 	var err error
