@@ -39,7 +39,7 @@ func (w *Workload) equalToLocked(request proto.Message) *equalWrites {
 func (w *Workload) noteCommandLocked(request proto.Message, o *outcome) {
 	same := w.equalToLocked(request)
 	same.unclaimed = append(same.unclaimed, o)
-	if same.calls == 0 || o.who.local && o.who.name == "" { // another client's, or a member's own
+	if same.calls == 0 || o.who.local { // another client's, or a member's own
 		return
 	}
 	if same.calls == 1 {
