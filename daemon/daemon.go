@@ -28,6 +28,7 @@ import (
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/probe"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/peer"
@@ -55,6 +56,7 @@ type Options struct {
 	Level   *slog.LevelVar                  // the level of Logger, which a reload changes
 	Logger  *slog.Logger
 	Version string
+	Probe   probe.Probe // for the simulator only
 
 	newestFormat uint32        // zero: state.Format
 	stopTimeout  time.Duration // zero: defaultStopTimeout
@@ -80,6 +82,7 @@ type Daemon struct {
 	newestFormat  uint32 // of the replicated data, that this version reads
 	stopTimeout   time.Duration
 	faults        faults
+	probe         probe.Probe // nil outside the simulator
 	startProgress startProgress
 	goMemLimit    int64  // GOMEMLIMIT
 	memoryBytes   int64  // limit of this member; used only by Open and Run
@@ -160,7 +163,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 func newDaemon(o Options) *Daemon {
 	d := &Daemon{
 		loadConfig: o.Reload, level: o.Level, log: o.Logger, version: o.Version,
-		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout), faults: o.faults,
+		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout), faults: o.faults, probe: o.Probe,
 		stopTasks: func() {},
 		fatal:     make(chan error, 1), restarts: make(chan restart, 1), snapshotSlot: make(chan struct{}, 1),
 		sighup: make(chan os.Signal, 1), reloadRequests: make(chan chan<- reloadResult), opened: make(chan openedListener),
@@ -275,6 +278,9 @@ func (d *Daemon) openState() error {
 	}
 	if d.faults.kv != nil {
 		d.faults.kv(&o)
+	}
+	if d.probe != nil {
+		d.probe.ConfigureStore(&o)
 	}
 	var err error
 	if d.store, err = kv.Open(o); err != nil {

@@ -44,10 +44,13 @@ func (d *Daemon) openRaft() error {
 		d.faults.raft(&c)
 	}
 	var err error
-	if d.store.Salvaging() {
+	switch machine := (replica.Machine{Machine: d.machine}); {
+	case d.store.Salvaging():
 		d.node, err = d.openRaftForSalvage(c)
-	} else {
-		d.node, err = raft.Open(c, replica.Machine{Machine: d.machine})
+	case d.probe != nil:
+		d.node, err = d.probe.OpenRaft(c, machine, d.machine)
+	default:
+		d.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
 		return d.adviseToFinishRecovery(err)

@@ -2,7 +2,7 @@
 
 // Package replica connects a member's raft node with its state machine. Neither
 // knows the other: package raft replicates bytes, and package state gives them
-// their meaning. Package daemon and test/simulation share it.
+// their meaning.
 package replica
 
 import (

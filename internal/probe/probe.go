@@ -1,0 +1,18 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package probe is what package daemon lets the simulator see and resize of a member.
+package probe
+
+import (
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// Probe is called at each start of a member, in the order of its methods.
+type Probe interface {
+	// ConfigureStore may change the options of the store.
+	ConfigureStore(*kv.Options)
+	// OpenRaft replaces raft.Open. The machine is the state as raft sees it.
+	OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (*raft.Node, error)
+}
