@@ -1,256 +1,133 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package main
+package simulation
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 )
 
 var (
-	hours      = flag.Float64("hours", 0, "hours of cluster time to simulate; 0: what fits into two and a half minutes, but no more than 10")
 	firstSeed  = flag.Uint64("seed", 1, "seed of the first run; 0 takes one from the clock")
-	brokenRule = flag.String("broken", "", "build tag of a rule to break: the simulation must notice")
-	uncorrect  = flag.String("uncorrected", "", "correction to leave out (logstore.Uncorrected), with -broken broken_corrections")
-	shrinkFor  = flag.Duration("shrink", 3*time.Minute, "how long to look for a shorter schedule that still fails")
+	runs       = flag.Int("runs", 20, "number of seeds, unless -hours is set")
+	hours      = flag.Float64("hours", 0, "real time for which to search; from 0.25 on, every rare state must be reached")
+	processors = flag.Int("processors", runtime.NumCPU(), "number of runs at the same time")
+	keepGoing  = flag.Bool("keep-going", false, "list all seeds that fail, instead of shrinking the first")
+	shrinkFor  = flag.Duration("shrink", 2*time.Minute, "how long to look for fewer faults that still fail")
+	mutant     = flag.String("mutant", "", "simulate with a patch of test/mutants, such as fixes/snapshot-not-matched")
+	without    = flag.String("without", "", "Replay: `numbers` of faults to leave out, separated by commas")
+	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails")
 )
 
-// runLength is the cluster time of one process, whose memory grows with it.
-const runLength = 30 * time.Minute
+// longRun is the search that must reach all rare states, in hours.
+const longRun = 0.25
 
-// defaultTime is after which time no run begins if the flag hours is missing.
-const defaultTime = 150 * time.Second
-
-// maxProcessorTime limits a process, which normally takes a fifth of it. The clock
-// stands still while anybody runs, so that a loop without a pause never ends.
-const maxProcessorTime = 3 * time.Minute
-
-// TestSimulation_KeepsAllRules simulates clusters under faults, each run with the
-// next seed.
-func TestSimulation_KeepsAllRules(t *testing.T) {
-	s := build(t)
-	began := time.Now()
-	length, until := time.Duration(*hours*float64(time.Hour)), time.Time{}
-	if length == 0 {
-		length, until = 10*time.Hour, began.Add(defaultTime)
-	}
-	r, simulated, err := s.search(t.Context(), length, until)
-	t.Logf("%s of cluster time in %s", simulated.Round(time.Second), time.Since(began).Round(time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r != nil {
-		t.Error(s.explain(s.shrink(t.Context(), r)))
-	}
+// totals sums up runs.
+type totals struct {
+	runs            int
+	simulated, cost time.Duration
+	reached         map[string]int // in how many runs
+	failures        []*outcome
 }
 
-// simulator is the built program. The Go runtime has a clock of its own there.
-type simulator struct{ path string }
-
-func build(t *testing.T) simulator {
+// explore searches as the flags say.
+func (s *simulator) explore(t *testing.T) *totals {
 	t.Helper()
-	dir := t.TempDir()
-	s := simulator{filepath.Join(dir, "simulation")}
-	tags := "faketime,nobadger,nomysql,nopgx,nobbolt," + *brokenRule
-	compile := exec.Command("go", "build", "-tags", tags, "-overlay", overlayRuntime(t, dir), "-o", s.path, ".")
-	compile.Env = append(os.Environ(), "CGO_ENABLED=0") // with cgo the runtime does not notice that all goroutines wait
-	out, err := compile.CombinedOutput()
-	if err != nil {
-		t.Fatalf("build the simulation: %v\n%s", err, out)
-	}
-	return s
-}
-
-// overlayRuntime returns an overlay for go build. Before the Go runtime sets its
-// clock forward, it looks at all goroutines to find a deadlock, which would take a
-// fifth of the time. With another version of the runtime the overlay may change
-// nothing.
-func overlayRuntime(t *testing.T, dir string) string {
-	t.Helper()
-	root, err := exec.Command("go", "env", "GOROOT").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	path := filepath.Join(strings.TrimSpace(string(root)), "src", "runtime", "proc.go")
-	source, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	before, check, found := strings.Cut(string(source), "\nfunc checkdead() {")
-	if found {
-		check = strings.Replace(check, "\tforEachG(func(gp *g) {", "\tgrunning++\n\tforNoG(func(gp *g) {", 1)
-		source = []byte(before + "\nfunc forNoG(func(*g)) {}\n\nfunc checkdead() {" + check)
-	}
-	changed, overlay := filepath.Join(dir, "proc.go"), filepath.Join(dir, "overlay.json")
-	text, err := json.Marshal(map[string]map[string]string{"Replace": {path: changed}})
-	if err := errors.Join(err, os.WriteFile(changed, source, 0o600), os.WriteFile(overlay, text, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	return overlay
-}
-
-// search runs one seed after another, on all processors, until the cluster time
-// is over. No run begins after until, unless that is zero. It returns the first
-// report with a violation.
-func (s simulator) search(ctx context.Context, length time.Duration, until time.Time) (failed *report, simulated time.Duration, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	seed := *firstSeed
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano() % 1e9)
+		seed = uint64(time.Now().UnixNano() % 1e12)
 	}
-	var mu sync.Mutex
-	next := func() (uint64, time.Duration) {
-		mu.Lock()
-		defer mu.Unlock()
-		if length <= 0 || failed != nil || err != nil || !until.IsZero() && time.Now().After(until) {
-			return 0, 0
+	sum, until := &totals{reached: map[string]int{}}, time.Now().Add(time.Duration(*hours*float64(time.Hour)))
+	err := s.search(t.Context(), seed, *processors, func(o *outcome) bool {
+		sum.runs, sum.simulated, sum.cost = sum.runs+1, sum.simulated+o.Simulated, sum.cost+o.cost
+		for state, count := range o.Reached {
+			sum.reached[state] += min(count, 1)
 		}
-		seed++
-		part := min(length, runLength)
-		length -= part
-		return seed - 1, part
-	}
-	var runs sync.WaitGroup
-	for range runtime.GOMAXPROCS(0) {
-		runs.Go(func() {
-			for {
-				seed, part := next()
-				if part == 0 {
-					return
-				}
-				r, e := s.run(ctx, seed, part, nil)
-				mu.Lock()
-				switch {
-				case e == nil && len(r.Violations) == 0:
-					simulated += r.Simulated
-				case failed == nil && err == nil:
-					failed, err = r, e
-					cancel()
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	runs.Wait()
-	return failed, simulated, err
-}
-
-// run simulates one cluster in a process of its own.
-func (s simulator) run(ctx context.Context, seed uint64, length time.Duration, leftOut []string) (*report, error) {
-	dir, err := os.MkdirTemp("", "simulation")
+		if o.failed() {
+			t.Log(o.headline())
+			keepLog(t, o)
+			sum.failures = append(sum.failures, o)
+		}
+		return (*keepGoing || !o.failed()) && (time.Now().Before(until) || *hours == 0 && sum.runs+*processors <= *runs)
+	})
 	if err != nil {
-		return nil, err
+		t.Fatal(err)
 	}
-	defer os.RemoveAll(dir)
-	output := filepath.Join(dir, "report")
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, s.path, "-seed", fmt.Sprint(seed), "-for", length.String(), "-without", strings.Join(leftOut, ","), "-report", output)
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=200", "UNCORRECTED="+*uncorrect)
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints what runs
-	if err := cmd.Start(); err != nil {
-		return nil, err
+	t.Logf("%d runs from seed %d on: %s of cluster time in %s of processor time", sum.runs, seed, sum.simulated.Round(time.Second), sum.cost.Round(time.Second))
+	return sum
+}
+
+// keepLog saves the log of a run that failed, if the flags ask for that.
+func keepLog(t *testing.T, o *outcome) {
+	if *logFile == "" {
+		return
 	}
-	go limitProcessorTime(ctx, cancel, cmd.Process.Pid)
-	if err := cmd.Wait(); err != nil {
-		crash, _ := os.ReadFile(output + ".crash") // empty if the process was ended
-		return nil, fmt.Errorf("seed %d: %w\n%s", seed, err, crash[:min(len(crash), 4000)])
+	if err := os.WriteFile(fmt.Sprint(*logFile, ".", o.Seed), o.log, 0o600); err != nil {
+		t.Error(err)
 	}
-	data, err := os.ReadFile(output)
-	r := new(report)
+}
+
+func TestSimulation_KeepsAllRules(t *testing.T) {
+	s := build(t, patched(t, *mutant))
+	sum := s.explore(t)
+	var table strings.Builder
+	for _, state := range slices.Sorted(maps.Keys(sum.reached)) {
+		fmt.Fprintf(&table, "\n%6d  %s", sum.reached[state], state)
+		if sum.reached[state] == 0 && *hours >= longRun && len(sum.failures) == 0 {
+			t.Errorf("never reached: %s", state)
+		}
+	}
+	t.Logf("runs that reached each rare state:%s", &table)
+	switch {
+	case len(sum.failures) == 0:
+	case *keepGoing:
+		t.Errorf("%d runs failed", len(sum.failures))
+	default:
+		ctx, cancel := context.WithTimeout(t.Context(), *shrinkFor)
+		defer cancel()
+		t.Error(s.shrink(ctx, sum.failures[0]).explain())
+	}
+}
+
+func TestReplay(t *testing.T) {
+	if *logFile == "" {
+		t.Skip("repeats one run, with -seed and -log")
+	}
+	o, err := build(t, patched(t, *mutant)).run(t.Context(), *firstSeed, strings.Split(*without, ","))
 	if err == nil {
-		err = json.Unmarshal(data, r)
+		err = os.WriteFile(*logFile, o.log, 0o600)
 	}
-	return r, err
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("%s of cluster time in %s; %s", o.Simulated, o.cost, o.Summary)
+	if o.failed() {
+		t.Error(o.explain())
+	}
 }
 
-// limitProcessorTime calls end when a process has run for too long. Real time would
-// also count while other processes run.
-func limitProcessorTime(ctx context.Context, end func(), process int) {
-	for {
-		select {
-		case <-time.After(5 * time.Second):
-		case <-ctx.Done():
-			return
-		}
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process))
+// The trace is a hash of every line of the log, with its time in microseconds.
+func TestSimulation_RepeatsARunFromItsSeed(t *testing.T) {
+	s := build(t, patched(t, *mutant))
+	for seed := *firstSeed; seed < *firstSeed+uint64(*runs+9)/10; seed++ {
+		first, err := s.run(t.Context(), seed, nil)
 		if err != nil {
-			return // it has ended
+			t.Fatal(err)
 		}
-		_, numbers, _ := strings.Cut(string(text), ") ")
-		fields := strings.Fields(numbers) // the 12th is the processor time in hundredths of a second
-		if ticks, err := strconv.Atoi(fields[11]); err == nil && time.Duration(ticks)*10*time.Millisecond > maxProcessorTime {
-			end()
+		second, err := s.run(t.Context(), seed, nil)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-}
-
-// shrink leaves out faults as long as the run still fails. A failure that also
-// depends on the scheduler gets a second try.
-func (s simulator) shrink(ctx context.Context, failed *report) *report {
-	ctx, cancel := context.WithTimeout(ctx, *shrinkFor)
-	defer cancel()
-	var leftOut []string
-	for size := (len(failed.Faults) + 1) / 2; size > 0; size /= 2 {
-		for at := 0; at < len(failed.Faults); {
-			part := failed.Faults[at:min(at+size, len(failed.Faults))]
-			without := slices.Clone(leftOut)
-			for _, f := range part {
-				without = append(without, number(f))
-			}
-			shorter := s.retry(ctx, failed, without)
-			if ctx.Err() != nil {
-				return failed
-			}
-			if shorter == nil {
-				at += size
-				continue
-			}
-			failed, leftOut = shorter, without
+		if first.Trace != second.Trace || first.Trace == "" {
+			t.Errorf("seed %d has the traces %q and %q", seed, first.Trace, second.Trace)
 		}
 	}
-	return failed
-}
-
-// retry runs a failed schedule without some faults. It returns nil if nothing
-// fails.
-func (s simulator) retry(ctx context.Context, failed *report, without []string) *report {
-	for range 2 {
-		r, err := s.run(ctx, failed.Seed, failed.Length, without)
-		if err == nil && len(r.Violations) > 0 {
-			return r
-		}
-	}
-	return nil
-}
-
-// number returns the number of a fault from its text.
-func number(fault string) string { n, _, _ := strings.Cut(fault, ":"); return n }
-
-// explain returns what was violated, and the command that repeats it.
-func (s simulator) explain(r *report) string {
-	var text strings.Builder
-	fmt.Fprintf(&text, "%d violations with seed %d:\n", len(r.Violations), r.Seed)
-	for _, v := range r.Violations[:min(5, len(r.Violations))] {
-		fmt.Fprintf(&text, "  %s: %s\n", v.Rule, v.Text)
-	}
-	fmt.Fprintf(&text, "faults:\n  %s\nrepeat it with:\n", strings.Join(r.Faults, "\n  "))
-	fmt.Fprintf(&text, "  go run -tags faketime,nobadger,nomysql,nopgx,nobbolt,%s ./test/simulation -seed %d -for %s -without '%s' -log simulation.log -report simulation.json\n",
-		*brokenRule, r.Seed, r.Length, r.Without)
-	return text.String()
 }

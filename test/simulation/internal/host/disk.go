@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package host
+
+import (
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+)
+
+const (
+	// DiskBytes is the size of every disk.
+	DiskBytes   = 1 << 30
+	sectorBytes = 4096
+	// syncTime is the mean time of a sync on a good disk.
+	syncTime = 200 * time.Microsecond
+	// errorTime is the time of a call that fails. Pebble repeats it without a pause, which
+	// would stop the clock.
+	errorTime = 5 * time.Millisecond
+	// syncBytes is how much a throttled disk transfers in the time of a sync.
+	syncBytes = 16 << 10
+)
+
+// Disk is a directory of real files, with a record of what is durable (durable.go).
+type Disk struct {
+	Dir string
+
+	inodes  map[uint64]*inode
+	entries []entry // the names that are durable
+
+	faults   []*DiskFault
+	capacity int64 // for the files of this machine; zero: DiskBytes
+	alarms   []*alarm
+}
+
+// DiskFault is a way in which a disk is unwell.
+type DiskFault struct {
+	Slow      time.Duration // mean time of a sync
+	Throttled bool          // it takes that long for each 16 KiB, also of reads
+	Hangs     bool
+	Fails     syscall.Errno // of each write and sync
+
+	ended chan struct{} // closed when it heals
+}
+
+// alarm is called before some change of the disk.
+type alarm struct {
+	left    int
+	matches func(name string) bool
+	call    func()
+}
+
+func newDisk(dir string) *Disk {
+	must(os.Mkdir(dir, 0o700))
+	return &Disk{Dir: dir, inodes: map[uint64]*inode{}}
+}
+
+// Inject adds a fault until heal is called.
+func (d *Disk) Inject(f DiskFault) (heal func()) {
+	f.ended = make(chan struct{})
+	d.faults = append(d.faults, &f)
+	return func() {
+		close(f.ended)
+		d.faults = slices.DeleteFunc(d.faults, func(o *DiskFault) bool { return o == &f })
+	}
+}
+
+// Fill lets another program take all but some bytes, until heal is called.
+func (d *Disk) Fill(leave int64) (heal func()) {
+	d.capacity = d.used() + leave + 1
+	return func() { d.capacity = 0 }
+}
+
+// BeforeChange calls do before the n-th write or sync from now on of a file whose path
+// matches. The path is empty for changes of names.
+func (d *Disk) BeforeChange(n int, matches func(path string) bool, do func()) (disarm func()) {
+	a := &alarm{n, matches, do}
+	d.alarms = append(d.alarms, a)
+	return func() { d.alarms = slices.DeleteFunc(d.alarms, func(o *alarm) bool { return o == a }) }
+}
+
+// change waits until the disk accepts a change, and returns its error.
+func (d *Disk) change(p *Process, file *inode) syscall.Errno {
+	for _, a := range slices.Clone(d.alarms) {
+		if a.left > 0 && a.matches(file.name()) {
+			if a.left--; a.left == 0 {
+				a.call()
+			}
+		}
+	}
+	for _, f := range slices.Clone(d.faults) {
+		if f.Hangs {
+			<-f.ended
+		}
+	}
+	p.awaitTurn()
+	for _, f := range d.faults {
+		if f.Fails != 0 {
+			time.Sleep(errorTime)
+			return f.Fails
+		}
+	}
+	return 0
+}
+
+// awaitTurn blocks the simulator's code on a goroutine of the process while that is
+// paused, and forever if it has ended.
+func (p *Process) awaitTurn() { kernel.enter(kernel.enter(p)) }
+
+func (d *Disk) write(p *Process, file *inode, fd int, end int64) syscall.Errno {
+	if err := d.change(p, file); err != 0 {
+		return err
+	}
+	if d.capacity > 0 && end-roundUp(sizeOf(fd)) > d.free() {
+		time.Sleep(errorTime)
+		return syscall.ENOSPC
+	}
+	return 0
+}
+
+// sync makes durable what was written before the call.
+func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
+	if err := d.change(p, file); err != 0 {
+		return err
+	}
+	dirty := file.dirty
+	file.dirty = nil
+	time.Sleep(syncTime/2 + rand.N(syncTime))
+	bytes := 0
+	for _, s := range dirty {
+		bytes += s.length
+	}
+	for _, f := range slices.Clone(d.faults) {
+		switch {
+		case f.Throttled:
+			sleep(f.Slow*time.Duration(bytes)/syncBytes, f.ended)
+		case f.Slow > 0:
+			sleep(rand.N(2*f.Slow), f.ended)
+		}
+	}
+	if !p.Running() {
+		file.dirty = append(file.dirty, dirty...)
+		return 0
+	}
+	if file.mode.IsDir() {
+		d.entries = d.list()
+		return 0
+	}
+	file.persist(fd, dirty)
+	return 0
+}
+
+// read takes at most the time of a sync: Pebble reads up to 256 KiB at once.
+func (d *Disk) read(bytes int) {
+	for _, f := range slices.Clone(d.faults) {
+		if f.Throttled {
+			sleep(f.Slow*time.Duration(min(bytes, syncBytes))/syncBytes, f.ended)
+		}
+	}
+}
+
+func (d *Disk) free() int64 {
+	if d.capacity == 0 {
+		return DiskBytes * 9 / 10
+	}
+	return max(0, d.capacity-d.used())
+}
+
+func (d *Disk) used() (bytes int64) {
+	seen := map[*inode]bool{}
+	for _, e := range d.list() {
+		if info, err := os.Lstat(filepath.Join(d.Dir, e.path)); err == nil && e.mode.IsRegular() && !seen[e.inode] {
+			seen[e.inode] = true
+			bytes += roundUp(info.Size())
+		}
+	}
+	return bytes
+}
+
+func roundUp(bytes int64) int64 { return (bytes + sectorBytes - 1) / sectorBytes * sectorBytes }
+
+func sizeOf(fd int) int64 {
+	var s syscall.Stat_t
+	must(syscall.Fstat(fd, &s))
+	return s.Size
+}
+
+// WriteFile writes a durable file, as the administrator of the machine.
+func (d *Disk) WriteFile(path, text string) {
+	must(os.WriteFile(filepath.Join(d.Dir, path), []byte(text), fs.FileMode(0o600)))
+	d.persistFile(path)
+}

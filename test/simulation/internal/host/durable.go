@@ -1,0 +1,220 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package host
+
+import (
+	"bytes"
+	"fmt"
+	"io/fs"
+	"iter"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+)
+
+// What survives a power loss, as on a journalling file system:
+//
+//   - A file has what it had at its last sync. Of each sector that was written since, it
+//     has the old or the new content, and it has the old or the new size.
+//   - Names change in order. The sync of any directory makes all of them durable, that
+//     of a file none.
+
+// inode is a file or a directory.
+type inode struct {
+	path   string // at which it was last seen
+	mode   fs.FileMode
+	synced []byte
+	dirty  []span
+}
+
+type span struct {
+	offset int64
+	length int
+}
+
+type entry struct {
+	path string // below the disk's directory
+	*inode
+}
+
+func (n *inode) name() string {
+	if n == nil {
+		return ""
+	}
+	return n.path
+}
+
+func (n *inode) wrote(offset int64, length int) { n.dirty = append(n.dirty, span{offset, length}) }
+
+// persist copies the written parts of the file. Its descriptor may be write-only.
+func (n *inode) persist(fd int, dirty []span) {
+	size := int(sizeOf(fd))
+	if size > len(n.synced) {
+		n.synced = append(n.synced, make([]byte, size-len(n.synced))...)
+	}
+	n.synced = n.synced[:size]
+	for _, s := range dirty {
+		part := n.synced[min(int(s.offset), size):min(int(s.offset)+s.length, size)]
+		if _, err := syscall.Pread(fd, part, s.offset); err == syscall.EBADF {
+			n.synced, err = os.ReadFile(fmt.Sprint("/proc/self/fd/", fd))
+			must(err)
+			return
+		}
+	}
+}
+
+// opened returns the inode of a descriptor, or nil if it is not on this disk.
+func (d *Disk) opened(fd int) *inode {
+	link := fmt.Sprint("/proc/self/fd/", fd)
+	path, err := os.Readlink(link)
+	must(err)
+	_, path, found := strings.Cut(path+"/", "/"+filepath.Base(d.Dir)+"/")
+	if !found {
+		return nil
+	}
+	info, err := os.Stat(link)
+	must(err)
+	return d.inode(strings.TrimSuffix(path, "/"), info)
+}
+
+func (d *Disk) inode(path string, info fs.FileInfo) *inode {
+	number := info.Sys().(*syscall.Stat_t).Ino
+	n := d.inodes[number]
+	if n == nil {
+		n = new(inode)
+		d.inodes[number] = n
+	}
+	n.path, n.mode = path, info.Mode()
+	return n
+}
+
+// list returns the files and directories that exist now, parents first.
+func (d *Disk) list() []entry { return d.appendEntries(nil, "") }
+
+func (d *Disk) appendEntries(all []entry, dir string) []entry {
+	found, err := os.ReadDir(filepath.Join(d.Dir, dir))
+	must(err)
+	for _, f := range found {
+		info, err := f.Info()
+		must(err)
+		path := filepath.Join(dir, f.Name())
+		if f.IsDir() || f.Type().IsRegular() {
+			all = append(all, entry{path, d.inode(path, info)})
+		}
+		if f.IsDir() {
+			all = d.appendEntries(all, path)
+		}
+	}
+	return all
+}
+
+func (d *Disk) persistFile(path string) {
+	d.entries = d.list()
+	for _, e := range d.entries {
+		if e.mode.IsRegular() && (path == "" || e.path == path) {
+			e.synced, e.dirty = d.content(e.path), nil
+		}
+	}
+}
+
+// Sync makes everything durable. The simulator calls it after it has changed files.
+func (d *Disk) Sync() { d.persistFile("") }
+
+func (d *Disk) content(path string) []byte {
+	data, err := os.ReadFile(filepath.Join(d.Dir, path))
+	must(err)
+	return data
+}
+
+// Synced returns the paths and the synced content of the files that exist, or whose
+// names are durable. The caller must not change it.
+func (d *Disk) Synced() iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for _, e := range slices.Backward(d.entries) {
+			if e.mode.IsRegular() && !yield(e.path, e.synced) {
+				return
+			}
+		}
+	}
+}
+
+// crash replaces the files by what a power loss leaves of them.
+func (d *Disk) crash() {
+	kept := []int{0, 50, 100}[rand.IntN(3)] // percent of the unsynced writes
+	now := d.list()
+	for _, e := range now {
+		if e.mode.IsRegular() {
+			e.synced = merge(e.synced, d.content(e.path), kept)
+		}
+	}
+	survivors := d.entries
+	if rand.IntN(100) < kept {
+		survivors = now
+	}
+	must(os.RemoveAll(d.Dir))
+	must(os.Mkdir(d.Dir, 0o700))
+	written := map[*inode]string{}
+	for _, e := range survivors {
+		path := filepath.Join(d.Dir, e.path)
+		switch first, linked := written[e.inode]; {
+		case e.mode.IsDir():
+			must(os.Mkdir(path, e.mode.Perm()))
+		case linked:
+			must(os.Link(first, path))
+		default:
+			must(os.WriteFile(path, e.synced, e.mode.Perm()))
+			written[e.inode] = path
+		}
+	}
+	d.inodes = map[uint64]*inode{}
+	d.Sync()
+}
+
+// merge returns the synced content with some percent of the sectors written since.
+func merge(synced, written []byte, kept int) []byte {
+	if kept == 100 || bytes.Equal(synced, written) {
+		return written
+	}
+	size := len(synced)
+	if rand.IntN(100) < kept {
+		size = len(written)
+	}
+	merged := make([]byte, size)
+	copy(merged, synced)
+	for at := 0; at < min(size, len(written)); at += sectorBytes {
+		if rand.IntN(100) < kept {
+			copy(merged[at:], written[at:min(at+sectorBytes, len(written))])
+		}
+	}
+	return merged
+}
+
+// Rot flips a synced bit in a file whose path matches, and returns its place. The bit
+// lies before the zeros with which the file ends. The path is empty if no file matches.
+func (d *Disk) Rot(matches func(path string) bool) (path string, offset int) {
+	files := slices.DeleteFunc(d.list(), func(e entry) bool { return !matches(e.path) || len(bytes.TrimRight(e.synced, "\x00")) == 0 })
+	if len(files) == 0 {
+		return "", 0
+	}
+	e := files[rand.IntN(len(files))]
+	offset, bit := rand.IntN(len(bytes.TrimRight(e.synced, "\x00"))), byte(1)<<rand.IntN(8)
+	for range 4 { // structure is often next to zeros, and unused space is all zeros
+		if bytes.Count(e.synced[offset:min(offset+16, len(e.synced))], []byte{0}) == 16 {
+			offset = rand.IntN(offset + 1)
+		}
+	}
+	e.synced[offset] ^= bit
+	f, err := os.OpenFile(filepath.Join(d.Dir, e.path), os.O_RDWR, 0)
+	must(err)
+	defer f.Close()
+	var b [1]byte
+	if _, err := f.ReadAt(b[:], int64(offset)); err == nil { // else the file was truncated since its sync
+		b[0] ^= bit
+		_, err = f.WriteAt(b[:], int64(offset))
+		must(err)
+	}
+	return e.path, offset
+}

@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package host
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"time"
+)
+
+const (
+	// wireDelay is the shortest time from one machine to another.
+	wireDelay = 100 * time.Microsecond
+	// retransmission is how long TCP waits before it sends a lost segment again.
+	retransmission = 200 * time.Millisecond
+	// keepAliveTimeout is how long a connection survives without acknowledgements:
+	// cleat has the kernel probe it after two seconds, three times.
+	keepAliveTimeout = 5 * time.Second
+)
+
+// Link is one direction between two machines.
+type Link struct{ From, To *Machine }
+
+// LinkFault is a way in which links are unwell. Chances are those of each write.
+type LinkFault struct {
+	Links []Link
+	Cut   bool
+	Delay time.Duration // of everything, and up to as much again
+	Loss  float64       // chance of a retransmission
+	Reset float64       // chance that the connection breaks, and loses the write
+	Stall float64       // chance that this connection alone is late
+	Late  time.Duration // by up to so much
+
+}
+
+var (
+	linkFaults []*LinkFault
+	listeners  []*listener
+	conns      []*conn // the ends that are open, or whose other end is
+	lastPort   = uint16(32767)
+)
+
+// Inject adds a fault of the network until heal is called.
+func Inject(f LinkFault) (heal func()) {
+	defer kernel.enter(kernel.enter(nil))
+	linkFaults = append(linkFaults, &f)
+	updateCuts()
+	timeout := time.AfterFunc(keepAliveTimeout, func() {
+		for _, c := range slices.Clone(conns) {
+			if f.Cut && slices.Contains(f.Links, c.link) {
+				c.reset(syscall.ETIMEDOUT)
+			}
+		}
+	})
+	return func() {
+		timeout.Stop()
+		linkFaults = slices.DeleteFunc(linkFaults, func(o *LinkFault) bool { return o == &f })
+		updateCuts()
+	}
+}
+
+func (l Link) cut() bool {
+	return slices.ContainsFunc(linkFaults, func(f *LinkFault) bool { return f.Cut && slices.Contains(f.Links, l) })
+}
+
+func updateCuts() {
+	for _, c := range conns {
+		c.out.setCut(c.link.cut())
+	}
+}
+
+// transit returns how long a write takes, and whether it breaks the connection.
+func (l Link) transit() (d time.Duration, reset bool) {
+	d = wireDelay + rand.N(wireDelay)
+	for _, f := range linkFaults {
+		if !slices.Contains(f.Links, l) {
+			continue
+		}
+		d += f.Delay + rand.N(f.Delay+1)
+		for wait := retransmission; rand.Float64() < f.Loss && wait < keepAliveTimeout; wait *= 2 {
+			d += wait
+		}
+		if rand.Float64() < f.Stall {
+			d += rand.N(f.Late)
+		}
+		reset = reset || rand.Float64() < f.Reset
+	}
+	return d, reset
+}
+
+func dial(ctx context.Context, network, address string) (net.Conn, error) {
+	p := kernel.enter(nil)
+	defer kernel.enter(p)
+	var from *Machine
+	if p != nil {
+		from = p.Machine
+	}
+	return connect(ctx, p, from, network, address)
+}
+
+// DialLocal connects the simulator to an address on the machine's loopback interface.
+func (m *Machine) DialLocal(ctx context.Context, address string) (net.Conn, error) {
+	return connect(ctx, nil, m, "tcp", address)
+}
+
+// connect waits while nobody answers. It is refused if the machine runs and nobody
+// listens.
+func connect(ctx context.Context, p *Process, from *Machine, network, address string) (net.Conn, error) {
+	fail := func(err error) (net.Conn, error) {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: fmt.Errorf("%s: %w", address, err)}
+	}
+	target, err := netip.ParseAddrPort(address)
+	if err != nil || network != "tcp" {
+		return fail(syscall.ENETUNREACH)
+	}
+	for wait := 2 * wireDelay; ; wait = retransmission {
+		if sleep(wait, ctx.Done()); ctx.Err() != nil {
+			return fail(ctx.Err())
+		}
+		if p != nil {
+			p.awaitTurn()
+		}
+		to := machineAt(target.Addr(), from)
+		if to == nil || to.off || (Link{from, to}).cut() || (Link{to, from}).cut() {
+			continue
+		}
+		l := listenerAt(to, target)
+		if l == nil {
+			return fail(syscall.ECONNREFUSED)
+		}
+		return l.connect(p, from, target), nil
+	}
+}
+
+func machineAt(address netip.Addr, from *Machine) *Machine {
+	if address.IsLoopback() {
+		return from
+	}
+	for _, m := range machines {
+		if m.Address == address {
+			return m
+		}
+	}
+	return nil
+}
+
+func nextPort() uint16 {
+	lastPort = max(lastPort+1, 32768)
+	return lastPort
+}
+
+// closeSockets closes the sockets of a process that has ended.
+func closeSockets(p *Process) {
+	for _, l := range slices.Clone(listeners) {
+		if l.process == p {
+			l.close()
+		}
+	}
+	for _, c := range slices.Clone(conns) {
+		if c.process == p && !p.Machine.off {
+			c.close()
+		}
+	}
+}
+
+// silence loses all that is on its way from or to a machine, and what comes later.
+func silence(m *Machine) {
+	for _, c := range conns {
+		if c.link.From == m {
+			c.in.silence()
+			c.out.silence()
+			time.AfterFunc(keepAliveTimeout, func() { c.reset(syscall.ETIMEDOUT) })
+		}
+	}
+}
+
+func resetSilent(m *Machine) {
+	for _, c := range slices.Clone(conns) {
+		if c.link.From == m && c.out.silent {
+			c.reset(syscall.ECONNRESET)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package host
+
+import (
+	"io"
+	"os"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// descriptor is an open file or Unix socket of a process.
+type descriptor struct {
+	process *Process
+	inode   *inode // nil: it is not on the machine's disk
+}
+
+var descriptors []descriptor // by number
+
+func descriptorOf(fd uintptr) descriptor {
+	if fd >= uintptr(len(descriptors)) {
+		return descriptor{}
+	}
+	return descriptors[fd]
+}
+
+// beforeSyscall takes the time of the disk, and returns its error.
+func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
+	if trap == unix.SYS_CLOSE {
+		if args[0] < uintptr(len(descriptors)) {
+			descriptors[args[0]] = descriptor{}
+		}
+		return 0
+	}
+	p := kernel.enter(nil)
+	defer kernel.enter(p)
+	d, fd, file := p.Machine.Disk, int(args[0]), descriptorOf(args[0]).inode
+	switch trap {
+	case unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2, unix.SYS_UNLINKAT, unix.SYS_LINKAT, unix.SYS_MKDIRAT:
+		return d.change(p, nil)
+	case unix.SYS_COPY_FILE_RANGE, unix.SYS_SENDFILE, unix.SYS_SPLICE:
+		return unix.ENOSYS // Go then reads and writes
+	}
+	if file == nil {
+		return 0
+	}
+	switch trap {
+	case unix.SYS_READ, unix.SYS_PREAD64:
+		d.read(int(args[2]))
+	case unix.SYS_WRITE:
+		return d.write(p, file, fd, position(fd)+int64(args[2]))
+	case unix.SYS_PWRITE64:
+		return d.write(p, file, fd, int64(args[3]+args[2]))
+	case unix.SYS_FALLOCATE:
+		return d.write(p, file, fd, int64(args[2]+args[3]))
+	case unix.SYS_FTRUNCATE:
+		return d.change(p, file)
+	case unix.SYS_FSYNC, unix.SYS_FDATASYNC:
+		return d.sync(p, file, fd)
+	}
+	return 0
+}
+
+// afterSyscall records what a successful call has opened or written.
+func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
+	p := kernel.enter(nil)
+	defer kernel.enter(p)
+	switch file := descriptorOf(args[0]).inode; {
+	case trap == unix.SYS_OPENAT:
+		open(result, descriptor{p, p.Machine.Disk.opened(int(result))})
+	case trap == unix.SYS_ACCEPT4, trap == unix.SYS_CONNECT, trap == unix.SYS_BIND:
+		if trap != unix.SYS_ACCEPT4 {
+			result = args[0]
+		}
+		open(result, descriptor{process: p})
+	case file == nil:
+	case trap == unix.SYS_WRITE:
+		file.wrote(position(int(args[0]))-int64(result), int(result))
+	case trap == unix.SYS_PWRITE64:
+		file.wrote(int64(args[3]), int(result))
+	}
+}
+
+func open(fd uintptr, d descriptor) {
+	for uintptr(len(descriptors)) <= fd {
+		descriptors = append(descriptors, descriptor{})
+	}
+	descriptors[fd] = d
+}
+
+func position(fd int) int64 {
+	at, err := unix.Seek(fd, 0, io.SeekCurrent)
+	must(err)
+	return at
+}
+
+func statfs(s *syscall.Statfs_t) {
+	p := kernel.enter(nil)
+	defer kernel.enter(p)
+	free := uint64(p.Machine.Disk.free()) / sectorBytes
+	s.Bsize, s.Frsize, s.Blocks, s.Bfree, s.Bavail = sectorBytes, sectorBytes, DiskBytes/sectorBytes, free, free
+}
+
+var devNull *os.File
+
+// closeFiles closes what a process has open. The numbers stay in use, because the
+// finalizers of its files may close them later.
+func closeFiles(p *Process) {
+	if devNull == nil {
+		var err error
+		devNull, err = os.Open(os.DevNull)
+		must(err)
+	}
+	for fd, d := range descriptors {
+		if d.process == p {
+			_ = unix.Flock(fd, unix.LOCK_UN) // a mapping would keep the lock; most files have none
+			must(unix.Dup3(int(devNull.Fd()), fd, unix.O_CLOEXEC))
+			descriptors[fd] = descriptor{}
+		}
+	}
+}

@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/simulation/internal/workload"
+)
+
+const (
+	clientPort, peerPort, caPort = "2379", "2380", "2381"
+	agentAddress                 = "127.0.0.1:2378"
+)
+
+// reconnect says how soon clients dial again.
+var reconnect = grpc.ConnectParams{
+	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.5, Jitter: 0.2, MaxDelay: time.Second},
+	MinConnectTimeout: time.Second,
+}
+
+// connect returns a client's connection to whichever cleatd runs on the machine. No
+// fault of the network affects it. At an agent the user is root.
+func (m *machine) connect(user string) *grpc.ClientConn {
+	security := credentials.NewTLS(&tls.Config{
+		InsecureSkipVerify: true, // the simulator knows who listens
+		CurvePreferences:   []tls.CurveID{tls.X25519},
+		GetClientCertificate: func(r *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return m.cluster.certificate(r.Context(), user)
+		},
+	})
+	dial := func(ctx context.Context, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", m.address(clientPort))
+	}
+	if m.role == agent {
+		security = insecure.NewCredentials()
+		dial = func(ctx context.Context, _ string) (net.Conn, error) { return m.DialLocal(ctx, agentAddress) }
+	}
+	conn, err := grpc.NewClient("passthrough:"+m.Name, grpc.WithTransportCredentials(security), grpc.WithConnectParams(reconnect),
+		grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)), grpc.WithDisableRetry())
+	if err != nil {
+		panic(err) // the configuration is always the same
+	}
+	return conn
+}
+
+// showWorkload passes on entries that the member has applied, or is about to apply if
+// results is nil.
+func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
+	c := m.machine.cluster
+	if c.workload == nil {
+		c.workload = c.newWorkload(m.machine.clusterID())
+	}
+	plain := make([]state.Entry, len(entries))
+	for i, e := range entries {
+		plain[i] = state.Entry{Index: e.Index, Term: e.Term, Commands: e.Commands}
+	}
+	c.workload.Applied(m.state, plain, results)
+}
+
+func (c *cluster) newWorkload(cluster uint64) *workload.Workload {
+	config := workload.Config{Seed: c.plan.seed, Cluster: cluster, Drift: c.plan.drift, Now: host.Now, Fail: c.fail, Reach: c.reach}
+	for _, m := range c.machines {
+		config.Targets = append(config.Targets, workload.Target{Name: m.Name, Agent: m.role == agent, Dial: m.connect})
+	}
+	return workload.New(config)
+}
+
+func (c *cluster) finishClients() {
+	c.logf("the clients finish")
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	c.workload.Finish(ctx)
+	c.report.Summary = c.workload.Summary()
+}
+
+// issuance is a client's certificate, or the wait for it.
+type issuance struct {
+	done        chan struct{} // closed when certificate is set
+	certificate tls.Certificate
+}
+
+// certificate returns a user's certificate, which the cluster issues when it first can.
+func (c *cluster) certificate(ctx context.Context, user string) (*tls.Certificate, error) {
+	i := c.certificates[user]
+	if i == nil {
+		i = &issuance{done: make(chan struct{})}
+		c.certificates[user] = i
+		go c.issue(user, i)
+	}
+	select {
+	case <-i.done:
+		return &i.certificate, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (c *cluster) issue(user string, i *issuance) {
+	dir := filepath.Join(host.Root, "user-"+user)
+	_, err := c.administer(context.Background(), "cert", "issue", user, "--force", "--out", dir)
+	if err == nil {
+		i.certificate, err = tls.LoadX509KeyPair(filepath.Join(dir, user+".crt"), filepath.Join(dir, user+".key"))
+	}
+	if err == nil {
+		err = os.RemoveAll(dir)
+	}
+	if err != nil {
+		panic(fmt.Errorf("certificate of %s: %w", user, err))
+	}
+	close(i.done)
+}

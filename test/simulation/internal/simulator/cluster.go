@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/simulation/internal/result"
+	"github.com/cleatd/cleat/test/simulation/internal/workload"
+)
+
+// cluster is the machines of a run with their clients and checkers.
+type cluster struct {
+	plan     *plan
+	journal  *journal
+	settings map[string]string // of all machines
+	machines []*machine
+	workload *workload.Workload // nil until the first entry is applied
+
+	certificates map[string]*issuance          // by user
+	probes       map[*machine]*grpc.ClientConn // with which the simulator checks health
+	sockets      int                           // made so far
+	armed        []*armed
+	lastTarget   *machine
+
+	report result.Report
+	ended  chan struct{} // closed at the end, or at the first violation
+}
+
+func newCluster(p *plan, log io.Writer) *cluster {
+	c := &cluster{
+		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
+		report: result.Report{Seed: p.seed, Plan: p.String(), Reached: map[string]int{}},
+		settings: map[string]string{
+			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", "reserve-bytes": "262144",
+			"watch-progress-interval": "2s",
+		},
+	}
+	for _, state := range slices.Concat(rareStates, workload.States) {
+		c.report.Reached[state] = 0
+	}
+	return c
+}
+
+// run forms the cluster and plays all episodes.
+func (c *cluster) run() {
+	defer c.end()
+	c.logf("%s", c.plan)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	if err := c.form(ctx); err != nil {
+		c.failf(ruleForms, "%v", err)
+	}
+	c.workload.Start()
+	for _, e := range c.plan.episodes {
+		c.play(e)
+	}
+	c.finishClients()
+}
+
+func (c *cluster) end() {
+	select {
+	case <-c.ended:
+	default:
+		close(c.ended)
+	}
+}
+
+func (c *cluster) logf(format string, args ...any) { c.journal.printf("", format, args...) }
+
+// fail reports a violation, and ends the run.
+func (c *cluster) fail(rule, text string) {
+	c.logf("VIOLATION %s: %s", rule, text)
+	c.report.Violations = append(c.report.Violations, result.Violation{Rule: rule, Text: text})
+	c.end()
+}
+
+func (c *cluster) failf(rule, format string, args ...any) { c.fail(rule, fmt.Sprintf(format, args...)) }
+
+// reach counts a rare state.
+func (c *cluster) reach(state string) {
+	if _, listed := c.report.Reached[state]; !listed {
+		panic("not among the rare states: " + state)
+	}
+	c.report.Reached[state]++
+}
+
+func (c *cluster) addMachine(role memberRole) *machine {
+	name := fmt.Sprint(string(role[0]), len(c.machines)+1)
+	m := &machine{Machine: host.NewMachine(name), cluster: c, role: role, settings: map[string]string{}, excuses: map[*excuse]bool{}}
+	d := newDice(c.plan.seed, 100+uint64(len(c.machines)))
+	m.SetClock(1+c.plan.drift*(2*d.Float64()-1), 0)
+	c.machines = append(c.machines, m)
+	c.probes[m] = m.connect("root")
+	return m
+}
+
+// members returns the machines that are no agents.
+func (c *cluster) members() []*machine {
+	return slices.DeleteFunc(slices.Clone(c.machines), func(m *machine) bool { return m.role == agent })
+}
+
+// form starts the voters with a cluster token, and then invites learners and agents.
+func (c *cluster) form(ctx context.Context) error {
+	tokenFile := filepath.Join(host.Root, "cluster-token")
+	if err := os.WriteFile(tokenFile, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
+		return err
+	}
+	var join []string
+	for range c.plan.voters {
+		join = append(join, c.addMachine(voter).address(peerPort))
+	}
+	voters := c.machines
+	for range c.plan.learners {
+		c.addMachine(learner)
+	}
+	for range c.plan.agents {
+		c.addMachine(agent)
+	}
+	for _, m := range voters {
+		m.settings["join"], m.settings["cluster-token-file"] = strings.Join(join, ","), tokenFile
+		m.start()
+	}
+	err := c.awaitHealth(ctx, voters)
+	for _, m := range c.machines[len(voters):] {
+		switch {
+		case err != nil:
+		case m.role == learner:
+			err = c.invite(ctx, m)
+		default:
+			err = c.logIn(ctx, m)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return c.awaitHealth(ctx, c.machines)
+}
+
+// invite starts a machine with an empty disk as a learner.
+func (c *cluster) invite(ctx context.Context, m *machine) error {
+	token, err := c.token(ctx, "invite", "--learner")
+	if err != nil {
+		return err
+	}
+	m.Disk.WriteFile("token", token)
+	m.settings["join"], m.settings["token-file"] = c.machines[0].settings["join"], m.path("token")
+	m.start()
+	return nil
+}
+
+// logIn makes a new machine an agent, with a port on which everybody is root.
+func (c *cluster) logIn(ctx context.Context, m *machine) error {
+	token, err := c.token(ctx, "token", "create", "--client", "root")
+	if err != nil {
+		return err
+	}
+	for m.start(); !m.ready && ctx.Err() == nil; {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if _, err := m.cleatctl(ctx, "login", "--agent", "--token", token, c.machines[0].address(caPort)); err != nil {
+		return err
+	}
+	m.settings["listen-agent"] = "root@" + agentAddress
+	m.terminate()
+	<-m.process.Done()
+	m.start()
+	return nil
+}

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// play injects the faults of an episode, heals them, and checks that the cluster recovers.
+func (c *cluster) play(e episode) {
+	c.logf("episode of %s", e.length)
+	over := make(chan struct{})
+	var faults sync.WaitGroup
+	for _, f := range e.faults {
+		c.report.Faults = append(c.report.Faults, f.String())
+		faults.Go(func() { c.inject(f, over) })
+	}
+	time.Sleep(e.length)
+	var majority []*machine
+	var releases []func()
+	if d := newDice(c.plan.seed, uint64(e.length)); e.bareMajority {
+		majority = c.bareMajority(d)
+		releases = c.loseAllBut(majority, d)
+	}
+	close(over)
+	faults.Wait()
+	if majority != nil {
+		c.checkMajority(majority)
+	}
+	for _, release := range releases {
+		release()
+	}
+	c.checkRecovery()
+	if e.calm > 0 {
+		c.checkCalm(e.calm)
+	}
+}
+
+// loseAllBut keeps all other members down, unless there is no majority.
+func (c *cluster) loseAllBut(majority []*machine, d dice) (releases []func()) {
+	c.logf("only %v are healed", majority)
+	for _, m := range c.members() {
+		if majority != nil && !slices.Contains(majority, m) {
+			releases = append(releases, m.hold())
+			pick(d, m.kill, m.PowerOff)()
+		}
+	}
+	return releases
+}
+
+// injection is a fault that has begun.
+type injection struct {
+	fault
+	dice
+	cluster *cluster
+	machine *machine
+}
+
+// inject waits for the time and the trigger of a fault, and heals it when it or the
+// episode is over.
+func (c *cluster) inject(f fault, over <-chan struct{}) {
+	if !sleep(f.begins, over) {
+		return
+	}
+	i := &injection{fault: f, dice: newDice(f.seed, 0), cluster: c}
+	if f.trigger.event != "" {
+		if i.machine = c.await(f.trigger, over); i.machine == nil || !sleep(0, over) {
+			return
+		}
+	}
+	if f.target != source {
+		i.machine = c.resolve(f.target, i.dice)
+	}
+	c.lastTarget = i.machine
+	i.machine.logf("FAULT %s", f)
+	heal := f.kind.inject(i)
+	sleep(f.lasts, over)
+	i.machine.logf("HEAL %d", f.number)
+	heal()
+}
+
+// sleep returns false if over is closed first.
+func sleep(d time.Duration, over <-chan struct{}) bool {
+	if d > 0 {
+		select {
+		case <-time.After(d):
+		case <-over:
+		}
+	}
+	select {
+	case <-over:
+		return false
+	default:
+		return true
+	}
+}
+
+func (c *cluster) resolve(r role, d dice) *machine {
+	members, leads := c.members(), c.leadership().machine
+	switch {
+	case r == leader && leads != nil:
+		return leads
+	case r == previous && c.lastTarget != nil:
+		return c.lastTarget
+	case r == follower && len(members) > 1:
+		return pick(d, slices.DeleteFunc(members, func(m *machine) bool { return m == leads })...)
+	}
+	return pick(d, c.machines...)
+}
+
+// others returns the other machines in a random order.
+func (i *injection) others() []*machine {
+	return slices.DeleteFunc(shuffled(i.dice, i.cluster.machines), func(m *machine) bool { return m == i.machine })
+}

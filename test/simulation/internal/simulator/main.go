@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"runtime/pprof"
+	"strconv"
+	"strings"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+func main() {
+	seed := flag.Uint64("seed", 1, "seed of everything that happens")
+	without := flag.String("without", "", "`numbers` of faults to leave out, separated by commas")
+	flag.Parse()
+	if err := simulate(*seed, *without); err != nil {
+		fmt.Fprintln(os.Stderr, "simulator:", err)
+		os.Exit(1)
+	}
+}
+
+// simulate writes the report to standard output, and the log to standard error. After a
+// violation the log ends with the stacks of all goroutines.
+func simulate(seed uint64, without string) error {
+	if err := host.Boot(seed); err != nil {
+		return err
+	}
+	leftOut := map[int]bool{}
+	for number := range strings.SplitSeq(without, ",") {
+		if n, err := strconv.Atoi(number); err == nil {
+			leftOut[n] = true
+		}
+	}
+	c := newCluster(drawPlan(seed, leftOut), os.Stderr)
+	go c.run()
+	<-c.ended
+	c.report.Without, c.report.Simulated, c.report.Trace = without, host.Now(), c.journal.trace()
+	err := json.NewEncoder(os.Stdout).Encode(c.report)
+	if err == nil && len(c.report.Violations) > 0 {
+		err = pprof.Lookup("goroutine").WriteTo(os.Stderr, 1)
+	}
+	return err
+}

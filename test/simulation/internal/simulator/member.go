@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"io"
+
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// probe gives the members of a machine the sizes of the plan, and shows them to the
+// checkers.
+type probe struct{ *machine }
+
+func (p probe) ConfigureStore(o *kv.Options) {
+	s := p.cluster.plan.sizes
+	o.CacheBytes, o.MemtableBytes, o.TableBytes = 1<<20, int64(s.memtable), int64(s.table)
+	o.EventCacheBytes, o.RecordCacheBytes = s.eventCache, int64(s.recordCache)
+}
+
+func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (*raft.Node, error) {
+	s := p.cluster.plan.sizes
+	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.reply
+	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state}
+	node, err := raft.Open(c, m)
+	if err != nil {
+		return nil, err
+	}
+	m.node, p.member = node, m
+	go m.followLeadership()
+	m.emit(starts)
+	return node, nil
+}
+
+// member is one start of a member. It lies between raft and the state.
+type member struct {
+	raft.Machine
+	id      uint64
+	machine *machine
+	process *host.Process
+	state   *state.Machine
+	node    *raft.Node
+	leads   uint64 // the term in which it believes that it leads, or zero
+}
+
+// followLeadership runs until the member stops.
+func (m *member) followLeadership() {
+	_ = m.node.RunAsLeader(context.Background(), func(ctx context.Context, term uint64) error {
+		m.leads = term
+		m.emit(elected)
+		<-ctx.Done()
+		m.leads = 0
+		return nil
+	})
+}
+
+func (m *member) emit(e event) { host.Outside(func() { m.machine.cluster.emit(m.machine, e) }) }
+
+func (m *member) Apply(entries []raft.Entry) [][]byte {
+	host.Outside(func() { m.showWorkload(entries, nil) })
+	results := m.Machine.Apply(entries)
+	if results != nil {
+		host.Outside(func() { m.showWorkload(entries, results) })
+	}
+	return results
+}
+
+func (m *member) Persist(index uint64) error {
+	m.emit(persists)
+	return m.Machine.Persist(index)
+}
+
+func (m *member) Checkpoint(index uint64) (raft.Checkpoint, error) {
+	m.emit(sends)
+	return m.Machine.Checkpoint(index)
+}
+
+func (m *member) PrepareCheckpoint(from io.Reader) (raft.PreparedCheckpoint, error) {
+	prepared, err := m.Machine.PrepareCheckpoint(from)
+	if err != nil {
+		return nil, err
+	}
+	m.emit(receives)
+	return installation{prepared, m}, nil
+}
+
+type installation struct {
+	raft.PreparedCheckpoint
+	member *member
+}
+
+func (i installation) Install() error {
+	i.member.emit(installs)
+	return i.PreparedCheckpoint.Install()
+}

@@ -1,0 +1,160 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// plan is all that a seed decides before the run: the cluster, its sizes and its faults.
+// Each run has few kinds of faults, so that some runs have many of the kinds that a bug
+// needs, and none of those that hide it (swarm testing).
+type plan struct {
+	seed                     uint64
+	voters, learners, agents int
+	timeout                  time.Duration // of elections; the unit of all faults' times
+	drift                    float64       // by how much a clock may be fast or slow
+	logStore                 string
+	sizes                    sizes
+	kinds                    []*kind
+	episodes                 []episode
+}
+
+// sizes are tiny, so that what a member does once an hour happens all the time.
+type sizes struct {
+	segment, snapshot, trailing, reply, memtable, table, eventCache, recordCache int
+}
+
+// episode is faults at about the same time, after which the cluster must recover.
+type episode struct {
+	faults       []fault // in the order of their beginning
+	length       time.Duration
+	bareMajority bool          // only a majority is healed at first
+	calm         time.Duration // afterwards, in which everything must work
+}
+
+// fault is one fault with its parameters. Which machines it hits depends on the run.
+type fault struct {
+	number  int // faults are left out by it
+	kind    *kind
+	begins  time.Duration // since the start of the episode
+	trigger trigger       // for which it waits then
+	lasts   time.Duration // at most until the end of the episode
+	target  role
+	size    float64 // between 0 and 1; its meaning depends on the kind
+	seed    uint64  // of its other choices
+}
+
+func (f fault) String() string {
+	return fmt.Sprintf("%d: after %s%s for %s: %s, %s, size %.2f",
+		f.number, f.begins.Round(time.Millisecond), f.trigger, f.lasts.Round(time.Millisecond), f.kind.name, f.target, f.size)
+}
+
+// role selects a machine when a fault begins.
+type role string
+
+const (
+	anyone   role = "any member"
+	leader   role = "the leader"
+	follower role = "a follower"
+	previous role = "the target of the previous fault"
+	source   role = "the source of the event"
+)
+
+func (p *plan) String() string {
+	var names []string
+	for _, k := range p.kinds {
+		names = append(names, k.name)
+	}
+	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, %s, %+v, faults %q",
+		p.voters, p.learners, p.agents, p.timeout, p.drift, p.logStore, p.sizes, names)
+}
+
+// dice draws the choices of a plan.
+type dice struct{ *rand.Rand }
+
+func newDice(seed, stream uint64) dice { return dice{rand.New(rand.NewPCG(seed, stream))} }
+
+func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
+
+// bytes returns a size whose logarithm is uniform.
+func (d dice) bytes(from, to int) int {
+	return int(float64(from) * math.Pow(float64(to)/float64(from), d.Float64()))
+}
+
+// duration returns a duration whose logarithm is uniform.
+func (d dice) duration(from, to time.Duration) time.Duration {
+	return host.Between(from, to, d.Float64())
+}
+
+func pick[T any](d dice, from ...T) T { return from[d.IntN(len(from))] }
+
+func shuffled[T any](d dice, all []T) []T {
+	all = slices.Clone(all)
+	d.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+func drawPlan(seed uint64, leftOut map[int]bool) *plan {
+	d := newDice(seed, 1)
+	p := &plan{
+		seed: seed, voters: pick(d, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7), learners: pick(d, 0, 0, 0, 1, 1, 2), agents: pick(d, 0, 1, 1, 2),
+		timeout: d.duration(500*time.Millisecond, 2*time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
+		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
+		sizes: sizes{
+			segment: d.bytes(8<<10, 256<<10), snapshot: d.bytes(2<<10, 256<<10), trailing: d.bytes(64, 256<<10), reply: d.bytes(16<<10, 4<<20),
+			memtable: d.bytes(128<<10, 1<<20), table: d.bytes(128<<10, 2<<20), eventCache: d.bytes(1<<10, 1<<20), recordCache: d.bytes(16<<10, 1<<20),
+		},
+	}
+	for len(p.kinds) < 2 {
+		share := pick(d, 0.1, 0.2, 0.4)
+		for _, k := range kinds {
+			if d.Float64() < share*k.weight && !slices.Contains(p.kinds, k) {
+				p.kinds = append(p.kinds, k)
+			}
+		}
+	}
+	number := 0
+	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
+	for range 3 + d.IntN(4) {
+		e := episode{length: d.duration(4*p.timeout, 30*p.timeout), bareMajority: d.oneIn(2)}
+		if d.oneIn(3) {
+			e.calm = d.duration(time.Second, 5*time.Second)
+		}
+		for range 1 + d.IntN(most) {
+			number++
+			if f := p.drawFault(d, number, e.length, triggered); !leftOut[number] {
+				e.faults = append(e.faults, f)
+			}
+		}
+		slices.SortStableFunc(e.faults, func(a, b fault) int { return int(a.begins - b.begins) })
+		p.episodes = append(p.episodes, e)
+	}
+	return p
+}
+
+func (p *plan) drawFault(d dice, number int, length time.Duration, triggered float64) fault {
+	f := fault{
+		number: number, kind: pick(d, p.kinds...), target: pick(d, anyone, leader, leader, follower, previous), size: d.Float64(), seed: d.Uint64(),
+		begins: time.Duration(d.Float64() * d.Float64() * float64(length)), lasts: d.duration(p.timeout, 2*length),
+	}
+	if d.oneIn(4) {
+		f.lasts = d.duration(time.Millisecond, p.timeout)
+	}
+	if d.Float64() < triggered {
+		f.trigger = trigger{event: pick(d, events...), count: pick(d, 1, 1, 1, 2, 3, 5), delay: d.duration(10*time.Microsecond, 20*time.Millisecond)}
+		if d.oneIn(2) {
+			f.trigger.delay = 0
+		}
+		if !d.oneIn(3) {
+			f.target = source
+		}
+	}
+	return f
+}

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// event is something that a member does. Most bugs need a fault in the few milliseconds
+// around one, which a fault at a random time almost never hits.
+type event string
+
+const (
+	logs       event = "log record"
+	elected    event = "election"
+	votes      event = "vote"
+	receives   event = "checkpoint received"
+	installs   event = "checkpoint installation"
+	sends      event = "checkpoint sent"
+	persists   event = "snapshot"
+	overwrites event = "log overwritten"
+	configures event = "configuration change"
+	starts     event = "start"
+)
+
+var events = []event{logs, logs, elected, elected, votes, receives, installs, installs, sends, persists, overwrites, configures, starts}
+
+// trigger is the event at which a fault begins. The zero value is none.
+type trigger struct {
+	event event
+	count int
+	delay time.Duration
+}
+
+func (t trigger) String() string {
+	if t.event == "" {
+		return ""
+	}
+	return fmt.Sprintf(" and %s after %s %d", t.delay.Round(time.Microsecond), t.event, t.count)
+}
+
+// armed is a trigger that waits.
+type armed struct {
+	trigger
+	fired chan *machine // gets the source of the event
+}
+
+// emit fires the triggers that wait for an event. The source waits for an instant, so
+// that a fault without a delay comes before its next step.
+func (c *cluster) emit(source *machine, e event) {
+	before := len(c.armed)
+	c.armed = slices.DeleteFunc(c.armed, func(a *armed) bool {
+		if a.event == e {
+			a.count--
+		}
+		if a.count == 0 {
+			a.fired <- source
+		}
+		return a.count == 0
+	})
+	if len(c.armed) < before {
+		time.Sleep(time.Nanosecond)
+	}
+}
+
+// await returns the source of a trigger's event, or nil if over is closed first.
+func (c *cluster) await(t trigger, over <-chan struct{}) *machine {
+	a := &armed{t, make(chan *machine, 1)}
+	c.armed = append(c.armed, a)
+	select {
+	case source := <-a.fired:
+		time.Sleep(t.delay)
+		return source
+	case <-over:
+		c.armed = slices.DeleteFunc(c.armed, func(o *armed) bool { return o == a })
+		return nil
+	}
+}

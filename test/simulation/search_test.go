@@ -1,0 +1,147 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/result"
+)
+
+const (
+	// maxProcessorTime limits a run, in seconds. The clock stands still while anybody
+	// runs, so that a loop without a pause never ends.
+	maxProcessorTime = 60
+	ruleRuns         = "the simulator neither crashes nor spins"
+)
+
+// simulator is the built program.
+type simulator struct {
+	path string
+	env  []string
+}
+
+// outcome is a report with its log, and the processor time that it took.
+type outcome struct {
+	result.Report
+	cost time.Duration
+	log  []byte
+}
+
+func (o *outcome) failed() bool { return len(o.Violations) > 0 }
+
+// run simulates one seed in a process of its own.
+func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*outcome, error) {
+	parent, err := os.MkdirTemp("/dev/shm", "cleat-simulation-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(parent)
+	log, err := os.Create(filepath.Join(parent, "log"))
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxProcessorTime)
+	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", s.path, "-seed", fmt.Sprint(seed), "-without", strings.Join(without, ","))
+	cmd.Dir = filepath.Join(parent, strings.Repeat("d", 64-len(parent))) // as long in every run
+	if err := os.Mkdir(cmd.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	var report bytes.Buffer
+	cmd.Env, cmd.Stdout, cmd.Stderr = append([]string{"TZ=UTC", "GODEBUG=gcstoptheworld=1"}, s.env...), &report, log
+	exit := cmd.Run()
+	if ctx.Err() != nil || cmd.ProcessState == nil {
+		return nil, errors.Join(ctx.Err(), exit)
+	}
+	o := &outcome{cost: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
+	if o.log, err = os.ReadFile(log.Name()); exit == nil || err != nil {
+		return o, errors.Join(err, json.Unmarshal(report.Bytes(), &o.Report))
+	}
+	crash := o.log[max(0, len(o.log)-1000):]
+	if at := crashPattern.FindIndex(o.log); at != nil {
+		crash = o.log[at[0]:min(len(o.log), at[0]+3000)]
+	}
+	o.Seed, o.Without = seed, strings.Join(without, ",")
+	o.Violations = []result.Violation{{Rule: ruleRuns, Text: fmt.Sprintf("%v after %s: %s", exit, o.cost.Round(time.Second), crash)}}
+	return o, nil
+}
+
+var crashPattern = regexp.MustCompile(`(?m)^(panic|fatal error|simulator): `)
+
+// search runs one seed after another on some processors, as long as more returns true
+// for their outcomes. Runs that have begun by then are finished and reported, too.
+func (s *simulator) search(ctx context.Context, first uint64, processors int, more func(*outcome) bool) (err error) {
+	var mu sync.Mutex // guards the variables of this function, and more
+	var runs sync.WaitGroup
+	next, goesOn := first, true
+	for range processors {
+		runs.Go(func() {
+			mu.Lock()
+			defer mu.Unlock()
+			for goesOn && err == nil {
+				seed := next
+				next++
+				mu.Unlock()
+				o, runErr := s.run(ctx, seed, nil)
+				mu.Lock()
+				if o == nil || runErr != nil {
+					err = fmt.Errorf("seed %d: %w", seed, runErr)
+					return
+				}
+				goesOn = more(o) && goesOn
+			}
+		})
+	}
+	runs.Wait()
+	return err
+}
+
+// shrink leaves out faults as long as the same rule is broken, until ctx ends.
+func (s *simulator) shrink(ctx context.Context, failed *outcome) *outcome {
+	var leftOut []string
+	for size := (len(failed.Faults) + 1) / 2; size > 0; size /= 2 {
+		for at := 0; at < len(failed.Faults); {
+			without := slices.Clone(leftOut)
+			for _, f := range failed.Faults[at:min(at+size, len(failed.Faults))] {
+				number, _, _ := strings.Cut(f, ":")
+				without = append(without, number)
+			}
+			shorter, err := s.run(ctx, failed.Seed, without)
+			switch {
+			case shorter == nil || err != nil:
+				return failed
+			case shorter.failed() && shorter.Violations[0].Rule == failed.Violations[0].Rule:
+				failed, leftOut = shorter, without
+			default:
+				at += size
+			}
+		}
+	}
+	return failed
+}
+
+// headline returns the first violation in one line.
+func (o *outcome) headline() string {
+	text, _, _ := strings.Cut(o.Violations[0].Text, "\n")
+	return fmt.Sprintf("seed %d: %s: %.300s", o.Seed, o.Violations[0].Rule, text)
+}
+
+// explain returns what was violated, and the command that repeats it.
+func (o *outcome) explain() string {
+	v := o.Violations[0]
+	return fmt.Sprintf("seed %d, after %s: %s: %s\n%s\nfaults:\n  %s\nrepeat it with:\n  go test ./test/simulation -run Replay -seed %d -without '%s' -log /tmp/simulation.log",
+		o.Seed, o.Simulated, v.Rule, v.Text, o.Plan, strings.Join(o.Faults, "\n  "), o.Seed, o.Without)
+}
