@@ -55,7 +55,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 	}
 	defer log.Close()
 	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxProcessorTime)
-	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", s.path, "-seed", fmt.Sprint(seed), "-without", strings.Join(without, ","))
+	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", s.path, "-seed", fmt.Sprint(seed), "-with", *with, "-without", strings.Join(without, ","))
 	cmd.Dir = filepath.Join(parent, strings.Repeat("d", 64-len(parent))) // as long in every run
 	if err := os.Mkdir(cmd.Dir, 0o700); err != nil {
 		return nil, err
@@ -142,6 +142,6 @@ func (o *outcome) headline() string {
 // explain returns what was violated, and the command that repeats it.
 func (o *outcome) explain() string {
 	v := o.Violations[0]
-	return fmt.Sprintf("seed %d, after %s: %s: %s\n%s\nfaults:\n  %s\nrepeat it with:\n  go test ./test/simulation -run Replay -seed %d -without '%s' -log /tmp/simulation.log",
-		o.Seed, o.Simulated, v.Rule, v.Text, o.Plan, strings.Join(o.Faults, "\n  "), o.Seed, o.Without)
+	return fmt.Sprintf("seed %d, after %s: %s: %s\n%s\nfaults:\n  %s\nrepeat it with:\n  go test ./test/simulation -run Replay -seed %d -with '%s' -without '%s' -log /tmp/simulation.log",
+		o.Seed, o.Simulated, v.Rule, v.Text, o.Plan, strings.Join(o.Faults, "\n  "), o.Seed, *with, o.Without)
 }

@@ -17,8 +17,9 @@ import (
 func main() {
 	seed := flag.Uint64("seed", 1, "seed of everything that happens")
 	without := flag.String("without", "", "`numbers` of faults to leave out, separated by commas")
+	with := flag.String("with", "", "`names` of kinds of faults and features that the run must have, separated by commas")
 	flag.Parse()
-	if err := simulate(*seed, *without); err != nil {
+	if err := simulate(*seed, *with, *without); err != nil {
 		fmt.Fprintln(os.Stderr, "simulator:", err)
 		os.Exit(1)
 	}
@@ -26,7 +27,7 @@ func main() {
 
 // simulate writes the report to standard output, and the log to standard error. After a
 // violation the log ends with the stacks of all goroutines.
-func simulate(seed uint64, without string) error {
+func simulate(seed uint64, with, without string) error {
 	if err := host.Boot(seed); err != nil {
 		return err
 	}
@@ -36,7 +37,7 @@ func simulate(seed uint64, without string) error {
 			leftOut[n] = true
 		}
 	}
-	c := newCluster(drawPlan(seed, leftOut), os.Stderr)
+	c := newCluster(drawPlan(seed, strings.Split(with, ","), leftOut), os.Stderr)
 	go c.run()
 	<-c.ended
 	c.report.Without, c.report.Simulated, c.report.Trace = without, host.Now(), c.journal.trace()

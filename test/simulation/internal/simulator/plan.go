@@ -17,6 +17,7 @@ import (
 // needs, and none of those that hide it (swarm testing).
 type plan struct {
 	seed                     uint64
+	with                     []string
 	voters, learners, agents int
 	timeout                  time.Duration // of elections; the unit of all faults' times
 	drift                    float64       // by how much a clock may be fast or slow
@@ -101,10 +102,13 @@ func shuffled[T any](d dice, all []T) []T {
 	return all
 }
 
-func drawPlan(seed uint64, leftOut map[int]bool) *plan {
+// wants reports whether the run must have a kind of fault or a feature, whatever its seed.
+func (p *plan) wants(name string) bool { return slices.Contains(p.with, name) }
+
+func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
-		seed: seed, voters: pick(d, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7), learners: pick(d, 0, 0, 0, 1, 1, 2), agents: pick(d, 0, 1, 1, 2),
+		seed: seed, with: with, voters: pick(d, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7), learners: pick(d, 0, 0, 0, 1, 1, 2), agents: pick(d, 0, 1, 1, 2),
 		timeout: d.duration(500*time.Millisecond, 2*time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{
@@ -115,7 +119,7 @@ func drawPlan(seed uint64, leftOut map[int]bool) *plan {
 	for len(p.kinds) < 2 {
 		share := pick(d, 0.1, 0.2, 0.4)
 		for _, k := range kinds {
-			if d.Float64() < share*k.weight && !slices.Contains(p.kinds, k) {
+			if (d.Float64() < share*k.weight || p.wants(k.name)) && !slices.Contains(p.kinds, k) {
 				p.kinds = append(p.kinds, k)
 			}
 		}
