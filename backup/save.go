@@ -3,14 +3,17 @@
 package backup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -232,6 +235,8 @@ func (s *Source) writeTables(w *file.Writer) error {
 	if err != nil {
 		return err
 	}
+	// Clients may choose negative IDs, whose keys come last.
+	slices.SortFunc(leases, func(a, b lease.Lease) int { return cmp.Compare(uint64(a.ID), uint64(b.ID)) })
 	_ = w.Bucket(file.Lease) // the writer keeps its first error until Close, here and below
 	for _, l := range leases {
 		_ = w.Put(encodeLease(l))

@@ -5,8 +5,10 @@ package backup
 import (
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -137,5 +139,20 @@ func TestSave_EndsWithAnErrorOfPause(t *testing.T) {
 		if _, err := Save(Source{View: view, Dir: t.TempDir(), Free: plenty, Pause: pause}); !errors.Is(err, enough) {
 			t.Errorf("after %d: %v", after, err)
 		}
+	}
+}
+
+func TestSave_KeepsLeasesWithNegativeIDs(t *testing.T) {
+	s := newTestState(t)
+	ids := []int64{math.MinInt64, -1, 4, math.MaxInt64}
+	for _, id := range ids {
+		s.grant(id, 60)
+	}
+	var got []int64
+	for _, l := range restored(t, s.save(), 0).machine.Leases().All() {
+		got = append(got, l.ID)
+	}
+	if !slices.Equal(got, ids) {
+		t.Errorf("restored the leases %v, want %v", got, ids)
 	}
 }
