@@ -29,8 +29,8 @@ const (
 type Disk struct {
 	Dir string
 
-	inodes  map[uint64]*inode
-	entries []entry // the names that are durable
+	inodes  []*inode // by number; a map would allocate differently from run to run
+	entries []entry  // the names that are durable
 
 	faults   []*DiskFault
 	capacity int64 // for the files of this machine; zero: DiskBytes
@@ -56,7 +56,7 @@ type alarm struct {
 
 func newDisk(dir string) *Disk {
 	must(os.Mkdir(dir, 0o700))
-	return &Disk{Dir: dir, inodes: map[uint64]*inode{}}
+	return &Disk{Dir: dir}
 }
 
 // Inject adds a fault until heal is called.

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 )
 
@@ -24,6 +23,7 @@ import (
 
 // inode is a file or a directory.
 type inode struct {
+	number uint64
 	path   string // at which it was last seen
 	mode   fs.FileMode
 	synced []byte
@@ -64,51 +64,6 @@ func (n *inode) persist(fd int, dirty []span) {
 			return
 		}
 	}
-}
-
-// opened returns the inode of a descriptor, or nil if it is not on this disk.
-func (d *Disk) opened(fd int) *inode {
-	link := fmt.Sprint("/proc/self/fd/", fd)
-	path, err := os.Readlink(link)
-	must(err)
-	_, path, found := strings.Cut(path+"/", "/"+filepath.Base(d.Dir)+"/")
-	if !found {
-		return nil
-	}
-	info, err := os.Stat(link)
-	must(err)
-	return d.inode(strings.TrimSuffix(path, "/"), info)
-}
-
-func (d *Disk) inode(path string, info fs.FileInfo) *inode {
-	number := info.Sys().(*syscall.Stat_t).Ino
-	n := d.inodes[number]
-	if n == nil {
-		n = new(inode)
-		d.inodes[number] = n
-	}
-	n.path, n.mode = path, info.Mode()
-	return n
-}
-
-// list returns the files and directories that exist now, parents first.
-func (d *Disk) list() []entry { return d.appendEntries(nil, "") }
-
-func (d *Disk) appendEntries(all []entry, dir string) []entry {
-	found, err := os.ReadDir(filepath.Join(d.Dir, dir))
-	must(err)
-	for _, f := range found {
-		info, err := f.Info()
-		must(err)
-		path := filepath.Join(dir, f.Name())
-		if f.IsDir() || f.Type().IsRegular() {
-			all = append(all, entry{path, d.inode(path, info)})
-		}
-		if f.IsDir() {
-			all = d.appendEntries(all, path)
-		}
-	}
-	return all
 }
 
 func (d *Disk) persistFile(path string) {
@@ -169,7 +124,7 @@ func (d *Disk) crash() {
 			written[e.inode] = path
 		}
 	}
-	d.inodes = map[uint64]*inode{}
+	d.inodes = nil
 	d.Sync()
 }
 

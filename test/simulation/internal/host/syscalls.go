@@ -4,6 +4,7 @@ package host
 
 import (
 	"io"
+	"io/fs"
 	"os"
 	"syscall"
 
@@ -75,6 +76,8 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 		}
 		open(result, descriptor{process: p})
 	case file == nil:
+	case trap == unix.SYS_FCHMOD:
+		file.mode = file.mode&^fs.ModePerm | fs.FileMode(args[1]).Perm()
 	case trap == unix.SYS_WRITE:
 		file.wrote(position(int(args[0]))-int64(result), int(result))
 	case trap == unix.SYS_PWRITE64:
@@ -102,21 +105,22 @@ func statfs(s *syscall.Statfs_t) {
 	s.Bsize, s.Frsize, s.Blocks, s.Bfree, s.Bavail = sectorBytes, sectorBytes, DiskBytes/sectorBytes, free, free
 }
 
-var devNull *os.File
-
 // closeFiles closes what a process has open. The numbers stay in use, because the
 // finalizers of its files may close them later.
 func closeFiles(p *Process) {
-	if devNull == nil {
-		var err error
-		devNull, err = os.Open(os.DevNull)
-		must(err)
-	}
 	for fd, d := range descriptors {
 		if d.process == p {
 			_ = unix.Flock(fd, unix.LOCK_UN) // a mapping would keep the lock; most files have none
-			must(unix.Dup3(int(devNull.Fd()), fd, unix.O_CLOEXEC))
+			blank(fd)
 			descriptors[fd] = descriptor{}
 		}
 	}
+}
+
+// blank replaces what a descriptor has open by the null device.
+func blank(fd int) {
+	null, err := unix.Open(os.DevNull, unix.O_RDONLY, 0)
+	must(err)
+	must(unix.Dup3(null, fd, unix.O_CLOEXEC))
+	must(unix.Close(null))
 }
