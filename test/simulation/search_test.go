@@ -29,8 +29,8 @@ const (
 
 // simulator is the built program.
 type simulator struct {
-	path string
-	env  []string
+	path     string
+	counters string // directory for the coverage of each run; empty: none
 }
 
 // outcome is a report with its log, and the processor time that it took.
@@ -61,7 +61,14 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	var report bytes.Buffer
-	cmd.Env, cmd.Stdout, cmd.Stderr = append([]string{"TZ=UTC", "GODEBUG=gcstoptheworld=1"}, s.env...), &report, log
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1"}, &report, log
+	if s.counters != "" {
+		dir := filepath.Join(s.counters, fmt.Sprint(seed))
+		if err := os.Mkdir(dir, 0o700); err != nil {
+			return nil, err
+		}
+		cmd.Env = append(cmd.Env, "GOCOVERDIR="+dir)
+	}
 	exit := cmd.Run()
 	if ctx.Err() != nil || cmd.ProcessState == nil {
 		return nil, errors.Join(ctx.Err(), exit)

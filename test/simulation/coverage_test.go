@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+var coverage = flag.String("coverage", "", "measure what a search covers, and write the profile to this `file`")
+
+const module = "github.com/cleatd/cleat/"
+
+// covered are the packages of which a long run must execute minCoverage percent of the
+// statements.
+var covered = []string{"raft", "state", "kv", "lease", "watch", "agent/proxy"}
+
+const minCoverage = 85
+
+func TestSimulation_CoversTheCore(t *testing.T) {
+	if *coverage == "" {
+		t.Skip("make simulate-coverage runs it")
+	}
+	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module))
+	s.counters = t.TempDir()
+	if sum := s.explore(t); len(sum.failures) > 0 {
+		t.Errorf("%d runs failed", len(sum.failures))
+	}
+	runs, _ := filepath.Glob(filepath.Join(s.counters, "*")) // its only error is a malformed pattern
+	output(t, exec.Command("go", "tool", "covdata", "textfmt", "-i", strings.Join(runs, ","), "-o", *coverage))
+	all, executed := countStatements(t, *coverage)
+	for _, name := range covered {
+		percent := 100 * float64(executed[name]) / float64(all[name])
+		t.Logf("%-12s %.1f %% of %d statements", name, percent, all[name])
+		if *hours >= longRun && !(percent >= minCoverage) {
+			t.Errorf("%s is below %d %%", name, minCoverage)
+		}
+	}
+}
+
+// countStatements returns the numbers of a profile by package.
+func countStatements(t *testing.T, profile string) (all, executed map[string]int) {
+	t.Helper()
+	text, err := os.ReadFile(profile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, executed = map[string]int{}, map[string]int{}
+	for line := range strings.Lines(string(text)) {
+		var block string
+		var statements, count int
+		if _, err := fmt.Sscan(line, &block, &statements, &count); err == nil { // not the header
+			name := strings.TrimPrefix(path.Dir(block), module)
+			all[name] += statements
+			executed[name] += statements * min(count, 1)
+		}
+	}
+	return all, executed
+}
