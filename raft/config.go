@@ -105,6 +105,10 @@ type Config struct {
 	// Fatal may call Shutdown.
 	Fatal func(error)
 
+	// WrapStores lets a simulation observe the log and the vote. Open calls it once
+	// they are checked, and uses its results in their place. It may be nil.
+	WrapStores func(logstore.Store, logstore.StableStore) (logstore.Store, logstore.StableStore)
+
 	faults faults
 }
 

@@ -198,6 +198,9 @@ func (n *Node) openForService(stable *voteStore) error {
 	if err := n.beginReplay(); err != nil {
 		return err
 	}
+	if wrap := n.config.WrapStores; wrap != nil {
+		n.log.store, stable.StableStore = wrap(n.log.store.(logstore.Store), stable.StableStore.(stableStore))
+	}
 	return n.openRaft(stable)
 }
 
