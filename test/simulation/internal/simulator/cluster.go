@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 	"github.com/cleatd/cleat/test/simulation/internal/result"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
@@ -27,6 +28,9 @@ type cluster struct {
 	settings map[string]string // of all machines
 	machines []*machine
 	workload *workload.Workload // nil until the first entry is applied
+
+	consensus     *consensus.Checker
+	messageFaults []*messageFault
 
 	certificates map[string]*issuance          // by user
 	probes       map[*machine]*grpc.ClientConn // with which the simulator checks health
@@ -47,7 +51,8 @@ func newCluster(p *plan, log io.Writer) *cluster {
 			"watch-progress-interval": "2s",
 		},
 	}
-	for _, state := range slices.Concat(rareStates, workload.States) {
+	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
+	for _, state := range slices.Concat(rareStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	return c

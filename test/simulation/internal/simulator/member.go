@@ -4,11 +4,14 @@ package main
 
 import (
 	"context"
-	"io"
+	"os"
+	"path/filepath"
+	"strings"
 
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -26,10 +29,17 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	s := p.cluster.plan.sizes
 	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.reply
 	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state}
-	node, err := raft.Open(c, m)
+	start := consensus.Start{
+		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept,
+		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
+	}
+	host.Outside(func() { start.Cluster = p.clusterID() })
+	observer, observed := p.cluster.consensus.Observe(start, &c, m)
+	node, err := raft.Open(c, observed)
 	if err != nil {
 		return nil, err
 	}
+	observer.Opened()
 	m.node, p.member = node, m
 	go m.followLeadership()
 	m.emit(starts)
@@ -69,31 +79,26 @@ func (m *member) Apply(entries []raft.Entry) [][]byte {
 	return results
 }
 
-func (m *member) Persist(index uint64) error {
-	m.emit(persists)
-	return m.Machine.Persist(index)
-}
-
-func (m *member) Checkpoint(index uint64) (raft.Checkpoint, error) {
-	m.emit(sends)
-	return m.Machine.Checkpoint(index)
-}
-
-func (m *member) PrepareCheckpoint(from io.Reader) (raft.PreparedCheckpoint, error) {
-	prepared, err := m.Machine.PrepareCheckpoint(from)
-	if err != nil {
-		return nil, err
+// raftFiles shows the checker the machine's raft directory.
+func (m *machine) raftFiles() consensus.Disk {
+	const dir = "data/raft/"
+	return consensus.Disk{
+		Synced: func(yield func(string, []byte) bool) {
+			for path, data := range m.Disk.Synced() {
+				if name, found := strings.CutPrefix(path, dir); found && !yield(name, data) {
+					return
+				}
+			}
+		},
+		Written: func(pattern string) consensus.Files {
+			return func(yield func(string, []byte) bool) {
+				paths, _ := filepath.Glob(m.path(dir + pattern)) // the patterns are valid
+				for _, path := range paths {
+					if data, err := os.ReadFile(path); err == nil && !yield(filepath.Base(path), data) {
+						return
+					}
+				}
+			}
+		},
 	}
-	m.emit(receives)
-	return installation{prepared, m}, nil
-}
-
-type installation struct {
-	raft.PreparedCheckpoint
-	member *member
-}
-
-func (i installation) Install() error {
-	i.member.emit(installs)
-	return i.PreparedCheckpoint.Install()
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
 )
 
 // event is something that a member does. Most bugs need a fault in the few milliseconds
@@ -13,19 +15,28 @@ import (
 type event string
 
 const (
-	logs       event = "log record"
-	elected    event = "election"
-	votes      event = "vote"
-	receives   event = "checkpoint received"
-	installs   event = "checkpoint installation"
-	sends      event = "checkpoint sent"
-	persists   event = "snapshot"
-	overwrites event = "log overwritten"
-	configures event = "configuration change"
-	starts     event = "start"
+	logs    event = "log record"
+	elected event = "election"
+	starts  event = "start"
+
+	campaigns    = event(consensus.Campaigns)
+	votes        = event(consensus.Votes)
+	appends      = event(consensus.Appends)
+	acknowledges = event(consensus.Acknowledges)
+	overwrites   = event(consensus.Overwrites)
+	truncates    = event(consensus.Truncates)
+	configures   = event(consensus.Configures)
+	persists     = event(consensus.Persists)
+	sends        = event(consensus.Sends)
+	receives     = event(consensus.Receives)
+	installs     = event(consensus.Installs)
+	installed    = event(consensus.Installed)
 )
 
-var events = []event{logs, logs, elected, elected, votes, receives, installs, installs, sends, persists, overwrites, configures, starts}
+var events = []event{
+	logs, logs, elected, elected, starts, campaigns, votes, appends, appends, acknowledges, overwrites, truncates, configures,
+	persists, sends, receives, installs, installed,
+}
 
 // trigger is the event at which a fault begins. The zero value is none.
 type trigger struct {

@@ -1,0 +1,274 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package consensus
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft"
+)
+
+// Kind is a kind of request between members.
+type Kind int
+
+// Elections include pre-votes and the order to start one.
+const (
+	Heartbeat Kind = iota
+	CommitNotice
+	Entries
+	Election
+	Checkpoint
+	Installation
+	Call
+)
+
+// Exchange is a request that has taken effect, and whose sender has no reply yet.
+type Exchange struct {
+	Kind Kind
+	// Repeat delivers the request again, also to a later start of its receiver, and does
+	// not block. It is nil for a call that cleat never repeats.
+	Repeat func()
+}
+
+// Fate is what happens to a reply. The zero value passes it on.
+type Fate struct {
+	Held <-chan struct{} // if set, the reply waits until it is closed
+	Lost bool            // the sender then gets an error instead
+}
+
+var errLost = errors.New("the simulator has lost the reply")
+
+// repeatTimeout limits a repeated call or checkpoint, for which nobody waits.
+const repeatTimeout = 5 * time.Second
+
+// unrepeatable are the calls that propose, change the configuration, transfer the
+// leadership, or carry a request of package daemon (raft/calls.go).
+var unrepeatable = []byte{1, 6, 7, 8}
+
+type network struct {
+	raft.Network
+	member *Member
+
+	accepting sync.Once
+	accepted  chan acceptance
+	repeated  chan net.Conn
+	closing   sync.Once
+	closed    chan struct{} // closed by Close
+}
+
+type acceptance struct {
+	conn net.Conn
+	err  error
+}
+
+func newNetwork(m *Member, inner raft.Network) *network {
+	return &network{Network: inner, member: m, accepted: make(chan acceptance), repeated: make(chan net.Conn, 64), closed: make(chan struct{})}
+}
+
+func (n *network) Dial(ctx context.Context, member uint64, address string) (net.Conn, error) {
+	c, err := n.Network.Dial(ctx, member, address)
+	if err != nil {
+		return nil, err
+	}
+	return &outgoing{Conn: c, member: n.member}, nil
+}
+
+func (n *network) Accept() (net.Conn, error) {
+	n.accepting.Do(func() { go n.acceptAll() })
+	select {
+	case a := <-n.accepted:
+		if a.err != nil {
+			return nil, a.err
+		}
+		return &incoming{Conn: a.conn, network: n}, nil
+	case c := <-n.repeated:
+		return &incoming{Conn: c, network: n, repeated: true}, nil
+	case <-n.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (n *network) acceptAll() {
+	for {
+		c, err := n.Network.Accept()
+		select {
+		case n.accepted <- acceptance{c, err}:
+		case <-n.closed:
+			if err == nil {
+				_ = c.Close() // nothing was read from it
+			}
+			return
+		}
+	}
+}
+
+func (n *network) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
+	reply, err := n.Network.Call(ctx, member, address, request)
+	if err != nil {
+		return nil, err
+	}
+	e := Exchange{Kind: Call}
+	if !slices.Contains(unrepeatable, request[1]) {
+		e.Repeat = n.repeater(func(ctx context.Context) { _, _ = n.Network.Call(ctx, member, address, request) }) // it may fail
+	}
+	if err := n.intercept(ctx, e); err != nil {
+		return nil, err
+	}
+	return reply, nil
+}
+
+func (n *network) SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error {
+	sent := &recording{from: state}
+	if err := n.Network.SendCheckpoint(ctx, member, address, sent); err != nil {
+		return err
+	}
+	return n.intercept(ctx, Exchange{Checkpoint, n.repeater(func(ctx context.Context) {
+		_ = n.Network.SendCheckpoint(ctx, member, address, bytes.NewReader(sent.copy.Bytes())) // it may fail
+	})})
+}
+
+type recording struct {
+	from io.WriterTo
+	copy bytes.Buffer
+}
+
+func (r *recording) WriteTo(to io.Writer) (int64, error) {
+	return r.from.WriteTo(io.MultiWriter(to, &r.copy))
+}
+
+func (n *network) repeater(send func(context.Context)) func() {
+	return func() {
+		n.member.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), repeatTimeout)
+			defer cancel()
+			send(ctx)
+		})
+	}
+}
+
+// intercept returns nil when the reply may be passed on.
+func (n *network) intercept(ctx context.Context, e Exchange) error {
+	var fate Fate
+	n.member.observe(func() { fate = n.member.Intercept(e) })
+	if fate.Held != nil {
+		select {
+		case <-fate.Held:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-n.closed:
+		}
+	}
+	if fate.Lost {
+		return errLost
+	}
+	return nil
+}
+
+func (n *network) Close() error {
+	n.closing.Do(func() { close(n.closed) })
+	return n.Network.Close()
+}
+
+// outgoing is a stream on which the member sends requests.
+type outgoing struct {
+	net.Conn
+	member   *Member
+	requests stream
+}
+
+func (c *outgoing) Write(data []byte) (int, error) {
+	c.member.observe(func() {
+		if request, _ := c.requests.request(data); request != nil {
+			c.member.sending(request)
+		}
+	})
+	return c.Conn.Write(data)
+}
+
+func (c *outgoing) Expiring() bool {
+	e, ok := c.Conn.(raft.ExpiringConn)
+	return ok && e.Expiring()
+}
+
+// incoming is a stream on which the member replies, with one Write for each request.
+type incoming struct {
+	net.Conn
+	network  *network
+	repeated bool // nobody gets its reply
+	requests stream
+	arrival  arrival
+	encoded  []byte // the request of arrival
+}
+
+func (c *incoming) Read(to []byte) (int, error) {
+	n, err := c.Conn.Read(to)
+	m := c.network.member
+	m.observe(func() {
+		if request, encoded := c.requests.request(to[:n]); request != nil {
+			c.arrival, c.encoded = m.receiving(request), encoded
+		}
+	})
+	return n, err
+}
+
+func (c *incoming) Write(data []byte) (int, error) {
+	m, a, encoded := c.network.member, c.arrival, c.encoded
+	c.arrival = arrival{}
+	m.observe(func() {
+		if accepted, valid := c.requests.decodeReply(data); valid {
+			m.replying(a, accepted)
+		}
+	})
+	if c.repeated || a.request == nil { // an error may be the reply to half a request
+		return c.Conn.Write(data)
+	}
+	if err := c.network.intercept(context.Background(), Exchange{kindOf(a.request), func() { m.past.latest.deliver(encoded) }}); err != nil {
+		return 0, errors.Join(err, c.Close())
+	}
+	return c.Conn.Write(data)
+}
+
+func kindOf(request any) Kind {
+	switch r := request.(type) {
+	case *hraft.InstallSnapshotRequest:
+		return Installation
+	case *hraft.AppendEntriesRequest:
+		if len(r.Entries) > 0 {
+			return Entries
+		}
+		if r.PrevLogEntry > 0 {
+			return CommitNotice
+		}
+		return Heartbeat
+	}
+	return Election
+}
+
+// deliver gives the member a stream with one request, unless too many wait.
+func (m *Member) deliver(request []byte) {
+	if m.network == nil {
+		return
+	}
+	conn, _ := net.Pipe() // for addresses and deadlines
+	select {
+	case m.network.repeated <- repetition{conn, bytes.NewReader(request)}:
+	default:
+	}
+}
+
+type repetition struct {
+	net.Conn
+	request *bytes.Reader
+}
+
+func (r repetition) Read(to []byte) (int, error)  { return r.request.Read(to) }
+func (repetition) Write(data []byte) (int, error) { return len(data), nil }
