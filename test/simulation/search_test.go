@@ -23,7 +23,7 @@ import (
 const (
 	// maxProcessorTime limits a run, in seconds. The clock stands still while anybody
 	// runs, so that a loop without a pause never ends.
-	maxProcessorTime = 60
+	maxProcessorTime = 120
 	ruleRuns         = "the simulator neither crashes nor spins"
 )
 

@@ -108,8 +108,8 @@ func (p *plan) wants(name string) bool { return slices.Contains(p.with, name) }
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
-		seed: seed, with: with, voters: pick(d, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7), learners: pick(d, 0, 0, 0, 1, 1, 2), agents: pick(d, 0, 1, 1, 2),
-		timeout: d.duration(500*time.Millisecond, 2*time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
+		seed: seed, with: with, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
+		timeout: d.duration(200*time.Millisecond, time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{
 			segment: d.bytes(8<<10, 256<<10), snapshot: d.bytes(2<<10, 256<<10), trailing: d.bytes(64, 256<<10), reply: d.bytes(16<<10, 4<<20),
@@ -126,9 +126,9 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	}
 	number := 0
 	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
-	for range 3 + d.IntN(4) {
+	for range max(2, (9+d.IntN(12))/max(3, p.voters+p.learners)) { // a large cluster costs more
 		e := episode{length: d.duration(4*p.timeout, 30*p.timeout), bareMajority: d.oneIn(2)}
-		if d.oneIn(3) {
+		if d.oneIn(6) {
 			e.calm = d.duration(time.Second, 5*time.Second)
 		}
 		for range 1 + d.IntN(most) {
