@@ -127,8 +127,16 @@ fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on
 	@bash packaging/dev/named.sh ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 
 .PHONY: simulate
-simulate: toolchain ## run HOURS (10) of whole clusters under faults in one process, with a clock that jumps
-	@bash packaging/dev/named.sh -v ./test/simulation -seed 0 -hours $(or $(HOURS),10)
+simulate: toolchain ## search for FOR (15m) for a bug, in simulated clusters under faults
+	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run KeepsAllRules -seed 0 -for $(or $(FOR),15m)
+
+.PHONY: reach
+reach: toolchain ## measure the statements that a search of FOR (15m) covers, into .build/simulation.cover
+	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run CoversTheCore -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
+
+.PHONY: mutants
+mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds, and how fast
+	@cd test/simulation && go test -timeout 0 -run Mutants_ -mutants '$(or $(MUTANTS),.)'
 
 .PHONY: model
 model: setup ## check the Promela model of replication with spin, at its large bounds

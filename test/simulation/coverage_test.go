@@ -25,7 +25,7 @@ const minCoverage = 85
 
 func TestSimulation_CoversTheCore(t *testing.T) {
 	if *coverage == "" {
-		t.Skip("make simulate-coverage runs it")
+		t.Skip("make reach runs it")
 	}
 	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module))
 	s.counters = t.TempDir()
@@ -38,7 +38,7 @@ func TestSimulation_CoversTheCore(t *testing.T) {
 	for _, name := range covered {
 		percent := 100 * float64(executed[name]) / float64(all[name])
 		t.Logf("%-12s %.1f %% of %d statements", name, percent, all[name])
-		if *hours >= longRun && !(percent >= minCoverage) {
+		if *searchFor >= longRun && !(percent >= minCoverage) {
 			t.Errorf("%s is below %d %%", name, minCoverage)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 
 var (
 	firstSeed  = flag.Uint64("seed", 1, "seed of the first run; 0 takes one from the clock")
-	runs       = flag.Int("runs", 20, "number of seeds, unless -hours is set")
-	hours      = flag.Float64("hours", 0, "real time for which to search; from 0.25 on, every rare state must be reached")
+	runs       = flag.Int("runs", 20, "number of seeds, unless -for is set")
+	searchFor  = flag.Duration("for", 0, "real time for which to search; from 15m on, every rare state must be reached")
 	processors = flag.Int("processors", runtime.NumCPU(), "number of runs at the same time")
 	keepGoing  = flag.Bool("keep-going", false, "list all seeds that fail, instead of shrinking the first")
 	shrinkFor  = flag.Duration("shrink", 2*time.Minute, "how long to look for fewer faults that still fail")
@@ -28,8 +28,8 @@ var (
 	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails")
 )
 
-// longRun is the search that must reach all rare states, in hours.
-const longRun = 0.25
+// longRun is the search that must reach all rare states.
+const longRun = 15 * time.Minute
 
 // totals sums up runs.
 type totals struct {
@@ -46,7 +46,7 @@ func (s *simulator) explore(t *testing.T) *totals {
 	if seed == 0 {
 		seed = uint64(time.Now().UnixNano() % 1e12)
 	}
-	sum, until := &totals{reached: map[string]int{}}, time.Now().Add(time.Duration(*hours*float64(time.Hour)))
+	sum, until := &totals{reached: map[string]int{}}, time.Now().Add(*searchFor)
 	err := s.search(t.Context(), seed, *processors, func(o *outcome) bool {
 		sum.runs, sum.simulated, sum.cost = sum.runs+1, sum.simulated+o.Simulated, sum.cost+o.cost
 		for state, count := range o.Reached {
@@ -57,7 +57,7 @@ func (s *simulator) explore(t *testing.T) *totals {
 			keepLog(t, o)
 			sum.failures = append(sum.failures, o)
 		}
-		return (*keepGoing || !o.failed()) && (time.Now().Before(until) || *hours == 0 && sum.runs+*processors <= *runs)
+		return (*keepGoing || !o.failed()) && (time.Now().Before(until) || *searchFor == 0 && sum.runs+*processors <= *runs)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func TestSimulation_KeepsAllRules(t *testing.T) {
 	var table strings.Builder
 	for _, state := range slices.Sorted(maps.Keys(sum.reached)) {
 		fmt.Fprintf(&table, "\n%6d  %s", sum.reached[state], state)
-		if sum.reached[state] == 0 && *hours >= longRun && len(sum.failures) == 0 {
+		if sum.reached[state] == 0 && *searchFor >= longRun && len(sum.failures) == 0 {
 			t.Errorf("never reached: %s", state)
 		}
 	}
@@ -130,5 +130,11 @@ func TestSimulation_RepeatsARunFromItsSeed(t *testing.T) {
 		if first.Trace != second.Trace || first.Trace == "" {
 			t.Errorf("seed %d has the traces %q and %q", seed, first.Trace, second.Trace)
 		}
+	}
+}
+
+func TestHost_PassesItsTestsOnThePatchedRuntime(t *testing.T) {
+	if text := output(t, goCommand(t, nil, "test", "-vet=off", "-count=1", "-v", "-timeout=0", "./internal/host")); !strings.Contains(text, "--- PASS") {
+		t.Errorf("no test has run:\n%s", text)
 	}
 }
