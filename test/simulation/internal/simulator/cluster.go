@@ -37,6 +37,7 @@ type cluster struct {
 	sockets      int                           // made so far
 	armed        []*armed
 	lastTarget   *machine
+	fleet        fleet
 
 	report result.Report
 	ended  chan struct{} // closed at the end, or at the first violation
@@ -52,7 +53,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 		},
 	}
 	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
-	for _, state := range slices.Concat(rareStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	return c
@@ -137,6 +138,7 @@ func (c *cluster) form(ctx context.Context) error {
 		m.settings["join"], m.settings["cluster-token-file"] = strings.Join(join, ","), tokenFile
 		m.start()
 	}
+	c.formUnderFaults(c.machines[len(voters):])
 	err := c.awaitHealth(ctx, voters)
 	for _, m := range c.machines[len(voters):] {
 		switch {

@@ -20,18 +20,22 @@ func (c *cluster) play(e episode) {
 	time.Sleep(e.length)
 	var majority []*machine
 	var releases []func()
-	if d := newDice(c.plan.seed, uint64(e.length)); e.bareMajority {
+	d := newDice(c.plan.seed, uint64(e.length))
+	if e.bareMajority {
 		majority = c.bareMajority(d)
 		releases = c.loseAllBut(majority, d)
 	}
 	close(over)
 	faults.Wait()
 	if majority != nil {
+		c.publishAddresses(majority, d)
 		c.checkMajority(majority)
 	}
 	for _, release := range releases {
 		release()
 	}
+	c.publishAddresses(c.members(), d)
+	c.awaitJobs()
 	c.checkRecovery()
 	if e.calm > 0 {
 		c.checkCalm(e.calm)

@@ -83,10 +83,10 @@ func (m *member) voters() (ids []uint64) {
 	return ids
 }
 
-// bareMajority returns few machines that are a majority in every member's newest
+// bareMajority returns few intact machines that are a majority in every member's newest
 // configuration, or nil if there are none.
 func (c *cluster) bareMajority(d dice) []*machine {
-	chosen := slices.DeleteFunc(shuffled(d, c.members()), func(m *machine) bool { return m.member == nil })
+	chosen := shuffled(d, c.intactBut(nil))
 	if !c.isMajority(chosen) {
 		return nil
 	}
@@ -98,18 +98,28 @@ func (c *cluster) bareMajority(d dice) []*machine {
 	return chosen
 }
 
+// isMajority reports whether machines are a majority in every member's newest
+// configuration, and stay one if other learners that wait for their vote get it.
 func (c *cluster) isMajority(machines []*machine) bool {
+	has := func(machines []*machine, id uint64) bool {
+		return slices.ContainsFunc(machines, func(m *machine) bool { return m.member != nil && m.member.id == id })
+	}
+	permanent := slices.DeleteFunc(c.members(), func(m *machine) bool { return m.role != learner })
 	for _, m := range c.members() {
 		if m.member == nil {
 			continue
 		}
-		voters, count := m.member.voters(), 0
-		for _, o := range machines {
-			if slices.Contains(voters, o.member.id) {
-				count++
+		in, out := 0, 0
+		for _, known := range m.member.node.Members() {
+			switch chosen := has(machines, known.ID); {
+			case known.Learner && (chosen || has(permanent, known.ID)):
+			case chosen:
+				in++
+			default:
+				out++
 			}
 		}
-		if len(voters) > 0 && count <= len(voters)/2 {
+		if out > 0 && in <= out {
 			return false
 		}
 	}

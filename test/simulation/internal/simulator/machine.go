@@ -44,6 +44,7 @@ type machine struct {
 	holds   int                // reasons for which cleatd stays down
 	refused error              // why it has ended with exit code 2, after which nothing restarts it
 	excuses map[*excuse]bool
+	fleet   machineFleet
 }
 
 type memberRole string
@@ -106,6 +107,9 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 	if err == nil {
 		err = d.Run(ctx)
 		err = errors.Join(err, d.Close())
+	}
+	if err == nil {
+		m.fleet.stoppedCleanly = p
 	}
 	if ctx.Err() != nil && err != nil {
 		m.logf("cleatd has not stopped in order: %v", err)

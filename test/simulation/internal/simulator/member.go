@@ -41,6 +41,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	}
 	observer.Opened()
 	m.node, p.member = node, m
+	p.fleet.starts++
 	go m.followLeadership()
 	m.emit(starts)
 	return node, nil

@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// Faults of the fleet change the members while the cluster keeps its history. Most leave
+// work for the operator, who begins it beside the other faults:
+//
+//	fault ─► member is condemned ─► removed ─► disk emptied ─► joins ─► healthy
+//	         └─────────────────────── one job ───────────────────────────┘
+//
+// Nothing counts on a condemned member, and the other voters are always a majority. An
+// episode ends when all jobs are done.
+var fleetFaults = []*kind{
+	{"lost disk", 1, loseDisk},
+	{"removal", 1.2, removeMember},
+	{"promotion", 0.4, promote},
+	{"bit rot", 1.2, rot},
+	{"new addresses", 0.8, move},
+}
+
+const (
+	ruleJobs      = "the documented steps repair a member"
+	ruleRemoval   = "a member believes only a real removal"
+	ruleQuorum    = "a removal does not take the quorum"
+	ruleKept      = "the data of a former member stays until the new one has its history"
+	ruleNoFounder = "a machine that replaces a member founds no cluster"
+)
+
+const (
+	stateFormsUnderFaults = "a cluster forms under faults"
+	stateReplacedByToken  = "a machine replaces the member of its name"
+	stateInvited          = "a removed member is replaced by invitation"
+	stateRejoined         = "a removed member rejoins and deletes its old data"
+	statePromoted         = "a permanent learner is promoted"
+	stateRotRefused       = "a member refuses a corrupt file"
+	stateSwapped          = "members swap their addresses"
+	stateAllMoved         = "all addresses change"
+)
+
+var fleetStates = []string{
+	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped, stateAllMoved,
+}
+
+// fleet is what the operator remembers of the cluster.
+type fleet struct {
+	removals  []*removal // that have begun
+	wiped     []uint64   // members whose disks were emptied
+	moves     int        // faults that have changed addresses
+	addresses int        // handed out so far
+}
+
+// machineFleet is what the operator remembers of a machine.
+type machineFleet struct {
+	job            *job          // nil: none
+	condemned      uint64        // the last member that was given up
+	stoppedCleanly *host.Process // the last one that has
+	starts         int           // of members, up to their open log
+	moved          bool          // its address or its member has changed since the cluster formed
+}
+
+// job is the operator's work on one machine.
+type job struct {
+	*machine
+	dice
+	step string // what the operator waits for
+	// latent: the member may respond although its data is corrupt or outdated, so cleat
+	// cannot know that the quorum must do without it.
+	latent bool
+}
+
+// begin starts a job on a machine that has none.
+func (i *injection) begin(m *machine, work func(*job)) *job {
+	j := &job{machine: m, dice: newDice(i.seed, 1)}
+	m.fleet.job = j
+	go func() {
+		work(j)
+		m.logf("the operator is done")
+		m.fleet.job = nil
+	}()
+	return j
+}
+
+// until repeats a step until it succeeds. If it never does, awaitJobs reports that.
+func (j *job) until(step string, try func() error) {
+	j.logf("the operator waits until %s", step)
+	for {
+		j.step = step
+		err := try()
+		if err == nil {
+			return
+		}
+		j.step = fmt.Sprintf("%s: %v", step, err)
+		time.Sleep(j.duration(50*time.Millisecond, time.Second))
+	}
+}
+
+// ask runs a command at a random member that serves.
+func (c *cluster) ask(d dice, args ...string) (string, error) {
+	for _, m := range shuffled(d, c.members()) {
+		if m.running() != nil && m.ready {
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			defer cancel()
+			return m.cleatctl(ctx, args...)
+		}
+	}
+	return "", errors.New("no member serves")
+}
+
+// awaitJobs requires that the operator's work ends once nothing else is broken. Jobs may
+// have to wait for each other, and a replacement for the silence of the former member.
+func (c *cluster) awaitJobs() {
+	busy := func() []*machine {
+		return slices.DeleteFunc(c.members(), func(m *machine) bool { return m.fleet.job == nil })
+	}
+	limit := time.Duration(1+len(busy()))*c.recovery() + 45*c.plan.timeout
+	for end := time.Now().Add(limit); len(busy()) > 0; time.Sleep(100 * time.Millisecond) {
+		if m := busy()[0]; time.Now().After(end) {
+			c.failf(ruleJobs, "%s after the last fault, the operator of %s still waits until %s", limit, m, m.fleet.job.step)
+			return
+		}
+	}
+}
+
+// intact reports whether the cluster can count on the machine's member.
+func (m *machine) intact() bool { return m.member != nil && m.member.id != m.fleet.condemned }
+
+// intactBut returns the intact members except one.
+func (c *cluster) intactBut(but *machine) []*machine {
+	return slices.DeleteFunc(c.members(), func(m *machine) bool { return m == but || !m.intact() })
+}
+
+// victim returns a member without a job that fits, if possible the fault's target. It
+// returns nil if there is none.
+func (i *injection) victim(fits func(*machine) bool) *machine {
+	for _, m := range slices.Concat([]*machine{i.machine}, i.others()) {
+		if m.role != agent && m.fleet.job == nil && m.intact() && fits(m) {
+			return m
+		}
+	}
+	return nil
+}
+
+// expendable reports whether cleat promises to survive the loss of the member.
+func (m *machine) expendable() bool { return m.cluster.isMajority(m.cluster.intactBut(m)) }
+
+// formUnderFaults injects ordinary faults while the voters start, in some runs.
+func (c *cluster) formUnderFaults(waiting []*machine) {
+	d, p := newDice(c.plan.seed, 30), *c.plan
+	if !d.oneIn(3) && !p.wants("forming") {
+		return
+	}
+	p.kinds = shuffled(d, slices.Concat(processFaults, networkFaults, diskFaults))[:4]
+	for _, m := range waiting {
+		m.holds++ // without its token it would found a cluster
+	}
+	length, over := d.duration(time.Second, 4*time.Second), make(chan struct{})
+	var faults sync.WaitGroup
+	for n := range 2 + d.IntN(10) {
+		f := p.drawFault(d, 1000+n, length, 0.7)
+		faults.Go(func() { c.inject(f, over) })
+	}
+	time.Sleep(length)
+	close(over)
+	faults.Wait()
+	for _, m := range waiting {
+		m.holds--
+	}
+	c.reach(stateFormsUnderFaults)
+}

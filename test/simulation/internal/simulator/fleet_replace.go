@@ -1,0 +1,235 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// loseDisk destroys a member's data. The operator replaces the member.
+func loseDisk(i *injection) func() {
+	m := i.victim((*machine).expendable)
+	if m == nil {
+		return nothing
+	}
+	m.condemn()
+	cluster := m.clusterID()
+	m.holds++ // until it has its settings
+	m.wipe()
+	i.begin(m, func(j *job) {
+		time.Sleep(j.duration(time.Millisecond, 4*j.cluster.plan.timeout))
+		m.holds--
+		j.replace(cluster)
+	})
+	return nothing
+}
+
+// removeMember removes a member that may be running. Cleat has to refuse that as long as
+// it would take the quorum, unless a fault is hidden from it.
+func removeMember(i *injection) func() {
+	c := i.cluster
+	hidden := slices.ContainsFunc(c.members(), func(m *machine) bool { return m.fleet.job != nil && m.fleet.job.latent })
+	m := i.victim(func(m *machine) bool {
+		return m.expendable() || !hidden && slices.ContainsFunc(c.intactBut(m), func(o *machine) bool { return o.role == voter && o.fleet.job == nil })
+	})
+	if m == nil {
+		return nothing
+	}
+	m.condemn()
+	cluster := m.clusterID()
+	i.begin(m, func(j *job) {
+		if j.oneIn(2) {
+			j.rejoin(cluster)
+			return
+		}
+		j.remove()
+		j.awaitDismissal()
+		j.replace(cluster)
+	})
+	return nothing
+}
+
+// promote gives a permanent learner a vote.
+func promote(i *injection) func() {
+	m := i.victim(func(m *machine) bool { return m.role == learner })
+	if m == nil {
+		return nothing
+	}
+	m.role = voter
+	id := m.member.id
+	i.begin(m, func(j *job) {
+		j.until("the learner is promoted", func() error {
+			_, err := j.cluster.ask(j.dice, "member", "promote", fmt.Sprintf("%x", id))
+			return unlessSays(err, "can only promote a learner")
+		})
+		j.awaitHealth(m.clusterID(), nothing)
+		j.cluster.reach(statePromoted)
+	})
+	return nothing
+}
+
+// unlessSays returns nil in place of an error with the text.
+func unlessSays(err error, text string) error {
+	if says(err, text) {
+		return nil
+	}
+	return err
+}
+
+func says(err error, text string) bool { return err != nil && strings.Contains(err.Error(), text) }
+
+// condemn gives up the machine's member. From now on it may be removed.
+func (m *machine) condemn() {
+	id := m.member.id
+	m.logf("member %x is condemned", id)
+	m.fleet.condemned, m.fleet.moved = id, true
+	m.cluster.beginRemoval(id)
+	m.excuse(func(err error) bool { // for good: no ID is used again
+		removed := says(err, fmt.Sprintf("member %016x was removed", id)) || says(err, fmt.Sprintf("member %x was removed", id))
+		if removed {
+			m.cluster.checkRemoved(id)
+		}
+		return removed
+	})
+}
+
+// wipe empties the data directory.
+func (m *machine) wipe() {
+	m.logf("the data directory is emptied")
+	m.PowerOff()
+	if err := os.RemoveAll(m.path("data")); err != nil {
+		panic(err)
+	}
+	m.Disk.Sync()
+	m.member, m.cluster.fleet.wiped = nil, append(m.cluster.fleet.wiped, m.fleet.condemned)
+}
+
+// remove removes the condemned member. An attempt that fails may have succeeded.
+func (j *job) remove() {
+	j.until("the member is removed", func() error {
+		_, err := j.cluster.ask(j.dice, "member", "remove", fmt.Sprintf("%x", j.fleet.condemned))
+		return unlessSays(err, "member not found")
+	})
+}
+
+// awaitDismissal waits until the removed member has learned of it.
+func (j *job) awaitDismissal() {
+	j.until("the removed member exits", func() error {
+		if says(j.refused, "was removed") {
+			return nil
+		}
+		j.followAddresses()
+		return errors.New("it has not")
+	})
+}
+
+// replace gives the machine an empty disk and a new member: by the cluster token, which
+// removes the former member, or by an invitation after its removal.
+func (j *job) replace(cluster uint64) {
+	release := j.hold()
+	j.wipe()
+	j.latent = false
+	delete(j.settings, "on-removal")
+	if j.oneIn(2) {
+		j.useClusterToken()
+		release()
+		j.awaitHealth(cluster, nothing)
+		j.cluster.reach(stateReplacedByToken)
+		return
+	}
+	j.remove()
+	if j.oneIn(4) && j.cluster.mayAddLearner() {
+		j.role = learner
+	}
+	j.useInvitation()
+	release()
+	j.awaitHealth(cluster, nothing)
+	j.cluster.reach(stateInvited)
+}
+
+// mayAddLearner keeps enough voters for later faults.
+func (c *cluster) mayAddLearner() bool {
+	return len(slices.DeleteFunc(c.members(), func(m *machine) bool { return m.role != voter })) > 3
+}
+
+func (j *job) useClusterToken() {
+	j.role = voter
+	delete(j.settings, "token-file")
+	j.settings["join"], j.settings["cluster-token-file"] = j.cluster.joinList(), filepath.Join(host.Root, "cluster-token")
+}
+
+func (j *job) useInvitation() {
+	args := []string{"invite"}
+	if j.role == learner {
+		args = append(args, "--learner")
+	}
+	j.until("there is an invitation", func() error {
+		output, err := j.cluster.ask(j.dice, args...)
+		if err == nil {
+			j.Disk.WriteFile("token", tokenPattern.FindString(output))
+		}
+		return err
+	})
+	j.settings["join"], j.settings["token-file"] = j.cluster.joinList(), j.path("token")
+}
+
+// awaitHealth waits until the machine has an intact member of the cluster that serves
+// reads and has its role. It calls check before each attempt.
+func (j *job) awaitHealth(cluster uint64, check func()) {
+	j.until("the new member is healthy", func() error {
+		check()
+		if !j.intact() || j.running() == nil {
+			j.followAddresses()
+			return fmt.Errorf("it has not started: %v", j.refused)
+		}
+		if j.clusterID() != cluster {
+			j.cluster.failf(ruleNoFounder, "%s is in cluster %x; want %x", j.machine, j.clusterID(), cluster)
+		}
+		if len(j.member.voters()) == 0 {
+			j.followAddresses()
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		defer cancel()
+		return j.cluster.awaitHealth(ctx, []*machine{j.machine})
+	})
+}
+
+// rejoin removes the member, and starts it again with on-removal = "rejoin".
+func (j *job) rejoin(cluster uint64) {
+	old := j.fleet.condemned
+	defer delete(j.settings, "on-removal")
+	j.remove()
+	j.awaitDismissal()
+	j.useClusterToken()
+	j.settings["on-removal"] = "rejoin"
+	j.start()
+	starts := j.fleet.starts
+	j.awaitHealth(cluster, func() {
+		// A second start may have lost what the first has applied.
+		early := j.fleet.starts == starts || j.fleet.starts == starts+1 && !j.member.state.Removed(old)
+		if early && !j.holdsData(old) {
+			j.cluster.failf(ruleKept, "%s has deleted the data of member %x", j.machine, old)
+		}
+	})
+	if time.Sleep(2 * j.cluster.plan.timeout); !j.holdsData(old) {
+		j.cluster.reach(stateRejoined)
+	}
+}
+
+// holdsData reports whether the data directory, or one that it keeps, belongs to a member.
+func (m *machine) holdsData(id uint64) bool {
+	kept, _ := filepath.Glob(m.path("data/kept*/*/member.json")) // the pattern is valid
+	return slices.ContainsFunc(append(kept, m.path("data/member.json"), m.path("data/kept.new/member.json")), func(path string) bool {
+		text, _ := os.ReadFile(path) // it may be missing
+		return strings.Contains(string(text), fmt.Sprintf("%x", id))
+	})
+}

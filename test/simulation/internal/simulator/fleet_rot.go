@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/daemon"
+)
+
+// rot flips a synced bit of a member. The member may exit with code 2 at any later time.
+// Until then all rules hold for it, so it has lost nothing. When the fault ends, the
+// operator restarts it, and replaces it whether or not it has noticed.
+func rot(i *injection) func() {
+	m := i.victim((*machine).expendable)
+	if m == nil {
+		return nothing
+	}
+	m.condemn()
+	cluster, healed := m.clusterID(), make(chan struct{})
+	i.begin(m, func(j *job) {
+		id := m.fleet.condemned
+		m.excuse(func(err error) bool { return m.member != nil && m.member.id == id && errors.Is(err, daemon.ErrConfig) })
+		j.flipBit()
+		<-healed
+		j.kill()
+		j.start()
+		j.until("the member refuses its data or serves", func() error {
+			if j.refused != nil {
+				j.cluster.reach(stateRotRefused)
+				return nil
+			}
+			j.followAddresses()
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			return j.read(ctx)
+		})
+		j.replace(cluster)
+	}).latent = true
+	return func() { close(healed) }
+}
+
+// flipBit corrupts a file while the member runs, or after it has ended in any way. The
+// checksum of a bolt file is reliable only after a clean stop (docs/corruption.md).
+func (j *job) flipBit() {
+	part := pick(j.dice, "", "", "raft/", "raft/", ".wal", ".db", "state/", ".sst", "MANIFEST", "pki/")
+	clean := false
+	if part == ".db" || j.oneIn(2) {
+		defer j.hold()()
+		if end := j.IntN(3); part == ".db" || end == 0 {
+			j.terminate()
+		} else {
+			[]func(){j.kill, j.PowerOff}[end-1]()
+		}
+		<-j.process.Done()
+		if clean = j.fleet.stoppedCleanly == j.process; clean {
+			j.Disk.Sync()
+		}
+	}
+	path, offset := j.Disk.Rot(func(path string) bool {
+		return strings.HasPrefix(path, "data/") && !strings.HasPrefix(path, "data/kept") && strings.Contains(path, part) &&
+			(clean || !strings.HasSuffix(path, ".db"))
+	})
+	j.logf("a bit flips in byte %d of %q", offset, path)
+}
