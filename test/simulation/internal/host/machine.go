@@ -43,6 +43,13 @@ func (m *Machine) SetClock(rate float64, offset time.Duration) {
 	}
 }
 
+// KillAll kills all processes.
+func (m *Machine) KillAll() {
+	for _, p := range slices.Clone(m.processes) {
+		p.Kill()
+	}
+}
+
 // PowerOff ends all processes and loses unsynced writes. Other machines notice it when
 // their connections time out, or when the next process starts.
 func (m *Machine) PowerOff() {

@@ -63,7 +63,14 @@ func (m *machine) connect(user string) *grpc.ClientConn {
 func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 	c := m.machine.cluster
 	if c.workload == nil {
-		c.workload = c.newWorkload(m.machine.clusterID())
+		c.firstCluster = m.machine.clusterID()
+		c.workload = c.newWorkload(c.firstCluster)
+	}
+	if results != nil {
+		m.noteApplied(entries)
+	}
+	if m.machine.served.cluster != c.firstCluster {
+		return
 	}
 	plain := make([]state.Entry, len(entries))
 	for i, e := range entries {

@@ -39,6 +39,12 @@ type cluster struct {
 	lastTarget   *machine
 	fleet        fleet
 
+	firstCluster uint64 // the ID of the one that the workload knows
+	backups      *backups
+	spare        *machine // for copies of data directories
+	spareInUse   bool
+	copies       int // recovered so far
+
 	report result.Report
 	ended  chan struct{} // closed at the end, or at the first violation
 }
@@ -53,7 +59,8 @@ func newCluster(p *plan, log io.Writer) *cluster {
 		},
 	}
 	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
-	for _, state := range slices.Concat(rareStates, fleetStates, consensus.States, workload.States) {
+	c.backups = drawBackups(p)
+	for _, state := range slices.Concat(rareStates, backupStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	return c
@@ -73,6 +80,7 @@ func (c *cluster) run() {
 		c.play(e)
 	}
 	c.finishClients()
+	c.checkBackups()
 }
 
 func (c *cluster) end() {

@@ -53,6 +53,9 @@ func (l machineLog) Handle(_ context.Context, r slog.Record) error {
 	})
 	host.Outside(func() {
 		l.machine.logf("%s %s%s", r.Level, r.Message, &text)
+		if r.Message == "backup saved" {
+			l.machine.noteBackup(text.String())
+		}
 		l.machine.cluster.emit(l.machine, logs)
 	})
 	return nil

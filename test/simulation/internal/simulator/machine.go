@@ -45,6 +45,7 @@ type machine struct {
 	refused error              // why it has ended with exit code 2, after which nothing restarts it
 	excuses map[*excuse]bool
 	fleet   machineFleet
+	served  served
 }
 
 type memberRole string
@@ -121,6 +122,7 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 func (m *machine) options(p *host.Process) (daemon.Options, error) {
 	load := func() (settings.Config, error) { return settings.Load(os.DevNull, nil, m.flags(p)) }
 	config, err := load()
+	m.scheduleBackups(&config)
 	return daemon.Options{
 		Config: config, Reload: load, Level: new(slog.LevelVar), Logger: slog.New(machineLog{machine: m}), Version: "simulated", Probe: probe{m},
 	}, err

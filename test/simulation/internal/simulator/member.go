@@ -34,6 +34,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })
+	host.Outside(m.continueServed)
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)
 	node, err := raft.Open(c, observed)
 	if err != nil {

@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// A recovery that succeeds ends the cluster's history. In an episode it therefore works
+// on a copy of a member's directory, as it is at that instant, on a spare machine.
+
+const (
+	ruleUnfinished = "an unfinished recovery leaves a member unchanged, or unable to start"
+	ruleRecovered  = "a recovery keeps all that its member has"
+
+	stateUnfinished = "a member refuses to start after an unfinished recovery"
+	stateUnchanged  = "a member starts after a recovery that has changed nothing"
+)
+
+// maxCopies limits the CPU time of a run.
+const maxCopies = 4
+
+var recoveryFault = &kind{"interrupted recovery", 0.6, func(i *injection) func() {
+	if m := i.machine; m.intact() && !i.cluster.spareInUse && i.cluster.copies < maxCopies {
+		i.cluster.spareInUse = true
+		i.cluster.copies++
+		i.cluster.recoverCopy(readFiles(m.path("data")), m.served, i.dice)
+		i.cluster.spareInUse = false
+	}
+	return nothing
+}}
+
+// files is the content of a directory by path. That of a directory is nil.
+type files map[string][]byte
+
+func readFiles(dir string) files {
+	all := files{}
+	_ = fs.WalkDir(os.DirFS(dir), ".", func(path string, e fs.DirEntry, err error) error { // it may be missing
+		switch {
+		case err != nil, path == "raft/ballast":
+		case e.IsDir():
+			all[path] = nil
+		case e.Type().IsRegular():
+			all[path], err = os.ReadFile(filepath.Join(dir, path))
+		}
+		return err
+	})
+	return all
+}
+
+// spareWith returns a machine outside the cluster whose data directory has the files.
+func (c *cluster) spareWith(data files) *machine {
+	if c.spare == nil {
+		c.spare = &machine{Machine: host.NewMachine("copy"), cluster: c, role: voter}
+	}
+	dir := c.spare.path("data")
+	err := os.RemoveAll(dir)
+	for path, content := range data {
+		if path = filepath.Join(dir, path); content == nil {
+			err = errors.Join(err, os.MkdirAll(path, 0o700))
+		} else {
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600))
+		}
+	}
+	if err != nil {
+		panic(err)
+	}
+	c.spare.Disk.Sync()
+	return c.spare
+}
+
+func (m *machine) recoverOffline() (output string, err error) {
+	return m.offline("recover", "--force-new-cluster")
+}
+
+// recoverCopy compares interrupted recoveries with one that is not.
+func (c *cluster) recoverCopy(data files, had served, d dice) {
+	m := c.spareWith(data)
+	old := m.clusterID()
+	before, err := m.inspect()
+	if err != nil || before.cluster != old || old != had.cluster {
+		return // it is joining
+	}
+	var output string
+	writes := c.spareWith(data).countWrites(func() { output, err = m.recoverOffline() })
+	want := numberAfter(output, "at revision")
+	if err != nil || want < had.revision {
+		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, want, err)
+		return
+	}
+	for range 3 {
+		heal := c.spareWith(data).interrupt(d, writes)
+		err := m.recoverWith(&inspector{memtable: d.bytes(8<<10, 128<<10)})
+		heal()
+		switch after, refusal := m.inspect(); {
+		case refusal == nil && after.cluster != old:
+		case err == nil:
+			c.failf(ruleRecovered, "after a recovery the member has cluster %x: %v", after.cluster, refusal)
+		case refusal == nil && after.applied != before.applied:
+			c.failf(ruleUnfinished, "it returns to its cluster with entry %d applied, in place of %d", after.applied, before.applied)
+		case refusal == nil:
+			c.reach(stateUnchanged)
+		case errors.Is(refusal, daemon.ErrConfig):
+			c.reach(stateUnfinished)
+		default:
+			c.failf(ruleUnfinished, "it fails with exit code 1: %v", refusal)
+		}
+		if output, err := m.recoverOffline(); numberAfter(output, "at revision") != want {
+			c.failf(ruleRecovered, "the repeated recovery does not end at revision %d: %v %s", want, err, output)
+		}
+	}
+}
+
+// recoverWith is recoverOffline with a probe, which the command line cannot set.
+func (m *machine) recoverWith(i *inspector) error {
+	return m.runToEnd("recovery", func(p *host.Process) error {
+		o, err := m.options(p)
+		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
+			_, err = daemon.Recover(o)
+		}
+		return err
+	})
+}
+
+// inspector is the probe of a member that reaches no other, and that no checker sees.
+type inspector struct {
+	memtable int // a small one is flushed in the middle of a recovery
+
+	cluster, applied uint64 // of the state with which the member has opened its log
+}
+
+func (i *inspector) ConfigureStore(o *kv.Options) {
+	o.CacheBytes, o.MemtableBytes = 1<<20, int64(i.memtable)
+}
+
+func (i *inspector) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (_ *raft.Node, err error) {
+	i.applied = state.AppliedIndex()
+	if i.cluster, err = state.Cluster(); err != nil {
+		return nil, err
+	}
+	c.Network, c.Address = nil, ""
+	if _, err := raft.Open(c, machine); err != nil {
+		return nil, err
+	}
+	host.Current().Kill()
+	panic("a killed process runs")
+}
+
+// inspect starts cleatd, and kills it once it has opened its log.
+func (m *machine) inspect() (*inspector, error) {
+	i := &inspector{memtable: 1 << 20}
+	err := m.runToEnd("start", func(p *host.Process) error {
+		o, err := m.options(p)
+		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
+			_, err = daemon.Open(context.Background(), o)
+		}
+		return err
+	})
+	if errors.Is(err, host.ErrKilled) {
+		return i, nil
+	}
+	return i, errors.Join(err, errors.New("it has opened no log"))
+}
