@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -92,14 +93,9 @@ func (d *Daemon) backupSchedule() *admin.BackupSchedule {
 		return new(admin.BackupSchedule)
 	}
 	s := &admin.BackupSchedule{To: c.BackupTo, Every: durationpb.New(c.BackupEvery)}
-	families, _ := d.registry.Gather() // it returns all that it could gather
-	for _, f := range families {
-		if f.GetName() != "cleat_backup_last_timestamp_seconds" {
-			continue
-		}
-		if seconds := int64(f.Metric[0].GetGauge().GetValue()); seconds > 0 {
-			s.Newest = &timestamppb.Timestamp{Seconds: seconds}
-		}
+	var last dto.Metric
+	if m := d.backupMetrics.Load(); m != nil && m.last.Write(&last) == nil && last.GetGauge().GetValue() > 0 {
+		s.Newest = &timestamppb.Timestamp{Seconds: int64(last.GetGauge().GetValue())}
 	}
 	return s
 }

@@ -164,6 +164,7 @@ func (b *backups) observe(all []archive.Backup) {
 // runBackups makes backups according to the settings.
 func (d *Daemon) runBackups(ctx context.Context) error {
 	metrics := newBackupMetrics(d.registry)
+	d.backupMetrics.Store(&metrics)
 	names := []string{"backup-to", "backup-every", "backup-keep", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file"}
 	return d.runWithSettings(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		d.backupFailure.Store(nil)

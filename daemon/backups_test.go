@@ -194,6 +194,27 @@ func TestBackups_ToABucket(t *testing.T) {
 	})
 }
 
+// Members ask each other for the status every second.
+func TestBackups_StatusGathersNoMetrics(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	o.Config.BackupTo = t.TempDir()
+	m := startMember(t, o)
+	var gathered atomic.Bool
+	m.d.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
+		gathered.Store(true)
+		return 0
+	}))
+	testprocess.Eventually(t, "the status has the backup", func() error {
+		if m.d.backupSchedule().GetNewest() == nil {
+			return errors.New("it has none")
+		}
+		return nil
+	})
+	if gathered.Load() {
+		t.Error("the status has gathered all metrics")
+	}
+}
+
 // The reason says what to do.
 func TestBackups_WithoutTheirDisk(t *testing.T) {
 	o := testOptions(t, shortDir(t))

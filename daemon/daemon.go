@@ -127,9 +127,10 @@ type Daemon struct {
 
 	sighup         chan os.Signal
 	reloadRequests chan chan<- reloadResult
-	opened         chan openedListener    // listeners that a reload has opened
-	reloadError    atomic.Pointer[string] // of the last reload; nil: it succeeded
-	backupFailure  atomic.Pointer[string] // of the last backup; nil: it succeeded
+	opened         chan openedListener           // listeners that a reload has opened
+	reloadError    atomic.Pointer[string]        // of the last reload; nil: it succeeded
+	backupMetrics  atomic.Pointer[backupMetrics] // nil until backups run
+	backupFailure  atomic.Pointer[string]        // of the last backup; nil: it succeeded
 
 	stopTasks context.CancelFunc // cancels all tasks
 	tasks     sync.WaitGroup     // background tasks, see supervise
