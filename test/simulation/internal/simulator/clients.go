@@ -69,7 +69,7 @@ func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 	if results != nil {
 		m.noteApplied(entries)
 	}
-	if m.machine.served.cluster != c.firstCluster {
+	if m.machine.served.cluster != c.firstCluster || c.witness != nil {
 		return
 	}
 	plain := make([]state.Entry, len(entries))

@@ -43,7 +43,8 @@ type cluster struct {
 	backups      *backups
 	spare        *machine // for copies of data directories
 	spareInUse   bool
-	copies       int // recovered so far
+	witness      *witness // nil until the disasters begin
+	copies       int      // recovered so far
 
 	report result.Report
 	ended  chan struct{} // closed at the end, or at the first violation
@@ -60,7 +61,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	}
 	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
 	c.backups = drawBackups(p)
-	for _, state := range slices.Concat(rareStates, backupStates, fleetStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	return c
@@ -81,6 +82,7 @@ func (c *cluster) run() {
 	}
 	c.finishClients()
 	c.checkBackups()
+	c.playDisasters()
 }
 
 func (c *cluster) end() {
@@ -111,7 +113,7 @@ func (c *cluster) reach(state string) {
 }
 
 func (c *cluster) addMachine(role memberRole) *machine {
-	name := fmt.Sprint(string(role[0]), len(c.machines)+1)
+	name := fmt.Sprint(string(role[0]), len(c.probes)+1)
 	m := &machine{Machine: host.NewMachine(name), cluster: c, role: role, settings: map[string]string{}, excuses: map[*excuse]bool{}}
 	d := newDice(c.plan.seed, 100+uint64(len(c.machines)))
 	m.SetClock(1+c.plan.drift*(2*d.Float64()-1), 0)

@@ -18,6 +18,7 @@ import (
 type plan struct {
 	seed                     uint64
 	with                     []string
+	leftOut                  map[int]bool // numbers of faults
 	voters, learners, agents int
 	timeout                  time.Duration // of elections; the unit of all faults' times
 	drift                    float64       // by how much a clock may be fast or slow
@@ -108,7 +109,7 @@ func (p *plan) wants(name string) bool { return slices.Contains(p.with, name) }
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
-		seed: seed, with: with, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
+		seed: seed, with: with, leftOut: leftOut, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
 		timeout: d.duration(200*time.Millisecond, time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{

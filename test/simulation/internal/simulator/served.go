@@ -24,4 +24,10 @@ func (m *member) continueServed() {
 func (m *member) noteApplied(entries []raft.Entry) {
 	s := &m.machine.served
 	s.revision = max(s.revision, m.state.Store().Revision())
+	if w := m.machine.cluster.witness; w != nil && len(entries) > 0 {
+		h, last := w.history(s.cluster), entries[len(entries)-1]
+		if n := len(h.applied); n == 0 || h.applied[n-1].Index < last.Index {
+			h.applied = append(h.applied, appliedEntry{raft.LogEnd{Term: last.Term, Index: last.Index}, m.state.Store().Revision()})
+		}
+	}
 }
