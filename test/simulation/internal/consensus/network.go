@@ -253,6 +253,11 @@ func kindOf(request any) Kind {
 	return Election
 }
 
+// Campaign makes the member start an election, with the message of a leadership transfer.
+func (m *Member) Campaign() {
+	m.deliver(encodeRequest(wireTimeoutNow, &hraft.TimeoutNowRequest{RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}}))
+}
+
 // deliver gives the member a stream with one request, unless too many wait.
 func (m *Member) deliver(request []byte) {
 	if m.network == nil {

@@ -61,6 +61,12 @@ func frame(data []byte) []byte {
 	return data[4:]
 }
 
+func encodeRequest(kind byte, request any) []byte {
+	encoded := bytes.NewBuffer([]byte{kind})
+	codec.NewEncoder(encoded, new(codec.MsgpackHandle)).MustEncode(request)
+	return encoded.Bytes()
+}
+
 // decodeRequest returns nil for an incomplete request.
 func decodeRequest(data []byte) (request any) {
 	if len(data) == 0 {

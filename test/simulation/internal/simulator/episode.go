@@ -39,6 +39,9 @@ func (c *cluster) play(e episode) {
 	c.checkRecovery()
 	if e.calm > 0 {
 		c.checkCalm(e.calm)
+		if d := newDice(c.plan.seed, uint64(e.calm)); d.oneIn(3) || c.plan.wants("slow followers") {
+			c.checkSlowFollowers(d)
+		}
 	}
 }
 

@@ -41,6 +41,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 		return nil, err
 	}
 	observer.Opened()
+	m.observer = observer
 	m.node, p.member = node, m
 	p.fleet.starts++
 	go m.followLeadership()
@@ -51,12 +52,13 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 // member is one start of a member. It lies between raft and the state.
 type member struct {
 	raft.Machine
-	id      uint64
-	machine *machine
-	process *host.Process
-	state   *state.Machine
-	node    *raft.Node
-	leads   uint64 // the term in which it believes that it leads, or zero
+	id       uint64
+	machine  *machine
+	process  *host.Process
+	state    *state.Machine
+	node     *raft.Node
+	observer *consensus.Member
+	leads    uint64 // the term in which it believes that it leads, or zero
 }
 
 // followLeadership runs until the member stops.

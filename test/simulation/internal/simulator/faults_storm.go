@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// A bug of raft needs several changes of the leader with a fault at each, and an episode
+// has time for few elections. A storm has dozens, because they wait for no timeout.
+var stormFaults = []*kind{{"storm", 4, storm}}
+
+// earlyElection makes a voter campaign, as a late order of a former leader does.
+var earlyElection = &kind{"early election", 0, func(i *injection) func() {
+	if r := i.machine.running(); r != nil && r.leads == 0 && slices.Contains(r.voters(), r.id) {
+		r.observer.Campaign()
+	}
+	return nothing
+}}
+
+// The kinds of which a storm consists. A restart costs much CPU time, and is less frequent.
+var (
+	separations = []string{"isolation", "partition", "partition", "one-way partition", "cut links", "pause", "hanging disk"}
+	confusions  = []string{"delays", "delays", "lost replies", "late replies", "repeated requests", "broken connections", "slow disk"}
+	restarts    = []string{"power loss", "power loss", "kill", "power loss at a write"}
+)
+
+// series is a fault that is repeated.
+type series struct {
+	kind   *kind
+	event  event // for which each repetition waits; empty: none
+	target role
+	period time.Duration // roughly, of the fault and of the time between two
+}
+
+// storm runs several series at once.
+func storm(i *injection) func() {
+	named := func(names []string) *kind {
+		name, all := pick(i.dice, names...), slices.Concat(processFaults, networkFaults, messageFaults, diskFaults)
+		return all[slices.IndexFunc(all, func(k *kind) bool { return k.name == name })]
+	}
+	period := i.scale(0.03, 0.5)
+	all := []series{
+		{earlyElection, "", follower, period / 2},
+		{named(separations), pick(i.dice, "", elected, appends), pick(i.dice, leader, source), period},
+		{named(separations), pick(i.dice, "", "", acknowledges), follower, pick[time.Duration](i.dice, 1, 4, 16) * period},
+		{named(confusions), "", anyone, 8 * period},
+		{named(confusions), "", leader, 8 * period},
+		{named(restarts), pick(i.dice, events...), source, max(period, i.cluster.plan.timeout/2)},
+		{named(restarts), pick(i.dice, overwrites, installs, installed, installed), source, period},
+	}
+	over := make(chan struct{})
+	var running sync.WaitGroup
+	for _, s := range all {
+		if d := newDice(i.Uint64(), 0); !d.oneIn(4) {
+			running.Go(func() { i.cluster.repeat(s, d, over) })
+		}
+	}
+	return func() {
+		close(over)
+		running.Wait()
+	}
+}
+
+func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
+	for sleep(d.duration(s.period/8, 2*s.period), over) {
+		i := &injection{fault: fault{kind: s.kind, size: d.Float64()}, dice: d, cluster: c}
+		if s.event != "" {
+			t := trigger{s.event, 1, pick(d, 0, d.duration(10*time.Microsecond, 5*time.Millisecond))}
+			if i.machine = c.await(t, over); i.machine == nil {
+				return
+			}
+		}
+		if s.target != source || i.machine == nil {
+			i.machine = c.resolve(s.target, d)
+		}
+		lasts := d.duration(s.period/4, 4*s.period)
+		i.machine.logf("STORM for %s: %s", lasts.Round(time.Millisecond), s.kind.name)
+		heal := s.kind.inject(i)
+		if s.kind != earlyElection {
+			sleep(lasts, over)
+		}
+		heal()
+	}
+}

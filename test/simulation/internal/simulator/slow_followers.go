@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+const ruleSlowFollowers = "a leader stays while only the disks of its followers are slow"
+
+// checkSlowFollowers requires that a healthy leader stays, whatever the disks of the others
+// do: they answer heartbeats without them. All must have been well for a while.
+func (c *cluster) checkSlowFollowers(d dice) {
+	before, timeout := c.leadership(), c.plan.timeout
+	others := slices.DeleteFunc(c.members(), func(m *machine) bool { return m == before.machine })
+	if before.machine == nil || len(others) == 0 {
+		return
+	}
+	c.logf("the disks of %v are slow", others)
+	heal := each(others, func(m *machine) func() {
+		f := host.DiskFault{Slow: d.duration(timeout/4, 2*timeout), Hangs: d.oneIn(4)}
+		return together(m.Disk.Inject(f), m.excuse(isLate))
+	})
+	ctx, cancel := context.WithTimeout(context.Background(), min(4*timeout, watchdogTimeout/3))
+	defer cancel()
+	for ctx.Err() == nil {
+		_ = before.machine.commit(ctx) // it only keeps the disks busy
+		sleep(timeout/10, ctx.Done())
+	}
+	if now := c.leadership(); now != before {
+		c.failf(ruleSlowFollowers, "%v led in term %d, and now %v leads in term %d", before.machine, before.term, now.machine, now.term)
+	}
+	heal()
+	c.checkRecovery()
+}
