@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +18,25 @@ var earlyElection = &kind{"early election", 0, func(i *injection) func() {
 	if r := i.machine.running(); r != nil && r.leads == 0 && slices.Contains(r.voters(), r.id) {
 		r.observer.Campaign()
 	}
+	return nothing
+}}
+
+// earlySnapshot makes a member truncate its log, as a disk that fills does. Whoever lags
+// then needs a checkpoint.
+var earlySnapshot = &kind{"early snapshot", 0, func(i *injection) func() {
+	if r := i.machine.running(); r != nil {
+		r.process.Go(func() { r.node.TrimLog(0) })
+	}
+	return nothing
+}}
+
+// write keeps logs growing, so that they differ after a separation.
+var write = &kind{"write", 0, func(i *injection) func() {
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), i.cluster.plan.timeout/4)
+		defer cancel()
+		_ = i.machine.commit(ctx) // it may fail
+	}()
 	return nothing
 }}
 
@@ -43,11 +63,14 @@ func storm(i *injection) func() {
 	}
 	period := i.scale(0.03, 0.5)
 	all := []series{
-		{earlyElection, "", follower, period / 2},
-		{named(separations), pick(i.dice, "", elected, appends), pick(i.dice, leader, source), period},
+		{earlyElection, "", follower, pick[time.Duration](i.dice, 1, 1, 4) * period},
+		{earlySnapshot, "", leader, pick[time.Duration](i.dice, 1, 4) * period},
+		{write, "", leader, period / 2},
+		{named(separations), pick(i.dice, elected, appends, appends, appends), source, period},
 		{named(separations), pick(i.dice, "", "", acknowledges), follower, pick[time.Duration](i.dice, 1, 4, 16) * period},
 		{named(confusions), "", anyone, 8 * period},
 		{named(confusions), "", leader, 8 * period},
+		{named(confusions), pick(i.dice, campaigns, receives, receives), source, 2 * period},
 		{named(restarts), pick(i.dice, events...), source, max(period, i.cluster.plan.timeout/2)},
 		{named(restarts), pick(i.dice, overwrites, installs, installed, installed), source, period},
 	}
@@ -73,14 +96,14 @@ func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
 				return
 			}
 		}
-		if s.target != source || i.machine == nil {
+		if s.target != source {
 			i.machine = c.resolve(s.target, d)
 		}
-		lasts := d.duration(s.period/4, 4*s.period)
-		i.machine.logf("STORM for %s: %s", lasts.Round(time.Millisecond), s.kind.name)
+		i.machine.logf("STORM %s", s.kind.name)
 		heal := s.kind.inject(i)
-		if s.kind != earlyElection {
-			sleep(lasts, over)
+		if s.kind.weight > 0 { // the others take no time
+			sleep(d.duration(s.period/2, 4*s.period), over)
+			i.machine.logf("STORM heals %s", s.kind.name)
 		}
 		heal()
 	}
