@@ -170,6 +170,9 @@ func newDaemon(o Options) *Daemon {
 		sighup: make(chan os.Signal, 1), reloadRequests: make(chan chan<- reloadResult), opened: make(chan openedListener),
 		goMemLimit: debug.SetMemoryLimit(-1),
 	}
+	if o.Probe != nil {
+		d.newestFormat = cmp.Or(o.Probe.NewestFormat(), d.newestFormat)
+	}
 	d.afterRemoval, d.endRemovals = context.WithCancel(context.Background())
 	d.active.Store(&activeConfig{Config: o.Config, replaced: make(chan struct{})})
 	return d

@@ -11,6 +11,9 @@ import (
 
 // Probe is called at each start of a member, in the order of its methods.
 type Probe interface {
+	// NewestFormat may return an older format than state.Format, as the newest that the
+	// member reads. Zero changes nothing. It is called once for each process.
+	NewestFormat() uint32
 	// ConfigureStore may change the options of the store.
 	ConfigureStore(*kv.Options)
 	// OpenRaft replaces raft.Open. The machine is the state as raft sees it.

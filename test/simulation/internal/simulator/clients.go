@@ -97,31 +97,38 @@ func (c *cluster) finishClients() {
 
 // issuance is a client's certificate, or the wait for it.
 type issuance struct {
-	done        chan struct{} // closed when certificate is set
-	certificate tls.Certificate
+	done        chan struct{} // closed when certificate is first set
+	certificate *tls.Certificate
+	issued      time.Duration
+	issuing     bool
 }
 
 // certificate returns a user's certificate, which the cluster issues when it first can.
+// Once the CA may have changed, each use has it replaced for the next one.
 func (c *cluster) certificate(ctx context.Context, user string) (*tls.Certificate, error) {
 	i := c.certificates[user]
 	if i == nil {
 		i = &issuance{done: make(chan struct{})}
 		c.certificates[user] = i
+	}
+	if !i.issuing && (i.certificate == nil || c.fleet.rotates && host.Now() > i.issued+3*time.Second) {
+		i.issuing = true
 		go c.issue(user, i)
 	}
 	select {
 	case <-i.done:
-		return &i.certificate, nil
+		return i.certificate, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
 func (c *cluster) issue(user string, i *issuance) {
+	var certificate tls.Certificate
 	dir := filepath.Join(host.Root, "user-"+user)
 	_, err := c.administer(context.Background(), "cert", "issue", user, "--force", "--out", dir)
 	if err == nil {
-		i.certificate, err = tls.LoadX509KeyPair(filepath.Join(dir, user+".crt"), filepath.Join(dir, user+".key"))
+		certificate, err = tls.LoadX509KeyPair(filepath.Join(dir, user+".crt"), filepath.Join(dir, user+".key"))
 	}
 	if err == nil {
 		err = os.RemoveAll(dir)
@@ -129,5 +136,8 @@ func (c *cluster) issue(user string, i *issuance) {
 	if err != nil {
 		panic(fmt.Errorf("certificate of %s: %w", user, err))
 	}
-	close(i.done)
+	if i.certificate == nil {
+		close(i.done)
+	}
+	i.certificate, i.issued, i.issuing = &certificate, host.Now(), false
 }

@@ -61,6 +61,9 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	}
 	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
 	c.backups = drawBackups(p)
+	if p.certificateLife > 0 {
+		c.settings["cert-ttl"] = p.certificateLife.String()
+	}
 	for _, state := range slices.Concat(rareStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
@@ -80,6 +83,7 @@ func (c *cluster) run() {
 	for _, e := range c.plan.episodes {
 		c.play(e)
 	}
+	c.finishUpgrade()
 	c.finishClients()
 	c.checkBackups()
 	c.playDisasters()

@@ -10,6 +10,7 @@ import (
 
 // play injects the faults of an episode, heals them, and checks that the cluster recovers.
 func (c *cluster) play(e episode) {
+	c.prepareStrays(e)
 	c.logf("episode of %s", e.length)
 	over := make(chan struct{})
 	var faults sync.WaitGroup

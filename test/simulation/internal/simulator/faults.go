@@ -146,6 +146,9 @@ func delay(i *injection) func() {
 // changeClock gives the clock another speed for good, and sets the time of day wrong for
 // a while, by less than certificates tolerate.
 func changeClock(i *injection) func() {
+	if i.cluster.plan.certificateLife > 0 {
+		return nothing
+	}
 	rate := 1 + i.cluster.plan.drift*pick(i.dice, -1.0, 1)
 	i.machine.SetClock(rate, time.Duration((2*i.size-1)*float64(20*time.Second)))
 	return func() { i.machine.SetClock(rate, 0) }

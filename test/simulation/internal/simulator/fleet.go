@@ -26,7 +26,7 @@ var fleetFaults = []*kind{
 	{"removal", 1.2, removeMember},
 	{"promotion", 0.4, promote},
 	{"bit rot", 1.2, rot},
-	{"new addresses", 0.8, move},
+	moveFault, rotationFault, upgradeFault, oldImageFault, namesakeFault,
 }
 
 const (
@@ -34,6 +34,9 @@ const (
 	ruleRemoval   = "a member believes only a real removal"
 	ruleQuorum    = "a removal does not take the quorum"
 	ruleKept      = "the data of a former member stays until the new one has its history"
+	ruleOutdated  = "a process with outdated data ends before it votes"
+	ruleEvicts    = "a running member is not evicted"
+	ruleUpgrades  = "the data format rises when all members read it"
 	ruleNoFounder = "a machine that replaces a member founds no cluster"
 )
 
@@ -45,11 +48,15 @@ const (
 	statePromoted         = "a permanent learner is promoted"
 	stateRotRefused       = "a member refuses a corrupt file"
 	stateSwapped          = "members swap their addresses"
-	stateAllMoved         = "all addresses change"
+	stateImageRefused     = "a member refuses an old image of its disk"
+	stateNamesake         = "a namesake is refused"
+	stateUpgraded         = "the data format rises"
+	stateKeyRotated       = "the cluster key is rotated"
 )
 
 var fleetStates = []string{
-	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped, stateAllMoved,
+	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped,
+	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated,
 }
 
 // fleet is what the operator remembers of the cluster.
@@ -58,6 +65,12 @@ type fleet struct {
 	wiped     []uint64   // members whose disks were emptied
 	moves     int        // faults that have changed addresses
 	addresses int        // handed out so far
+	rotates   bool       // a rotation of the CA may have begun
+
+	quiet     quiet
+	strays    int  // made so far
+	namesakes int  // that run now
+	ranTwice  bool // a member has, which may end the checks of package consensus
 }
 
 // machineFleet is what the operator remembers of a machine.
@@ -67,6 +80,10 @@ type machineFleet struct {
 	stoppedCleanly *host.Process // the last one that has
 	starts         int           // of members, up to their open log
 	moved          bool          // its address or its member has changed since the cluster formed
+	upgraded       bool          // to the newest format
+	stray          bool
+	image          files  // of its data directory
+	imaged         uint64 // the member in it
 }
 
 // job is the operator's work on one machine.
@@ -167,8 +184,10 @@ func (c *cluster) formUnderFaults(waiting []*machine) {
 	length, over := d.duration(time.Second, 4*time.Second), make(chan struct{})
 	var faults sync.WaitGroup
 	for n := range 2 + d.IntN(10) {
-		f := p.drawFault(d, 1000+n, length, 0.7)
-		faults.Go(func() { c.inject(f, over) })
+		if f := p.drawFault(d, 1000+n, length, 0.7); !p.leftOut[f.number] {
+			c.report.Faults = append(c.report.Faults, f.String())
+			faults.Go(func() { c.inject(f, over) })
+		}
 	}
 	time.Sleep(length)
 	close(over)

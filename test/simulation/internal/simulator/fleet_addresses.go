@@ -16,10 +16,15 @@ import (
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
+var moveFault = &kind{"new addresses", 0.8, move}
+
 // move gives some members, or all, new addresses or those of each other. An agent needs
 // one member that stays.
 func move(i *injection) func() {
 	c := i.cluster
+	if c.fleet.namesakes > 0 { // it replaces a member at whose address a new machine responds
+		return nothing
+	}
 	group := slices.DeleteFunc(slices.Concat([]*machine{i.machine}, i.others()), func(m *machine) bool {
 		return m.role == agent || c.plan.agents > 0 && m == c.machines[0]
 	})
@@ -29,18 +34,14 @@ func move(i *injection) func() {
 		m.fleet.moved = true
 		return down(m, pick(i.dice, m.kill, m.PowerOff))
 	})
-	switch {
-	case len(group) > 1 && i.oneIn(2):
+	if len(group) > 1 && i.oneIn(2) {
 		for _, m := range group[1:] {
 			m.Address, group[0].Address = group[0].Address, m.Address
 		}
 		c.reach(stateSwapped)
-	default:
+	} else {
 		for _, m := range group {
 			m.Address = c.newAddress()
-		}
-		if len(group) > 1 && len(group) == len(c.members()) {
-			c.reach(stateAllMoved)
 		}
 	}
 	for _, m := range group {

@@ -92,6 +92,7 @@ func (m *machine) condemn() {
 	id := m.member.id
 	m.logf("member %x is condemned", id)
 	m.fleet.condemned, m.fleet.moved = id, true
+	m.fleet.upgraded = true // the format may rise without it
 	m.cluster.beginRemoval(id)
 	m.excuse(func(err error) bool { // for good: no ID is used again
 		removed := says(err, fmt.Sprintf("member %016x was removed", id)) || says(err, fmt.Sprintf("member %x was removed", id))
@@ -156,9 +157,9 @@ func (j *job) replace(cluster uint64) {
 	j.cluster.reach(stateInvited)
 }
 
-// mayAddLearner keeps enough voters for later faults.
+// mayAddLearner keeps enough voters for later faults. Old formats allow only one learner.
 func (c *cluster) mayAddLearner() bool {
-	return len(slices.DeleteFunc(c.members(), func(m *machine) bool { return m.role != voter })) > 3
+	return c.plan.oldFormat == 0 && len(slices.DeleteFunc(c.members(), func(m *machine) bool { return m.role != voter })) > 3
 }
 
 func (j *job) useClusterToken() {

@@ -28,19 +28,25 @@ func rot(i *injection) func() {
 		<-healed
 		j.kill()
 		j.start()
-		j.until("the member refuses its data or serves", func() error {
-			if j.refused != nil {
-				j.cluster.reach(stateRotRefused)
-				return nil
-			}
-			j.followAddresses()
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-			defer cancel()
-			return j.read(ctx)
-		})
+		if j.awaitRefusalOrRead(); j.refused != nil {
+			j.cluster.reach(stateRotRefused)
+		}
 		j.replace(cluster)
 	}).latent = true
 	return func() { close(healed) }
+}
+
+// awaitRefusalOrRead waits until a member with doubtful data has exited for good, or serves.
+func (j *job) awaitRefusalOrRead() {
+	j.until("the member refuses its data or serves", func() error {
+		if j.refused != nil {
+			return nil
+		}
+		j.followAddresses()
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		return j.read(ctx)
+	})
 }
 
 // flipBit corrupts a file while the member runs, or after it has ended in any way. The

@@ -22,6 +22,8 @@ type plan struct {
 	voters, learners, agents int
 	timeout                  time.Duration // of elections; the unit of all faults' times
 	drift                    float64       // by how much a clock may be fast or slow
+	oldFormat                uint32        // of the version with which members begin; zero: the newest
+	certificateLife          time.Duration // of members; zero: the default
 	logStore                 string
 	sizes                    sizes
 	kinds                    []*kind
@@ -74,8 +76,8 @@ func (p *plan) String() string {
 	for _, k := range p.kinds {
 		names = append(names, k.name)
 	}
-	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, %s, %+v, faults %q",
-		p.voters, p.learners, p.agents, p.timeout, p.drift, p.logStore, p.sizes, names)
+	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, faults %q",
+		p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, names)
 }
 
 // dice draws the choices of a plan.
@@ -125,6 +127,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 			}
 		}
 	}
+	p.drawUpkeep()
 	number := 0
 	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
 	for range max(2, (9+d.IntN(12))/max(3, p.voters+p.learners)) { // a large cluster costs more

@@ -64,7 +64,13 @@ func (c *cluster) spareWith(data files) *machine {
 	if c.spare == nil {
 		c.spare = &machine{Machine: host.NewMachine("copy"), cluster: c, role: voter}
 	}
-	dir := c.spare.path("data")
+	c.spare.writeData(data)
+	return c.spare
+}
+
+// writeData replaces the data directory.
+func (m *machine) writeData(data files) {
+	dir := m.path("data")
 	err := os.RemoveAll(dir)
 	for path, content := range data {
 		if path = filepath.Join(dir, path); content == nil {
@@ -76,8 +82,7 @@ func (c *cluster) spareWith(data files) *machine {
 	if err != nil {
 		panic(err)
 	}
-	c.spare.Disk.Sync()
-	return c.spare
+	m.Disk.Sync()
 }
 
 func (m *machine) recoverOffline() (output string, err error) {
@@ -139,6 +144,8 @@ type inspector struct {
 
 	cluster, applied uint64 // of the state with which the member has opened its log
 }
+
+func (*inspector) NewestFormat() uint32 { return state.Format }
 
 func (i *inspector) ConfigureStore(o *kv.Options) {
 	o.CacheBytes, o.MemtableBytes = 1<<20, int64(i.memtable)
