@@ -13,8 +13,6 @@ import (
 )
 
 const (
-	// DiskBytes is the size of every disk.
-	DiskBytes   = 1 << 30
 	sectorBytes = 4096
 	// syncTime is the mean time of a sync on a good disk.
 	syncTime = 200 * time.Microsecond
@@ -32,9 +30,9 @@ type Disk struct {
 	inodes  []*inode // by number; a map would allocate differently from run to run
 	entries []entry  // the names that are durable
 
-	faults   []*DiskFault
-	capacity int64 // for the files of this machine; zero: DiskBytes
-	alarms   []*alarm
+	faults []*DiskFault
+	alarms []*alarm
+	space
 }
 
 // DiskFault is a way in which a disk is unwell.
@@ -67,12 +65,6 @@ func (d *Disk) Inject(f DiskFault) (heal func()) {
 		close(f.ended)
 		d.faults = slices.DeleteFunc(d.faults, func(o *DiskFault) bool { return o == &f })
 	}
-}
-
-// Fill lets another program take all but some bytes, until heal is called.
-func (d *Disk) Fill(leave int64) (heal func()) {
-	d.capacity = d.used() + leave + 1
-	return func() { d.capacity = 0 }
 }
 
 // BeforeChange calls do before the n-th write or sync from now on of a file whose path
@@ -115,7 +107,7 @@ func (d *Disk) write(p *Process, file *inode, fd int, end int64) syscall.Errno {
 	if err := d.change(p, file); err != 0 {
 		return err
 	}
-	if d.capacity > 0 && end-roundUp(sizeOf(fd)) > d.free() {
+	if !d.allocate(fd, end) {
 		time.Sleep(errorTime)
 		return syscall.ENOSPC
 	}
@@ -133,6 +125,9 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 	bytes := 0
 	for _, s := range dirty {
 		bytes += s.length
+	}
+	if d.size > 0 {
+		time.Sleep(time.Second * time.Duration(bytes) / smallDiskRate)
 	}
 	for _, f := range slices.Clone(d.faults) {
 		switch {
@@ -162,26 +157,6 @@ func (d *Disk) read(bytes int) {
 		}
 	}
 }
-
-func (d *Disk) free() int64 {
-	if d.capacity == 0 {
-		return DiskBytes * 9 / 10
-	}
-	return max(0, d.capacity-d.used())
-}
-
-func (d *Disk) used() (bytes int64) {
-	seen := map[*inode]bool{}
-	for _, e := range d.list() {
-		if info, err := os.Lstat(filepath.Join(d.Dir, e.path)); err == nil && e.mode.IsRegular() && !seen[e.inode] {
-			seen[e.inode] = true
-			bytes += roundUp(info.Size())
-		}
-	}
-	return bytes
-}
-
-func roundUp(bytes int64) int64 { return (bytes + sectorBytes - 1) / sectorBytes * sectorBytes }
 
 func sizeOf(fd int) int64 {
 	var s syscall.Stat_t

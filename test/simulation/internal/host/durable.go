@@ -28,6 +28,8 @@ type inode struct {
 	mode   fs.FileMode
 	synced []byte
 	dirty  []span
+
+	allocated int64 // bytes on the disk at the last power loss
 }
 
 type span struct {
@@ -68,6 +70,7 @@ func (n *inode) persist(fd int, dirty []span) {
 
 func (d *Disk) persistFile(path string) {
 	d.entries = d.list()
+	d.Resize(d.size)
 	for _, e := range d.entries {
 		if e.mode.IsRegular() && (path == "" || e.path == path) {
 			e.synced, e.dirty = d.content(e.path), nil
@@ -102,7 +105,7 @@ func (d *Disk) crash() {
 	now := d.list()
 	for _, e := range now {
 		if e.mode.IsRegular() {
-			e.synced = merge(e.synced, d.content(e.path), kept)
+			e.synced, e.allocated = merge(e.synced, d.content(e.path), kept), d.allocatedBy(e.path)
 		}
 	}
 	survivors := d.entries
@@ -120,7 +123,7 @@ func (d *Disk) crash() {
 		case linked:
 			must(os.Link(first, path))
 		default:
-			must(os.WriteFile(path, e.synced, e.mode.Perm()))
+			e.writeTo(path)
 			written[e.inode] = path
 		}
 	}

@@ -70,6 +70,8 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 	switch file := descriptorOf(args[0]).inode; {
 	case trap == unix.SYS_OPENAT:
 		open(result, descriptor{p, p.Machine.Disk.opened(int(result))})
+	case trap == unix.SYS_UNLINKAT, trap == unix.SYS_RENAMEAT, trap == unix.SYS_RENAMEAT2, trap == unix.SYS_TRUNCATE, trap == unix.SYS_FTRUNCATE:
+		p.Machine.Disk.measured = false
 	case trap == unix.SYS_ACCEPT4, trap == unix.SYS_CONNECT, trap == unix.SYS_BIND:
 		if trap != unix.SYS_ACCEPT4 {
 			result = args[0]
@@ -101,8 +103,8 @@ func position(fd int) int64 {
 func statfs(s *syscall.Statfs_t) {
 	p := kernel.enter(nil)
 	defer kernel.enter(p)
-	free := uint64(p.Machine.Disk.free()) / sectorBytes
-	s.Bsize, s.Frsize, s.Blocks, s.Bfree, s.Bavail = sectorBytes, sectorBytes, DiskBytes/sectorBytes, free, free
+	size, free := uint64(p.Machine.Disk.Size())/sectorBytes, uint64(p.Machine.Disk.Free())/sectorBytes
+	s.Bsize, s.Frsize, s.Blocks, s.Bfree, s.Bavail = sectorBytes, sectorBytes, size, free, free
 }
 
 // closeFiles closes what a process has open. The numbers stay in use, because the

@@ -64,9 +64,10 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, spaceStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
+	p.space.configure(c.settings)
 	return c
 }
 
@@ -79,11 +80,13 @@ func (c *cluster) run() {
 	if err := c.form(ctx); err != nil {
 		c.failf(ruleForms, "%v", err)
 	}
+	c.limitSpace()
 	c.workload.Start()
 	for _, e := range c.plan.episodes {
 		c.play(e)
 	}
 	c.finishUpgrade()
+	c.liftSpaceLimits()
 	c.finishClients()
 	c.checkBackups()
 	c.playDisasters()

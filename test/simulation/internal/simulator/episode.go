@@ -18,6 +18,7 @@ func (c *cluster) play(e episode) {
 		c.report.Faults = append(c.report.Faults, f.String())
 		faults.Go(func() { c.inject(f, over) })
 	}
+	faults.Go(func() { c.fillDisks(over) })
 	time.Sleep(e.length)
 	var majority []*machine
 	var releases []func()
@@ -37,6 +38,7 @@ func (c *cluster) play(e episode) {
 	}
 	c.publishAddresses(c.members(), d)
 	c.awaitJobs()
+	c.checkSpace()
 	c.checkRecovery()
 	if e.calm > 0 {
 		c.checkCalm(e.calm)

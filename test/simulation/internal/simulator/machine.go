@@ -46,6 +46,7 @@ type machine struct {
 	excuses map[*excuse]bool
 	fleet   machineFleet
 	served  served
+	space   machineSpace
 }
 
 type memberRole string
@@ -104,7 +105,9 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 	if err != nil {
 		return err
 	}
+	checkStart := m.expectStart()
 	d, err := daemon.Open(ctx, o)
+	checkStart(err)
 	if err == nil {
 		err = d.Run(ctx)
 		err = errors.Join(err, d.Close())
@@ -184,6 +187,9 @@ func (m *machine) checkExit(err error) {
 		if e.covers(err) {
 			return
 		}
+	}
+	if m.checkFullDisk(err) {
+		return
 	}
 	m.cluster.failf(ruleLives, "%s: %v", m, err)
 }

@@ -26,6 +26,7 @@ type plan struct {
 	certificateLife          time.Duration // of members; zero: the default
 	logStore                 string
 	sizes                    sizes
+	space                    space
 	kinds                    []*kind
 	episodes                 []episode
 }
@@ -78,6 +79,8 @@ func (p *plan) String() string {
 	}
 	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, faults %q",
 		p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, names)
+	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, %s, %+v, %sfaults %q",
+		p.voters, p.learners, p.agents, p.timeout, p.drift, p.logStore, p.sizes, p.space, names)
 }
 
 // dice draws the choices of a plan.
@@ -128,6 +131,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 		}
 	}
 	p.drawUpkeep()
+	p.drawSpace()
 	number := 0
 	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
 	for range max(2, (9+d.IntN(12))/max(3, p.voters+p.learners)) { // a large cluster costs more
@@ -144,6 +148,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 		slices.SortStableFunc(e.faults, func(a, b fault) int { return int(a.begins - b.begins) })
 		p.episodes = append(p.episodes, e)
 	}
+	p.fitEpisodesToSpace()
 	return p
 }
 

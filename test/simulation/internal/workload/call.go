@@ -142,7 +142,7 @@ func (c *client) noteError(k *call, err error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c.failed = true
-	if !k.mayFail && c.ctx.Err() == nil && !(is(err, rpctypes.ErrGRPCNoSpace) && w.config.Now() < w.alarmUntil) {
+	if !k.mayFail && c.ctx.Err() == nil && !(is(err, rpctypes.ErrGRPCNoSpace) && (w.config.Tight || w.config.Now() < w.alarmUntil)) {
 		w.failures = append(w.failures, failure{k, err})
 	}
 	return err

@@ -35,6 +35,9 @@ func (c *client) span() span {
 	case n < 13:
 		return span{key, []byte{0}}
 	case n < 14:
+		if c.w.config.Tight && c.chance(97) {
+			return span{bulkKeys.end, allKeys.end}
+		}
 		return allKeys
 	case string(other) < string(key):
 		key, other = other, key

@@ -188,7 +188,7 @@ func (w *Workload) checkRenewalLocked(k *call, id int64, got *pb.LeaseKeepAliveR
 // leader works, which then has no excuse for keeping leases.
 func (w *Workload) ageLeasesLocked(k *call) {
 	now := w.config.Now()
-	if now-k.sent > time.Second || now-w.aged < time.Second {
+	if now-k.sent > time.Second || now-w.aged < time.Second || w.config.Tight && !grows(k.request) { // expiries may wait for space
 		return
 	}
 	w.aged = now

@@ -27,6 +27,7 @@ type Config struct {
 	Cluster uint64 // the ID
 	Targets []Target
 	Drift   float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
+	Tight   bool                    // disks or quotas are small: writes may be refused, and only Fill writes much
 	Now     func() time.Duration    // the simulation's true clock
 	Fail    func(rule, text string) // reports a violation
 	Reach   func(state string)      // reports one of States
@@ -60,6 +61,8 @@ const (
 	reachRevoked       = "a watcher loses its permission"
 	reachFragment      = "a revision arrives in fragments"
 	reachProgress      = "a watcher is told its progress"
+	reachFull          = "a write is refused for lack of space"
+	reachLargeDelete   = "a delete is refused for lack of space"
 	reachLockWait      = "a lock passes to a waiting contender"
 )
 
@@ -67,6 +70,7 @@ const (
 var States = []string{
 	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
 	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
+	reachFull, reachLargeDelete,
 }
 
 // Workload is the clients of one run with their checker. Its methods may be called
@@ -118,6 +122,9 @@ func New(c Config) *Workload {
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
 		logState: logState{entries: map[uint64]appliedEntry{}, alarms: map[alarm]bool{}},
 		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
+	}
+	if c.Tight {
+		w.profile.tighten()
 	}
 	w.advanced.L, w.bursting = &w.mu, make(chan struct{})
 	for _, t := range c.Targets {
