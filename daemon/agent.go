@@ -37,7 +37,7 @@ func agentAddresses(c *settings.Config) networkAddresses {
 
 func (d *Daemon) openAgent() (err error) {
 	service := newAgentAdmin(d)
-	d.memoryBytes = memoryLimit(d.config().MemoryBytes, d.goMemLimit, d.log)
+	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
 	d.agent, err = agent.Open(agent.Options{
 		Dir: d.dir.agentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
 		Register: func(r grpc.ServiceRegistrar) { service.register(r) },
@@ -183,7 +183,7 @@ func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
 	replaced := d.active.Swap(&activeConfig{Config: next, replaced: make(chan struct{})})
 	d.level.Set(next.LogLevel)
 	if old.MemoryBytes != next.MemoryBytes {
-		d.memoryBytes = memoryLimit(next.MemoryBytes, d.goMemLimit, d.log)
+		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
 		d.agent.SetMemory(d.memoryBytes)
 	}
 	for _, m := range moves {

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -142,7 +143,7 @@ type comparison struct {
 // run compares the members' data. It returns true if all of them have the same.
 func (c *comparison) run(ctx context.Context) (equal bool) {
 	if c.machine.Format() >= sliceFormat {
-		c.compareSlices(ctx, sliceCost)
+		c.compareSlices(ctx, cmp.Or(c.steps.SliceCost, sliceCost))
 	} else {
 		c.compareHistories(ctx)
 	}

@@ -57,6 +57,7 @@ type Options struct {
 	Logger  *slog.Logger
 	Version string
 	Probe   probe.Probe // for the simulator only
+	Steps   probe.Steps // for the simulator only
 
 	newestFormat uint32        // zero: state.Format
 	stopTimeout  time.Duration // zero: defaultStopTimeout
@@ -83,6 +84,7 @@ type Daemon struct {
 	stopTimeout   time.Duration
 	faults        faults
 	probe         probe.Probe // nil outside the simulator
+	steps         probe.Steps
 	startProgress startProgress
 	goMemLimit    int64  // GOMEMLIMIT
 	memoryBytes   int64  // limit of this member; used only by Open and Run
@@ -164,7 +166,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 func newDaemon(o Options) *Daemon {
 	d := &Daemon{
 		loadConfig: o.Reload, level: o.Level, log: o.Logger, version: o.Version,
-		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout), faults: o.faults, probe: o.Probe,
+		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout), faults: o.faults, probe: o.Probe, steps: o.Steps,
 		stopTasks: func() {},
 		fatal:     make(chan error, 1), restarts: make(chan restart, 1), snapshotSlot: make(chan struct{}, 1),
 		sighup: make(chan os.Signal, 1), reloadRequests: make(chan chan<- reloadResult), opened: make(chan openedListener),
@@ -271,7 +273,7 @@ func (d *Daemon) checkDataDir() (err error) {
 }
 
 func (d *Daemon) openState() error {
-	d.memoryBytes = memoryLimit(d.config().MemoryBytes, d.goMemLimit, d.log)
+	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
 	o := kv.Options{
 		Dir: filepath.Join(d.dir.path, "state"), FS: d.faults.state, Space: d.initialStoreSpace(),
 		CacheBytes: cacheBytes(d.memoryBytes), RecordCacheBytes: recordCacheBytes(d.memoryBytes),
@@ -305,6 +307,7 @@ func (d *Daemon) openState() error {
 	d.startProgress.machine.Store(d.machine)
 	d.keeper = lease.NewKeeper(leases, lease.KeeperOptions{
 		ConfirmLeadership: d.confirmLeadership, Expire: d.proposeExpiry, Checkpoint: d.proposeCheckpoint, Logger: d.log, Registerer: d.registry,
+		CheckpointInterval: d.steps.LeaseCheckpoint,
 	})
 	return nil
 }

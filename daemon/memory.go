@@ -21,8 +21,12 @@ import (
 // for memory outside of Go's heap, such as the cache of records), or half of the
 // machine's memory. The last is no limit for the garbage collector, because the
 // machine may run other programs.
-func memoryLimit(setting, goMemLimit int64, log *slog.Logger) int64 {
-	return memoryLimitIn(setting, goMemLimit, "/", debug.SetMemoryLimit, log)
+func (d *Daemon) memoryLimit(setting int64) int64 {
+	setGoLimit := debug.SetMemoryLimit
+	if d.probe != nil { // all simulated machines share one runtime
+		setGoLimit = func(int64) int64 { return d.goMemLimit }
+	}
+	return memoryLimitIn(setting, d.goMemLimit, "/", setGoLimit, d.log)
 }
 
 func memoryLimitIn(setting, goMemLimit int64, root string, setGoLimit func(int64) int64, log *slog.Logger) int64 {

@@ -146,7 +146,7 @@ func (d *Daemon) applyConfig(next settings.Config, moves []listenerMove) {
 	d.passwords.SetCost(int(next.BcryptCost))
 	d.sampler.set(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
-		d.memoryBytes = memoryLimit(next.MemoryBytes, d.goMemLimit, d.log)
+		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
 	}
 	d.server.SetLimits(d.limits())
 	d.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)

@@ -45,15 +45,15 @@ type clock struct {
 }
 
 // reset restarts the clock with the remaining seconds.
-func (c *clock) reset(now moment, remaining int64) {
+func (c *clock) reset(now moment, remaining int64, interval time.Duration) {
 	c.deadline = now.after(seconds(remaining))
-	c.scheduleCheckpoint(now)
+	c.scheduleCheckpoint(now, interval)
 }
 
 // scheduleCheckpoint sets the time of the next checkpoint. A lease that expires
 // earlier needs none.
-func (c *clock) scheduleCheckpoint(now moment) {
-	c.checkpoint = now.after(checkpointInterval)
+func (c *clock) scheduleCheckpoint(now moment, interval time.Duration) {
+	c.checkpoint = now.after(interval)
 	if c.checkpoint >= c.deadline {
 		c.checkpoint = never
 	}
@@ -72,16 +72,17 @@ func (c *clock) remaining(now moment) int64 {
 // deadline. The clock's position in the queue is corrected when it reaches the
 // head, at most once per TTL.
 type clocks struct {
-	term    uint64
-	changes *changeQueue
-	byID    map[int64]*clock
-	queue   queue
-	ended   chan struct{} // closed at the end of the leadership
+	term     uint64
+	interval time.Duration // between two checkpoints of a lease
+	changes  *changeQueue
+	byID     map[int64]*clock
+	queue    queue
+	ended    chan struct{} // closed at the end of the leadership
 }
 
 func (s *clocks) start(now moment, l Lease) {
 	c := &clock{lease: l, checkpointed: l.Remaining < l.TTL}
-	c.reset(now, l.Remaining)
+	c.reset(now, l.Remaining, s.interval)
 	s.byID[l.ID] = c
 	s.enqueue(c)
 }

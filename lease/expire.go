@@ -44,7 +44,7 @@ func (k *Keeper) takeDue(s *clocks) (expired, checkpoints []*clock, idle time.Du
 				c.proposal = make(chan struct{})
 				checkpoints = append(checkpoints, c)
 			}
-			c.scheduleCheckpoint(now)
+			c.scheduleCheckpoint(now, s.interval)
 		}
 		s.enqueue(c)
 	}

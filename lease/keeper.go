@@ -52,6 +52,9 @@ type KeeperOptions struct {
 	Checkpoint        func(ctx context.Context, term uint64, remaining map[Ref]int64) error
 	Logger            *slog.Logger
 	Registerer        prometheus.Registerer
+
+	// CheckpointInterval is the time between two checkpoints of a lease. Zero: 5 minutes.
+	CheckpointInterval time.Duration
 }
 
 // Keeper measures the time of leases while this member leads. Its methods may
@@ -128,6 +131,7 @@ func (k *Keeper) begin(term uint64) (*clocks, error) {
 	}
 	leases, changes := k.table.subscribe()
 	s := &clocks{term: term, changes: changes, byID: make(map[int64]*clock, len(leases)), ended: make(chan struct{})}
+	s.interval = cmp.Or(k.options.CheckpointInterval, checkpointInterval)
 	now := k.now()
 	for _, l := range leases {
 		s.start(now, l)

@@ -4,10 +4,18 @@
 package probe
 
 import (
+	"time"
+
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
+
+// Steps are constants of a member that the simulator shortens. Zero keeps one.
+type Steps struct {
+	LeaseCheckpoint time.Duration // between two checkpoints of a lease
+	SliceCost       int64         // of the corruption check
+}
 
 // Probe is called at each start of a member, in the order of its methods.
 type Probe interface {

@@ -49,7 +49,14 @@ func (m *machine) connect(user string) *grpc.ClientConn {
 	if m.role == agent {
 		security = insecure.NewCredentials()
 		dial = func(ctx context.Context, _ string) (net.Conn, error) { return m.DialLocal(ctx, agentAddress) }
+		if m.cluster.plan.tuning.agentSocket == forRoot {
+			dial = m.dialSocket
+		}
 	}
+	return m.newClient(security, dial)
+}
+
+func (m *machine) newClient(security credentials.TransportCredentials, dial func(context.Context, string) (net.Conn, error)) *grpc.ClientConn {
 	conn, err := grpc.NewClient("passthrough:"+m.Name, grpc.WithTransportCredentials(security), grpc.WithConnectParams(reconnect),
 		grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)), grpc.WithDisableRetry())
 	if err != nil {
@@ -72,6 +79,9 @@ func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 	if m.machine.served.cluster != c.firstCluster || c.witness != nil {
 		return
 	}
+	if results == nil && m.machine == c.corrupted {
+		m.corrupt(entries)
+	}
 	plain := make([]state.Entry, len(entries))
 	for i, e := range entries {
 		plain[i] = state.Entry{Index: e.Index, Term: e.Term, Commands: e.Commands}
@@ -81,9 +91,9 @@ func (m *member) showWorkload(entries []raft.Entry, results [][]byte) {
 
 func (c *cluster) newWorkload(cluster uint64) *workload.Workload {
 	config := workload.Config{Seed: c.plan.seed, Cluster: cluster, Drift: c.plan.drift, Now: host.Now, Fail: c.fail, Reach: c.reach}
-	config.Tight = c.plan.space.tight()
+	config.Tight, config.Retention = c.plan.space.tight(), c.plan.tuning.retention
 	for _, m := range c.machines {
-		config.Targets = append(config.Targets, workload.Target{Name: m.Name, Agent: m.role == agent, Dial: m.connect})
+		config.Targets = append(config.Targets, workload.Target{Name: m.Name, Agent: m.role == agent, Dial: m.connect, DialTenant: m.tenantDialer()})
 	}
 	return workload.New(config)
 }

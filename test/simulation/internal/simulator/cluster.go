@@ -38,6 +38,7 @@ type cluster struct {
 	armed        []*armed
 	lastTarget   *machine
 	fleet        fleet
+	corrupted    *machine // whose data the simulator changes
 
 	firstCluster uint64 // the ID of the one that the workload knows
 	backups      *backups
@@ -64,10 +65,11 @@ func newCluster(p *plan, log io.Writer) *cluster {
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
 	}
-	for _, state := range slices.Concat(rareStates, spaceStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
+	for _, state := range slices.Concat(rareStates, corruptionStates, spaceStates, backupStates, disasterStates, fleetStates, consensus.States, workload.States) {
 		c.report.Reached[state] = 0
 	}
 	p.space.configure(c.settings)
+	p.tuning.configure(c.settings)
 	return c
 }
 
@@ -89,7 +91,10 @@ func (c *cluster) run() {
 	c.liftSpaceLimits()
 	c.finishClients()
 	c.checkBackups()
-	c.playDisasters()
+	c.checkCorruptionAlarm()
+	if t := c.plan.tuning; t.hashInterval == 0 && t.retention == 0 { // disasters need writes, and the whole history
+		c.playDisasters()
+	}
 }
 
 func (c *cluster) end() {
@@ -200,5 +205,5 @@ func (c *cluster) logIn(ctx context.Context, m *machine) error {
 	m.terminate()
 	<-m.process.Done()
 	m.start()
-	return nil
+	return c.logInTenant(ctx, m)
 }

@@ -56,6 +56,7 @@ func (l machineLog) Handle(_ context.Context, r slog.Record) error {
 		if r.Message == "backup saved" {
 			l.machine.noteBackup(text.String())
 		}
+		l.machine.checkSuspicion(r.Message)
 		l.machine.cluster.emit(l.machine, logs)
 	})
 	return nil

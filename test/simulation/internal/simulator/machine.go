@@ -128,6 +128,7 @@ func (m *machine) options(p *host.Process) (daemon.Options, error) {
 	m.scheduleBackups(&config)
 	return daemon.Options{
 		Config: config, Reload: load, Level: new(slog.LevelVar), Logger: slog.New(machineLog{machine: m}), Version: "simulated", Probe: probe{m},
+		Steps: m.cluster.plan.tuning.steps(),
 	}, err
 }
 

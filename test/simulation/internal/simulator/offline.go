@@ -25,6 +25,7 @@ func (m *machine) offline(verb string, args ...string) (output string, err error
 	var stdout strings.Builder
 	err = m.runToEnd("cleatd "+verb+" "+strings.Join(args, " "), func(p *host.Process) error {
 		line, flags := []string{"cleatd", verb, "--config", os.DevNull}, m.flags(p)
+		delete(flags, "memory-bytes") // without a probe it would limit the simulator's own runtime
 		for _, name := range slices.Sorted(maps.Keys(flags)) {
 			line = append(line, "--"+name+"="+flags[name])
 		}

@@ -27,6 +27,7 @@ type plan struct {
 	logStore                 string
 	sizes                    sizes
 	space                    space
+	tuning                   tuning
 	kinds                    []*kind
 	episodes                 []episode
 }
@@ -77,10 +78,8 @@ func (p *plan) String() string {
 	for _, k := range p.kinds {
 		names = append(names, k.name)
 	}
-	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, faults %q",
-		p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, names)
-	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, %s, %+v, %sfaults %q",
-		p.voters, p.learners, p.agents, p.timeout, p.drift, p.logStore, p.sizes, p.space, names)
+	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, %s, %sfaults %q",
+		p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, p.tuning, p.space, names)
 }
 
 // dice draws the choices of a plan.
@@ -111,6 +110,8 @@ func shuffled[T any](d dice, all []T) []T {
 // wants reports whether the run must have a kind of fault or a feature, whatever its seed.
 func (p *plan) wants(name string) bool { return slices.Contains(p.with, name) }
 
+func (p *plan) wantsAny() bool { return len(p.with) > 0 && p.with[0] != "" }
+
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
@@ -132,6 +133,7 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	}
 	p.drawUpkeep()
 	p.drawSpace()
+	p.drawTuning()
 	number := 0
 	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
 	for range max(2, (9+d.IntN(12))/max(3, p.voters+p.learners)) { // a large cluster costs more

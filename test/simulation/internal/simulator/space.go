@@ -21,11 +21,11 @@ import (
 // end the operator deletes and compacts.
 
 const (
-	ruleOwnWrites = "cleat's own writes never fill a disk"
-	ruleStarts    = "a member starts on a full disk"
-	ruleQuorum    = "a full disk never takes the quorum"
-	ruleFrees     = "deleting and compacting let writes resume"
-	ruleQuota     = "the data stays within the quota"
+	ruleOwnWrites   = "cleat's own writes never fill a disk"
+	ruleStarts      = "a member starts on a full disk"
+	ruleKeepsQuorum = "a full disk never takes the quorum"
+	ruleFrees       = "deleting and compacting let writes resume"
+	ruleQuota       = "the data stays within the quota"
 
 	stateStalled    = "a member refuses entries for lack of space"
 	stateFullStart  = "a member starts on a full disk"
@@ -81,7 +81,7 @@ func (p *plan) drawSpace() {
 	d := newDice(p.seed, 40)
 	n := d.IntN(40)
 	switch {
-	case len(p.with) > 0 && p.with[0] != "" && !p.wants("small disks") && !p.wants("quota"):
+	case p.wantsAny() && !p.wants("small disks") && !p.wants("quota"):
 		return
 	case p.wants("quota"), n == 0 && !p.wants("small disks"):
 		p.space = space{quota: d.bytes(2<<20, 4<<20)}
@@ -95,6 +95,7 @@ func (p *plan) drawSpace() {
 	}
 	p.voters, p.learners = min(p.voters, pick(d, 3, 3, 5)), min(p.learners, d.IntN(2)) // each one costs much here
 	p.logStore = "wal"                                                                 // bolt's file never shrinks
+	p.oldFormat, p.certificateLife = 0, 0                                              // a member that refuses entries cannot upgrade or renew
 	p.sizes.table, p.sizes.memtable = smallTable, 2*smallTable
 	p.sizes.segment, p.sizes.snapshot = d.bytes(128<<10, 512<<10), d.bytes(128<<10, 512<<10)
 	p.sizes.trailing = pick(d, p.sizes.trailing, 64<<20)
@@ -270,7 +271,7 @@ func (c *cluster) checkSpace() {
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+15*time.Second)
 	defer cancel()
 	if err := eventually(ctx, 2*time.Second, func(ctx context.Context) error { return someMember().commit(ctx) }); err != nil {
-		c.failf(ruleQuorum, "%v", err)
+		c.failf(ruleKeepsQuorum, "%v", err)
 	}
 	refused := c.awaitGrowth(time.Second) != nil
 	for until := host.Now() + freeingTime; ; {

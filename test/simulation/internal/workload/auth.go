@@ -174,7 +174,7 @@ func (r *rules) query(request proto.Message) (proto.Message, error) {
 // login gets a token and uses it on any member, also after its password has changed.
 func (c *client) login() {
 	w, n, out := c.w, slices.Index(hashes, c.now().rules.users[passwordUser].hash), new(pb.AuthenticateResponse)
-	if n < 0 || c.target.Agent {
+	if n < 0 {
 		return
 	}
 	if c.chance(20) {
@@ -197,13 +197,15 @@ func (c *client) login() {
 	w.verify(rulePermission, k, func() string {
 		return unless(w.since(k.from, func(at int) bool { return refusal(at) == nil }), "succeeds")
 	})
-	holder := c.fork().on(c.target, c.user)
-	if other := pick(c.Rand, w.targets...); !other.Agent {
-		holder.on(other, root)
-	}
+	holder := c.fork().on(pick(c.Rand, w.targets...), root)
 	holder.user, holder.token = passwordUser, out.Token
 	holder.getKey()
 	holder.delete()
+	if c.chance(30) {
+		other := holder.fork().on(holder.target, root)
+		other.user, other.token = passwordUser, out.Token
+		other.spawn(pick(c.Rand, (*client).watchBriefly, (*client).renewLeases))
+	}
 	if c.chance(50) && c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) == nil {
 		holder.useRevokedToken()
 	}

@@ -32,7 +32,7 @@ const bulkBatch = 64 << 10
 
 // tighten leaves out the requests that write much at once, and alarms that no member clears.
 func (p *profile) tighten() {
-	p.floods, p.alarms = false, false
+	p.floods, p.large, p.alarms = false, false, false
 	p.sizes = slices.DeleteFunc(p.sizes, func(n int) bool { return n > 2000 })
 }
 

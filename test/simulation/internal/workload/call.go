@@ -66,7 +66,7 @@ func (c *client) newCall(method string, request proto.Message) *call {
 	w.calls++
 	return &call{
 		id: w.calls, target: c.target, user: c.user, method: method, request: request,
-		sent: w.config.Now(), from: w.newest(), acked: w.acked, floor: c.target.floor, mayFail: c.timeout < requestTimeout,
+		sent: w.config.Now(), from: w.newest(), acked: w.acked, floor: c.target.floor, mayFail: c.mayFail || c.timeout < requestTimeout,
 	}
 }
 

@@ -24,10 +24,13 @@ type client struct {
 	keys        [][]byte
 	target      *target
 	user        string
-	conn        *grpc.ClientConn
+	conn        grpc.ClientConnInterface
+	prefix      string // of a tenant
+	own         int64  // a tenant's lease, or 0
 	token       string
 	needsLeader bool
 	timeout     time.Duration
+	mayFail     bool // its requests may exceed a limit
 	failed      bool // a request has failed for lack of a cluster
 }
 
@@ -35,12 +38,19 @@ type client struct {
 func (c *client) fork() *client {
 	f := &client{Rand: rand.New(rand.NewPCG(c.Uint64(), 0)), w: c.w, ctx: c.ctx, keys: c.keys, timeout: requestTimeout}
 	f.needsLeader = f.chance(10)
+	if c.prefix != "" {
+		f.prefix, f.own = c.prefix, c.own
+		return f.on(pick(f.Rand, c.w.tenants...), root)
+	}
 	t := pick(f.Rand, c.w.targets...)
 	return f.on(t, pick(f.Rand, c.w.usersOf(t)...))
 }
 
 func (c *client) on(t *target, user string) *client {
 	c.target, c.user, c.conn = t, user, t.conns[user]
+	if c.prefix != "" {
+		c.conn = tenantConn{t.tenant}
+	}
 	return c
 }
 
@@ -117,6 +127,12 @@ func (c *client) runBursts() {
 		}
 		if p.floods && c.Int64N(int64(90*time.Second/p.pause)) == 0 {
 			c.fork().asRoot().spawn((*client).flood)
+		}
+		if p.large && c.Int64N(int64(40*time.Second/p.pause)) == 0 {
+			c.fork().asRoot().spawn((*client).useLargeValue)
+		}
+		if len(c.w.tenants) > 0 && c.chance(60) {
+			c.asTenant().spawn((*client).runTenant)
 		}
 		if p.snapshots && c.Int64N(int64(time.Minute/p.pause)) == 0 {
 			c.fork().asRoot().spawn((*client).snapshot)

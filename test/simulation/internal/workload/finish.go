@@ -30,9 +30,11 @@ func (w *Workload) Finish(ctx context.Context) {
 		}
 		return unless(err == nil, "the last write fails: %v", err)
 	})
+	last := c.now().revision
 	c.eventually(w.unexpired)
 	final := c.now().revision
 	c.eventually(func() string { return w.undrained(final) })
+	c.eventually(func() string { return w.uncompacted(last) })
 	// The checks of the last reads need later writes, too.
 	fencing := c.fork()
 	var stop context.CancelFunc
@@ -78,6 +80,13 @@ func (w *Workload) unexpired() string {
 		}
 	}
 	return ""
+}
+
+// uncompacted waits for an automatic compaction that covers a revision.
+func (w *Workload) uncompacted(revision int64) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return unless(w.config.Retention == 0 || w.now().compacted >= revision, "revision %d outlasts the retention of %v", revision, w.config.Retention)
 }
 
 func (w *Workload) undrained(final int64) string {
@@ -128,6 +137,9 @@ func (w *Workload) close() {
 	w.locked(w.advanced.Broadcast)
 	w.clients.Wait()
 	w.watching.Wait()
+	for _, t := range w.tenants {
+		_ = t.tenant.Close() // it fails only if it is closed
+	}
 	for _, t := range w.targets {
 		for _, name := range w.usersOf(t) {
 			_ = t.conns[name].Close() // it fails only if it is closed

@@ -16,15 +16,19 @@ import (
 // The methods in this file make requests of the KV service. They look into the model to
 // aim at boundaries. write and get check the outcome, so most callers ignore it.
 
-func (c *client) key() []byte {
+func (c *client) key() []byte { return c.inside(c.anyKey()) }
+
+func (c *client) span() span { return c.confine(c.anySpan()) }
+
+func (c *client) anyKey() []byte {
 	if n := c.w.profile.filler; n > 0 && c.chance(10) {
 		return fillerKey(c.IntN(n))
 	}
 	return pick(c.Rand, c.keys...)
 }
 
-func (c *client) span() span {
-	key, other := c.key(), c.key()
+func (c *client) anySpan() span {
+	key, other := c.anyKey(), c.anyKey()
 	switch n := c.IntN(20); {
 	case n < 6:
 		return span{key: key}
@@ -35,7 +39,7 @@ func (c *client) span() span {
 	case n < 13:
 		return span{key, []byte{0}}
 	case n < 14:
-		if c.w.config.Tight && c.chance(97) {
+		if (c.w.config.Tight || c.w.profile.large) && c.chance(97) {
 			return span{bulkKeys.end, allKeys.end}
 		}
 		return allKeys
@@ -226,7 +230,7 @@ func (c *client) streamRange() {
 // poll repeats reads of a few ranges, which agents and members then cache.
 func (c *client) poll() {
 	key := c.w.profile.keys[0]
-	s := pick(c.Rand, span{key: key}, span{key[:1], []byte{key[0] + 1}}, span{[]byte("a"), []byte("e")}, span{[]byte("f"), []byte("g")})
+	s := c.confine(pick(c.Rand, span{key: key}, span{key[:1], []byte{key[0] + 1}}, span{[]byte("a"), []byte("e")}, span{[]byte("f"), []byte("g")}))
 	for n := 1 + c.IntN(6); n > 0 && !c.failed; n-- {
 		r := &pb.RangeRequest{}
 		if c.chance(40) {
@@ -237,7 +241,7 @@ func (c *client) poll() {
 		}
 		_, _ = c.get(r)
 		if c.chance(25) {
-			_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: key, Value: c.value()}, new(pb.PutResponse))
+			_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.inside(key), Value: c.value()}, new(pb.PutResponse))
 		}
 	}
 }

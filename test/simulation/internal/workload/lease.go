@@ -36,6 +36,9 @@ func (c *client) lease() int64 {
 
 // liveLease returns a recent lease, or 0.
 func (c *client) liveLease() (id int64) {
+	if c.prefix != "" {
+		return c.own
+	}
 	c.w.locked(func() {
 		if n := len(c.w.leases); n > 0 {
 			id = c.w.leases[n-1-c.IntN(min(n, pick(c.Rand, 2, 20)))].id
@@ -226,6 +229,9 @@ func (c *client) timeToLive(id int64) {
 	w.verify(ruleLease, k, func() string {
 		if got.TTL == -1 && got.GrantedTTL == 0 {
 			return unless(w.goneSince(id, k.acked), "finds no lease, but it exists")
+		}
+		if _, renewed := w.renewals[id]; !renewed && before.remaining > 0 && got.TTL > before.remaining && len(w.grants[id]) == 1 {
+			return fmt.Sprintf("gets {%s} after a checkpoint of %d seconds", text(got), before.remaining)
 		}
 		lives := w.livesSince(id, k.from)
 		if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.GrantedTTL && got.TTL <= g.ttl }) {

@@ -6,7 +6,9 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"iter"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -17,9 +19,10 @@ import (
 
 // The kinds of commands, as the log stores them.
 const (
-	kindExpire   = 8
-	kindAlarmOn  = 17
-	kindAlarmOff = 18
+	kindExpire     = 8
+	kindCheckpoint = 9
+	kindAlarmOn    = 17
+	kindAlarmOff   = 18
 )
 
 // requestKinds are the commands whose body is a request of etcd's API.
@@ -52,8 +55,11 @@ type appliedEntry struct {
 // logState is how far the model has come in the log.
 type logState struct {
 	index, term uint64
+	limitsReads bool // the cluster's format has the read budget
 	entries     map[uint64]appliedEntry
-	announced   []state.Entry // after index: a member was about to apply them
+	announced   []state.Entry            // after index: a member was about to apply them
+	announcedAt map[uint64]time.Duration // by index, until the model has the entry
+	madeAt      []time.Duration          // by revision: no member had it earlier
 	alarms      map[alarm]bool
 }
 
@@ -67,6 +73,7 @@ func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]
 		return
 	}
 	index, revision, compacted, leases := m.AppliedIndex(), m.Store().Revision(), m.Store().Compacted(), m.Leases().Len()
+	limitsReads := m.LimitsReads()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if results == nil {
@@ -85,6 +92,7 @@ func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]
 		w.executeLocked(e, own)
 		w.compareResultsLocked(e.Index, own)
 	}
+	w.limitsReads = w.limitsReads || limitsReads
 	want, known := w.entries[index]
 	if p := w.points[want.point]; known && index == entries[len(entries)-1].Index &&
 		(revision != p.revision || compacted != p.compacted || leases != want.leases) {
@@ -100,7 +108,7 @@ func (w *Workload) announceLocked(entries []state.Entry) {
 			for i, c := range e.Commands {
 				e.Commands[i] = bytes.Clone(c)
 			}
-			w.announced = append(w.announced, e)
+			w.announced, w.announcedAt[e.Index] = append(w.announced, e), w.config.Now()
 		}
 	}
 }
@@ -131,11 +139,17 @@ func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
 			outcomes[i] = w.requestLocked(who, request, err)
 		case kind == kindExpire && !errors.Is(err, state.ErrCorrupt):
 			w.expireLocked(body)
+		case kind == kindCheckpoint:
+			w.checkpointLocked(body)
 		case (kind == kindAlarmOn || kind == kindAlarmOff) && w.now().rules.mayAdminister(who) == nil:
 			w.alarms[alarm{pb.AlarmType(body[0]), binary.BigEndian.Uint64(body[1:])}] = kind == kindAlarmOn
 		}
 	}
 	w.entries[e.Index] = appliedEntry{outcomes, w.newest(), len(w.leases)}
+	for int64(len(w.madeAt)) <= w.revision() {
+		w.madeAt = append(w.madeAt, w.announcedAt[e.Index])
+	}
+	delete(w.announcedAt, e.Index)
 }
 
 func splitCommand(c []byte) (kind byte, who caller, body []byte) {
@@ -159,9 +173,23 @@ func (w *Workload) requestLocked(who caller, request proto.Message, err error) *
 		}
 		o.response, o.err = w.execute(who, request, w.index)
 	}
+	if r, ok := request.(*pb.CompactionRequest); ok && o.err == nil && who.local && !r.Physical {
+		w.checkRetentionLocked(r.Revision)
+	}
 	o.point = w.newest()
 	w.noteCommandLocked(request, o)
 	return o
+}
+
+// checkRetentionLocked checks an automatic compaction.
+func (w *Workload) checkRetentionLocked(revision int64) {
+	if w.config.Retention == 0 || revision == 1 {
+		return
+	}
+	if revision >= int64(len(w.madeAt)) || w.config.Now()-w.madeAt[revision] < w.fastest(w.config.Retention*99/100) {
+		w.failf(ruleRetention, "entry %d compacts at revision %d, which is younger than %v", w.index, revision, w.config.Retention)
+	}
+	w.config.Reach(reachRetention)
 }
 
 type alarm struct {
@@ -189,10 +217,11 @@ func (w *Workload) limitLocked(request proto.Message, result error) error {
 		return rpctypes.ErrGRPCCorrupt
 	case grows(request) && (w.alarms[ownAlarm] || errors.Is(result, state.ErrNoSpace) && raised(pb.AlarmType_NOSPACE)):
 		return rpctypes.ErrGRPCNoSpace
-	case errors.Is(result, state.ErrEntryFull), errors.Is(result, state.ErrReadLimit):
+	case errors.Is(result, state.ErrEntryFull):
+		w.config.Reach(reachEntryFull)
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	return nil
+	return w.budgetLocked(request, result)
 }
 
 // grows reports whether the alarm NOSPACE refuses a request.
@@ -206,21 +235,42 @@ func grows(request proto.Message) bool {
 	return false
 }
 
-// expireLocked executes an expiry: a term, then the ID and log index of each grant.
-func (w *Workload) expireLocked(body []byte) {
+// grantsOf decodes a term, then for each grant its ID, its log index and, if timed, a
+// number of seconds. It returns those that exist, and none in another term.
+func (w *Workload) grantsOf(body []byte, timed bool) iter.Seq2[*grant, int64] {
 	next := func() uint64 {
 		v, n := binary.Uvarint(body)
 		body = body[n:]
 		return v
 	}
-	if next() != w.term {
-		return
-	}
-	for len(body) > 0 {
-		g, index := w.grantAt(int64(next()), w.newest()), next()
-		if g == nil || g.index != index {
-			continue
+	return func(yield func(*grant, int64) bool) {
+		for term := next(); term == w.term && len(body) > 0; {
+			g, index, seconds := w.grantAt(int64(next()), w.newest()), next(), uint64(0)
+			if timed {
+				seconds = next()
+			}
+			if g != nil && g.index == index && !yield(g, int64(seconds)) {
+				return
+			}
 		}
+	}
+}
+
+// checkpointLocked records the time with which the next leader starts.
+func (w *Workload) checkpointLocked(body []byte) {
+	for g, remaining := range w.grantsOf(body, true) {
+		if now := w.config.Now(); remaining > g.ttl || w.fastest(time.Duration(g.ttl-remaining)*time.Second) > now-g.renewed {
+			w.failf(ruleLease, "lease %x with TTL %d has %d seconds left at %v, but was granted or renewed after %v", g.id, g.ttl, remaining, now, g.renewed)
+		}
+		if g.remaining > 0 && g.remaining < g.ttl && remaining == g.ttl {
+			w.config.Reach(reachCheckpoint)
+		}
+		g.remaining = remaining
+	}
+}
+
+func (w *Workload) expireLocked(body []byte) {
+	for g := range w.grantsOf(body, false) {
 		before := w.now()
 		_ = w.revoke(g.id) // it exists
 		w.addPoint(before, change{expired: true})

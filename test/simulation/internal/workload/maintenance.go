@@ -3,8 +3,6 @@
 package workload
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"fmt"
 	"math"
 	"slices"
@@ -56,20 +54,6 @@ func (c *client) status() *pb.StatusResponse {
 		return unless(got.GetHeader().GetRevision() <= w.revision(), "gets {%s}, but the log ends at revision %d", text(got), w.revision())
 	})
 	return got
-}
-
-// snapshot checks the length and the checksum of a snapshot.
-func (c *client) snapshot() {
-	k, sum := c.newCall(pb.Maintenance_Snapshot_FullMethodName, new(pb.SnapshotRequest)), sha256.New()
-	var last []byte
-	size := 0
-	err := receive(c, k, func(r *pb.SnapshotResponse) {
-		sum.Write(last)
-		last, size = r.Blob, size+len(last)
-	})
-	if err == nil && (size == 0 || size%512 != 0 || !bytes.Equal(last, sum.Sum(nil))) {
-		c.w.locked(func() { c.w.failf(ruleResponse, "%v gets %d bytes with a wrong length or checksum", k, size) })
-	}
 }
 
 // raiseAlarm refuses growth for a moment.

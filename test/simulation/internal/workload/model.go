@@ -29,9 +29,10 @@ type grant struct {
 	index       uint64 // of its log entry
 	first, last int    // the points at which it exists
 
-	renewed time.Duration // its TTL began at this time or later
-	expired time.Duration // when its expiry was applied; 0: it was not
-	age     int           // seconds in which its leader has worked and nobody renewed it
+	renewed   time.Duration // its TTL began at this time or later
+	expired   time.Duration // when its expiry was applied; 0: it was not
+	remaining int64         // seconds, at its last checkpoint; 0: it has none
+	age       int           // seconds in which its leader has worked and nobody renewed it
 }
 
 // model is the replicated state at all points.

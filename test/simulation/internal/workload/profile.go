@@ -65,6 +65,7 @@ type profile struct {
 	alarms    bool
 	snapshots bool
 	floods    bool
+	large     bool // values near the limit of a request
 }
 
 func newProfile(r *rand.Rand) profile {
@@ -74,7 +75,7 @@ func newProfile(r *rand.Rand) profile {
 			[]int{12, 12, 12, 12, 240, 300, 300, 2000, 5000, 20_000}),
 		width: pick(r, 4, 8, 16, 32), auth: r.IntN(3) == 0, passwords: r.IntN(3) > 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
 	}
-	p.floods = r.IntN(6) == 0
+	p.floods, p.large = r.IntN(6) == 0, r.IntN(10) == 0
 	p.pause = time.Duration(p.width) * pick[time.Duration](r, 100, 200, 300) * time.Millisecond
 	for i, k := range allKinds() {
 		if p.auth && (k.name == "rules" || k.name == "login") {

@@ -68,7 +68,7 @@ func (c *client) lock() {
 	if c == nil {
 		return
 	}
-	name, held := []byte("lock"), new(recipe.LockResponse)
+	name, held := c.inside([]byte("lock")), new(recipe.LockResponse)
 	k := c.newCall(recipe.Lock_Lock_FullMethodName, &recipe.LockRequest{Name: name, Lease: lease})
 	if c.invoke(k, held) != nil {
 		return
@@ -83,7 +83,7 @@ func (c *client) lock() {
 	}
 }
 
-var electionName = []byte("poll")
+func (c *client) election() []byte { return c.inside([]byte("poll")) }
 
 func (c *client) elect() {
 	c, lease := c.contender()
@@ -93,25 +93,25 @@ func (c *client) elect() {
 	if c.chance(30) {
 		c.fork().asRoot().spawn((*client).observe)
 	}
-	w, won := c.w, new(recipe.CampaignResponse)
-	k := c.newCall(recipe.Election_Campaign_FullMethodName, &recipe.CampaignRequest{Name: electionName, Lease: lease, Value: c.bytes(8)})
+	w, name, won := c.w, c.election(), new(recipe.CampaignResponse)
+	k := c.newCall(recipe.Election_Campaign_FullMethodName, &recipe.CampaignRequest{Name: name, Lease: lease, Value: c.bytes(8)})
 	if c.invoke(k, won) != nil {
 		return
 	}
-	w.checkOwner(k, electionName, won.GetLeader().GetKey(), lease)
+	w.checkOwner(k, name, won.GetLeader().GetKey(), lease)
 	c.sleep(c.upTo(300 * time.Millisecond))
 	value, proclaimed := c.bytes(8), new(recipe.ProclaimResponse)
 	if k := c.newCall(recipe.Election_Proclaim_FullMethodName, &recipe.ProclaimRequest{Leader: won.Leader, Value: value}); c.invoke(k, proclaimed) == nil {
 		w.verify(ruleLock, k, func() string {
-			owner := w.owner(electionName, proclaimed.GetHeader().GetRevision())
+			owner := w.owner(name, proclaimed.GetHeader().GetRevision())
 			return unless(owner.GetLease() == lease && bytes.Equal(owner.Value, value), "succeeds, but {%s} leads", text(owner))
 		})
 	}
 	reader, leader := c.fork().asRoot(), new(recipe.LeaderResponse)
 	reader.timeout = c.timeout
-	if k := reader.newCall(recipe.Election_Leader_FullMethodName, &recipe.LeaderRequest{Name: electionName}); reader.invoke(k, leader) == nil {
+	if k := reader.newCall(recipe.Election_Leader_FullMethodName, &recipe.LeaderRequest{Name: name}); reader.invoke(k, leader) == nil {
 		w.verify(ruleFresh, k, func() string { return w.staleLocked(k, leader.Header, false) })
-		w.checkLeader(k, leader)
+		w.checkLeader(k, name, leader)
 	}
 	resigned := new(recipe.ResignResponse)
 	if k := c.newCall(recipe.Election_Resign_FullMethodName, &recipe.ResignRequest{Leader: won.Leader}); c.invoke(k, resigned) == nil {
@@ -121,14 +121,14 @@ func (c *client) elect() {
 
 func (c *client) observe() {
 	c.timeout = c.upTo(requestTimeout / 2)
-	k := c.newCall(recipe.Election_Observe_FullMethodName, &recipe.LeaderRequest{Name: electionName})
-	_ = receive(c, k, func(r *recipe.LeaderResponse) { c.w.checkLeader(k, r) }) // it ends with its deadline
+	k := c.newCall(recipe.Election_Observe_FullMethodName, &recipe.LeaderRequest{Name: c.election()})
+	_ = receive(c, k, func(r *recipe.LeaderResponse) { c.w.checkLeader(k, c.election(), r) }) // it ends with its deadline
 }
 
 // checkLeader checks that a version led at some time during a call.
-func (w *Workload) checkLeader(k *call, r *recipe.LeaderResponse) {
+func (w *Workload) checkLeader(k *call, name []byte, r *recipe.LeaderResponse) {
 	w.verify(ruleLock, k, func() string {
-		if w.since(k.from, func(at int) bool { return proto.Equal(w.owner(electionName, w.points[at].revision), r.Kv) }) {
+		if w.since(k.from, func(at int) bool { return proto.Equal(w.owner(name, w.points[at].revision), r.Kv) }) {
 			return ""
 		}
 		return fmt.Sprintf("gets {%s}, which did not lead", text(r.Kv))

@@ -103,6 +103,21 @@ func (s *watchStream) run(slot int, resumed []*pb.WatchCreateRequest) {
 	<-done
 }
 
+// watchBriefly has a few watchers on a stream that nobody resumes.
+func (c *client) watchBriefly() {
+	ctx, cancel := context.WithTimeout(c.context(), c.upTo(3*time.Second))
+	defer cancel()
+	stream, err := pb.NewWatchClient(c.conn).Watch(ctx)
+	if err != nil {
+		return
+	}
+	s, receiver := &watchStream{client: c, stream: stream}, c.fork()
+	for range 1 + c.IntN(3) {
+		s.create(s.watchRequest())
+	}
+	s.receive(receiver)
+}
+
 // awaitBurst delays a step until the next burst, so that watchers race with events.
 func (s *watchStream) awaitBurst(limit time.Duration) {
 	select {
@@ -138,7 +153,7 @@ func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 	keys := s.span()
 	r := &pb.WatchCreateRequest{PrevKv: s.chance(40), Fragment: s.chance(30), ProgressNotify: s.chance(40)}
 	if s.chance(50) { // the same as others have, which an agent shares
-		keys, r.PrevKv = pick(s.Rand, allKeys, span{[]byte("a"), []byte("c")}), s.w.config.Seed%2 == 0
+		keys, r.PrevKv = s.confine(pick(s.Rand, allKeys, span{[]byte("a"), []byte("c")})), s.w.config.Seed%2 == 0
 	} else if s.chance(30) {
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_FilterType(s.IntN(2))}
 	}

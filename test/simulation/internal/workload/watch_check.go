@@ -61,8 +61,9 @@ func about(v *watcher, problem string) string {
 func (v *watcher) span() span { return span{v.create.Key, v.create.RangeEnd} }
 
 // permitted reports whether the watcher's permission was as given at a point from first on.
+// A token that is sent while authentication is off may or may not name its user later.
 func (w *Workload) permitted(v *watcher, first int, want bool) bool {
-	return w.rulesSince(first, func(r *rules) bool { return (r.mayRead(r.as(v.user), v.span()) == nil) == want })
+	return v.user == passwordUser || w.rulesSince(first, func(r *rules) bool { return (r.mayRead(r.as(v.user), v.span()) == nil) == want })
 }
 
 func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
@@ -78,6 +79,7 @@ func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
 			return "is refused as empty"
 		}
 	case r.Canceled && (because(rpctypes.ErrGRPCAuthOldRevision) || because(rpctypes.ErrGRPCUserEmpty)):
+	case r.Canceled && s.token != "" && because(rpctypes.ErrGRPCInvalidAuthToken):
 	case r.Canceled:
 		w.failures = append(w.failures, failure{v.call, fmt.Errorf("refused: %s", r.CancelReason)})
 	case empty || v.create.WatchId != 0 && r.WatchId != v.create.WatchId:

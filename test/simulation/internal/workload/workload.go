@@ -19,18 +19,22 @@ type Target struct {
 	// Dial returns a connection that is authenticated as a user by its certificate, and
 	// reaches whichever process runs on the machine. The workload closes it.
 	Dial func(user string) *grpc.ClientConn
+	// DialTenant returns a connection of root that has only the keys below TenantPrefix.
+	// It is nil if the machine has no tenant.
+	DialTenant func() *grpc.ClientConn
 }
 
 // Config describes a workload. Its functions must neither block nor call the workload.
 type Config struct {
-	Seed    uint64
-	Cluster uint64 // the ID
-	Targets []Target
-	Drift   float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
-	Tight   bool                    // disks or quotas are small: writes may be refused, and only Fill writes much
-	Now     func() time.Duration    // the simulation's true clock
-	Fail    func(rule, text string) // reports a violation
-	Reach   func(state string)      // reports one of States
+	Seed      uint64
+	Cluster   uint64 // the ID
+	Targets   []Target
+	Drift     float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
+	Tight     bool                    // disks or quotas are small: writes may be refused, and only Fill writes much
+	Retention time.Duration           // of automatic compactions, if they happen during a run
+	Now       func() time.Duration    // the simulation's true clock
+	Fail      func(rule, text string) // reports a violation
+	Reach     func(state string)      // reports one of States
 }
 
 // The rules that Config.Fail gets.
@@ -43,6 +47,9 @@ const (
 	ruleLease      = "leases last for their TTL"
 	ruleWatch      = "watchers get every event once and in order"
 	ruleLock       = "the oldest contender holds the lock"
+	ruleTenant     = "a tenant reaches only its keys and leases"
+	ruleRetention  = "automatic compactions keep the retention"
+	ruleSnapshot   = "a snapshot has the keys and leases of one revision"
 	ruleFinish     = "a healthy cluster serves its clients"
 )
 
@@ -63,6 +70,12 @@ const (
 	reachProgress      = "a watcher is told its progress"
 	reachFull          = "a write is refused for lack of space"
 	reachLargeDelete   = "a delete is refused for lack of space"
+	reachCheckpoint    = "a renewal resets the checkpoint of a lease"
+	reachRetention     = "the history is compacted automatically"
+	reachReadLimit     = "a write exceeds the read budget"
+	reachEntryFull     = "a write waits for an entry with read budget"
+	reachForeignLease  = "a tenant is refused another's lease"
+	reachSnapshot      = "a snapshot of a compacted history is checked"
 	reachLockWait      = "a lock passes to a waiting contender"
 )
 
@@ -70,7 +83,7 @@ const (
 var States = []string{
 	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
 	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
-	reachFull, reachLargeDelete,
+	reachFull, reachLargeDelete, reachCheckpoint, reachRetention, reachReadLimit, reachEntryFull, reachForeignLease, reachSnapshot,
 }
 
 // Workload is the clients of one run with their checker. Its methods may be called
@@ -79,6 +92,7 @@ type Workload struct {
 	config  Config
 	profile profile
 	targets []*target
+	tenants []*target // those with a tenant
 
 	// Set by Start. Requests end with traffic, and watch streams with lifetime.
 	traffic, lifetime context.Context
@@ -107,8 +121,9 @@ type Workload struct {
 // target is a Target with its connections.
 type target struct {
 	Target
-	conns map[string]*grpc.ClientConn // by user; complete after Start
-	floor position                    // under the workload's lock
+	conns  map[string]*grpc.ClientConn // by user; complete after Start
+	tenant *grpc.ClientConn            // or nil
+	floor  position                    // under the workload's lock
 }
 
 type failure struct {
@@ -120,7 +135,7 @@ type failure struct {
 func New(c Config) *Workload {
 	w := &Workload{
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
-		logState: logState{entries: map[uint64]appliedEntry{}, alarms: map[alarm]bool{}},
+		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
 		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
 	}
 	if c.Tight {
@@ -141,6 +156,9 @@ func (w *Workload) Start() {
 		for _, name := range w.usersOf(t) {
 			t.conns[name] = t.Dial(name)
 		}
+		if t.DialTenant != nil {
+			t.tenant, w.tenants = t.DialTenant(), append(w.tenants, t)
+		}
 	}
 	first := &client{w: w, ctx: w.traffic, Rand: rand.New(rand.NewPCG(w.config.Seed, 0xc11f)), keys: w.profile.keys}
 	first.fork().spawn((*client).prepare)
@@ -148,9 +166,12 @@ func (w *Workload) Start() {
 	for _, t := range w.targets {
 		first.fork().on(t, root).spawn((*client).runSteadily)
 	}
-	w.locked(func() { w.streams = make([]*watchStream, w.profile.streams) })
-	for slot := range w.profile.streams {
+	w.locked(func() { w.streams = make([]*watchStream, w.profile.streams+len(w.tenants)) })
+	for slot := range w.streams {
 		c := first.fork()
+		if slot >= w.profile.streams {
+			c = c.asTenant()
+		}
 		w.watching.Go(func() { c.runWatches(slot) })
 	}
 }

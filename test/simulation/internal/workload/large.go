@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"errors"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// The limits of docs/limits.md.
+const (
+	maxRequestBytes = 3 << 19
+	maxReadBytes    = 128 << 20
+	maxTxnOps       = 128
+)
+
+var largeKey = []byte(BulkPrefix + "large")
+
+// useLargeValue takes requests, responses and the reads of writes to their limits.
+func (c *client) useLargeValue() {
+	c.mayFail = true
+	k := c.newCall(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: largeKey, Value: make([]byte, maxRequestBytes+c.IntN(1<<19))})
+	if c.invoke(k, new(pb.PutResponse)) == nil {
+		c.w.locked(func() { c.w.failf(ruleResponse, "%v succeeds, although it is too large", k) })
+	}
+	put := &pb.PutRequest{Key: largeKey, Value: c.bytes(maxRequestBytes - 1000 - c.IntN(1<<18))}
+	if err := c.write(pb.KV_Put_FullMethodName, put, new(pb.PutResponse)); is(err, rpctypes.ErrGRPCRequestTooLarge) {
+		c.w.locked(func() { c.w.failf(ruleResponse, "a put of %d bytes fails with %v", len(put.Value), err) })
+	}
+	run, clients := (*client).readLargeValue, 12+c.IntN(12)
+	if c.chance(50) {
+		run, clients = (*client).spendBudget, 4
+	}
+	var running sync.WaitGroup
+	for range clients {
+		f := c.asRoot()
+		f.mayFail = true
+		running.Go(func() { run(f) })
+	}
+	running.Wait()
+	c.insist(func(c *client) error {
+		return c.write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: largeKey, PrevKv: c.chance(50)}, new(pb.DeleteRangeResponse))
+	})
+}
+
+// readLargeValue competes with others for the memory of responses.
+func (c *client) readLargeValue() {
+	r := &pb.RangeRequest{Key: largeKey, RangeEnd: pick(c.Rand, nil, bulkKeys.end), Serializable: c.chance(50)}
+	switch c.IntN(4) {
+	case 0:
+		c.getStream(r)
+	case 1:
+		c.txn(txnOf(rangeOp(r)))
+	default:
+		_, _ = c.get(r)
+	}
+}
+
+// spendBudget sends a write that reads much, or too much. Its response is small.
+func (c *client) spendBudget() {
+	read := rangeOp(&pb.RangeRequest{Key: largeKey, KeysOnly: true})
+	r := txnOf(append(slices.Repeat([]*pb.RequestOp{read}, pick(c.Rand, 2, 30, 30, maxTxnOps-1)), putOp(&pb.PutRequest{Key: c.key(), Value: c.bytes(16)}))...)
+	var before int
+	c.w.locked(func() { before = c.w.begin(c.w.newest()).reads(r) })
+	if c.write(pb.KV_Txn_FullMethodName, r, new(pb.TxnResponse)) != nil && before > maxReadBytes {
+		c.w.config.Reach(reachReadLimit)
+	}
+}
+
+// reads returns the size of the single keys that a transaction reads.
+func (e *execution) reads(r *pb.TxnRequest) (bytes int) {
+	for _, op := range e.path(r) {
+		if q := op.GetRequestRange(); q != nil && len(q.RangeEnd) == 0 && q.Revision == 0 && !q.CountOnly {
+			bytes += len(e.get(q.Key, e.base).GetValue())
+		}
+	}
+	return bytes
+}
+
+// budgetLocked returns an error if a write reads too much. Only those of spendBudget come
+// near the limit, and there the member's result decides.
+func (w *Workload) budgetLocked(request proto.Message, result error) error {
+	r, ok := request.(*pb.TxnRequest)
+	if !ok || len(r.Success) < maxTxnOps/2 {
+		return nil
+	}
+	if reads := w.begin(w.newest()).reads(r); reads > maxReadBytes && w.limitsReads || reads > maxReadBytes*9/10 && errors.Is(result, state.ErrReadLimit) {
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	return nil
+}
