@@ -66,7 +66,7 @@ func (w *Workload) checkCountLocked(same *equalWrites) {
 func (same *equalWrites) claim(k *call, mismatch func(*outcome) string) (*outcome, string) {
 	problem := "is not in the log"
 	for i, o := range same.unclaimed {
-		if o.calls < k.id || o.who.name != k.user && k.user != passwordUser {
+		if o.calls < k.id || o.who.name != k.user && !(k.user == passwordUser && o.who.name == root && o.who.revision == 0) { // without authentication, a token names nobody
 			continue
 		}
 		if problem = mismatch(o); problem == "" {
