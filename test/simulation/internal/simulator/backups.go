@@ -36,7 +36,7 @@ var backupFaults = []*kind{backupFault, recoveryFault}
 
 var backupStates = []string{statePruned, stateClockedBackup, stateUnfinished, stateUnchanged}
 
-// A run with this kind also has scheduled backups.
+// A run with this kind also has scheduled backups, and so do some with disasters.
 var backupFault = &kind{"backup", 0.8, saveBackup}
 
 // backups is what the members of a run save. The model may lag behind a member, so most
@@ -67,7 +67,7 @@ type deletion struct {
 func drawBackups(p *plan) *backups {
 	d := newDice(p.seed, 70)
 	b := &backups{shared: !d.oneIn(3), listings: map[string]map[string]*snapshot{}}
-	if slices.Contains(p.kinds, backupFault) {
+	if slices.Contains(p.kinds, backupFault) || drawDisasters(p) != nil && d.oneIn(2) {
 		b.every = d.duration(3*time.Second, 15*time.Second)
 	}
 	return b

@@ -32,6 +32,7 @@ const (
 	ruleAcked      = "a cluster keeps the writes that it has acknowledged"
 	ruleRefuses    = "a recovery is refused if it would lose writes or split the cluster"
 	ruleYields     = "old members stop writing, or report the new cluster"
+	ruleBystander  = "the recovery of a removed member stops nobody"
 	ruleLastCopy   = "a member that joins another cluster keeps its data"
 	ruleOneHistory = "an agent does not mix two histories"
 
@@ -60,8 +61,9 @@ type disaster struct {
 
 var disasters = []disaster{
 	{"lost majority", 5, (*aftermath).recoverMinority},
+	{"removed survivor", 1, (*aftermath).recoverRemoved},
 	{"restore", 3, (*aftermath).restoreBackup},
-	{"salvage", 1, (*aftermath).salvage},
+	{"salvage", 2, (*aftermath).salvage},
 	{"second site", 2, (*aftermath).moveToSecondSite},
 }
 
@@ -76,29 +78,39 @@ type aftermath struct {
 	agentsFind      bool     // the agents know the address and the CA of the next founder
 }
 
-// playDisasters ends a share of the runs.
-func (c *cluster) playDisasters() {
-	d := newDice(c.plan.seed, 71)
+// drawDisasters returns none for most seeds.
+func drawDisasters(p *plan) (drawn []disaster) {
+	d := newDice(p.seed, 71)
 	var choice, wanted []disaster
 	for _, k := range disasters {
-		if choice = append(choice, slices.Repeat([]disaster{k}, k.weight)...); c.plan.wants(k.name) {
+		if choice = append(choice, slices.Repeat([]disaster{k}, k.weight)...); p.wants(k.name) {
 			wanted = append(wanted, k)
 		}
 	}
 	if wanted != nil {
 		choice = wanted
-	} else if !d.oneIn(4) && !c.plan.wants("disasters") {
+	} else if !d.oneIn(4) && !p.wants("disasters") {
+		return nil
+	}
+	for range pick(d, 1, 1, 2, 3) {
+		drawn = append(drawn, pick(d, choice...))
+	}
+	return drawn
+}
+
+func (c *cluster) playDisasters() {
+	drawn := drawDisasters(c.plan)
+	if drawn == nil {
 		return
 	}
 	c.witness = &witness{run: c, ackedBy: map[string]*history{}, conns: map[*machine]*grpc.ClientConn{}}
-	a := &aftermath{cluster: c, witness: c.witness, dice: d, agentsFind: true}
+	a := &aftermath{cluster: c, witness: c.witness, dice: newDice(c.plan.seed, 72), agentsFind: true}
 	a.current = a.history(c.firstCluster)
 	a.current.learn(a.readAll(c.members()[0]))
 	for _, m := range c.machines {
 		a.admit(m)
 	}
-	for range pick(d, 1, 1, 2, 3) {
-		k := pick(d, choice...)
+	for _, k := range drawn {
 		c.logf("DISASTER %s", k.name)
 		a.regroup(k.play(a))
 		a.checkAgents()

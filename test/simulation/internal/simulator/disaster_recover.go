@@ -52,6 +52,47 @@ func (a *aftermath) recoverMinority() *machine {
 	return m
 }
 
+// recoverRemoved recovers a member that the cluster has removed, with or without its
+// knowledge. The cluster goes on until the operator gives it up.
+func (a *aftermath) recoverRemoved() *machine {
+	members := shuffled(a.dice, a.members())
+	m := members[0]
+	if len(members) < 2 || !a.isMajority(members[1:]) {
+		return a.recoverMinority()
+	}
+	m.excuse(func(err error) bool { return says(err, "was removed") })
+	id, rest, restart, catchUp := m.member.id, members[1:], nothing, nothing
+	if a.oneIn(2) {
+		restart = a.halt(m)
+	}
+	if a.isMajority(rest[1:]) { // one misses the removal
+		catchUp, rest = a.halt(rest[0]), rest[1:]
+	}
+	a.insist(ruleProcedure, fmt.Sprint("the removal of ", m), func(ctx context.Context) error {
+		_, err := pick(a.dice, rest...).cleatctl(ctx, "member", "remove", fmt.Sprintf("%x", id))
+		return unlessSays(err, "member not found")
+	})
+	a.settle()
+	restart = together(restart, a.halt(m))
+	promised := m.served.revision
+	m.settings["on-removal"] = pick(a.dice, "stop", "rejoin")
+	_, err := m.recoverOffline()
+	delete(m.settings, "on-removal")
+	a.require(ruleProcedure, err, "the recovery of the removed %s", m)
+	restart()
+	a.agentsFind = false
+	a.found(m, promised)
+	catchUp()
+	a.settle()
+	for _, o := range a.except(m) {
+		a.insist(ruleBystander, fmt.Sprint("a write at ", o), func(context.Context) error {
+			_, err := a.put(o)
+			return err
+		})
+	}
+	return m
+}
+
 // minority returns up to half of the voters and some learners. It is empty only if the
 // cluster has a single member.
 func (a *aftermath) minority() (survivors []*machine) {

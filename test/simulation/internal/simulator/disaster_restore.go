@@ -30,11 +30,15 @@ const (
 // restoreBackup loses all members, and restores a snapshot or the best scheduled backup.
 func (a *aftermath) restoreBackup() *machine {
 	var s *snapshot
+	m := pick(a.dice, a.members()...)
 	a.storm(func() {
 		s = a.snapshot()
-		time.Sleep(a.duration(time.Millisecond, 5*time.Second))
+		for range 1 + a.IntN(3) {
+			heal := saveBackup(&injection{fault{size: a.Float64()}, a.dice, a.cluster, m})
+			time.Sleep(a.duration(100*time.Millisecond, 3*time.Second))
+			heal()
+		}
 	})
-	m := pick(a.dice, a.members()...)
 	a.lost = append(a.lost, a.crash(a.except(m)...))
 	restart := a.crash(m)
 	a.noteSilence()
@@ -148,6 +152,10 @@ func (a *aftermath) salvage() *machine {
 	})
 	m.logf("a bit flips in byte %d of %q", offset, path)
 	restart()
+	for end := host.Now() + 10*time.Second; !m.ready && m.process.Running() && host.Now() < end; {
+		time.Sleep(100 * time.Microsecond)
+	}
+	starts := m.ready // so the block has no leases, members, permissions or certificates
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second+5*a.plan.timeout)
 	defer cancel()
 	_ = eventually(ctx, 5*time.Second, func(ctx context.Context) error { // this reads all tables
@@ -162,7 +170,7 @@ func (a *aftermath) salvage() *machine {
 		m.Disk.Sync()
 		a.salvaging = true
 		restart()
-		if saved := a.readSalvaged(m); saved != nil { // only what the member had applied is surely committed
+		if saved := a.readSalvaged(m, starts); saved != nil { // only what the member had applied is surely committed
 			s, promised = saved, min(saved.Revision, m.served.revision)
 		}
 		restart = a.crash(m)
@@ -174,7 +182,7 @@ func (a *aftermath) salvage() *machine {
 }
 
 // readSalvaged returns nil if the member needs the corrupt block for a snapshot.
-func (a *aftermath) readSalvaged(m *machine) *snapshot {
+func (a *aftermath) readSalvaged(m *machine, starts bool) *snapshot {
 	since := host.Now()
 	a.insist(ruleProcedure, "the start of the salvaged member", func(ctx context.Context) error {
 		if _, err := a.status(ctx, m); m.refused == nil {
@@ -183,7 +191,7 @@ func (a *aftermath) readSalvaged(m *machine) *snapshot {
 		return nil
 	})
 	if m.refused != nil {
-		if strings.Contains(m.refused.Error(), "raft log") { // else it lacks leases, members, permissions or certificates
+		if starts {
 			a.require(ruleSalvage, m.refused, "%s does not start", m)
 		}
 		return nil
