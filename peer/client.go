@@ -49,11 +49,18 @@ func (t *Transport) Dial(ctx context.Context, member uint64, address string) (ne
 	return l, nil
 }
 
-func (t *Transport) dial(ctx context.Context, member uint64, address, protocol string) (_ *conn, err error) {
+func (t *Transport) checkStarted() error {
 	select {
 	case <-t.started:
+		return nil
 	default:
-		return nil, fmt.Errorf("%w: this member has not started its peer listener yet", raft.ErrUnreachable)
+		return fmt.Errorf("%w: this member has not started its peer listener yet", raft.ErrUnreachable)
+	}
+}
+
+func (t *Transport) dial(ctx context.Context, member uint64, address, protocol string) (_ *conn, err error) {
+	if err := t.checkStarted(); err != nil {
+		return nil, err
 	}
 	defer func() {
 		if err != nil && member != 0 && t.lifetime.Err() == nil {
@@ -125,6 +132,10 @@ func (t *Transport) Call(ctx context.Context, member uint64, address string, req
 // request was certainly not sent. Member 0 accepts any member, on a connection that
 // is closed after the call.
 func (t *Transport) Invoke(ctx context.Context, member uint64, address, method string, request, answer any) error {
+	// After a failed dial, gRPC would fail all calls until its backoff is over.
+	if err := t.checkStarted(); err != nil {
+		return err
+	}
 	c, err := t.client(peerAddress{member, address})
 	if err != nil {
 		return fmt.Errorf("%w: %w", raft.ErrUnreachable, err)

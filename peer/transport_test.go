@@ -192,6 +192,22 @@ func TestTransport_IdentifiesMembersByCertificate(t *testing.T) {
 	}
 }
 
+// A member that takes the others for unreachable yields to the recovery of a removed one.
+func TestCall_BeforeTheStartFailsNoLaterOne(t *testing.T) {
+	ca := newAuthority(t)
+	_, at := start(t, &identity{authority: ca, t: t, member: 2, life: time.Hour}, echo)
+	one := New(slog.New(slog.DiscardHandler), nil)
+	defer one.Close()
+	if _, err := one.Call(timeout(t), 2, at, nil); !errors.Is(err, raft.ErrUnreachable) {
+		t.Fatalf("before the start: %v", err)
+	}
+	none := func(grpc.ServiceRegistrar) {}
+	one.Start(&identity{authority: ca, t: t, member: 1, life: time.Hour}, Services{RegisterMember: none, RegisterJoin: none})
+	if _, err := one.Call(timeout(t), 2, at, nil); err != nil {
+		t.Errorf("after the start: %v", err)
+	}
+}
+
 func TestCall_IsUnreachedOnlyIfItWasNotSent(t *testing.T) {
 	ca := newAuthority(t)
 	one, _ := start(t, &identity{authority: ca, t: t, member: 1, life: time.Hour}, echo)
