@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -138,6 +139,33 @@ func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
 		if err := s.Close(); err != nil || lost == 0 || lost > storedKeys/2 {
 			t.Errorf("%s: %d keys cannot be read; close: %v", kind, lost, err)
 		}
+	}
+}
+
+func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
+	fs := storedFiles(t)
+	s := open(t, fs)
+	err := errors.Join(s.db.Set([]byte{0xff, 0}, nil, pebble.NoSync), s.db.Flush()) // a table that Open does not read
+	levels, listErr := s.db.SSTables()
+	note := corruptionNote{fs: fs, dir: "db"}
+	if err := errors.Join(err, listErr, s.Close(), note.write(""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
+		t.Fatal(err)
+	}
+	table := fmt.Sprint(levels[0][len(levels[0])-1].FileNum, ".sst")
+	flip(t, fs, "db/"+table, -1)
+	const attempts = 10
+	var opened atomic.Int64
+	retried, began := make(chan struct{}), time.Now()
+	s = open(t, errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpOpen && strings.HasSuffix(op.Path, table) && opened.Add(1) == attempts {
+			close(retried)
+		}
+		return nil
+	})))
+	defer s.Close()
+	<-retried
+	if took := time.Since(began); took < 2*corruptionBackoff {
+		t.Errorf("%d attempts in %v", attempts, took)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"runtime"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
@@ -58,7 +59,7 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 		MaxOpenFiles:                1000,
 		Logger:                      pebbleLogger{s},
 		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { _ = s.failRead(fmt.Errorf("background: %w", s.nameDamagedBlob(err))) },
+			BackgroundError: s.noteBackgroundError,
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
 				_ = s.failRead(asCorruptFile(fmt.Errorf("corrupt file %s: %w", i.Path, i.Details)))
 			},
@@ -104,6 +105,17 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 		p.Levels[i].IndexBlockSize = indexBlockSize
 	}
 	return p
+}
+
+// corruptionBackoff slows down Pebble, which reads the statistics of a corrupt table
+// again at once, for as long as the store is open.
+const corruptionBackoff = 50 * time.Millisecond
+
+func (s *Store) noteBackgroundError(err error) {
+	_ = s.failRead(fmt.Errorf("background: %w", s.nameDamagedBlob(err)))
+	if pebble.IsCorruptionError(err) {
+		time.Sleep(corruptionBackoff)
+	}
 }
 
 func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
