@@ -5,15 +5,16 @@ package main
 import (
 	"context"
 	"errors"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/daemon"
 )
 
-// rot flips a synced bit of a member. The member may exit with code 2 at any later time.
-// Until then all rules hold for it, so it has lost nothing. When the fault ends, the
-// operator restarts it, and replaces it whether or not it has noticed.
+// rot flips synced bits of a member, or deletes its files, and restarts it after each. The
+// member may exit with code 2 at any later time. Until then all rules hold for it, so it
+// has lost nothing. The operator replaces it whether or not it has noticed.
 func rot(i *injection) func() {
 	m := i.victim((*machine).expendable)
 	if m == nil {
@@ -24,13 +25,17 @@ func rot(i *injection) func() {
 	i.begin(m, func(j *job) {
 		id := m.fleet.condemned
 		m.excuse(func(err error) bool { return m.member != nil && m.member.id == id && errors.Is(err, daemon.ErrConfig) })
-		j.flipBit()
-		<-healed
-		j.kill()
-		j.start()
-		if j.awaitRefusalOrRead(); j.refused != nil {
-			j.cluster.reach(stateRotRefused)
+		for range 1 + j.IntN(6) { // many bits are unused
+			pick(j.dice, j.flipBit, j.flipBit, j.flipBit, j.flipBit, j.flipBit, j.loseFile)()
+			sleep(j.duration(100*time.Millisecond, 3*time.Second), healed)
+			j.kill()
+			j.start()
+			if j.awaitRefusalOrRead(); j.refused != nil {
+				j.cluster.reach(stateRotRefused)
+				break
+			}
 		}
+		<-healed
 		j.replace(cluster)
 	}).latent = true
 	return func() { close(healed) }
@@ -47,6 +52,21 @@ func (j *job) awaitRefusalOrRead() {
 		defer cancel()
 		return j.read(ctx)
 	})
+}
+
+// loseFile deletes a part of the data directory whose absence cleat has to notice.
+func (j *job) loseFile() {
+	defer j.hold()()
+	j.PowerOff()
+	paths := pick(j.dice, []string{"raft"}, []string{"raft", "state"}, []string{"raft/stable.db"}, []string{"raft/wal/wal-meta.db"},
+		[]string{"raft/wal", "raft/log.db"}, []string{"member.json"})
+	j.logf("%q are lost", paths)
+	for _, path := range paths {
+		if err := os.RemoveAll(j.path("data/" + path)); err != nil {
+			panic(err)
+		}
+	}
+	j.Disk.Sync()
 }
 
 // flipBit corrupts a file while the member runs, or after it has ended in any way. The
