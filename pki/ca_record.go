@@ -66,6 +66,9 @@ func openCA(ctx context.Context, c Config) (*issuer, error) {
 		}
 	}
 	record, err := decodeCA(raw)
+	if err == nil {
+		err = record.checkCertificates()
+	}
 	if err != nil && !errors.Is(err, ErrFormat) && bytes.Equal(raw, saved) {
 		return nil, fmt.Errorf("%w: %s is damaged: %v; copy the file from another member, or delete it: the member then creates it from the cluster's state",
 			ErrFormat, filepath.Join(c.Dir, caFile), err)
@@ -114,6 +117,22 @@ func (r caRecord) generations() ([]generation, error) {
 		return nil, fmt.Errorf("the other generation of the rotation: %w", err)
 	}
 	return []generation{g, other}, nil
+}
+
+// checkCertificates finds corrupt certificates by their signatures. That of an imported
+// root is not checked: it may use an algorithm that Go refuses.
+func (r caRecord) checkCertificates() error {
+	all, err := r.generations()
+	if err != nil {
+		return err
+	}
+	for n, g := range all {
+		own := n == 0 && r.RootKey != nil || n == 1 && r.Rotation.Other.RootKey != nil
+		if err := g.root.CheckSignatureFrom(g.root); own && err != nil {
+			return fmt.Errorf("root certificate: %w", err)
+		}
+	}
+	return nil
 }
 
 // loadOrCreateCA returns the record in the ledger.

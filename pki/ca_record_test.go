@@ -4,9 +4,11 @@ package pki
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -103,4 +105,34 @@ func FuzzDecodeCA(f *testing.F) {
 			t.Errorf("opened without %d roots and %d certificates", len(i.roots), len(i.chain))
 		}
 	})
+}
+
+// A member restarted forever on a certificate that did not parse, and served one whose
+// signature was wrong.
+func TestOpen_RefusesACorruptCertificateInItsCopyOfTheCA(t *testing.T) {
+	c := testConfig(t)
+	open(t, c)
+	path := filepath.Join(c.Dir, caFile)
+	good, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	record, err := decodeCA(good)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Offline, c.Registerer = true, nil
+	for name, der := range map[string][]byte{"root": record.Root, "intermediate": record.Intermediate} {
+		for at := len(der) - 1; at >= 0; at -= 7 {
+			der[at] ^= 1
+			corrupt, err := json.Marshal(record)
+			der[at] ^= 1
+			if err := errors.Join(err, os.WriteFile(path, corrupt, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), caFile+" is damaged") {
+				t.Fatalf("byte %d of the %s: %v; want ErrFormat and the file", at, name, err)
+			}
+		}
+	}
 }
