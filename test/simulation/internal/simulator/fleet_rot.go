@@ -87,6 +87,10 @@ func (j *job) flipBit() {
 		}
 	}
 	path, offset := j.Disk.Rot(func(path string) bool {
+		// A member without the CA's keys keeps running, but cannot renew its certificate.
+		if j.cluster.plan.certificateLife > 0 && (path == "data/pki/cluster.key" || path == "data/pki/ca.json") {
+			return false
+		}
 		return strings.HasPrefix(path, "data/") && !strings.HasPrefix(path, "data/kept") && strings.Contains(path, part) &&
 			(clean || !strings.HasSuffix(path, ".db"))
 	})
