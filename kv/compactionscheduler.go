@@ -25,7 +25,8 @@ type compactionScheduler struct {
 	mu      sync.Mutex // protects what follows
 	running int        // never more than really run, or a waiting one could be forgotten
 	closed  bool
-	check   *time.Timer // runs startWaiting
+	check   *time.Timer   // runs startWaiting
+	idle    chan struct{} // closed when no compaction runs or may start; nil while nobody waits
 
 	backoff     time.Duration // of the last pause
 	pausedUntil time.Time
@@ -97,6 +98,17 @@ func (s *compactionScheduler) resume() {
 	}
 }
 
+// settled returns a channel that is closed when no compaction runs or may start.
+func (s *compactionScheduler) settled() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.idle == nil {
+		s.idle = make(chan struct{})
+		s.check.Reset(0)
+	}
+	return s.idle
+}
+
 // UpdateGetAllowedWithoutPermission is called after each flush. Pebble holds its locks
 // meanwhile.
 func (s *compactionScheduler) UpdateGetAllowedWithoutPermission() {
@@ -125,6 +137,10 @@ func (s *compactionScheduler) startWaiting() {
 		s.check.Reset(compactionCheckInterval)
 	default:
 		s.check.Reset(idleCompactionCheckInterval)
+		if s.idle != nil {
+			close(s.idle)
+			s.idle = nil
+		}
 	}
 }
 

@@ -172,7 +172,32 @@ func (c *compactor) reclaimSpace() error {
 		}
 	}
 	c.store.scheduler.resume() // with the deletions, a compaction that was too large may fit
+	if err := c.awaitMerges(); err != nil {
+		return err
+	}
 	return db.Delete(metaKey(metaReclaim), pebble.NoSync)
+}
+
+// maxMergeWait limits awaitMerges, because Pebble is never idle under constant writes.
+const maxMergeWait = 3 * time.Second
+
+// awaitMerges waits for Pebble's compactions while the disk is short. More deletes are
+// admitted once a history compaction is done. If they outran Pebble, their tombstones
+// would take the space that it needs to merge them, and nothing would ever be freed.
+func (c *compactor) awaitMerges() error {
+	c.mu.Lock()
+	last := len(c.queue) == 1
+	c.mu.Unlock()
+	if !last || !c.store.space.short.Load() {
+		return nil
+	}
+	select {
+	case <-c.store.scheduler.settled():
+	case <-time.After(maxMergeWait):
+	case <-c.quit:
+		return errCompactorStopped
+	}
+	return nil
 }
 
 // step deletes the versions that some history entries supersede, and returns

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -204,4 +206,60 @@ func TestTableBytes_LimitsWhatACompactionRewrites(t *testing.T) {
 	if large := new(Store).pebbleOptions(Options{TableBytes: 1 << 30}); large.TargetFileSizes != usual.TargetFileSizes || large.MemTableSize != usual.MemTableSize {
 		t.Errorf("a large disk changes the sizes to %v and %d", large.TargetFileSizes, large.MemTableSize)
 	}
+}
+
+// heldDisk holds Pebble's compactions until release is closed.
+type heldDisk struct {
+	vfs.FS
+	release chan struct{}
+}
+
+func (d heldDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: 1 << 40}, nil
+}
+
+func (d heldDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == "pebble-compaction" {
+		<-d.release
+	}
+	return d.FS.Create(name, category)
+}
+
+// Deletes are admitted again when the history compaction is done. They must not pile up
+// in front of a Pebble compaction that needs the space.
+func TestCompact_WaitsForPebbleOnAShortDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := heldDisk{vfs.NewMem(), make(chan struct{})}
+		s, err := Open(Options{Dir: "db", FS: disk, Space: Space{Short: true}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		const rounds = l0CompactionFiles + 1
+		for i := range uint64(rounds) {
+			put(t, s, i+1, "k", "v")
+			if err := s.Flush(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		b := s.NewBatch()
+		done, err := b.Compact(s.Revision())
+		if err = errors.Join(err, b.Commit(rounds+1)); err != nil {
+			t.Fatal(err)
+		}
+		b.Close()
+		select {
+		case <-done:
+			t.Error("the history compaction is done before Pebble's")
+		case <-time.After(maxMergeWait / 2):
+		}
+		close(disk.release)
+		select {
+		case <-done:
+		case <-time.After(maxMergeWait / 4):
+			t.Error("the history compaction is not done after Pebble's")
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	})
 }
