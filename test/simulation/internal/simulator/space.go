@@ -86,7 +86,7 @@ func (p *plan) drawSpace() {
 	case p.wants("quota"), n == 0 && !p.wants("small disks"):
 		p.space = space{quota: d.bytes(2<<20, 4<<20)}
 	case p.wants("small disks"), n <= 4:
-		p.space = space{reserve: smallReserve, room: d.bytes(3<<20, 8<<20), unequal: d.oneIn(2), longKeys: d.oneIn(3) && p.wants("long keys")}
+		p.space = space{reserve: smallReserve, room: d.bytes(3<<20, 8<<20), unequal: d.oneIn(2), longKeys: d.oneIn(3) || p.wants("long keys")}
 		if p.space.longKeys { // a member's share must hold the least that cleatctl deletes at once
 			p.space.reserve *= 2
 		}

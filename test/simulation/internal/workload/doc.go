@@ -22,6 +22,9 @@
 // profile). Some seeds enable authentication, or raise the alarm NOSPACE for a moment,
 // so other clients of the cluster must be root and must retry.
 //
+// Tenants of agents make the same requests in their namespace (tenant.go). In a cluster
+// with little space, [Workload.Fill] writes the bulk of the data.
+//
 // The model knows one history: a cluster that is restored from a backup, or that loses
 // commands in a recovery, needs a new Workload from its first index on.
 package workload
