@@ -14,7 +14,7 @@ type Start struct {
 	Cluster, ID uint64
 	Disk        Disk
 	Emit        func(Event)         // it may block
-	Intercept   func(Exchange) Fate // decides about the reply to each request
+	Intercept   func(Exchange) Fate // decides about each request, and about its reply
 	Go          func(func())        // starts a goroutine in the member's process
 }
 
@@ -57,9 +57,10 @@ type past struct {
 	highest uint64   // index that it has ever acknowledged
 	durable uint64   // index up to which its state is durable
 
-	latest     *Member
-	led        uint64
-	unreliable bool // see Checker.LosePast
+	latest       *Member
+	led          uint64
+	installation []byte // the last request for one
+	unreliable   bool   // see Checker.LosePast
 }
 
 func (h *history) past(id uint64) *past {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -31,21 +32,23 @@ const (
 	Call
 )
 
-// Exchange is a request that has taken effect, and whose sender has no reply yet.
+// Exchange is a request that is about to be sent, or that has taken effect and whose
+// sender has no reply yet.
 type Exchange struct {
-	Kind Kind
+	Kind   Kind
+	Unsent bool
 	// Repeat delivers the request again, also to a later start of its receiver, and does
-	// not block. It is nil for a call that cleat never repeats.
+	// not block. It is nil for an unsent one, and for a call that cleat never repeats.
 	Repeat func()
 }
 
-// Fate is what happens to a reply. The zero value passes it on.
+// Fate is what happens to the unsent request, or to the reply. The zero value passes it on.
 type Fate struct {
-	Held <-chan struct{} // if set, the reply waits until it is closed
+	Held <-chan struct{} // if set, the message waits until it is closed
 	Lost bool            // the sender then gets an error instead
 }
 
-var errLost = errors.New("the simulator has lost the reply")
+var errLost = errors.New("the simulator has lost a message")
 
 // repeatTimeout limits a repeated call or checkpoint, for which nobody waits.
 const repeatTimeout = 5 * time.Second
@@ -79,7 +82,7 @@ func (n *network) Dial(ctx context.Context, member uint64, address string) (net.
 	if err != nil {
 		return nil, err
 	}
-	return &outgoing{Conn: c, member: n.member}, nil
+	return &outgoing{Conn: c, network: n}, nil
 }
 
 func (n *network) Accept() (net.Conn, error) {
@@ -112,6 +115,9 @@ func (n *network) acceptAll() {
 }
 
 func (n *network) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
+	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true}); err != nil {
+		return nil, err
+	}
 	reply, err := n.Network.Call(ctx, member, address, request)
 	if err != nil {
 		return nil, err
@@ -131,8 +137,11 @@ func (n *network) SendCheckpoint(ctx context.Context, member uint64, address str
 	if err := n.Network.SendCheckpoint(ctx, member, address, sent); err != nil {
 		return err
 	}
-	return n.intercept(ctx, Exchange{Checkpoint, n.repeater(func(ctx context.Context) {
-		_ = n.Network.SendCheckpoint(ctx, member, address, bytes.NewReader(sent.copy.Bytes())) // it may fail
+	return n.intercept(ctx, Exchange{Kind: Checkpoint, Repeat: n.repeater(func(ctx context.Context) {
+		err := n.Network.SendCheckpoint(ctx, member, address, bytes.NewReader(sent.copy.Bytes()))
+		if to := n.member.history.past(member); err == nil && to.installation != nil && rand.IntN(4) > 0 {
+			to.latest.deliver(to.installation) // else the checkpoint is only held
+		}
 	})})
 }
 
@@ -155,7 +164,7 @@ func (n *network) repeater(send func(context.Context)) func() {
 	}
 }
 
-// intercept returns nil when the reply may be passed on.
+// intercept returns nil when the message may be passed on.
 func (n *network) intercept(ctx context.Context, e Exchange) error {
 	var fate Fate
 	n.member.observe(func() { fate = n.member.Intercept(e) })
@@ -181,16 +190,22 @@ func (n *network) Close() error {
 // outgoing is a stream on which the member sends requests.
 type outgoing struct {
 	net.Conn
-	member   *Member
+	network  *network
 	requests stream
 }
 
 func (c *outgoing) Write(data []byte) (int, error) {
-	c.member.observe(func() {
-		if request, _ := c.requests.request(data); request != nil {
-			c.member.sending(request)
-		}
+	var request any
+	c.network.member.observe(func() {
+		request, _ = c.requests.request(data)
+		c.network.member.sending(request)
 	})
+	if request == nil {
+		return c.Conn.Write(data)
+	}
+	if err := c.network.intercept(context.Background(), Exchange{Kind: kindOf(request), Unsent: true}); err != nil {
+		return 0, errors.Join(err, c.Close())
+	}
 	return c.Conn.Write(data)
 }
 
@@ -231,7 +246,11 @@ func (c *incoming) Write(data []byte) (int, error) {
 	if c.repeated || a.request == nil { // an error may be the reply to half a request
 		return c.Conn.Write(data)
 	}
-	if err := c.network.intercept(context.Background(), Exchange{kindOf(a.request), func() { m.past.latest.deliver(encoded) }}); err != nil {
+	e := Exchange{Kind: kindOf(a.request), Repeat: func() { m.past.latest.deliver(encoded) }}
+	if e.Kind == Installation {
+		m.past.installation = encoded
+	}
+	if err := c.network.intercept(context.Background(), e); err != nil {
 		return 0, errors.Join(err, c.Close())
 	}
 	return c.Conn.Write(data)

@@ -28,6 +28,9 @@ var processFaults = []*kind{
 	{"clean stop", 1, func(i *injection) func() { return down(i.machine, i.machine.terminate) }},
 	{"power loss", 1, func(i *injection) func() { return down(i.machine, i.machine.PowerOff) }},
 	{"power loss of a group", 1, powerOffGroup},
+	{"clean stop of all", 0.5, func(i *injection) func() {
+		return each(i.cluster.members(), func(m *machine) func() { return down(m, m.terminate) })
+	}},
 	{"power loss at a write", 2, powerOffAtWrite},
 	{"pause", 1.5, pause},
 	{"delays", 2.5, delay},

@@ -21,11 +21,13 @@ var earlyElection = &kind{"early election", 0, func(i *injection) func() {
 	return nothing
 }}
 
-// earlySnapshot makes a member truncate its log, as a disk that fills does. Whoever lags
-// then needs a checkpoint.
+// earlySnapshot makes the members truncate their logs, as disks that fill do. Whoever
+// lags then needs a checkpoint.
 var earlySnapshot = &kind{"early snapshot", 0, func(i *injection) func() {
-	if r := i.machine.running(); r != nil {
-		r.process.Go(func() { r.node.TrimLog(0) })
+	for _, m := range i.cluster.members() {
+		if r := m.running(); r != nil {
+			r.process.Go(func() { r.node.TrimLog(0) })
+		}
 	}
 	return nothing
 }}
@@ -44,7 +46,8 @@ var write = &kind{"write", 0, func(i *injection) func() {
 var (
 	separations = []string{"isolation", "partition", "partition", "one-way partition", "cut links", "pause", "hanging disk"}
 	confusions  = []string{"delays", "delays", "lost replies", "late replies", "repeated requests", "broken connections", "slow disk"}
-	restarts    = []string{"power loss", "power loss", "kill", "power loss at a write"}
+	restarts    = []string{"power loss", "power loss", "kill", "clean stop", "power loss at a write"}
+	repetitions = []string{"lost replies", "repeated requests"}
 )
 
 // series is a fault that is repeated.
@@ -64,13 +67,13 @@ func storm(i *injection) func() {
 	period := i.scale(0.03, 0.5)
 	all := []series{
 		{earlyElection, "", follower, pick[time.Duration](i.dice, 1, 1, 4) * period},
-		{earlySnapshot, "", leader, pick[time.Duration](i.dice, 1, 4) * period},
+		{earlySnapshot, pick(i.dice, "", elected), leader, 3 * period},
 		{write, "", leader, period / 2},
 		{named(separations), pick(i.dice, elected, appends, appends, appends), source, period},
 		{named(separations), pick(i.dice, "", "", acknowledges), follower, pick[time.Duration](i.dice, 1, 4, 16) * period},
-		{named(confusions), "", anyone, 8 * period},
-		{named(confusions), "", leader, 8 * period},
-		{named(confusions), pick(i.dice, campaigns, receives, receives), source, 2 * period},
+		{named(confusions), "", pick(i.dice, anyone, leader), 8 * period},
+		{named([]string{"late requests"}), "", leader, 4 * period},
+		{named(repetitions), receives, source, period},
 		{named(restarts), pick(i.dice, events...), source, max(period, i.cluster.plan.timeout/2)},
 		{named(restarts), pick(i.dice, overwrites, installs, installed, installed), source, period},
 	}
@@ -88,7 +91,7 @@ func storm(i *injection) func() {
 }
 
 func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
-	for sleep(d.duration(s.period/8, 2*s.period), over) {
+	for first := s.event != ""; first || sleep(d.duration(s.period/8, 2*s.period), over); first = false {
 		i := &injection{fault: fault{kind: s.kind, size: d.Float64()}, dice: d, cluster: c}
 		if s.event != "" {
 			t := trigger{s.event, 1, pick(d, 0, d.duration(10*time.Microsecond, 5*time.Millisecond))}
