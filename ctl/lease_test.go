@@ -45,3 +45,11 @@ func TestLeaseKeepAlive_ReportsWhyItEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaseID_ReadsBothFormsOfANegativeID(t *testing.T) {
+	for _, text := range []string{"-000000000000002", "fffffffffffffffe"} {
+		if id, err := leaseID(text); id != -2 || err != nil {
+			t.Errorf("%s is %d, %v", text, id, err)
+		}
+	}
+}

@@ -96,9 +96,14 @@ func readValue(input io.Reader) (string, error) {
 	return string(value), nil
 }
 
-// leaseID parses an ID in hexadecimal, as every command prints it.
+// leaseID parses an ID in hexadecimal, as every command prints it. Messages print a
+// negative one without its sign, in two's complement.
 func leaseID(text string) (clientv3.LeaseID, error) {
-	id, err := strconv.ParseInt(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "0x"), 16, 64)
+	digits := strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "0x")
+	if id, err := strconv.ParseUint(digits, 16, 64); err == nil {
+		return clientv3.LeaseID(id), nil
+	}
+	id, err := strconv.ParseInt(digits, 16, 64)
 	if err != nil {
 		return 0, usageErrorf("invalid lease ID %q: use a hexadecimal ID from lease grant or lease list", text)
 	}
