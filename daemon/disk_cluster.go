@@ -179,7 +179,7 @@ func (d *Daemon) watchDisks(ctx context.Context) error {
 	defer polls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	trimmed := time.Now()
+	trimmed, polled := time.Now(), time.Time{}
 	return repeatDiskCheck(ctx, d.node.LogWritten, func() error {
 		space, err := d.disk.check(d.store.LacksSpace() || d.node.LacksSpace())
 		if err != nil {
@@ -188,8 +188,10 @@ func (d *Daemon) watchDisks(ctx context.Context) error {
 		self, members := d.dir.memberID(), d.node.Members()
 		leading := d.node.Status().Leader == self
 		d.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(d.disk.Enough(), d.node.LacksSpace())}))
+		due := time.Since(polled) >= d.steps.DiskPoll
 		for _, m := range members {
-			if m.ID != self && d.peers != nil && (!m.Learner || leading) && d.disks.beginPoll(m.ID) {
+			if due && m.ID != self && d.peers != nil && (!m.Learner || leading) && d.disks.beginPoll(m.ID) {
+				polled = time.Now()
 				polls.Go(func() { d.disks.record(m.ID, d.pollDisk(ctx, m)) })
 			}
 		}

@@ -11,10 +11,11 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Steps are constants of a member that the simulator shortens. Zero keeps one.
+// Steps are constants of a member that the simulator changes. Zero keeps one.
 type Steps struct {
 	LeaseCheckpoint time.Duration // between two checkpoints of a lease
 	SliceCost       int64         // of the corruption check
+	DiskPoll        time.Duration // least time between two polls of the other members' disks
 }
 
 // Probe is called at each start of a member, in the order of its methods.

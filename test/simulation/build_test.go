@@ -37,7 +37,13 @@ func moduleRoot(t *testing.T) string {
 // the module are given by their paths and content.
 func goCommand(t *testing.T, changed map[string]string, verb string, args ...string) *exec.Cmd {
 	t.Helper()
-	files, err := overlay.Files(output(t, exec.Command("go", "env", "GOROOT")), moduleRoot(t))
+	dependOnSources(t)
+	// Go refuses an overlay in the module cache, where it keeps a toolchain that it has downloaded.
+	goroot := filepath.Join(t.TempDir(), "go")
+	if err := os.Symlink(output(t, exec.Command("go", "env", "GOROOT")), goroot); err != nil {
+		t.Fatal(err)
+	}
+	files, err := overlay.Files(goroot, moduleRoot(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,9 +53,24 @@ func goCommand(t *testing.T, changed map[string]string, verb string, args ...str
 		t.Fatal(err)
 	}
 	flags := []string{verb, "-buildvcs=false", "-trimpath", "-tags", "faketime,nobadger,nomysql,nopgx,nobbolt", "-ldflags", "-w", "-overlay", list}
-	cmd := exec.Command("go", slices.Concat(flags, args)...)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	cmd := exec.Command(filepath.Join(goroot, "bin", "go"), slices.Concat(flags, args)...)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOROOT="+goroot, "GOTOOLCHAIN=local")
 	return cmd
+}
+
+// dependOnSources tells the cache of go test about the simulator's files. The cache sees
+// what a test reads, but not what its child processes do.
+func dependOnSources(t *testing.T) {
+	t.Helper()
+	dirs := output(t, exec.Command("go", "list", "-buildvcs=false", "-deps", "-f", "{{if and .Module .Module.Main}}{{.Dir}}{{end}}", "./internal/simulator"))
+	for dir := range strings.Lines(dirs) {
+		if _, err := os.ReadDir(strings.TrimSpace(dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(moduleRoot(t), "go.mod")); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // build builds the simulator.

@@ -24,15 +24,24 @@ var (
 // minCaught is the share of the mutants that the simulator must find, in percent.
 const minCaught = 90
 
-// hunt searches on one processor until a run fails. It returns that run, or nil if the
-// budget is spent first.
-func (s *simulator) hunt(t *testing.T) (caught *outcome, cost time.Duration) {
+// hunt searches on one processor until a run fails that passes without the patch. It
+// returns that run, or nil if the budget is spent first.
+func (s *simulator) hunt(t *testing.T, unpatched *simulator) (caught *outcome, cost time.Duration) {
 	t.Helper()
 	err := s.search(t.Context(), *firstSeed, 1, func(o *outcome) bool {
-		if cost += o.cost; o.failed() && cost <= *budget {
+		if cost += o.cost; !o.failed() || cost > *budget {
+			return cost < *budget
+		}
+		control, err := unpatched.run(t.Context(), o.Seed, nil)
+		switch {
+		case err != nil:
+			t.Error(err)
+		case control.failed():
+			t.Errorf("without a patch: %s", control.headline())
+		default:
 			caught = o
 		}
-		return !o.failed() && cost < *budget
+		return caught == nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -58,18 +67,18 @@ func mutantNames(t *testing.T) (names []string) {
 	return names
 }
 
-// The score means something only while the search finds nothing without a patch.
 func TestMutants_AreCaught(t *testing.T) {
 	if *mutants == "" {
 		t.Skip("make mutants runs it")
 	}
+	unpatched := build(t, nil)
 	var mu sync.Mutex
 	tried, caught := map[string]int{}, map[string]int{} // by folder
 	t.Run("all", func(t *testing.T) {
 		for _, name := range mutantNames(t) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				o, cost := build(t, patched(t, name)).hunt(t)
+				o, cost := build(t, patched(t, name)).hunt(t, unpatched)
 				mu.Lock()
 				defer mu.Unlock()
 				verdict := "SURVIVES"

@@ -25,6 +25,11 @@ type conn struct {
 	address netip.AddrPort
 	in, out *pipe
 	far     *conn
+
+	keepAlive      net.KeepAliveConfig
+	lost           bool // the kernel has forgotten this end, and has not told the other
+	unacknowledged bool // something was sent to an end that is lost
+	watched        bool
 }
 
 func (c *conn) Read(b []byte) (int, error) {
@@ -37,8 +42,12 @@ func (c *conn) Write(b []byte) (int, error) {
 	if err := c.out.awaitSpace(); err != nil {
 		return 0, err
 	}
+	if c.far.lost {
+		c.unacknowledged = true
+		c.watch()
+	}
 	transit, reset := c.link.transit()
-	if reset || c.out.unread && !c.out.cut && !c.out.silent {
+	if reset || c.out.unread && !c.out.cut && !c.out.silent && !c.far.lost {
 		c.out.lose()
 		time.AfterFunc(2*transit, func() { c.reset(syscall.ECONNRESET) })
 	}
@@ -57,7 +66,7 @@ func (c *conn) close() {
 	c.in.unread, c.in.segments, c.in.size = true, nil, 0
 	c.in.wake()
 	c.out.wake()
-	if c.in.closed {
+	if c.in.closed || c.far.lost {
 		c.forget()
 	}
 }
@@ -65,13 +74,13 @@ func (c *conn) close() {
 // reset breaks the connection at both ends.
 func (c *conn) reset(cause syscall.Errno) {
 	for _, p := range []*pipe{c.in, c.out} {
-		if p.broken == nil {
-			p.broken, p.segments, p.size = &net.OpError{Op: "transfer", Net: "tcp", Err: cause}, nil, 0
-			p.wake()
-		}
+		p.readError, p.writeError, p.segments, p.size = broken(cause), broken(cause), nil, 0
+		p.wake()
 	}
 	c.forget()
 }
+
+func broken(cause syscall.Errno) error { return &net.OpError{Op: "transfer", Net: "tcp", Err: cause} }
 
 func (c *conn) forget() {
 	conns = slices.DeleteFunc(conns, func(o *conn) bool { return o == c || o == c.far })
@@ -134,7 +143,8 @@ type pipe struct {
 	reader, writer  alarmClock
 	readBy, writeBy deadline
 
-	broken error
+	readError, writeError error
+
 	closed bool // by the writer
 	unread bool // closed by the reader
 	cut    bool // nothing arrives until the link heals
@@ -159,8 +169,8 @@ func (p *pipe) read(b []byte) (int, error) {
 		switch {
 		case p.unread:
 			return 0, net.ErrClosed
-		case p.broken != nil:
-			return 0, p.broken
+		case p.readError != nil:
+			return 0, p.readError
 		case p.readBy.passed():
 			return 0, errTimeout
 		case p.cut:
@@ -198,8 +208,8 @@ func (p *pipe) awaitSpace() error {
 		switch {
 		case p.closed:
 			return net.ErrClosed
-		case p.broken != nil:
-			return p.broken
+		case p.writeError != nil:
+			return p.writeError
 		case p.writeBy.passed():
 			return errTimeout
 		case p.size <= socketBuffer:

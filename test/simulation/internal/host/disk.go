@@ -41,6 +41,9 @@ type DiskFault struct {
 	Throttled bool          // it takes that long for each 16 KiB, also of reads
 	Hangs     bool
 	Fails     syscall.Errno // of each write and sync
+	SyncsOnly bool          // writes succeed, as they do into the page cache
+	Spares    int           // so many calls before the first that fails
+	Once      bool          // only that one fails
 
 	ended chan struct{} // closed when it heals
 }
@@ -90,8 +93,16 @@ func (d *Disk) change(p *Process, file *inode) syscall.Errno {
 		}
 	}
 	p.awaitTurn()
+	return d.failure(false)
+}
+
+// failure returns the error of a call that has reached the disk.
+func (d *Disk) failure(sync bool) syscall.Errno {
 	for _, f := range d.faults {
-		if f.Fails != 0 {
+		if f.Fails == 0 || f.SyncsOnly != sync {
+			continue
+		}
+		if f.Spares--; f.Spares == -1 || f.Spares < 0 && !f.Once {
 			time.Sleep(errorTime)
 			return f.Fails
 		}
@@ -114,13 +125,13 @@ func (d *Disk) write(p *Process, file *inode, fd int, end int64) syscall.Errno {
 	return 0
 }
 
-// sync makes durable what was written before the call.
+// sync makes durable what was written before the call. If it fails, the writes stay
+// readable, but no later sync stores them, as on Linux.
 func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 	if err := d.change(p, file); err != 0 {
 		return err
 	}
-	dirty := file.dirty
-	file.dirty = nil
+	dirty, upTo := file.dirty, file.cleaned+len(file.dirty)
 	time.Sleep(syncTime/2 + rand.N(syncTime))
 	bytes := 0
 	for _, s := range dirty {
@@ -138,8 +149,11 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 		}
 	}
 	if !p.Running() {
-		file.dirty = append(file.dirty, dirty...)
 		return 0
+	}
+	dirty = file.takeDirty(upTo)
+	if err := d.failure(true); err != 0 {
+		return err
 	}
 	if file.mode.IsDir() {
 		d.entries = d.list()

@@ -23,11 +23,12 @@ import (
 
 // inode is a file or a directory.
 type inode struct {
-	number uint64
-	path   string // at which it was last seen
-	mode   fs.FileMode
-	synced []byte
-	dirty  []span
+	number  uint64
+	path    string // at which it was last seen
+	mode    fs.FileMode
+	synced  []byte
+	dirty   []span
+	cleaned int // spans that have left dirty
 
 	allocated int64 // bytes on the disk at the last power loss
 }
@@ -50,6 +51,13 @@ func (n *inode) name() string {
 }
 
 func (n *inode) wrote(offset int64, length int) { n.dirty = append(n.dirty, span{offset, length}) }
+
+// takeDirty removes the spans that were written before there were so many in all.
+func (n *inode) takeDirty(upTo int) []span {
+	taken := n.dirty[:min(len(n.dirty), max(0, upTo-n.cleaned))]
+	n.dirty, n.cleaned = n.dirty[len(taken):], n.cleaned+len(taken)
+	return taken
+}
 
 // persist copies the written parts of the file. Its descriptor may be write-only.
 func (n *inode) persist(fd int, dirty []span) {

@@ -134,7 +134,7 @@ func TestDelay_HoldsGoroutinesOfTheSelectedPackages(t *testing.T) {
 }
 
 func TestCut_DelaysAndThenBreaksAConnection(t *testing.T) {
-	for length, want := range map[time.Duration]error{keepAliveTimeout / 2: nil, 2 * keepAliveTimeout: syscall.ETIMEDOUT} {
+	for length, want := range map[time.Duration]error{10 * time.Second: nil, 10 * time.Minute: syscall.ETIMEDOUT} {
 		from, to := newTestMachine(), newTestMachine()
 		to.Start(nil, func(*Process) error {
 			l, err := net.Listen("tcp", ":80")
@@ -153,8 +153,29 @@ func TestCut_DelaysAndThenBreaksAConnection(t *testing.T) {
 			_, err = c.Read(make([]byte, 1))
 			return err
 		})
-		if !errors.Is(err, want) || Now()-began < keepAliveTimeout/2 {
+		if !errors.Is(err, want) || Now()-began < 10*time.Second {
 			t.Errorf("cut for %s: %v after %s", length, err, Now()-began)
 		}
+	}
+}
+
+func TestPowerOff_AConnectionWithoutKeepAliveStaysHalfOpen(t *testing.T) {
+	from, to := newTestMachine(), newTestMachine()
+	to.Start(nil, func(*Process) error {
+		_, err := net.Listen("tcp", ":80")
+		must(err)
+		select {}
+	})
+	time.AfterFunc(time.Second, to.PowerOff)
+	began := Now()
+	err := run(from, func(*Process) error {
+		c, err := (&net.Dialer{KeepAlive: -1}).Dial("tcp", to.Address.String()+":80")
+		must(err)
+		must(c.SetReadDeadline(time.Now().Add(time.Minute)))
+		_, err = c.Read(make([]byte, 1))
+		return err
+	})
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("%v after %s", err, Now()-began)
 	}
 }

@@ -61,7 +61,7 @@ func (l *listener) connect(p *Process, from *Machine, target netip.AddrPort) *co
 	}
 	there, back, to := newPipe(), newPipe(), l.process.Machine
 	near := &conn{process: p, link: Link{from, to}, address: netip.AddrPortFrom(source, nextPort()), in: back, out: there}
-	far := &conn{process: l.process, link: Link{to, from}, address: target, in: there, out: back, far: near}
+	far := &conn{process: l.process, link: Link{to, from}, address: target, keepAlive: defaultKeepAlive, in: there, out: back, far: near}
 	near.far = far
 	conns = append(conns, near, far)
 	l.backlog = append(l.backlog, far)

@@ -50,8 +50,8 @@ func (m *Machine) KillAll() {
 	}
 }
 
-// PowerOff ends all processes and loses unsynced writes. Other machines notice it when
-// their connections time out, or when the next process starts.
+// PowerOff ends all processes and loses unsynced writes. Other machines notice it as
+// keepalive.go describes. The next process switches it on.
 func (m *Machine) PowerOff() {
 	defer kernel.enter(kernel.enter(nil))
 	if m.off {
@@ -63,11 +63,4 @@ func (m *Machine) PowerOff() {
 		p.end(ErrPowerOff)
 	}
 	m.Disk.crash()
-}
-
-func (m *Machine) powerOn() {
-	if m.off {
-		m.off = false
-		resetSilent(m)
-	}
 }

@@ -18,9 +18,8 @@ const (
 	wireDelay = 100 * time.Microsecond
 	// retransmission is how long TCP waits before it sends a lost segment again.
 	retransmission = 200 * time.Millisecond
-	// keepAliveTimeout is how long a connection survives without acknowledgements:
-	// cleat has the kernel probe it after two seconds, three times.
-	keepAliveTimeout = 5 * time.Second
+	// maxRetransmission is the longest such wait.
+	maxRetransmission = 5 * time.Second
 )
 
 // Link is one direction between two machines.
@@ -50,15 +49,7 @@ func Inject(f LinkFault) (heal func()) {
 	defer kernel.enter(kernel.enter(nil))
 	linkFaults = append(linkFaults, &f)
 	updateCuts()
-	timeout := time.AfterFunc(keepAliveTimeout, func() {
-		for _, c := range slices.Clone(conns) {
-			if f.Cut && slices.Contains(f.Links, c.link) {
-				c.reset(syscall.ETIMEDOUT)
-			}
-		}
-	})
 	return func() {
-		timeout.Stop()
 		linkFaults = slices.DeleteFunc(linkFaults, func(o *LinkFault) bool { return o == &f })
 		updateCuts()
 	}
@@ -72,6 +63,9 @@ func updateCuts() {
 	for _, c := range conns {
 		c.out.setCut(c.link.cut())
 	}
+	for _, c := range conns {
+		c.watch()
+	}
 }
 
 // transit returns how long a write takes, and whether it breaks the connection.
@@ -82,7 +76,7 @@ func (l Link) transit() (d time.Duration, reset bool) {
 			continue
 		}
 		d += f.Delay + rand.N(f.Delay+1)
-		for wait := retransmission; rand.Float64() < f.Loss && wait < keepAliveTimeout; wait *= 2 {
+		for wait := retransmission; rand.Float64() < f.Loss && wait < maxRetransmission; wait *= 2 {
 			d += wait
 		}
 		if rand.Float64() < f.Stall {
@@ -93,24 +87,23 @@ func (l Link) transit() (d time.Duration, reset bool) {
 	return d, reset
 }
 
-func dial(ctx context.Context, network, address string) (net.Conn, error) {
+func dial(ctx context.Context, d *net.Dialer, network, address string) (net.Conn, error) {
 	p := kernel.enter(nil)
 	defer kernel.enter(p)
-	var from *Machine
-	if p != nil {
-		from = p.Machine
+	if p == nil {
+		return connect(ctx, nil, nil, impatient, network, address)
 	}
-	return connect(ctx, p, from, network, address)
+	return connect(ctx, p, p.Machine, keepAliveOf(d), network, address)
 }
 
 // DialLocal connects the simulator to an address on the machine's loopback interface.
 func (m *Machine) DialLocal(ctx context.Context, address string) (net.Conn, error) {
-	return connect(ctx, nil, m, "tcp", address)
+	return connect(ctx, nil, m, impatient, "tcp", address)
 }
 
 // connect waits while nobody answers. It is refused if the machine runs and nobody
 // listens.
-func connect(ctx context.Context, p *Process, from *Machine, network, address string) (net.Conn, error) {
+func connect(ctx context.Context, p *Process, from *Machine, k net.KeepAliveConfig, network, address string) (net.Conn, error) {
 	fail := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: fmt.Errorf("%s: %w", address, err)}
 	}
@@ -133,7 +126,9 @@ func connect(ctx context.Context, p *Process, from *Machine, network, address st
 		if l == nil {
 			return fail(syscall.ECONNREFUSED)
 		}
-		return l.connect(p, from, target), nil
+		c := l.connect(p, from, target)
+		c.keepAlive = k
+		return c, nil
 	}
 }
 
@@ -168,21 +163,11 @@ func closeSockets(p *Process) {
 	}
 }
 
-// silence loses all that is on its way from or to a machine, and what comes later.
+// silence ends the connections of a machine without a word to the other ends.
 func silence(m *Machine) {
-	for _, c := range conns {
-		if c.link.From == m {
-			c.in.silence()
-			c.out.silence()
-			time.AfterFunc(keepAliveTimeout, func() { c.reset(syscall.ETIMEDOUT) })
-		}
-	}
-}
-
-func resetSilent(m *Machine) {
 	for _, c := range slices.Clone(conns) {
-		if c.link.From == m && c.out.silent {
-			c.reset(syscall.ECONNRESET)
+		if c.link.From == m {
+			c.abort(syscall.ECONNABORTED)
 		}
 	}
 }

@@ -43,7 +43,7 @@ var processCount int
 // goroutines end when main returns.
 func (m *Machine) Start(env map[string]string, main func(*Process) error) *Process {
 	defer kernel.enter(kernel.enter(nil))
-	m.powerOn()
+	m.off = false
 	processCount++
 	p := &Process{Machine: m, Dir: filepath.Join(Root, fmt.Sprint(m.Name, ".", processCount)), env: env, done: make(chan struct{})}
 	must(os.Symlink(m.Name, p.Dir))

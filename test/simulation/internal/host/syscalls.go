@@ -56,6 +56,9 @@ func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
 	case unix.SYS_FALLOCATE:
 		return d.write(p, file, fd, int64(args[2]+args[3]))
 	case unix.SYS_FTRUNCATE:
+		if cut := len(file.synced) - int(args[1]); cut > 0 {
+			defer file.wrote(int64(args[1]), cut) // the file may grow again before its next sync
+		}
 		return d.change(p, file)
 	case unix.SYS_FSYNC, unix.SYS_FDATASYNC:
 		return d.sync(p, file, fd)

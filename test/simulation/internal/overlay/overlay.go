@@ -92,7 +92,7 @@ var edits = []edit{
 	{"syscall/syscall_linux.go", "func Syscall(trap, a1, a2, a3 uintptr) (r1, r2 uintptr, err Errno) {", "@ if true { return simSyscall(trap, a1, a2, a3, 0, 0, 0) };"},
 	{"syscall/syscall_linux.go", "func Syscall6(trap, a1, a2, a3, a4, a5, a6 uintptr) (r1, r2 uintptr, err Errno) {", "@ if true { return simSyscall(trap, a1, a2, a3, a4, a5, a6) };"},
 	{"net/dial.go", "func (d *Dialer) DialContext(ctx context.Context, network, address string) (Conn, error) {",
-		`@ if network != "unix" { ctx, cancel := d.dialCtx(ctx); defer cancel(); return SimHooks.Dial(ctx, network, address) };`},
+		`@ if network != "unix" { ctx, cancel := d.dialCtx(ctx); defer cancel(); return SimHooks.Dial(ctx, d, network, address) };`},
 	{"net/dial.go", "func (lc *ListenConfig) Listen(ctx context.Context, network, address string) (Listener, error) {",
 		`@ if network != "unix" { return SimHooks.Listen(network, address) };`},
 }

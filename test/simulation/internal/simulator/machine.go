@@ -224,7 +224,12 @@ func (m *machine) terminate() {
 		return
 	}
 	m.stop()
-	time.AfterFunc(stopTimeout, p.Kill)
+	time.AfterFunc(stopTimeout, func() {
+		if p.Running() {
+			m.checkExit(fmt.Errorf("it does not stop: %w", context.DeadlineExceeded))
+			p.Kill()
+		}
+	})
 }
 
 // clusterID returns the cluster to which the data directory belongs, or zero.

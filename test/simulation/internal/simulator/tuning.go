@@ -18,9 +18,9 @@ import (
 // tuning is the part of a plan that makes periodic tasks frequent and budgets small. A
 // zero keeps the default.
 type tuning struct {
-	hashInterval, retention, leaseCheckpoint time.Duration
-	sliceCost, memory                        int
-	agentSocket                              socketUse
+	hashInterval, retention, leaseCheckpoint, diskPoll time.Duration
+	sliceCost, memory                                  int
+	agentSocket                                        socketUse
 }
 
 // socketUse says who connects to the Unix sockets of agents.
@@ -51,6 +51,9 @@ func (p *plan) drawTuning() {
 	if has("lease checkpoints", 3) {
 		t.leaseCheckpoint = d.duration(time.Second, 4*time.Second).Round(time.Millisecond)
 	}
+	if !p.space.tight() {
+		t.diskPoll = 5 * time.Second // at ten a second, the polls take a third of a run's time
+	}
 	if has("little memory", 2) {
 		t.memory = 128 << 20 // the least
 	}
@@ -70,7 +73,7 @@ func (t tuning) configure(settings map[string]string) {
 }
 
 func (t tuning) steps() seams.Steps {
-	return seams.Steps{LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost)}
+	return seams.Steps{LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll}
 }
 
 func (m *machine) dialSocket(ctx context.Context, _ string) (net.Conn, error) {
