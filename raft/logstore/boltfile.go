@@ -94,13 +94,18 @@ func (f *boltFile) check(buckets []string) (err error) {
 }
 
 // sync makes the last commit durable before anything builds on it. A process may have
-// been killed between that commit's write and its fsync.
+// been killed between that commit's write and its fsync. If the fsync failed, Linux
+// stores the meta page only after another write; bbolt has synced the other pages first.
 func (f *boltFile) sync() error {
-	file, err := os.Open(f.path)
+	file, err := os.OpenFile(f.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(file.Sync(), file.Close())
+	metas := make([]byte, 2*f.pageSize)
+	if _, err = file.ReadAt(metas, 0); err == nil {
+		_, err = file.WriteAt(metas, 0)
+	}
+	return errors.Join(err, file.Sync(), file.Close())
 }
 
 // checkBuckets keeps raft-boltdb from replacing a bucket whose name is corrupt by an

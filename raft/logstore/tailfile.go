@@ -38,15 +38,30 @@ func (d tailDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
 	if err == nil {
 		err = t.findEnd(s)
 	}
-	// A killed process may have left its last batch in the page cache. The member
-	// must not acknowledge it, or write the next one, before it is durable.
 	if err == nil {
-		err = f.Sync()
+		err = syncLastBatch(f, s, int(t.tornStart))
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return t, nil
+}
+
+// syncLastBatch makes the batch before end durable, which the last process may have left
+// in the page cache. The member must not acknowledge it, or write the next one, before.
+// It is written again, because after a failed fsync Linux keeps the pages but no longer
+// stores them.
+func syncLastBatch(f types.WritableFile, s segmentData, end int) error {
+	last := s.readBatch(0, s.base)
+	for last.complete && last.end < end {
+		last = s.readBatch(last.end, last.next)
+	}
+	if last.start < end {
+		if _, err := f.WriteAt(s.data[last.start:end], int64(last.start)); err != nil {
+			return err
+		}
+	}
+	return f.Sync()
 }
 
 func (d tailDisk) read(f types.WritableFile, path string) (s segmentData, err error) {
