@@ -103,7 +103,10 @@ func (c *Cursor) Progress() (rev int64, synced bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rev = h.progressLocked(c)
-	return rev, c.synced() && rev >= c.start-1
+	if synced = c.synced() && rev >= c.start-1; synced {
+		c.group.delivered = max(c.group.delivered, rev)
+	}
+	return rev, synced
 }
 
 // Close closes the cursor. A second call does nothing.

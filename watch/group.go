@@ -25,7 +25,7 @@ type Group struct {
 	askedProgress  int64     // wantedProgress before a future start has raised it
 	nextWanted     int64     // the same for a request that came later
 	progressDue    bool      // the notification is queued, and waits only for events up to wantedProgress
-	delivered      int64     // the highest revision of an event that Take has returned
+	delivered      int64     // the highest revision of an event that Take has returned, or of a cursor's Progress
 	ended          error
 }
 

@@ -8,8 +8,9 @@ package watch
 // have events when it is its turn, it goes to the end of the queue again.
 //
 // A client resumes all watchers after the notification's revision, so it is never
-// below an event that was delivered. Constant writes would keep some cursor ahead
-// of the others; so while it only waits for them, none passes that revision.
+// below an event, or the progress of a cursor, that was delivered. Constant writes
+// would keep some cursor ahead of the others; so while it only waits for them, none
+// passes that revision.
 
 // RequestProgress makes Take return a progress notification with a revision
 // that is at least the current one. There is none as long as a cursor is behind

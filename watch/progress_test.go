@@ -63,3 +63,24 @@ func TestProgress_ArrivesWhenTheCursorInTheFutureIsClosed(t *testing.T) {
 		t.Fatalf("got %v, %v, want progress at revision 1", d, err)
 	}
 }
+
+func TestProgress_IsNeverBelowThatOfACursor(t *testing.T) {
+	h := open(t, nil)
+	g := h.hub.Group()
+	defer g.Close()
+	quiet := g.Watch(key("quiet"), 0)
+	g.Watch(key("busy"), 0)
+	g.RequestProgress()
+	h.write("busy=v")
+	h.waitIdle()
+	told, synced := quiet.Progress()
+	for range 10 {
+		if d, ok := g.Take(); ok && d.Cursor == nil {
+			if !synced || d.Revision < told {
+				t.Errorf("progress %d after a cursor's %d (synced: %t)", d.Revision, told, synced)
+			}
+			return
+		}
+	}
+	t.Error("no notification")
+}
