@@ -107,20 +107,16 @@ func (d *Daemon) logInFromCredential(ctx context.Context) error {
 	})
 }
 
-func (d *Daemon) logInAtOneOf(ctx context.Context, token string, addresses []string) (err error) {
-	for _, address := range addresses {
+func (d *Daemon) logInAtOneOf(ctx context.Context, token string, addresses []string) error {
+	return askOneOf(addresses, func(address string) error {
 		attempt, cancel := context.WithTimeout(ctx, admissionTimeout)
-		err = agent.Create(attempt, d.dir.agentPath(), address, strings.TrimSpace(token))
-		cancel()
-		if err == nil {
-			d.log.Info("logged in as an agent", "by", address)
-			return nil
+		defer cancel()
+		if err := agent.Create(attempt, d.dir.agentPath(), address, strings.TrimSpace(token)); err != nil {
+			return loginError(err)
 		}
-		if err = loginError(err); status.Code(err) != codes.Unavailable {
-			return err
-		}
-	}
-	return err
+		d.log.Info("logged in as an agent", "by", address)
+		return nil
+	})
 }
 
 // logOut ends the role of an agent.

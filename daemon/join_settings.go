@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -174,14 +175,32 @@ func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt fun
 }
 
 // joinOneOf requests admission from one member after the other, until one is there.
-func (d *Daemon) joinOneOf(ctx context.Context, token pki.Token, addresses []string) (err error) {
-	for _, address := range addresses {
+func (d *Daemon) joinOneOf(ctx context.Context, token pki.Token, addresses []string) error {
+	return askOneOf(addresses, func(address string) error {
 		attempt, cancel := context.WithTimeout(ctx, 30*time.Second)
-		_, err = d.requestAdmission(attempt, token, address, "")
-		cancel()
-		if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
+		defer cancel()
+		_, err := d.requestAdmission(attempt, token, address, "")
+		return err
+	})
+}
+
+// askOneOf asks at one address after the other, until a member of the token's cluster
+// decides. A machine that is outside it, such as one that is being replaced, fails with
+// FailedPrecondition. That is final only if all do.
+func askOneOf(addresses []string, ask func(address string) error) error {
+	var outside, silent error
+	for _, address := range addresses {
+		switch err := ask(address); status.Code(err) {
+		case codes.FailedPrecondition:
+			outside = cmp.Or(outside, err)
+		case codes.Unavailable, codes.DeadlineExceeded:
+			silent = err
+		default:
 			return err
 		}
 	}
-	return err
+	if silent != nil && outside != nil {
+		return status.Errorf(codes.Unavailable, "%s; %s", status.Convert(outside).Message(), status.Convert(silent).Message())
+	}
+	return cmp.Or(silent, outside)
 }
