@@ -4,6 +4,9 @@
 // share of them that test/simulation catches measures the simulator.
 //
 // Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
+// Those in blind were written without knowledge of the simulator, so they
+// estimate how many unknown bugs it finds.
+//
 // A file NAME.patch has a header, an empty line, and the output of git diff -U2
 // for product files:
 //
