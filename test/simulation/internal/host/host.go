@@ -58,6 +58,7 @@ func Boot(seed uint64) error {
 	if files, err := os.ReadDir("."); err != nil || len(files) > 0 {
 		return errors.Join(errors.New("host: the working directory is not empty"), err)
 	}
+	runtime.MemProfileRate = 0 // its samples would draw random numbers, depending on the size of every allocation
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(8 << 30) // programs size their caches by it, and not by this machine
 	runtime.GC()

@@ -86,19 +86,24 @@ func (j *job) followAddresses() {
 
 // publishAddresses does what docs/three-machines.md asks for, so that some members find
 // each other: nothing if one of them has kept its address, and otherwise it lists the new
-// addresses on one of them.
+// addresses on one of them. One that was down while the others found each other needs them too.
 func (c *cluster) publishAddresses(among []*machine, d dice) {
 	among = slices.DeleteFunc(slices.Clone(among), func(m *machine) bool { return !m.intact() || m.fleet.job != nil })
 	stays := slices.ContainsFunc(among, func(m *machine) bool { return !m.fleet.moved })
 	if stays || len(among) == 0 || c.fleet.moves == 0 {
 		return
 	}
-	m := pick(d, among...)
-	m.logf("the operator lists all addresses in join")
-	m.settings["join"] = c.joinList()
-	if !m.reload() {
-		m.kill()
-		m.start()
+	told := []*machine{pick(d, among...)}
+	if len(among) == len(c.members()) && c.leadership().machine != nil {
+		told = among
+	}
+	for _, m := range told {
+		m.logf("the operator lists all addresses in join")
+		m.settings["join"] = c.joinList()
+		if !m.reload() {
+			m.kill()
+			m.start()
+		}
 	}
 }
 

@@ -30,12 +30,7 @@ func (w *Workload) Finish(ctx context.Context) {
 		}
 		return unless(err == nil, "the last write fails: %v", err)
 	})
-	last := c.now().revision
-	c.eventually(w.unexpired)
-	final := c.now().revision
-	c.eventually(func() string { return w.undrained(final) })
-	c.eventually(func() string { return w.uncompacted(last) })
-	// The checks of the last reads need later writes, too.
+	// The checks of the last responses need later writes, too.
 	fencing := c.fork()
 	var stop context.CancelFunc
 	fencing.ctx, stop = context.WithCancel(ctx)
@@ -45,6 +40,11 @@ func (w *Workload) Finish(ctx context.Context) {
 			_ = c.fork().asRoot().write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}, new(pb.DeleteRangeResponse))
 		}
 	})
+	last := c.now().revision
+	c.eventually(w.unexpired)
+	final := c.now().revision
+	c.eventually(func() string { return w.undrained(final) })
+	c.eventually(func() string { return w.uncompacted(last) })
 	for _, t := range w.targets {
 		c.eventually(func() string {
 			err := c.fork().on(t, root).compareState()
