@@ -141,8 +141,12 @@ func (c *compactor) compact(next *compaction) error {
 			return err
 		}
 	}
-	if _, pending, err := c.store.metaNumber(metaReclaim); err != nil || !pending {
+	_, pending, err := c.store.metaNumber(metaReclaim)
+	switch {
+	case err != nil:
 		return err
+	case !pending:
+		return c.awaitMerges() // the compaction before this one may have left that to it
 	}
 	return c.reclaimSpace()
 }

@@ -4,6 +4,7 @@ package kv
 
 import (
 	"errors"
+	"io"
 	"path"
 	"strconv"
 	"strings"
@@ -35,7 +36,7 @@ func (s *Store) removeOrphans() (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	// After a power loss, an edit that was not synced would be gone, and its input needed.
-	if err := errors.Join(syncOpened(disk.Open(desc.ManifestFilename)), syncOpened(disk.OpenDir(s.dir))); err != nil {
+	if err := errors.Join(storeAgain(disk, desc.ManifestFilename), syncOpened(disk.OpenDir(s.dir))); err != nil {
 		return err
 	}
 	names, err := disk.List(s.dir)
@@ -69,6 +70,20 @@ func listedFiles(db *pebble.DB) map[uint64]bool {
 		listed[uint64(blob.Physical.FileNum)] = true
 	}
 	return listed
+}
+
+// storeAgain writes a file's content in place, and syncs it. After a failed fsync, Linux
+// stores it only then.
+func storeAgain(disk vfs.FS, name string) error {
+	f, err := disk.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	data, err := io.ReadAll(f)
+	if err == nil {
+		_, err = f.WriteAt(data, 0)
+	}
+	return errors.Join(err, syncOpened(f, nil))
 }
 
 func syncOpened(f vfs.File, err error) error {

@@ -263,3 +263,37 @@ func TestCompact_WaitsForPebbleOnAShortDisk(t *testing.T) {
 		}
 	})
 }
+
+func TestCompact_WaitsForPebbleIfTheNextDeletesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := heldDisk{vfs.NewMem(), make(chan struct{})}
+		s, err := Open(Options{Dir: "db", FS: disk, Space: Space{Short: true}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		const rounds = l0CompactionFiles + 1
+		for i := range uint64(rounds) {
+			put(t, s, i+1, "k", "v")
+			if err := s.Flush(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		put(t, s, rounds+1, "new", "v")
+		b := s.NewBatch()
+		_, first := b.Compact(s.Revision() - 1)
+		done, err := b.Compact(s.Revision())
+		if err = errors.Join(first, err, b.Commit(rounds+2)); err != nil {
+			t.Fatal(err)
+		}
+		b.Close()
+		select {
+		case <-done:
+			t.Error("both history compactions are done before Pebble's")
+		case <-time.After(maxMergeWait / 2):
+		}
+		close(disk.release)
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
