@@ -56,7 +56,7 @@ func decodeChecksum(b []byte) (c boltChecksum, intact bool) {
 }
 
 // checkBoltFile refuses a file that is corrupt or lacks one of the buckets, and does
-// not write to it. It accepts a missing file.
+// not change its content. It accepts a missing file.
 func checkBoltFile(path string, buckets ...string) (*boltFile, error) {
 	f := &boltFile{path: path, pageSize: os.Getpagesize()} // as bbolt creates it
 	if err := CatchPanic(func() error { return f.check(buckets) }); err != nil {

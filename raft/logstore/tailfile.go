@@ -123,14 +123,28 @@ func (t *tailFile) ReadAt(b []byte, offset int64) (int, error) {
 // WriteAt writes one whole batch.
 func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 	if t.torn.Load() {
-		if _, err := t.WritableFile.WriteAt(make([]byte, t.tornEnd-t.tornStart), t.tornStart); err != nil {
-			return 0, err
-		}
-		if err := t.Sync(); err != nil {
+		if err := t.eraseTorn(); err != nil {
 			return 0, err
 		}
 		t.torn.Store(false)
 	}
 	stampBatch(b, t.base, offset)
 	return t.WritableFile.WriteAt(b, offset)
+}
+
+// eraseTorn puts the torn bytes back if the fsync fails. The disk still has them, and the
+// next start would not see them in the page cache.
+func (t *tailFile) eraseTorn() error {
+	torn := make([]byte, t.tornEnd-t.tornStart)
+	if n, err := t.WritableFile.ReadAt(torn, t.tornStart); n < len(torn) {
+		return err
+	}
+	if _, err := t.WritableFile.WriteAt(make([]byte, len(torn)), t.tornStart); err != nil {
+		return err
+	}
+	err := t.Sync()
+	if err != nil {
+		_, _ = t.WritableFile.WriteAt(torn, t.tornStart) // the member stops with the first error
+	}
+	return err
 }

@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package logstore
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft-wal/types"
+)
+
+// pagedDisk keeps the stored image of one segment. A failed fsync leaves its pages clean.
+type pagedDisk struct {
+	OS
+	failsIn int // syncs
+	dirty   map[int64]bool
+	image   []byte
+}
+
+type pagedFile struct {
+	types.WritableFile
+	disk *pagedDisk
+}
+
+func (d *pagedDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
+	f, err := d.OS.OpenWriter(dir, name)
+	return pagedFile{f, d}, err
+}
+
+func (f pagedFile) WriteAt(b []byte, offset int64) (int, error) {
+	for page := offset / blockBytes; page*blockBytes < offset+int64(len(b)); page++ {
+		f.disk.dirty[page] = true
+	}
+	return f.WritableFile.WriteAt(b, offset)
+}
+
+func (f pagedFile) Sync() error {
+	defer clear(f.disk.dirty)
+	if f.disk.failsIn--; f.disk.failsIn == 0 {
+		return syscall.EIO
+	}
+	for page := range f.disk.dirty {
+		_, _ = f.ReadAt(f.disk.image[page*blockBytes:][:blockBytes], page*blockBytes)
+	}
+	return nil
+}
+
+func TestOpen_ErasesATornBatchAgainAfterAFailedSync(t *testing.T) {
+	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: 1 << 20, Disk: new(OS), Logger: hclog.NewNullLogger()}
+	reopen := func() Store {
+		t.Helper()
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	s := reopen()
+	if err := errors.Join(s.StoreLog(entry(1, "a")), s.StoreLog(entry(2, strings.Repeat("x", 20000)))); err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+	names, _ := filepath.Glob(filepath.Join(o.Path, "*.wal"))
+	image, _ := os.ReadFile(names[0])
+	clear(image[4*blockBytes:]) // a power loss tears entry 2
+	_ = os.WriteFile(names[0], image, 0o600)
+
+	o.Disk = &pagedDisk{failsIn: 2, dirty: map[int64]bool{}, image: image}
+	s = reopen()
+	if err := s.StoreLog(entry(2, "b")); !errors.Is(err, syscall.EIO) { // the sync of the erasure
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+	s = reopen()
+	if err := s.StoreLog(entry(2, "b")); err != nil {
+		t.Fatal(err)
+	}
+	for i := uint64(3); ; i++ { // until the log ends at the end of the page
+		used := (len(bytes.TrimRight(image[:blockBytes], "\x00")) + 7) &^ 7
+		if used == blockBytes {
+			break
+		}
+		if i > 200 {
+			t.Fatal("the page is not filled")
+		}
+		size := 1
+		if left := blockBytes - used; left < 400 {
+			probe := used
+			_ = s.StoreLog(entry(i, "12345678"))
+			i++
+			used = (len(bytes.TrimRight(image[:blockBytes], "\x00")) + 7) &^ 7
+			size = blockBytes - used - (used - probe) + 8
+		}
+		if err := s.StoreLog(entry(i, strings.Repeat("y", size))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	closeStore(t, s)
+	_ = os.WriteFile(names[0], image, 0o600) // a reboot
+	o.Disk = new(OS)
+	closeStore(t, reopen())
+}
