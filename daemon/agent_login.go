@@ -72,7 +72,7 @@ func loginError(err error) error {
 	case errors.Is(err, client.ErrToken), errors.Is(err, agent.ErrWho):
 		return status.Error(codes.InvalidArgument, err.Error())
 	case errors.Is(err, client.ErrCluster), errors.Is(err, agent.ErrCluster):
-		return status.Error(codes.FailedPrecondition, err.Error())
+		return outsiderError{err}
 	case errors.As(err, &refused) && refused.Code < 500:
 		return status.Error(codes.PermissionDenied, err.Error())
 	}

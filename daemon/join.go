@@ -102,7 +102,10 @@ func (d *Daemon) requestAdmission(ctx context.Context, token pki.Token, address,
 		return pki.Admission{}, err
 	}
 	conn, err := adminserver.DialMember(ctx, address, j)
-	if errors.Is(err, pki.ErrTokenDigest) || errors.Is(err, pki.ErrClock) {
+	if errors.Is(err, pki.ErrTokenDigest) {
+		return pki.Admission{}, outsiderError{err}
+	}
+	if errors.Is(err, pki.ErrClock) {
 		return pki.Admission{}, status.Error(codes.FailedPrecondition, err.Error())
 	}
 	if err != nil {

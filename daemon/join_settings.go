@@ -184,16 +184,23 @@ func (d *Daemon) joinOneOf(ctx context.Context, token pki.Token, addresses []str
 	})
 }
 
+// outsiderError says that the machine at an address is not in the token's cluster. It may
+// be one that is being replaced.
+type outsiderError struct{ error }
+
+func (e outsiderError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
 // askOneOf asks at one address after the other, until a member of the token's cluster
-// decides. A machine that is outside it, such as one that is being replaced, fails with
-// FailedPrecondition. That is final only if all do.
+// decides. An outsiderError is final only if all addresses give one.
 func askOneOf(addresses []string, ask func(address string) error) error {
 	var outside, silent error
 	for _, address := range addresses {
-		switch err := ask(address); status.Code(err) {
-		case codes.FailedPrecondition:
+		switch err := ask(address); {
+		case errors.As(err, new(outsiderError)):
 			outside = cmp.Or(outside, err)
-		case codes.Unavailable, codes.DeadlineExceeded:
+		case status.Code(err) == codes.Unavailable, status.Code(err) == codes.DeadlineExceeded:
 			silent = err
 		default:
 			return err

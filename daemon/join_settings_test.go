@@ -8,18 +8,26 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/pki"
 )
 
 func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
-	answers := map[string]codes.Code{"admits": codes.OK, "refuses": codes.PermissionDenied, "outside": codes.FailedPrecondition, "down": codes.Unavailable}
+	answers := map[string]codes.Code{"admits": codes.OK, "refuses": codes.PermissionDenied, "full": codes.FailedPrecondition, "down": codes.Unavailable}
 	for addresses, want := range map[string]codes.Code{
 		"outside down admits":    codes.OK,
 		"outside refuses admits": codes.PermissionDenied,
 		"outside down":           codes.Unavailable,
+		"full down":              codes.FailedPrecondition,
 		"down outside":           codes.Unavailable,
 		"outside outside":        codes.FailedPrecondition,
 	} {
-		err := askOneOf(strings.Fields(addresses), func(address string) error { return status.Error(answers[address], address) })
+		err := askOneOf(strings.Fields(addresses), func(address string) error {
+			if address == "outside" {
+				return outsiderError{pki.ErrTokenDigest}
+			}
+			return status.Error(answers[address], address)
+		})
 		if status.Code(err) != want {
 			t.Errorf("%s: %v, want %v", addresses, err, want)
 		}
