@@ -8,6 +8,8 @@ cd "$(dirname "$0")/../.." || exit 1
 tags=$1
 race=$(sh packaging/dev/setup.sh race)
 skipped=.build/skipped
+# Tests of the simulator that need flags; docs/simulation.md has their commands.
+on_request='^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$'
 
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
@@ -43,7 +45,7 @@ programs() {
 	: >$skipped
 	export CGO_ENABLED=0
 	# shellcheck disable=SC2046 # a list of words
-	run ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -v -e '/compat$' -e '/session$' -e '/crash$') || code=1
+	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -v -e '/compat$' -e '/session$' -e '/crash$') || code=1
 	for module in internal/bench packaging/image; do
 		go test -C $module -vet=off ./... || code=1
 	done

@@ -17,8 +17,8 @@ var coverage = flag.String("coverage", "", "measure what a search covers, and wr
 
 const module = "github.com/cleatd/cleat/"
 
-// covered are the packages of which a long run must execute minCoverage percent of the
-// statements.
+// A long run must execute minCoverage percent of the statements in each covered
+// package.
 var covered = []string{"raft", "state", "kv", "lease", "watch", "agent/proxy"}
 
 const minCoverage = 85

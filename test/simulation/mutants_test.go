@@ -18,7 +18,7 @@ import (
 
 var (
 	mutants = flag.String("mutants", "", "`pattern` of the patches in test/mutants that the simulator must find; . for all")
-	budget  = flag.Duration("budget", 150*time.Second, "processor time for each mutant")
+	budget  = flag.Duration("budget", 150*time.Second, "CPU time for each mutant")
 )
 
 // minCaught is the share of the mutants that the simulator must find, in percent.

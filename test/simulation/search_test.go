@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// maxProcessorTime limits a run, in seconds. The clock stands still while anybody
+	// maxCPUTime limits a run, in seconds. The clock stands still while anybody
 	// runs, so that a loop without a pause never ends.
-	maxProcessorTime = 120
+	maxCPUTime = 120
 	ruleRuns         = "the simulator neither crashes nor spins"
 )
 
@@ -33,7 +33,7 @@ type simulator struct {
 	counters string // directory for the coverage of each run; empty: none
 }
 
-// outcome is a report with its log, and the processor time that it took.
+// outcome is a report with its log, and the CPU time that it took.
 type outcome struct {
 	result.Report
 	cost time.Duration
@@ -54,7 +54,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	defer log.Close()
-	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxProcessorTime)
+	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxCPUTime)
 	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", s.path, "-seed", fmt.Sprint(seed), "-with", *with, "-without", strings.Join(without, ","))
 	cmd.Dir = filepath.Join(parent, strings.Repeat("d", 64-len(parent))) // as long in every run
 	if err := os.Mkdir(cmd.Dir, 0o700); err != nil {

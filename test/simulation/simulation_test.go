@@ -62,7 +62,7 @@ func (s *simulator) explore(t *testing.T) *totals {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%d runs from seed %d on: %s of cluster time in %s of processor time", sum.runs, seed, sum.simulated.Round(time.Second), sum.cost.Round(time.Second))
+	t.Logf("%d runs from seed %d on: %s of cluster time in %s of CPU time", sum.runs, seed, sum.simulated.Round(time.Second), sum.cost.Round(time.Second))
 	return sum
 }
 

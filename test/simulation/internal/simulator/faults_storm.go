@@ -42,7 +42,7 @@ var write = &kind{"write", 0, func(i *injection) func() {
 	return nothing
 }}
 
-// The kinds of which a storm consists. A restart costs much CPU time, and is less frequent.
+// The kinds that make up a storm. A restart costs much CPU time, and is less frequent.
 var (
 	separations = []string{"isolation", "partition", "partition", "one-way partition", "cut links", "pause", "hanging disk"}
 	confusions  = []string{"delays", "delays", "lost replies", "late replies", "repeated requests", "broken connections", "slow disk"}

@@ -57,7 +57,7 @@ const (
 	agent   memberRole = "agent"
 )
 
-// excuse is a fault because of which cleatd may end.
+// excuse is a fault that allows cleatd to end.
 type excuse struct{ covers func(error) bool }
 
 func (m *machine) String() string { return m.Name }

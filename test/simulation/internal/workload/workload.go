@@ -219,7 +219,7 @@ func (w *Workload) verify(rule string, subject fmt.Stringer, check func() string
 	return problem == ""
 }
 
-// failf reports the first violation, of which later ones are mostly consequences. The
+// failf reports only the first violation, because later ones mostly follow from it. The
 // caller holds the lock.
 func (w *Workload) failf(rule, format string, args ...any) {
 	if !w.violated {
