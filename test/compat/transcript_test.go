@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -96,6 +98,11 @@ func (s *server) sendOne(r proto.Message) proto.Message {
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	reply, err := call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
+	// A follower of etcd gives a certificate's user the revision of the rules that it has
+	// applied so far, and the request is refused if that is not the newest.
+	for s.name == "etcd" && s.token == "" && errors.Is(rpctypes.Error(err), rpctypes.ErrAuthOldRevision) {
+		reply, err = call(ctx, s.connFor(r), s.shiftRevisions(r))
+	}
 	s.record(describe(r), outcome(r, reply, err))
 	if err != nil {
 		return nil
