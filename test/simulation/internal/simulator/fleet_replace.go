@@ -69,7 +69,10 @@ func promote(i *injection) func() {
 	i.begin(m, func(j *job) {
 		j.until("the learner is promoted", func() error {
 			_, err := j.cluster.ask(j.dice, "member", "promote", fmt.Sprintf("%x", id))
-			return unlessSays(err, "can only promote a learner")
+			if says(err, "in sync with leader") {
+				return err
+			}
+			return unlessSays(err, "can only promote a learner") // an earlier attempt has succeeded
 		})
 		j.awaitHealth(m.clusterID(), nothing)
 		j.cluster.reach(statePromoted)
