@@ -13,23 +13,39 @@
 package host
 
 import (
+	"context"
 	"errors"
 	"math"
+	"net"
 	"os"
 	"runtime"
 	"runtime/debug"
+	"syscall"
 	"time"
 )
 
 // kernel is the patched runtime. A file of the overlay sets it.
 var kernel interface {
 	seed(seed, shuffle uint64)
+	hook(hooks)
 	heap() uint64
 	newGroup(*Process) group
 	current() *Process
 	// enter moves the calling goroutine to a process, or out of all. It returns the
 	// previous one, once the new one runs.
 	enter(*Process) *Process
+}
+
+// hooks are what the standard library calls.
+type hooks struct {
+	point  func(pc uintptr)
+	panic  func(value any)
+	getenv func(key string) (string, bool)
+	before func(trap uintptr, args [4]uintptr) syscall.Errno
+	after  func(trap uintptr, args [4]uintptr, result uintptr)
+	statfs func(*syscall.Statfs_t)
+	dial   func(ctx context.Context, d *net.Dialer, network, address string) (net.Conn, error)
+	listen func(network, address string) (net.Listener, error)
 }
 
 // group is the goroutines of a process, in the runtime.
@@ -58,6 +74,7 @@ func Boot(seed uint64) error {
 	if files, err := os.ReadDir("."); err != nil || len(files) > 0 {
 		return errors.Join(errors.New("host: the working directory is not empty"), err)
 	}
+	kernel.hook(hooks{onPoint, onPanic, getenv, beforeSyscall, afterSyscall, statfs, dial, listen})
 	runtime.MemProfileRate = 0 // its samples would draw random numbers, depending on the size of every allocation
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(8 << 30) // programs size their caches by it, and not by this machine
