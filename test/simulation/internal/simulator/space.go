@@ -89,6 +89,7 @@ func (p *plan) drawSpace() {
 		p.space = space{reserve: smallReserve, room: d.bytes(3<<20, 8<<20), unequal: d.oneIn(2), longKeys: d.oneIn(3) || p.wants("long keys")}
 		if p.space.longKeys { // a member's share must hold the least that cleatctl deletes at once
 			p.space.reserve *= 2
+			p.space.unequal = p.space.unequal && p.wants("long keys") // a known limit: docs/simulation.md
 		}
 	default:
 		return
