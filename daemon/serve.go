@@ -29,7 +29,7 @@ func (d *Daemon) serve(run context.Context) error {
 		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(), Version: d.version,
 		Members: memberService{d}, ForwardToLeader: d.forwardLeaseRequest,
 		Passwords: d.passwords, JWT: tokens, Limits: d.limits(),
-		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(),
+		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(), StreamWorkers: d.steps.StreamWorkers,
 		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
 		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),
 		PartialStatus:       d.adminServer.PartialStatus,

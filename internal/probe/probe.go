@@ -16,6 +16,7 @@ type Steps struct {
 	LeaseCheckpoint time.Duration // between two checkpoints of a lease
 	SliceCost       int64         // of the corruption check
 	DiskPoll        time.Duration // least time between two polls of the other members' disks
+	StreamWorkers   uint32        // of each gRPC server for clients
 }
 
 // Probe is called at each start of a member, in the order of its methods.

@@ -61,7 +61,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	var report bytes.Buffer
-	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1"}, &report, log
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1,adaptivestackstart=0,gcshrinkstackoff=1,tlsmlkem=0"}, &report, log
 	if s.counters != "" {
 		dir := filepath.Join(s.counters, fmt.Sprint(seed))
 		if err := os.Mkdir(dir, 0o700); err != nil {

@@ -86,6 +86,11 @@ var edits = []edit{
 
 	// Speed.
 	{"runtime/mem_linux.go", "setVMAName(p, n, vmaName)\n\n\t//", "madvise(v, n, _MADV_HUGEPAGE); @"},
+	{"runtime/stack.go", "var startingStackSize uint32 = fixedStack", "var startingStackSize uint32 = 8 << 10"},
+	{"runtime/proc.go", "newg = malg(stackMin)", "newg = malg(int32(startingStackSize))"},
+	{"crypto/ecdh/x25519.go", "func x25519ScalarMult(dst, scalar, point []byte) {", "@ for i := range 32 { dst[i] = scalar[i] ^ point[i] }; if true { return };"}, // nobody eavesdrops
+	{"crypto/ecdsa/ecdsa.go", "func SignASN1(", "func simSign("},
+	{"crypto/ecdsa/ecdsa.go", "func VerifyASN1(pub *PublicKey, hash, sig []byte) bool {", "@ if simSigned[simSignature(pub, hash, sig)] { return true };"},
 	{"os/file_unix.go", "pollable := kind == kindOpenFile || ", "pollable := "},
 
 	// Their disks and networks.
@@ -117,7 +122,8 @@ func Files(goroot, module string) (map[string]string, error) {
 		files[path] = strings.Replace(files[path], e.old, strings.Replace(e.replacement, "@", e.old, 1), 1)
 	}
 	for name, dir := range map[string]string{
-		"runtime": src, "syscall": src, "net": src, "host": filepath.Join(module, "test", "simulation", "internal"),
+		"runtime": src, "syscall": src, "net": src, "ecdsa": filepath.Join(src, "crypto"),
+		"host": filepath.Join(module, "test", "simulation", "internal"),
 	} {
 		text, err := added.ReadFile("std/" + name + ".go.txt")
 		if err != nil {

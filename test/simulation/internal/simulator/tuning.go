@@ -73,7 +73,7 @@ func (t tuning) configure(settings map[string]string) {
 }
 
 func (t tuning) steps() seams.Steps {
-	return seams.Steps{LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll}
+	return seams.Steps{LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll, StreamWorkers: 4}
 }
 
 func (m *machine) dialSocket(ctx context.Context, _ string) (net.Conn, error) {
