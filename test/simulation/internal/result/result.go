@@ -9,6 +9,7 @@ import "time"
 type Report struct {
 	Seed       uint64
 	Without    string // numbers of the faults that were left out
+	Focus      string
 	Plan       string
 	Simulated  time.Duration
 	Faults     []string // of the episodes that have begun, each with its number and a colon first

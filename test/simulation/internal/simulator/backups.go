@@ -67,7 +67,7 @@ type deletion struct {
 func drawBackups(p *plan) *backups {
 	d := newDice(p.seed, 70)
 	b := &backups{shared: !d.oneIn(3), listings: map[string]map[string]*snapshot{}}
-	if slices.Contains(p.kinds, backupFault) || drawDisasters(p) != nil && d.oneIn(2) {
+	if slices.Contains(p.kinds, backupFault) || p.disasters != nil && d.oneIn(2) {
 		b.every = d.duration(3*time.Second, 15*time.Second)
 	}
 	return b

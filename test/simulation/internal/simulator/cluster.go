@@ -54,7 +54,7 @@ type cluster struct {
 func newCluster(p *plan, log io.Writer) *cluster {
 	c := &cluster{
 		plan: p, journal: newJournal(log), certificates: map[string]*issuance{}, probes: map[*machine]*grpc.ClientConn{}, ended: make(chan struct{}),
-		report: result.Report{Seed: p.seed, Plan: p.String(), Reached: map[string]int{}},
+		report: result.Report{Seed: p.seed, Focus: p.focus.name, Plan: p.String(), Reached: map[string]int{}},
 		settings: map[string]string{
 			"election-timeout": p.timeout.String(), "raft-log": p.logStore, "bcrypt-cost": "4", "reserve-bytes": "262144",
 			"watch-progress-interval": "2s",

@@ -78,29 +78,25 @@ type aftermath struct {
 	agentsFind      bool     // the agents know the address and the CA of the next founder
 }
 
-// drawDisasters returns none for most seeds.
-func drawDisasters(p *plan) (drawn []disaster) {
+func (p *plan) wantsDisaster() bool {
+	return slices.ContainsFunc(disasters, func(k disaster) bool { return p.wants(k.name) })
+}
+
+func (p *plan) drawDisasters() {
 	d := newDice(p.seed, 71)
-	var choice, wanted []disaster
+	var choice []disaster
 	for _, k := range disasters {
-		if choice = append(choice, slices.Repeat([]disaster{k}, k.weight)...); p.wants(k.name) {
-			wanted = append(wanted, k)
+		if p.wants(k.name) || !p.wantsDisaster() {
+			choice = append(choice, slices.Repeat([]disaster{k}, k.weight)...)
 		}
 	}
-	if wanted != nil {
-		choice = wanted
-	} else if !d.oneIn(4) && !p.wants("disasters") {
-		return nil
-	}
 	for range pick(d, 1, 1, 2, 3) {
-		drawn = append(drawn, pick(d, choice...))
+		p.disasters = append(p.disasters, pick(d, choice...))
 	}
-	return drawn
 }
 
 func (c *cluster) playDisasters() {
-	drawn := drawDisasters(c.plan)
-	if drawn == nil {
+	if c.plan.disasters == nil {
 		return
 	}
 	c.witness = &witness{run: c, ackedBy: map[string]*history{}, conns: map[*machine]*grpc.ClientConn{}}
@@ -110,7 +106,7 @@ func (c *cluster) playDisasters() {
 	for _, m := range c.machines {
 		a.admit(m)
 	}
-	for _, k := range drawn {
+	for _, k := range c.plan.disasters {
 		c.logf("DISASTER %s", k.name)
 		a.regroup(k.play(a))
 		a.checkAgents()

@@ -18,6 +18,11 @@ import (
 type plan struct {
 	seed                     uint64
 	with                     []string
+	focus                    *focus
+	round                    uint64  // how many earlier seeds have this focus
+	idleness                 float64 // multiplies the pauses of clients
+	faults                   int     // drawn so far
+	disasters                []disaster
 	leftOut                  map[int]bool // numbers of faults
 	voters, learners, agents int
 	timeout                  time.Duration // of elections; the unit of all faults' times
@@ -78,8 +83,8 @@ func (p *plan) String() string {
 	for _, k := range p.kinds {
 		names = append(names, k.name)
 	}
-	return fmt.Sprintf("%d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, %s, %sfaults %q",
-		p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, p.tuning, p.space, names)
+	return fmt.Sprintf("focus %s, %d voters, %d learners, %d agents, election timeout %s, drift %.2f, old format %d, certificate life %s, %s, %+v, %s, %sfaults %q",
+		p.focus.name, p.voters, p.learners, p.agents, p.timeout, p.drift, p.oldFormat, p.certificateLife, p.logStore, p.sizes, p.tuning, p.space, names)
 }
 
 // dice draws the choices of a plan.
@@ -115,7 +120,7 @@ func (p *plan) wantsAny() bool { return len(p.with) > 0 && p.with[0] != "" }
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
 	p := &plan{
-		seed: seed, with: with, leftOut: leftOut, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
+		seed: seed, with: with, idleness: 1, leftOut: leftOut, voters: pick(d, 3, 3, 3, pick(d, 3, 5), pick(d, 1, 2, 4, 5, 6, 7)), learners: pick(d, 0, 0, 0, 1, pick(d, 1, 2)), agents: pick(d, 0, 1, 1, 2),
 		timeout: d.duration(200*time.Millisecond, time.Second).Round(time.Millisecond), drift: pick(d, 0, 0, 0.01, 0.1, 0.3),
 		logStore: pick(d, "wal", "wal", "wal", "wal", "boltdb"),
 		sizes: sizes{
@@ -123,35 +128,42 @@ func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 			memtable: d.bytes(128<<10, 1<<20), table: d.bytes(128<<10, 2<<20), eventCache: d.bytes(1<<10, 1<<20), recordCache: d.bytes(16<<10, 1<<20),
 		},
 	}
-	for len(p.kinds) < 2 {
+	p.focus, p.round = chooseFocus(seed, with)
+	p.focus.draw(p, d)
+	for i := range p.episodes {
+		e := &p.episodes[i]
+		e.faults = slices.DeleteFunc(e.faults, func(f fault) bool { return leftOut[f.number] })
+		slices.SortStableFunc(e.faults, func(a, b fault) int { return int(a.begins - b.begins) })
+	}
+	return p
+}
+
+// drawKinds adds a few of some kinds of faults, and all that the run must have.
+func (p *plan) drawKinds(d dice, among []*kind) {
+	for before := len(p.kinds); len(p.kinds) < before+2; {
 		share := pick(d, 0.1, 0.2, 0.4)
 		for _, k := range kinds {
-			if (d.Float64() < share*k.weight || p.wants(k.name)) && !slices.Contains(p.kinds, k) {
+			if (d.Float64() < share*k.weight && slices.Contains(among, k) || p.wants(k.name)) && !slices.Contains(p.kinds, k) {
 				p.kinds = append(p.kinds, k)
 			}
 		}
 	}
-	p.drawUpkeep()
-	p.drawSpace()
-	p.drawTuning()
-	number := 0
+}
+
+// drawEpisodes adds episodes of the run's kinds of faults.
+func (p *plan) drawEpisodes(d dice, count int) {
 	most, triggered := pick(d, 3, 8, 8, 20), pick(d, 0, 0.3, 0.7)
-	for range max(2, (9+d.IntN(12))/max(3, p.voters+p.learners)) { // a large cluster costs more
+	for range count {
 		e := episode{length: d.duration(4*p.timeout, 30*p.timeout), bareMajority: d.oneIn(2)}
 		if d.oneIn(6) {
 			e.calm = d.duration(time.Second, 5*time.Second)
 		}
 		for range 1 + d.IntN(most) {
-			number++
-			if f := p.drawFault(d, number, e.length, triggered); !leftOut[number] {
-				e.faults = append(e.faults, f)
-			}
+			p.faults++
+			e.faults = append(e.faults, p.drawFault(d, p.faults, e.length, triggered))
 		}
-		slices.SortStableFunc(e.faults, func(a, b fault) int { return int(a.begins - b.begins) })
 		p.episodes = append(p.episodes, e)
 	}
-	p.fitEpisodesToSpace()
-	return p
 }
 
 func (p *plan) drawFault(d dice, number int, length time.Duration, triggered float64) fault {

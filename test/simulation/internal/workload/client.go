@@ -108,7 +108,7 @@ func fillerKey(i int) []byte { return fmt.Appendf(nil, "f/%04d", i) }
 // runSteadily keeps one target busy, so that every fault meets requests. It does not
 // wait for responses: a member that hangs collects them.
 func (c *client) runSteadily() {
-	for c.sleep(c.upTo(time.Duration(len(c.w.targets)) * 400 * time.Millisecond)) {
+	for c.sleep(c.upTo(time.Duration(float64(len(c.w.targets))*c.w.config.Idleness*400) * time.Millisecond)) {
 		run := pick(c.Rand, (*client).put, (*client).getKey, pickKind(c.Rand, c.w.profile.kinds).run)
 		c.fork().on(c.target, root).spawn(run)
 	}
@@ -116,25 +116,26 @@ func (c *client) runSteadily() {
 
 func (c *client) runBursts() {
 	p := c.w.profile
+	due := func(every time.Duration) bool { return c.upTo(every) < p.pause }
 	for c.sleep(c.upTo(2 * p.pause)) {
 		c.w.locked(func() {
 			close(c.w.bursting)
 			c.w.bursting = make(chan struct{})
 		})
 		c.fork().spawn((*client).burst)
-		if p.alarms && c.Int64N(int64(30*time.Second/p.pause)) == 0 {
+		if p.alarms && due(30*time.Second) {
 			c.fork().spawn((*client).raiseAlarm)
 		}
-		if p.floods && c.Int64N(int64(90*time.Second/p.pause)) == 0 {
+		if p.floods && due(90*time.Second) {
 			c.fork().asRoot().spawn((*client).flood)
 		}
-		if p.large && c.Int64N(int64(40*time.Second/p.pause)) == 0 {
+		if p.large && due(40*time.Second) {
 			c.fork().asRoot().spawn((*client).useLargeValue)
 		}
 		if len(c.w.tenants) > 0 && c.chance(60) {
 			c.asTenant().spawn((*client).runTenant)
 		}
-		if p.snapshots && c.Int64N(int64(time.Minute/p.pause)) == 0 {
+		if p.snapshots && due(time.Minute) {
 			c.fork().asRoot().spawn((*client).snapshot)
 		}
 	}

@@ -32,6 +32,7 @@ type Config struct {
 	Drift     float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
 	Tight     bool                    // disks or quotas are small: writes may be refused, and only Fill writes much
 	Retention time.Duration           // of automatic compactions, if they happen during a run
+	Idleness  float64                 // multiplies the pauses between requests
 	Now       func() time.Duration    // the simulation's true clock
 	Fail      func(rule, text string) // reports a violation
 	Reach     func(state string)      // reports one of States
@@ -138,6 +139,7 @@ func New(c Config) *Workload {
 		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
 		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
 	}
+	w.profile.pause = time.Duration(float64(w.profile.pause) * c.Idleness)
 	if c.Tight {
 		w.profile.tighten()
 	}
