@@ -5,13 +5,15 @@
 //
 // Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
 // Those in blind were written without knowledge of the simulator, so they
-// estimate how many unknown bugs it finds.
+// estimate how many unknown bugs it finds. They move to planted once the simulator
+// has been improved with their help.
 //
 // A file NAME.patch has a header, an empty line, and the output of git diff -U2
 // for product files:
 //
 //	Breaks: the documented invariant, and where it is documented
 //	Effect: what a user would see, and what has to happen for that
+//	Focus: that of the simulator's seeds which are tried first
 //	Reverses: the commits of the fix; required in fixes
 //	Test: a package and a test that fails or hangs with the patch; optional
 //

@@ -30,7 +30,7 @@ func TestPatches_HaveAHeaderAndApply(t *testing.T) {
 				t.Fatal(err)
 			}
 			header, diff, _ := strings.Cut(string(text), "\n\n")
-			required := []string{"Breaks", "Effect"}
+			required := []string{"Breaks", "Effect", "Focus"}
 			if filepath.Dir(path) == "fixes" {
 				required = append(required, "Reverses")
 			}
