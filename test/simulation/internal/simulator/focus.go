@@ -13,7 +13,7 @@ type focus struct {
 
 var (
 	areas = []*focus{
-		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"storage", focusOnStorage},
+		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"watches", focusOnWatches}, {"storage", focusOnStorage},
 		{"fleet", focusOnFleet}, {"disasters", focusOnDisasters}, {"space", focusOnSpace},
 	}
 	mixed = &focus{"mixed", mixAll}
