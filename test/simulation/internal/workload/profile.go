@@ -99,6 +99,10 @@ func newProfile(r *rand.Rand) profile {
 	return p
 }
 
+// shapes change the profile of a run by its focus. Consecutive runs of a focus have
+// consecutive rounds.
+var shapes = map[string]func(p *profile, r *rand.Rand, round uint64){}
+
 func (p profile) String() string {
 	var names []string
 	for _, k := range p.kinds {

@@ -27,6 +27,8 @@ type Target struct {
 // Config describes a workload. Its functions must neither block nor call the workload.
 type Config struct {
 	Seed      uint64
+	Focus     string // the area of the run, which may shape the profile
+	Round     uint64 // how many earlier seeds have this focus
 	Cluster   uint64 // the ID
 	Targets   []Target
 	Drift     float64                 // a member's clock may run this much faster or slower; 0.3 is 30 %
@@ -138,6 +140,9 @@ func New(c Config) *Workload {
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
 		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
 		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
+	}
+	if shape := shapes[c.Focus]; shape != nil {
+		shape(&w.profile, rand.New(rand.NewPCG(c.Seed, 0xc120)), c.Round)
 	}
 	w.profile.pause = time.Duration(float64(w.profile.pause) * c.Idleness)
 	if c.Tight {
