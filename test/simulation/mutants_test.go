@@ -56,16 +56,16 @@ func (s *simulator) trials(t *testing.T) (all []trial) {
 func (s *simulator) hunt(t *testing.T, trials []trial, focus string) (caught *outcome, cost time.Duration) {
 	t.Helper()
 	for _, first := range []bool{true, false} {
-		for _, try := range trials {
-			if (try.focus == focus) != first || !first && *onlyFocus {
+		for _, next := range trials {
+			if (next.focus == focus) != first || !first && *onlyFocus {
 				continue
 			}
-			o, err := s.run(t.Context(), try.seed, nil)
+			o, err := s.run(t.Context(), next.seed, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if o.failed() {
-				return o, try.ends
+				return o, next.ends
 			}
 		}
 	}
@@ -102,36 +102,59 @@ func mutantNames(t *testing.T) (names []string) {
 	return names
 }
 
+// score counts the mutants of a folder.
+type score struct{ tried, caught, repeated int }
+
+// try hunts a mutant, and prints the verdict. A seed that fails is run a second time.
+func try(t *testing.T, name string, trials []trial) score {
+	t.Helper()
+	s := build(t, patched(t, name))
+	o, cost := s.hunt(t, trials, focusOf(t, name))
+	if o == nil {
+		fmt.Printf("%-50s %4.0f s  SURVIVES\n", name, cost.Seconds())
+		return score{tried: 1}
+	}
+	fmt.Printf("%-50s %4.0f s  %.200s\n", name, cost.Seconds(), o.headline())
+	again, err := s.run(t.Context(), o.Seed, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !again.failed() {
+		fmt.Printf("%-50s seed %d does not fail again\n", name, o.Seed)
+		return score{tried: 1, caught: 1}
+	}
+	return score{1, 1, 1}
+}
+
+func (s score) plus(o score) score {
+	return score{s.tried + o.tried, s.caught + o.caught, s.repeated + o.repeated}
+}
+
 func TestMutants_AreCaught(t *testing.T) {
 	if *mutants == "" {
 		t.Skip("make mutants runs it")
 	}
-	trials := build(t, nil).trials(t)
+	names, trials := mutantNames(t), build(t, nil).trials(t)
 	var mu sync.Mutex
-	tried, caught := map[string]int{}, map[string]int{} // by folder
+	scores := map[string]score{} // by folder
 	t.Run("all", func(t *testing.T) {
-		for _, name := range mutantNames(t) {
+		for _, name := range names {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				o, cost := build(t, patched(t, name)).hunt(t, trials, focusOf(t, name))
+				s := try(t, name, trials)
 				mu.Lock()
 				defer mu.Unlock()
-				verdict := "SURVIVES"
-				tried[path.Dir(name)]++
-				if o != nil {
-					caught[path.Dir(name)]++
-					verdict = o.headline()
-				}
-				fmt.Printf("%-46s %4.0f s  %.200s\n", name, cost.Seconds(), verdict)
+				scores[path.Dir(name)] = scores[path.Dir(name)].plus(s)
 			})
 		}
 	})
-	allTried, allCaught := 0, 0
-	for _, folder := range slices.Sorted(maps.Keys(tried)) {
-		fmt.Printf("%s: %d of %d caught within %s\n", folder, caught[folder], tried[folder], *budget)
-		allTried, allCaught = allTried+tried[folder], allCaught+caught[folder]
+	var all score
+	for _, folder := range slices.Sorted(maps.Keys(scores)) {
+		fmt.Printf("%s: %d of %d caught within %s\n", folder, scores[folder].caught, scores[folder].tried, *budget)
+		all = all.plus(scores[folder])
 	}
-	if 100*allCaught < minCaught*allTried {
-		t.Errorf("%d of %d mutants are caught, want %d %%", allCaught, allTried, minCaught)
+	fmt.Printf("%d of %d seeds that failed did so again\n", all.repeated, all.caught)
+	if 100*all.caught < minCaught*all.tried {
+		t.Errorf("%d of %d mutants are caught, want %d %%", all.caught, all.tried, minCaught)
 	}
 }
