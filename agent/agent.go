@@ -30,6 +30,8 @@ type Options struct {
 	Loopback func() string                 // the user of the cluster as which callers over TCP act; "": none
 	Memory   int64                         // bytes that the process may use; 0: 1 GiB
 	Logger   *slog.Logger
+
+	CacheBytes int // limits each cache of events or ranges; 0: a share of Memory
 }
 
 // Agent serves the programs of this machine. Its methods may be called concurrently.
@@ -77,6 +79,7 @@ func Open(o Options) (*Agent, error) {
 		identities: map[string]*identity{}, conns: map[*conn]bool{}, budget: proxy.NewBudget(o.Memory),
 		refused: handoff.New("refused"), plain: handoff.New("http"),
 	}
+	a.budget.SetCacheBytes(o.CacheBytes)
 	a.lifetime, a.stop = context.WithCancel(context.Background())
 	if a.admin, err = newAdminService(o.Register); err != nil {
 		return nil, err

@@ -104,6 +104,9 @@ type Config struct {
 	// StreamWorkers is how many goroutines each gRPC server keeps for requests.
 	// Zero means enough for a loaded server.
 	StreamWorkers uint32
+	// EventBytes limits the unsent large responses of watches until the limits change.
+	// Zero means a share of the memory.
+	EventBytes int64
 
 	Tracer     trace.Tracer // creates a span for each request and stream; nil: no tracing
 	Logger     *slog.Logger
@@ -181,6 +184,9 @@ func New(c Config) (*Server, error) {
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
 	s.encode = newResponseEncoder(c.ClusterID, c.MemberID, newTermCache(func() uint64 { return c.Node.Status().Term }).current)
 	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
+	if c.EventBytes > 0 {
+		s.admission.events.resize(c.EventBytes)
+	}
 	s.admission.maxMessageBytes.Store(int64(c.MaxRequestBytes + grpcOverheadBytes))
 	s.admission.registerMetrics(c.Registerer)
 	s.permits = newPermits(c.Machine.LastRulesChange)

@@ -40,7 +40,7 @@ func (d *Daemon) openAgent() (err error) {
 	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
 	d.agent, err = agent.Open(agent.Options{
 		Dir: d.dir.agentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
-		Register: func(r grpc.ServiceRegistrar) { service.register(r) },
+		Register: func(r grpc.ServiceRegistrar) { service.register(r) }, CacheBytes: d.steps.AgentCacheBytes,
 	})
 	if errors.Is(err, agent.ErrState) {
 		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, d.dir.path)

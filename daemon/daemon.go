@@ -327,7 +327,7 @@ func (d *Daemon) checkCluster() error {
 
 // startTasks starts the background tasks, those of the leader included.
 func (d *Daemon) startTasks(run context.Context) error {
-	d.hub = watch.NewHub(d.store, watch.Options{Logger: d.log, Registerer: d.registry})
+	d.hub = watch.NewHub(d.store, watch.Options{Logger: d.log, Registerer: d.registry, PendingBytes: d.steps.PendingBytes})
 	d.supervise(run, "watch", d.hub.Run)
 	d.supervise(run, "status", d.reportStatus)
 	if d.store.Salvaging() || d.superseded != "" {

@@ -28,7 +28,7 @@ func (d *Daemon) serve(run context.Context) error {
 		Node: d.node, Machine: d.machine, Hub: d.hub, LeaseKeeper: leaseKeeper{d.keeper, d.machine},
 		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(), Version: d.version,
 		Members: memberService{d}, ForwardToLeader: d.forwardLeaseRequest,
-		Passwords: d.passwords, JWT: tokens, Limits: d.limits(),
+		Passwords: d.passwords, JWT: tokens, Limits: d.limits(), EventBytes: d.steps.EventBytes,
 		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(), StreamWorkers: d.steps.StreamWorkers,
 		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
 		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),

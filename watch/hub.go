@@ -48,7 +48,7 @@ func NewHub(source Source, o Options) *Hub {
 		source:          source,
 		recent:          noRecentEvents{},
 		log:             o.Logger,
-		limits:          defaultLimits(),
+		limits:          o.limits(),
 		next:            source.Revision() + 1,
 		index:           index{keys: make(map[string]*cursorSet)},
 		groups:          make(map[*Group]struct{}),

@@ -89,10 +89,13 @@ func (noRecentEvents) RecentEvents(kv.Range, int64, int64, int) ([]kv.Event, int
 
 func (noRecentEvents) RetainEvents(int64) {}
 
-// Options configure a [Hub]. Both may be nil.
+// Options configure a [Hub]. All are optional.
 type Options struct {
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
+	// PendingBytes replaces MaxPendingBytes and scales the other limits with it, so
+	// that little traffic reaches them.
+	PendingBytes int
 }
 
 const (
@@ -120,4 +123,12 @@ type limits struct {
 
 func defaultLimits() limits {
 	return limits{events: 4096, bytes: MaxPendingBytes, total: MaxTotalPendingBytes, batch: MaxBatchBytes, scanRevisions: 10_000, attachDistance: 100}
+}
+
+func (o Options) limits() limits {
+	n := o.PendingBytes
+	if n == 0 {
+		return defaultLimits()
+	}
+	return limits{events: 2 + n/512, bytes: n, total: 2 * n, batch: n / 2, scanRevisions: 2 + int64(n)/256, attachDistance: int64(n) / 512}
 }

@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
@@ -30,6 +31,7 @@ type Budget struct {
 
 	mu      sync.Mutex // guards the fields below and all accounts
 	memory  int
+	cache   int // the limit of one cache; 0: a share of memory
 	proxies int
 	all     account
 	queue   queue
@@ -75,11 +77,18 @@ func (b *Budget) SetMemory(memory int64) {
 	}
 }
 
+// SetCacheBytes gives each cache a fixed limit. 0 means a share of the memory.
+func (b *Budget) SetCacheBytes(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.cache = n
+}
+
 // cacheBytes is the limit of one cache. A proxy has three: two hubs, and copies of ranges.
 func (b *Budget) cacheBytes() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.memory / 8 / (3 * max(b.proxies, 1))
+	return cmp.Or(b.cache, b.memory/8/(3*max(b.proxies, 1)))
 }
 
 func (b *Budget) addProxies(n int) {

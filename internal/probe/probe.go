@@ -17,6 +17,9 @@ type Steps struct {
 	SliceCost       int64         // of the corruption check
 	DiskPoll        time.Duration // least time between two polls of the other members' disks
 	StreamWorkers   uint32        // of each gRPC server for clients
+	PendingBytes    int           // of a watcher's pending events
+	EventBytes      int64         // of all large responses that watchers have not read
+	AgentCacheBytes int           // of each cache of an agent
 }
 
 // Probe is called at each start of a member, in the order of its methods.
