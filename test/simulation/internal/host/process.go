@@ -29,12 +29,13 @@ type Process struct {
 	// remembers the paths that it has locked, and a killed process unlocks nothing.
 	Dir string
 
-	group  group
-	env    map[string]string
-	pauses int
-	delays *Delays
-	done   chan struct{} // closed when it has ended
-	err    error
+	group    group
+	env      map[string]string
+	pauses   int
+	delays   *Delays
+	delaying int           // calls of Delay that have not ended
+	done     chan struct{} // closed when it has ended
+	err      error
 }
 
 var processCount int
@@ -111,37 +112,61 @@ type Delays struct {
 	Longest  time.Duration // of these waits
 	Packages []string      // prefixes of the functions whose places count
 
-	ended chan struct{} // closed when all goroutines go on
+	ended   chan struct{} // closed when all goroutines go on
+	passed  int           // places of any kind
+	instant time.Duration // when passed was last a multiple of spinLimit
 }
+
+// spinLimit is the number of places at one instant from which a goroutine counts as
+// busy-waiting for a delayed one. It must be delayed too, or the clock stands still.
+const spinLimit = 20_000
 
 // Delay replaces the delays of the process, until end is called.
 func (p *Process) Delay(d Delays) (end func()) {
 	d.ended = make(chan struct{})
 	p.delays = &d
-	p.group.SetPoints(d.Salt, d.OneIn)
+	p.delaying++
+	p.group.SetPoints(0, 1)
 	return func() {
 		close(d.ended)
-		if p.delays == &d {
-			p.group.SetPoints(0, 0)
-		}
+		d.Chance = 0
+		time.AfterFunc(time.Nanosecond, func() { // a goroutine may busy-wait until the others have run
+			if p.delaying--; p.delaying == 0 {
+				p.group.SetPoints(0, 0)
+			}
+		})
 	}
 }
 
 var functionNames = map[uintptr]string{}
 
 func onPoint(pc uintptr) {
-	p := kernel.enter(nil)
-	defer kernel.enter(p)
+	d := kernel.current().delays
+	if d.passed++; d.passed%spinLimit == 0 {
+		d.breakSpin()
+		return
+	}
+	if rand.NewPCG(d.Salt, uint64(pc)).Uint64()%d.OneIn != 0 {
+		return
+	}
+	defer kernel.enter(kernel.enter(nil))
 	name, known := functionNames[pc]
 	if !known {
 		name = runtime.FuncForPC(pc - 1).Name()
 		functionNames[pc] = name
 	}
-	d := p.delays
 	counts := slices.ContainsFunc(d.Packages, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 	if counts && rand.Float64() < d.Chance {
 		sleep(Between(d.Longest/100, d.Longest, rand.Float64()), d.ended)
 	}
+}
+
+func (d *Delays) breakSpin() {
+	defer kernel.enter(kernel.enter(nil))
+	if Now() == d.instant {
+		time.Sleep(d.Longest / 10)
+	}
+	d.instant = Now()
 }
 
 // sleep waits for a duration, or until a channel is closed.
