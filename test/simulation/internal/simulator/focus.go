@@ -55,6 +55,7 @@ func mixAll(p *plan, d dice) {
 	p.drawUpkeep()
 	p.drawSpace()
 	p.drawTuning()
+	p.drawWatchBuffers()
 	p.drawEpisodes(d, max(2, (9+d.IntN(12))/max(3, p.voters+p.learners))) // a large cluster costs more
 	p.fitEpisodesToSpace()
 	if d.oneIn(4) || p.wantsDisaster() {

@@ -47,6 +47,8 @@ type machine struct {
 	fleet   machineFleet
 	served  served
 	space   machineSpace
+
+	interrupted time.Duration // when its member last started or began to install a checkpoint
 }
 
 type memberRole string

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/consensus"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // event is something that a member does. Most bugs need a fault in the few milliseconds
@@ -61,6 +62,9 @@ type armed struct {
 // emit fires the triggers that wait for an event. The source waits for an instant, so
 // that a fault without a delay comes before its next step.
 func (c *cluster) emit(source *machine, e event) {
+	if e == starts || e == installs {
+		source.interrupted = host.Now()
+	}
 	before := len(c.armed)
 	c.armed = slices.DeleteFunc(c.armed, func(a *armed) bool {
 		if a.event == e {

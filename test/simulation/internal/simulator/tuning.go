@@ -21,6 +21,7 @@ type tuning struct {
 	hashInterval, retention, leaseCheckpoint, diskPoll time.Duration
 	sliceCost, memory                                  int
 	agentSocket                                        socketUse
+	watchBuffers                                       watchBuffers
 }
 
 // socketUse says who connects to the Unix sockets of agents.
@@ -33,8 +34,8 @@ const (
 )
 
 func (t tuning) String() string {
-	return fmt.Sprintf("hash interval %s, slices of %d, retention %s, lease checkpoints %s, memory %d, agents' socket %q",
-		t.hashInterval, t.sliceCost, t.retention, t.leaseCheckpoint, t.memory, t.agentSocket)
+	return fmt.Sprintf("hash interval %s, slices of %d, retention %s, lease checkpoints %s, memory %d, agents' socket %q, %+v",
+		t.hashInterval, t.sliceCost, t.retention, t.leaseCheckpoint, t.memory, t.agentSocket, t.watchBuffers)
 }
 
 func (p *plan) drawTuning() {
@@ -69,11 +70,17 @@ func (t tuning) configure(settings map[string]string) {
 	if t.retention > 0 {
 		settings["auto-compaction-retention"] = t.retention.String()
 	}
+	if t.watchBuffers.progress > 0 {
+		settings["watch-progress-interval"] = t.watchBuffers.progress.String()
+	}
 	settings["memory-bytes"] = fmt.Sprint(t.memory)
 }
 
 func (t tuning) steps() seams.Steps {
-	return seams.Steps{LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll, StreamWorkers: 4}
+	return seams.Steps{
+		LeaseCheckpoint: t.leaseCheckpoint, SliceCost: int64(t.sliceCost), DiskPoll: t.diskPoll, StreamWorkers: 4,
+		PendingBytes: t.watchBuffers.pending, EventBytes: int64(t.watchBuffers.unsent), AgentCacheBytes: t.watchBuffers.agentCache,
+	}
 }
 
 func (m *machine) dialSocket(ctx context.Context, _ string) (net.Conn, error) {

@@ -24,6 +24,7 @@ func allKinds() []kind {
 		{"range", 20, func(c *client) { _, _ = c.get(c.rangeRequest()) }},
 		{"stream", 4, (*client).streamRange},
 		{"poll", 6, (*client).poll},
+		{"reread", 3, (*client).reread},
 		{"txn", 20, func(c *client) { c.txn(c.txnRequest(0, false, new(writeSet))) }},
 		{"read-txn", 8, func(c *client) { c.txn(c.txnRequest(0, true, new(writeSet))) }},
 		{"swap", 6, (*client).swap},
@@ -58,6 +59,7 @@ type profile struct {
 	sizes     []int
 	leased    int           // percent of puts with a lease
 	streams   int           // of watches
+	watchPace time.Duration // between the requests of a busy watch stream
 	pause     time.Duration // between bursts, on average
 	width     int           // the most clients of a burst
 	auth      bool
@@ -75,6 +77,7 @@ func newProfile(r *rand.Rand) profile {
 			[]int{12, 12, 12, 12, 240, 300, 300, 2000, 5000, 20_000}),
 		width: pick(r, 4, 8, 16, 32), auth: r.IntN(3) == 0, passwords: r.IntN(3) > 0, alarms: r.IntN(8) == 0, snapshots: r.IntN(4) == 0,
 	}
+	p.watchPace = 300 * time.Millisecond
 	p.floods, p.large = r.IntN(6) == 0, r.IntN(10) == 0
 	p.pause = time.Duration(p.width) * pick[time.Duration](r, 100, 200, 300) * time.Millisecond
 	for i, k := range allKinds() {
@@ -101,7 +104,9 @@ func newProfile(r *rand.Rand) profile {
 
 // shapes change the profile of a run by its focus. Consecutive runs of a focus have
 // consecutive rounds.
-var shapes = map[string]func(p *profile, r *rand.Rand, round uint64){}
+var shapes = map[string]func(p *profile, r *rand.Rand, round uint64){
+	"watches": shapeWatches,
+}
 
 func (p profile) String() string {
 	var names []string

@@ -3,6 +3,8 @@
 package workload
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -21,15 +23,22 @@ type watchStream struct {
 	// Under the workload's lock.
 	creating []*watcher // in the order of the requests
 	watchers []*watcher
-	stall    time.Duration // the receiver is to stop for this long
+	usedIDs  []int64            // of all watchers that it has had
+	spent    []int64            // IDs of compacted watchers, which stay in use until they are canceled
+	stall    time.Duration      // the receiver is to stop for this long
+	progress *pb.ResponseHeader // of the last response to a progress request
+	seen     int64              // the newest revision with which a response of events began
+	settled  int64              // the last revision up to which it has settled
+	problem  string             // what it waits for while it settles
 }
 
 // watcher is one watch of a stream. It is under the workload's lock.
 type watcher struct {
 	*call
 	create    *pb.WatchCreateRequest
-	id        int64
+	id        int64 // allWatchers until it is known
 	next      int64 // it has all events before this revision
+	seen      int64 // of the stream, at its request
 	canceled  bool  // by its client
 	fragments []*mvccpb.Event
 }
@@ -43,7 +52,7 @@ func (s *watchStream) String() string {
 func (c *client) runWatches(slot int) {
 	var resumed []*pb.WatchCreateRequest
 	c.ctx = c.w.lifetime
-	for c.sleep(c.upTo(500 * time.Millisecond)) {
+	for c.sleep(c.upTo(2 * c.w.profile.watchPace)) {
 		s := &watchStream{client: c.fork()}
 		s.run(slot, resumed)
 		c.w.locked(func() {
@@ -74,33 +83,49 @@ func (s *watchStream) run(slot int, resumed []*pb.WatchCreateRequest) {
 		return
 	}
 	s.ctx = ctx
-	receiver, done := s.fork(), make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		defer cancel()
-		s.receive(receiver)
+		s.receive()
 	}()
 	for _, r := range resumed {
 		s.create(r)
 		w.config.Reach(reachResumed)
 	}
 	w.locked(func() { w.streams[slot] = s })
-	pace := pick(s.Rand, 300*time.Millisecond, time.Second, 4*time.Second)
-	for steps := 10 + s.IntN(150); s.sleep(s.upTo(2 * pace)); steps-- {
-		if w.traffic.Err() != nil {
-			s.requestProgress()
-			continue
+	s.live()
+	cancel()
+	<-done
+}
+
+// live sends requests until the stream is to end: at any point, or once it has settled.
+func (s *watchStream) live() {
+	w := s.w
+	pace := pick[time.Duration](s.Rand, 1, 3, 12) * w.profile.watchPace
+	for steps := 3 + s.IntN(pick(s.Rand, 10, 40, 150)); steps > 0 && s.pause(s.upTo(2*pace), nil); steps-- {
+		if s.pause(pace, w.nextBurst()) { // so that watchers race with events
+			s.pause(s.upTo(pick[time.Duration](s.Rand, 1, 10, 50)*time.Millisecond), nil)
 		}
-		if steps == 0 {
-			break
-		}
-		s.awaitBurst(pace)
-		for s.step(); s.chance(40); {
+		for s.step(); s.chance(50); {
 			s.step()
 		}
 	}
-	cancel()
-	<-done
+	switch n := s.IntN(10); {
+	case w.traffic.Err() != nil:
+	case n < 6:
+		s.settle(s.now().revision)
+	case n < 7: // the watchers outlast the end of the requests
+		_ = s.stream.CloseSend()
+		s.sleep(pace)
+		s.awaitEvents(s.now().revision)
+		return
+	}
+	for w.traffic.Err() != nil && s.sleep(100*time.Millisecond) {
+		if goal := s.now().revision; goal > s.settled { // only this goroutine writes it
+			s.settle(goal)
+		}
+	}
 }
 
 // watchBriefly has a few watchers on a stream that nobody resumes.
@@ -111,76 +136,126 @@ func (c *client) watchBriefly() {
 	if err != nil {
 		return
 	}
-	s, receiver := &watchStream{client: c, stream: stream}, c.fork()
+	s := &watchStream{client: c, stream: stream}
 	for range 1 + c.IntN(3) {
 		s.create(s.watchRequest())
 	}
-	s.receive(receiver)
+	s.receive()
 }
 
-// awaitBurst delays a step until the next burst, so that watchers race with events.
-func (s *watchStream) awaitBurst(limit time.Duration) {
+// pause waits for a duration, or until a channel is closed. It returns false if the
+// stream or the traffic has ended.
+func (s *watchStream) pause(d time.Duration, until <-chan struct{}) bool {
 	select {
-	case <-s.w.nextBurst():
-		s.sleep(s.upTo(pick(s.Rand, time.Millisecond, 10*time.Millisecond, 50*time.Millisecond)))
-	case <-time.After(limit):
+	case <-until:
+	case <-time.After(d):
+	case <-s.w.traffic.Done():
 	case <-s.ctx.Done():
 	}
+	return s.w.traffic.Err() == nil && s.ctx.Err() == nil
 }
 
 func (s *watchStream) step() {
 	var some *watcher
 	var count int
+	var spent []int64
 	s.w.locked(func() {
 		if count = len(s.watchers) + len(s.creating); len(s.watchers) > 0 {
 			some = pick(s.Rand, s.watchers...)
 		}
+		spent, s.spent = s.spent, nil
 	})
+	for _, id := range spent {
+		s.cancel(id)
+	}
 	switch n := s.IntN(20); {
 	case n < 8 && count < 6:
-		s.create(s.watchRequest())
+		r := s.watchRequest()
+		if some != nil && s.chance(5) {
+			r.WatchId = some.id
+		}
+		s.create(r)
 	case n < 11 && some != nil:
-		s.w.locked(func() { some.canceled = true })
 		s.cancel(some.id)
 	case n == 19:
-		s.w.locked(func() { s.stall = s.upTo(pick(s.Rand, time.Second, 20*time.Second)) })
+		s.w.locked(func() { s.stall = s.upTo(pick[time.Duration](s.Rand, 3, 60) * s.w.profile.watchPace) })
 	default:
 		s.requestProgress()
 	}
 }
 
+// sharedSpans are watched by many, so that an agent shares their watches. Nobody writes
+// the last one.
+var sharedSpans = []span{
+	allKeys, {[]byte("a"), []byte("c")}, {[]byte("a"), []byte("b")}, {[]byte("b"), []byte("e")}, {[]byte("c"), []byte("d")}, {key: []byte("quiet")},
+}
+
 func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 	keys := s.span()
-	r := &pb.WatchCreateRequest{PrevKv: s.chance(40), Fragment: s.chance(30), ProgressNotify: s.chance(40)}
-	if s.chance(50) { // the same as others have, which an agent shares
-		keys, r.PrevKv = s.confine(pick(s.Rand, allKeys, span{[]byte("a"), []byte("c")})), s.w.config.Seed%2 == 0
-	} else if s.chance(30) {
+	r := &pb.WatchCreateRequest{StartRevision: s.startRevision(), PrevKv: s.chance(40), Fragment: s.chance(30), ProgressNotify: s.chance(50)}
+	switch changed := s.changedAt(r.StartRevision); {
+	case changed != nil && s.chance(40):
+		keys = span{key: changed}
+	case s.chance(60):
+		keys, r.PrevKv = s.confine(pick(s.Rand, sharedSpans...)), s.w.config.Seed%2 == 0
+	case s.chance(30):
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_FilterType(s.IntN(2))}
 	}
 	if granted := s.granted(); len(granted) > 0 && s.chance(70) {
 		p := pick(s.Rand, granted...)
 		keys = span{p.Key, p.RangeEnd}
 	}
-	r.Key, r.RangeEnd = keys.key, keys.end
-	if s.chance(60) {
-		revision := s.now().revision
-		r.StartRevision = max(pick(s.Rand, s.someRevision(), s.someRevision(), revision+1, revision+s.Int64N(30)), revision-300)
-	}
-	if s.chance(20) {
+	if r.Key, r.RangeEnd = keys.key, keys.end; s.chance(20) {
 		r.WatchId = 1000 + s.Int64N(1<<40)
 	}
 	return r
 }
 
+// startRevision is mostly near one end of the kept history.
+func (s *watchStream) startRevision() int64 {
+	now := s.now()
+	switch n := s.IntN(100); {
+	case n < 30:
+		return 0
+	case n < 31:
+		return -1
+	case n < 34:
+		return 1 << 40
+	case n < 45:
+		return now.revision + 1 + s.Int64N(pick[int64](s.Rand, 1, 30))
+	case n < 60:
+		return max(now.revision-s.Int64N(20), 1)
+	}
+	return max(pick(s.Rand, now.compacted, s.someRevision()), now.revision-300, 1)
+}
+
+// changedAt returns one of the client's keys that a revision has changed, or nil.
+func (s *watchStream) changedAt(revision int64) (key []byte) {
+	s.w.locked(func() {
+		if revision > 1 && revision <= s.w.revision() {
+			key = pick(s.Rand, s.w.changes[revision].kvs...).Key
+		}
+	})
+	if len(key) <= len(s.prefix) || !bytes.HasPrefix(key, []byte(s.prefix)) {
+		return nil
+	}
+	return key
+}
+
 // Errors of sending also end the receiver, so these methods ignore them.
 
 func (s *watchStream) create(r *pb.WatchCreateRequest) {
-	v := &watcher{call: s.newCall(pb.Watch_Watch_FullMethodName, r), create: r, next: r.StartRevision}
-	s.w.locked(func() { s.creating = append(s.creating, v) })
+	v := &watcher{call: s.newCall(pb.Watch_Watch_FullMethodName, r), create: r, id: cmp.Or(r.WatchId, allWatchers), next: r.StartRevision}
+	s.w.locked(func() { s.creating, v.seen = append(s.creating, v), s.seen })
 	_ = s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
 }
 
 func (s *watchStream) cancel(id int64) {
+	s.w.locked(func() {
+		for _, v := range slices.Concat(s.watchers, s.creating) {
+			v.canceled = v.canceled || v.id == id
+		}
+	})
 	_ = s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
 }
 
@@ -188,7 +263,7 @@ func (s *watchStream) requestProgress() {
 	_ = s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: new(pb.WatchProgressRequest)}})
 }
 
-func (s *watchStream) receive(receiver *client) {
+func (s *watchStream) receive() {
 	for {
 		r, err := s.stream.Recv()
 		if err != nil || !s.w.verify(ruleWatch, s, func() string { return s.acceptLocked(r) }) {
@@ -197,7 +272,7 @@ func (s *watchStream) receive(receiver *client) {
 		var stall time.Duration
 		s.w.locked(func() { stall, s.stall = s.stall, 0 })
 		if stall > 0 {
-			receiver.sleep(stall)
+			s.pause(stall, nil)
 		}
 	}
 }

@@ -34,12 +34,16 @@ func (s *watchStream) acceptLocked(r *pb.WatchResponse) string {
 				return about(v, problem)
 			}
 		}
+		s.progress = r.Header
 		return ""
 	case i < 0: // a watcher may be compacted while its client cancels it
 		return unless(r.Canceled && r.CompactRevision == 0, "gets {%s} for no watcher", text(r))
 	case r.Canceled:
 		if problem := s.w.canceledLocked(s.watchers[i], r); problem != "" {
 			return about(s.watchers[i], problem)
+		}
+		if r.CompactRevision != 0 && !s.watchers[i].canceled {
+			s.spent = append(s.spent, r.WatchId)
 		}
 		s.watchers = slices.Delete(s.watchers, i, i+1)
 		return ""
@@ -48,6 +52,7 @@ func (s *watchStream) acceptLocked(r *pb.WatchResponse) string {
 	case len(r.Events) == 0:
 		return about(s.watchers[i], s.w.progressLocked(s.watchers[i], revision))
 	}
+	s.seen = max(s.seen, r.Events[0].GetKv().GetModRevision())
 	return about(s.watchers[i], s.w.eventsLocked(s.watchers[i], r))
 }
 
@@ -78,13 +83,21 @@ func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
 		if !empty {
 			return "is refused as empty"
 		}
+	case r.Canceled && because(rpctypes.ErrGRPCCompacted) && v.next < 0:
+	case r.Canceled && strings.Contains(r.CancelReason, "duplicate watch ID"):
+		if !slices.Contains(s.usedIDs, v.id) {
+			return "is refused as a duplicate"
+		}
 	case r.Canceled && (because(rpctypes.ErrGRPCAuthOldRevision) || because(rpctypes.ErrGRPCUserEmpty)):
 	case r.Canceled && s.token != "" && because(rpctypes.ErrGRPCInvalidAuthToken):
 	case r.Canceled:
 		w.failures = append(w.failures, failure{v.call, fmt.Errorf("refused: %s", r.CancelReason)})
-	case empty || v.create.WatchId != 0 && r.WatchId != v.create.WatchId:
+	case empty || v.next < 0 || v.create.WatchId != 0 && r.WatchId != v.create.WatchId:
 		return fmt.Sprintf("is created as {%s}", text(r))
-	case v.next == 0 && r.GetHeader().GetMemberId() == v.floor.member && revision < v.floor.revision:
+	case v.next == 0 && revision < v.seen:
+		return fmt.Sprintf("begins after revision %d, but its stream has had an event of %d before", revision, v.seen)
+	// An agent repeats the newest header of its watches, which may be of its last member.
+	case v.next == 0 && !s.target.Agent && r.GetHeader().GetMemberId() == v.floor.member && revision < v.floor.revision:
 		return fmt.Sprintf("begins after revision %d, but its member has responded with %d before", revision, v.floor.revision)
 	case !w.permitted(v, w.floorOf(v.call, r.Header), true):
 		return "is created without permission"
@@ -92,7 +105,7 @@ func (s *watchStream) createdLocked(v *watcher, r *pb.WatchResponse) string {
 		if v.id = r.WatchId; v.next == 0 {
 			v.next = revision + 1
 		}
-		s.watchers = append(s.watchers, v)
+		s.watchers, s.usedIDs = append(s.watchers, v), append(s.usedIDs, v.id)
 	}
 	s.creating = s.creating[1:]
 	return ""
@@ -132,6 +145,9 @@ func (w *Workload) canceledLocked(v *watcher, r *pb.WatchResponse) string {
 		if r.CompactRevision <= v.next || !w.since(0, func(at int) bool { return w.points[at].compacted == r.CompactRevision }) {
 			return fmt.Sprintf("is canceled by a compaction at %d (%q) that it does not need or that never was", r.CompactRevision, r.CancelReason)
 		}
+		if w.followsFromMemory(v) {
+			return fmt.Sprintf("is canceled by a compaction at %d, although its member has its events in memory", r.CompactRevision)
+		}
 		w.config.Reach(reachCompacted)
 	case v.canceled:
 	case strings.HasSuffix(r.CancelReason, rpctypes.ErrorDesc(rpctypes.ErrGRPCPermissionDenied)) && w.permitted(v, 0, false):
@@ -140,6 +156,22 @@ func (w *Workload) canceledLocked(v *watcher, r *pb.WatchResponse) string {
 		return fmt.Sprintf("is canceled: %q", r.CancelReason)
 	}
 	return ""
+}
+
+// followsFromMemory reports whether a compaction must not cancel a watcher. Its start was
+// not compacted when it was created, its member has applied all that it lacks, and that
+// fits well into the event cache.
+func (w *Workload) followsFromMemory(v *watcher) bool {
+	if v.target.Agent || v.next == v.create.StartRevision || w.madeAt[v.next] <= v.target.Interrupted() {
+		return false
+	}
+	bytes := 0
+	for _, c := range w.changes[v.next:] {
+		for _, kv := range c.kvs {
+			bytes += proto.Size(kv) + 64
+		}
+	}
+	return 2*bytes <= w.config.EventCache
 }
 
 func (w *Workload) eventsLocked(v *watcher, r *pb.WatchResponse) string {
@@ -168,6 +200,9 @@ func (w *Workload) eventsLocked(v *watcher, r *pb.WatchResponse) string {
 	if !w.permitted(v, w.pointOf(last), true) {
 		return fmt.Sprintf("gets revision %d without permission", last)
 	}
+	if floor := &v.target.floor; floor.member == r.Header.MemberId { // no later read is older than the event
+		floor.revision = max(floor.revision, last)
+	}
 	v.next, v.fragments = last+1, nil
 	w.events += len(events)
 	return ""
@@ -183,24 +218,4 @@ func (w *Workload) event(v *watcher, kv *mvccpb.KeyValue, hasPrevious bool) *mvc
 		e.PrevKv = w.get(kv.Key, kv.ModRevision-1)
 	}
 	return e
-}
-
-// undrainedLocked tells what the stream still waits for, or returns "". While a watcher
-// begins in the future, a stream gets no progress.
-func (s *watchStream) undrainedLocked(final int64) string {
-	if len(s.creating) > 0 {
-		return about(s.creating[0], "is not created")
-	}
-	future := slices.ContainsFunc(s.watchers, func(v *watcher) bool { return v.create.StartRevision > final })
-	for _, v := range s.watchers {
-		switch due := s.w.due(v, final); {
-		case v.canceled:
-			return about(v, "is not canceled")
-		case len(due) > 0:
-			return about(v, fmt.Sprintf("does not get {%s}", text(due[0])))
-		case v.next <= final && !future:
-			return about(v, fmt.Sprintf("gets no progress up to %d", final))
-		}
-	}
-	return ""
 }

@@ -22,6 +22,8 @@ type Target struct {
 	// DialTenant returns a connection of root that has only the keys below TenantPrefix.
 	// It is nil if the machine has no tenant.
 	DialTenant func() *grpc.ClientConn
+	// Interrupted returns when the member last started or began to install a checkpoint.
+	Interrupted func() time.Duration
 }
 
 // Config describes a workload. Its functions must neither block nor call the workload.
@@ -38,6 +40,8 @@ type Config struct {
 	Now       func() time.Duration    // the simulation's true clock
 	Fail      func(rule, text string) // reports a violation
 	Reach     func(state string)      // reports one of States
+
+	EventCache int // bytes of recent events that a member keeps in memory
 }
 
 // The rules that Config.Fail gets.

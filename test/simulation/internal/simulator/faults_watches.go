@@ -1,0 +1,73 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// watchFaults are series of short faults on the way of events, from the store to the
+// clients of an agent. The cluster keeps committing meanwhile.
+var watchFaults = []*kind{
+	{"delayed readers", 0.5, repeatedly(delayReaders, anyone, 50*time.Millisecond, 150*time.Millisecond)},
+	{"unreliable agent links", 0.5, repeatedly(disturbAgents, anyone, 50*time.Millisecond, 400*time.Millisecond)},
+	{"lagging follower", 0.5, repeatedly(leaveBehind, follower, 150*time.Millisecond, 400*time.Millisecond)},
+}
+
+// repeatedly makes a series of a fault. The size of the series decides its period.
+func repeatedly(k *kind, target role, shortest, longest time.Duration) func(*injection) func() {
+	return func(i *injection) func() {
+		over, done := make(chan struct{}), make(chan struct{})
+		go func() {
+			defer close(done)
+			i.cluster.repeat(series{kind: k, target: target, period: host.Between(shortest, longest, i.size)}, i.dice, over)
+		}()
+		return func() {
+			close(over)
+			<-done
+		}
+	}
+}
+
+// delayReaders stops goroutines at a few places, for the time of several writes. Unlike
+// rare delays at many places, this keeps one race open for all who pass.
+var delayReaders = &kind{"delayed readers", 1, func(i *injection) func() {
+	return each(i.cluster.machines, func(m *machine) func() {
+		if !m.process.Running() {
+			return nothing
+		}
+		layer := pick(i.dice, "watch.", "api.(*watchStream)", "kv.(*Store)", "kv.")
+		if m.role == agent {
+			layer = "agent/proxy."
+		}
+		return m.process.Delay(host.Delays{
+			Salt: i.Uint64(), OneIn: pick[uint64](i.dice, 2, 4, 12), Chance: pick(i.dice, 1, 0.3, 0.05),
+			Longest: i.duration(5*time.Millisecond, 300*time.Millisecond), Packages: []string{module + layer},
+		})
+	})
+}}
+
+// disturbAgents breaks the connections of agents, often again before they have resumed
+// their watches.
+var disturbAgents = &kind{"unreliable agent links", 1, func(i *injection) func() {
+	agents := slices.DeleteFunc(slices.Clone(i.cluster.machines), func(m *machine) bool { return m.role != agent })
+	return host.Inject(host.LinkFault{
+		Links: linksBetween(agents, i.cluster.members()), Reset: pick(i.dice, 0.003, 0.02, 0.1), Delay: pick(i.dice, 0, 0, i.duration(time.Millisecond, 20*time.Millisecond)),
+	})
+}}
+
+// leaveBehind separates a follower from the other members, but not from its clients and
+// agents. Often it then needs a checkpoint.
+var leaveBehind = &kind{"lagging follower", 1, func(i *injection) func() {
+	if i.machine == i.cluster.leadership().machine {
+		return nothing
+	}
+	heal := cut(linksBetween([]*machine{i.machine}, i.cluster.members()))
+	if i.oneIn(3) {
+		return heal
+	}
+	return func() { together(earlySnapshot.inject(i), heal)() }
+}}
