@@ -360,13 +360,16 @@ func trimRequest(args *hraft.AppendEntriesRequest, firstUnsynced uint64) {
 // both others had to wait for theirs: without this, writes stopped for 1.16 s
 // in the median. All other conditions for a vote stay as they are, and a
 // follower that hears its leader still rejects candidates.
+//
+// A candidate may have a leader, too: during a transfer it accepts entries and
+// remains a candidate. No timer of hraft ever makes it forget that leader.
 func (t *transport) acceptVoteRequest(rpc hraft.RPC) {
 	voter := t.raft.Load()
 	if voter == nil {
 		return
 	}
 	acceptUnknownCandidate(voter, rpc)
-	if voter.State() != hraft.Follower {
+	if voter.State() == hraft.Leader {
 		return
 	}
 	leader, _ := voter.LeaderWithID()

@@ -122,6 +122,36 @@ func TestVoteRequest_AcceptedAfterTheLeaderWasSilent(t *testing.T) {
 	})
 }
 
+// Members 2 and 3 campaign in one term, and 2 wins. Member 3 remains a candidate,
+// because its election began with a transfer.
+func TestVoteRequest_AcceptedByACandidateWhoseLeaderIsSilent(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) {
+		if o.Member == 3 {
+			o.ElectionTimeout, o.faults.leaderTimeout = time.Hour, testElectionTimeout
+		}
+	}
+	c.startVoters()
+	one, two, three := c.members[1], c.members[2], c.members[3]
+	one.write(t, "a")
+	c.agree(t, "a")
+	c.isolate(3, c.ids(), true)
+	if _, err := ask[hraft.TimeoutNowResponse](three.transport, hraft.RPC{Command: &hraft.TimeoutNowRequest{RPCHeader: one.transport.header()}}); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, func() error { return one.TransferLeadership(timeout(t), 2) })
+	two.write(t, "b")
+	c.isolate(3, c.ids(), false)
+	c.agree(t, "a", "b")
+	c.kill(2)
+	eventually(t, func() error {
+		if leader := three.Status().Leader; leader != 1 {
+			return fmt.Errorf("member 3 is a %s, and follows %d", three.raft.State(), leader)
+		}
+		return nil
+	})
+}
+
 // Member 2 does not know that 3 was promoted. It lacks that entry, so 3 does
 // not vote for it, and 3 needs its vote.
 func TestVoteRequest_OfARecentlyPromotedMember(t *testing.T) {
