@@ -44,7 +44,7 @@ func leading(b *testing.B, leases int, ttl func(i int) int64) (*Table, *Keeper, 
 	for i := range leases {
 		must(b, table.Grant(discard{}, scattered(i), ttl(i), 1))
 	}
-	s.applyChanges(k.now())
+	s.applyChanges(k.now)
 	return table, k, s
 }
 
@@ -58,10 +58,10 @@ func BenchmarkGrant(b *testing.B) {
 			for b.Loop() {
 				id := scattered(i)
 				must(b, table.Grant(discard{}, id, int64(60+i%600), 1))
-				s.applyChanges(k.now())
+				s.applyChanges(k.now)
 				_, err := table.Revoke(discard{}, id)
 				must(b, err)
-				s.applyChanges(k.now())
+				s.applyChanges(k.now)
 				i++
 			}
 		})

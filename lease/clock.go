@@ -101,9 +101,16 @@ func (s *clocks) stop(id int64) {
 	}
 }
 
-// applyChanges applies the table's changes since the last call.
-func (s *clocks) applyChanges(now moment) {
-	for _, ch := range s.changes.drain() {
+// applyChanges applies the table's changes since the last call. It reads the clock
+// after it has taken them: otherwise a lease could start before its grant, by as long
+// as the goroutine was stalled.
+func (s *clocks) applyChanges(clock func() moment) {
+	changes := s.changes.drain()
+	if len(changes) == 0 {
+		return
+	}
+	now := clock()
+	for _, ch := range changes {
 		switch ch.kind {
 		case granted:
 			s.start(now, ch.lease)

@@ -19,8 +19,8 @@ import (
 func (k *Keeper) takeDue(s *clocks) (expired, checkpoints []*clock, idle time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	s.applyChanges(k.now)
 	now := k.now()
-	s.applyChanges(now)
 	// Each iteration handles one clock. The limit keeps the lock short.
 	for range checkpointBatch {
 		if len(s.queue) == 0 {
@@ -65,7 +65,7 @@ func (k *Keeper) expire(ctx context.Context, s *clocks, expired []*clock) error 
 
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	s.applyChanges(k.now())
+	s.applyChanges(k.now)
 	left := 0
 	for _, c := range expired {
 		if s.byID[c.lease.ID] == c {

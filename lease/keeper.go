@@ -192,7 +192,7 @@ func (k *Keeper) ByExpiry() ([]int64, error) {
 		k.mu.Unlock()
 		return nil, ErrNotLeading
 	}
-	k.clocks.applyChanges(k.now())
+	k.clocks.applyChanges(k.now)
 	all := make([]expiry, 0, len(k.clocks.byID))
 	for _, c := range k.clocks.byID {
 		all = append(all, expiry{c.lease, c.deadline})
@@ -212,7 +212,7 @@ func (k *Keeper) ByExpiry() ([]int64, error) {
 // changes, and a moment after them: a renewed lease expires after those granted
 // before. The keeper must be running.
 func (k *Keeper) clockLocked(id int64) (*clock, moment) {
-	k.clocks.applyChanges(k.now())
+	k.clocks.applyChanges(k.now)
 	return k.clocks.byID[id], k.now()
 }
 

@@ -4,7 +4,9 @@ package lease
 
 import (
 	"maps"
+	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 )
@@ -22,6 +24,39 @@ func TestKeeper_KnowsANewLeaseImmediately(t *testing.T) {
 		_, err = m.keeper.Remaining(1)
 		wantErr(t, err, ErrNotFound)
 	})
+}
+
+func TestKeeper_StartsNoLeaseBeforeItsGrant(t *testing.T) {
+	for name, call := range map[string]func(*Keeper, *clocks){
+		"takeDue":   func(k *Keeper, s *clocks) { k.takeDue(s) },
+		"remaining": func(k *Keeper, _ *clocks) { _, _, _ = k.remaining(2) },
+		"ByExpiry":  func(k *Keeper, _ *clocks) { _, _ = k.ByExpiry() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newMember(t).keeper
+			s, err := k.begin(first)
+			must(t, err)
+
+			s.changes.mu.Lock() // the keeper stalls before it takes the changes
+			var calling sync.WaitGroup
+			calling.Go(func() { call(k, s) })
+			for k.mu.TryLock() {
+				k.mu.Unlock()
+				runtime.Gosched()
+			}
+			for stalled := k.now().after(time.Millisecond); k.now() < stalled; {
+				runtime.Gosched()
+			}
+			grantedAt := k.now()
+			s.changes.changes = []change{{granted, Lease{ID: 1, TTL: 10, Remaining: 10}}}
+			s.changes.mu.Unlock()
+			calling.Wait()
+
+			if early := grantedAt.after(10*time.Second) - s.byID[1].deadline; early > 0 {
+				t.Errorf("the lease expires %v before its TTL", time.Duration(early))
+			}
+		})
+	}
 }
 
 func TestKeeper_LeaseGrantedAgainHasANewTTL(t *testing.T) {
