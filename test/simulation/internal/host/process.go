@@ -111,10 +111,13 @@ type Delays struct {
 	Chance   float64       // that a goroutine waits at a selected place
 	Longest  time.Duration // of these waits
 	Packages []string      // prefixes of the functions whose places count
+	Warmup   time.Duration // places that are visited so soon are never delayed, which leaves the rare paths
 
 	ended   chan struct{} // closed when all goroutines go on
 	passed  int           // places of any kind
 	instant time.Duration // when passed was last a multiple of spinLimit
+	begun   time.Duration
+	usual   map[uintptr]bool // the places of the warm-up
 }
 
 // spinLimit is the number of places at one instant from which a goroutine counts as
@@ -123,7 +126,7 @@ const spinLimit = 20_000
 
 // Delay replaces the delays of the process, until end is called.
 func (p *Process) Delay(d Delays) (end func()) {
-	d.ended = make(chan struct{})
+	d.ended, d.begun, d.usual = make(chan struct{}), Now(), map[uintptr]bool{}
 	p.delays = &d
 	p.delaying++
 	p.group.SetPoints(0, 1)
@@ -156,7 +159,10 @@ func onPoint(pc uintptr) {
 		functionNames[pc] = name
 	}
 	counts := slices.ContainsFunc(d.Packages, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
-	if counts && rand.Float64() < d.Chance {
+	if counts && Now()-d.begun < d.Warmup {
+		d.usual[pc] = true
+	}
+	if counts && !d.usual[pc] && rand.Float64() < d.Chance {
 		sleep(Between(d.Longest/100, d.Longest, rand.Float64()), d.ended)
 	}
 }

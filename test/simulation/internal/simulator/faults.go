@@ -21,7 +21,7 @@ type kind struct {
 	inject func(*injection) (heal func())
 }
 
-var kinds = slices.Concat(processFaults, networkFaults, messageFaults, stormFaults, diskFaults, fleetFaults, backupFaults, watchFaults)
+var kinds = slices.Concat(processFaults, networkFaults, messageFaults, stormFaults, diskFaults, fleetFaults, backupFaults, watchFaults, raceFaults)
 
 var processFaults = []*kind{
 	{"kill", 1, func(i *injection) func() { return down(i.machine, i.machine.kill) }},
@@ -138,12 +138,14 @@ func delay(i *injection) func() {
 	if i.oneIn(3) {
 		machines = i.cluster.machines
 	}
-	return each(machines, func(m *machine) func() {
-		if !m.process.Running() {
-			return nothing
-		}
-		return together(m.process.Delay(d), m.excuse(isLate))
-	})
+	return each(machines, func(m *machine) func() { return m.delay(d) })
+}
+
+func (m *machine) delay(d host.Delays) (heal func()) {
+	if !m.process.Running() {
+		return nothing
+	}
+	return together(m.process.Delay(d), m.excuse(isLate))
 }
 
 // changeClock gives the clock another speed for good, and sets the time of day wrong for

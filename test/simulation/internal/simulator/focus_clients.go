@@ -2,11 +2,43 @@
 
 package main
 
-import "slices"
+import (
+	"slices"
+	"time"
 
+	"github.com/cleatd/cleat/state"
+)
+
+// focusOnClients has requests race with each other and with changes of the leader. The
+// clocks mostly agree, so that the rules for leases are tight.
 func focusOnClients(p *plan, d dice) {
-	p.voters, p.learners, p.agents, p.idleness = 3, 0, 1, 0.5
-	p.drawKinds(d, slices.Concat(processFaults, networkFaults, messageFaults))
+	p.voters, p.learners, p.agents, p.idleness = 3, 0, 1, 4
+	switch p.round % 10 { // each member costs as much as the races
+	case 4:
+		p.learners = 1
+	case 9:
+		p.voters = 5
+	}
+	p.timeout, p.drift = d.duration(600*time.Millisecond, 1300*time.Millisecond).Round(time.Millisecond), deal(p, 3, 0, 0, 0, 0, 0.1)
+	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, uint32(state.Format-1-d.IntN(3)))
+	p.sizes.reply, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
+	p.logStore = deal(p, 7, "wal", "boltdb", "boltdb")
 	p.drawTuning()
-	p.drawEpisodes(d, 3)
+	p.tuning.hashInterval, p.tuning.auditLog = 0, d.oneIn(4)
+	p.tuning.leaseCheckpoint = deal(p, 5, 0, 700*time.Millisecond, 1500*time.Millisecond)
+
+	p.drawKinds(d, slices.Concat(processFaults, networkFaults, messageFaults))
+	for range 2 {
+		e := episode{length: 35 * time.Second}
+		for range d.IntN(3) {
+			p.faults++
+			f := p.drawFault(d, p.faults, e.length, 0.5)
+			f.lasts = min(f.lasts, 3*p.timeout)
+			e.faults = append(e.faults, f)
+		}
+		p.faults++
+		e.faults = append(e.faults, fault{number: p.faults, kind: racesFault, lasts: e.length, target: anyone, seed: d.Uint64()})
+		p.episodes = append(p.episodes, e)
+	}
+	p.episodes[1].calm = deal(p, 6, 0, 0, 0, 10*time.Second)
 }

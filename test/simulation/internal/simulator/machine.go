@@ -79,6 +79,9 @@ func (m *machine) flags(p *host.Process) map[string]string {
 	if m.role != agent {
 		flags["advertise"] = m.Address.String()
 	}
+	if m.role != agent && m.cluster.plan.tuning.auditLog {
+		flags["audit-log"] = filepath.Join(p.Dir, "audit.log")
+	}
 	return flags
 }
 

@@ -20,6 +20,7 @@ import (
 type tuning struct {
 	hashInterval, retention, leaseCheckpoint, diskPoll time.Duration
 	sliceCost, memory                                  int
+	auditLog                                           bool
 	agentSocket                                        socketUse
 	watchBuffers                                       watchBuffers
 }

@@ -197,21 +197,41 @@ func (c *client) login() {
 	w.verify(rulePermission, k, func() string {
 		return unless(w.since(k.from, func(at int) bool { return refusal(at) == nil }), "succeeds")
 	})
-	holder := c.fork().on(pick(c.Rand, w.targets...), root)
-	holder.user, holder.token = passwordUser, out.Token
+	w.locked(func() { w.tokens = append(w.tokens, out.Token) })
+	holder := c.withToken(pick(c.Rand, w.targets...), out.Token)
 	holder.getKey()
 	holder.delete()
 	if c.chance(30) {
-		other := holder.fork().on(holder.target, root)
-		other.user, other.token = passwordUser, out.Token
-		other.spawn(pick(c.Rand, (*client).watchBriefly, (*client).renewLeases))
+		c.withToken(holder.target, out.Token).spawn(pick(c.Rand, (*client).watchBriefly, (*client).renewLeases))
 	}
-	if c.chance(50) && c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) == nil {
+	if c.chance(40) {
+		c.changePassword()
 		holder.useRevokedToken()
 	}
 }
 
+func (c *client) withToken(t *target, token string) *client {
+	f := c.fork().on(t, root)
+	f.user, f.token = passwordUser, token
+	return f
+}
+
+// changePassword revokes the tokens that exist.
+func (c *client) changePassword() {
+	var old []string
+	c.w.locked(func() { old, c.w.tokens = c.w.tokens, nil })
+	if c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) == nil {
+		c.w.locked(func() { c.w.revoked = append(c.w.revoked, old...) })
+	}
+}
+
+// useRevokedToken tries one of the last ones.
 func (c *client) useRevokedToken() {
+	var revoked []string
+	if c.w.locked(func() { revoked = c.w.revoked }); len(revoked) == 0 {
+		return
+	}
+	c = c.withToken(c.target, pick(c.Rand, revoked[max(len(revoked)-6, 0):]...))
 	w, k := c.w, c.newCall(pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: c.key()})
 	if err := c.invoke(k, new(pb.RangeResponse)); is(err, rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCAuthOldRevision) {
 		w.config.Reach(reachToken)

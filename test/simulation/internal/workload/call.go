@@ -32,6 +32,7 @@ type call struct {
 	sent    time.Duration
 	from    int      // the newest point that any member had applied
 	acked   int      // the newest point that a client had a write's response of
+	term    uint64   // of the newest applied entry
 	floor   position // of the target
 	mayFail bool     // for example because its deadline is too short on purpose
 }
@@ -66,7 +67,7 @@ func (c *client) newCall(method string, request proto.Message) *call {
 	w.calls++
 	return &call{
 		id: w.calls, target: c.target, user: c.user, method: method, request: request,
-		sent: w.config.Now(), from: w.newest(), acked: w.acked, floor: c.target.floor, mayFail: c.mayFail || c.timeout < requestTimeout,
+		sent: w.config.Now(), from: w.newest(), acked: w.acked, term: w.term, floor: c.target.floor, mayFail: c.mayFail || c.timeout < requestTimeout,
 	}
 }
 

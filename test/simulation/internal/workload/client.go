@@ -98,6 +98,9 @@ func (c *client) prepare() {
 			return c.write(pb.KV_Txn_FullMethodName, r, new(pb.TxnResponse))
 		})
 	}
+	if c.w.profile.large {
+		c.asRoot().spawn((*client).useLargeValue)
+	}
 	if c.w.profile.auth {
 		c.prepareUsers()
 	}
@@ -129,7 +132,7 @@ func (c *client) runBursts() {
 		if p.floods && due(90*time.Second) {
 			c.fork().asRoot().spawn((*client).flood)
 		}
-		if p.large && due(40*time.Second) {
+		if p.large && due(2*time.Minute) {
 			c.fork().asRoot().spawn((*client).useLargeValue)
 		}
 		if len(c.w.tenants) > 0 && c.chance(60) {

@@ -15,8 +15,8 @@
 // must match a point between its start and its response.
 //
 // A member serves a state before it reports it, so the model may be behind a response.
-// A check that fails is therefore repeated until the model has a write that was sent
-// after the response. Only then is it a violation.
+// A check that fails is therefore repeated until the model has the entries that members
+// were applying at that time. Only then is it a violation.
 //
 // The seed selects the kinds of requests, the keys, the sizes and the rates (see
 // profile). Some seeds enable authentication, or raise the alarm NOSPACE for a moment,

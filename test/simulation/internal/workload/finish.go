@@ -30,16 +30,6 @@ func (w *Workload) Finish(ctx context.Context) {
 		}
 		return unless(err == nil, "the last write fails: %v", err)
 	})
-	// The checks of the last responses need later writes, too.
-	fencing := c.fork()
-	var stop context.CancelFunc
-	fencing.ctx, stop = context.WithCancel(ctx)
-	defer stop()
-	fencing.spawn(func(c *client) {
-		for c.sleep(time.Second) {
-			_ = c.fork().asRoot().write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}, new(pb.DeleteRangeResponse))
-		}
-	})
 	last := c.now().revision
 	c.eventually(w.unexpired)
 	final := c.now().revision
@@ -49,6 +39,16 @@ func (w *Workload) Finish(ctx context.Context) {
 		c.eventually(func() string {
 			err := c.fork().on(t, root).compareState()
 			return unless(err == nil, "%s: %v", t.Name, err)
+		})
+	}
+	if !w.config.Tight {
+		for range 4 {
+			c.fork().grant(c.newLeaseID(), 400)
+		}
+		c.eventually(func() string {
+			c := c.fork().asRoot()
+			c.snapshot()
+			return unless(!c.failed, "%s sends no snapshot", c.target.Name)
 		})
 	}
 }
@@ -115,6 +115,12 @@ func (c *client) compareState() error {
 		if err := c.query(r); err != nil && !isVerdict(err) {
 			return err
 		}
+	}
+	// The response to a write takes another way than that to a read.
+	some := rangeOp(&pb.RangeRequest{Key: []byte("a"), RangeEnd: allKeys.end, Limit: 20})
+	writing := txnOf(append(slices.Repeat([]*pb.RequestOp{some}, 20), deleteOp(&pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}))...)
+	if err := c.write(pb.KV_Txn_FullMethodName, writing, new(pb.TxnResponse)); err != nil {
+		return err
 	}
 	got, err := c.listLeases()
 	var want []int64

@@ -152,6 +152,16 @@ func (c *client) compare() *pb.Compare {
 	return r
 }
 
+// guard returns a compare that holds now, often of a range.
+func (c *client) guard() *pb.Compare {
+	for {
+		r, holds := c.compare(), false
+		if c.w.locked(func() { holds = c.w.holds(r, c.w.revision()) }); holds && (len(r.RangeEnd) > 0 || c.chance(20)) {
+			return r
+		}
+	}
+}
+
 // writeSet is the puts and deletes of one branch of a transaction.
 type writeSet []*pb.RequestOp
 
@@ -165,6 +175,9 @@ func (c *client) txnRequest(depth int, readOnly bool, taken *writeSet) *pb.TxnRe
 		similar := proto.CloneOf(r.Compare[0])
 		similar.Result = pb.Compare_CompareResult(c.IntN(4))
 		r.Compare = append(r.Compare, similar, pick(c.Rand, r.Compare...))
+	}
+	if c.chance(25) || readOnly && c.chance(25) {
+		return &pb.TxnRequest{Compare: []*pb.Compare{c.guard(), c.guard()}, Success: c.branch(depth, readOnly, taken)}
 	}
 	other := slices.Clone(*taken)
 	r.Success, r.Failure = c.branch(depth, readOnly, taken), c.branch(depth, readOnly, &other)
@@ -281,7 +294,11 @@ func (c *client) heavyTxn() {
 			})
 			r.Success = append(r.Success, rangeOp(&pb.RangeRequest{Key: s.key, RangeEnd: s.end, Limit: 1, CountOnly: c.chance(50)}))
 		}
-		r.Success = append(r.Success, putOp(c.putRequest()))
+		if c.chance(70) {
+			r.Success = append(r.Success, putOp(c.putRequest()))
+		} else {
+			r.Success = slices.Repeat(r.Success, maxTxnOps/n)
+		}
 	case 1:
 		prefix, lease := c.key()[:1], c.putRequest().Lease
 		for i := range n {
@@ -317,7 +334,10 @@ func (c *client) compact() {
 	if !c.w.profile.auth || !c.now().rules.enabled || c.chance(80) {
 		c = c.asRoot()
 	}
-	r := &pb.CompactionRequest{Revision: c.someRevision(), Physical: c.chance(30)}
+	r, put := &pb.CompactionRequest{Revision: c.someRevision(), Physical: c.chance(30)}, new(pb.PutResponse)
+	if c.chance(50) && c.write(pb.KV_Put_FullMethodName, c.putRequest(), put) == nil { // overtakes all reads in flight
+		r.Revision = put.Header.Revision
+	}
 	if c.write(pb.KV_Compact_FullMethodName, r, new(pb.CompactionResponse)) != nil {
 		return
 	}

@@ -35,7 +35,7 @@ func (c *client) useLargeValue() {
 		c.w.locked(func() { c.w.failf(ruleResponse, "a put of %d bytes fails with %v", len(put.Value), err) })
 	}
 	run, clients := (*client).readLargeValue, 12+c.IntN(12)
-	if c.chance(50) {
+	if c.chance(60) {
 		run, clients = (*client).spendBudget, 4
 	}
 	var running sync.WaitGroup
@@ -66,7 +66,7 @@ func (c *client) readLargeValue() {
 // spendBudget sends a write that reads much, or too much. Its response is small.
 func (c *client) spendBudget() {
 	read := rangeOp(&pb.RangeRequest{Key: largeKey, KeysOnly: true})
-	r := txnOf(append(slices.Repeat([]*pb.RequestOp{read}, pick(c.Rand, 2, 30, 30, maxTxnOps-1)), putOp(&pb.PutRequest{Key: c.key(), Value: c.bytes(16)}))...)
+	r := txnOf(append(slices.Repeat([]*pb.RequestOp{read}, pick(c.Rand, 2, 30, 30, maxTxnOps-1, maxTxnOps-1)), putOp(&pb.PutRequest{Key: c.key(), Value: c.bytes(16)}))...)
 	var before int
 	c.w.locked(func() { before = c.w.begin(c.w.newest()).reads(r) })
 	if c.write(pb.KV_Txn_FullMethodName, r, new(pb.TxnResponse)) != nil && before > maxReadBytes {

@@ -34,6 +34,14 @@ func (c *client) lease() int64 {
 	return 1 + c.Int64N(sharedLeases)
 }
 
+// watchedLease is like lease, but often returns that of keepLease.
+func (c *client) watchedLease() (id int64) {
+	if c.w.locked(func() { id = c.w.kept }); id == 0 || c.chance(50) {
+		return c.lease()
+	}
+	return id
+}
+
 // liveLease returns a recent lease, or 0.
 func (c *client) liveLease() (id int64) {
 	if c.prefix != "" {
@@ -64,7 +72,7 @@ func (c *client) newLeaseID() int64 {
 }
 
 func (c *client) grantLease() {
-	id, ttl := pick(c.Rand, 0, c.newLeaseID(), 1+c.Int64N(sharedLeases), 1+c.Int64N(sharedLeases)), c.Int64N(maxShortTTL+1)
+	id, ttl := pick(c.Rand, 0, c.newLeaseID(), 1+c.Int64N(sharedLeases), 1+c.Int64N(sharedLeases)), c.Int64N(pick[int64](c.Rand, 3, maxShortTTL+1))
 	if c.chance(4) {
 		id, ttl = c.newLeaseID(), pick[int64](c.Rand, 400, maxTTL, maxTTL+1)
 	}
@@ -90,27 +98,6 @@ func (c *client) renewLeases() {
 		ids = append(ids, c.lease())
 	}
 	c.renew(ids...)
-}
-
-// session keeps a lease alive on one stream, sometimes until the last moment, and
-// then abandons it.
-func (c *client) session() {
-	l := c.grant(c.newLeaseID(), 2+c.Int64N(5))
-	if l == nil {
-		return
-	}
-	_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.value(), Lease: l.ID}, new(pb.PutResponse))
-	ctx, cancel := context.WithCancel(c.context())
-	defer cancel()
-	var stream pb.Lease_LeaseKeepAliveClient
-	ttl := time.Duration(l.TTL) * time.Second
-	for n := c.IntN(8); n > 0 && c.sleep(pick(c.Rand, ttl/3, ttl/3, c.upTo(ttl), ttl-5*time.Millisecond+c.upTo(10*time.Millisecond))); n-- {
-		watchdog := time.AfterFunc(requestTimeout, cancel)
-		stream = c.renewOn(ctx, stream, l.ID)
-		if !watchdog.Stop() {
-			return
-		}
-	}
 }
 
 func (c *client) renew(ids ...int64) {
@@ -141,12 +128,18 @@ func (c *client) renewOn(ctx context.Context, stream pb.Lease_LeaseKeepAliveClie
 		_ = stream.SendMsg(k.request) // Recv returns the reason
 	}
 	for i, k := range calls {
+		refusal := func(at int) error { return w.begin(at).mayEnd(w.points[at].rules.as(k.user), ids[i]) }
 		out, err := stream.Recv()
 		if c.noteError(k, err) != nil {
-			c.checkVerdict(k, err, 0, func(at int) error { return w.begin(at).mayEnd(w.points[at].rules.as(k.user), ids[i]) })
+			c.checkVerdict(k, err, 0, refusal)
 			return nil
 		}
-		w.verify(ruleLease, k, func() string { return w.checkRenewalLocked(k, ids[i], out) })
+		now := w.config.Now()
+		w.verify(ruleLease, k, func() string { return w.checkRenewalLocked(k, ids[i], out, now) })
+		w.verify(rulePermission, k, func() string {
+			return unless(w.since(w.pointOf(out.GetHeader().GetRevision()), func(at int) bool { return refusal(at) == nil }), "succeeds")
+		})
+		c.checkConfirmed(k, out.Header)
 	}
 	return stream
 }
@@ -166,8 +159,8 @@ func (w *Workload) early(g *grant, from time.Duration) bool {
 }
 
 // The leader serves renewals, and may apply a command later than a follower. So only
-// acknowledged writes are certain to precede one.
-func (w *Workload) checkRenewalLocked(k *call, id int64, got *pb.LeaseKeepAliveResponse) string {
+// acknowledged writes are certain to precede one that succeeds.
+func (w *Workload) checkRenewalLocked(k *call, id int64, got *pb.LeaseKeepAliveResponse, now time.Duration) string {
 	if got.ID != id {
 		return fmt.Sprintf("gets the response for lease %x", got.ID)
 	}
@@ -176,14 +169,19 @@ func (w *Workload) checkRenewalLocked(k *call, id int64, got *pb.LeaseKeepAliveR
 		if all := w.grants[id]; len(all) > 0 && all[len(all)-1].expired != 0 {
 			w.config.Reach(reachLateRenewal)
 		}
-		return unless(w.goneSince(id, k.acked), "finds no lease, but it exists")
+		return unless(w.goneSince(id, k.from), "finds no lease, but it exists")
 	}
 	if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.TTL && !w.early(g, k.sent) }) {
 		return fmt.Sprintf("renews for %d seconds, but no such lease has lasted that long", got.TTL)
 	}
-	if len(lives) == 1 {
-		lives[0].renewed = max(lives[0].renewed, k.sent)
+	if len(lives) > 1 {
+		return ""
 	}
+	g := lives[0]
+	if g.last > w.newest() && g.remaining > 0 && w.fastest(time.Duration(g.ttl-g.remaining)*time.Second) > now-k.sent {
+		return fmt.Sprintf("succeeds, but the next leader would start with %d of %d seconds", g.remaining, g.ttl)
+	}
+	g.gaps, g.renewed = append(g.gaps, gap{now, now - g.renewed}), max(g.renewed, k.sent)
 	return ""
 }
 
@@ -203,6 +201,16 @@ func (w *Workload) ageLeasesLocked(k *call) {
 			w.failf(ruleLease, "lease %x with TTL %d still exists at %v, after %d seconds without a renewal under one leader", g.id, g.ttl, now, g.age)
 		}
 	}
+}
+
+// inspectLease may renew the lease first, on any target.
+func (c *client) inspectLease() {
+	id := c.watchedLease()
+	if c.chance(40) {
+		id = c.lease()
+		c.fork().renew(id)
+	}
+	c.timeToLive(id)
 }
 
 func (c *client) timeToLive(id int64) {
@@ -225,10 +233,10 @@ func (c *client) timeToLive(id int64) {
 		c.checkVerdict(k, err, k.from, func(at int) error { _, err := keys(at); return err })
 		return
 	}
-	elapsed := w.config.Now() - before.renewed
+	now := w.config.Now()
 	w.verify(ruleLease, k, func() string {
 		if got.TTL == -1 && got.GrantedTTL == 0 {
-			return unless(w.goneSince(id, k.acked), "finds no lease, but it exists")
+			return unless(w.goneSince(id, k.from), "finds no lease, but it exists")
 		}
 		if _, renewed := w.renewals[id]; !renewed && before.remaining > 0 && got.TTL > before.remaining && len(w.grants[id]) == 1 {
 			return fmt.Sprintf("gets {%s} after a checkpoint of %d seconds", text(got), before.remaining)
@@ -237,8 +245,8 @@ func (c *client) timeToLive(id int64) {
 		if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.GrantedTTL && got.TTL <= g.ttl }) {
 			return fmt.Sprintf("gets {%s}, but there is no such lease", text(got))
 		}
-		if spent := time.Duration(got.GrantedTTL-got.TTL-1) * time.Second; len(lives) == 1 && lives[0].first == before.first && w.fastest(spent) > elapsed {
-			return fmt.Sprintf("gets {%s}, only %v after a renewal", text(got), elapsed)
+		if spent := time.Duration(got.GrantedTTL-got.TTL-1) * time.Second; len(lives) == 1 && w.fastest(spent) > lives[0].longestGap(k.sent, now) {
+			return fmt.Sprintf("gets {%s}, although renewals were at most %v apart", text(got), lives[0].longestGap(k.sent, now))
 		}
 		return unless(w.since(k.from, func(at int) bool {
 			want, err := keys(at)

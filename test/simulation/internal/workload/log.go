@@ -66,14 +66,14 @@ type logState struct {
 // Applied is called after each Apply of any member, also when it replays its log. The
 // first member that reports an index defines it, and all are compared with the model.
 //
-// If a member can die between its Apply and this call, the call is also made before
-// Apply, with nil results. The model then misses no entry that only this member applied.
+// The call is also made before Apply, with nil results. So the model misses no entry if
+// the member dies in between, and knows which entries a response may already reflect.
 func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]byte) {
 	if len(entries) == 0 {
 		return
 	}
 	index, revision, compacted, leases := m.AppliedIndex(), m.Store().Revision(), m.Store().Compacted(), m.Leases().Len()
-	limitsReads := m.LimitsReads()
+	limitsReads, rules := m.LimitsReads(), m.Rules()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if results == nil {
@@ -94,11 +94,23 @@ func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]
 	}
 	w.limitsReads = w.limitsReads || limitsReads
 	want, known := w.entries[index]
-	if p := w.points[want.point]; known && index == entries[len(entries)-1].Index &&
-		(revision != p.revision || compacted != p.compacted || leases != want.leases) {
+	switch p := w.points[want.point]; {
+	case !known || index != entries[len(entries)-1].Index:
+	case revision != p.revision || compacted != p.compacted || leases != want.leases:
 		w.failf(ruleState, "after entry %d a member has revision %d, compact revision %d and %d leases; want %d, %d and %d",
 			index, revision, compacted, leases, p.revision, p.compacted, want.leases)
+	case rules.Revision != p.rules.revision || rules.Enabled != p.rules.enabled:
+		w.failf(ruleState, "after entry %d a member has auth revision %d, enabled %t; want %d, %t",
+			index, rules.Revision, rules.Enabled, p.rules.revision, p.rules.enabled)
 	}
+}
+
+// horizonLocked returns the newest entry that a response can reflect.
+func (w *Workload) horizonLocked() uint64 {
+	if n := len(w.announced); n > 0 {
+		return w.announced[n-1].Index
+	}
+	return w.index
 }
 
 func (w *Workload) announceLocked(entries []state.Entry) {
@@ -172,6 +184,12 @@ func (w *Workload) requestLocked(who caller, request proto.Message, err error) *
 			w.config.Reach(reachRepeat)
 		}
 		o.response, o.err = w.execute(who, request, w.index)
+	}
+	if r, ok := request.(*pb.LeaseGrantRequest); ok && o.err == nil {
+		w.grantAt(r.ID, w.newest()).renewed = w.announcedAt[w.index]
+		if c := w.onGrant[r.ID]; c != nil && c.ctx.Err() == nil {
+			c.spawn(func(c *client) { c.renew(r.ID) })
+		}
 	}
 	if r, ok := request.(*pb.CompactionRequest); ok && o.err == nil && who.local && !r.Physical {
 		w.checkRetentionLocked(r.Revision)
@@ -270,6 +288,9 @@ func (w *Workload) checkpointLocked(body []byte) {
 }
 
 func (w *Workload) expireLocked(body []byte) {
+	if term, _ := binary.Uvarint(body); term != w.term {
+		w.config.Reach(reachStaleExpiry)
+	}
 	for g := range w.grantsOf(body, false) {
 		before := w.now()
 		_ = w.revoke(g.id) // it exists

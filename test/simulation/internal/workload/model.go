@@ -30,9 +30,24 @@ type grant struct {
 	first, last int    // the points at which it exists
 
 	renewed   time.Duration // its TTL began at this time or later
+	gaps      []gap         // between its renewals
 	expired   time.Duration // when its expiry was applied; 0: it was not
 	remaining int64         // seconds, at its last checkpoint; 0: it has none
 	age       int           // seconds in which its leader has worked and nobody renewed it
+}
+
+// gap is the longest that a lease may have gone without a renewal, up to a time.
+type gap struct{ until, length time.Duration }
+
+// longestGap returns the most that a lease can have spent of its TTL at any time between two.
+func (g *grant) longestGap(from, now time.Duration) time.Duration {
+	longest := now - g.renewed
+	for _, gap := range g.gaps {
+		if gap.until >= from {
+			longest = max(longest, gap.length)
+		}
+	}
+	return longest
 }
 
 // model is the replicated state at all points.

@@ -36,7 +36,8 @@ func allKinds() []kind {
 		{"revoke", 2, (*client).revokeLease},
 		{"renew", 4, (*client).renewLeases},
 		{"session", 1, func(c *client) { c.fork().spawn((*client).session) }},
-		{"ttl", 4, func(c *client) { c.timeToLive(c.lease()) }},
+		{"share", 1, (*client).shareLease},
+		{"ttl", 4, (*client).inspectLease},
 		{"leases", 1, func(c *client) { _, _ = c.listLeases() }},
 		{"lock", 1, func(c *client) { c.fork().spawn((*client).lock) }},
 		{"elect", 1, func(c *client) { c.fork().spawn((*client).elect) }},
@@ -47,6 +48,7 @@ func allKinds() []kind {
 		{"rules", 2, (*client).changeRules},
 		{"users", 1, func(c *client) { _ = c.readRules() }},
 		{"login", 1, (*client).login},
+		{"token", 1, (*client).useRevokedToken},
 	}
 }
 
@@ -68,6 +70,8 @@ type profile struct {
 	snapshots bool
 	floods    bool
 	large     bool // values near the limit of a request
+
+	keepsLease bool
 }
 
 func newProfile(r *rand.Rand) profile {
@@ -106,6 +110,7 @@ func newProfile(r *rand.Rand) profile {
 // consecutive rounds.
 var shapes = map[string]func(p *profile, r *rand.Rand, round uint64){
 	"watches": shapeWatches,
+	"clients": shapeForRaces,
 }
 
 func (p profile) String() string {

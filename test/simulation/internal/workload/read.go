@@ -82,6 +82,22 @@ func (c *client) checkRead(k *call, r *pb.TxnRequest, serializable bool, got res
 		}
 		return fmt.Sprintf("succeeds at revision %d; want %v", revision, err)
 	})
+	if !serializable {
+		c.checkConfirmed(k, got.GetHeader())
+	}
+}
+
+// checkConfirmed checks a response that needs a majority. It cannot come from a member
+// that still leads in an older term than the log had before the request.
+func (c *client) checkConfirmed(k *call, h *pb.ResponseHeader) {
+	if c.target.Agent || h.GetRaftTerm() >= k.term {
+		return
+	}
+	if s := c.asRoot().status(); s != nil && s.Leader == h.MemberId && s.Header.MemberId == h.MemberId && s.RaftTerm < k.term {
+		c.w.locked(func() {
+			c.w.failf(ruleDeposed, "%v succeeds at the leader of term %d, but term %d had begun", k, s.RaftTerm, k.term)
+		})
+	}
 }
 
 // checkVerdict checks that a read deserves its error at some point from first on.

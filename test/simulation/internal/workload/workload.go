@@ -50,6 +50,7 @@ const (
 	ruleResponse   = "responses match the model"
 	ruleOnce       = "a write is applied at most once, and never if refused"
 	ruleFresh      = "reads do not go back"
+	ruleDeposed    = "a deposed leader confirms nothing"
 	rulePermission = "permissions hold"
 	ruleLease      = "leases last for their TTL"
 	ruleWatch      = "watchers get every event once and in order"
@@ -69,6 +70,7 @@ const (
 	reachDenied        = "a read is denied"
 	reachToken         = "a token is refused after its password has changed"
 	reachExpiry        = "a lease expires with its keys"
+	reachStaleExpiry   = "a deposed leader's expiry reaches the log"
 	reachLateRenewal   = "a renewal finds its lease expired"
 	reachResumed       = "a watcher resumes on a new stream"
 	reachCompacted     = "a watcher is canceled by a compaction"
@@ -89,7 +91,7 @@ const (
 // States are the rare states that a long run must reach.
 var States = []string{
 	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
-	reachExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
+	reachExpiry, reachStaleExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
 	reachFull, reachLargeDelete, reachCheckpoint, reachRetention, reachReadLimit, reachEntryFull, reachForeignLease, reachSnapshot,
 }
 
@@ -110,19 +112,21 @@ type Workload struct {
 	advanced sync.Cond  // the model has new entries, or checks have to give up
 	*model
 	logState
-	calls      uint64 // the last ID
-	writes     map[string]*equalWrites
-	fence      uint64                  // the highest ID that is known to be in the log
-	acked      int                     // the newest point of an acknowledged write
-	aged       time.Duration           // when the leases last became older
-	alarmUntil time.Duration           // until then NOSPACE is the clients' own doing
-	renewals   map[int64]time.Duration // when the last one of a lease was sent
-	sightings  map[uint64][]sighting
-	streams    []*watchStream // by slot; nil while it has none
-	bursting   chan struct{}  // closed when the next burst begins
-	failures   []failure
-	events     int // that watchers have received
-	violated   bool
+	calls           uint64 // the last ID
+	writes          map[string]*equalWrites
+	acked           int                     // the newest point of an acknowledged write
+	aged            time.Duration           // when the leases last became older
+	alarmUntil      time.Duration           // until then NOSPACE is the clients' own doing
+	renewals        map[int64]time.Duration // when the last one of a lease was sent
+	onGrant         map[int64]*client       // renews the lease when the model has it
+	kept            int64                   // the lease of keepLease, or 0
+	tokens, revoked []string                // that logins have returned, and those from before a change of the password
+	sightings       map[uint64][]sighting
+	streams         []*watchStream // by slot; nil while it has none
+	bursting        chan struct{}  // closed when the next burst begins
+	failures        []failure
+	events          int // that watchers have received
+	violated        bool
 }
 
 // target is a Target with its connections.
@@ -143,7 +147,7 @@ func New(c Config) *Workload {
 	w := &Workload{
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
 		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
-		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{},
+		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64]*client{},
 	}
 	if shape := shapes[c.Focus]; shape != nil {
 		shape(&w.profile, rand.New(rand.NewPCG(c.Seed, 0xc120)), c.Round)
@@ -174,6 +178,9 @@ func (w *Workload) Start() {
 	first := &client{w: w, ctx: w.traffic, Rand: rand.New(rand.NewPCG(w.config.Seed, 0xc11f)), keys: w.profile.keys}
 	first.fork().spawn((*client).prepare)
 	first.fork().spawn((*client).runBursts)
+	if w.profile.keepsLease {
+		first.fork().spawn((*client).keepLease)
+	}
 	for _, t := range w.targets {
 		first.fork().on(t, root).spawn((*client).runSteadily)
 	}
@@ -215,13 +222,13 @@ func (w *Workload) Summary() string {
 		w.calls, len(w.failures), w.revision(), len(w.grants), w.events, w.profile)
 }
 
-// verify runs a check, which returns a problem or "", under the lock. While the model
-// may be behind the response, it repeats a check that fails.
+// verify runs a check, which returns a problem or "", under the lock. It repeats a check
+// that fails until the model has all entries that members had begun to apply.
 func (w *Workload) verify(rule string, subject fmt.Stringer, check func() string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	problem := check()
-	for sent := w.calls; problem != "" && w.fence <= sent && !w.violated && w.lifetime.Err() == nil; problem = check() {
+	for horizon := w.horizonLocked(); problem != "" && w.index < horizon && !w.violated && w.lifetime.Err() == nil; problem = check() {
 		w.advanced.Wait()
 	}
 	if problem != "" {

@@ -42,9 +42,6 @@ func (w *Workload) noteCommandLocked(request proto.Message, o *outcome) {
 	if same.calls == 0 || o.who.local { // another client's, or a member's own
 		return
 	}
-	if same.calls == 1 {
-		w.fence = max(w.fence, same.last.id)
-	}
 	if o.err != nil {
 		return
 	}
@@ -123,10 +120,6 @@ func (w *Workload) acknowledgeLocked(k *call, same *equalWrites, got response) s
 	})
 	if o == nil {
 		return "is acknowledged, but " + problem
-	}
-	if grants {
-		g := w.grantAt(granted.ID, o.point)
-		g.renewed = max(g.renewed, k.sent)
 	}
 	w.acked = max(w.acked, o.point)
 	w.ageLeasesLocked(k)

@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/simulation/internal/workload"
+)
+
+// A request takes a millisecond, so a fault at a random time meets none. A race starts
+// bursts of conflicting requests around each step of a fault:
+//
+//	slowdown     ├──────────────────────────────────────────────────────┤
+//	separation          ├───────────────────────────────────────┤
+//	new leader             │
+//	bursts         here       everywhere      here      either
+var raceFaults = []*kind{racesFault}
+
+var racesFault = &kind{"races", 2, func(i *injection) func() {
+	over, done := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(done)
+		for sleep(i.duration(20*time.Millisecond, time.Second), over) {
+			i.race(over)
+		}
+	}()
+	return func() {
+		close(over)
+		<-done
+	}
+}}
+
+var (
+	slowdowns = []string{"slow links", "slow links", "late messages", "late requests", "late replies", "slow disk", "broken connections"}
+	absences  = []string{"pause", "pause", "pause", "pause", "isolation", "isolation", "isolation", "partition", "one-way partition", "hanging disk", "kill"}
+)
+
+// Delays select about one place that a request visits, so that the other goroutines
+// overtake the late one.
+var (
+	inRaft, inLease, inState = layer("raft", 10), layer("lease", 3), layer("state", 3)
+	inAPI, inAgent, inAuth   = layer("api", 8), layer("agent", 6), layer("auth", 2)
+	inKV, inKVReads          = layer("kv", 6), layer("kv.(*Store).newIter", 1)
+	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Packages: []string{module + "raft", module + "lease"}}
+	// The tasks of a leader learn late that it is deposed, which raft.Node.RunAsLeader allows.
+	atStepDown = host.Delays{OneIn: 1, Chance: 1, Warmup: time.Millisecond, Packages: []string{module + "raft.(*Node).runOnce"}}
+
+	layers = map[workload.Topic][]host.Delays{
+		workload.Registers:   {inRaft, inRaft, inAPI, inAgent, inKV, onRarePaths},
+		workload.Isolation:   {inKVReads, inKVReads, inKV, inKV, inState},
+		workload.Leases:      {inLease, inLease, inRaft, inState, inState, inAPI, inAgent, onRarePaths, atStepDown, atStepDown, atStepDown},
+		workload.Permissions: {inState, inState, inAuth, inAPI, inKVReads},
+	}
+)
+
+func layer(name string, oneIn uint64) host.Delays {
+	return host.Delays{OneIn: oneIn, Packages: []string{module + name}}
+}
+
+// shortestLease is the least TTL with an election timeout of up to 1.3 s.
+const shortestLease = 2 * time.Second
+
+func (i *injection) race(over <-chan struct{}) {
+	c := i.cluster
+	topic := pick(i.dice, c.workload.Topics()...)
+	m, burst := c.resolve(pick(i.dice, leader, leader, leader, leader, anyone), i.dice), c.workload.Bursts(i.Uint64(), topic)
+	length := pick(i.dice, i.duration(10*time.Millisecond, 300*time.Millisecond), i.duration(300*time.Millisecond, 5*time.Second))
+	part := func() { sleep(i.duration(length/8, length), over) }
+	moment := func() { sleep(i.duration(200*time.Microsecond, 10*time.Millisecond), over) }
+	m.logf("RACE of %s for %s", topic, length)
+	if topic == workload.Leases && i.oneIn(2) { // these leases expire during the race
+		burst("")
+		sleep(shortestLease-i.duration(10*time.Millisecond, 200*time.Millisecond), over)
+	}
+	if i.oneIn(2) {
+		defer i.injectNamed(m, pick(i.dice, slowdowns...))()
+	}
+	if delays := pick(i.dice, layers[topic]...); !i.oneIn(4) {
+		defer i.delayAround(m, delays, length)()
+		burst(m.Name)
+		sleep(delays.Warmup, over)
+	}
+	burst(m.Name)
+	moment()
+	rejoin, separated := nothing, i.oneIn(2)
+	if separated {
+		rejoin = i.injectNamed(m, pick(i.dice, absences...))
+	}
+	if !i.oneIn(5) {
+		i.depose(m, over)
+	}
+	burst("")
+	part()
+	burst(m.Name)
+	if separated && !i.oneIn(4) {
+		c.outrun(m)
+	}
+	part()
+	burst(pick(i.dice, m.Name, ""))
+	moment()
+	m.logf("RACE ends")
+	rejoin()
+	part()
+}
+
+// injectNamed injects another kind of fault with a random size.
+func (i *injection) injectNamed(m *machine, name string) (heal func()) {
+	all := slices.Concat(processFaults, networkFaults, messageFaults, diskFaults)
+	k := all[slices.IndexFunc(all, func(k *kind) bool { return k.name == name })]
+	m.logf("RACE %s", name)
+	return k.inject(&injection{fault{kind: k, size: i.Float64()}, newDice(i.Uint64(), 0), i.cluster, m})
+}
+
+// delayAround delays goroutines of the machine, or of all.
+func (i *injection) delayAround(m *machine, d host.Delays, length time.Duration) (heal func()) {
+	if d.Salt, d.Longest = i.Uint64(), 3*time.Second; d.Warmup == 0 {
+		d.Chance, d.Longest = pick(i.dice, 0.1, 0.3, 1), pick(i.dice, 30*time.Millisecond, 300*time.Millisecond, length)
+	}
+	m.logf("RACE delays in %s, up to %s", d.Packages, d.Longest)
+	return each(pick(i.dice, []*machine{m}, []*machine{m}, i.cluster.machines), func(m *machine) func() { return m.delay(d) })
+}
+
+// depose has the other voters campaign in turn, as the late order of a former leader
+// does, until one leads. A separated leader notices nothing.
+func (i *injection) depose(old *machine, over <-chan struct{}) {
+	for _, m := range slices.Repeat(i.others(), 2) {
+		if now := i.cluster.leadership().machine; now != old && now != nil {
+			return
+		}
+		if r := m.running(); r != nil && slices.Contains(r.voters(), r.id) {
+			r.observer.Campaign()
+			sleep(10*time.Millisecond, over)
+		}
+	}
+}
+
+// outrun makes the leader truncate its log, so that an absent member needs a checkpoint.
+// raft-wal still serves the truncated entries of its newest segment.
+func (c *cluster) outrun(absent *machine) {
+	if m := c.leadership().machine; m != nil && m != absent {
+		r := m.running()
+		m.logf("RACE truncation")
+		r.process.Go(func() { r.node.TrimLog(0) })
+	}
+}

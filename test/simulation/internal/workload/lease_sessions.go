@@ -1,0 +1,72 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package workload
+
+import (
+	"context"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// session keeps a lease alive on one stream, sometimes until the last moment, and
+// then abandons it.
+func (c *client) session() {
+	l := c.grant(c.newLeaseID(), 2+c.Int64N(5))
+	if l == nil {
+		return
+	}
+	_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.value(), Lease: l.ID}, new(pb.PutResponse))
+	ctx, cancel := context.WithCancel(c.context())
+	defer cancel()
+	var stream pb.Lease_LeaseKeepAliveClient
+	ttl := time.Duration(l.TTL) * time.Second
+	for n := c.IntN(8); n > 0 && c.sleep(pick(c.Rand, ttl/3, ttl/3, c.upTo(ttl), ttl-5*time.Millisecond+c.upTo(10*time.Millisecond))); n-- {
+		watchdog := time.AfterFunc(requestTimeout, cancel)
+		stream = c.renewOn(ctx, stream, l.ID)
+		if !watchdog.Stop() {
+			return
+		}
+	}
+}
+
+// keepLease always has a lease, and renews it on all targets without waiting for them.
+func (c *client) keepLease() {
+	for w := c.w; c.sleep(c.upTo(600 * time.Millisecond)); {
+		var id int64
+		w.locked(func() {
+			if w.grantAt(w.kept, w.newest()) != nil {
+				id = w.kept
+			}
+		})
+		if id != 0 {
+			c.fork().asRoot().spawn(func(c *client) { c.renew(id) })
+		} else if l := c.fork().grant(c.newLeaseID(), 4+c.Int64N(maxShortTTL-3)); l != nil {
+			w.locked(func() { w.kept = l.ID })
+		}
+	}
+}
+
+// shareLease has several clients renew and inspect a lease, from before its grant until
+// it is revoked or abandoned. One renews it as soon as any member has it, as if it had
+// read the ID there.
+func (c *client) shareLease() {
+	id, pace := c.newLeaseID(), pick(c.Rand, 2*time.Millisecond, 10*time.Millisecond, 100*time.Millisecond)
+	for range 2 + c.IntN(2) {
+		f := c.fork()
+		if c.chance(50) {
+			f.on(c.target, root)
+		}
+		f.spawn(func(f *client) {
+			for n := 1 + f.IntN(4); n > 0 && !f.failed && f.sleep(f.upTo(pace)); n-- {
+				pick(f.Rand, f.timeToLive, f.renewOne, f.renewOne)(id)
+			}
+		})
+	}
+	if c.w.locked(func() { c.w.onGrant[id] = c.fork() }); c.fork().grant(id, 2) != nil && c.chance(50) && c.sleep(c.upTo(pace)) {
+		c.fork().revoke(id)
+		c.renew(id)
+	}
+}
+
+func (c *client) renewOne(id int64) { c.renew(id) }
