@@ -4,6 +4,7 @@ package kv
 
 import (
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"time"
 )
@@ -85,14 +86,14 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 		keep = compacted
 	}
 	sum := checksum{crc: p.Hash}
-	if p.Next, err = s.hashChunk(&sum, p.Next, rev, compacted, keep); err != nil {
-		return p, err
-	}
-	p.Hash = sum.crc
-	if compacted != s.Compacted() {
+	p.Next, err = s.hashChunk(&sum, p.Next, rev, compacted, keep)
+	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) { // it may have deleted versions of the chunk
 		return HashProgress{}, nil
 	}
-	p.Done = p.Next > rev
+	if err != nil {
+		return p, err
+	}
+	p.Hash, p.Done = sum.crc, p.Next > rev
 	return p, nil
 }
 

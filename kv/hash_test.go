@@ -3,7 +3,9 @@
 package kv
 
 import (
+	"context"
 	"strconv"
+	"sync"
 	"testing"
 )
 
@@ -65,5 +67,38 @@ func compact(t *testing.T, s *Store, index uint64, rev int64) {
 	}
 	if err := b.Commit(index); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestHash_SurvivesCompactionsBelowItsRevision(t *testing.T) {
+	s := newStore(t)
+	for range 1000 {
+		put(t, s, s.AppliedIndex()+1, "a", "1")
+	}
+	rev := s.Revision()
+	ctx, stop := context.WithCancel(t.Context())
+	var hashing sync.WaitGroup
+	defer hashing.Wait()
+	defer stop()
+	for range 4 {
+		hashing.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := s.HashKV(rev); err != nil {
+					t.Errorf("hash at revision %d, compacted at %d: %v", rev, s.Compacted(), err)
+					stop()
+				}
+			}
+		})
+	}
+	for at := int64(10); at < rev && ctx.Err() == nil; at += 100 {
+		b := s.NewBatch()
+		deleted, err := b.Compact(at)
+		if err == nil {
+			err = b.Commit(s.AppliedIndex() + 1)
+		}
+		if b.Close(); err != nil {
+			t.Fatal(err)
+		}
+		<-deleted
 	}
 }
