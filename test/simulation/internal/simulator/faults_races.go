@@ -41,7 +41,7 @@ var (
 // Delays select about one place that a request visits, so that the other goroutines
 // overtake the late one.
 var (
-	inRaft, inLease, inState = layer("raft", 10), layer("lease", 3), layer("state", 3)
+	inRaft, inLease, inState = layer("raft", 10), layer("lease", 2), layer("state", 3)
 	inAPI, inAgent, inAuth   = layer("api", 8), layer("agent", 6), layer("auth", 2)
 	inKV, inKVReads          = layer("kv", 6), layer("kv.(*Store).newIter", 1)
 	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Packages: []string{module + "raft", module + "lease"}}
@@ -51,7 +51,7 @@ var (
 	layers = map[workload.Topic][]host.Delays{
 		workload.Registers:   {inRaft, inRaft, inAPI, inAgent, inKV, onRarePaths},
 		workload.Isolation:   {inKVReads, inKVReads, inKV, inKV, inState},
-		workload.Leases:      {inLease, inLease, inRaft, inState, inState, inAPI, inAgent, onRarePaths, atStepDown, atStepDown, atStepDown},
+		workload.Leases:      {inLease, inLease, inLease, inRaft, inState, inState, inAPI, inAgent, onRarePaths, atStepDown, atStepDown, atStepDown},
 		workload.Permissions: {inState, inState, inAuth, inAPI, inKVReads},
 	}
 )
@@ -71,25 +71,30 @@ func (i *injection) race(over <-chan struct{}) {
 	part := func() { sleep(i.duration(length/8, length), over) }
 	moment := func() { sleep(i.duration(200*time.Microsecond, 10*time.Millisecond), over) }
 	m.logf("RACE of %s for %s", topic, length)
-	if topic == workload.Leases && i.oneIn(2) { // these leases expire during the race
+	deposes := !i.oneIn(4)
+	switch {
+	case topic != workload.Leases:
+	case !deposes: // its leases expire by the clocks that it has set
+		defer sleep(shortestLease, over)
+	case i.oneIn(3): // these leases expire during the race
 		burst("")
 		sleep(shortestLease-i.duration(10*time.Millisecond, 200*time.Millisecond), over)
 	}
 	if i.oneIn(2) {
 		defer i.injectNamed(m, pick(i.dice, slowdowns...))()
 	}
-	if delays := pick(i.dice, layers[topic]...); !i.oneIn(4) {
+	if delays := pick(i.dice, layers[topic]...); !i.oneIn(8) {
 		defer i.delayAround(m, delays, length)()
 		burst(m.Name)
 		sleep(delays.Warmup, over)
 	}
 	burst(m.Name)
 	moment()
-	rejoin, separated := nothing, i.oneIn(2)
+	rejoin, separated := nothing, i.oneIn(2) && (deposes || m != c.leadership().machine)
 	if separated {
 		rejoin = i.injectNamed(m, pick(i.dice, absences...))
 	}
-	if !i.oneIn(5) {
+	if deposes {
 		i.depose(m, over)
 	}
 	burst("")

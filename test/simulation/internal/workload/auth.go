@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -204,10 +205,6 @@ func (c *client) login() {
 	if c.chance(30) {
 		c.withToken(holder.target, out.Token).spawn(pick(c.Rand, (*client).watchBriefly, (*client).renewLeases))
 	}
-	if c.chance(40) {
-		c.changePassword()
-		holder.useRevokedToken()
-	}
 }
 
 func (c *client) withToken(t *target, token string) *client {
@@ -216,22 +213,24 @@ func (c *client) withToken(t *target, token string) *client {
 	return f
 }
 
-// changePassword revokes the tokens that exist.
+// changePassword revokes the tokens that exist, and tries one on each target: at once,
+// and when a member that lags may have caught up.
 func (c *client) changePassword() {
 	var old []string
-	c.w.locked(func() { old, c.w.tokens = c.w.tokens, nil })
-	if c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) == nil {
-		c.w.locked(func() { c.w.revoked = append(c.w.revoked, old...) })
+	if c.w.locked(func() { old, c.w.tokens = c.w.tokens, nil }); len(old) == 0 ||
+		c.asRoot().administer(&pb.AuthUserChangePasswordRequest{Name: passwordUser, HashedPassword: pick(c.Rand, hashes...)}) != nil {
+		return
+	}
+	for _, t := range c.w.targets {
+		c.withToken(t, old[0]).spawn(func(c *client) {
+			if c.useRevokedToken(); c.sleep(c.upTo(time.Second)) {
+				c.useRevokedToken()
+			}
+		})
 	}
 }
 
-// useRevokedToken tries one of the last ones.
 func (c *client) useRevokedToken() {
-	var revoked []string
-	if c.w.locked(func() { revoked = c.w.revoked }); len(revoked) == 0 {
-		return
-	}
-	c = c.withToken(c.target, pick(c.Rand, revoked[max(len(revoked)-6, 0):]...))
 	w, k := c.w, c.newCall(pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: c.key()})
 	if err := c.invoke(k, new(pb.RangeResponse)); is(err, rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCAuthOldRevision) {
 		w.config.Reach(reachToken)

@@ -203,13 +203,22 @@ func (w *Workload) ageLeasesLocked(k *call) {
 	}
 }
 
-// inspectLease may renew the lease first, on any target.
+// inspectLease may first renew, on any target, a lease that has spent some of its time.
 func (c *client) inspectLease() {
-	id := c.watchedLease()
-	if c.chance(40) {
-		id = c.lease()
-		c.fork().renew(id)
+	var idle []int64
+	c.w.locked(func() {
+		for _, g := range c.w.leases {
+			if c.w.config.Now()-g.renewed > time.Second {
+				idle = append(idle, g.id)
+			}
+		}
+	})
+	if len(idle) == 0 || c.chance(40) {
+		c.timeToLive(c.watchedLease())
+		return
 	}
+	id := pick(c.Rand, idle...)
+	c.fork().renew(id)
 	c.timeToLive(id)
 }
 

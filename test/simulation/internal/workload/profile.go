@@ -48,7 +48,7 @@ func allKinds() []kind {
 		{"rules", 2, (*client).changeRules},
 		{"users", 1, func(c *client) { _ = c.readRules() }},
 		{"login", 1, (*client).login},
-		{"token", 1, (*client).useRevokedToken},
+		{"password", 1, (*client).changePassword},
 	}
 }
 
@@ -85,7 +85,7 @@ func newProfile(r *rand.Rand) profile {
 	p.floods, p.large = r.IntN(6) == 0, r.IntN(10) == 0
 	p.pause = time.Duration(p.width) * pick[time.Duration](r, 100, 200, 300) * time.Millisecond
 	for i, k := range allKinds() {
-		if p.auth && (k.name == "rules" || k.name == "login") {
+		if p.auth && (k.name == "rules" || k.name == "login" || k.name == "password") {
 			k.weight *= 2
 			p.kinds = append(p.kinds, k)
 		} else if i == 0 || r.IntN(3) > 0 {

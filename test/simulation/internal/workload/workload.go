@@ -112,21 +112,21 @@ type Workload struct {
 	advanced sync.Cond  // the model has new entries, or checks have to give up
 	*model
 	logState
-	calls           uint64 // the last ID
-	writes          map[string]*equalWrites
-	acked           int                     // the newest point of an acknowledged write
-	aged            time.Duration           // when the leases last became older
-	alarmUntil      time.Duration           // until then NOSPACE is the clients' own doing
-	renewals        map[int64]time.Duration // when the last one of a lease was sent
-	onGrant         map[int64]*client       // renews the lease when the model has it
-	kept            int64                   // the lease of keepLease, or 0
-	tokens, revoked []string                // that logins have returned, and those from before a change of the password
-	sightings       map[uint64][]sighting
-	streams         []*watchStream // by slot; nil while it has none
-	bursting        chan struct{}  // closed when the next burst begins
-	failures        []failure
-	events          int // that watchers have received
-	violated        bool
+	calls      uint64 // the last ID
+	writes     map[string]*equalWrites
+	acked      int                     // the newest point of an acknowledged write
+	aged       time.Duration           // when the leases last became older
+	alarmUntil time.Duration           // until then NOSPACE is the clients' own doing
+	renewals   map[int64]time.Duration // when the last one of a lease was sent
+	onGrant    map[int64]*client       // renews the lease when the model has it
+	kept       int64                   // the lease of keepLease, or 0
+	tokens     []string                // that logins have returned since the last change of the password
+	sightings  map[uint64][]sighting
+	streams    []*watchStream // by slot; nil while it has none
+	bursting   chan struct{}  // closed when the next burst begins
+	failures   []failure
+	events     int // that watchers have received
+	violated   bool
 }
 
 // target is a Target with its connections.
