@@ -110,16 +110,24 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 	return reply, nil
 }
 
+// timeToLive starts over if the ID was granted anew while it waited for the leader,
+// because the two TTLs would belong to different leases.
 func (s *Server) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
-	l, known := s.config.Machine.Leases().Lookup(id)
-	if !known {
-		return nil, lease.ErrNotFound
+	leases := s.config.Machine.Leases()
+	for l, known := leases.Lookup(id); known; {
+		remaining, err := s.remainingTTL(ctx, id)
+		if err == nil {
+			err = s.config.Node.AwaitReadIndex(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		asked := l
+		if l, known = leases.Lookup(id); known && l.Granted == asked.Granted {
+			return &pb.LeaseTimeToLiveResponse{ID: id, TTL: int64(remaining / time.Second), GrantedTTL: l.TTL}, nil
+		}
 	}
-	remaining, err := s.remainingTTL(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	return &pb.LeaseTimeToLiveResponse{ID: id, TTL: int64(remaining / time.Second), GrantedTTL: l.TTL}, nil
+	return nil, lease.ErrNotFound
 }
 
 func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {

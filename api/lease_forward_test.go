@@ -89,6 +89,34 @@ func TestLeaseForward_ReportsNoLiveLeaseAsGone(t *testing.T) {
 	}
 }
 
+func TestLeaseForward_ReportsBothTTLsOfOneGrant(t *testing.T) {
+	var leader LeaseKeeper
+	meanwhile := make(chan func(), 1)
+	s := startServer(t, func(c *Config) {
+		leader, c.LeaseKeeper = c.LeaseKeeper, followerKeeper{}
+		c.ForwardToLeader = func(ctx context.Context, request []byte) ([]byte, error) {
+			if len(meanwhile) > 0 {
+				(<-meanwhile)()
+			}
+			return HandleForwardedLease(ctx, leader, request)
+		}
+	})
+	leases := pb.NewLeaseClient(s.dial(t))
+	if _, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 100}); err != nil {
+		t.Fatal(err)
+	}
+	meanwhile <- func() {
+		_, revokeErr := leases.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 7})
+		_, grantErr := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 900})
+		if err := errors.Join(revokeErr, grantErr); err != nil {
+			t.Error(err)
+		}
+	}
+	if r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7}); err != nil || r.TTL != 900 || r.GrantedTTL != 900 {
+		t.Errorf("got %v, %v; want both TTLs of the second grant", r, err)
+	}
+}
+
 // All members list the leases in the leader's order. Without its answer, they
 // take the order in which another leader would let the leases expire.
 func TestLeaseForward_ListsLeasesByExpiry(t *testing.T) {
