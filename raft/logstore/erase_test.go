@@ -106,3 +106,29 @@ func TestOpen_ErasesATornBatchAgainAfterAFailedSync(t *testing.T) {
 	o.Disk = new(OS)
 	closeStore(t, reopen())
 }
+
+// A process is killed between the erasure of a torn batch and its fsync, and the fsync of
+// the next start fails.
+func TestOpen_StoresAnErasureThatOnlyThePageCacheHas(t *testing.T) {
+	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: 1 << 20, Disk: new(OS), Logger: hclog.NewNullLogger()}
+	s, err := Open(o)
+	if err == nil {
+		err = s.StoreLog(entry(1, "a"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+	names, _ := filepath.Glob(filepath.Join(o.Path, "*.wal"))
+	cached, _ := os.ReadFile(names[0])
+	disk := &pagedDisk{dirty: map[int64]bool{}, image: bytes.Clone(cached)}
+	copy(disk.image[2*blockBytes:], "the rest of a torn batch")
+	o.Disk = disk
+	if s, err = Open(o); err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+	if !bytes.Equal(disk.image, cached) {
+		t.Error("the disk still has the torn batch")
+	}
+}

@@ -47,17 +47,21 @@ func (d tailDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
 	return t, nil
 }
 
+// maxRewrite limits what syncLastBatch writes after the last batch. A file system that
+// reports no holes would otherwise get the whole segment at each start.
+const maxRewrite = 4 << 20
+
 // syncLastBatch makes the batch before end durable, which the last process may have left
 // in the page cache. The member must not acknowledge it, or write the next one, before.
 // It is written again, because after a failed fsync Linux keeps the pages but no longer
-// stores them.
+// stores them. So is what follows it: zeros there may cover a torn batch on the disk.
 func syncLastBatch(f types.WritableFile, s segmentData, end int) error {
 	last := s.readBatch(0, s.base)
 	for last.complete && last.end < end {
 		last = s.readBatch(last.end, last.next)
 	}
-	if last.start < end {
-		if _, err := f.WriteAt(s.data[last.start:end], int64(last.start)); err != nil {
+	if again := s.data[last.start:min(end+maxRewrite, len(s.data))]; len(again) > 0 {
+		if _, err := f.WriteAt(again, int64(last.start)); err != nil {
 			return err
 		}
 	}
@@ -133,7 +137,7 @@ func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 }
 
 // eraseTorn puts the torn bytes back if the fsync fails. The disk still has them, and the
-// next start would not see them in the page cache.
+// next start would neither see them in the page cache nor store zeros beyond maxRewrite.
 func (t *tailFile) eraseTorn() error {
 	torn := make([]byte, t.tornEnd-t.tornStart)
 	if n, err := t.WritableFile.ReadAt(torn, t.tornStart); n < len(torn) {
