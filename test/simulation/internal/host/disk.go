@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -37,6 +38,7 @@ type Disk struct {
 
 // DiskFault is a way in which a disk is unwell.
 type DiskFault struct {
+	Path      string        // it affects only files whose path contains this
 	Slow      time.Duration // mean time of a sync
 	Throttled bool          // it takes that long for each 16 KiB, also of reads
 	Hangs     bool
@@ -51,6 +53,7 @@ type DiskFault struct {
 // alarm is called before some change of the disk.
 type alarm struct {
 	left    int
+	syncs   bool // only they count
 	matches func(name string) bool
 	call    func()
 }
@@ -73,32 +76,47 @@ func (d *Disk) Inject(f DiskFault) (heal func()) {
 // BeforeChange calls do before the n-th write or sync from now on of a file whose path
 // matches. The path is empty for changes of names.
 func (d *Disk) BeforeChange(n int, matches func(path string) bool, do func()) (disarm func()) {
-	a := &alarm{n, matches, do}
+	return d.arm(&alarm{left: n, matches: matches, call: do})
+}
+
+// BeforeSync is BeforeChange for syncs alone.
+func (d *Disk) BeforeSync(n int, matches func(path string) bool, do func()) (disarm func()) {
+	return d.arm(&alarm{left: n, syncs: true, matches: matches, call: do})
+}
+
+func (d *Disk) arm(a *alarm) (disarm func()) {
 	d.alarms = append(d.alarms, a)
 	return func() { d.alarms = slices.DeleteFunc(d.alarms, func(o *alarm) bool { return o == a }) }
 }
 
+// faultsOf returns the faults that affect a file now.
+func (d *Disk) faultsOf(file *inode) []*DiskFault {
+	return slices.DeleteFunc(slices.Clone(d.faults), func(f *DiskFault) bool { return !strings.Contains(file.name(), f.Path) })
+}
+
 // change waits until the disk accepts a change, and returns its error.
-func (d *Disk) change(p *Process, file *inode) syscall.Errno {
+func (d *Disk) change(p *Process, file *inode) syscall.Errno { return d.accept(p, file, false) }
+
+func (d *Disk) accept(p *Process, file *inode, sync bool) syscall.Errno {
 	for _, a := range slices.Clone(d.alarms) {
-		if a.left > 0 && a.matches(file.name()) {
+		if a.left > 0 && (sync || !a.syncs) && a.matches(file.name()) {
 			if a.left--; a.left == 0 {
 				a.call()
 			}
 		}
 	}
-	for _, f := range slices.Clone(d.faults) {
+	for _, f := range d.faultsOf(file) {
 		if f.Hangs {
 			<-f.ended
 		}
 	}
 	p.awaitTurn()
-	return d.failure(false)
+	return d.failure(file, false)
 }
 
 // failure returns the error of a call that has reached the disk.
-func (d *Disk) failure(sync bool) syscall.Errno {
-	for _, f := range d.faults {
+func (d *Disk) failure(file *inode, sync bool) syscall.Errno {
+	for _, f := range d.faultsOf(file) {
 		if f.Fails == 0 || f.SyncsOnly != sync {
 			continue
 		}
@@ -128,7 +146,7 @@ func (d *Disk) write(p *Process, file *inode, fd int, end int64) syscall.Errno {
 // sync makes durable what was written before the call. If it fails, the writes stay
 // readable, but no later sync stores them, as on Linux.
 func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
-	if err := d.change(p, file); err != 0 {
+	if err := d.accept(p, file, true); err != 0 {
 		return err
 	}
 	dirty, upTo := file.dirty, file.cleaned+len(file.dirty)
@@ -140,7 +158,7 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 	if d.size > 0 {
 		time.Sleep(time.Second * time.Duration(bytes) / smallDiskRate)
 	}
-	for _, f := range slices.Clone(d.faults) {
+	for _, f := range d.faultsOf(file) {
 		switch {
 		case f.Throttled:
 			sleep(f.Slow*time.Duration(bytes)/syncBytes, f.ended)
@@ -152,7 +170,7 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 		return 0
 	}
 	dirty = file.takeDirty(upTo)
-	if err := d.failure(true); err != 0 {
+	if err := d.failure(file, true); err != 0 {
 		return err
 	}
 	if file.mode.IsDir() {
@@ -164,8 +182,8 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 }
 
 // read takes at most the time of a sync: Pebble reads up to 256 KiB at once.
-func (d *Disk) read(bytes int) {
-	for _, f := range slices.Clone(d.faults) {
+func (d *Disk) read(file *inode, bytes int) {
+	for _, f := range d.faultsOf(file) {
 		if f.Throttled {
 			sleep(f.Slow*time.Duration(min(bytes, syncBytes))/syncBytes, f.ended)
 		}

@@ -12,12 +12,13 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+	"time"
 )
 
 // What survives a power loss, as on a journalling file system:
 //
-//   - A file has what it had at its last sync. Of each sector that was written since, it
-//     has the old or the new content, and it has the old or the new size.
+//   - A file has what it had at its last sync. Of each sector (512 or 4096 bytes) that was
+//     written since, it has the old or the new content, and it has the old or the new size.
 //   - Names change in order. The sync of any directory makes all of them durable, that
 //     of a file none.
 
@@ -31,6 +32,9 @@ type inode struct {
 	cleaned int // spans that have left dirty
 
 	allocated int64 // bytes on the disk at the last power loss
+
+	openedAt time.Duration // the last time
+	opens    int           // at that time
 }
 
 type span struct {
@@ -109,11 +113,12 @@ func (d *Disk) Synced() iter.Seq2[string, []byte] {
 
 // crash replaces the files by what a power loss leaves of them.
 func (d *Disk) crash() {
-	kept := []int{0, 50, 100}[rand.IntN(3)] // percent of the unsynced writes
+	kept := []int{0, 50, 50, 80, 100}[rand.IntN(5)] // percent of the unsynced writes
+	sector := []int{512, sectorBytes}[rand.IntN(2)]
 	now := d.list()
 	for _, e := range now {
 		if e.mode.IsRegular() {
-			e.synced, e.allocated = merge(e.synced, d.content(e.path), kept), d.allocatedBy(e.path)
+			e.synced, e.allocated = merge(e.synced, d.content(e.path), kept, sector), d.allocatedBy(e.path)
 		}
 	}
 	survivors := d.entries
@@ -140,7 +145,7 @@ func (d *Disk) crash() {
 }
 
 // merge returns the synced content with some percent of the sectors written since.
-func merge(synced, written []byte, kept int) []byte {
+func merge(synced, written []byte, kept, sector int) []byte {
 	if kept == 100 || bytes.Equal(synced, written) {
 		return written
 	}
@@ -150,37 +155,10 @@ func merge(synced, written []byte, kept int) []byte {
 	}
 	merged := make([]byte, size)
 	copy(merged, synced)
-	for at := 0; at < min(size, len(written)); at += sectorBytes {
+	for at := 0; at < min(size, len(written)); at += sector {
 		if rand.IntN(100) < kept {
-			copy(merged[at:], written[at:min(at+sectorBytes, len(written))])
+			copy(merged[at:], written[at:min(at+sector, len(written))])
 		}
 	}
 	return merged
-}
-
-// Rot flips a synced bit in a file whose path matches, and returns its place. The bit
-// lies before the zeros with which the file ends. The path is empty if no file matches.
-func (d *Disk) Rot(matches func(path string) bool) (path string, offset int) {
-	files := slices.DeleteFunc(d.list(), func(e entry) bool { return !matches(e.path) || len(bytes.TrimRight(e.synced, "\x00")) == 0 })
-	if len(files) == 0 {
-		return "", 0
-	}
-	e := files[rand.IntN(len(files))]
-	offset, bit := rand.IntN(len(bytes.TrimRight(e.synced, "\x00"))), byte(1)<<rand.IntN(8)
-	for range 4 { // structure is often next to zeros, and unused space is all zeros
-		if bytes.Count(e.synced[offset:min(offset+16, len(e.synced))], []byte{0}) == 16 {
-			offset = rand.IntN(offset + 1)
-		}
-	}
-	e.synced[offset] ^= bit
-	f, err := os.OpenFile(filepath.Join(d.Dir, e.path), os.O_RDWR, 0)
-	must(err)
-	defer f.Close()
-	var b [1]byte
-	if _, err := f.ReadAt(b[:], int64(offset)); err == nil { // else the file was truncated since its sync
-		b[0] ^= bit
-		_, err = f.WriteAt(b[:], int64(offset))
-		must(err)
-	}
-	return e.path, offset
 }

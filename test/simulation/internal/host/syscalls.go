@@ -3,6 +3,7 @@
 package host
 
 import (
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -48,7 +49,7 @@ func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
 	}
 	switch trap {
 	case unix.SYS_READ, unix.SYS_PREAD64:
-		d.read(int(args[2]))
+		d.read(file, int(args[2]))
 	case unix.SYS_WRITE:
 		return d.write(p, file, fd, position(fd)+int64(args[2]))
 	case unix.SYS_PWRITE64:
@@ -72,7 +73,10 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 	defer kernel.enter(p)
 	switch file := descriptorOf(args[0]).inode; {
 	case trap == unix.SYS_OPENAT:
-		open(result, descriptor{p, p.Machine.Disk.opened(int(result))})
+		file = p.Machine.Disk.opened(int(result))
+		if open(result, descriptor{p, file}); file != nil && file.countOpen() > maxOpens {
+			p.end(fmt.Errorf("it spins: it has opened %s %d times without waiting", file.path, maxOpens))
+		}
 	case trap == unix.SYS_UNLINKAT, trap == unix.SYS_RENAMEAT, trap == unix.SYS_RENAMEAT2, trap == unix.SYS_TRUNCATE, trap == unix.SYS_FTRUNCATE:
 		p.Machine.Disk.measured = false
 	case trap == unix.SYS_ACCEPT4, trap == unix.SYS_CONNECT, trap == unix.SYS_BIND:
@@ -88,6 +92,19 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 	case trap == unix.SYS_PWRITE64:
 		file.wrote(int64(args[3]), int(result))
 	}
+}
+
+// maxOpens is how often a file may be opened in one instant. A loop that retries without
+// a pause would stop the clock.
+const maxOpens = 5000
+
+// countOpen returns how often the file has been opened since the clock last advanced.
+func (n *inode) countOpen() int {
+	if now := Now(); now != n.openedAt {
+		n.openedAt, n.opens = now, 0
+	}
+	n.opens++
+	return n.opens
 }
 
 func open(fd uintptr, d descriptor) {
