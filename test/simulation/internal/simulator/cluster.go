@@ -39,6 +39,7 @@ type cluster struct {
 	lastTarget   *machine
 	fleet        fleet
 	corrupted    *machine // whose data the simulator changes
+	diverged     *member  // that applies another command than the others
 
 	firstCluster uint64 // the ID of the one that the workload knows
 	backups      *backups

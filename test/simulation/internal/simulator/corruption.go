@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // The corruption check runs beside all faults, and must stay silent. When the clients have
@@ -30,7 +32,7 @@ const (
 	stateCorruptAlarm = "the corruption check finds a changed value"
 )
 
-var corruptionStates = []string{stateCorruptAlarm}
+var corruptionStates = []string{stateCorruptAlarm, stateDiverged, stateDisputed, stateReplaying, stateOldEntry}
 
 var corruptKey = []byte("simulator/corrupt")
 
@@ -85,7 +87,7 @@ func (c *cluster) checkCorruptionAlarm() {
 	if err != nil {
 		c.failf(ruleAnswers, "%v", err)
 	}
-	lease, err := writeUntilAlarm(ctx, conn, pick(d, 100*time.Millisecond, 500*time.Millisecond), d.oneIn(2))
+	lease, err := c.writeUntilAlarm(ctx, d)
 	if err != nil {
 		c.failf(ruleAlarm, "%s has another value, but writes go on: %v", c.corrupted, err)
 	}
@@ -93,7 +95,7 @@ func (c *cluster) checkCorruptionAlarm() {
 	if len(members) > 2 { // else there is no majority
 		want.Member = c.corrupted.member.id
 	}
-	time.Sleep(2 * frozenTTL * time.Second)
+	time.Sleep((frozenTTL + 2) * time.Second)
 	for _, m := range members {
 		s := m.member.state
 		if alarms := slices.DeleteFunc(slices.Clone(s.Alarms()), func(a state.Alarm) bool { return a.Type != want.Type }); !slices.Equal(alarms, []state.Alarm{want}) {
@@ -103,24 +105,37 @@ func (c *cluster) checkCorruptionAlarm() {
 			c.failf(ruleFrozen, "%s has expired lease %x", m, lease)
 		}
 	}
+	c.checkDivergence(d)
 }
 
 // frozenTTL is that of a lease which runs out under the alarm, in seconds.
-const frozenTTL = 4
+const frozenTTL = 3
 
-// writeUntilAlarm compacts all the time. If hot, it also rewrites corruptKey with its value.
-// It returns the last lease that it has granted.
-func writeUntilAlarm(ctx context.Context, conn *grpc.ClientConn, pause time.Duration, hot bool) (lease int64, _ error) {
-	kv, put := pb.NewKVClient(conn), &pb.PutRequest{Key: []byte(healthKey)}
-	if hot {
-		put = &pb.PutRequest{Key: corruptKey, IgnoreValue: true}
+// sampledVersions is of how many versions the check hashes one, if a key is rewritten during a pass.
+const sampledVersions = 8
+
+// writeUntilAlarm writes and compacts all the time, and returns the last lease that it has
+// granted. A busy writer rewrites corruptKey with its value, and a slow link to one follower
+// makes each step of the check outlast a compaction.
+func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ error) {
+	conn, pause := c.probes[c.resolve(leader, d)], pick(d, 100*time.Millisecond, 500*time.Millisecond)
+	kv, put, puts := pb.NewKVClient(conn), &pb.PutRequest{Key: []byte(healthKey)}, int64(1)
+	if !d.oneIn(5) {
+		put, puts, pause = &pb.PutRequest{Key: corruptKey, IgnoreValue: true}, sampledVersions, c.plan.timeout*2/5
+		i := &injection{dice: d, cluster: c, machine: c.resolve(follower, d)}
+		defer host.Inject(host.LinkFault{Links: i.across(0, true), Delay: c.plan.timeout / 4})()
 	}
 	for granted := (time.Time{}); ; time.Sleep(pause) {
+		var others sync.WaitGroup
+		for range puts - 1 {
+			others.Go(func() { _, _ = kv.Put(ctx, put) }) // the last one fails, too
+		}
+		others.Wait()
 		written, err := kv.Put(ctx, put)
 		if err == nil {
-			_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: written.Header.Revision})
+			_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: written.Header.Revision - puts + 1})
 		}
-		if err == nil && time.Since(granted) > time.Second {
+		if err == nil && time.Since(granted) > time.Second/2 {
 			var l *pb.LeaseGrantResponse
 			if l, err = pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: frozenTTL}); err == nil {
 				lease, granted = l.ID, time.Now()

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"errors"
-	"os"
 	"strings"
 	"time"
 
@@ -58,15 +57,7 @@ func (j *job) awaitRefusalOrRead() {
 func (j *job) loseFile() {
 	defer j.hold()()
 	j.PowerOff()
-	paths := pick(j.dice, []string{"raft"}, []string{"raft", "state"}, []string{"raft/stable.db"}, []string{"raft/wal/wal-meta.db"},
-		[]string{"raft/wal", "raft/log.db"}, []string{"member.json"})
-	j.logf("%q are lost", paths)
-	for _, path := range paths {
-		if err := os.RemoveAll(j.path("data/" + path)); err != nil {
-			panic(err)
-		}
-	}
-	j.Disk.Sync()
+	j.removeData(pick(j.dice, essentialFiles...))
 }
 
 // flipBit corrupts a file while the member runs, or after it has ended in any way. The

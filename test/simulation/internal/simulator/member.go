@@ -36,6 +36,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	host.Outside(func() { start.Cluster = p.clusterID() })
 	host.Outside(m.continueServed)
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)
+	p.checkDurableAtOpen(&c)
 	node, err := raft.Open(c, observed)
 	if err != nil {
 		return nil, err
@@ -76,7 +77,7 @@ func (m *member) emit(e event) { host.Outside(func() { m.machine.cluster.emit(m.
 
 func (m *member) Apply(entries []raft.Entry) [][]byte {
 	host.Outside(func() { m.showWorkload(entries, nil) })
-	results := m.Machine.Apply(entries)
+	results := m.Machine.Apply(m.misread(entries))
 	if results != nil {
 		host.Outside(func() { m.showWorkload(entries, results) })
 	}

@@ -111,6 +111,7 @@ func newProfile(r *rand.Rand) profile {
 var shapes = map[string]func(p *profile, r *rand.Rand, round uint64){
 	"watches": shapeWatches,
 	"clients": shapeForRaces,
+	"storage": shapeForStorage,
 }
 
 func (p profile) String() string {

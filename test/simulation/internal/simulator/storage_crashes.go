@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/raft/logstore"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// A start repairs what the last crash has left, and the next crash may come before or
+// during that repair. A crash loop therefore gives one member many short lives:
+//
+//	start ─► reads ─► writes until a crash at a sync ─► sometimes lives without a quorum ─┐
+//	  ▲───────────────────────────────────────────────────────────────────────────────────┘
+
+const ruleDurableStart = "a member starts only from what is durable"
+
+// ending is how a life ends, and at a sync of which files.
+type ending struct{ how, path string }
+
+const (
+	byKill      = "a kill"
+	byPowerLoss = "a power loss"
+	byError     = "a failed sync"
+	byStop      = "a clean stop"
+
+	inLog = "the log" // in place of a path
+)
+
+var endings = []ending{
+	{byKill, inLog}, {byError, inLog}, {byPowerLoss, inLog}, {byPowerLoss, inLog}, {byPowerLoss, inLog},
+	{byKill, "wal-meta.db"}, {byError, "wal-meta.db"}, {"", "stable.db"}, {"", "data/state"}, {"", "data/raft"}, {"", ""},
+	{byKill, ".label"}, {"", ".label"}, {how: byStop},
+}
+
+func crashLoop(i *injection) func() {
+	m := i.victim(func(*machine) bool { return true })
+	if m == nil {
+		return nothing
+	}
+	i.machine = m
+	defer m.excuse(func(err error) bool { return says(err, syscall.EIO.Error()) && !errors.Is(err, daemon.ErrConfig) })()
+	if i.cluster.plan.storesFrames() {
+		defer m.excuse(m.cutFirstWrite)()
+	}
+	for _, e := range shuffled(i.dice, endings)[:int(max(0.3, i.size)*float64(len(endings)))] {
+		if m.holds > 0 || m.fleet.job != nil {
+			break
+		}
+		i.live(e, e.path == "stable.db" || i.oneIn(6)) // only a start and an election write that file
+		if e == (ending{byPowerLoss, inLog}) && i.oneIn(2) {
+			i.liveAlone()
+		}
+		for e.path == inLog && i.oneIn(2) {
+			i.live(ending{"", inLog}, true)
+		}
+		if i.oneIn(6) {
+			i.liveAlone()
+		}
+	}
+	m.awaitExit()
+	m.start()
+	return nothing
+}
+
+// live starts the member, and writes through it until it ends. An early ending may hit
+// the start.
+func (i *injection) live(e ending, early bool) {
+	m, c := i.machine, i.cluster
+	if e.how == "" {
+		e.how = pick(i.dice, byKill, byPowerLoss, byError)
+	}
+	if e.path == inLog {
+		e.path = c.plan.logPath()
+	}
+	if early {
+		defer i.arm(e)()
+	}
+	m.start()
+	if !m.awaitReady() {
+		return
+	}
+	w := m.newWriter(i.dice)
+	defer w.close()
+	m.checkServed(w.ClientConn, true)
+	value, rounds := i.anyValue, 12
+	switch {
+	case e.how == byStop:
+		rounds = 2
+	case e.path == ".label" || e.path == "data/state": // these need flushes
+		value = func() []byte { return i.noise(i.bytes(2<<10, 16<<10)) }
+	case e.how == byPowerLoss && c.plan.storesFrames() && !i.oneIn(3):
+		value = func() []byte { return logFrames(m.member.node.Status().Last+8, i.bytes(2000, 12000)) }
+	}
+	if !early {
+		defer i.arm(e)()
+	}
+	for p := m.process; rounds > 0 && p.Running() && w.putAll(1+i.IntN(3), 100*time.Microsecond, value) == nil; {
+		rounds--
+	}
+	if e.how != byStop {
+		m.awaitExit() // the sync may be in the background
+	}
+	m.end(e.how)
+}
+
+// arm lets the ending hit one of the next syncs.
+func (i *injection) arm(e ending) (disarm func()) {
+	m, count := i.machine, 1+i.IntN(2)
+	if !strings.Contains(e.path, ".") { // a folder
+		count = 1 + i.IntN(20)
+	} else if i.oneIn(3) {
+		count += 2
+	}
+	m.logf("%s is due at sync %d of %q", e.how, count, e.path)
+	switch e.how {
+	case byStop:
+		return nothing
+	case byError:
+		return m.Disk.Inject(host.DiskFault{Path: e.path, Fails: syscall.EIO, SyncsOnly: true, Spares: count - 1, Once: true})
+	}
+	return m.Disk.BeforeSync(count, func(path string) bool { return strings.Contains(path, e.path) }, func() { m.end(e.how) })
+}
+
+// liveAlone starts the member a few times while it reaches no other.
+func (i *injection) liveAlone() {
+	m := i.machine
+	defer cut(i.across(0, true))()
+	for n := range 1 + i.IntN(2) + i.IntN(2) {
+		if m.start(); !m.awaitReady() {
+			return
+		}
+		w := m.newWriter(i.dice)
+		m.checkServed(w.ClientConn, i.oneIn(4))
+		if w.close(); n == 0 && !i.oneIn(3) {
+			m.checkSnapshot()
+		}
+		m.end(pick(i.dice, byStop, byStop, byStop, byKill, byPowerLoss))
+	}
+}
+
+// end returns when cleatd has ended.
+func (m *machine) end(how string) {
+	switch how {
+	case byPowerLoss:
+		m.kill() // else the others need seconds to notice their dead connections
+		m.PowerOff()
+	case byStop:
+		m.terminate()
+		sleep(5*time.Second, m.process.Done())
+	}
+	m.kill()
+}
+
+// awaitExit gives cleatd a moment to end.
+func (m *machine) awaitExit() {
+	sleep(50*time.Millisecond, m.process.Done())
+	time.Sleep(time.Microsecond) // for onExit
+}
+
+// awaitReady returns false if cleatd ends, or takes seconds to start.
+func (m *machine) awaitReady() bool {
+	for end := host.Now() + 2*time.Second; !m.ready && host.Now() < end && sleep(2*time.Millisecond, m.process.Done()); {
+	}
+	if m.ready && m.running() != nil {
+		return true
+	}
+	m.awaitExit()
+	return false
+}
+
+// storesFrames reports whether values may look like a log. That needs an operator for each
+// torn write, so only crash loops may lose power.
+func (p *plan) storesFrames() bool { return p.focus.name == "storage" }
+
+var tornFirstWrite = regexp.MustCompile(`([0-9a-f-]+\.wal): corrupt in the write that begins at byte 0 .* follows intact`)
+
+// cutFirstWrite follows docs/corruption.md if a member takes the frames in a value of a
+// segment's torn first write for later entries.
+func (m *machine) cutFirstWrite(err error) bool {
+	match := tornFirstWrite.FindStringSubmatch(err.Error())
+	if match == nil || m.fleet.job != nil || os.Truncate(m.path("data/raft/wal/"+match[1]), 0) != nil {
+		return false
+	}
+	m.Disk.Sync()
+	time.AfterFunc(time.Millisecond, m.start)
+	return true
+}
+
+// checkDurableAtOpen requires that a power loss would not change what raft has found in its
+// segments and bolt files. Of the latter only the meta pages count, which name the last commit.
+func (m *machine) checkDurableAtOpen(c *raft.Config) {
+	wrap, metaBytes := c.WrapStores, 2*os.Getpagesize()
+	check := func() {
+		for path, synced := range m.Disk.Synced() {
+			if !strings.HasPrefix(path, "data/raft/") || !strings.HasSuffix(path, ".db") && !isSegment(path) {
+				continue
+			}
+			written, err := os.ReadFile(m.path(path))
+			if !isSegment(path) {
+				written, synced = written[:min(len(written), metaBytes)], synced[:min(len(synced), metaBytes)]
+			}
+			if err == nil && !bytes.Equal(bytes.TrimRight(written, "\x00"), bytes.TrimRight(synced, "\x00")) {
+				m.cluster.failf(ruleDurableStart, "%s starts from a write to %s that is not synced", m, path)
+			}
+		}
+	}
+	c.WrapStores = func(log logstore.Store, stable logstore.StableStore) (logstore.Store, logstore.StableStore) {
+		host.Outside(check)
+		return wrap(log, stable)
+	}
+}
