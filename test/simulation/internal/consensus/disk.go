@@ -5,6 +5,7 @@ package consensus
 import (
 	"bytes"
 	"iter"
+	"os"
 	"strings"
 
 	hraft "github.com/hashicorp/raft"
@@ -56,15 +57,16 @@ func (m *Member) find(data, checksum []byte) bool {
 	return at >= 0
 }
 
-// checkVoteSynced requires that nothing of the vote's file is unsynced. The member makes
-// its name durable only after it has opened it.
+// checkVoteSynced requires that the last commit to the vote's file is synced. Bolt writes a
+// meta page after it has synced the others, and a failed commit leaves only unused ones
+// unsynced. The member makes the file's name durable only after it has opened it.
 func (m *Member) checkVoteSynced() {
 	for path, synced := range m.Disk.Synced {
 		if path != voteFile {
 			continue
 		}
 		for _, written := range m.Disk.Written(voteFile) {
-			if !bytes.Equal(bytes.TrimRight(synced, "\x00"), bytes.TrimRight(written, "\x00")) {
+			if !bytes.HasPrefix(synced, written[:min(len(written), 2*os.Getpagesize())]) {
 				m.failf(ruleSynced, "relies on a write to %s that is not synced", voteFile)
 			}
 		}
