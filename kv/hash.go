@@ -28,6 +28,18 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func (s *Store) HashKV(rev int64) (Hash, error) {
 	start := time.Now()
 	defer func() { s.metrics.hash.Observe(time.Since(start).Seconds()) }()
+	for {
+		before := s.Compacted()
+		h, err := s.hashHistory(rev)
+		// A compaction that reaches rev meanwhile changes which hash is asked for.
+		overtaken := rev == 0 && errors.Is(err, ErrCompacted) || rev > 0 && err == nil && h.CompactRevision == rev
+		if !overtaken || before == s.Compacted() {
+			return h, err
+		}
+	}
+}
+
+func (s *Store) hashHistory(rev int64) (Hash, error) {
 	if h, known, err := s.hashBeforeCompaction(rev); known || err != nil {
 		return h, err
 	}

@@ -91,14 +91,53 @@ func TestHash_SurvivesCompactionsBelowItsRevision(t *testing.T) {
 		})
 	}
 	for at := int64(10); at < rev && ctx.Err() == nil; at += 100 {
-		b := s.NewBatch()
-		deleted, err := b.Compact(at)
-		if err == nil {
-			err = b.Commit(s.AppliedIndex() + 1)
+		compactBesideReaders(t, s, at)
+	}
+}
+
+func compactBesideReaders(t *testing.T, s *Store, at int64) {
+	t.Helper()
+	b := s.NewBatch()
+	deleted, err := b.Compact(at)
+	if err == nil {
+		err = b.Commit(s.AppliedIndex() + 1)
+	}
+	if b.Close(); err != nil {
+		t.Fatal(err)
+	}
+	<-deleted
+}
+
+func TestHash_SurvivesACompactionThatReachesItsRevision(t *testing.T) {
+	s := newStore(t)
+	for range 8 {
+		for range 400 {
+			put(t, s, s.AppliedIndex()+1, "a", "1")
 		}
-		if b.Close(); err != nil {
+		rev := s.Revision()
+		want, err := s.HashKV(rev)
+		if err != nil {
 			t.Fatal(err)
 		}
-		<-deleted
+		ctx, stop := context.WithCancel(t.Context())
+		var started, hashing sync.WaitGroup
+		for _, asked := range []int64{rev, rev, 0, 0} {
+			started.Add(1)
+			hashing.Go(func() {
+				for started.Done(); ctx.Err() == nil; {
+					got, err := s.HashKV(asked)
+					if err != nil && (asked == 0 || s.Compacted() <= rev) || err == nil && asked == rev && got.Hash != want.Hash {
+						t.Errorf("HashKV(%d) = %+v, %v; before the compaction %+v", asked, got, err, want)
+						stop()
+					}
+				}
+			})
+		}
+		started.Wait()
+		compactBesideReaders(t, s, rev)
+		put(t, s, s.AppliedIndex()+1, "a", "1")
+		compactBesideReaders(t, s, rev+1)
+		stop()
+		hashing.Wait()
 	}
 }
