@@ -88,6 +88,25 @@ const (
 	requestHash
 )
 
+// forwardedKeeper is the lease keeper as other members see it.
+type forwardedKeeper struct {
+	*lease.Keeper
+	node *raft.Node
+}
+
+// Remaining first applies what is committed, because the caller may already know a
+// newer grant of the ID.
+func (k forwardedKeeper) Remaining(id int64) (time.Duration, error) {
+	if s := k.node.Status(); s.Leader == s.Member && s.Applied < s.Commit {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		if k.node.AwaitReadIndex(ctx) != nil {
+			return 0, lease.ErrNotLeading // the caller tries again
+		}
+	}
+	return k.Keeper.Remaining(id)
+}
+
 // answerRequest handles a request of another member, or of this one.
 func (d *Daemon) answerRequest(ctx context.Context, _ uint64, request []byte) ([]byte, error) {
 	if len(request) == 0 {
@@ -95,7 +114,7 @@ func (d *Daemon) answerRequest(ctx context.Context, _ uint64, request []byte) ([
 	}
 	switch request[0] {
 	case requestLease:
-		return api.HandleForwardedLease(ctx, d.keeper, request[1:])
+		return api.HandleForwardedLease(ctx, forwardedKeeper{d.keeper, d.node}, request[1:])
 	case requestRemoval:
 		return d.answerRemove(ctx, request[1:])
 	case requestHash:
