@@ -132,3 +132,37 @@ func TestOpen_StoresAnErasureThatOnlyThePageCacheHas(t *testing.T) {
 		t.Error("the disk still has the torn batch")
 	}
 }
+
+// holedDisk is full, reports no holes, and has allocated the first MiB of each segment.
+type holedDisk struct{ OS }
+
+type holedFile struct{ types.WritableFile }
+
+func (d *holedDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
+	f, err := d.OS.OpenWriter(dir, name)
+	return holedFile{f}, err
+}
+
+func (f holedFile) WriteAt(b []byte, at int64) (int, error) {
+	if at+int64(len(b)) > 1<<20 {
+		return 0, syscall.ENOSPC
+	}
+	return f.WritableFile.WriteAt(b, at)
+}
+
+func TestOpen_NeedsNoSpaceAfterTheLastBatch(t *testing.T) {
+	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: 8 << 20, Disk: new(OS), Logger: hclog.NewNullLogger()}
+	s, err := Open(o)
+	if err == nil {
+		err = s.StoreLog(entry(1, "a"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+	o.Disk = new(holedDisk)
+	if s, err = Open(o); err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+}

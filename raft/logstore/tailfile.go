@@ -8,6 +8,7 @@ import (
 	"io"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/hashicorp/raft-wal/types"
 )
@@ -61,7 +62,11 @@ func syncLastBatch(f types.WritableFile, s segmentData, end int) error {
 		last = s.readBatch(last.end, last.next)
 	}
 	if again := s.data[last.start:min(end+maxRewrite, len(s.data))]; len(again) > 0 {
-		if _, err := f.WriteAt(again, int64(last.start)); err != nil {
+		_, err := f.WriteAt(again, int64(last.start))
+		if errors.Is(err, syscall.ENOSPC) { // what follows the batch may be a hole
+			_, err = f.WriteAt(again[:end-last.start], int64(last.start))
+		}
+		if err != nil {
 			return err
 		}
 	}
