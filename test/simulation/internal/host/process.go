@@ -111,6 +111,7 @@ type Delays struct {
 	Chance   float64       // that a goroutine waits at a selected place
 	Longest  time.Duration // of these waits
 	Packages []string      // prefixes of the functions whose places count
+	Callers  []string      // if there are any, a place counts only below a function with such a prefix
 	Warmup   time.Duration // places that are visited so soon are never delayed, which leaves the rare paths
 
 	ended   chan struct{} // closed when all goroutines go on
@@ -141,8 +142,6 @@ func (p *Process) Delay(d Delays) (end func()) {
 	}
 }
 
-var functionNames = map[uintptr]string{}
-
 func onPoint(pc uintptr) {
 	d := kernel.current().delays
 	if d.passed++; d.passed%spinLimit == 0 {
@@ -153,18 +152,30 @@ func onPoint(pc uintptr) {
 		return
 	}
 	defer kernel.enter(kernel.enter(nil))
+	counts := inAny(pc, d.Packages)
+	if counts && Now()-d.begun < d.Warmup {
+		d.usual[pc] = true
+	}
+	if counts && !d.usual[pc] && rand.Float64() < d.Chance && (d.Callers == nil || calledBy(d.Callers)) {
+		sleep(Between(d.Longest/100, d.Longest, rand.Float64()), d.ended)
+	}
+}
+
+var functionNames = map[uintptr]string{}
+
+// inAny reports whether the function of a return address has one of the prefixes.
+func inAny(pc uintptr, prefixes []string) bool {
 	name, known := functionNames[pc]
 	if !known {
 		name = runtime.FuncForPC(pc - 1).Name()
 		functionNames[pc] = name
 	}
-	counts := slices.ContainsFunc(d.Packages, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
-	if counts && Now()-d.begun < d.Warmup {
-		d.usual[pc] = true
-	}
-	if counts && !d.usual[pc] && rand.Float64() < d.Chance {
-		sleep(Between(d.Longest/100, d.Longest, rand.Float64()), d.ended)
-	}
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+}
+
+func calledBy(prefixes []string) bool {
+	var stack [32]uintptr
+	return slices.ContainsFunc(stack[:runtime.Callers(2, stack[:])], func(pc uintptr) bool { return inAny(pc, prefixes) })
 }
 
 func (d *Delays) breakSpin() {

@@ -12,9 +12,9 @@ import (
 // watchFaults are series of short faults on the way of events, from the store to the
 // clients of an agent. The cluster keeps committing meanwhile.
 var watchFaults = []*kind{
-	{"delayed readers", 0.5, repeatedly(delayReaders, anyone, 50*time.Millisecond, 150*time.Millisecond)},
-	{"unreliable agent links", 0.5, repeatedly(disturbAgents, anyone, 50*time.Millisecond, 400*time.Millisecond)},
-	{"lagging follower", 0.5, repeatedly(leaveBehind, follower, 150*time.Millisecond, 400*time.Millisecond)},
+	{"delayed readers", 0.5, repeatedly(delayReaders, anyone, 200*time.Millisecond, 800*time.Millisecond)},
+	{"unreliable agent links", 0.5, repeatedly(disturbAgents, anyone, 100*time.Millisecond, time.Second)},
+	{"lagging follower", 0.5, repeatedly(leaveBehind, follower, 300*time.Millisecond, time.Second)},
 }
 
 // repeatedly makes a series of a fault. The size of the series decides its period.
@@ -39,14 +39,22 @@ var delayReaders = &kind{"delayed readers", 1, func(i *injection) func() {
 		if !m.process.Running() {
 			return nothing
 		}
-		layer := pick(i.dice, "watch.", "api.(*watchStream)", "kv.(*Store)", "kv.")
+		hub, streams, store := module+"watch.", module+"api.(*watchStream)", module+"kv."
+		d := pick(i.dice,
+			host.Delays{Packages: []string{hub}},
+			host.Delays{Packages: []string{streams}},
+			host.Delays{Packages: []string{store}},
+			// Writes overtake these reads.
+			host.Delays{Packages: []string{store}, Callers: []string{hub, module + "api."}},
+			host.Delays{Packages: []string{store}, Callers: []string{streams}},
+			host.Delays{Packages: []string{store, streams}, Callers: []string{streams}},
+		)
 		if m.role == agent {
-			layer = "agent/proxy."
+			d = host.Delays{Packages: []string{module + pick(i.dice, "agent/proxy.", "agent/proxy.(*watchStream)")}}
 		}
-		return m.process.Delay(host.Delays{
-			Salt: i.Uint64(), OneIn: pick[uint64](i.dice, 2, 4, 12), Chance: pick(i.dice, 1, 0.3, 0.05),
-			Longest: i.duration(5*time.Millisecond, 300*time.Millisecond), Packages: []string{module + layer},
-		})
+		d.Salt, d.OneIn, d.Chance = i.Uint64(), pick[uint64](i.dice, 2, 3, 6), pick(i.dice, 1, 0.5, 0.1)
+		d.Longest = i.duration(100*time.Millisecond, 10*time.Second)
+		return together(m.process.Delay(d), m.excuse(isLate))
 	})
 }}
 

@@ -7,27 +7,28 @@ import (
 	"time"
 )
 
-// focusOnWatches has a few seconds of dense traffic in a small cluster. One voter with a
+// focusOnWatches has two episodes of dense traffic in a small cluster. One voter with a
 // learner is the cheapest cluster in which a member lags and installs checkpoints.
 func focusOnWatches(p *plan, d dice) {
 	type size struct{ voters, learners int }
 	s := deal(p, 1, size{1, 0}, size{1, 1}, size{1, 1}, size{3, 0})
 	p.voters, p.learners, p.agents, p.timeout = s.voters, s.learners, 1, d.duration(300*time.Millisecond, 600*time.Millisecond).Round(time.Millisecond)
+	p.logStore, p.idleness = "wal", 3
 	p.sizes.segment, p.sizes.snapshot, p.sizes.memtable = 256<<10, d.bytes(256<<10, 1<<20), 1<<20
 	p.sizes.eventCache = deal(p, 2, d.bytes(1<<10, 8<<10), d.bytes(8<<10, 128<<10), 4<<20)
 	p.drawTuning()
 	p.tuning.hashInterval, p.tuning.retention = 0, 0
 	p.drawWatchBuffers()
-	p.tuning.watchBuffers.progress = d.duration(100*time.Millisecond, 200*time.Millisecond).Round(time.Millisecond)
+	p.tuning.watchBuffers.progress = 100 * time.Millisecond // the least
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults))
 	for range 2 {
-		e := episode{length: d.duration(3*time.Second, 4*time.Second)}
+		e := episode{length: d.duration(9*time.Second, 12*time.Second)}
 		for range d.IntN(3) {
 			p.faults++
 			e.faults = append(e.faults, p.drawFault(d, p.faults, e.length, 0.3))
 		}
-		for _, k := range watchFaults {
-			if p.faults++; !d.oneIn(4) {
+		for n, k := range watchFaults {
+			if p.faults++; n == 0 || !d.oneIn(4) {
 				e.faults = append(e.faults, fault{number: p.faults, kind: k, lasts: e.length, target: anyone, size: d.Float64(), seed: d.Uint64()})
 			}
 		}

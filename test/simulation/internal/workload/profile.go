@@ -41,6 +41,7 @@ func allKinds() []kind {
 		{"leases", 1, func(c *client) { _, _ = c.listLeases() }},
 		{"lock", 1, func(c *client) { c.fork().spawn((*client).lock) }},
 		{"elect", 1, func(c *client) { c.fork().spawn((*client).elect) }},
+		{"watch", 2, func(c *client) { c.fork().spawn((*client).watchBriefly) }},
 		{"history", 2, (*client).history},
 		{"locate", 1, (*client).locate},
 		{"hash", 1, func(c *client) { _ = c.hash(c.someRevision()) }},

@@ -54,7 +54,17 @@ func (c *client) runWatches(slot int) {
 	c.ctx = c.w.lifetime
 	for c.sleep(c.upTo(2 * c.w.profile.watchPace)) {
 		s := &watchStream{client: c.fork()}
-		s.run(slot, resumed)
+		if !s.target.Agent { // twice as many go to agents, which have more code for them
+			s.client = c.fork()
+		}
+		s.run(func() {
+			for _, r := range resumed {
+				s.create(r)
+				c.w.config.Reach(reachResumed)
+			}
+			c.w.locked(func() { c.w.streams[slot] = s })
+			s.live()
+		})
 		c.w.locked(func() {
 			if c.w.streams[slot] = nil; s.stream != nil {
 				resumed = s.leftLocked()
@@ -74,8 +84,8 @@ func (s *watchStream) leftLocked() (requests []*pb.WatchCreateRequest) {
 	return requests
 }
 
-func (s *watchStream) run(slot int, resumed []*pb.WatchCreateRequest) {
-	w := s.w
+// run opens the stream, and closes it when its sender returns.
+func (s *watchStream) run(send func()) {
 	ctx, cancel := context.WithCancel(s.context())
 	defer cancel()
 	var err error
@@ -89,12 +99,7 @@ func (s *watchStream) run(slot int, resumed []*pb.WatchCreateRequest) {
 		defer cancel()
 		s.receive()
 	}()
-	for _, r := range resumed {
-		s.create(r)
-		w.config.Reach(reachResumed)
-	}
-	w.locked(func() { w.streams[slot] = s })
-	s.live()
+	send()
 	cancel()
 	<-done
 }
@@ -103,7 +108,8 @@ func (s *watchStream) run(slot int, resumed []*pb.WatchCreateRequest) {
 func (s *watchStream) live() {
 	w := s.w
 	pace := pick[time.Duration](s.Rand, 1, 3, 12) * w.profile.watchPace
-	for steps := 3 + s.IntN(pick(s.Rand, 10, 40, 150)); steps > 0 && s.pause(s.upTo(2*pace), nil); steps-- {
+	end := w.config.Now() + s.upTo(pick[time.Duration](s.Rand, 30, 100, 300)*w.profile.watchPace)
+	for w.config.Now() < end && s.pause(s.upTo(2*pace), nil) {
 		if s.pause(pace, w.nextBurst()) { // so that watchers race with events
 			s.pause(s.upTo(pick[time.Duration](s.Rand, 1, 10, 50)*time.Millisecond), nil)
 		}
@@ -130,17 +136,17 @@ func (s *watchStream) live() {
 
 // watchBriefly has a few watchers on a stream that nobody resumes.
 func (c *client) watchBriefly() {
-	ctx, cancel := context.WithTimeout(c.context(), c.upTo(3*time.Second))
+	s := &watchStream{client: c}
+	ctx, cancel := context.WithTimeout(c.ctx, 3*time.Second)
 	defer cancel()
-	stream, err := pb.NewWatchClient(c.conn).Watch(ctx)
-	if err != nil {
-		return
-	}
-	s := &watchStream{client: c, stream: stream}
-	for range 1 + c.IntN(3) {
-		s.create(s.watchRequest())
-	}
-	s.receive()
+	s.ctx = ctx
+	s.run(func() {
+		for range 1 + s.IntN(3) {
+			s.create(s.watchRequest())
+		}
+		s.pause(s.upTo(5*c.w.profile.watchPace), nil)
+		s.settle(s.now().revision)
+	})
 }
 
 // pause waits for a duration, or until a channel is closed. It returns false if the
@@ -169,7 +175,7 @@ func (s *watchStream) step() {
 		s.cancel(id)
 	}
 	switch n := s.IntN(20); {
-	case n < 8 && count < 6:
+	case n < 7 && count < 6:
 		r := s.watchRequest()
 		if some != nil && s.chance(5) {
 			r.WatchId = some.id
@@ -177,27 +183,27 @@ func (s *watchStream) step() {
 		s.create(r)
 	case n < 11 && some != nil:
 		s.cancel(some.id)
-	case n == 19:
-		s.w.locked(func() { s.stall = s.upTo(pick[time.Duration](s.Rand, 3, 60) * s.w.profile.watchPace) })
+	case n == 19 && s.chance(50):
+		s.w.locked(func() {
+			s.stall = s.upTo(pick[time.Duration](s.Rand, 3, 30, 100) * min(s.w.profile.watchPace, 200*time.Millisecond))
+		})
 	default:
 		s.requestProgress()
 	}
 }
 
-// sharedSpans are watched by many, so that an agent shares their watches. Nobody writes
-// the last one.
-var sharedSpans = []span{
-	allKeys, {[]byte("a"), []byte("c")}, {[]byte("a"), []byte("b")}, {[]byte("b"), []byte("e")}, {[]byte("c"), []byte("d")}, {key: []byte("quiet")},
-}
-
 func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 	keys := s.span()
-	r := &pb.WatchCreateRequest{StartRevision: s.startRevision(), PrevKv: s.chance(40), Fragment: s.chance(30), ProgressNotify: s.chance(50)}
-	switch changed := s.changedAt(r.StartRevision); {
+	r := &pb.WatchCreateRequest{StartRevision: s.startRevision(), PrevKv: s.chance(40), Fragment: s.chance(30), ProgressNotify: s.chance(40)}
+	switch changed, other := s.changedAt(r.StartRevision), s.neighbour(); {
+	case other != nil && s.chance(35): // an agent shares their watch
+		keys, r.PrevKv, r.Filters = span{other.Key, other.RangeEnd}, other.PrevKv, other.Filters
 	case changed != nil && s.chance(40):
 		keys = span{key: changed}
-	case s.chance(60):
-		keys, r.PrevKv = s.confine(pick(s.Rand, sharedSpans...)), s.w.config.Seed%2 == 0
+	case s.chance(25): // only progress tells of the others' events
+		keys, r.ProgressNotify = s.confine(span{key: []byte("quiet")}), true
+	case s.chance(30):
+		keys = s.confine(span{[]byte{'a'}, []byte{byte('b' + s.IntN(4))}})
 	case s.chance(30):
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_FilterType(s.IntN(2))}
 	}
@@ -215,18 +221,38 @@ func (s *watchStream) watchRequest() *pb.WatchCreateRequest {
 func (s *watchStream) startRevision() int64 {
 	now := s.now()
 	switch n := s.IntN(100); {
-	case n < 30:
+	case n < 25:
 		return 0
-	case n < 31:
+	case n < 26:
 		return -1
-	case n < 34:
+	case n < 28:
 		return 1 << 40
-	case n < 45:
+	case n < 38:
 		return now.revision + 1 + s.Int64N(pick[int64](s.Rand, 1, 30))
-	case n < 60:
+	case n < 65:
 		return max(now.revision-s.Int64N(20), 1)
 	}
 	return max(pick(s.Rand, now.compacted, s.someRevision()), now.revision-300, 1)
+}
+
+// neighbour returns the request of a watcher at the same target, or nil. It prefers one
+// that does not read.
+func (s *watchStream) neighbour() *pb.WatchCreateRequest {
+	var all, stalled []*watcher
+	s.w.locked(func() {
+		for _, o := range s.w.streams {
+			if o == nil || o.target != s.target || o.prefix != s.prefix {
+				continue
+			}
+			if all = append(all, o.watchers...); o.stall > 0 {
+				stalled = append(stalled, o.watchers...)
+			}
+		}
+	})
+	if all = append(all, slices.Repeat(stalled, 4)...); len(all) == 0 {
+		return nil
+	}
+	return pick(s.Rand, all...).create
 }
 
 // changedAt returns one of the client's keys that a revision has changed, or nil.
@@ -270,9 +296,9 @@ func (s *watchStream) receive() {
 			return
 		}
 		var stall time.Duration
-		s.w.locked(func() { stall, s.stall = s.stall, 0 })
-		if stall > 0 {
+		if s.w.locked(func() { stall = s.stall }); stall > 0 {
 			s.pause(stall, nil)
+			s.w.locked(func() { s.stall = 0 })
 		}
 	}
 }

@@ -11,10 +11,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// shapeWatches has hundreds of requests a second, which write, compact and repeat reads.
+// shapeWatches has about a hundred requests a second, which write, compact and repeat reads.
 // Watchers come and go as fast.
 func shapeWatches(p *profile, r *rand.Rand, round uint64) {
-	weights := map[string]int{"put": 40, "delete": 14, "get": 8, "range": 3, "poll": 6, "reread": 3, "txn": 4, "heavy": 1, "history": 1, "compact": pick(r, 1, 2, 4)}
+	weights := map[string]int{
+		"put": 40, "delete": 14, "get": 8, "range": 3, "poll": 12, "reread": 3, "txn": 4, "heavy": 1,
+		"history": 1, "watch": 8, "compact": pick(r, 2, 4, 6),
+	}
 	others := slices.DeleteFunc(p.kinds, func(k kind) bool { return weights[k.name] > 0 })
 	if round%3 > 0 {
 		others, p.auth = nil, false
@@ -31,7 +34,7 @@ func shapeWatches(p *profile, r *rand.Rand, round uint64) {
 	}
 	p.sizes = [][]int{{12, 12, 240, 2000}, {12, 300, 1500, 6000}, {0, 12, 40}, {12, 12, 12, 300, 20_000}, {12, 3000}}[round%5]
 	p.filler, p.large, p.floods, p.snapshots, p.alarms = pick(r, 0, 0, 40, 300), false, false, false, false
-	p.streams, p.watchPace, p.width, p.pause = pick(r, 4, 8, 12), 15*time.Millisecond, 4, 80*time.Millisecond
+	p.streams, p.watchPace, p.width, p.pause = pick(r, 4, 8, 12), 45*time.Millisecond, 4, 80*time.Millisecond
 }
 
 // reread repeats one read at nearby revisions. A member derives responses from earlier
