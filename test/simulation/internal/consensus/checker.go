@@ -36,6 +36,8 @@ const (
 	ruleTerms      = "a member never returns to an earlier term"
 	ruleCheckpoint = "a member needs no checkpoint for entries that it has"
 	rulePromotes   = "a learner is promoted only when it has caught up"
+	ruleTrailing   = "a snapshot keeps the trailing log"
+	ruleReadIndex  = "a read index covers all that any member has applied"
 )
 
 const (
@@ -50,6 +52,8 @@ const (
 	stateInstalledTwice   = "a snapshot is installed twice"
 	stateInstalledOver    = "a snapshot is installed over live state"
 	stateInstallReplaces  = "a snapshot replaces uncommitted entries"
+	stateInstallShortens  = "a snapshot replaces a longer log"
+	stateEmptied          = "all entries after a snapshot are overwritten"
 	stateInstallCrash     = "a member crashes during an installation"
 	stateInstallDeclined  = "a member declines a snapshot that it has"
 	stateUncommittedStart = "a member starts with uncommitted entries"
@@ -59,6 +63,7 @@ const (
 var States = []string{
 	stateLeadsAgain, stateLeadsAgainAlive, stateSplitVote, stateVoteRepeated, stateOverwritten, stateInherited, stateStaleLeader, stateRepeated,
 	stateInstalledTwice, stateInstalledOver, stateInstallReplaces, stateInstallCrash, stateInstallDeclined, stateUncommittedStart,
+	stateInstallShortens, stateEmptied,
 }
 
 // Event is a step of a member around which a fault is likely to find a bug.
@@ -69,15 +74,19 @@ const (
 	Campaigns    Event = "vote request"
 	Votes        Event = "vote"
 	Appends      Event = "entries sent"
+	Proposes     Event = "write of a leader's commands"
 	Acknowledges Event = "entries acknowledged"
 	Overwrites   Event = "log overwritten"
+	Empties      Event = "log emptied" // other than by an installation
 	Truncates    Event = "log truncation"
 	Configures   Event = "configuration change"
 	Persists     Event = "snapshot"
 	Sends        Event = "checkpoint sent"
+	Streams      Event = "middle of a checkpoint"
 	Receives     Event = "checkpoint received"
 	Installs     Event = "checkpoint installation"
 	Installed    Event = "checkpoint installed"
+	Shortens     Event = "checkpoint installed over a longer log"
 )
 
 // Config connects a [Checker] with the simulator.

@@ -82,6 +82,16 @@ func (m *Member) checkDigest(index uint64) {
 	}
 }
 
+// CheckRead calls raft's AwaitReadIndex on a goroutine of the member.
+func (m *Member) CheckRead(await func() error) {
+	h := m.history
+	if newest := h.appliedEnd; await() == nil && m.applied < newest {
+		m.observe(func() {
+			m.failf(ruleReadIndex, "may read after entry %d, and %s had applied entry %d before", m.applied, h.applied[newest].by, newest)
+		})
+	}
+}
+
 // commitIndex checks an index up to which the member treats its log as committed.
 func (m *Member) commitIndex(verb string, index uint64) {
 	if index > m.end.index {
@@ -139,9 +149,14 @@ func (i installation) Install() error {
 		return err
 	}
 	m.observe(func() {
+		longer := m.end.index > p.index
 		m.end = p
 		m.persisted(p.index)
 		m.checkDigest(p.index)
+		if longer {
+			m.reach(stateInstallShortens)
+			m.Emit(Shortens)
+		}
 		m.Emit(Installed)
 	})
 	return nil

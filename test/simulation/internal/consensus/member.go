@@ -13,6 +13,7 @@ type Start struct {
 	Name        string // for messages
 	Cluster, ID uint64
 	Disk        Disk
+	KeepsLog    bool                // the log stays far below its trailing bytes, and nothing trims it
 	Emit        func(Event)         // it may block
 	Intercept   func(Exchange) Fate // decides about each request, and about its reply
 	Go          func(func())        // starts a goroutine in the member's process
@@ -41,6 +42,7 @@ type Member struct {
 	led     uint64 // the last term in which it led
 
 	changes, changing int    // of its log: how many have begun, and are in progress
+	overwritten       bool   // it has deleted the end of its log, and not written since
 	installing        bool   // from an installation until the reply to it
 	installations     int    // so far
 	refusal           string // describes a needless refusal of entries
@@ -60,6 +62,7 @@ type past struct {
 	latest       *Member
 	led          uint64
 	installation []byte // the last request for one
+	checkpoint   func() // sends the last one again
 	unreliable   bool   // see Checker.LosePast
 }
 
@@ -147,6 +150,9 @@ func (m *Member) checkPast() {
 
 // has reports whether the member has synced an entry.
 func (m *Member) has(p position) bool { return m.history.contains(m.end, p) }
+
+// HasLogOf reports whether the member's log is new enough to get the other's vote.
+func (m *Member) HasLogOf(other *Member) bool { return !m.end.olderThan(other.end) }
 
 // promise notes that others rely on an entry of the member.
 func (m *Member) promise(p position) {

@@ -37,6 +37,7 @@ const (
 type Exchange struct {
 	Kind   Kind
 	Unsent bool
+	To     uint64 // the receiver of an unsent one
 	// Repeat delivers the request again, also to a later start of its receiver, and does
 	// not block. It is nil for an unsent one, and for a call that cleat never repeats.
 	Repeat func()
@@ -82,7 +83,7 @@ func (n *network) Dial(ctx context.Context, member uint64, address string) (net.
 	if err != nil {
 		return nil, err
 	}
-	return &outgoing{Conn: c, network: n}, nil
+	return &outgoing{Conn: c, network: n, to: member}, nil
 }
 
 func (n *network) Accept() (net.Conn, error) {
@@ -115,7 +116,7 @@ func (n *network) acceptAll() {
 }
 
 func (n *network) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
-	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true}); err != nil {
+	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true, To: member}); err != nil {
 		return nil, err
 	}
 	reply, err := n.Network.Call(ctx, member, address, request)
@@ -133,25 +134,47 @@ func (n *network) Call(ctx context.Context, member uint64, address string, reque
 }
 
 func (n *network) SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error {
-	sent := &recording{from: state}
+	if err := n.intercept(ctx, Exchange{Kind: Checkpoint, Unsent: true, To: member}); err != nil {
+		return err
+	}
+	sent := &recording{from: state, sender: n.member}
 	if err := n.Network.SendCheckpoint(ctx, member, address, sent); err != nil {
 		return err
 	}
-	return n.intercept(ctx, Exchange{Kind: Checkpoint, Repeat: n.repeater(func(ctx context.Context) {
+	to := n.member.history.past(member)
+	to.checkpoint = n.repeater(func(ctx context.Context) {
 		err := n.Network.SendCheckpoint(ctx, member, address, bytes.NewReader(sent.copy.Bytes()))
-		if to := n.member.history.past(member); err == nil && to.installation != nil && rand.IntN(4) > 0 {
+		if err == nil && to.installation != nil && rand.IntN(2) == 0 {
 			to.latest.deliver(to.installation) // else the checkpoint is only held
 		}
-	})})
+	})
+	return n.intercept(ctx, Exchange{Kind: Checkpoint, Repeat: to.checkpoint})
 }
 
+// recording copies a checkpoint while it is sent.
 type recording struct {
-	from io.WriterTo
-	copy bytes.Buffer
+	from   io.WriterTo
+	to     io.Writer
+	sender *Member
+	copy   bytes.Buffer
 }
 
 func (r *recording) WriteTo(to io.Writer) (int64, error) {
-	return r.from.WriteTo(io.MultiWriter(to, &r.copy))
+	r.to = to
+	return r.from.WriteTo(r)
+}
+
+// Write has an event in the middle of the first part, which is often the only one.
+func (r *recording) Write(data []byte) (sent int, err error) {
+	if r.copy.Len() == 0 {
+		if sent, err = r.to.Write(data[:len(data)/2]); err != nil {
+			return sent, err
+		}
+		r.sender.emit(Streams)
+	}
+	r.copy.Write(data)
+	rest, err := r.to.Write(data[sent:])
+	return sent + rest, err
 }
 
 func (n *network) repeater(send func(context.Context)) func() {
@@ -191,6 +214,7 @@ func (n *network) Close() error {
 type outgoing struct {
 	net.Conn
 	network  *network
+	to       uint64
 	requests stream
 }
 
@@ -203,7 +227,7 @@ func (c *outgoing) Write(data []byte) (int, error) {
 	if request == nil {
 		return c.Conn.Write(data)
 	}
-	if err := c.network.intercept(context.Background(), Exchange{Kind: kindOf(request), Unsent: true}); err != nil {
+	if err := c.network.intercept(context.Background(), Exchange{Kind: kindOf(request), Unsent: true, To: c.to}); err != nil {
 		return 0, errors.Join(err, c.Close())
 	}
 	return c.Conn.Write(data)
@@ -248,7 +272,9 @@ func (c *incoming) Write(data []byte) (int, error) {
 	}
 	e := Exchange{Kind: kindOf(a.request), Repeat: func() { m.past.latest.deliver(encoded) }}
 	if e.Kind == Installation {
-		m.past.installation = encoded
+		if m.past.installation = encoded; m.past.checkpoint != nil && rand.IntN(4) > 0 {
+			e.Repeat = m.past.checkpoint
+		}
 	}
 	if err := c.network.intercept(context.Background(), e); err != nil {
 		return 0, errors.Join(err, c.Close())

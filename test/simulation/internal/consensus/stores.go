@@ -81,8 +81,18 @@ func (s logStore) StoreLog(l *hraft.Log) error { return s.StoreLogs([]*hraft.Log
 
 func (s logStore) StoreLogs(logs []*hraft.Log) error {
 	m := s.member
+	if m.overwritten { // only here, because the member deletes under a lock that a snapshot needs
+		m.overwritten = false
+		m.emit(Overwrites)
+	}
 	m.observe(func() { m.storing(logs) })
-	if err := m.change(func() error { return s.Store.StoreLogs(logs) }); err != nil {
+	err := m.change(func() error {
+		if logs[0].Term == m.led && logs[0].Type == hraft.LogCommand {
+			m.emit(Proposes)
+		}
+		return s.Store.StoreLogs(logs)
+	})
+	if err != nil {
 		return err
 	}
 	m.observe(func() { m.stored(logs) })
@@ -98,8 +108,12 @@ func (s logStore) DeleteRange(first, last uint64) error {
 		}
 		return s.Store.DeleteRange(first, last)
 	})
-	if overwrites {
-		m.emit(Overwrites)
+	m.overwritten = m.overwritten || overwrites
+	if end, failed := s.LastIndex(); failed == nil && end == 0 && !m.installing {
+		m.observe(func() {
+			m.reach(stateEmptied)
+			m.Emit(Empties)
+		})
 	}
 	return err
 }
@@ -147,6 +161,9 @@ func (m *Member) deleting(first, last uint64) (overwrites bool) {
 	}
 	first = max(first, durable+1)
 	if first > min(last, m.end.index) {
+		if m.KeepsLog {
+			m.failf(ruleTrailing, "deletes entries up to %d, although its whole log fits", last)
+		}
 		return false
 	}
 	p := h.at(m.end.term, first)

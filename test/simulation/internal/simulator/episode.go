@@ -24,8 +24,7 @@ func (c *cluster) play(e episode) {
 	var releases []func()
 	d := newDice(c.plan.seed, uint64(e.length))
 	if e.bareMajority {
-		majority = c.bareMajority(d)
-		releases = c.loseAllBut(majority, d)
+		majority, releases = c.loseMinority(e, d)
 	}
 	close(over)
 	faults.Wait()
@@ -42,9 +41,12 @@ func (c *cluster) play(e episode) {
 	c.checkRecovery()
 	if e.calm > 0 {
 		c.checkCalm(e.calm)
-		if d := newDice(c.plan.seed, uint64(e.calm)); d.oneIn(3) || c.plan.wants("slow followers") {
+		if d := newDice(c.plan.seed, uint64(e.calm)); e.drills == nil && d.oneIn(3) || c.plan.wants("slow followers") {
 			c.checkSlowFollowers(d)
 		}
+	}
+	for _, drill := range e.drills {
+		drill(c, d)
 	}
 }
 

@@ -14,6 +14,9 @@ import (
 var messageFaults = []*kind{
 	{"repeated requests", 1, repeatRequests},
 	{"late requests", 1, func(i *injection) func() { return holdMessages(i, requests, i.oneIn(4)) }},
+	{"lost requests", 0.5, func(i *injection) func() {
+		return i.hitMessages(requests, func(*machine, consensus.Exchange) consensus.Fate { return consensus.Fate{Lost: true} })
+	}},
 	{"late replies", 1, func(i *injection) func() { return holdMessages(i, replies, false) }},
 	{"lost replies", 1, func(i *injection) func() { return holdMessages(i, replies, true) }},
 }
@@ -28,7 +31,7 @@ type messageFault struct {
 	direction direction
 	chances   map[consensus.Kind]float64 // that a request is hit
 	dice      dice
-	hit       func(consensus.Exchange) consensus.Fate
+	hit       func(from *machine, e consensus.Exchange) consensus.Fate
 }
 
 // intercept applies the faults to a request.
@@ -36,14 +39,14 @@ func (m *machine) intercept(e consensus.Exchange) (fate consensus.Fate) {
 	for _, f := range m.cluster.messageFaults {
 		concerned := (f.machine == nil || f.machine == m) && f.direction == direction(e.Unsent)
 		if concerned && fate == (consensus.Fate{}) && f.dice.Float64() < f.chances[e.Kind] {
-			fate = f.hit(e)
+			fate = f.hit(m, e)
 		}
 	}
 	return fate
 }
 
 // hitMessages hits some kinds of requests: few of the frequent ones, and most of the rare.
-func (i *injection) hitMessages(d direction, hit func(consensus.Exchange) consensus.Fate) (heal func()) {
+func (i *injection) hitMessages(d direction, hit func(*machine, consensus.Exchange) consensus.Fate) (heal func()) {
 	often := func() float64 { return pick(i.dice, 0, 0.02, 0.1, 0.4) }
 	rare := func() float64 { return pick(i.dice, 0, 0.5, 0.5, 1) }
 	f := &messageFault{machine: pick(i.dice, i.machine, nil), direction: d, dice: i.dice, hit: hit, chances: map[consensus.Kind]float64{
@@ -53,7 +56,10 @@ func (i *injection) hitMessages(d direction, hit func(consensus.Exchange) consen
 	if d == requests && i.oneIn(2) { // leaders are elected, but commit nothing
 		f.chances = map[consensus.Kind]float64{consensus.Entries: 1}
 	}
-	c := i.cluster
+	return i.cluster.addMessageFault(f)
+}
+
+func (c *cluster) addMessageFault(f *messageFault) (heal func()) {
 	c.messageFaults = append(c.messageFaults, f)
 	return func() {
 		c.messageFaults = slices.DeleteFunc(c.messageFaults, func(o *messageFault) bool { return o == f })
@@ -63,9 +69,9 @@ func (i *injection) hitMessages(d direction, hit func(consensus.Exchange) consen
 // repeatRequests delivers requests again: at once, later, or when the fault ends.
 func repeatRequests(i *injection) func() {
 	over := make(chan struct{})
-	return together(func() { close(over) }, i.hitMessages(replies, func(e consensus.Exchange) consensus.Fate {
+	return together(func() { close(over) }, i.hitMessages(replies, func(_ *machine, e consensus.Exchange) consensus.Fate {
 		if e.Repeat != nil {
-			delay := pick(i.dice, 0, i.duration(time.Millisecond, i.scale(1, 30)))
+			delay := pick(i.dice, 0, 0, i.duration(time.Millisecond, i.scale(1, 30)))
 			go func() {
 				sleep(delay, over)
 				e.Repeat()
@@ -78,7 +84,7 @@ func repeatRequests(i *injection) func() {
 // holdMessages delays messages, and then delivers or loses them.
 func holdMessages(i *injection, d direction, lost bool) func() {
 	over := make(chan struct{})
-	return together(func() { close(over) }, i.hitMessages(d, func(consensus.Exchange) consensus.Fate {
+	return together(func() { close(over) }, i.hitMessages(d, func(*machine, consensus.Exchange) consensus.Fate {
 		if lost && d == replies && !i.oneIn(4) {
 			return consensus.Fate{Lost: true}
 		}

@@ -3,52 +3,66 @@
 package main
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // A bug of raft needs several changes of the leader with a fault at each, and an episode
-// has time for few elections. A storm has dozens, because they wait for no timeout.
+// has time for few elections. A storm has dozens (storm_rounds.go), and beside them series
+// of faults that wait for the events which those bring about.
 var stormFaults = []*kind{{"storm", 4, storm}}
 
-// earlyElection makes a voter campaign, as a late order of a former leader does.
-var earlyElection = &kind{"early election", 0, func(i *injection) func() {
-	if r := i.machine.running(); r != nil && r.leads == 0 && slices.Contains(r.voters(), r.id) {
-		r.observer.Campaign()
-	}
-	return nothing
-}}
-
-// earlySnapshot makes the members truncate their logs, as disks that fill do. Whoever
-// lags then needs a checkpoint.
+// earlySnapshot makes all members truncate their logs.
 var earlySnapshot = &kind{"early snapshot", 0, func(i *injection) func() {
 	for _, m := range i.cluster.members() {
-		if r := m.running(); r != nil {
-			r.process.Go(func() { r.node.TrimLog(0) })
-		}
+		m.trimLog()
 	}
 	return nothing
 }}
 
-// write keeps logs growing, so that they differ after a separation.
-var write = &kind{"write", 0, func(i *injection) func() {
-	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), i.cluster.plan.timeout/4)
-		defer cancel()
-		_ = i.machine.commit(ctx) // it may fail
-	}()
-	return nothing
+// trimLog makes the member truncate its log, as a disk that fills does. Whoever lags then
+// needs a checkpoint.
+func (m *machine) trimLog() {
+	if r := m.running(); r != nil && !m.cluster.plan.keepsLog {
+		r.process.Go(func() { r.node.TrimLog(0) })
+	}
+}
+
+// crashSoon ends cleatd before one of its next few writes or syncs, so between two steps
+// of what an event has begun.
+var crashSoon = &kind{"crash", 1, func(i *injection) func() {
+	m, count := i.machine, int(host.Between(1, 16, i.size))
+	return m.Disk.BeforeChange(count, func(string) bool { return true }, func() {
+		m.logf("crash at write %d", count)
+		time.AfterFunc(i.duration(time.Millisecond, 100*time.Millisecond), m.start)
+		pick(i.dice, m.PowerOff, m.PowerOff, m.kill)()
+	})
 }}
 
-// The kinds that make up a storm. A restart costs much CPU time, and is less frequent.
+// stopApart stops all members in order, but none can help another to catch up first.
+var stopApart = &kind{"clean stop of all, apart", 0, func(i *injection) func() {
+	return each(i.cluster.members(), func(m *machine) func() {
+		p, isolation := m.process, &injection{dice: i.dice, cluster: i.cluster, machine: m}
+		return together(func() { <-p.Done() }, cut(isolation.across(0, true)), down(m, m.terminate))
+	})
+}}
+
+// The kinds that make up a storm.
 var (
-	separations = []string{"isolation", "partition", "partition", "one-way partition", "cut links", "pause", "hanging disk"}
-	confusions  = []string{"delays", "delays", "lost replies", "late replies", "repeated requests", "broken connections", "slow disk"}
-	restarts    = []string{"power loss", "power loss", "kill", "clean stop", "power loss at a write"}
-	repetitions = []string{"lost replies", "repeated requests"}
+	separations = []string{"isolation", "partition", "one-way partition", "cut links", "pause", "hanging disk"}
+	confusions  = []string{"delays", "delays", "lost replies", "late replies", "late requests", "repeated requests", "broken connections", "slow disk"}
+	restarts    = []string{"power loss", "kill", "clean stop"}
+	repetitions = []string{"lost requests", "lost replies", "lost replies", "repeated requests"}
 )
+
+// basicKind returns a fault of a process, the network or a disk by its name.
+func basicKind(name string) *kind {
+	all := slices.Concat(processFaults, networkFaults, messageFaults, diskFaults)
+	return all[slices.IndexFunc(all, func(k *kind) bool { return k.name == name })]
+}
 
 // series is a fault that is repeated.
 type series struct {
@@ -56,32 +70,35 @@ type series struct {
 	event  event // for which each repetition waits; empty: none
 	target role
 	period time.Duration // roughly, of the fault and of the time between two
+	chance float64       // that a storm has it
 }
 
-// storm runs several series at once.
+// storm runs rounds and some series at once. A longer one is slower, and costs no more.
 func storm(i *injection) func() {
-	named := func(names []string) *kind {
-		name, all := pick(i.dice, names...), slices.Concat(processFaults, networkFaults, messageFaults, diskFaults)
-		return all[slices.IndexFunc(all, func(k *kind) bool { return k.name == name })]
-	}
-	period := i.scale(0.03, 0.5)
+	named := func(names []string) *kind { return basicKind(pick(i.dice, names...)) }
+	c, pace := i.cluster, max(time.Millisecond, host.Between(i.lasts/1000, i.lasts/200, i.size))
 	all := []series{
-		{earlyElection, "", follower, pick[time.Duration](i.dice, 1, 1, 4) * period},
-		{earlySnapshot, pick(i.dice, "", elected), leader, 3 * period},
-		{write, "", leader, period / 2},
-		{named(separations), pick(i.dice, elected, appends, appends, appends), source, period},
-		{named(separations), pick(i.dice, "", "", acknowledges), follower, pick[time.Duration](i.dice, 1, 4, 16) * period},
-		{named(confusions), "", pick(i.dice, anyone, leader), 8 * period},
-		{named([]string{"late requests"}), "", leader, 4 * period},
-		{named(repetitions), receives, source, period},
-		{named(restarts), pick(i.dice, events...), source, max(period, i.cluster.plan.timeout/2)},
-		{named(restarts), pick(i.dice, overwrites, installs, installed, installed), source, period},
+		{named(separations), pick(i.dice, elected, appends, acknowledges, votes), source, 8 * pace, 0.3},
+		{named(confusions), "", pick(i.dice, anyone, leader), 20 * pace, 0.4},
+		{named(repetitions), streams, source, 4 * pace, 0.5},
+		{basicKind("repeated requests"), installs, source, 4 * pace, 0.6},
+		{named(restarts), pick(i.dice, events...), source, 8 * pace, 0.2},
+		{crashSoon, pick(i.dice, votes, overwrites, truncates, persists, installs, installed, installed), source, 20 * pace, 0.4},
+		{crashSoon, empties, source, 8 * pace, 0.3},
+		{crashSoon, shortens, source, 8 * pace, 0.7},
 	}
 	over := make(chan struct{})
 	var running sync.WaitGroup
+	running.Go((&rounds{dice: newDice(i.Uint64(), 0), cluster: c, pace: pace, over: over}).run)
 	for _, s := range all {
-		if d := newDice(i.Uint64(), 0); !d.oneIn(4) {
-			running.Go(func() { i.cluster.repeat(s, d, over) })
+		if d := newDice(i.Uint64(), 0); d.Float64() < s.chance {
+			running.Go(func() { c.repeat(s, d, over) })
+		}
+	}
+	share := pick(i.dice, 0, 0.3, 0.7)
+	for _, e := range []event{proposes, overwrites, truncates, persists, sends, streams, receives, installs, installed} {
+		if d := newDice(i.Uint64(), 0); d.Float64() < share {
+			running.Go(func() { c.stallAt(e, pace, d, over) })
 		}
 	}
 	return func() {
@@ -94,7 +111,10 @@ func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
 	for first := s.event != ""; first || sleep(d.duration(s.period/8, 2*s.period), over); first = false {
 		i := &injection{fault: fault{kind: s.kind, size: d.Float64()}, dice: d, cluster: c}
 		if s.event != "" {
-			t := trigger{s.event, 1, pick(d, 0, d.duration(10*time.Microsecond, 5*time.Millisecond))}
+			t := trigger{event: s.event, count: 1}
+			if s.kind != crashSoon && d.oneIn(2) {
+				t.delay = d.duration(10*time.Microsecond, 5*time.Millisecond)
+			}
 			if i.machine = c.await(t, over); i.machine == nil {
 				return
 			}
@@ -109,5 +129,12 @@ func (c *cluster) repeat(s series, d dice, over <-chan struct{}) {
 			i.machine.logf("STORM heals %s", s.kind.name)
 		}
 		heal()
+	}
+}
+
+// stallAt delays each goroutine that reaches an event, so that the member's other
+// goroutines overtake it in the middle of its work.
+func (c *cluster) stallAt(e event, pace time.Duration, d dice, over <-chan struct{}) {
+	for c.await(trigger{event: e, count: 1, stall: d.duration(pace, 20*pace)}, over) != nil {
 	}
 }

@@ -2,12 +2,54 @@
 
 package main
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
+// focusOnRaft plays short storms, each of which ends with a test of liveness. Several
+// states need a member beside the majority and its leader: a learner, or five voters.
 func focusOnRaft(p *plan, d dice) {
-	p.agents, p.idleness = 0, 3
-	p.kinds = slices.Clone(stormFaults)
+	type shape struct{ voters, learners int }
+	s := deal(p, 1, shape{3, 0}, shape{3, 1}, shape{3, 1}, shape{3, 1}, shape{5, 0}, shape{1, 1}, shape{pick(d, 2, 3, 4, 5), d.IntN(2)})
+	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, 0, 10
+	p.timeout = d.duration(200*time.Millisecond, 400*time.Millisecond).Round(time.Millisecond)
+	p.sizes.segment, p.sizes.memtable = d.bytes(256, 16<<10), 128<<10
+	p.tuning.diskPoll = 5 * time.Second
+	storms := 12
+	if p.voters == 1 || d.oneIn(20) { // the default trailing log is far more than a run writes
+		p.keepsLog, p.sizes.trailing, p.sizes.segment, storms = true, 0, 256<<10, 3
+	}
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults, messageFaults))
-	p.drawTuning()
-	p.drawEpisodes(d, 3)
+	for range storms {
+		p.drawStorm(d)
+	}
+	if last := &p.episodes[storms-1]; deal(p, 2, false, true) {
+		last.calm, last.drills = time.Second, []func(*cluster, dice){(*cluster).checkSlowFollowers, (*cluster).checkTransfers}
+	}
+}
+
+// drawStorm adds an episode with a storm. It leaves a bare majority at an event, or after
+// all members have stopped.
+func (p *plan) drawStorm(d dice) {
+	e := episode{length: d.duration(200*time.Millisecond, 800*time.Millisecond), bareMajority: !d.oneIn(8)}
+	add := func(k *kind, begins time.Duration, t trigger) {
+		p.faults++
+		e.faults = append(e.faults, fault{number: p.faults, kind: k, begins: begins, trigger: t, lasts: 2 * time.Second, target: anyone, size: d.Float64(), seed: d.Uint64()})
+	}
+	add(stormFaults[0], 0, trigger{})
+	if d.oneIn(4) {
+		add(pick(d, stopApart, stopApart, stopApart, basicKind("power loss of a group")), e.length/2, trigger{event: sends, count: 1})
+	} else {
+		e.until = trigger{event: pick(d, streams, streams, streams, sends, receives, elected, elected, elected, votes), count: 1}
+		if !d.oneIn(4) {
+			e.until.delay = d.duration(10*time.Microsecond, 2*time.Millisecond)
+			e.until.stall = 2 * e.until.delay
+		}
+	}
+	for range pick(d, 0, 0, 0, 1, 3) {
+		p.faults++
+		e.faults = append(e.faults, p.drawFault(d, p.faults, e.length, 0.7))
+	}
+	p.episodes = append(p.episodes, e)
 }

@@ -84,9 +84,9 @@ func (m *member) voters() (ids []uint64) {
 }
 
 // bareMajority returns few intact machines that are a majority in every member's newest
-// configuration, or nil if there are none.
-func (c *cluster) bareMajority(d dice) []*machine {
-	chosen := shuffled(d, c.intactBut(nil))
+// configuration, or nil if there are none without the lost one.
+func (c *cluster) bareMajority(lost *machine, d dice) []*machine {
+	chosen := shuffled(d, c.intactBut(lost))
 	if !c.isMajority(chosen) {
 		return nil
 	}

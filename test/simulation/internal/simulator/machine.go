@@ -44,6 +44,7 @@ type machine struct {
 	holds   int                // reasons for which cleatd stays down
 	refused error              // why it has ended with exit code 2, after which nothing restarts it
 	excuses map[*excuse]bool
+	stalled chan struct{} // closing it releases the goroutine that a trigger has stalled last
 	fleet   machineFleet
 	served  served
 	space   machineSpace

@@ -30,7 +30,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.reply
 	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state}
 	start := consensus.Start{
-		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept,
+		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept, KeepsLog: p.cluster.plan.keepsLog,
 		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
 	}
 	host.Outside(func() { start.Cluster = p.clusterID() })

@@ -31,6 +31,7 @@ type plan struct {
 	certificateLife          time.Duration // of members; zero: the default
 	logStore                 string
 	sizes                    sizes
+	keepsLog                 bool // no member has a reason to truncate its log
 	space                    space
 	tuning                   tuning
 	kinds                    []*kind
@@ -46,8 +47,10 @@ type sizes struct {
 type episode struct {
 	faults       []fault // in the order of their beginning
 	length       time.Duration
-	bareMajority bool          // only a majority is healed at first
-	calm         time.Duration // afterwards, in which everything must work
+	until        trigger                // for which a bare majority then waits, at most as long again
+	bareMajority bool                   // only a majority is healed at first
+	calm         time.Duration          // afterwards, in which everything must work
+	drills       []func(*cluster, dice) // after the calm
 }
 
 // fault is one fault with its parameters. Which machines it hits depends on the run.

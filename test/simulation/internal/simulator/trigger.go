@@ -23,20 +23,24 @@ const (
 	campaigns    = event(consensus.Campaigns)
 	votes        = event(consensus.Votes)
 	appends      = event(consensus.Appends)
+	proposes     = event(consensus.Proposes)
 	acknowledges = event(consensus.Acknowledges)
 	overwrites   = event(consensus.Overwrites)
+	empties      = event(consensus.Empties)
 	truncates    = event(consensus.Truncates)
 	configures   = event(consensus.Configures)
 	persists     = event(consensus.Persists)
 	sends        = event(consensus.Sends)
+	streams      = event(consensus.Streams)
 	receives     = event(consensus.Receives)
 	installs     = event(consensus.Installs)
 	installed    = event(consensus.Installed)
+	shortens     = event(consensus.Shortens)
 )
 
 var events = []event{
 	logs, logs, elected, elected, starts, campaigns, votes, appends, appends, acknowledges, overwrites, truncates, configures,
-	persists, sends, receives, installs, installed,
+	persists, sends, streams, receives, installs, installed,
 }
 
 // trigger is the event at which a fault begins. The zero value is none.
@@ -44,6 +48,7 @@ type trigger struct {
 	event event
 	count int
 	delay time.Duration
+	stall time.Duration // of the goroutine that has reached the event
 }
 
 func (t trigger) String() string {
@@ -65,19 +70,26 @@ func (c *cluster) emit(source *machine, e event) {
 	if e == starts || e == installs {
 		source.interrupted = host.Now()
 	}
-	before := len(c.armed)
+	var stall time.Duration
 	c.armed = slices.DeleteFunc(c.armed, func(a *armed) bool {
 		if a.event == e {
 			a.count--
 		}
 		if a.count == 0 {
 			a.fired <- source
+			stall = max(stall, a.stall, time.Nanosecond)
 		}
 		return a.count == 0
 	})
-	if len(c.armed) < before {
-		time.Sleep(time.Nanosecond)
+	if stall <= time.Nanosecond {
+		time.Sleep(stall)
+		return
 	}
+	if source.stalled != nil { // the earlier goroutine now overtakes this one
+		close(source.stalled)
+	}
+	source.stalled = make(chan struct{})
+	sleep(stall, source.stalled)
 }
 
 // await returns the source of a trigger's event, or nil if over is closed first.

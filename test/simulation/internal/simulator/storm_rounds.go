@@ -1,0 +1,254 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
+)
+
+// rounds is the core of a storm. Each round partitions the members anew, elects a leader,
+// writes, reads and truncates logs. It waits for no timeout, so logs diverge, fall behind
+// and get replaced within milliseconds.
+type rounds struct {
+	dice
+	cluster *cluster
+	pace    time.Duration // roughly, between two steps
+	over    <-chan struct{}
+
+	order     []*machine // the first ones are cut off; it often stays, so that they fall far behind
+	absent    []*machine // learners that are always cut off
+	installed *machine   // it has installed a checkpoint, and not campaigned since; or nil
+
+	far   []*machine // the side of the partition without the leader
+	total bool       // otherwise votes, heartbeats and calls pass
+	held  []heldRequest
+}
+
+// heldRequest waits until the partition lets it pass.
+type heldRequest struct {
+	from    *machine
+	request consensus.Exchange
+	release chan struct{}
+}
+
+func (r *rounds) run() {
+	all := map[consensus.Kind]float64{}
+	for k := consensus.Heartbeat; k <= consensus.Call; k++ {
+		all[k] = 1
+	}
+	defer r.cluster.addMessageFault(&messageFault{direction: requests, chances: all, dice: r.dice, hit: r.hold})()
+	defer r.partition(nil, false)
+	go func() {
+		for sleep(0, r.over) {
+			r.installed = r.cluster.await(trigger{event: installed, count: 1}, r.over)
+		}
+	}()
+	if r.oneIn(2) {
+		r.absent = slices.DeleteFunc(r.cluster.members(), func(m *machine) bool { return m.role != learner })
+	}
+	for sleep(0, r.over) {
+		if r.oneIn(4) {
+			r.leadMinority()
+		} else {
+			r.leadMajority()
+		}
+		r.read()
+		r.trim()
+		r.pause()
+	}
+}
+
+func (r *rounds) pause() { sleep(r.duration(r.pace/8, 3*r.pace), r.over) }
+
+// await waits for the result of a step, but not always, and not for long. Without it most
+// rounds would only undo each other.
+func (r *rounds) await(done func() bool) {
+	for left := pick(r.dice, 1, 20, 20, 20); left > 0 && !done() && sleep(r.pace/2, r.over); left-- {
+	}
+}
+
+// leader returns the member that leads in the newest term, even if it has committed
+// nothing. It may return nil.
+func (r *rounds) leader() (newest *machine) {
+	var term uint64
+	for _, v := range r.voters() {
+		if s := v.node.Status(); s.Leader == v.id && s.Term > term {
+			newest, term = v.machine, s.Term
+		}
+	}
+	return newest
+}
+
+// leadMajority cuts off as many members as a leader can spare, or none.
+func (r *rounds) leadMajority() {
+	if r.order == nil || r.oneIn(2) {
+		r.order = shuffled(r.dice, r.cluster.members())
+	}
+	leads, stuck := r.leader(), len(r.minority(r.far)) < len(r.far)
+	deposes := r.oneIn(3) || stuck && !r.oneIn(4)
+	for at, m := range r.order {
+		if m.running() == nil || m == leads && deposes {
+			r.order[0], r.order[at] = m, r.order[0]
+		}
+	}
+	var far []*machine
+	if deposes || r.oneIn(2) {
+		far = r.minority(r.order)
+	}
+	r.partition(slices.Concat(far, r.absent), r.oneIn(3))
+	switch {
+	case r.installed != nil && !slices.Contains(r.far, r.installed) && r.oneIn(2):
+		leads, r.installed = r.installed, nil
+		r.elect(leads)
+	case leads == nil || slices.Contains(r.far, leads) || r.oneIn(8):
+		leads = r.candidate(r.far)
+		r.elect(leads)
+	}
+	r.await(r.write(pick(r.dice, leads, leads, leads, pick(r.dice, r.order...))))
+}
+
+// leadMinority lets a leader reach too few members to commit. Each of its terms makes its
+// log longer.
+func (r *rounds) leadMinority() {
+	m, terms := r.leader(), pick(r.dice, 0, 0, 0, 1, 3, 5)
+	if m == nil || terms > 0 && r.oneIn(3) {
+		m = r.candidate(nil)
+	}
+	if m == nil {
+		return
+	}
+	others := slices.DeleteFunc(shuffled(r.dice, r.cluster.members()), func(o *machine) bool { return o == m })
+	near := r.minority(slices.Concat([]*machine{m}, others))
+	r.partition(slices.DeleteFunc(others, func(o *machine) bool { return slices.Contains(near, o) && !slices.Contains(r.absent, o) }), false)
+	r.write(m)
+	for range terms {
+		r.pause()
+		r.elect(m)
+	}
+}
+
+// minority returns the longest prefix of machines that leaves a majority of the voters.
+func (r *rounds) minority(machines []*machine) []*machine {
+	spare := (r.cluster.plan.voters - 1) / 2
+	for n, m := range machines {
+		if m.role == voter {
+			if spare--; spare < 0 {
+				return machines[:n]
+			}
+		}
+	}
+	return machines
+}
+
+func (r *rounds) partition(far []*machine, total bool) {
+	r.cluster.logf("STORM cuts off %v, totally: %t", far, total)
+	r.far, r.total = far, total
+	r.held = slices.DeleteFunc(r.held, func(h heldRequest) bool {
+		passes := r.passes(h.from, h.request)
+		if passes {
+			close(h.release)
+		}
+		return passes
+	})
+}
+
+func (r *rounds) passes(from *machine, e consensus.Exchange) bool {
+	if !r.total && (e.Kind == consensus.Heartbeat || e.Kind == consensus.Election || e.Kind == consensus.Call) {
+		return true
+	}
+	return slices.Contains(r.far, from) == slices.ContainsFunc(r.far, func(m *machine) bool { return m.member != nil && m.member.id == e.To })
+}
+
+func (r *rounds) hold(from *machine, e consensus.Exchange) consensus.Fate {
+	if r.passes(from, e) {
+		return consensus.Fate{}
+	}
+	if r.oneIn(3) {
+		return consensus.Fate{Lost: true}
+	}
+	h := heldRequest{from, e, make(chan struct{})}
+	r.held = append(r.held, h)
+	return consensus.Fate{Held: h.release, Lost: r.oneIn(2)}
+}
+
+// voters returns the running members that are voters by their own logs.
+func (r *rounds) voters() (voters []*member) {
+	for _, m := range shuffled(r.dice, r.cluster.members()) {
+		if v := m.running(); v != nil && slices.Contains(v.voters(), v.id) {
+			voters = append(voters, v)
+		}
+	}
+	return voters
+}
+
+// candidate returns a voter that will probably win, or nil.
+func (r *rounds) candidate(except []*machine) *machine {
+	voters := r.voters()
+	for _, v := range voters {
+		votes := slices.DeleteFunc(slices.Clone(voters), func(o *member) bool { return !v.observer.HasLogOf(o.observer) })
+		if !slices.Contains(except, v.machine) && (2*len(votes) > len(v.voters()) || r.oneIn(4)) {
+			return v.machine
+		}
+	}
+	return nil
+}
+
+// elect makes a voter campaign, as a late order of a former leader does. Sometimes it has
+// a rival.
+func (r *rounds) elect(m *machine) {
+	for _, v := range r.voters() {
+		if v.machine == m || r.oneIn(32) {
+			v.machine.logf("STORM election")
+			v.observer.Campaign()
+		}
+	}
+	sleep(r.pace/2, r.over)
+	r.await(func() bool { return m == nil || r.leader() == m })
+}
+
+// write adds up to a segment to the log, and nothing to the state. The machine may be nil.
+func (r *rounds) write(m *machine) (done func() bool) {
+	p, size, returned := r.cluster.plan, 0, m == nil
+	if !p.space.tight() {
+		size = pick(r.dice, 0, r.IntN(p.sizes.segment), p.sizes.segment)
+	}
+	if m != nil {
+		go func() {
+			ctx, cancel := context.WithTimeout(context.Background(), p.timeout/4)
+			defer cancel()
+			key := append([]byte(healthKey), make([]byte, size)...)
+			_, _ = pb.NewKVClient(r.cluster.probes[m]).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key}) // it may fail
+			returned = true
+		}()
+	}
+	return func() bool { return returned }
+}
+
+// read asks a member for a read index, above all one that may not know the new leader.
+func (r *rounds) read() {
+	m := pick(r.dice, append(slices.Clone(r.far), pick(r.dice, r.cluster.members()...))...).running()
+	if m == nil {
+		return
+	}
+	m.process.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), r.cluster.plan.timeout/4)
+		defer cancel()
+		m.observer.CheckRead(func() error { return m.node.AwaitReadIndex(ctx) })
+	})
+}
+
+// trim truncates the logs of all members, of some, or of none.
+func (r *rounds) trim() {
+	share := pick(r.dice, 0, 0.5, 1)
+	for _, m := range r.cluster.members() {
+		if r.Float64() < share {
+			m.trimLog()
+		}
+	}
+}
