@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -178,6 +179,10 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 		return fmt.Errorf("raft: prepare a checkpoint: %w", err)
 	}
 	n.log.space.refusing.Store(false)
+	if err := n.checkSameHistory(from, p.Index()); err != nil {
+		n.fail(err)
+		return errors.Join(err, p.Close())
+	}
 	select {
 	case n.snapshotSlot <- struct{}{}:
 		n.installation.hold(p, func() { <-n.snapshotSlot })
@@ -186,6 +191,18 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 	case <-n.stopping:
 		return errors.Join(n.stoppedError(), p.Close())
 	}
+}
+
+// checkSameHistory refuses a checkpoint beyond the log of a sole voter. Its cluster commits
+// nothing without it, so one side runs on an old copy of a disk, and an installation would
+// replace writes that only this member has.
+func (n *Node) checkSameHistory(from, index uint64) error {
+	voters := slices.DeleteFunc(n.servers(), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
+	if last := n.raft.LastIndex(); len(voters) == 1 && voters[0].ID == n.id && index > last {
+		return fmt.Errorf("%w: it is the only voter and its log ends at entry %d, but %s sends a checkpoint at entry %d",
+			ErrDiverged, last, serverID(from), index)
+	}
+	return nil
 }
 
 var errSuperseded = errors.New("the leader sends another checkpoint")

@@ -331,6 +331,19 @@ func TestInstallation_NamesADamagedIntent(t *testing.T) {
 	wantRefused(t, m.dir, logstore.WAL, installingFile, "damaged")
 }
 
+// A founder runs on an image from the time when it was alone, and its cluster reaches it.
+func TestReceiveCheckpoint_KeepsTheWritesOfASoleVoter(t *testing.T) {
+	m := open(t, t.TempDir())
+	m.sync(t)
+	m.write(t, "only here")
+	if err := m.ReceiveCheckpoint(t.Context(), 9, strings.NewReader(`{"Index":100}`)); !errors.Is(err, ErrDiverged) {
+		t.Fatalf("ReceiveCheckpoint: %v, want ErrDiverged", err)
+	}
+	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+		t.Errorf("it stops with %v, want ErrDiverged", err)
+	}
+}
+
 func TestReceiveCheckpoint_TakesOneAtATime(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)
