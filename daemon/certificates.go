@@ -164,6 +164,9 @@ func (d *Daemon) closeRevokedConnections(ctx context.Context) error {
 		for _, s := range servers {
 			s.CloseRevoked(d.pki.Revoked)
 		}
+		if d.peers != nil {
+			d.peers.ReleaseRemoved(d.machine.Removed)
+		}
 		select {
 		case <-ctx.Done():
 			return nil

@@ -226,6 +226,18 @@ func (t *Transport) releaseClient(at peerAddress, c *client) {
 	}()
 }
 
+// ReleaseRemoved closes the clients of removed members. That of a member which was down
+// would otherwise redial its address forever.
+func (t *Transport) ReleaseRemoved(removed func(member uint64) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for at, c := range t.clients {
+		if removed(at.member) {
+			t.releaseClient(at, c)
+		}
+	}
+}
+
 // retireClient removes the client of a connection that must be replaced. The
 // next call creates another.
 func (t *Transport) retireClient(l *conn) {

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -301,6 +302,27 @@ func TestTransport_ClosesConnectionsOfRemovedMembers(t *testing.T) {
 	two.CloseRevoked(only(1))
 	if _, err := near.Read(make([]byte, 1)); err == nil {
 		t.Error("the stream is still open")
+	}
+}
+
+func TestTransport_StopsDialingARemovedMember(t *testing.T) {
+	refuse := func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed }
+	one, _ := startWith(t, &identity{authority: newAuthority(t), t: t, member: 1, life: time.Hour}, Services{HandleCall: echo, Dial: refuse})
+	conns := map[uint64]*grpc.ClientConn{}
+	for _, member := range []uint64{2, 3} {
+		if _, err := one.Call(timeout(t), member, "127.0.0.1:1", nil); !errors.Is(err, raft.ErrUnreachable) {
+			t.Fatalf("call of member %d: %v, want ErrUnreachable", member, err)
+		}
+		conns[member] = one.clients[peerAddress{member, "127.0.0.1:1"}].grpc
+	}
+	one.ReleaseRemoved(func(member uint64) bool { return member == 2 })
+	for state := conns[2].GetState(); state != connectivity.Shutdown; state = conns[2].GetState() {
+		if !conns[2].WaitForStateChange(timeout(t), state) {
+			t.Fatalf("the client of the removed member stays in state %s", state)
+		}
+	}
+	if conns[3].GetState() == connectivity.Shutdown {
+		t.Error("another member's client was closed")
 	}
 }
 
