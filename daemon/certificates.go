@@ -30,6 +30,10 @@ func (d *Daemon) openExistingCertificates() error {
 // openExistingPeers opens the peer listener of a member that is not alone.
 func (d *Daemon) openExistingPeers() error {
 	d.adminServer = nil
+	if d.pki == nil && d.hasOtherVoters() { // the ledger has the CA, but a read of it needs the others
+		return fmt.Errorf("%w: %s is missing, and this member cannot connect to the others without it: copy the file from another member",
+			ErrConfig, filepath.Join(d.pkiDir(), "ca.json"))
+	}
 	if d.pki != nil && d.hasPeers() {
 		d.openPeers()
 	}

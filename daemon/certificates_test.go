@@ -291,3 +291,19 @@ func signingRequest(t *testing.T, name string) *admin.IssueCertificateRequest {
 	}
 	return &admin.IssueCertificateRequest{Csr: csr, Profile: "client"}
 }
+
+func TestOpen_AdvisesToCopyAMissingCA(t *testing.T) {
+	t.Parallel()
+	members := startThree(t)
+	o := members[2].restartOptions()
+	must(t, members[2].shutdown())
+	path := filepath.Join(o.Config.DataDir, "pki", "ca.json")
+	must(t, os.Remove(path))
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "copy the file from another member") {
+		t.Fatalf("the member starts with %v", err)
+	}
+	record, err := os.ReadFile(filepath.Join(members[0].d.pkiDir(), "ca.json"))
+	must(t, err)
+	must(t, os.WriteFile(path, record, 0o600))
+	startMember(t, o).awaitVoter()
+}
