@@ -4,13 +4,9 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -83,6 +79,10 @@ func (c *cluster) run() {
 	if err := c.form(ctx); err != nil {
 		c.failf(ruleForms, "%v", err)
 	}
+	if c.plan.fleet.fork != nil {
+		c.playFork()
+		return
+	}
 	c.limitSpace()
 	c.workload.Start()
 	for _, e := range c.plan.episodes {
@@ -140,15 +140,10 @@ func (c *cluster) members() []*machine {
 	return slices.DeleteFunc(slices.Clone(c.machines), func(m *machine) bool { return m.role == agent })
 }
 
-// form starts the voters with a cluster token, and then invites learners and agents.
+// form starts the voters, and then invites learners and agents.
 func (c *cluster) form(ctx context.Context) error {
-	tokenFile := filepath.Join(host.Root, "cluster-token")
-	if err := os.WriteFile(tokenFile, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
-		return err
-	}
-	var join []string
 	for range c.plan.voters {
-		join = append(join, c.addMachine(voter).address(peerPort))
+		c.addMachine(voter)
 	}
 	voters := c.machines
 	for range c.plan.learners {
@@ -157,11 +152,7 @@ func (c *cluster) form(ctx context.Context) error {
 	for range c.plan.agents {
 		c.addMachine(agent)
 	}
-	for _, m := range voters {
-		m.settings["join"], m.settings["cluster-token-file"] = strings.Join(join, ","), tokenFile
-		m.start()
-	}
-	c.formUnderFaults(c.machines[len(voters):])
+	c.startVoters(voters)
 	err := c.awaitHealth(ctx, voters)
 	for _, m := range c.machines[len(voters):] {
 		switch {

@@ -39,6 +39,7 @@ func (c *cluster) play(e episode) {
 	c.awaitJobs()
 	c.checkSpace()
 	c.checkRecovery()
+	c.checkMemberList()
 	if e.calm > 0 {
 		c.checkCalm(e.calm)
 		if d := newDice(c.plan.seed, uint64(e.calm)); e.drills == nil && d.oneIn(3) || c.plan.wants("slow followers") {

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
@@ -22,9 +24,7 @@ import (
 // Nothing counts on a condemned member, and the other voters are always a majority. An
 // episode ends when all jobs are done.
 var fleetFaults = []*kind{
-	{"lost disk", 1, loseDisk},
-	{"removal", 1.2, removeMember},
-	{"promotion", 0.4, promote},
+	lostDiskFault, lostLogFault, removalFault, exodusFault, promotionFault,
 	{"bit rot", 1.2, rot},
 	moveFault, rotationFault, upgradeFault, oldImageFault, namesakeFault,
 }
@@ -38,10 +38,18 @@ const (
 	ruleEvicts    = "a running member is not evicted"
 	ruleUpgrades  = "the data format rises when all members read it"
 	ruleNoFounder = "a machine that replaces a member founds no cluster"
+	ruleListed    = "the member list has the present members, roles and addresses"
+)
+
+// Two log records are events of a join.
+const (
+	admits   event = "member admitted"
+	admitted event = "admitted to the cluster"
 )
 
 const (
 	stateFormsUnderFaults = "a cluster forms under faults"
+	stateJoinInterrupted  = "a machine crashes while it joins"
 	stateReplacedByToken  = "a machine replaces the member of its name"
 	stateInvited          = "a removed member is replaced by invitation"
 	stateRejoined         = "a removed member rejoins and deletes its old data"
@@ -56,16 +64,17 @@ const (
 
 var fleetStates = []string{
 	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped,
-	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated,
+	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated, stateJoinInterrupted, stateForkReported, stateForkDiverges,
 }
 
 // fleet is what the operator remembers of the cluster.
 type fleet struct {
-	removals  []*removal // that have begun
-	wiped     []uint64   // members whose disks were emptied
-	moves     int        // faults that have changed addresses
-	addresses int        // handed out so far
-	rotates   bool       // a rotation of the CA may have begun
+	removals    []*removal // that have begun
+	wiped       []uint64   // members whose disks were emptied
+	moves       int        // faults that have changed addresses
+	addresses   int        // handed out so far
+	loneFounder files      // an image of the founder before anybody joined
+	rotates     bool       // a rotation of the CA may have begun
 
 	quiet     quiet
 	strays    int  // made so far
@@ -79,6 +88,7 @@ type machineFleet struct {
 	condemned      uint64        // the last member that was given up
 	stoppedCleanly *host.Process // the last one that has
 	starts         int           // of members, up to their open log
+	former         uint64        // the member that rejoins, until the new one has started
 	moved          bool          // its address or its member has changed since the cluster formed
 	upgraded       bool          // to the newest format
 	stray          bool
@@ -98,7 +108,11 @@ type job struct {
 
 // begin starts a job on a machine that has none.
 func (i *injection) begin(m *machine, work func(*job)) *job {
-	j := &job{machine: m, dice: newDice(i.seed, 1)}
+	return m.beginJob(newDice(i.seed, 1), work)
+}
+
+func (m *machine) beginJob(d dice, work func(*job)) *job {
+	j := &job{machine: m, dice: d}
 	m.fleet.job = j
 	go func() {
 		work(j)
@@ -126,12 +140,29 @@ func (j *job) until(step string, try func() error) {
 func (c *cluster) ask(d dice, args ...string) (string, error) {
 	for _, m := range shuffled(d, c.members()) {
 		if m.running() != nil && m.ready {
-			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-			defer cancel()
-			return m.cleatctl(ctx, args...)
+			return m.command(args...)
 		}
 	}
 	return "", errors.New("no member serves")
+}
+
+// command runs cleatctl for as long as an operator waits.
+func (m *machine) command(args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	return m.cleatctl(ctx, args...)
+}
+
+// callSocket connects to the machine's Unix socket, which works with any CA.
+func (m *machine) callSocket(timeout time.Duration, call func(context.Context, *grpc.ClientConn) error) error {
+	conn, err := grpc.NewClient("unix://"+m.path("socket"), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return call(ctx, conn)
 }
 
 // awaitJobs requires that the operator's work ends once nothing else is broken. Jobs may
@@ -170,30 +201,3 @@ func (i *injection) victim(fits func(*machine) bool) *machine {
 
 // expendable reports whether cleat promises to survive the loss of the member.
 func (m *machine) expendable() bool { return m.cluster.isMajority(m.cluster.intactBut(m)) }
-
-// formUnderFaults injects ordinary faults while the voters start, in some runs.
-func (c *cluster) formUnderFaults(waiting []*machine) {
-	d, p := newDice(c.plan.seed, 30), *c.plan
-	if !d.oneIn(3) && !p.wants("forming") {
-		return
-	}
-	p.kinds = shuffled(d, slices.Concat(processFaults, networkFaults, diskFaults))[:4]
-	for _, m := range waiting {
-		m.holds++ // without its token it would found a cluster
-	}
-	length, over := d.duration(time.Second, 4*time.Second), make(chan struct{})
-	var faults sync.WaitGroup
-	for n := range 2 + d.IntN(10) {
-		if f := p.drawFault(d, 1000+n, length, 0.7); !p.leftOut[f.number] {
-			c.report.Faults = append(c.report.Faults, f.String())
-			faults.Go(func() { c.inject(f, over) })
-		}
-	}
-	time.Sleep(length)
-	close(over)
-	faults.Wait()
-	for _, m := range waiting {
-		m.holds--
-	}
-	c.reach(stateFormsUnderFaults)
-}

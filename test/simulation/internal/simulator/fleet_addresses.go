@@ -4,37 +4,48 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/raft"
 )
 
 var moveFault = &kind{"new addresses", 0.8, move}
 
-// move gives some members, or all, new addresses or those of each other. An agent needs
-// one member that stays.
+// move gives some members, or all, new addresses or those of each other.
 func move(i *injection) func() {
+	all := len(i.cluster.machines)
+	restart := i.readdress(i.machine, pick(i.dice, 1, 2, 2, 3, all, all), i.oneIn(2))
+	if i.oneIn(2) {
+		return restart
+	}
+	restart()
+	return nothing
+}
+
+// readdress stops a group of members, beginning with first, and changes their addresses.
+// An agent needs one member that stays.
+func (i *injection) readdress(first *machine, count int, swap bool) (restart func()) {
 	c := i.cluster
 	if c.fleet.namesakes > 0 { // it replaces a member at whose address a new machine responds
 		return nothing
 	}
-	group := slices.DeleteFunc(slices.Concat([]*machine{i.machine}, i.others()), func(m *machine) bool {
+	group := slices.DeleteFunc(slices.Concat([]*machine{first}, allBut(shuffled(i.dice, c.machines), first)), func(m *machine) bool {
 		return m.role == agent || c.plan.agents > 0 && m == c.machines[0]
 	})
-	group = group[:min(len(group), pick(i.dice, 1, 2, 2, 3, len(group), len(group)))]
+	group = group[:min(len(group), count)]
 	c.fleet.moves++
-	restart := each(group, func(m *machine) func() {
+	restart = each(group, func(m *machine) func() {
 		m.fleet.moved = true
 		return down(m, pick(i.dice, m.kill, m.PowerOff))
 	})
-	if len(group) > 1 && i.oneIn(2) {
+	if len(group) > 1 && swap {
 		for _, m := range group[1:] {
 			m.Address, group[0].Address = group[0].Address, m.Address
 		}
@@ -47,11 +58,11 @@ func move(i *injection) func() {
 	for _, m := range group {
 		m.logf("the address is now %s", m.Address)
 	}
-	if i.oneIn(2) {
-		return restart
-	}
-	restart()
-	return nothing
+	return restart
+}
+
+func allBut(machines []*machine, but ...*machine) []*machine {
+	return slices.DeleteFunc(slices.Clone(machines), func(m *machine) bool { return slices.Contains(but, m) })
 }
 
 // newAddress returns an unused address of the networks for documentation (RFC 5737).
@@ -66,9 +77,11 @@ func (c *cluster) newAddress() netip.Addr {
 }
 
 // joinList returns the setting join with the present addresses of all members.
-func (c *cluster) joinList() string {
+func (c *cluster) joinList() string { return joinOf(c.members()) }
+
+func joinOf(machines []*machine) string {
 	var join []string
-	for _, m := range c.members() {
+	for _, m := range machines {
 		join = append(join, m.address(peerPort))
 	}
 	return strings.Join(join, ",")
@@ -112,18 +125,48 @@ func (m *machine) reload() bool {
 	if !m.process.Running() || !m.ready {
 		return false
 	}
-	p := m.Start(nil, func(*host.Process) error {
-		conn, err := grpc.NewClient("unix://"+m.path("socket"), grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		defer cancel()
-		_, err = admin.NewAdminClient(conn).Reload(ctx, new(admin.ReloadRequest))
+	err := m.callSocket(5*time.Second, func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := admin.NewAdminClient(conn).Reload(ctx, new(admin.ReloadRequest))
 		return err
 	})
-	<-p.Done()
-	m.logf("reload: %v", p.Err())
-	return p.Err() == nil
+	m.logf("reload: %v", err)
+	return err == nil
+}
+
+// checkMemberList requires that the members of a healthy cluster soon list each other as
+// they are, in the registry and in raft's configuration.
+func (c *cluster) checkMemberList() {
+	if c.fleet.moves == 0 && len(c.fleet.removals) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), c.recovery())
+	defer cancel()
+	err := eventually(ctx, time.Second, func(context.Context) error {
+		for _, m := range c.members() {
+			if err := m.member.compareList(c.members()); err != nil {
+				return fmt.Errorf("%s %w", m, err)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		c.fail(ruleListed, err.Error())
+	}
+}
+
+func (m *member) compareList(want []*machine) error {
+	listed := m.node.Members()
+	if records := m.state.Members(); len(records) != len(want) || len(listed) != len(want) {
+		return fmt.Errorf("has the records %v and the configuration %v; want %v", records, listed, want)
+	}
+	for _, w := range want {
+		record, _ := m.state.Member(w.member.id)
+		if !slices.Equal(record.PeerURLs, []string{"https://" + w.address(peerPort)}) {
+			return fmt.Errorf("lists %s at %q; want %s", w, record.PeerURLs, w.Address)
+		}
+		if entry := (raft.Member{ID: w.member.id, Address: w.address(peerPort), Learner: w.role == learner}); !slices.Contains(listed, entry) {
+			return fmt.Errorf("has the configuration %v; want %v for %s", listed, entry, w)
+		}
+	}
+	return nil
 }

@@ -36,7 +36,8 @@ func (c *cluster) beginRemoval(id uint64) {
 }
 
 // lacks reports whether a member cannot have acknowledged what was committed before the
-// removal: it has been down ever since, or its log is shorter.
+// removal: it has been down ever since, or its log lacks the entry that marks the member
+// as leaving.
 func (c *cluster) lacks(id uint64, r *removal) bool {
 	for _, m := range c.members() {
 		switch {
@@ -44,7 +45,7 @@ func (c *cluster) lacks(id uint64, r *removal) bool {
 		case m.running() == nil:
 			return slices.Contains(r.down, m.member)
 		default:
-			return m.intact() && m.member.node.Status().Last < r.commit
+			return m.intact() && m.member.node.Status().Last <= r.commit
 		}
 	}
 	return slices.Contains(r.wiped, id)
@@ -75,7 +76,7 @@ func (c *cluster) checkRemovals(l leadership, before, voters []uint64) {
 		}
 		able := slices.DeleteFunc(slices.Clone(voters), func(v uint64) bool { return c.lacks(v, r) })
 		if len(able) <= len(voters)/2 {
-			c.failf(ruleQuorum, "%s has removed member %x, although of the voters %x only %x respond and have entry %d", l.machine, id, voters, able, r.commit)
+			c.failf(ruleQuorum, "%s has removed member %x, although of the voters %x only %x respond and have entry %d", l.machine, id, voters, able, r.commit+1)
 		}
 	}
 }

@@ -12,10 +12,19 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/daemon"
 )
 
-// loseDisk destroys a member's data. The operator replaces the member.
+var (
+	lostDiskFault  = &kind{"lost disk", 1, loseDisk}
+	lostLogFault   = &kind{"lost log", 0.3, loseLog}
+	removalFault   = &kind{"removal", 1.2, removeMember}
+	exodusFault    = &kind{"concurrent removals", 0.3, removeSeveral}
+	promotionFault = &kind{"promotion", 0.4, promote}
+)
+
+// loseDisk destroys a member's data. The operator replaces the machine, and the new one
+// may get a new address, or swap its address with another member.
 func loseDisk(i *injection) func() {
 	m := i.victim((*machine).expendable)
 	if m == nil {
@@ -25,11 +34,53 @@ func loseDisk(i *injection) func() {
 	cluster := m.clusterID()
 	m.holds++ // until it has its settings
 	m.wipe()
+	if i.oneIn(2) {
+		i.readdress(m, 2, !i.oneIn(6))()
+	}
 	i.begin(m, func(j *job) {
 		time.Sleep(j.duration(time.Millisecond, 4*j.cluster.plan.timeout))
 		m.holds--
 		j.replace(cluster)
 	})
+	return nothing
+}
+
+// loseLog deletes a member's raft directory, or its state too. It must not start again.
+func loseLog(i *injection) func() {
+	m := i.victim((*machine).expendable)
+	if m == nil {
+		return nothing
+	}
+	m.condemn()
+	cluster, id, restart := m.clusterID(), m.member.id, down(m, m.PowerOff)
+	for _, part := range []string{"raft", pick(i.dice, "raft", "state")} {
+		if err := os.RemoveAll(m.path("data/" + part)); err != nil {
+			panic(err)
+		}
+	}
+	m.Disk.Sync()
+	m.excuse(func(err error) bool { return m.member != nil && m.member.id == id && errors.Is(err, daemon.ErrConfig) })
+	restart()
+	i.begin(m, func(j *job) {
+		j.until("the member refuses to start", func() error {
+			if j.refused == nil {
+				return errors.New("it has not")
+			}
+			return nil
+		})
+		j.replace(cluster)
+	})
+	return nothing
+}
+
+// removeSeveral removes the leader and another member at almost the same time, in any order.
+func removeSeveral(i *injection) func() {
+	for _, target := range shuffled(i.dice, []role{leader, follower}) {
+		next := *i
+		next.machine, next.seed = i.cluster.resolve(target, i.dice), i.Uint64()
+		removeMember(&next)
+		time.Sleep(i.duration(100*time.Microsecond, i.cluster.plan.timeout/4))
+	}
 	return nothing
 }
 
@@ -74,7 +125,7 @@ func promote(i *injection) func() {
 			}
 			return unlessSays(err, "can only promote a learner") // an earlier attempt has succeeded
 		})
-		j.awaitHealth(m.clusterID(), nothing)
+		j.awaitHealth(m.clusterID())
 		j.cluster.reach(statePromoted)
 	})
 	return nothing
@@ -119,6 +170,11 @@ func (m *machine) wipe() {
 
 // remove removes the condemned member. An attempt that fails may have succeeded.
 func (j *job) remove() {
+	if j.running() != nil && j.ready && !j.intact() && j.oneIn(3) {
+		if _, err := j.command("member", "leave"); err == nil {
+			return
+		}
+	}
 	j.until("the member is removed", func() error {
 		_, err := j.cluster.ask(j.dice, "member", "remove", fmt.Sprintf("%x", j.fleet.condemned))
 		return unlessSays(err, "member not found")
@@ -143,10 +199,11 @@ func (j *job) replace(cluster uint64) {
 	j.wipe()
 	j.latent = false
 	delete(j.settings, "on-removal")
-	if j.oneIn(2) {
+	defer j.interruptJoin()()
+	if !j.oneIn(3) {
 		j.useClusterToken()
 		release()
-		j.awaitHealth(cluster, nothing)
+		j.awaitHealth(cluster)
 		j.cluster.reach(stateReplacedByToken)
 		return
 	}
@@ -156,7 +213,7 @@ func (j *job) replace(cluster uint64) {
 	}
 	j.useInvitation()
 	release()
-	j.awaitHealth(cluster, nothing)
+	j.awaitHealth(cluster)
 	j.cluster.reach(stateInvited)
 }
 
@@ -168,7 +225,7 @@ func (c *cluster) mayAddLearner() bool {
 func (j *job) useClusterToken() {
 	j.role = voter
 	delete(j.settings, "token-file")
-	j.settings["join"], j.settings["cluster-token-file"] = j.cluster.joinList(), filepath.Join(host.Root, "cluster-token")
+	j.settings["join"], j.settings["cluster-token-file"] = j.cluster.joinList(), clusterTokenFile
 }
 
 func (j *job) useInvitation() {
@@ -187,10 +244,9 @@ func (j *job) useInvitation() {
 }
 
 // awaitHealth waits until the machine has an intact member of the cluster that serves
-// reads and has its role. It calls check before each attempt.
-func (j *job) awaitHealth(cluster uint64, check func()) {
+// reads and has its role.
+func (j *job) awaitHealth(cluster uint64) {
 	j.until("the new member is healthy", func() error {
-		check()
 		if !j.intact() || j.running() == nil {
 			j.followAddresses()
 			return fmt.Errorf("it has not started: %v", j.refused)
@@ -215,17 +271,30 @@ func (j *job) rejoin(cluster uint64) {
 	j.awaitDismissal()
 	j.useClusterToken()
 	j.settings["on-removal"] = "rejoin"
+	defer j.interruptJoin()()
+	j.fleet.former = old
+	if j.oneIn(2) { // it also asks the members that it knew
+		j.settings["join"] = j.address(peerPort)
+	}
 	j.start()
-	starts := j.fleet.starts
-	j.awaitHealth(cluster, func() {
-		// A second start may have lost what the first has applied.
-		early := j.fleet.starts == starts || j.fleet.starts == starts+1 && !j.member.state.Removed(old)
-		if early && !j.holdsData(old) {
-			j.cluster.failf(ruleKept, "%s has deleted the data of member %x", j.machine, old)
-		}
-	})
+	for end := time.Now().Add(2 * time.Second); !j.intact() && time.Now().Before(end); {
+		time.Sleep(50 * time.Millisecond)
+	}
+	j.awaitHealth(cluster)
+	j.settings["join"] = j.cluster.joinList()
 	if time.Sleep(2 * j.cluster.plan.timeout); !j.holdsData(old) {
 		j.cluster.reach(stateRejoined)
+	}
+}
+
+// noteStart is called when a member has opened its log. One that has rejoined has none of
+// the cluster's history at its first start.
+func (m *machine) noteStart() {
+	m.fleet.starts++
+	if old := m.fleet.former; old != 0 && m.intact() {
+		if m.fleet.former = 0; !m.holdsData(old) {
+			m.cluster.failf(ruleKept, "%s has deleted the data of member %x", m, old)
+		}
 	}
 }
 

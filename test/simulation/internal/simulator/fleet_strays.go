@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -182,9 +181,13 @@ func startNamesake(i *injection) func() {
 		return nothing
 	}
 	s, healed, refusals := c.newStray(m), make(chan struct{}), 0
-	s.settings["cluster-token-file"] = filepath.Join(host.Root, "cluster-token")
+	s.settings["cluster-token-file"] = clusterTokenFile
 	s.excuse(func(err error) bool { return says(err, "has the name") })
 	c.fleet.namesakes++
+	restart := nothing
+	if i.oneIn(2) {
+		restart = down(m, pick(i.dice, m.kill, m.PowerOff, m.terminate))
+	}
 	i.begin(m, func(j *job) {
 		for sleep(j.duration(time.Millisecond, 2*time.Second), healed) && (refusals > 0 || host.Now() < end) {
 			s.startOnce()
@@ -200,5 +203,5 @@ func startNamesake(i *injection) func() {
 		s.PowerOff()
 		c.fleet.namesakes--
 	})
-	return func() { close(healed) }
+	return together(restart, func() { close(healed) })
 }

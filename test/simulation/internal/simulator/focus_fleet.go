@@ -2,13 +2,72 @@
 
 package main
 
-import "slices"
+import (
+	"slices"
+	"time"
 
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// fleetPlan is the part of a plan that concerns the life cycle of members.
+type fleetPlan struct {
+	forming forming
+	fork    *fork // takes the place of clients and episodes; nil: none
+}
+
+// focusOnFleet has two kinds of runs: many short ones that end in a fork, and a few in
+// which the operator works through a deck of changes. All form their cluster in some way.
 func focusOnFleet(p *plan, d dice) {
-	p.idleness = 5
-	p.drawKinds(d, fleetFaults)
-	p.drawKinds(d, slices.Concat(processFaults, networkFaults))
+	p.voters, p.learners, p.agents, p.idleness = 3, 0, 0, 30
+	p.timeout = d.duration(250*time.Millisecond, 500*time.Millisecond).Round(time.Millisecond)
+	p.tuning.diskPoll = 5 * time.Second
+	p.fleet.forming = pick(d, atOnce, fromUnusedFounder, fromUsedFounder)
+	if p.fleet.fork = deal(p, 0, slices.Concat(allForks(), make([]*fork, 5))...); p.fleet.fork != nil {
+		p.drift = 0 // cleat orders a member and its copy by their clocks
+		if p.fleet.fork.images == ofLoneFounder {
+			p.fleet.forming = fromUsedFounder
+		}
+		return
+	}
+	p.voters, p.learners = pick(d, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
+	p.kinds = []*kind{lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, moveFault, namesakeFault}
+	p.kinds = append(p.kinds, pick(d, oldImageFault, rotationFault, upgradeFault))
+	if p.learners > 0 {
+		p.kinds = append(p.kinds, promotionFault)
+	}
 	p.drawUpkeep()
-	p.drawTuning()
-	p.drawEpisodes(d, 3)
+	for _, k := range shuffled(d, p.kinds) {
+		p.episodes = append(p.episodes, p.drawChange(d, k))
+	}
+}
+
+// lagFault lets a member respond, but store late or not at all.
+var lagFault = &kind{"lagging member", 0, func(i *injection) func() {
+	timeout := i.cluster.plan.timeout
+	return i.stall(i.machine, host.DiskFault{Slow: i.duration(timeout/50, timeout), Hangs: i.oneIn(3)})
+}}
+
+// drawChange returns a short episode with one fault of the fleet. Others are in place
+// before it begins, or wait for one of its steps.
+func (p *plan) drawChange(d dice, change *kind) episode {
+	e := episode{length: d.duration(3*p.timeout, 8*p.timeout), bareMajority: d.oneIn(8)}
+	add := func(k *kind, begins time.Duration, t trigger, target role) {
+		p.faults++
+		e.faults = append(e.faults, fault{
+			number: p.faults, kind: k, begins: begins, trigger: t, lasts: d.duration(p.timeout, e.length), target: target, size: d.Float64(), seed: d.Uint64(),
+		})
+	}
+	ordinary := func() *kind { return pick(d, pick(d, processFaults, networkFaults, messageFaults, diskFaults)...) }
+	add(change, p.timeout/10, trigger{}, pick(d, anyone, leader, follower))
+	if !d.oneIn(4) {
+		add(pick(d, lagFault, lagFault, ordinary()), 0, trigger{}, pick(d, leader, follower))
+	}
+	if d.oneIn(2) {
+		add(moveFault, 0, trigger{event: pick(d, admits, admits, admitted, configures), count: 1}, source)
+	}
+	for range d.IntN(3) {
+		t := trigger{event: pick(d, admits, admitted, starts, configures, configures, logs, receives), count: pick(d, 1, 1, 2, 4)}
+		add(pick(d, lagFault, ordinary(), ordinary()), 0, t, pick(d, source, source, leader))
+	}
+	return e
 }

@@ -58,6 +58,7 @@ func (l machineLog) Handle(_ context.Context, r slog.Record) error {
 		}
 		l.machine.checkSuspicion(r.Message)
 		l.machine.cluster.emit(l.machine, logs)
+		l.machine.cluster.emit(l.machine, event(r.Message))
 	})
 	return nil
 }

@@ -37,6 +37,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	host.Outside(m.continueServed)
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)
 	p.checkDurableAtOpen(&c)
+	m.watchOverwrites(&c)
 	node, err := raft.Open(c, observed)
 	if err != nil {
 		return nil, err
@@ -44,7 +45,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	observer.Opened()
 	m.observer = observer
 	m.node, p.member = node, m
-	p.fleet.starts++
+	host.Outside(p.noteStart)
 	go m.followLeadership()
 	m.emit(starts)
 	return node, nil

@@ -34,6 +34,7 @@ type plan struct {
 	keepsLog                 bool // no member has a reason to truncate its log
 	space                    space
 	tuning                   tuning
+	fleet                    fleetPlan
 	kinds                    []*kind
 	episodes                 []episode
 }

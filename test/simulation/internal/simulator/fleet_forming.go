@@ -1,0 +1,172 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// forming is a way in which the voters become a cluster.
+type forming string
+
+const (
+	atOnce            forming = "" // with equal settings and a cluster token
+	fromUnusedFounder forming = "from a founder that has stored nothing"
+	fromUsedFounder   forming = "from a founder that has data"
+)
+
+const clusterTokenFile = host.Root + "/cluster-token"
+
+// joinWrites is about how often a machine changes its disk until it has joined.
+const joinWrites = 60
+
+// startVoters returns when each voter has joined. They get the same setting join.
+func (c *cluster) startVoters(voters []*machine) {
+	if err := os.WriteFile(clusterTokenFile, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
+		panic(err)
+	}
+	d, founder, grows := newDice(c.plan.seed, 32), voters[0], c.plan.fleet.forming != atOnce
+	if grows {
+		founder.runAlone(d)
+		founder.settings["join"] = joinOf(voters)
+	}
+	for _, m := range voters {
+		m.beginJob(newDice(d.Uint64(), 0), func(j *job) {
+			defer j.interruptJoin()()
+			if grows && m != founder {
+				j.joinFounder(founder, voters)
+			}
+			m.settings["join"], m.settings["cluster-token-file"] = joinOf(voters), clusterTokenFile
+			if grows && (j.oneIn(3) || !m.reload()) {
+				m.kill()
+			}
+			m.start()
+			j.awaitVote(founder)
+		})
+	}
+	time.Sleep(time.Nanosecond) // a fault must not start a machine that has no settings
+	c.formUnderFaults(c.machines[len(voters):])
+	c.awaitJobs()
+}
+
+func (j *job) awaitVote(founder *machine) {
+	j.until("it has joined", func() error {
+		if r := j.running(); r == nil || j.clusterID() != founder.clusterID() || !slices.Contains(r.voters(), r.id) {
+			return fmt.Errorf("it is no voter of the cluster of %s: %v", founder, j.refused)
+		}
+		return nil
+	})
+}
+
+// runAlone starts the founder. If it gets data, the operator takes an image of its disk.
+func (m *machine) runAlone(d dice) {
+	m.logf("the cluster grows %s", m.cluster.plan.fleet.forming)
+	m.settings["cluster-token-file"] = clusterTokenFile
+	m.start()
+	j := &job{machine: m, dice: d}
+	j.awaitReady()
+	if m.cluster.plan.fleet.forming == fromUsedFounder {
+		j.until("it has data", func() error {
+			_, err := m.command("cert", "issue", "early", "--force", "--out", m.path("early"))
+			return err
+		})
+		m.cluster.fleet.loneFounder = readFiles(m.path("data"))
+	}
+}
+
+func (j *job) awaitReady() {
+	for j.step = "it is ready"; j.running() == nil || !j.ready; {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// joinFounder adds a machine, which may run alone first: by the cluster token, by an
+// invitation in its settings, or by cleatctl join.
+func (j *job) joinFounder(founder *machine, voters []*machine) {
+	const byClusterToken, bySettings, byCommand = 0, 1, 2
+	way, token := j.IntN(3), ""
+	if way == byCommand || !j.oneIn(3) {
+		j.start()
+		j.awaitReady()
+	}
+	time.Sleep(j.duration(time.Millisecond, j.cluster.plan.timeout))
+	if way != byClusterToken {
+		j.until("there is an invitation", func() error {
+			output, err := founder.command("invite")
+			token = tokenPattern.FindString(output)
+			return err
+		})
+	}
+	switch way {
+	case byCommand:
+		j.until("cleatctl join succeeds", func() error {
+			if j.clusterID() == founder.clusterID() {
+				return nil
+			}
+			_, err := j.command("join", "--no-wait", "--token", token, founder.address(peerPort))
+			return errors.Join(err, errors.New("it is still alone"))
+		})
+		j.awaitVote(founder)
+		return
+	case bySettings:
+		j.Disk.WriteFile("token", token)
+		j.settings["join"], j.settings["token-file"] = joinOf(allBut(shuffled(j.dice, voters), j.machine)), j.path("token")
+	default:
+		j.settings["join"], j.settings["cluster-token-file"] = joinOf(voters), clusterTokenFile
+	}
+	j.kill()
+	j.start()
+	j.awaitVote(founder)
+}
+
+// interruptJoin lets the machine crash before some of its next writes. A second crash may
+// hit the start that finishes the join.
+func (j *job) interruptJoin() (disarm func()) {
+	var disarms []func()
+	for at := 0; len(disarms) < 2 && j.oneIn(2); {
+		at += 1 + j.IntN(joinWrites)
+		crash := pick(j.dice, j.kill, j.PowerOff)
+		disarms = append(disarms, j.Disk.BeforeChange(at, func(string) bool { return true }, func() {
+			j.logf("it crashes before a write")
+			j.cluster.reach(stateJoinInterrupted)
+			time.AfterFunc(time.Millisecond, j.start)
+			crash()
+		}))
+	}
+	return together(disarms...)
+}
+
+// formUnderFaults injects ordinary faults while the voters start, in some runs.
+func (c *cluster) formUnderFaults(waiting []*machine) {
+	d, p := newDice(c.plan.seed, 30), *c.plan
+	if !d.oneIn(3) && !p.wants("forming") {
+		return
+	}
+	p.kinds = shuffled(d, slices.Concat(processFaults, networkFaults, diskFaults))[:4]
+	for _, m := range waiting {
+		m.holds++ // without its token it would found a cluster
+	}
+	length, over := d.duration(time.Second, 4*time.Second), make(chan struct{})
+	var faults sync.WaitGroup
+	for n := range 2 + d.IntN(10) {
+		if f := p.drawFault(d, 1000+n, length, 0.7); !p.leftOut[f.number] {
+			c.report.Faults = append(c.report.Faults, f.String())
+			faults.Go(func() { c.inject(f, over) })
+		}
+	}
+	time.Sleep(length)
+	close(over)
+	faults.Wait()
+	for _, m := range waiting {
+		m.holds--
+	}
+	c.reach(stateFormsUnderFaults)
+}
