@@ -101,13 +101,14 @@ func (j *job) followAddresses() {
 // each other: nothing if one of them has kept its address, and otherwise it lists the new
 // addresses on one of them. One that was down while the others found each other needs them too.
 func (c *cluster) publishAddresses(among []*machine, d dice) {
+	all := len(among) == len(c.members())
 	among = slices.DeleteFunc(slices.Clone(among), func(m *machine) bool { return !m.intact() || m.fleet.job != nil })
 	stays := slices.ContainsFunc(among, func(m *machine) bool { return !m.fleet.moved })
 	if stays || len(among) == 0 || c.fleet.moves == 0 {
 		return
 	}
 	told := []*machine{pick(d, among...)}
-	if len(among) == len(c.members()) && c.leadership().machine != nil {
+	if all && c.leadership().machine != nil {
 		told = among
 	}
 	for _, m := range told {

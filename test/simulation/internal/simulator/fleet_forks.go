@@ -54,7 +54,7 @@ const (
 	ruleReported    = "a second cluster is reported"
 	ruleOverwrites  = "no applied entry is overwritten"
 	ruleKeepsPlace  = "a copy does not take the address of a running member"
-	ruleOneAdmitter = "only one cluster adds a member"
+	ruleOneAdmitter = "only the cluster that has admitted a machine adds it"
 
 	stateForkReported = "a cluster on copies of the disks is reported"
 	stateForkDiverges = "a member exits instead of following old copies"
@@ -78,7 +78,7 @@ type forking struct {
 	*fork
 	dice
 	originals, copies []*machine
-	removed, newcomer *machine // or nil
+	removed           *machine // or nil
 }
 
 func (c *cluster) playFork() {
@@ -92,6 +92,12 @@ func (c *cluster) playFork() {
 	if f.between == shrinking {
 		f.shrink()
 	}
+	if f.oneIn(2) { // a copy then needs a checkpoint
+		for _, m := range f.originals {
+			m.process.Go(func() { m.member.node.TrimLog(0) })
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 	for n, m := range sources {
 		if f.inPlace {
 			m.holds++
@@ -99,12 +105,17 @@ func (c *cluster) playFork() {
 			f.copies[n].Address, m.Address, f.originals = m.Address, f.copies[n].Address, allBut(f.originals, m)
 		}
 	}
-	restart := f.restartOriginals()
+	restart, late := f.restartOriginals(), nothing
+	if f.images == ofLoneFounder && f.removed == nil && f.oneIn(2) { // one member must be enough to end it
+		late = each(f.originals[1:], func(m *machine) func() { return down(m, m.kill) })
+	}
 	heal := host.Inject(host.LinkFault{Links: linksBetween(f.originals, f.copies), Cut: true})
 	f.startCopies()
+	time.Sleep(f.duration(50*time.Millisecond, 2*time.Second))
 	heal()
 	restart()
 	f.meet()
+	f.checkLoneCopy(late)
 	f.checkOutcome()
 }
 
@@ -222,15 +233,22 @@ func (f *forking) addNewcomer() {
 	s.settings["name"], s.settings["join"] = s.Name, joinOf(slices.Concat(first[:1], second[:1], first[1:], second[1:]))
 	s.excuse(f.mayEndCopy)
 	s.startOnce()
-	f.newcomer = s
 	over := make(chan struct{})
 	time.AfterFunc(f.recovery(), func() { close(over) })
+	if admitter := f.cluster.await(trigger{event: admits, count: 1}, over); slices.Contains(second, admitter) {
+		first, second = second, first
+	}
 	if f.cluster.await(trigger{event: admitted, count: 1}, over) != nil && !f.oneIn(3) {
 		heal := host.Inject(host.LinkFault{Links: linksBetween([]*machine{s}, first), Reset: 1})
 		time.Sleep(f.duration(300*time.Millisecond, time.Second))
 		heal()
 	}
 	time.Sleep(time.Second)
+	for _, m := range second {
+		if s.member != nil && m.member.lists(s.member.id) {
+			f.failf(ruleOneAdmitter, "%s lists %s, which %v have admitted", m, s, first)
+		}
+	}
 }
 
 // meet gives the originals the addresses of the copies, lets a removed member rejoin, and
@@ -268,18 +286,27 @@ func (f *forking) checkAddresses() {
 	}
 }
 
-func (f *forking) checkOutcome() {
-	if f.images == ofOne || f.images == ofLoneFounder {
-		if f.images == ofOne || f.removed == nil { // nobody calls a removed founder
-			f.await(ruleOutdated, func() error {
-				if s := f.copies[0]; s.refused == nil {
-					return fmt.Errorf("%s runs on an old image", s)
-				}
-				return nil
-			})
-		}
-		f.write(f.originals, originalSide)
+// checkLoneCopy requires that a single copy exits, and that the originals go on once all
+// have returned.
+func (f *forking) checkLoneCopy(returnLate func()) {
+	if len(f.copies) > 1 {
+		return
 	}
+	if f.images == ofOne || f.removed == nil { // nobody calls a removed founder
+		f.await(ruleOutdated, func() error {
+			if s := f.copies[0]; s.refused == nil {
+				return fmt.Errorf("%s runs on an old image", s)
+			}
+			return nil
+		})
+	}
+	returnLate()
+	f.write(f.originals, originalSide)
+}
+
+// checkOutcome requires that two histories are not both served in silence, and that none
+// has lost its last copy to a rejoin.
+func (f *forking) checkOutcome() {
 	all := slices.Concat(f.originals, f.copies)
 	f.await(ruleReported, func() error {
 		serving := sides(all)
@@ -292,12 +319,6 @@ func (f *forking) checkOutcome() {
 		f.reach(stateForkReported)
 		return nil
 	})
-	if s := f.newcomer; s != nil && s.member != nil {
-		listing := slices.DeleteFunc(all, func(m *machine) bool { return m.running() == nil || !m.member.lists(s.member.id) })
-		if serving := sides(listing); len(serving) > 1 {
-			f.failf(ruleOneAdmitter, "%s is a member of two clusters: %v", s, serving)
-		}
-	}
 	if m := f.removed; m != nil && !m.holdsData(m.fleet.condemned) && sides([]*machine{m})[copiedSide] != nil {
 		f.failf(ruleKept, "%s has deleted the data of member %x, and its cluster has another history", m, m.fleet.condemned)
 	}

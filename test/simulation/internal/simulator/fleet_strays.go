@@ -185,8 +185,8 @@ func startNamesake(i *injection) func() {
 	s.excuse(func(err error) bool { return says(err, "has the name") })
 	c.fleet.namesakes++
 	restart := nothing
-	if i.oneIn(2) {
-		restart = down(m, pick(i.dice, m.kill, m.PowerOff, m.terminate))
+	if !i.oneIn(4) {
+		restart = down(m, pick(i.dice, m.kill, m.terminate))
 	}
 	i.begin(m, func(j *job) {
 		for sleep(j.duration(time.Millisecond, 2*time.Second), healed) && (refusals > 0 || host.Now() < end) {

@@ -59,6 +59,7 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 	}
 	ordinary := func() *kind { return pick(d, pick(d, processFaults, networkFaults, messageFaults, diskFaults)...) }
 	add(change, p.timeout/10, trigger{}, pick(d, anyone, leader, follower))
+	e.faults[0].lasts = e.length
 	if !d.oneIn(4) {
 		add(pick(d, lagFault, lagFault, ordinary()), 0, trigger{}, pick(d, leader, follower))
 	}
