@@ -35,6 +35,11 @@ func (g *guardedLog) StoreLogs(logs []*hraft.Log) error {
 	if err != nil {
 		return g.failWrite(err)
 	}
+	// DeleteRange takes a conflict at the start of the log for a truncation.
+	if len(logs) > 0 && logs[0].Term > previous.term && logs[0].Index <= min(previous.index, g.applied()) {
+		return g.failWrite(fmt.Errorf("%w: the leader has entry %d in term %d, and this member has applied one of an earlier term",
+			ErrDiverged, logs[0].Index, logs[0].Term))
+	}
 	for _, l := range logs {
 		if l.Index != previous.index+1 || l.Term < previous.term {
 			return g.failWrite(fmt.Errorf("raft log %s: entry %d of term %d cannot follow entry %d of term %d",

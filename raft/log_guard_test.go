@@ -70,6 +70,18 @@ func TestGuardedLog_KeepsAppliedEntries(t *testing.T) {
 	})
 }
 
+func TestGuardedLog_ReportsAConflictWithTheSnapshotAsDivergence(t *testing.T) {
+	l := newScriptedLeader(t, logstore.BoltDB)
+	l.mustInstall(10)
+	m := l.members[2]
+	if err := m.transport.entries.StoreLog(&hraft.Log{Index: 9, Term: 3}); err == nil {
+		t.Fatal("stored")
+	}
+	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+		t.Errorf("stopped with %v, want %v", err, ErrDiverged)
+	}
+}
+
 func TestGuardedLog_MayCrashWhileAllEntriesAreOverwritten(t *testing.T) {
 	crashAtEachWrite(t, func(l *scriptedLeader) {
 		l.mustInstall(10)
