@@ -46,6 +46,10 @@ const (
 	maxSortMemory = 64 << 20
 	maxRuns       = 4096
 
+	// Up to smallSortMemory the buffer grows on demand. Then it gets its full size at
+	// once, because each step leaves garbage.
+	smallSortMemory = 512 << 10
+
 	// Read buffers are smaller if there are more runs.
 	minReadAhead = 4 << 10
 	maxReadAhead = 256 << 10
@@ -61,13 +65,14 @@ func newExternalSort(file *os.File, size int64, pause func() error) *externalSor
 
 // add adds a pair. It does not keep key and value.
 func (s *externalSort) add(key, value []byte) error {
-	if need := len(key) + len(value) + 2*binary.MaxVarintLen32; len(s.buffer)+need > s.memory && len(s.buffer) > 0 {
+	need := len(key) + len(value) + 2*binary.MaxVarintLen32
+	if len(s.buffer)+need > s.memory && len(s.buffer) > 0 {
 		if err := s.spill(); err != nil {
 			return err
 		}
 	}
-	if s.buffer == nil {
-		s.buffer = make([]byte, 0, s.memory)
+	if size := len(s.buffer) + need; size > smallSortMemory && cap(s.buffer) < s.memory {
+		s.buffer = append(make([]byte, 0, s.memory), s.buffer...)
 	}
 	s.index = append(s.index, pairRef{firstBytes(key), len(s.buffer)})
 	s.buffer = appendPair(s.buffer, key, value)

@@ -23,9 +23,6 @@ func TestExternalSort_MergesRuns(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 6))
 	for _, memory := range []int{1, 1000, 100_000, 1 << 30} {
 		s := &externalSort{file: f, memory: memory, pause: onward}
-		if memory == 1<<30 {
-			s.buffer = []byte{} // smaller than the data
-		}
 		var want []string
 		for i := range 5000 {
 			key := fmt.Sprintf("%08d-%d", random.IntN(1000), i)

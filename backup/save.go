@@ -47,8 +47,8 @@ type Snapshot struct {
 // about twice the size of all keys and values with their history on the disk,
 // and once that size until the snapshot is closed. It fails with ErrNoSpace
 // before it writes anything if that is not available, and also, after removing
-// what it wrote, if others use up the space meanwhile. It needs about 10 MiB of
-// memory, and up to 100 MiB for a large state.
+// what it wrote, if others use up the space meanwhile. It needs at most about
+// 10 MiB of memory, or 100 MiB for a large state.
 func Save(s Source) (_ *Snapshot, err error) {
 	if err := s.checkSpace(); err != nil {
 		return nil, err

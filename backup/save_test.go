@@ -8,6 +8,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -63,6 +64,27 @@ func TestSave_IsConsistent(t *testing.T) {
 	}
 	close(stop)
 	writer.Wait()
+}
+
+func TestSave_SmallStateNeedsLittleMemory(t *testing.T) {
+	s := newTestState(t)
+	s.put("key", "value", 0)
+	view, err := s.machine.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer view.Close()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	saved, err := Save(Source{View: view, Term: 3, Dir: t.TempDir(), Free: plenty, Pause: onward})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer saved.Close()
+	runtime.ReadMemStats(&after)
+	if took := after.TotalAlloc - before.TotalAlloc; took > 1<<20 {
+		t.Errorf("a snapshot of %d bytes allocated %d", saved.Size(), took)
+	}
 }
 
 func TestSave_WithoutSpaceWritesNothing(t *testing.T) {

@@ -38,7 +38,7 @@ type bucketRoot struct {
 
 // NewWriter returns a Writer for an empty file.
 func NewWriter(to io.WriterAt) *Writer {
-	w := &Writer{to: to, buffer: make([]byte, 2*pageSize, writeBufferSize+2*pageSize), next: 2}
+	w := &Writer{to: to, buffer: make([]byte, 2*pageSize), next: 2}
 	w.write(&page{kind: kindFreelist})
 	return w
 }
