@@ -138,7 +138,7 @@ func (s *Store) nameDamagedBlob(err error) error {
 		return err
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
-		return asCorruptFile(fmt.Errorf("corrupt file %s: %w", info.Path, err))
+		return asCorruptFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details)) // err's text ends with a placeholder for info
 	}
 	damaged := "a file in " + s.dir
 	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {

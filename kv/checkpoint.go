@@ -4,6 +4,7 @@ package kv
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -56,7 +57,7 @@ func (s *Store) Checkpoint() (*Checkpoint, error) {
 			c.applied, err = decodeNumber(v)
 		}
 		if err != nil {
-			return nil, errors.Join(s.readFailed(err), it.Close())
+			return nil, cmp.Or(s.readFailed(err), it.Close())
 		}
 	}
 	return c, nil

@@ -4,6 +4,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"sync"
 	"time"
@@ -273,7 +274,7 @@ func (s *Store) readHistoryStep(from revision, rev int64) (changes []change, nex
 	if err != nil {
 		return nil, from, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {
 		c, err := s.changeAt(it)
 		if err != nil {
@@ -298,7 +299,7 @@ func (s *Store) previousVersions(changes []change) (found []oldVersion, err erro
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	var seek []byte
 	for i, c := range changes {
 		seek = appendVersionedKey(seek[:0], c.key, seekVersion(c.main-1))

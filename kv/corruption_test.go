@@ -132,6 +132,9 @@ func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
 			r, err := s.Range(Range{Key: fmt.Appendf(nil, "key%04d", i)}, ReadOptions{})
 			if err != nil {
 				lost++
+				if text := err.Error(); !strings.Contains(text, kind) || strings.Contains(text, "\n") || strings.Contains(text, "carrier") {
+					t.Fatalf("%s: got %q; want one line with the file and the cause", kind, text)
+				}
 			} else if len(r.Records) != 1 {
 				t.Fatalf("%s: key %d is missing without an error", kind, i)
 			}

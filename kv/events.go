@@ -4,7 +4,7 @@ package kv
 
 import (
 	"bytes"
-	"errors"
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -109,7 +109,7 @@ func (s *Store) history(r Range, from, to int64, maxBytes int) (changes []change
 	if err != nil {
 		return nil, 0, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	size, seen := 0, int64(0)
 	for ok := it.First(); ok; ok = it.Next() {
 		c, err := s.changeAt(it)
@@ -171,7 +171,7 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	var seek []byte
 	size := 0
 	for _, i := range order {
@@ -249,7 +249,7 @@ func (s *Store) changesOfKey(r Range, from, to int64, maxBytes int) (changes []c
 	if err != nil {
 		return nil, 0, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	size := 0
 	for ok := it.Last(); ok; ok = it.Prev() {
 		_, main, deleted, err := decodeVersionedKey(it.Key())

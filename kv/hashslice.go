@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 
@@ -86,7 +87,7 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 		return 0, next, s.readFailed(err)
 	}
 	next, err = walk(it)
-	if err = errors.Join(err, it.Close()); err != nil {
+	if err = cmp.Or(err, it.Close()); err != nil {
 		return 0, next, s.readFailed(err)
 	}
 	// Members that differ in the next entry would otherwise agree, and one of them

@@ -3,7 +3,7 @@
 package kv
 
 import (
-	"errors"
+	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -79,12 +79,12 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 	if err != nil {
 		return false, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	records, err := it.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}}})
 	if err != nil {
 		return false, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, records.Close()) }()
+	defer func() { err = cmp.Or(err, records.Close()) }()
 	compacted := s.Compacted()
 	var seek []byte
 	for ok := it.Last(); ok; ok = it.Prev() {
@@ -130,7 +130,7 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 	if err != nil {
 		return false, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	compacted := s.Compacted()
 	for ok := it.First(); ok; ok = it.Next() {
 		if c.full() {

@@ -296,7 +296,7 @@ func (s *Store) read(r Range, main int64, c *collector) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	// A compaction may have happened before the iterator was created.
 	if main < s.Compacted() {
 		return ErrCompacted
@@ -374,7 +374,7 @@ func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v versi
 	if err != nil {
 		return version{}, false, err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	// A compaction may have happened before the iterator was created.
 	if rev < s.Compacted() {
 		return version{}, false, ErrCompacted

@@ -327,7 +327,7 @@ func (s *Store) scan(open func(*pebble.IterOptions) (*pebble.Iterator, error), t
 	if err != nil {
 		return s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {
 		v, err := it.ValueAndErr()
 		if err != nil {
@@ -418,7 +418,8 @@ func (s *Store) err() error {
 }
 
 // readFailed handles an error of a read. The member stops if the disk returns
-// wrong data, because it could not answer correctly.
+// wrong data, because it could not answer correctly. The Close of an iterator
+// repeats the raw cause, so callers do not join its error to this one.
 func (s *Store) readFailed(cause error) error {
 	if errors.Is(cause, pebble.ErrClosed) {
 		return ErrClosed

@@ -4,7 +4,7 @@ package kv
 
 import (
 	"bytes"
-	"errors"
+	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -30,7 +30,7 @@ func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error),
 	if err != nil {
 		return Item{}, Item{}, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	if it.SeekLT(tableKey(table, key)) {
 		if before, err = itemAt(it); err != nil {
 			return Item{}, Item{}, s.readFailed(err)
@@ -65,7 +65,7 @@ func (s *Store) first(open func(*pebble.IterOptions) (*pebble.Iterator, error), 
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	if !it.First() {
 		return nil, s.iteratorError(it)
 	}

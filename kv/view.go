@@ -4,7 +4,7 @@ package kv
 
 import (
 	"bytes"
-	"errors"
+	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -32,7 +32,7 @@ func (s *Store) View() (_ *View, err error) {
 	v := &View{store: s, it: it, revision: 1, compacted: -1}
 	defer func() {
 		if err != nil {
-			err = errors.Join(s.readFailed(err), it.Close())
+			err = cmp.Or(s.readFailed(err), it.Close())
 		}
 	}()
 	for name, set := range map[string]func(uint64){
@@ -88,7 +88,7 @@ func (v *View) Range(r Range, o ReadOptions) (_ Result, err error) {
 	if err != nil {
 		return Result{Revision: v.revision}, err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	c := newCollector(o)
 	if err := v.store.collect(it, r, main, c); err != nil {
 		return Result{Revision: v.revision}, err
@@ -136,7 +136,7 @@ func (v *View) Changes(fn func(Change) error) (err error) {
 	if err != nil {
 		return s.readFailed(err)
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	var last []byte
 	compacted := false // a version at or before the compaction was seen
 	for ok := it.First(); ok; ok = it.Next() {

@@ -3,7 +3,7 @@
 package kv
 
 import (
-	"errors"
+	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -51,7 +51,7 @@ func (s *Store) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	// A compaction may have happened before the iterator was created.
 	return s.visit(it, r, rev, current, s.Compacted(), fn)
 }
@@ -62,7 +62,7 @@ func (v *View) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }()
 	return v.store.visit(it, r, rev, v.revision, v.compacted, fn)
 }
 
