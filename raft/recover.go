@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -42,6 +43,7 @@ type Recovery struct {
 // configuration.
 func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) {
 	c.Bootstrap, c.Network, c.Registerer = false, nil, nil
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, minStepBytes) // the empty log is preallocated, and the disk may be almost full
 	if err := c.complete(); err != nil {
 		return r, err
 	}

@@ -49,6 +49,20 @@ func (c *cluster) recover(with func(*Config), step func() error) (Recovery, erro
 	return Recover(o, flushingMachine{b}, []byte("another cluster"))
 }
 
+func TestRecover_PreallocatesLittle(t *testing.T) {
+	c, _ := lostMajority(t, func(*Config) {})
+	if _, err := c.recover(func(o *Config) { o.SegmentBytes = 0 }, nil); err != nil {
+		t.Fatal(err)
+	}
+	segments, _ := filepath.Glob(filepath.Join(c.dir, address(3), "raft", walDir, "*.wal"))
+	if len(segments) != 1 {
+		t.Fatalf("segments %q; want one", segments)
+	}
+	if info, err := os.Stat(segments[0]); err != nil || info.Size() > minStepBytes {
+		t.Errorf("the empty log is larger than %d bytes: %v", minStepBytes, err)
+	}
+}
+
 func TestRecover_MakesASurvivorAClusterOfOne(t *testing.T) {
 	for _, kind := range logStores {
 		for name, with := range map[string]func(*Config){"whole log": func(*Config) {}, "cut log": smallLog} {
