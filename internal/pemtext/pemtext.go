@@ -21,7 +21,6 @@ import (
 
 var (
 	joined = regexp.MustCompile(`-----[ \t]*(-----BEGIN )`)
-	margin = regexp.MustCompile(`(?m)^[ \t]+|[ \t]+$`)
 	begin  = regexp.MustCompile(`-----BEGIN [^-\n]*-----`) // also within a line, where encoding/pem skips it
 	base64 = regexp.MustCompile(`^MI[A-Za-z0-9+/=\s]+$`)
 )
@@ -35,7 +34,11 @@ func Normalize(text []byte) []byte {
 	} {
 		text = bytes.ReplaceAll(text, []byte(r.old), []byte(r.new))
 	}
-	return margin.ReplaceAll(joined.ReplaceAll(text, []byte("-----\n$1")), nil)
+	lines := bytes.Split(joined.ReplaceAll(text, []byte("-----\n$1")), []byte("\n"))
+	for i, line := range lines {
+		lines[i] = bytes.Trim(line, " \t")
+	}
+	return bytes.Join(lines, []byte("\n"))
 }
 
 // Blocks returns all PEM blocks of a text. It fails if there is none, with the
