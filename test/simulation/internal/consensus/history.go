@@ -186,7 +186,7 @@ func (m *Member) lead(t *term) {
 // branch notes the first entry of a term, which follows the log of the election.
 func (m *Member) branch(t *term, previous position) {
 	h := m.history
-	t.first, t.parent = previous.index+1, previous.term
+	t.first, t.parent = previous.index+1, min(previous.term, t.number-1) // no cycle, even in an abandoned history
 	voters := h.configurationAt(previous).voters
 	if voters != nil && !isMajority(voters, func(id uint64) bool { return t.votes[id] == m.ID }) {
 		m.failf(ruleOneLeader, "leads in term %d with the votes %x of %x", t.number, t.votes, voters)
