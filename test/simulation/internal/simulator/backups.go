@@ -6,12 +6,14 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
@@ -24,19 +26,23 @@ import (
 )
 
 const (
-	ruleBackup = "a backup is a state that the cluster had"
-	ruleServed = "a backup has what its member had served"
-	rulePruned = "the best backup is never deleted"
+	ruleBackup   = "a backup is a state that the cluster had"
+	ruleServed   = "a backup has what its member had served"
+	rulePruned   = "the best backup is never deleted"
+	ruleMinority = "a member without a quorum deletes no backup, and saves only a higher revision"
+	ruleDiverged = "a backup is marked as diverged if the cluster has lost its writes"
 
-	statePruned        = "a backup replaces an older one"
-	stateClockedBackup = "a backup is dated before an older one"
+	statePruned         = "a backup replaces an older one"
+	stateClockedBackup  = "a backup is dated before an older one"
+	stateMinorityBackup = "a member without a quorum saves a backup"
+	stateDiverged       = "a backup is marked as diverged"
 )
 
 var backupFaults = []*kind{backupFault, recoveryFault}
 
-var backupStates = []string{statePruned, stateClockedBackup, stateUnfinished, stateUnchanged}
+var backupStates = []string{statePruned, stateClockedBackup, stateMinorityBackup, stateDiverged, stateUnfinished, stateUnchanged}
 
-// A run with this kind also has scheduled backups, and so do some with disasters.
+// A run with this kind also has scheduled backups, and so do most with disasters.
 var backupFault = &kind{"backup", 0.8, saveBackup}
 
 // backups is what the members of a run save. The model may lag behind a member, so most
@@ -49,12 +55,22 @@ type backups struct {
 	saved    []*snapshot
 	listings map[string]map[string]*snapshot // by folder and name: the last listing
 	deleted  []deletion
+	lost     map[string]bool // by path: it has writes that its cluster has lost
+
+	minority      []*machine // members that have no quorum
+	minorityOf    uint64     // their cluster
+	minoritySince time.Duration
 }
 
 // snapshot is a saved state.
 type snapshot struct {
 	workload.Snapshot
 	path string
+
+	// Of a backup in a folder:
+	archive archive.Backup
+	file    os.FileInfo
+	listed  time.Duration // when it was first seen
 }
 
 // deletion is a backup that has vanished from its folder.
@@ -66,8 +82,13 @@ type deletion struct {
 
 func drawBackups(p *plan) *backups {
 	d := newDice(p.seed, 70)
-	b := &backups{shared: !d.oneIn(3), listings: map[string]map[string]*snapshot{}}
-	if slices.Contains(p.kinds, backupFault) || p.disasters != nil && d.oneIn(2) {
+	b := &backups{shared: !d.oneIn(4), listings: map[string]map[string]*snapshot{}, lost: map[string]bool{}}
+	switch {
+	case p.focus.name == "disasters" && b.shared:
+		b.every = 1500 * time.Millisecond
+	case p.focus.name == "disasters":
+		b.every = 3 * time.Second
+	case slices.Contains(p.kinds, backupFault) || p.disasters != nil && !d.oneIn(4):
 		b.every = d.duration(3*time.Second, 15*time.Second)
 	}
 	return b
@@ -94,6 +115,9 @@ func saveBackup(i *injection) func() {
 	if i.oneIn(2) {
 		heal = changeClock(i)
 	}
+	if i.oneIn(3) {
+		heal = together(heal, m.slowSnapshots(i.dice, i.scale(0.1, 10)))
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	manual := i.oneIn(2)
 	go func() {
@@ -106,6 +130,19 @@ func saveBackup(i *injection) func() {
 		}
 	}()
 	return heal
+}
+
+// slowSnapshots lets each snapshot take up to so long, as that of a large store does.
+func (m *machine) slowSnapshots(d dice, longest time.Duration) (heal func()) {
+	const writes = 3 // to the temporary file of a small one
+	over := make(chan struct{})
+	disarm := m.Disk.BeforeChange(math.MaxInt, func(path string) bool {
+		if strings.HasPrefix(path, "data/backup-") {
+			sleep(d.duration(longest/20, longest)/writes, over)
+		}
+		return false
+	}, nothing)
+	return together(disarm, func() { close(over) })
 }
 
 // saveSnapshot runs cleatctl snapshot save, which may fail.
@@ -125,54 +162,129 @@ func (m *machine) saveSnapshot(ctx context.Context) (*snapshot, error) {
 
 // noteBackup examines the folder when the machine logs that it has saved a backup.
 func (m *machine) noteBackup(attributes string) {
-	c := m.cluster
-	_, name, _ := strings.Cut(attributes, " file=")
-	name, _, _ = strings.Cut(name, " ")
-	saved, _ := archive.ParseName(name)
+	attribute := func(key string) string {
+		_, value, _ := strings.Cut(attributes, " "+key+"=")
+		value, _, _ = strings.Cut(value, " ")
+		return value
+	}
+	c, b, folder := m.cluster, m.cluster.backups, m.backupFolder()
+	saved, _ := archive.ParseName(attribute("file"))
 	if saved.Cluster == m.served.cluster && saved.Revision < m.served.beforeStart {
-		c.failf(ruleServed, "%s saved %s, but had revision %d before its restart", m, name, m.served.beforeStart)
+		c.failf(ruleServed, "%s saved %s, but had revision %d before its restart", m, saved.Name(), m.served.beforeStart)
 	}
-	if saved.Cluster == c.firstCluster {
-		c.listBackups(m.backupFolder())
+	took, _ := time.ParseDuration(attribute("took")) // by its own clock, and rounded
+	began := host.Now() - time.Duration(float64(took+time.Millisecond)/(1-c.plan.drift))
+	if slices.Contains(b.minority, m) && began > b.minoritySince && saved.Cluster == b.minorityOf {
+		c.reach(stateMinorityBackup)
+		if deleted := attribute("deleted"); deleted != "0" {
+			c.failf(ruleMinority, "%s has deleted %s", m, deleted)
+		}
+		for _, name := range slices.Sorted(maps.Keys(b.listings[folder])) {
+			if s := b.listings[folder][name]; s.archive.Cluster == saved.Cluster && s.Revision >= saved.Revision && s.listed < began {
+				c.failf(ruleMinority, "%s has saved %s after %s", m, saved.Name(), name)
+			}
+		}
 	}
+	c.listBackups(folder)
 }
 
-// listBackups reads the new backups of the first cluster, and notes those that are gone.
-func (c *cluster) listBackups(folder string) {
+// listBackups checks the backups that are new in a folder, and those that are gone.
+func (c *cluster) listBackups(folder string) []archive.Backup {
 	b := c.backups
-	all, err := archive.Folder{Path: folder, Cluster: c.firstCluster}.List(context.Background())
+	all, err := archive.Folder{Path: folder}.List(context.Background())
 	if err != nil {
 		panic(err)
 	}
 	before, now := b.listings[folder], map[string]*snapshot{}
 	var left []*snapshot
 	for i, each := range all {
-		s := before[each.Name()]
-		if s == nil {
-			s, _ = c.readSnapshot(filepath.Join(folder, each.Name()))
-			b.saved = append(b.saved, s)
+		path, s := filepath.Join(folder, each.Name()), before[each.Name()]
+		if file, _ := os.Stat(path); s == nil || !os.SameFile(s.file, file) { // a clock may repeat a second
+			s = c.readBackup(path, each)
+			s.file = file
 		}
 		switch {
-		case s.Revision != each.Revision:
-			c.failf(ruleBackup, "%s has revision %d", each.Name(), s.Revision)
+		case each.Diverged && !b.lost[path]:
+			c.failf(ruleDiverged, "%s is marked, but the cluster has lost nothing", each.Name())
 		case each.Diverged:
-			c.failf(ruleBackup, "%s is marked as diverged, but the cluster has lost nothing", each.Name())
-		case i > 0 && each.Time.Before(all[i-1].Time):
+			c.reach(stateDiverged)
+		case i > 0 && each.Cluster == all[i-1].Cluster && each.Time.Before(all[i-1].Time):
 			c.reach(stateClockedBackup)
 		}
 		now[each.Name()], left = s, append(left, s)
 	}
 	for _, name := range slices.Sorted(maps.Keys(before)) {
-		if now[name] != nil {
-			continue
+		if now[name] == nil {
+			c.checkDeletion(before[name], left)
 		}
-		if gone, _ := archive.ParseName(name); gone.Manual {
-			c.failf(rulePruned, "the manual backup %s is gone", name)
-		}
-		b.deleted = append(b.deleted, deletion{before[name], left, host.Now()})
-		c.reach(statePruned)
 	}
 	b.listings[folder] = now
+	return all
+}
+
+// readBackup hands a backup to the checker that knows its cluster.
+func (c *cluster) readBackup(path string, b archive.Backup) *snapshot {
+	s, kvs := c.readSnapshot(path)
+	if s.archive, s.listed = b, host.Now(); s.Revision != b.Revision {
+		c.failf(ruleBackup, "%s has revision %d", b.Name(), s.Revision)
+	}
+	if c.witness != nil {
+		c.witness.sight(&pb.RangeResponse{Header: &pb.ResponseHeader{ClusterId: b.Cluster, Revision: b.Revision}, Kvs: kvs})
+	} else if b.Cluster == c.firstCluster {
+		c.backups.saved = append(c.backups.saved, s)
+	}
+	return s
+}
+
+// checkDeletion requires that another backup has all that a deleted one had. For leases,
+// only the model can tell.
+func (c *cluster) checkDeletion(gone *snapshot, left []*snapshot) {
+	b := c.backups
+	left = slices.DeleteFunc(slices.Clone(left), func(s *snapshot) bool {
+		return s.archive.Cluster != gone.archive.Cluster || b.lost[s.path] || s.Revision < gone.Revision || s.AuthRevision < gone.AuthRevision
+	})
+	switch {
+	case gone.archive.Manual:
+		c.failf(rulePruned, "the manual backup %s is gone", gone.path)
+	case b.lost[gone.path]:
+		c.failf(rulePruned, "%s is gone, which had writes that the cluster has lost", gone.path)
+	case len(left) == 0:
+		c.failf(rulePruned, "%s is gone, and no other backup has its revision and its auth revision %d", gone.path, gone.AuthRevision)
+	case c.witness == nil && gone.archive.Cluster == c.firstCluster:
+		b.deleted = append(b.deleted, deletion{gone, left, host.Now()})
+	}
+	c.reach(statePruned)
+}
+
+// loseBackups notes that a stopped cluster returns to a revision.
+func (c *cluster) loseBackups(folder string, cluster uint64, revision int64) {
+	for _, b := range c.listBackups(folder) {
+		if b.Cluster == cluster && b.Revision > revision {
+			c.backups.lost[filepath.Join(folder, b.Name())] = true
+		}
+	}
+}
+
+// checkMarkers returns an error unless all backups beyond a cluster's revision are marked.
+func (c *cluster) checkMarkers(members []*machine, cluster uint64, revision int64) error {
+	for _, m := range members {
+		for _, b := range c.listBackups(m.backupFolder()) {
+			if b.Cluster == cluster && b.Revision > revision && !b.Diverged {
+				return fmt.Errorf("the cluster is at revision %d, and %s has no marker", revision, b.Name())
+			}
+		}
+	}
+	return nil
+}
+
+// removeBackups deletes backups as the operator.
+func (c *cluster) removeBackups(folder string, all []archive.Backup) {
+	for _, b := range all {
+		delete(c.backups.listings[folder], b.Name())
+		if err := os.Remove(filepath.Join(folder, b.Name())); err != nil {
+			panic(err)
+		}
+	}
 }
 
 // checkBackups compares all that was saved with the model.

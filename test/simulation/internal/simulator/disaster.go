@@ -21,7 +21,7 @@ import (
 )
 
 // Package workload knows one history, so disasters come after its clients have finished.
-// Each takes a healthy cluster to another healthy one, under ordinary faults:
+// Each takes a healthy cluster to another healthy one, some under ordinary faults:
 //
 //	members are lost ─► one machine founds a cluster ─► old members return ─► they join it
 //	                    (recover, restore, follow)      (sometimes)
@@ -43,28 +43,14 @@ const (
 	stateRestoreRepeated = "an interrupted restore is repeated"
 	stateSalvaged        = "a member is salvaged"
 	stateTakenOver       = "a second site takes over behind a fence"
+	stateSiteCanceled    = "a second site cancels a watcher that would miss events"
 	stateDiscarded       = "an old member joins the new cluster and keeps its data"
 	stateWatcherCanceled = "an agent cancels a watcher of a lost cluster"
 )
 
 var disasterStates = []string{
 	stateRecovered, stateOlderLog, stateWritesLost, stateSuperseded, stateRestoreRepeated, stateSalvaged, stateTakenOver,
-	stateDiscarded, stateWatcherCanceled,
-}
-
-// disaster ends a history. Its function returns the machine that has founded the next.
-type disaster struct {
-	name   string
-	weight int
-	play   func(*aftermath) *machine
-}
-
-var disasters = []disaster{
-	{"lost majority", 5, (*aftermath).recoverMinority},
-	{"removed survivor", 1, (*aftermath).recoverRemoved},
-	{"restore", 3, (*aftermath).restoreBackup},
-	{"salvage", 2, (*aftermath).salvage},
-	{"second site", 2, (*aftermath).moveToSecondSite},
+	stateSiteCanceled, stateDiscarded, stateWatcherCanceled,
 }
 
 // aftermath is the operator of the disasters.
@@ -72,27 +58,14 @@ type aftermath struct {
 	*cluster
 	*witness
 	dice
+	disaster
+	next            shape // of the cluster after this disaster
 	current, former *history
-	lost            []func() // each brings back members of the former cluster
-	faults          int      // drawn so far
-	agentsFind      bool     // the agents know the address and the CA of the next founder
-}
-
-func (p *plan) wantsDisaster() bool {
-	return slices.ContainsFunc(disasters, func(k disaster) bool { return p.wants(k.name) })
-}
-
-func (p *plan) drawDisasters() {
-	d := newDice(p.seed, 71)
-	var choice []disaster
-	for _, k := range disasters {
-		if p.wants(k.name) || !p.wantsDisaster() {
-			choice = append(choice, slices.Repeat([]disaster{k}, k.weight)...)
-		}
-	}
-	for range pick(d, 1, 1, 2, 3) {
-		p.disasters = append(p.disasters, pick(d, choice...))
-	}
+	lost            []func()      // each brings back members of the former cluster
+	idle            []idleMachine // the last one has left most recently
+	faults          int           // drawn so far
+	calmAt          time.Duration // from then on no fault has an effect
+	agentsFind      bool          // the agents know the address and the CA of the next founder
 }
 
 func (c *cluster) playDisasters() {
@@ -101,17 +74,27 @@ func (c *cluster) playDisasters() {
 	}
 	c.witness = &witness{run: c, ackedBy: map[string]*history{}, conns: map[*machine]*grpc.ClientConn{}}
 	a := &aftermath{cluster: c, witness: c.witness, dice: newDice(c.plan.seed, 72), agentsFind: true}
+	if len(c.report.Faults) > 0 {
+		a.noteFaults()
+	}
 	a.current = a.history(c.firstCluster)
-	a.current.learn(a.readAll(c.members()[0]))
+	a.revokeLeases()
+	a.current.learn(a.readAll(c.members()[0]).Kvs)
+	a.logInAgain(c.members()[0])
 	for _, m := range c.machines {
 		a.admit(m)
 	}
-	for _, k := range c.plan.disasters {
-		c.logf("DISASTER %s", k.name)
-		a.regroup(k.play(a))
-		a.checkAgents()
-		a.agentsFind = false // they may not yet know the new members
+	for i, d := range c.plan.disasters {
+		if a.disaster, a.next = d, (shape{2, 0}); i+1 < len(c.plan.disasters) {
+			a.next = c.plan.disasters[i+1].shape
+		}
+		c.logf("DISASTER %s of %v", d.name, c.members())
+		a.awaitAgents()
+		d.play(a)
+		a.checkSightings()
 	}
+	a.awaitAgents()
+	a.checkSightings()
 }
 
 // admit starts the machine's clients, and lets its member refuse to start after a recovery.
@@ -137,41 +120,54 @@ func (a *aftermath) insist(rule, step string, try func(context.Context) error) {
 	a.require(rule, eventually(ctx, 40*time.Second, try), "%s", step)
 }
 
-// storm runs a step at some moment of a short episode.
+// storm runs a step, in some disasters at some moment of a short episode.
 func (a *aftermath) storm(step func()) {
+	if !a.has("storms", 1, 3) || a.oneIn(4) {
+		step()
+		return
+	}
 	p := *a.plan
 	p.kinds = shuffled(a.dice, slices.Concat(processFaults, networkFaults, messageFaults, diskFaults))[:4]
-	length, over, count := a.duration(p.timeout, 8*p.timeout), make(chan struct{}), pick(a.dice, 0, 2, 4, 8)
+	length, over := a.duration(p.timeout, 4*p.timeout), make(chan struct{})
 	var all sync.WaitGroup
-	for range count {
+	for range pick(a.dice, 2, 4, 8) {
 		a.faults++
 		if f := p.drawFault(a.dice, 2000+a.faults, length, 0.5); !p.leftOut[f.number] {
 			a.report.Faults = append(a.report.Faults, f.String())
 			all.Go(func() { a.inject(f, over) })
 		}
 	}
-	if count > 0 {
-		all.Go(func() {
-			time.Sleep(length)
-			close(over)
-		})
-	}
+	all.Go(func() {
+		time.Sleep(length)
+		close(over)
+	})
 	time.Sleep(a.duration(length/20, length))
 	step()
 	all.Wait()
+	a.noteFaults()
 }
 
+// noteFaults is called when faults have been healed.
+func (a *aftermath) noteFaults() { a.calmAt = host.Now() + 5*time.Second + 10*a.plan.timeout }
+
 // settle waits until machines run, and connections that hang have timed out.
-func (a *aftermath) settle() { time.Sleep(5*time.Second + 10*a.plan.timeout) }
+func (a *aftermath) settle() { time.Sleep(a.calmAt - host.Now()) }
 
 // crash ends cleatd on machines, and keeps it down.
 func (a *aftermath) crash(machines ...*machine) (restart func()) {
-	return each(machines, func(m *machine) func() { return down(m, pick(a.dice, m.kill, m.PowerOff)) })
+	return each(machines, func(m *machine) func() { return down(m, pick(a.dice, m.kill, m.PowerOff, m.PowerOff)) })
 }
 
 // halt is crash, or a clean stop.
 func (a *aftermath) halt(m *machine) (restart func()) {
-	restart = down(m, pick(a.dice, m.kill, m.PowerOff, m.terminate))
+	if a.oneIn(4) {
+		return m.stopCleanly()
+	}
+	return a.crash(m)
+}
+
+func (m *machine) stopCleanly() (restart func()) {
+	restart = down(m, m.terminate)
 	<-m.process.Done()
 	return restart
 }
@@ -185,23 +181,6 @@ func (a *aftermath) status(ctx context.Context, m *machine) (*admin.StatusRespon
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	return admin.NewAdminClient(a.conn(m)).Status(ctx, new(admin.StatusRequest))
-}
-
-// readAll makes a linearizable read of all keys.
-func (a *aftermath) readAll(m *machine) (r *pb.RangeResponse) {
-	a.insist(ruleProcedure, fmt.Sprint("a read at ", m), func(ctx context.Context) (err error) {
-		r, err = pb.NewKVClient(a.conn(m)).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
-		return errors.Join(err, m.refused)
-	})
-	return r
-}
-
-func (h *history) learn(r *pb.RangeResponse) {
-	for _, kv := range r.Kvs {
-		if kv.Lease == 0 && h.writes[string(kv.Key)] == nil {
-			h.writes[string(kv.Key)] = kv
-		}
-	}
 }
 
 // found makes the machine's cluster the current one. That must have all writes of its
@@ -224,38 +203,12 @@ func (a *aftermath) found(m *machine, promised int64) *pb.RangeResponse {
 	if a.former.findAll(r.Kvs, "", 0, math.MaxInt64) != nil {
 		a.reach(stateWritesLost)
 	}
-	a.current.learn(r)
-	if a.former.silent != 0 {
-		a.awaitAgents()
-	}
+	a.current.learn(r.Kvs)
 	return r
-}
-
-// awaitAgents requires that clients go on through agents that can find the new cluster.
-func (a *aftermath) awaitAgents() {
-	for _, m := range a.machines {
-		if m.role != agent || !a.agentsFind {
-			continue
-		}
-		a.insist(ruleOneHistory, fmt.Sprint("the clients of ", m), func(context.Context) error {
-			h, err := a.put(m)
-			if err == nil && (h != a.current || !a.follows(m, h)) {
-				err = fmt.Errorf("%s responds, and the watcher has no event of %s", h, a.current)
-			}
-			a.readCached(m, h)
-			return err
-		})
-	}
 }
 
 // checkWrites requires that a member of the current cluster has all its writes.
 func (a *aftermath) checkWrites(m *machine) {
-	var acked int64
-	for _, kv := range a.current.writes {
-		acked = max(acked, kv.ModRevision)
-	}
+	acked := a.current.revision()
 	a.require(ruleAcked, a.compare(a.readAll(m).Kvs, a.current, "", 0, acked), "%s", m)
 }
-
-// noteSilence records that no member of the current cluster runs any more.
-func (a *aftermath) noteSilence() { a.current.silent = host.Now() }

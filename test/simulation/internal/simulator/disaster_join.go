@@ -9,45 +9,52 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-// regroup stops the old members, and lets some join the founder one at a time. The rest
-// leave the run.
-func (a *aftermath) regroup(founder *machine) {
-	old := shuffled(a.dice, a.except(founder))
-	restarts := map[*machine]func(){}
-	for _, m := range old {
-		restarts[m] = a.crash(m)
-	}
-	for _, release := range a.lost {
-		release()
-	}
-	a.lost, a.former.silent = nil, 0
-	count := min(len(old), pick(a.dice, 1, 2, 2, 2, 3))
-	a.machines = slices.DeleteFunc(slices.Clone(a.machines), func(m *machine) bool { return slices.Contains(old[count:], m) })
-	a.storm(func() {
-		for _, m := range old[:count] {
-			a.join(m, founder, restarts[m])
-		}
-	})
-	a.former.silent = host.Now()
-	for _, m := range a.members() {
-		a.checkWrites(m)
-	}
-	a.awaitAgents()
+// idleMachine is down, and has the data of a former cluster.
+type idleMachine struct {
+	*machine
+	restart func()
 }
 
-// join makes an old member one of the founder's cluster: with --discard, or with an
-// empty disk. A sole voter has a leader, and refuses to leave.
-func (a *aftermath) join(m, founder *machine, restart func()) {
-	had, soleVoter := m.served, len(m.member.voters()) == 1 && m.role == voter
+// regroup stops the old members, and gives the founder's cluster the next shape.
+func (a *aftermath) regroup(founder *machine) {
+	for _, m := range shuffled(a.dice, a.except(founder)) {
+		a.idle = append(a.idle, idleMachine{m, a.crash(m)})
+	}
+	together(a.lost...)()
+	a.lost, a.machines, a.backups.minority = nil, slices.Concat([]*machine{founder}, a.agents()), nil
+	if a.checkCaches(); a.agentsFind && a.has("a patient operator", 1, 2) {
+		a.awaitAgents()
+	}
+	a.former.silent = false
+	kept := map[*machine]served{}
+	a.storm(func() {
+		for _, role := range slices.Concat(slices.Repeat([]memberRole{voter}, a.next.voters-1), slices.Repeat([]memberRole{learner}, a.next.learners)) {
+			m, had := a.join(founder, role)
+			kept[m] = had
+		}
+	})
+	time.Sleep(a.plan.timeout / 2) // a deletion would follow the catching up
+	for _, m := range a.members() {
+		if a.checkWrites(m); kept[m].cluster != 0 {
+			a.checkKept(m, kept[m])
+		}
+	}
+	a.logInAgain(founder)
+	a.agentsFind = false // they may not yet know all members
+}
+
+// join adds a member to the founder's cluster: an old one with --discard or with an empty
+// disk, or a new machine. It returns what the data that the machine keeps has served.
+func (a *aftermath) join(founder *machine, role memberRole) (_ *machine, had served) {
 	invite := []string{"invite"}
-	if m.role = voter; a.oneIn(5) {
-		m.role, invite = learner, append(invite, "--learner")
+	if role == learner {
+		invite = append(invite, "--learner")
 	}
 	var token string
 	a.insist(ruleProcedure, "an invitation", func(ctx context.Context) error {
@@ -55,8 +62,12 @@ func (a *aftermath) join(m, founder *machine, restart func()) {
 		token = tokenPattern.FindString(output)
 		return err
 	})
-	discards := !soleVoter && !a.oneIn(4)
-	if !discards {
+	m, restart := a.takeMachine()
+	// A sole voter has a leader, and refuses to leave.
+	discards := m.member != nil && (len(m.member.voters()) > 1 || m.role != voter) && a.oneIn(2)
+	if m.role = role; discards {
+		had = m.served
+	} else {
 		m.empty()
 		m.Disk.WriteFile("token", token)
 		m.settings["join"], m.settings["token-file"] = founder.address(peerPort), m.path("token")
@@ -71,11 +82,21 @@ func (a *aftermath) join(m, founder *machine, restart func()) {
 			_, err := m.cleatctl(ctx, "join", "--discard", "--no-wait", "--token", token, founder.address(peerPort))
 			return errors.Join(err, errors.New("it is in its old cluster"))
 		}
-		return hasJoined(s, a.current.id, m.role)
+		return hasJoined(s, a.current.id, role)
 	})
-	if discards {
-		a.checkKept(m, had)
+	return m, had
+}
+
+// takeMachine adds an idle or a new machine to the run. It is down until start is called.
+func (a *aftermath) takeMachine() (_ *machine, start func()) {
+	if len(a.idle) == 0 {
+		m := a.addMachine(voter)
+		a.admit(m)
+		return m, m.hold()
 	}
+	last := a.idle[len(a.idle)-1]
+	a.idle, a.machines = a.idle[:len(a.idle)-1], append(a.machines, last.machine)
+	return last.machine, last.restart
 }
 
 func hasJoined(s *admin.StatusResponse, cluster uint64, role memberRole) error {
@@ -88,39 +109,40 @@ func hasJoined(s *admin.StatusResponse, cluster uint64, role memberRole) error {
 // empty gives a stopped machine an empty data directory, and no cluster to look for.
 func (m *machine) empty() {
 	m.logf("the data directory is moved away")
-	if err := os.RemoveAll(m.path("data")); err != nil {
-		panic(err)
-	}
-	m.Disk.Sync()
+	m.writeData(nil)
+	m.forgetJoin()
+}
+
+func (m *machine) forgetJoin() {
 	for _, name := range []string{"join", "token-file", "cluster-token-file"} {
 		delete(m.settings, name)
 	}
 }
 
-// checkKept recovers a copy of the former member's directory, as the docs advise.
+// checkKept finds the former member's directory, may recover a copy as the docs advise,
+// and deletes it.
 func (a *aftermath) checkKept(m *machine, had served) {
-	time.Sleep(time.Second)                         // a deletion would follow the catching up
 	kept, _ := filepath.Glob(m.path("data/kept/*")) // the pattern is valid
-	err := errors.New("it is gone")
-	for _, dir := range kept {
-		if spare := a.spareWith(readFiles(dir)); spare.clusterID() == had.cluster {
-			var output string
-			if output, err = spare.recoverOffline(); err == nil && numberAfter(output, "at revision") < had.revision {
-				err = errors.New(output)
-			}
-			if err == nil {
-				break
-			}
-		}
+	i := slices.IndexFunc(kept, func(dir string) bool {
+		text, _ := os.ReadFile(filepath.Join(dir, "member.json")) // it may be missing
+		return strings.Contains(string(text), fmt.Sprintf("%x", had.cluster))
+	})
+	if i < 0 {
+		a.require(ruleLastCopy, errors.New("it is gone"), "the data of %s with revision %d", m, had.revision)
 	}
-	a.require(ruleLastCopy, err, "the data of %s with revision %d", m, had.revision)
+	if a.oneIn(3) {
+		output, err := a.spareWith(readFiles(kept[i])).recoverOffline()
+		if err == nil && numberAfter(output, "at revision") < had.revision {
+			err = errors.New(output)
+		}
+		a.require(ruleLastCopy, err, "the data of %s with revision %d", m, had.revision)
+	}
+	a.insist(ruleProcedure, "the deletion of kept data", func(ctx context.Context) error {
+		if _, err := os.Stat(kept[i]); err != nil {
+			return nil // an earlier attempt has succeeded
+		}
+		_, err := m.cleatctl(ctx, "kept", "delete", filepath.Base(kept[i]))
+		return err
+	})
 	a.reach(stateDiscarded)
-}
-
-// letReturn starts the lost members again, or reconnects them.
-func (a *aftermath) letReturn() {
-	a.logf("the old members return")
-	a.former.silent = 0
-	a.storm(together(a.lost...))
-	a.lost = nil
 }

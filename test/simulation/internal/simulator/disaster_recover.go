@@ -7,62 +7,111 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
+// comeback is what the lost members do after a recovery.
+type comeback int
+
+const (
+	never     comeback = iota
+	openly             // they reach the recovered member at once
+	unseen             // they form their cluster before they reach it
+	displaced          // unseen, and it has swapped its address with one of them
+)
+
 // recoverMinority loses the majority, and recovers the survivor with the newest log.
-func (a *aftermath) recoverMinority() *machine {
-	if a.oneIn(4) {
+func (a *aftermath) recoverMinority() {
+	if a.has("a needless attempt", 1, 4) {
+		a.settle()
 		a.checkRefusal(pick(a.dice, a.members()...), "the cluster is healthy")
 	}
-	survivors, online := a.minority(), !a.oneIn(3)
-	if len(survivors) == 0 { // a cluster of one
-		survivors, online = a.members(), false
+	survivors := a.minority()
+	lost := a.except(survivors...)
+	back := vary(a.disaster, "comeback", never, openly, unseen, displaced, displaced)
+	if len(votersOf(lost)) < 2 || !a.isMajority(lost) { // one must keep its address
+		back = min(back, openly)
 	}
-	stalled := a.loseMajority(survivors)
-	ends := a.logEnds(survivors)
-	slices.SortStableFunc(survivors, func(m, o *machine) int { return ends[o].Compare(ends[m]) })
-	m, last := survivors[0], survivors[len(survivors)-1]
-	if ends[last] != ends[m] && !stalled {
-		a.checkRefusal(last, fmt.Sprint(m, " has a newer log"))
-		a.reach(stateOlderLog)
+	online := len(lost) > 0 && back != displaced && a.has("an online recovery", 2, 3)
+	a.loseMajority(survivors, back < unseen && a.has("a partition", 1, 4))
+	m, promised := a.chooseSurvivor(survivors)
+	if m.intact() {
+		a.recoverCopy(readFiles(m.path("data")), m.served, a.dice)
 	}
-	promised := max(m.served.revision, a.current.revisionAt(ends[m]))
-	a.agentsFind = a.agentsFind && m.role == voter
-	if online && (stalled || a.oneIn(2)) {
-		// Members with a hanging disk respond, and a leader among them still appends.
-		if err := m.recoverOnline(); !stalled || err == nil || strings.Contains(err.Error(), "needs no recovery") {
-			a.require(ruleProcedure, err, "the recovery of %s", m)
-		}
-		online = false
+	var moved *machine
+	if back == displaced {
+		moved = pick(a.dice, lost...)
+		a.swapAddresses(m, moved)
+	}
+	if online && a.oneIn(2) {
+		a.require(ruleProcedure, m.recoverOnline(), "the recovery of %s", m)
 	}
 	a.storm(func() { a.recoverMember(m, online) })
-	if len(survivors) == 1 && !slices.ContainsFunc(a.except(m), func(o *machine) bool { return o.holds == 0 }) {
-		a.noteSilence()
-	}
 	a.found(m, promised)
-	if !a.oneIn(3) {
+	switch back {
+	case openly:
 		a.letReturn()
-		a.checkSuperseded(m)
+	case unseen, displaced:
+		a.letReturnUnseen(m, lost)
 	}
-	return m
+	if back != never {
+		a.checkSuperseded(m, a.except(m, moved)) // no member looks at its own address
+	}
+	a.regroup(m)
+}
+
+// recoverFromStall recovers a member while the disks of the majority hang. Those members
+// respond and vote, so the cluster may keep its leader.
+func (a *aftermath) recoverFromStall() {
+	a.settle()
+	survivors := a.minority()
+	stalled := a.except(survivors...)
+	if len(stalled) == 0 {
+		a.recoverMinority()
+		return
+	}
+	a.logf("the disks of %v hang", stalled)
+	a.lost = append(a.lost, each(stalled, func(m *machine) func() {
+		return together(m.Disk.Inject(host.DiskFault{Hangs: true}), m.excuse(isLate))
+	}))
+	time.Sleep(a.duration(10*time.Millisecond, time.Second))
+	a.noteOutage()
+	m := pick(a.dice, survivors...)
+	promised := m.served.revision
+	if err := m.recoverOnline(); says(err, "needs no recovery") { // another log may be newer, because a leader still appends
+		a.require(ruleProcedure, err, "the recovery of %s", m)
+	}
+	a.recoverMember(m, false)
+	a.agentsFind = a.agentsFind && m.role == voter
+	a.found(m, promised)
+	if a.oneIn(2) {
+		a.letReturn()
+		a.checkSuperseded(m, a.except(m))
+	}
+	a.regroup(m)
 }
 
 // recoverRemoved recovers a member that the cluster has removed, with or without its
 // knowledge. The cluster goes on until the operator gives it up.
-func (a *aftermath) recoverRemoved() *machine {
+func (a *aftermath) recoverRemoved() {
+	a.settle()
 	members := shuffled(a.dice, a.members())
-	m := members[0]
-	if len(members) < 2 || !a.isMajority(members[1:]) {
-		return a.recoverMinority()
+	slices.SortStableFunc(members, func(m, o *machine) int { return len(votersOf([]*machine{m})) - len(votersOf([]*machine{o})) })
+	if len(members) > 3 && a.oneIn(2) {
+		members[0], members[1] = members[1], members[0]
+	}
+	m, rest, restart, catchUp := members[0], members[1:], nothing, nothing
+	if !a.isMajority(rest) {
+		a.recoverMinority()
+		return
 	}
 	m.excuse(func(err error) bool { return says(err, "was removed") })
-	id, rest, restart, catchUp := m.member.id, members[1:], nothing, nothing
-	if a.oneIn(2) {
+	id, unaware := m.member.id, a.has("no notice", 1, 2)
+	if unaware {
 		restart = a.halt(m)
 	}
 	if a.isMajority(rest[1:]) { // one misses the removal
@@ -72,74 +121,86 @@ func (a *aftermath) recoverRemoved() *machine {
 		_, err := pick(a.dice, rest...).cleatctl(ctx, "member", "remove", fmt.Sprintf("%x", id))
 		return unlessSays(err, "member not found")
 	})
-	a.settle()
+	sleep(3*a.plan.timeout, m.process.Done())
 	restart = together(restart, a.halt(m))
 	promised := m.served.revision
-	m.settings["on-removal"] = pick(a.dice, "stop", "rejoin")
+	m.settings["on-removal"] = vary(a.disaster, "on-removal", "stop", "rejoin", "rejoin", "rejoin")
 	_, err := m.recoverOffline()
 	delete(m.settings, "on-removal")
 	a.require(ruleProcedure, err, "the recovery of the removed %s", m)
 	restart()
 	a.agentsFind = false
 	a.found(m, promised)
+	a.checkBystanders(rest) // so they have a leader
 	catchUp()
-	a.settle()
-	for _, o := range a.except(m) {
-		a.insist(ruleBystander, fmt.Sprint("a write at ", o), func(context.Context) error {
-			_, err := a.put(o)
+	time.Sleep(2 * time.Second) // each looks for other clusters
+	a.checkBystanders(a.except(m))
+	a.regroup(m)
+}
+
+func (a *aftermath) checkBystanders(members []*machine) {
+	for _, m := range members {
+		a.insist(ruleBystander, fmt.Sprint("a write at ", m), func(context.Context) error {
+			_, err := a.put(m, 0)
 			return err
 		})
 	}
-	return m
 }
 
-// minority returns up to half of the voters and some learners. It is empty only if the
-// cluster has a single member.
-func (a *aftermath) minority() (survivors []*machine) {
-	members := shuffled(a.dice, a.members())
-	room := len(slices.DeleteFunc(a.members(), func(m *machine) bool { return m.role != voter })) / 2
-	for _, m := range members {
-		if (m.role != voter || room > 0) && (len(survivors) == 0 || !a.oneIn(4)) {
-			if survivors = append(survivors, m); m.role == voter {
+func votersOf(machines []*machine) []*machine {
+	return slices.DeleteFunc(slices.Clone(machines), func(m *machine) bool { return m.role != voter })
+}
+
+// minority returns up to half of the voters and most learners, in the order in which they
+// have joined, or the only member.
+func (a *aftermath) minority() []*machine {
+	var chosen []*machine
+	room := len(votersOf(a.members())) / 2
+	for _, m := range shuffled(a.dice, a.members()) {
+		if (m.role != voter || room > 0) && (len(chosen) == 0 || !a.oneIn(8)) {
+			if chosen = append(chosen, m); m.role == voter {
 				room--
 			}
 		}
 	}
-	return survivors
+	return slices.DeleteFunc(a.members(), func(m *machine) bool { return chosen != nil && !slices.Contains(chosen, m) })
 }
 
-// loseMajority takes the other members away from the survivors, and waits until those are
-// at rest. It reports whether the others are only stalled by their disks.
-func (a *aftermath) loseMajority(survivors []*machine) (stalled bool) {
+// loseMajority takes the other members away from the survivors, of which one may lag, and
+// waits until their logs are at rest.
+func (a *aftermath) loseMajority(survivors []*machine, byPartition bool) {
 	lost := a.except(survivors...)
 	a.logf("only %v survive", survivors)
-	if a.oneIn(6) {
-		a.settle()
-		a.lost = append(a.lost, each(lost, func(m *machine) func() {
-			return together(m.Disk.Inject(host.DiskFault{Hangs: true}), m.excuse(isLate))
-		}))
-		time.Sleep(time.Second)
-		return true
+	for range 5 { // a recovery that applies these flushes in between
+		a.overwriteScratch(4, 1000)
 	}
 	a.storm(func() {
-		if lagging := pick(a.dice, survivors...); a.oneIn(2) {
-			defer a.halt(lagging)()
-			time.Sleep(a.duration(time.Millisecond, 3*a.plan.timeout))
+		able := slices.DeleteFunc(slices.Clone(survivors), func(m *machine) bool { return !a.isMajority(a.except(m)) })
+		if len(able) > 0 && (len(survivors) > 1 || a.oneIn(3)) {
+			defer a.halt(able[a.IntN(len(able))*a.IntN(2)])()
 		}
-		if a.oneIn(4) {
+		if a.write(1 + a.IntN(3)); byPartition {
 			a.lost = append(a.lost, cut(linksBetween(survivors, lost)))
-			return
+		} else {
+			a.lost = append(a.lost, a.crash(lost...))
 		}
-		a.lost = append(a.lost, a.crash(lost...))
+		if len(lost) > 0 {
+			a.backups.minority, a.backups.minorityOf, a.backups.minoritySince = survivors, a.current.id, host.Now()
+		}
 	})
-	if a.oneIn(3) {
+	if a.oneIn(4) {
 		a.crash(survivors...)()
 	}
 	a.settle()
+	a.noteOutage()
+	time.Sleep(2 * a.plan.timeout) // a leader among them steps down
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	_, _ = pick(a.dice, survivors...).saveSnapshot(ctx) // it checks the result, if there is one
-	return false
+	if m := pick(a.dice, survivors...); a.oneIn(2) {
+		_, _ = m.saveSnapshot(ctx) // it checks the result, if there is one
+	} else {
+		_, _ = m.cleatctl(ctx, "backup", "now") // noteBackup checks it
+	}
 }
 
 func linksBetween(these, those []*machine) (links []host.Link) {
@@ -151,17 +212,59 @@ func linksBetween(these, those []*machine) (links []host.Link) {
 	return links
 }
 
-// logEnds returns what cleatctl status shows under LOG ENDS AT.
-func (a *aftermath) logEnds(machines []*machine) map[*machine]raft.LogEnd {
-	ends := map[*machine]raft.LogEnd{}
-	for _, m := range machines {
-		a.insist(ruleProcedure, fmt.Sprint("the status of ", m), func(ctx context.Context) error {
-			s, err := a.status(ctx, m)
-			ends[m] = raft.LogEnd{Term: s.GetRaft().GetLastTerm(), Index: s.GetRaft().GetLastIndex()}
-			return err
-		})
+// chooseSurvivor returns the one with the newest log, and a revision that it has. One with
+// an older log must refuse a recovery.
+func (a *aftermath) chooseSurvivor(survivors []*machine) (newest *machine, promised int64) {
+	var ends map[*machine]raft.LogEnd
+	for _, m := range survivors {
+		ends = a.logEnds(m, survivors)
 	}
+	byLog := func(m, o *machine) int { return ends[m].Compare(ends[o]) }
+	newest, oldest := slices.MaxFunc(shuffled(a.dice, survivors), byLog), slices.MinFunc(survivors, byLog)
+	if ends[oldest] != ends[newest] {
+		a.checkRefusal(oldest, fmt.Sprint(newest, " has a newer log"))
+		a.reach(stateOlderLog)
+	}
+	a.agentsFind = a.agentsFind && newest.role == voter
+	return newest, max(newest.served.revision, a.current.revisionAt(ends[newest]))
+}
+
+// logEnds returns what cleatctl status on one survivor shows under LOG ENDS AT for all.
+func (a *aftermath) logEnds(at *machine, survivors []*machine) map[*machine]raft.LogEnd {
+	ends := map[*machine]raft.LogEnd{}
+	a.insist(ruleProcedure, fmt.Sprint("the status of ", at), func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // it waits half of that for the lost members
+		defer cancel()
+		s, err := admin.NewAdminClient(a.conn(at)).Status(ctx, &admin.StatusRequest{Members: true})
+		if err != nil {
+			return err
+		}
+		for _, m := range survivors {
+			r := s.Raft
+			if m != at {
+				i := slices.IndexFunc(s.Members, func(o *admin.MemberStatus) bool { return o.Id == m.member.id && o.Status != nil })
+				if i < 0 {
+					return fmt.Errorf("it does not show the log of %s", m)
+				}
+				r = s.Members[i].Status.Raft
+			}
+			ends[m] = raft.LogEnd{Term: r.GetLastTerm(), Index: r.GetLastIndex()}
+		}
+		return nil
+	})
 	return ends
+}
+
+// swapAddresses exchanges the addresses of a survivor and a lost member. The setting join
+// is gone, so members know the former addresses only from their configuration.
+func (a *aftermath) swapAddresses(survivor, lost *machine) {
+	a.logf("%s and %s swap their addresses", survivor, lost)
+	defer a.halt(survivor)()
+	survivor.Address, lost.Address = lost.Address, survivor.Address
+	for _, m := range a.members() {
+		m.forgetJoin()
+	}
+	a.agentsFind = false
 }
 
 func (m *machine) recoverOnline() error {
@@ -181,13 +284,11 @@ func (a *aftermath) checkRefusal(m *machine, reason string) {
 // recoverMember repeats the recovery until the member runs in a new cluster. Only the
 // offline command finishes one that was interrupted.
 func (a *aftermath) recoverMember(m *machine, online bool) {
-	interruptions := pick(a.dice, 0, 1, 1, 2)
+	interruptions := pick(a.dice, 0, 0, 1, 2)
 	a.insist(ruleProcedure, fmt.Sprint("the recovery of ", m), func(ctx context.Context) error {
-		if s, err := a.status(ctx, m); err == nil && s.ClusterId != a.current.id {
-			return nil
-		}
 		if m.refused == nil && m.clusterID() != a.current.id {
-			return errors.New("it does not respond")
+			_, err := a.status(ctx, m)
+			return err
 		}
 		if online && m.refused == nil {
 			return errors.Join(m.recoverOnline(), errors.New("it has the old cluster ID"))
@@ -201,9 +302,36 @@ func (a *aftermath) recoverMember(m *machine, online bool) {
 	})
 }
 
-// checkSuperseded requires that all old members stop writing.
-func (a *aftermath) checkSuperseded(recovered *machine) {
-	old := a.except(recovered)
+// letReturn starts the lost members again, or reconnects them.
+func (a *aftermath) letReturn() {
+	a.logf("the old members return")
+	a.former.silent, a.backups.minority = false, nil
+	a.storm(together(a.lost...))
+	a.lost = nil
+}
+
+// letReturnUnseen starts the lost members, and keeps the recovered one from them until
+// they have committed a write and know their addresses.
+func (a *aftermath) letReturnUnseen(recovered *machine, lost []*machine) {
+	a.logf("the old members return behind a partition")
+	a.settle()
+	defer cut(linksBetween([]*machine{recovered}, lost))()
+	a.former.silent, a.backups.minority = false, nil
+	together(a.lost...)()
+	a.lost = nil
+	for _, m := range lost {
+		a.insist(ruleProcedure, fmt.Sprint("the return of ", m), func(context.Context) error {
+			_, err := a.put(m, 0)
+			if err == nil && !slices.ContainsFunc(m.member.node.Members(), func(o raft.Member) bool { return o.ID == m.member.id && o.Address == m.address(peerPort) }) {
+				err = errors.New("its configuration has its former address")
+			}
+			return err
+		})
+	}
+}
+
+// checkSuperseded requires that old members stop writing.
+func (a *aftermath) checkSuperseded(recovered *machine, old []*machine) {
 	for _, m := range old {
 		a.insist(ruleYields, fmt.Sprint("the old member ", m), func(ctx context.Context) error {
 			s, err := a.status(ctx, m)
@@ -218,9 +346,9 @@ func (a *aftermath) checkSuperseded(recovered *machine) {
 	}
 	since, m := host.Now(), pick(a.dice, old...)
 	a.halt(m)()
-	time.Sleep(3 * a.plan.timeout)
+	time.Sleep(2 * a.plan.timeout)
 	a.checkRefusal(m, fmt.Sprint(recovered, " was recovered already"))
-	if a.former.lastAck > since {
+	if _, _ = a.put(m, 0); a.former.lastAck > since {
 		a.require(ruleYields, errors.New("it has acknowledged a write"), "%s is superseded", a.former)
 	}
 	a.reach(stateSuperseded)

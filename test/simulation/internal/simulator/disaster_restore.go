@@ -3,60 +3,52 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 const (
 	ruleRestore = "an unfinished restore does not start"
-	ruleSalvage = "a salvaged member only serves reads and snapshots"
+	ruleChoice  = "a restore takes the highest revision, and does not choose between histories"
 )
 
-// restoreBackup loses all members, and restores a snapshot or the best scheduled backup.
-func (a *aftermath) restoreBackup() *machine {
+// restoreBackup loses all members, and restores a snapshot or the best backup of a folder.
+func (a *aftermath) restoreBackup() {
+	m, fromFolder := pick(a.dice, a.members()...), a.backups.every > 0 && a.has("a folder", 2, 3)
 	var s *snapshot
-	m := pick(a.dice, a.members()...)
 	a.storm(func() {
-		s = a.snapshot()
-		for range 1 + a.IntN(3) {
-			heal := saveBackup(&injection{fault{size: a.Float64()}, a.dice, a.cluster, m})
-			time.Sleep(a.duration(100*time.Millisecond, 3*time.Second))
-			heal()
+		if fromFolder {
+			a.crowdBackups(m)
+		} else {
+			s = a.snapshot()
 		}
+		a.write(3 + a.IntN(5))
 	})
-	a.lost = append(a.lost, a.crash(a.except(m)...))
+	a.awaitAgents()
+	a.lost = append(a.lost, each(a.except(m), func(o *machine) func() { return down(o, o.PowerOff) }))
 	restart := a.crash(m)
-	a.noteSilence()
-	from, promised := s.path, s.Revision
-	all, _ := archive.Folder{Path: m.backupFolder()}.List(context.Background()) // without any, there is the snapshot
-	if own := slices.DeleteFunc(slices.Clone(all), func(b archive.Backup) bool { return b.Cluster != a.current.id }); len(own) > 0 {
-		best := slices.MaxFunc(own, func(b, o archive.Backup) int { return int(b.Revision - o.Revision) })
-		from, promised, a.agentsFind = m.backupFolder(), best.Revision, false // it may be older than their login
-		if len(own) < len(all) {
-			from = filepath.Join(from, best.Name())
-		}
+	a.noteOutage()
+	if fromFolder {
+		from, best := a.chooseBackup(m)
+		a.restore(m, from, best, restart)
+	} else {
+		a.restore(m, s.path, s.Revision, restart)
 	}
-	a.restore(m, from, promised, restart)
-	if a.oneIn(2) {
+	if a.has("a return", 1, 4) {
 		a.letReturn()
 		a.checkReported(m)
 	}
-	return m
+	a.regroup(m)
 }
 
 // snapshot saves one at any member.
@@ -68,39 +60,85 @@ func (a *aftermath) snapshot() (s *snapshot) {
 	return s
 }
 
+// crowdBackups lets slow backups of one revision overlap, and then adds manual ones. Clocks
+// are wrong, but far enough apart that no two backups in flight get the same name.
+func (a *aftermath) crowdBackups(at *machine) {
+	members := shuffled(a.dice, a.members())
+	for i, m := range members {
+		defer changeClock(&injection{fault{size: float64(i) / float64(len(members))}, a.dice, a.cluster, m})()
+	}
+	if every := a.backups.every; a.backups.shared && len(members) > 1 {
+		resume, heal := a.hush(), each(members, func(m *machine) func() { return m.slowSnapshots(a.dice, 2*every) })
+		for range 16 {
+			a.changeRules()
+			time.Sleep(every / 4)
+		}
+		together(heal, resume)()
+	}
+	for range 2 {
+		a.write(1)
+		heal := changeClock(&injection{fault{size: a.Float64()}, a.dice, a.cluster, at})
+		a.insist(ruleProcedure, "a manual backup", func(ctx context.Context) error {
+			_, err := at.cleatctl(ctx, "backup", "now")
+			return err
+		})
+		heal()
+	}
+}
+
+// chooseBackup returns what to restore of a stopped member's folder, and its revision. A
+// folder with several histories is refused, so the operator moves the others away.
+func (a *aftermath) chooseBackup(m *machine) (from string, revision int64) {
+	from = m.backupFolder()
+	all := a.listBackups(from)
+	own := slices.DeleteFunc(slices.Clone(all), func(b archive.Backup) bool { return b.Cluster != a.current.id || b.Diverged })
+	if len(own) < len(all) {
+		if _, err := a.spareWith(nil).offline("restore", from); !says(err, "append the name") {
+			a.require(ruleChoice, fmt.Errorf("it is not refused: %v", err), "the restore of %s", from)
+		}
+		a.removeBackups(from, slices.DeleteFunc(all, func(b archive.Backup) bool { return slices.Contains(own, b) }))
+	}
+	a.agentsFind = false // it may be older than their login
+	return from, slices.MaxFunc(own, func(b, o archive.Backup) int { return cmp.Compare(b.Revision, o.Revision) }).Revision
+}
+
 // restore replaces the data of a stopped member, and checks the new cluster.
 func (a *aftermath) restore(m *machine, from string, promised int64, restart func()) {
 	key, keyErr := os.ReadFile(m.path("data/pki/cluster.key"))
 	m.empty()
 	args := []string{"--json"}
-	if a.oneIn(3) {
+	if a.has("a revision bump", 1, 4) {
 		args = append(args, "--bump-revision=1000", "--mark-compacted")
 	}
 	m.Disk.WriteFile("cluster.key", string(key))
 	withKey := []string{"--cluster-key=" + m.path("cluster.key")}
-	if keyErr != nil || a.oneIn(4) {
+	if keyErr != nil || a.has("a new CA", 1, 6) {
 		withKey = nil
 	}
 	var output string
 	var err error
 	run := func() { output, err = m.offline("restore", slices.Concat(args, withKey, []string{from})...) }
 	writes := m.countWrites(run)
-	if err != nil && withKey != nil && strings.Contains(err.Error(), "--cluster-key") { // the backup is older than the key
+	if withKey != nil && says(err, "--cluster-key") { // the backup is older than the key
 		withKey = nil
 		writes = m.countWrites(run)
 	}
 	var result struct{ File string }
 	a.require(ruleProcedure, errors.Join(err, json.Unmarshal([]byte(output), &result)), "the restore of %s", from)
+	source, kvs := a.readSnapshot(result.File)
+	if source.Revision < promised {
+		a.require(ruleChoice, fmt.Errorf("it takes %s; want revision %d", result.File, promised), "the restore of %s", from)
+	}
 	a.agentsFind = a.agentsFind && withKey != nil && m.role == voter
-	if !a.oneIn(3) {
+	if a.has("interruptions", 1, 3) {
 		m.empty()
 		a.interruptRestore(m, writes, func() error { run(); return err })
 	}
 	a.storm(restart)
-	source := &history{writes: map[string]*mvccpb.KeyValue{}}
-	_, kvs := a.readSnapshot(result.File)
-	source.learn(&pb.RangeResponse{Kvs: kvs})
-	a.require(ruleInherits, source.findAll(a.found(m, promised).Kvs, "", 0, math.MaxInt64), "the restore of %s", result.File)
+	saved := newHistory(0)
+	saved.learn(kvs)
+	a.require(ruleInherits, saved.findAll(a.found(m, promised).Kvs, "", 0, math.MaxInt64), "the restore of %s", result.File)
+	a.checkRules(source.AuthRevision)
 }
 
 // interruptRestore repeats a restore until it is complete, and tries to start the member
@@ -137,77 +175,4 @@ func (a *aftermath) checkReported(founder *machine) {
 			return err
 		})
 	}
-}
-
-// salvage corrupts a table of the last copy. If that yields no snapshot, the operator
-// restores an older one.
-func (a *aftermath) salvage() *machine {
-	m, s := pick(a.dice, a.members()...), a.snapshot()
-	promised := s.Revision
-	m.excuse(func(err error) bool { return errors.Is(err, daemon.ErrConfig) })
-	a.storm(nothing)
-	restart := a.halt(m)
-	path, offset := m.Disk.Rot(func(path string) bool {
-		return strings.HasPrefix(path, "data/state/") && (strings.HasSuffix(path, ".sst") || strings.HasSuffix(path, ".blob"))
-	})
-	m.logf("a bit flips in byte %d of %q", offset, path)
-	restart()
-	for end := host.Now() + 10*time.Second; !m.ready && m.process.Running() && host.Now() < end; {
-		time.Sleep(100 * time.Microsecond)
-	}
-	starts := m.ready // so the block has no leases, members, permissions or certificates
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second+5*a.plan.timeout)
-	defer cancel()
-	_ = eventually(ctx, 5*time.Second, func(ctx context.Context) error { // this reads all tables
-		if _, err := m.saveSnapshot(ctx); m.refused == nil {
-			return err
-		}
-		return nil
-	})
-	a.lost = append(a.lost, a.crash(a.except(m)...))
-	restart = a.crash(m)
-	if os.Rename(m.path("data/state/CORRUPT"), m.path("data/state/SALVAGE")) == nil {
-		m.Disk.Sync()
-		a.salvaging = true
-		restart()
-		if saved := a.readSalvaged(m, starts); saved != nil { // only what the member had applied is surely committed
-			s, promised = saved, min(saved.Revision, m.served.revision)
-		}
-		restart = a.crash(m)
-	}
-	a.noteSilence()
-	a.restore(m, s.path, promised, restart)
-	a.salvaging = false // the agents may have cached it until now
-	return m
-}
-
-// readSalvaged returns nil if the member needs the corrupt block for a snapshot.
-func (a *aftermath) readSalvaged(m *machine, starts bool) *snapshot {
-	since := host.Now()
-	a.insist(ruleProcedure, "the start of the salvaged member", func(ctx context.Context) error {
-		if _, err := a.status(ctx, m); m.refused == nil {
-			return err
-		}
-		return nil
-	})
-	if m.refused != nil {
-		if starts {
-			a.require(ruleSalvage, m.refused, "%s does not start", m)
-		}
-		return nil
-	}
-	a.reach(stateSalvaged)
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-	defer cancel()
-	if _, err := m.cleatctl(ctx, "backup", "now"); err == nil {
-		a.require(ruleSalvage, errors.New("it has saved a backup"), "%s", m)
-	}
-	if _, _ = a.put(m); a.current.lastAck > since {
-		a.require(ruleSalvage, errors.New("it has acknowledged a write"), "%s", m)
-	}
-	had := m.served
-	m.served.revision = 0 // it may stop before that
-	s, _ := m.saveSnapshot(ctx)
-	m.served = had
-	return s
 }

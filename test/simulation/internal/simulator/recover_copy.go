@@ -97,16 +97,17 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 	if err != nil || before.cluster != old || old != had.cluster {
 		return // it is joining
 	}
-	var output string
-	writes := c.spareWith(data).countWrites(func() { output, err = m.recoverOffline() })
+	output, err := c.spareWith(data).recoverOffline()
 	want := numberAfter(output, "at revision")
 	if err != nil || want < had.revision {
 		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, want, err)
 		return
 	}
-	for range 3 {
+	small := &inspector{memtable: d.bytes(4<<10, 16<<10)}
+	writes := c.spareWith(data).countWrites(func() { _ = m.recoverWith(small) }) // the attempts below check it
+	for attempt := range 4 {
 		heal := c.spareWith(data).interrupt(d, writes)
-		err := m.recoverWith(&inspector{memtable: d.bytes(8<<10, 128<<10)})
+		err := m.recoverWith(small)
 		heal()
 		switch after, refusal := m.inspect(); {
 		case refusal == nil && after.cluster != old:
@@ -120,6 +121,9 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 			c.reach(stateUnfinished)
 		default:
 			c.failf(ruleUnfinished, "it fails with exit code 1: %v", refusal)
+		}
+		if attempt%2 == 0 {
+			continue // to save CPU time
 		}
 		if output, err := m.recoverOffline(); numberAfter(output, "at revision") != want {
 			c.failf(ruleRecovered, "the repeated recovery does not end at revision %d: %v %s", want, err, output)

@@ -14,36 +14,45 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-// The clients of the disasters write each key of this range once, and delete none.
-const witnessPrefix, witnessEnd = "\xffwitness/", "\xffwitness0"
+const (
+	// The clients of the disasters write each key of this range once, and delete none.
+	witnessPrefix, witnessEnd = "\xffwitness/", "\xffwitness0"
+	// Only the keys of this range change once they exist. No history has them.
+	scratchPrefix, scratchEnd = "\xffscratch/", "\xffscratch0"
+)
 
 // witness is the clients that outlive their cluster, and what they have seen. The header
 // of a response tells to which history it belongs.
 type witness struct {
 	run       *cluster
-	histories []*history
+	histories []*history          // the oldest first; a cluster that loses writes gets another
 	ackedBy   map[string]*history // by key
 	keys      int                 // written so far
 	conns     map[*machine]*grpc.ClientConn
 
+	hushed  int // reasons for which only the operator writes
+	writing int // writes of the others in flight
+
 	watchers  []*watcher
-	reads     []*pb.RangeResponse // through agents, not yet checked
+	sightings []*pb.RangeResponse // reads through agents and backups, not yet checked
 	salvaging bool                // a member serves entries that may not have been committed
 }
 
 // history is what is known of one cluster.
 type history struct {
 	id uint64
-	// writes are the keys without a lease that it has acknowledged or inherited.
+	// writes are the keys that it has acknowledged or inherited.
 	writes  map[string]*mvccpb.KeyValue
 	lastAck time.Duration // when the newest acknowledged write was sent
-	silent  time.Duration // since then none of its members has run; zero: one may
+	silent  bool          // none of its members runs
 	applied []appliedEntry
 }
 
@@ -53,7 +62,25 @@ type appliedEntry struct {
 	revision int64
 }
 
+func newHistory(id uint64) *history { return &history{id: id, writes: map[string]*mvccpb.KeyValue{}} }
+
 func (h *history) String() string { return fmt.Sprintf("cluster %x", h.id) }
+
+func (h *history) learn(kvs []*mvccpb.KeyValue) {
+	for _, kv := range kvs {
+		if key := string(kv.Key); !strings.HasPrefix(key, scratchPrefix) && h.writes[key] == nil {
+			h.writes[key] = kv
+		}
+	}
+}
+
+// revision returns that of its last write.
+func (h *history) revision() (last int64) {
+	for _, kv := range h.writes {
+		last = max(last, kv.ModRevision)
+	}
+	return last
+}
 
 // revisionAt returns a revision that every log with this end contains.
 func (h *history) revisionAt(end raft.LogEnd) (revision int64) {
@@ -65,140 +92,176 @@ func (h *history) revisionAt(end raft.LogEnd) (revision int64) {
 	return revision
 }
 
+// history returns the newest one of a cluster.
 func (w *witness) history(id uint64) *history {
-	for _, h := range w.histories {
+	for _, h := range slices.Backward(w.histories) {
 		if h.id == id {
 			return h
 		}
 	}
-	h := &history{id: id, writes: map[string]*mvccpb.KeyValue{}}
-	w.histories = append(w.histories, h)
-	return h
+	w.histories = append(w.histories, newHistory(id))
+	return w.history(id)
 }
 
-// conn reaches a member through its socket, which works with any CA.
+// conn reaches a member through its socket, which works with any CA, and an agent as root.
 func (w *witness) conn(m *machine) *grpc.ClientConn {
 	if m.role == agent {
-		return w.run.probes[m]
+		return m.redial(w.run.probes[m])
 	}
+	return w.socket(m)
+}
+
+// socket has another user at an agent, whose upstream connection is its own.
+func (w *witness) socket(m *machine) *grpc.ClientConn {
 	if w.conns[m] == nil {
-		conn, err := grpc.NewClient("unix://"+m.path("socket"), grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithConnectParams(reconnect), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)), grpc.WithDisableRetry())
-		if err != nil {
-			panic(err) // the configuration is always the same
-		}
-		w.conns[m] = conn
+		w.conns[m] = m.newClient(insecure.NewCredentials(), m.dialSocket)
 	}
-	return w.conns[m]
+	return m.redial(w.conns[m])
+}
+
+// redial ends the backoff of a connection to a machine that serves again.
+func (m *machine) redial(conn *grpc.ClientConn) *grpc.ClientConn {
+	if m.ready && m.process.Running() && conn.GetState() == connectivity.TransientFailure {
+		conn.ResetConnectBackoff()
+		time.Sleep(time.Millisecond)
+	}
+	return conn
 }
 
 // attend starts the clients of a machine. They run until the end.
 func (w *witness) attend(m *machine, d dice) {
-	if m.role == agent {
-		go w.watch(m, newDice(d.Uint64(), 0))
-	}
 	d = newDice(d.Uint64(), 0)
+	if m.role == agent {
+		go func() {
+			for ; ; time.Sleep(d.duration(10*time.Millisecond, 500*time.Millisecond)) {
+				w.watch(&watcher{agent: m})
+			}
+		}()
+	}
 	go func() {
 		for {
-			time.Sleep(d.duration(50*time.Millisecond, 3*time.Second))
-			if !m.process.Running() {
-				continue
+			time.Sleep(d.duration(100*time.Millisecond, 3*time.Second))
+			if w.hushed == 0 && m.process.Running() {
+				w.writing++
+				_, _ = w.put(m, 0) // most fail in a disaster
+				w.writing--
 			}
-			h, _ := w.put(m) // most fail in a disaster
-			for n := 0; n < 3 && m.role == agent; n++ {
-				w.readCached(m, h)
+			if m.role == agent {
+				w.read(w.conn(m), true, 100*time.Millisecond)
+				w.read(w.socket(m), true, 100*time.Millisecond)
 			}
 		}
 	}()
 }
 
-// put writes a new key, and returns the history that has acknowledged it.
-func (w *witness) put(m *machine) (*history, error) {
+// hush stops the writes of those clients.
+func (w *witness) hush() (resume func()) {
+	for w.hushed++; w.writing > 0; {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return func() { w.hushed-- }
+}
+
+// put writes a new key.
+func (w *witness) put(m *machine, lease int64) (*pb.ResponseHeader, error) {
+	conn := w.conn(m)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
 	w.keys++
-	key, sent := fmt.Sprintf("%s%05d", witnessPrefix, w.keys), host.Now()
-	r, err := pb.NewKVClient(w.conn(m)).Put(ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(key)})
+	key, sent := fmt.Appendf(nil, "%s%05d", witnessPrefix, w.keys), host.Now()
+	r, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: key, Value: key, Lease: lease})
 	if err != nil {
 		return nil, err
 	}
 	h := w.history(r.Header.ClusterId)
-	h.writes[key] = &mvccpb.KeyValue{Key: []byte(key), Value: []byte(key), ModRevision: r.Header.Revision}
-	w.ackedBy[key], h.lastAck = h, max(h.lastAck, sent)
-	return h, nil
+	h.writes[string(key)] = &mvccpb.KeyValue{Key: key, Value: key, ModRevision: r.Header.Revision, Lease: lease}
+	w.ackedBy[string(key)], h.lastAck = h, max(h.lastAck, sent)
+	return r.Header, nil
 }
 
-// readCached makes a read that an agent may answer itself. The history after has just
-// responded through that agent; it may be nil.
-func (w *witness) readCached(m *machine, after *history) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+// read reads all written keys through an agent, whose cache may respond if the read is
+// serializable. It returns nil if that fails.
+func (w *witness) read(conn *grpc.ClientConn, serializable bool, timeout time.Duration) *history {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	salvaging, sent := w.salvaging, host.Now()
-	r, err := pb.NewKVClient(w.conn(m)).Range(ctx, &pb.RangeRequest{Key: []byte(witnessPrefix), RangeEnd: []byte(witnessEnd), Serializable: true})
-	if err != nil || salvaging || w.salvaging {
-		return
+	salvaging := w.salvaging
+	r, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte(witnessPrefix), RangeEnd: []byte(witnessEnd), Serializable: serializable})
+	if err != nil {
+		return nil
 	}
-	if h := w.history(r.Header.ClusterId); after != nil && after != h && h.silent != 0 && h.silent < sent-time.Second && after.silent == 0 {
-		w.run.failf(ruleOneHistory, "%s reads from %s, which is gone, after a response of %s", m, h, after)
+	if !salvaging && !w.salvaging {
+		w.sight(r)
 	}
-	if n := len(w.reads); n == 0 || len(w.reads[n-1].Kvs) != len(r.Kvs) || w.reads[n-1].Header.Revision != r.Header.Revision ||
-		w.reads[n-1].Header.ClusterId != r.Header.ClusterId {
-		w.reads = append(w.reads, r)
+	return w.history(r.Header.ClusterId)
+}
+
+// sight records the keys at a revision for checkSightings.
+func (w *witness) sight(r *pb.RangeResponse) {
+	if n := len(w.sightings); n == 0 || len(w.sightings[n-1].Kvs) != len(r.Kvs) || !proto.Equal(w.sightings[n-1].Header, r.Header) {
+		w.sightings = append(w.sightings, r)
 	}
 }
 
 // watcher is one watch at an agent.
 type watcher struct {
 	agent   *machine
+	cluster uint64 // to which its revisions belong; zero: the one that confirms it
 	start   int64
 	events  []*mvccpb.KeyValue
 	exempt  bool // it may have events of a salvaged member
 	stopped bool
 }
 
-// watch keeps a watch open at an agent.
-func (w *witness) watch(m *machine, d dice) {
-	for ; ; time.Sleep(d.duration(10*time.Millisecond, time.Second)) {
-		ctx, cancel := context.WithCancel(context.Background())
-		create := &pb.WatchCreateRequest{Key: []byte(witnessPrefix), RangeEnd: []byte(witnessEnd)}
-		if n := len(w.reads); n > 0 && d.oneIn(2) {
-			create.StartRevision = max(1, w.reads[n-1].Header.Revision-d.Int64N(5))
-		}
-		stream, err := pb.NewWatchClient(w.conn(m)).Watch(ctx)
-		if err == nil && stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) == nil {
-			w.receive(&watcher{agent: m, start: create.StartRevision}, stream)
-		}
-		cancel()
+// last returns the revision of its last event, or zero.
+func (o *watcher) last() int64 {
+	if len(o.events) == 0 {
+		return 0
 	}
+	return o.events[len(o.events)-1].ModRevision
 }
 
-func (w *witness) receive(to *watcher, stream pb.Watch_WatchClient) {
-	w.watchers = append(w.watchers, to)
-	defer func() { to.stopped = true }()
+func openWatch(ctx context.Context, conn *grpc.ClientConn, create *pb.WatchCreateRequest) (pb.Watch_WatchClient, error) {
+	stream, err := pb.NewWatchClient(conn).Watch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return stream, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+}
+
+// watch runs a watcher until it is canceled, or its stream breaks.
+func (w *witness) watch(o *watcher) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	stream, err := openWatch(ctx, w.conn(o.agent), &pb.WatchCreateRequest{Key: []byte(witnessPrefix), RangeEnd: []byte(witnessEnd), StartRevision: o.start})
+	if err != nil {
+		return
+	}
+	w.watchers = append(w.watchers, o)
+	defer func() { o.stopped = true }()
 	for {
 		r, err := stream.Recv()
-		if err != nil {
-			return
-		}
-		if r.Canceled {
-			if strings.Contains(r.CancelReason, "restored or recovered") {
+		if err != nil || r.Canceled {
+			if strings.Contains(r.GetCancelReason(), "restored or recovered") {
 				w.run.reach(stateWatcherCanceled)
 			}
 			return
 		}
-		if r.Created && to.start == 0 {
-			to.start = r.Header.Revision + 1
+		if r.Created && o.cluster == 0 {
+			o.cluster, o.start = r.Header.ClusterId, r.Header.Revision+1
+		}
+		if len(r.Events) > 0 && r.Header.ClusterId != o.cluster {
+			w.run.failf(ruleOneHistory, "a watch at %s from revision %d of cluster %x gets events of cluster %x", o.agent, o.start, o.cluster, r.Header.ClusterId)
 		}
 		for _, e := range r.Events {
-			to.events, to.exempt = append(to.events, e.Kv), to.exempt || w.salvaging
+			o.events, o.exempt = append(o.events, e.Kv), o.exempt || w.salvaging
 		}
 	}
 }
 
-// follows reports whether the open watch of an agent has an event that h has acknowledged.
-func (w *witness) follows(m *machine, h *history) bool {
+// watches reports whether an agent has an open watch of a cluster that has reached a revision.
+func (w *witness) watches(m *machine, h *history, revision int64) bool {
 	return slices.ContainsFunc(w.watchers, func(o *watcher) bool {
-		return o.agent == m && !o.stopped && slices.ContainsFunc(o.events, func(kv *mvccpb.KeyValue) bool { return w.ackedBy[string(kv.Key)] == h })
+		return o.agent == m && !o.stopped && o.cluster == h.id && o.last() >= revision
 	})
 }
 
@@ -222,48 +285,47 @@ func (h *history) findAll(kvs []*mvccpb.KeyValue, prefix string, first, last int
 	for _, key := range slices.Sorted(maps.Keys(h.writes)) {
 		want, got := h.writes[key], found[key]
 		if strings.HasPrefix(key, prefix) && first <= want.ModRevision && want.ModRevision <= last &&
-			(got.GetModRevision() != want.ModRevision || !bytes.Equal(got.GetValue(), want.Value)) {
+			(got.GetModRevision() != want.ModRevision || got.GetLease() != want.Lease || !bytes.Equal(got.GetValue(), want.Value)) {
 			return fmt.Errorf("it lacks %q, which %s wrote at revision %d (found revision %d)", key, h, want.ModRevision, got.GetModRevision())
 		}
 	}
 	return nil
 }
 
-// checkAgents requires that each read and each watch has seen a single history.
-func (w *witness) checkAgents() {
-	for _, r := range w.reads {
-		if err := w.compare(r.Kvs, w.history(r.Header.ClusterId), witnessPrefix, 0, r.Header.Revision); err != nil {
+// checkSightings requires that each read, backup and watch has seen a single history.
+func (w *witness) checkSightings() {
+	for _, r := range w.sightings {
+		if err := w.explain(r.Kvs, r.Header.ClusterId, 0, r.Header.Revision); err != nil && r.Header.MemberId == 0 {
+			w.run.failf(ruleBackup, "a backup of revision %d: %v", r.Header.Revision, err)
+		} else if err != nil {
 			w.run.failf(ruleOneHistory, "a read at revision %d: %v", r.Header.Revision, err)
 		}
 	}
-	w.reads = nil
+	w.sightings = nil
 	for _, o := range w.watchers {
-		if err := w.explain(o); err != nil {
+		err, last := w.explain(o.events, o.cluster, o.start, o.last()), o.start-1
+		for _, kv := range o.events {
+			if kv.ModRevision <= last {
+				err = fmt.Errorf("revision %d follows %d", kv.ModRevision, last)
+			}
+			last = kv.ModRevision
+		}
+		if err != nil && !o.exempt {
 			w.run.failf(ruleOneHistory, "a watch at %s from revision %d: %v", o.agent, o.start, err)
 		}
 	}
 	w.watchers = slices.DeleteFunc(w.watchers, func(o *watcher) bool { return o.stopped })
 }
 
-// explain returns nil if some history has exactly the events of a watcher.
-func (w *witness) explain(o *watcher) error {
-	if o.exempt || len(o.events) == 0 {
-		return nil
-	}
-	last := o.start - 1
-	for _, kv := range o.events {
-		if kv.ModRevision <= last {
-			return fmt.Errorf("revision %d follows %d", kv.ModRevision, last)
-		}
-		last = kv.ModRevision
-	}
-	var problems []error
+// explain returns nil if a history of a cluster has exactly these keys between two revisions.
+func (w *witness) explain(kvs []*mvccpb.KeyValue, cluster uint64, first, last int64) (err error) {
 	for _, h := range w.histories {
-		err := w.compare(o.events, h, witnessPrefix, o.start, last)
-		if err == nil {
-			return nil
+		if h.id != cluster {
+			continue
 		}
-		problems = append(problems, err)
+		if err = w.compare(kvs, h, witnessPrefix, first, last); err == nil {
+			break
+		}
 	}
-	return fmt.Errorf("%v", problems)
+	return err
 }
