@@ -45,6 +45,7 @@ const (
 type diskReport struct {
 	short      bool
 	exhausted  bool
+	backlogged bool // it is stalled above its reserve
 	free, data int64
 	applied    uint64
 	responds   bool // to the last request
@@ -54,9 +55,10 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 	s := status.GetSpace()
 	free, reserve := int64(s.GetFree()), int64(s.GetReserve())
 	return diskReport{
-		short:     s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
-		exhausted: s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
-		free:      free, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
+		short:      s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
+		exhausted:  s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
+		backlogged: s.GetStalled() && s.GetOk(),
+		free:       free, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
 	}
 }
 
@@ -162,14 +164,16 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 }
 
 // checkpointHelps reports whether a checkpoint of so many bytes fits on the disk of an
-// exhausted member and frees at least as much there, while a log that begins at first
-// would still serve that member.
+// exhausted member, while a log that begins at first would still serve that member. It
+// must free as much as it takes, unless the member lacks space only for its backlog.
 func (c *clusterDisks) checkpointHelps(members []raft.Member, bytes int64, first uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.ContainsFunc(members, func(m raft.Member) bool {
 		r := c.reports[m.ID]
-		return r.responds && r.exhausted && bytes < r.free && bytes < r.data/2 && r.applied+1 >= first
+		frees := bytes < r.free && bytes < r.data/2
+		skipsBacklog := r.backlogged && bytes < r.free/4 // the ballast and the margin take the rest
+		return r.responds && r.exhausted && (frees || skipsBacklog) && r.applied+1 >= first
 	})
 }
 

@@ -244,3 +244,24 @@ func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
 	disks[2].size.Store(1 << 40)
 	testprocess.Eventually(t, "the member catches up", func() error { return stalled.put("back", 10) })
 }
+
+func TestCheckpointHelps_AMemberWhoseBacklogDoesNotFit(t *testing.T) {
+	for name, c := range map[string]struct {
+		space      *admin.Space
+		data, size int64 // of the member's store, and of the checkpoint
+		want       bool
+	}{
+		"it frees a full disk":           {&admin.Space{Free: 20, Reserve: 100}, 500, 10, true},
+		"it frees nothing":               {&admin.Space{Stalled: true, Free: 80, Reserve: 100}, 10, 10, false},
+		"only the backlog does not fit":  {&admin.Space{Ok: true, Stalled: true, Free: 120, Reserve: 100}, 10, 10, true},
+		"the checkpoint may not fit":     {&admin.Space{Ok: true, Stalled: true, Free: 120, Reserve: 100}, 10, 40, false},
+		"the member accepts its entries": {&admin.Space{Ok: true, Free: 120, Reserve: 100}, 10, 10, false},
+	} {
+		disks, report := newClusterDisks(), newDiskReport(&admin.StatusResponse{Space: c.space})
+		report.data = c.data
+		disks.record(2, report)
+		if got := disks.checkpointHelps([]raft.Member{{ID: 2}}, c.size, 1); got != c.want {
+			t.Errorf("%s: %t, want %t", name, got, c.want)
+		}
+	}
+}
