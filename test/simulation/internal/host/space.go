@@ -19,6 +19,10 @@ const (
 
 // space counts the blocks of a small disk. Files may be sparse.
 type space struct {
+	// OnRefusal is called with a write that does not fit, and OnPreallocation before each
+	// fallocate. They may be nil.
+	OnRefusal, OnPreallocation func(path string, bytes int64)
+
 	size     int64 // zero: it never fills
 	foreign  int64 // what other programs take
 	used     int64 // by the machine's files
@@ -60,11 +64,23 @@ func (d *Disk) Used(dir string) (bytes int64) {
 	return bytes
 }
 
-// Fill lets another program take all but some bytes of a small disk, until heal is called.
+// Files returns the total length of the files that match a pattern, and how many they are.
+func (d *Disk) Files(pattern string) (bytes int64, count int) {
+	paths, err := filepath.Glob(filepath.Join(d.Dir, pattern))
+	must(err)
+	for _, path := range paths {
+		info, err := os.Lstat(path)
+		must(err)
+		bytes += info.Size()
+	}
+	return bytes, len(paths)
+}
+
+// Fill lets another program take all but some bytes of a small disk, until heal is first called.
 func (d *Disk) Fill(leave int64) (heal func()) {
 	taken := max(0, d.Free()-roundUp(leave))
 	d.foreign += taken
-	return func() { d.foreign -= taken }
+	return func() { d.foreign, taken = d.foreign-taken, 0 }
 }
 
 // allocate reports whether a file can grow to an end. It takes a sparse file to have
@@ -73,14 +89,27 @@ func (d *Disk) allocate(fd int, end int64) bool {
 	if d.size == 0 {
 		return true
 	}
-	var s syscall.Stat_t
-	must(syscall.Fstat(fd, &s))
-	more := max(0, roundUp(end)-s.Blocks*512)
+	more := growth(fd, end)
 	if more > max(0, d.size-d.foreign-d.used) && more > d.Free() { // used is never too small, and counting is slow
+		if d.OnRefusal != nil {
+			d.OnRefusal(descriptorOf(uintptr(fd)).inode.name(), more)
+		}
 		return false
 	}
 	d.used += more
 	return true
+}
+
+func (d *Disk) notePreallocation(fd int, end int64) {
+	if d.size > 0 && d.OnPreallocation != nil {
+		d.OnPreallocation(descriptorOf(uintptr(fd)).inode.name(), growth(fd, end))
+	}
+}
+
+func growth(fd int, end int64) int64 {
+	var s syscall.Stat_t
+	must(syscall.Fstat(fd, &s))
+	return max(0, roundUp(end)-s.Blocks*512)
 }
 
 // allocatedBy returns a file's share of the blocks, which it has with its other names.

@@ -55,6 +55,7 @@ func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
 	case unix.SYS_PWRITE64:
 		return d.write(p, file, fd, int64(args[3]+args[2]))
 	case unix.SYS_FALLOCATE:
+		d.notePreallocation(fd, int64(args[2]+args[3]))
 		return d.write(p, file, fd, int64(args[2]+args[3]))
 	case unix.SYS_FTRUNCATE:
 		if cut := len(file.synced) - int(args[1]); cut > 0 {

@@ -34,6 +34,7 @@ type cluster struct {
 	armed        []*armed
 	lastTarget   *machine
 	fleet        fleet
+	pressure     pressure
 	corrupted    *machine // whose data the simulator changes
 	diverged     *member  // that applies another command than the others
 

@@ -18,7 +18,7 @@ func (c *cluster) play(e episode) {
 		c.report.Faults = append(c.report.Faults, f.String())
 		faults.Go(func() { c.inject(f, over) })
 	}
-	faults.Go(func() { c.fillDisks(over) })
+	faults.Go(c.fillDisks)
 	time.Sleep(e.length)
 	var majority []*machine
 	var releases []func()

@@ -7,148 +7,238 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"syscall"
+	"sync"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )
 
-// Some runs have small disks, or a quota. Clients fill them in every episode, and at its
-// end the operator deletes and compacts.
+// Some runs have small disks, or a quota. In each episode a client writes bulk data, and
+// another program takes the free space of some members, which is cheaper than filling it.
+// Then the operator inspects the cluster, deletes and compacts (space_operator.go). The
+// members' writes are checked all the time (space_disk.go).
 
 const (
-	ruleOwnWrites   = "cleat's own writes never fill a disk"
-	ruleStarts      = "a member starts on a full disk"
-	ruleKeepsQuorum = "a full disk never takes the quorum"
-	ruleFrees       = "deleting and compacting let writes resume"
-	ruleQuota       = "the data stays within the quota"
+	ruleOwnWrites    = "cleat's own writes never fill a disk"
+	ruleMargin       = "Pebble compactions and preallocations leave a margin"
+	ruleMergesFit    = "a Pebble compaction fits into the reserve"
+	ruleStarts       = "a member starts on a full disk"
+	ruleKeepsQuorum  = "a full disk never takes the quorum"
+	ruleShortMember  = "a member below its reserve truncates its log and does not lead"
+	ruleSmallDeletes = "small deletes pass after a compaction"
+	ruleFrees        = "deleting and compacting free space, and let writes resume"
+	ruleRejoinFits   = "a rejoin needs space for both copies"
+	ruleQuota        = "the data stays within the quota"
+	ruleSize         = "a member reports the size of its files"
 
-	stateStalled    = "a member refuses entries for lack of space"
-	stateFullStart  = "a member starts on a full disk"
-	stateFullExit   = "another program fills a disk, and the member exits"
-	stateWritesBack = "deleting and compacting let writes resume"
+	stateStalled       = "a member refuses entries for lack of space"
+	stateMergeCanceled = "a Pebble compaction does not fit"
+	stateFullStart     = "a member starts on a full disk"
+	stateFullExit      = "another program fills a disk, and the member exits"
+	stateNoRejoin      = "a rejoin is refused for lack of space"
+	stateWritesBack    = "deleting and compacting let writes resume"
 )
 
-var spaceStates = []string{stateStalled, stateFullStart, stateFullExit, stateWritesBack}
+var spaceStates = []string{stateStalled, stateMergeCanceled, stateFullStart, stateFullExit, stateNoRejoin, stateWritesBack}
 
 const (
-	// smallReserve is a 64th of the least default. With less, the steps in which a member
-	// checks and overdraws its disk, 256 KiB each, would not fit into their margins.
-	smallReserve = 4 << 20
+	// spaceScale is how much smaller than the least default a reserve is. With less, the
+	// steps in which a member checks its disk, 256 KiB each, would not fit into their margins.
+	spaceScale   = 64
+	smallReserve = 256 << 20 / spaceScale
 	// smallTable is to smallReserve as a table is to the default reserve.
 	smallTable = smallReserve / 32
+	// spareRoom is more than a run writes.
+	spareRoom = 48 << 20
+	// safeRoom holds what a member writes between two checks of its disk.
+	safeRoom = 1280 << 10
 	// fillRate takes a twentieth of the reserve between two checks of the disk.
 	fillRate = 2 << 20
 	// quotaSlack is what members admit until the alarm is raised.
 	quotaSlack = 1 << 20
-	// freeingTime covers the longest back-off of a Pebble compaction.
-	freeingTime = 3 * time.Minute
 )
 
 // space is the part of a plan about disk space. The zero value limits nothing.
 type space struct {
-	reserve  int
-	room     int  // on the smallest disk, above the reserve
-	unequal  bool // some disks are larger
-	quota    int
-	longKeys bool // so that deletes write much
+	data           dataShape
+	reserve, quota int       // one is zero
+	harsh          bool      // other programs take a part of the reserve
+	coarse         bool      // tables and blob files are too large for the reserve
+	squeezes       []squeeze // by episode
 }
 
-func (s space) tight() bool { return s.room > 0 || s.quota > 0 }
+type dataShape string
+
+const (
+	largeValues dataShape = "large values" // in blob files
+	smallValues dataShape = "small values" // in tables
+	longKeys    dataShape = "long keys"    // deletes write much
+)
+
+// squeeze is how another program takes the space of some members in an episode.
+type squeeze struct {
+	victims role
+	leaves  level
+	absent  bool // they are down while the client writes
+	rejoins bool // afterwards the operator removes one, which joins again
+}
+
+const (
+	aMajority  role = "a majority"
+	allMembers role = "all members"
+)
+
+type level string
+
+const (
+	aboveReserve level = "more than the reserve" // from the start, so that writes reach it
+	someRoom     level = "a part of the reserve" // after the writes
+	noRoom       level = "nothing"
+)
+
+func (s space) tight() bool { return s.data != "" }
 
 func (s space) String() string {
 	if !s.tight() {
 		return ""
 	}
-	return fmt.Sprintf("reserve %d, room %d, unequal %t, quota %d, long keys %t, ", s.reserve, s.room, s.unequal, s.quota, s.longKeys)
+	return fmt.Sprintf("%s, reserve %d, quota %d, coarse %t, squeezes %v, ", s.data, s.reserve, s.quota, s.coarse, s.squeezes)
 }
 
 func (s space) configure(settings map[string]string) {
-	if s.room > 0 {
+	if s.reserve > 0 {
 		settings["reserve-bytes"] = fmt.Sprint(s.reserve)
 	}
 	settings["quota-backend-bytes"] = fmt.Sprint(s.quota)
 }
 
-var foreignProgram = &kind{"another program fills the disk", 0, fillDisk}
+// margin is what Pebble compactions and entries leave: a quarter of the ballast.
+func (s space) margin() int64 { return int64(s.reserve / 8) }
 
-// drawSpace changes the sizes and the kinds of faults of a run with little space.
+// drawSpace gives some mixed runs little space.
 func (p *plan) drawSpace() {
 	d := newDice(p.seed, 40)
-	n := d.IntN(40)
-	switch {
-	case p.wantsAny() && !p.wants("small disks") && !p.wants("quota"):
-		return
-	case p.wants("quota"), n == 0 && !p.wants("small disks"):
-		p.space = space{quota: d.bytes(2<<20, 4<<20)}
-	case p.wants("small disks"), n <= 4:
-		p.space = space{reserve: smallReserve, room: d.bytes(3<<20, 8<<20), unequal: d.oneIn(2), longKeys: d.oneIn(3) || p.wants("long keys")}
-		if p.space.longKeys { // a member's share must hold the least that cleatctl deletes at once
-			p.space.reserve *= 2
-			p.space.unequal = p.space.unequal && p.wants("long keys") // a known limit: docs/simulation.md
-		}
+	s := space{data: pick(d, largeValues, largeValues, longKeys)}
+	if p.wants("long keys") {
+		s.data = longKeys
+	}
+	switch n := d.IntN(40); {
+	case p.wants("quota"), n == 0 && !p.wantsAny():
+		s = space{data: largeValues, quota: d.bytes(2<<20, 4<<20)}
+	case p.wants("small disks"), n <= 4 && !p.wantsAny():
+		s.harsh = d.oneIn(2)
 	default:
 		return
 	}
 	p.voters, p.learners = min(p.voters, pick(d, 3, 3, 5)), min(p.learners, d.IntN(2)) // each one costs much here
-	p.logStore = "wal"                                                                 // bolt's file never shrinks
-	p.oldFormat, p.certificateLife = 0, 0                                              // a member that refuses entries cannot upgrade or renew
+	p.limitTo(s, d)
+}
+
+// limitTo changes the sizes and the kinds of faults of a run with little space.
+func (p *plan) limitTo(s space, d dice) {
+	switch {
+	case s.quota > 0:
+	case s.harsh && p.voters+p.learners > 1: // a follower's overdraft must fit into its margin
+		s.reserve = 4 * smallReserve
+	case s.data == longKeys, s.coarse: // a share must hold cleatctl's least delete, and a margin three large writes
+		s.reserve = 2 * smallReserve
+	default:
+		s.reserve = smallReserve
+	}
+	p.space = s
+	p.drawSqueezes(d)
+	p.logStore = "wal"                    // bolt's file never shrinks
+	p.oldFormat, p.certificateLife = 0, 0 // a member that refuses entries cannot upgrade or renew
 	p.sizes.table, p.sizes.memtable = smallTable, 2*smallTable
-	p.sizes.segment, p.sizes.snapshot = d.bytes(128<<10, 512<<10), d.bytes(128<<10, 512<<10)
-	p.sizes.trailing = pick(d, p.sizes.trailing, 64<<20)
+	p.sizes.segment, p.sizes.snapshot = d.bytes(128<<10, 1<<20), d.bytes(128<<10, 512<<10)
+	p.sizes.trailing = deal(p, 2, p.sizes.trailing, 64<<20, 64<<20, p.sizes.trailing, 64<<20)
+	if s.harsh && p.voters == 1 { // a new segment takes most of the room
+		p.sizes.segment, p.sizes.snapshot = d.bytes(700<<10, 1<<20), 128<<10
+	}
+	if s.coarse {
+		p.sizes.table, p.sizes.memtable, p.sizes.snapshot = 16<<20, 16<<20, 8<<20
+	}
 	// Copies of the data need more space than these disks have.
 	plain := slices.Concat(processFaults, networkFaults, diskFaults)
 	p.kinds = slices.DeleteFunc(p.kinds, func(k *kind) bool { return !slices.Contains(plain, k) })
 	p.kinds = append(p.kinds, pick(d, processFaults[:3]...))
-	if p.space.room > 0 && d.oneIn(2) {
+	if s.harsh {
 		p.kinds = append(p.kinds, foreignProgram, foreignProgram)
 	}
 }
 
-// fitEpisodesToSpace leaves time to fill the disks. A member may refuse what does not fit,
-// even if a bare majority needs it, or a client.
+func (p *plan) drawSqueezes(d dice) {
+	s := &p.space
+	var deck []squeeze
+	add := func(l level, victims ...role) {
+		for _, v := range victims {
+			deck = append(deck, squeeze{victims: v, leaves: l})
+		}
+	}
+	switch sole := p.voters+p.learners == 1; {
+	case s.quota > 0, sole && !s.harsh:
+		add(aboveReserve, allMembers)
+	case sole:
+		add(someRoom, allMembers, allMembers)
+		if s.data == largeValues && !s.coarse {
+			add(noRoom, allMembers)
+		}
+	case s.data == longKeys && !p.wants("long keys"): // a known limit: docs/simulation.md
+		add(aboveReserve, pick(d, allMembers, aMajority))
+	case s.harsh:
+		add(someRoom, pick(d, follower, follower, follower, leader))
+		if d.oneIn(2) {
+			add(pick(d, someRoom, noRoom), pick(d, leader, aMajority, allMembers))
+		}
+	default:
+		v := pick(d, leader, leader, leader, aMajority, allMembers)
+		deck = []squeeze{{victims: v, leaves: aboveReserve, rejoins: v == leader}, {victims: follower, leaves: aboveReserve, absent: true}}
+	}
+	s.squeezes = shuffled(d, deck)
+}
+
+// fitEpisodesToSpace makes the faults meet full disks. A member may refuse what does not
+// fit, even if a bare majority needs it, or a client.
 func (p *plan) fitEpisodesToSpace() {
 	if !p.space.tight() {
 		return
 	}
-	p.episodes = p.episodes[:2]
+	p.episodes = p.episodes[:min(len(p.episodes), len(p.space.squeezes))]
 	for i := range p.episodes {
 		e := &p.episodes[i]
-		e.bareMajority, e.calm = false, 0
-		if i > 0 { // the faults meet full disks
-			e.length += 5 * time.Second
-			for j := range e.faults {
-				e.faults[j].begins += time.Duration(e.faults[j].seed % uint64(5*time.Second))
-			}
+		e.bareMajority, e.calm, e.length = false, 0, 3*time.Second
+		for j := range e.faults {
+			e.faults[j].begins = time.Duration(e.faults[j].seed % uint64(e.length))
 		}
 	}
 }
 
-// machineSpace is what the checks know of a machine's disk.
-type machineSpace struct {
-	// ballasted has accepted a write, so it has its ballast, and no fault has taken space since.
-	ballasted *host.Process
-	squeezed  bool // its disk was filled then, and it has not started since
-	fills     int  // by another program, in this episode
-	excused   bool // it has exited because the disk was full, in this episode
+// pressure is the squeeze of the current episode.
+type pressure struct {
+	squeeze
+	dice
+	episode  int
+	machines []*machine
 }
 
 // limitSpace gives the members their small disks.
 func (c *cluster) limitSpace() {
-	s, d := c.plan.space, newDice(c.plan.seed, 41)
-	for _, m := range c.members() {
-		if size := s.reserve + s.room; s.room > 0 {
-			if s.unequal && !d.oneIn(3) {
-				size += d.bytes(s.reserve/2, 2*smallReserve)
-			}
-			m.logf("the disk has %d bytes", size)
-			m.Disk.Resize(int64(size))
-		}
+	if c.plan.space.reserve == 0 {
+		return
 	}
+	for _, m := range c.members() {
+		m.Disk.Resize(int64(c.plan.space.reserve + spareRoom))
+		m.Disk.OnRefusal, m.Disk.OnPreallocation = m.checkRefusal, m.checkPreallocation
+	}
+	if c.awaitGrowth(time.Second) == nil {
+		c.resetSpace()
+	}
+	go func() {
+		for sleep(200*time.Millisecond, c.ended) {
+			c.observeSpace()
+		}
+	}()
 }
 
 // liftSpaceLimits lets the clients finish.
@@ -158,166 +248,194 @@ func (c *cluster) liftSpaceLimits() {
 	}
 }
 
-// fillDisks has a client write until over is closed.
-func (c *cluster) fillDisks(over <-chan struct{}) {
-	s, d := c.plan.space, newDice(c.plan.seed, uint64(host.Now()))
+// fillDisks has a client write, and squeezes the episode's victims. It may outlast the faults.
+func (c *cluster) fillDisks() {
+	s, p := c.plan.space, &c.pressure
 	if !s.tight() {
 		return
 	}
-	b := workload.Bulk{Bytes: 2*s.quota + s.room + 2*smallReserve, Key: 16, Value: d.bytes(2<<10, 64<<10), Rate: fillRate}
-	if !s.unequal && s.room > 0 {
-		b.Bytes = 3 * s.room / 2
+	*p = pressure{squeeze: s.squeezes[p.episode], dice: newDice(c.plan.seed, uint64(host.Now())), episode: p.episode + 1}
+	c.logf("the squeeze is %v", p.squeeze)
+	b := s.drawBulk(p.dice)
+	switch {
+	case s.quota > 0:
+		b.Bytes = 2 * s.quota
+		c.fill(b, p.Uint64())
+	case p.leaves == aboveReserve:
+		c.fillUpToReserve(b)
+	default:
+		c.fillAndSqueeze(b)
 	}
-	if s.longKeys {
-		b.Key, b.Value = d.bytes(700, 4000), pick(d, 0, 200)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() {
-		defer cancel()
-		for sleep(200*time.Millisecond, over) {
-			c.observeSpace()
-		}
-	}()
-	c.workload.Fill(ctx, d.Uint64(), b)
 }
 
-func (c *cluster) observeSpace() {
-	for _, m := range c.members() {
-		if r := m.running(); r != nil && r.node.LacksSpace() {
-			c.reach(stateStalled)
+func (s space) drawBulk(d dice) workload.Bulk {
+	b := workload.Bulk{Bytes: d.bytes(5<<19, 3<<20), Key: 16, Value: d.bytes(4<<10, 32<<10), Rate: fillRate, Churn: pick(d, 0, 0, 0, 2, 10)}
+	switch {
+	case s.data == largeValues && s.harsh && s.reserve == smallReserve: // a fifth exceeds Pebble's first level
+		b.Bytes = 9 << 19
+	case s.data == smallValues:
+		b.Bytes, b.Value = 7<<19, 200
+	case s.data == longKeys:
+		b.Key, b.Value = d.bytes(700, 4000), pick(d, 0, 200)
+		if !s.coarse {
+			b.Bytes /= 2
 		}
 	}
+	return b
+}
+
+func (c *cluster) fill(b workload.Bulk, seed uint64) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second*time.Duration(b.Bytes)/fillRate)
+	defer cancel()
+	c.workload.Fill(ctx, seed, b)
 	if quota := c.plan.space.quota; quota > 0 && !c.plan.has("delays") && c.workload.BulkBytes() > quota+quotaSlack {
 		c.failf(ruleQuota, "the cluster has %d bytes of data, and a quota of %d", c.workload.BulkBytes(), quota)
 	}
 }
 
-func (p *plan) has(name string) bool {
-	return slices.ContainsFunc(p.kinds, func(k *kind) bool { return k.name == name })
+// fillUpToReserve leaves the victims less than the client writes, beside the reserve.
+func (c *cluster) fillUpToReserve(b workload.Bulk) {
+	p := &c.pressure
+	p.machines = c.resolveVictims()
+	spare := p.bytes(2<<20, 3<<20)
+	if c.plan.space.data == smallValues { // the tables must exceed the reserve
+		spare += 2 << 20
+	}
+	if p.absent {
+		spare, b.Bytes, b.Churn = 512<<10, smallReserve, 0
+		defer each(p.machines, func(m *machine) func() { return down(m, m.terminate) })()
+	}
+	for _, m := range p.machines {
+		m.take(int64(c.plan.space.reserve+spare) - m.ballast())
+	}
+	c.fill(b, p.Uint64())
 }
 
-// fillDisk has another program take all space, or all but a part of the reserve, on one
-// machine or on all.
+// fillAndSqueeze takes the victims' space after the writes or between them, and again
+// when they have released ballast.
+func (c *cluster) fillAndSqueeze(b workload.Bulk) {
+	p := &c.pressure
+	if p.machines = c.resolveVictims(); p.leaves == noRoom {
+		c.fillWithInterruptions(b)
+	} else {
+		c.fill(b, p.Uint64())
+	}
+	if c.plan.space.coarse { // their large memtables would not fit
+		each(p.machines, func(m *machine) func() { return m.stopAndWait(m.terminate) })()
+	}
+	b.Bytes = 3 * safeRoom
+	var work sync.WaitGroup
+	defer work.Wait()
+	work.Go(func() {
+		for _, wait := range []time.Duration{p.duration(100*time.Millisecond, time.Second), time.Second} {
+			time.Sleep(wait)
+			c.squeezeAgain()
+		}
+	})
+	if p.leaves == someRoom && !p.oneIn(3) {
+		work.Wait()
+	}
+	if minority := 2*len(p.machines) < c.plan.voters; minority || p.leaves == noRoom {
+		c.fill(b, p.Uint64())
+	}
+}
+
+// fillWithInterruptions takes all space of a victim for a moment whenever it creates a file.
+// The client then pauses, so that the member's background work goes on.
+func (c *cluster) fillWithInterruptions(b workload.Bulk) {
+	p := &c.pressure
+	b.Bytes /= 3
+	for range 5 {
+		m, lasts := pick(p.dice, p.machines...), p.duration(100*time.Microsecond, 10*time.Millisecond)
+		ctx, pause := context.WithTimeout(context.Background(), time.Second)
+		disarm := m.atNewFile(p.dice, func() {
+			time.AfterFunc(lasts, m.take(0))
+			pause()
+		})
+		c.workload.Fill(ctx, p.Uint64(), b)
+		disarm()
+		pause()
+		time.Sleep(200 * time.Millisecond)
+		m.stopAndWait(m.kill)()
+	}
+}
+
+// stopAndWait is down, but both steps wait for cleatd.
+func (m *machine) stopAndWait(end func()) (restart func()) {
+	release := down(m, end)
+	<-m.process.Done()
+	return func() {
+		for release(); !m.ready && m.process.Running(); {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+}
+
+// squeezeAgain takes what the victims have freed.
+func (c *cluster) squeezeAgain() {
+	p, leave := &c.pressure, 0
+	switch {
+	case p.leaves == aboveReserve:
+		return
+	case p.leaves == someRoom && c.plan.space.coarse: // enough for eager rewrites of blob files
+		leave = p.bytes(13<<17, 2<<20)
+	case p.leaves == someRoom:
+		leave = p.bytes(safeRoom, smallReserve*7/16)
+	}
+	for _, m := range p.machines {
+		m.take(int64(leave))
+	}
+}
+
+func (c *cluster) resolveVictims() []*machine {
+	members := shuffled(c.pressure.dice, c.members())
+	switch r := c.pressure.victims; r {
+	case allMembers:
+		return members
+	case aMajority:
+		return slices.DeleteFunc(members, func(m *machine) bool { return m.role != voter })[:c.plan.voters/2+1]
+	default:
+		if m := c.resolve(r, c.pressure.dice); m.role != agent {
+			return []*machine{m}
+		}
+		return members[:1]
+	}
+}
+
+var foreignProgram = &kind{"another program fills the disk", 0, fillDisk}
+
+// fillDisk takes all space, or all but a part of the reserve, for a while. It begins at
+// once, or just before a member writes to a new file.
 func fillDisk(i *injection) func() {
-	machines, leave := []*machine{i.machine}, pick(i.dice, 0, int64(i.size*float64(i.cluster.plan.space.reserve)))
-	if i.oneIn(3) {
+	machines, leave := []*machine{i.machine}, pick(i.dice, 0, 0, int64(i.size*float64(i.cluster.plan.space.reserve)))
+	if i.oneIn(3) || i.machine.role == agent {
 		machines = i.cluster.members()
 	}
+	atOnce := i.oneIn(3)
 	return each(machines, func(m *machine) func() {
-		if m.Disk.Size() > 16*smallReserve {
-			return nothing
+		if atOnce {
+			return together(m.take(leave), m.start)
 		}
-		m.space.squeezed, m.space.ballasted = m.space.ballasted == m.process && m.process.Running(), nil
-		m.space.fills++
-		return together(m.Disk.Fill(leave), m.start)
+		release := nothing
+		return together(m.atNewFile(i.dice, func() { release = m.take(leave) }), func() { release() }, m.start)
 	})
 }
 
-// checkFullDisk reports whether cleatd has ended because its disk is full, and checks that
-// it has a reason.
-func (m *machine) checkFullDisk(err error) bool {
-	c := m.cluster
-	if c.plan.space.room == 0 || !isFull(err) {
-		return false
+// atNewFile calls do before the first write to one of the next files of the log or the store.
+func (m *machine) atNewFile(d dice, do func()) (disarm func()) {
+	folder, count := "raft/wal/", 1
+	if d.oneIn(3) {
+		folder, count = "state/", 1+d.IntN(8)
 	}
-	switch {
-	case m.space.fills > 0:
-		c.reach(stateFullExit)
-	case c.plan.has("delays"): // the check of the disk may be late
-	case c.plan.space.longKeys && c.plan.space.unequal && !c.hasMajoritysDisk(m): // it may not have space for a delete
-	default:
-		c.failf(ruleOwnWrites, "%s: %v", m, err)
-	}
-	m.space.excused = true
-	return true
+	return m.Disk.BeforeChange(count, func(path string) bool {
+		if !strings.Contains(path, folder) {
+			return false
+		}
+		bytes, found := m.Disk.Files(path)
+		return found == 1 && bytes == 0
+	}, do)
 }
 
-// hasMajoritysDisk reports whether the voters with a larger disk are no majority.
-func (c *cluster) hasMajoritysDisk(m *machine) bool {
-	larger := slices.DeleteFunc(c.members(), func(o *machine) bool { return o.role != voter || o.Disk.Size() <= m.Disk.Size() })
-	return len(larger) <= c.plan.voters/2
-}
-
-// expectStart returns the check of a start's result. The first start after a disk was
-// filled has most of the ballast.
-func (m *machine) expectStart() (check func(error)) {
-	promised, fills := m.space.squeezed, m.space.fills
-	m.space.squeezed = false
-	return func(err error) {
-		switch {
-		case !promised || fills != m.space.fills:
-		case err == nil:
-			m.cluster.reach(stateFullStart)
-		case isFull(err) && !m.cluster.plan.has("failing disk"):
-			m.cluster.failf(ruleStarts, "%s: %v", m, err)
-		}
-	}
-}
-
-func isFull(err error) bool { return strings.Contains(err.Error(), syscall.ENOSPC.Error()) }
-
-// checkSpace requires a commit when all faults are healed. Then the operator deletes and
-// compacts until all members accept writes.
-func (c *cluster) checkSpace() {
-	if !c.plan.space.tight() {
-		return
-	}
-	for _, m := range c.members() {
-		if m.space.squeezed = false; m.space.excused && m.space.fills == 0 { // only a larger disk helps
-			m.Disk.Resize(m.Disk.Size() + smallReserve)
-		}
-	}
-	next := 0
-	someMember := func() *machine { next++; return c.members()[next%len(c.members())] }
-	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+15*time.Second)
-	defer cancel()
-	if err := eventually(ctx, 2*time.Second, func(ctx context.Context) error { return someMember().commit(ctx) }); err != nil {
-		c.failf(ruleKeepsQuorum, "%v", err)
-	}
-	refused := c.awaitGrowth(time.Second) != nil
-	for until := host.Now() + freeingTime; ; {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-		_, err := someMember().cleatctl(ctx, "del", workload.BulkPrefix, "--prefix", "--compact")
-		if cancel(); err == nil {
-			err = c.awaitGrowth(10 * time.Second)
-		}
-		if err == nil {
-			break
-		}
-		if time.Sleep(time.Second); host.Now() > until {
-			c.failf(ruleFrees, "after %s: %v%s", freeingTime, err, c.describeDisks())
-		}
-	}
-	if refused {
-		c.reach(stateWritesBack)
-	}
-	for _, m := range c.members() {
-		m.space = machineSpace{ballasted: m.process}
-	}
-}
-
-// awaitGrowth waits until each member has caught up and accepted a put.
-func (c *cluster) awaitGrowth(timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	for _, m := range c.members() {
-		err := eventually(ctx, 3*time.Second, func(ctx context.Context) error {
-			if err := m.read(ctx); err != nil {
-				return err
-			}
-			_, err := pb.NewKVClient(c.probes[m]).Put(ctx, &pb.PutRequest{Key: []byte(healthKey)}, grpc.WaitForReady(true))
-			return err
-		})
-		if err != nil {
-			return fmt.Errorf("%s accepts no put: %w", m, err)
-		}
-	}
-	return nil
-}
-
-func (c *cluster) describeDisks() (text string) {
-	for _, m := range c.members() {
-		text += fmt.Sprintf("\n%s has %d of %d bytes free; log %d, state %d", m, m.Disk.Free(), m.Disk.Size(), m.Disk.Used("data/raft/wal"), m.Disk.Used("data/state"))
-	}
-	return text
+func (p *plan) has(name string) bool {
+	return slices.ContainsFunc(p.kinds, func(k *kind) bool { return k.name == name })
 }

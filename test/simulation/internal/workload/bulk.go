@@ -25,10 +25,18 @@ type Bulk struct {
 	Bytes      int // at most
 	Key, Value int // lengths; a key has at least 16 bytes
 	Rate       int // bytes a second
+	Churn      int // percent of the writes that a delete follows
 }
 
 // bulkBatch is the size of a request of Fill.
 const bulkBatch = 64 << 10
+
+// In runs about space, the bulk data takes nearly all the time.
+func init() {
+	shapes["space"] = func(p *profile, _ *rand.Rand, _ uint64) {
+		p.filler, p.streams, p.width, p.snapshots, p.passwords = 0, 1, 4, false, false
+	}
+}
 
 // tighten leaves out the requests that write much at once, and alarms that no member clears.
 func (p *profile) tighten() {
@@ -36,37 +44,40 @@ func (p *profile) tighten() {
 	p.sizes = slices.DeleteFunc(p.sizes, func(n int) bool { return n > 2000 })
 }
 
-// Fill writes data that cannot be compressed, until ctx ends. It also deletes
-// and compacts parts of it, and more so once writes are refused.
+// Fill writes data that cannot be compressed, until ctx ends. It may also delete
+// and compact parts of it.
 func (w *Workload) Fill(ctx context.Context, seed uint64, b Bulk) {
-	first := &client{w: w, ctx: ctx, Rand: rand.New(rand.NewPCG(seed, 0xb01c)), keys: w.profile.keys}
-	c, stays, churn := first.fork().asRoot(), first.chance(50), pick(first.Rand, 0, 0, 2, 10)
-	pause := time.Second * bulkBatch / time.Duration(b.Rate)
+	c := w.bulkClient(ctx, seed)
+	stays := c.chance(50)
+	puts := max(1, min(100, bulkBatch/(b.Key+b.Value)))
+	batch := puts * (b.Key + b.Value)
+	pause := time.Second * time.Duration(batch) / time.Duration(b.Rate)
 	for written := 0; written < b.Bytes && c.sleep(pause); {
-		if !stays || c.failed && c.chance(20) {
+		if !stays || c.failed {
 			c = c.fork().asRoot()
 		}
 		c.timeout, c.failed = time.Second, false
-		err := c.write(pb.KV_Txn_FullMethodName, c.bulkPuts(b), new(pb.TxnResponse))
-		full := is(err, rpctypes.ErrGRPCNoSpace)
-		if full {
+		err := c.write(pb.KV_Txn_FullMethodName, c.bulkPuts(b, puts), new(pb.TxnResponse))
+		if is(err, rpctypes.ErrGRPCNoSpace) {
 			w.config.Reach(reachFull)
-			c.sleep(c.upTo(time.Second))
+			stays = false // another member may have space
+			c.sleep(4 * pause)
 		} else {
-			written += bulkBatch
+			written += batch
 		}
-		if c.chance(churn) || full && c.chance(30) {
+		if c.chance(b.Churn) {
 			c.deleteBulk()
 		}
 	}
 }
 
-func bulkKey(part int) []byte { return fmt.Appendf(nil, "%s%02x", BulkPrefix, part) }
+// BulkKey returns where one of the 256 parts of the data begins.
+func BulkKey(part int) []byte { return fmt.Appendf(nil, "%s%02x", BulkPrefix, part) }
 
-func (c *client) bulkPuts(b Bulk) *pb.TxnRequest {
-	r, part := new(pb.TxnRequest), c.IntN(256)
-	for range max(1, min(100, bulkBatch/(b.Key+b.Value))) {
-		r.Success = append(r.Success, putOp(&pb.PutRequest{Key: append(bulkKey(part), c.noise(b.Key)...), Value: c.noise(b.Value)}))
+func (c *client) bulkPuts(b Bulk, puts int) *pb.TxnRequest {
+	r := new(pb.TxnRequest)
+	for range puts {
+		r.Success = append(r.Success, putOp(&pb.PutRequest{Key: append(BulkKey(c.IntN(256)), c.noise(b.Key)...), Value: c.noise(b.Value)}))
 	}
 	return r
 }
@@ -83,16 +94,33 @@ func (c *client) noise(n int) []byte {
 // deleteBulk deletes a part of the data or all of it, and may compact.
 func (c *client) deleteBulk() {
 	from := c.IntN(256)
-	r := &pb.DeleteRangeRequest{Key: bulkKey(from), RangeEnd: bulkKey(min(255, from+pick(c.Rand, 4, 16, 64)))}
+	r := &pb.DeleteRangeRequest{Key: BulkKey(from), RangeEnd: BulkKey(min(255, from+pick(c.Rand, 4, 16, 64)))}
 	if c.chance(20) {
 		r.Key, r.RangeEnd = bulkKeys.key, bulkKeys.end
 	}
-	if is(c.write(pb.KV_DeleteRange_FullMethodName, r, new(pb.DeleteRangeResponse)), rpctypes.ErrGRPCNoSpace) {
-		c.w.config.Reach(reachLargeDelete)
-	}
+	c.deleteOnce(r)
 	if c.chance(50) {
 		_ = c.write(pb.KV_Compact_FullMethodName, &pb.CompactionRequest{Revision: c.now().revision}, new(pb.CompactionResponse))
 	}
+}
+
+// DeleteBulk tries to delete all data of Fill with one request.
+func (w *Workload) DeleteBulk(ctx context.Context, seed uint64) {
+	w.bulkClient(ctx, seed).deleteOnce(&pb.DeleteRangeRequest{Key: bulkKeys.key, RangeEnd: bulkKeys.end})
+}
+
+func (c *client) deleteOnce(r *pb.DeleteRangeRequest) {
+	if is(c.write(pb.KV_DeleteRange_FullMethodName, r, new(pb.DeleteRangeResponse)), rpctypes.ErrGRPCNoSpace) {
+		c.w.config.Reach(reachLargeDelete)
+	}
+}
+
+// bulkClient returns a client of a random target, whose requests may time out.
+func (w *Workload) bulkClient(ctx context.Context, seed uint64) *client {
+	first := &client{w: w, ctx: ctx, Rand: rand.New(rand.NewPCG(seed, 0xb01c)), keys: w.profile.keys}
+	c := first.fork().asRoot()
+	c.timeout = time.Second
+	return c
 }
 
 // BulkBytes returns the size of the keys and values of Fill that exist.

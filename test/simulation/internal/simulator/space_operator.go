@@ -1,0 +1,353 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/simulation/internal/workload"
+)
+
+// freeingTime covers the longest back-off of a Pebble compaction.
+const freeingTime = 3 * time.Minute
+
+// checkSpace follows the faults of an episode, while the disks are still full. It compares
+// the cluster with docs/operating.md, "When a member has no space", and takes some of the
+// steps there in a random order. In the end all members must accept writes.
+func (c *cluster) checkSpace() {
+	if !c.plan.space.tight() {
+		return
+	}
+	p := &c.pressure
+	c.checkQuorum()
+	c.checkShortMembers()
+	c.checkGrowth()
+	if p.rejoins {
+		c.rejoinOnFullDisk()
+	}
+	steps := []func(){c.restartMember, c.deletePart, pick(p.dice, c.restartMember, c.deletePart), c.repeatFailedDelete, c.squeezeAnother}
+	for _, step := range shuffled(p.dice, steps) {
+		if step(); p.leaves != aboveReserve {
+			c.squeezeAgain()
+			time.Sleep(inFlight)
+		}
+	}
+	c.checkSizes()
+	if p.oneIn(3) || c.plan.space.data == longKeys {
+		c.workload.DeleteBulk(context.Background(), p.Uint64())
+		time.Sleep(500 * time.Millisecond)
+	}
+	c.freeSpace()
+}
+
+// expect fails if a problem outlasts the recovery from the last fault.
+func (c *cluster) expect(rule string, problem func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+15*time.Second)
+	defer cancel()
+	if err := eventually(ctx, 3*time.Second, problem); err != nil {
+		c.failf(rule, "%v%s", err, c.describeDisks())
+	}
+}
+
+// unstarved returns the members that run and have had space for all their writes.
+func (c *cluster) unstarved() []*machine {
+	return slices.DeleteFunc(c.members(), func(m *machine) bool { return m.running() == nil || !m.ready || m.space.starved })
+}
+
+// short reports whether the member is below its reserve, or refuses entries.
+func (m *machine) short() bool {
+	return m.belowReserve() || m.running() != nil && m.running().node.LacksSpace()
+}
+
+// roomyMajority reports whether the voters that run and are not short are a majority.
+func (c *cluster) roomyMajority() bool {
+	roomy := slices.DeleteFunc(c.members(), func(m *machine) bool { return m.role != voter || m.running() == nil || m.short() })
+	return len(roomy) > c.plan.voters/2
+}
+
+// checkQuorum requires a commit, unless other programs have taken too much of a majority.
+func (c *cluster) checkQuorum() {
+	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
+		voters := slices.DeleteFunc(c.members(), func(m *machine) bool {
+			return m.role != voter || m.space.starved || m.space.takes > 0 && c.plan.voters > 1
+		})
+		if len(voters) <= c.plan.voters/2 {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		return pick(c.pressure.dice, voters...).commitOrCompact(ctx)
+	})
+}
+
+// commitOrCompact makes a write on a full disk. Earlier deletes may have used up the
+// member's share, until they are compacted.
+func (m *machine) commitOrCompact(ctx context.Context) error {
+	if err := m.commit(ctx); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+		return err
+	}
+	return m.compact(ctx)
+}
+
+func (m *machine) compact(ctx context.Context) error {
+	kv := pb.NewKVClient(m.cluster.probes[m])
+	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(healthKey)})
+	if err == nil {
+		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: true})
+	}
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return nil
+	}
+	return err
+}
+
+func (c *cluster) checkShortMembers() {
+	sizes := c.plan.sizes
+	most := int64(1<<20 + sizes.snapshot + 2*sizes.segment + 128<<10)
+	c.expect(ruleShortMember, func(context.Context) error {
+		for _, m := range c.unstarved() {
+			r := m.running()
+			switch log := m.Disk.Used("data/raft/wal"); {
+			case !m.belowReserve():
+			case r.leads > 0 && c.roomyMajority():
+				return fmt.Errorf("%s leads", m)
+			case log > most && !r.node.LacksSpace() && c.leadership().machine != nil:
+				return fmt.Errorf("%s keeps %d bytes of log; want at most %d", m, log, most)
+			}
+		}
+		return nil
+	})
+}
+
+// checkGrowth requires that members with space refuse puts for a second, if they are no
+// majority and know why.
+func (c *cluster) checkGrowth() {
+	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
+		for range 5 {
+			members := c.unstarved()
+			roomy := slices.IndexFunc(members, func(m *machine) bool { return !m.short() })
+			if len(members) < len(c.members()) || roomy < 0 || c.roomyMajority() {
+				return nil
+			}
+			if err := members[roomy].put(ctx); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+				return fmt.Errorf("the voters with space are no majority, but a put at %s returns %v", members[roomy], err)
+			}
+			time.Sleep(200 * time.Millisecond)
+		}
+		return nil
+	})
+}
+
+// squeezeAnother takes a member just below its reserve for a while, beside one that is short.
+func (c *cluster) squeezeAnother() {
+	members := shuffled(c.pressure.dice, c.unstarved())
+	roomy := slices.DeleteFunc(slices.Clone(members), (*machine).short)
+	if len(roomy) < 2 || len(roomy) == len(members) {
+		return
+	}
+	m := roomy[0]
+	defer m.take(int64(c.plan.space.reserve)*7/8 - m.ballast())()
+	c.checkGrowth()
+}
+
+// checkSizes compares what each store reports with its files.
+func (c *cluster) checkSizes() {
+	c.expect(ruleSize, func(context.Context) error {
+		for _, m := range c.unstarved() {
+			tables, _ := m.Disk.Files("data/state/*.sst")
+			blobs, _ := m.Disk.Files("data/state/*.blob")
+			size, _ := m.running().state.Store().Size()
+			if size < tables+blobs || size > m.Disk.Used("data/state")+int64(2*c.plan.sizes.memtable+512<<10) {
+				return fmt.Errorf("%s reports %d bytes, and has %d in tables and %d in blob files", m, size, tables, blobs)
+			}
+		}
+		return nil
+	})
+}
+
+// restartMember keeps a member down until the others have noticed it.
+func (c *cluster) restartMember() {
+	p := &c.pressure
+	m := pick(p.dice, c.members()...)
+	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate))
+	if len(c.members()) > 1 {
+		time.Sleep(2 * time.Second)
+	}
+	c.squeezeAgain()
+	restart()
+	c.checkSizes()
+}
+
+// serving returns a member that commits now, or nil.
+func (c *cluster) serving() *machine {
+	for _, m := range shuffled(c.pressure.dice, c.members()) {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		if r := m.running(); r != nil && !r.node.LacksSpace() && m.commitOrCompact(ctx) == nil {
+			return m
+		}
+	}
+	return nil
+}
+
+// deletePart deletes some of the data, which has to free space on disks below their reserve.
+func (c *cluster) deletePart() {
+	p, s, m := &c.pressure, c.plan.space, c.serving()
+	if m == nil {
+		return
+	}
+	from, before := p.IntN(128), c.workload.BulkBytes()
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+	defer cancel()
+	_, err := m.cleatctl(ctx, "del", string(workload.BulkKey(from)), string(workload.BulkKey(from+pick(p.dice, 45, 45, 80))), "--range", "--compact")
+	live := c.workload.BulkBytes()
+	if err != nil || s.data != largeValues || s.coarse {
+		return
+	}
+	most := int64(live + live/50 + max(4*smallTable, (before-live)/2) + 32<<10) // Pebble's first level may keep the tombstones
+	c.expect(ruleFrees, func(context.Context) error {
+		blobs, _ := m.Disk.Files("data/state/*.blob")
+		if blobs <= most || m.space.starved || !m.belowReserve() || m.Disk.Free() < 2*s.margin() {
+			return nil
+		}
+		return fmt.Errorf("%s has %d bytes of blob files for %d of data, of formerly %d", m, blobs, live, before)
+	})
+}
+
+// repeatFailedDelete compacts, deletes a key, and sends deletes whose condition fails. Those
+// must not use up the share.
+func (c *cluster) repeatFailedDelete() {
+	m := c.serving()
+	if m == nil || !m.short() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	kv, key := pb.NewKVClient(c.probes[m]), bytes.Repeat([]byte{'?'}, 15<<10) // deleting it is small, but only just
+	first, err := kv.Range(ctx, &pb.RangeRequest{Key: workload.BulkKey(0), RangeEnd: workload.BulkKey(255), Limit: 1, KeysOnly: true})
+	if err != nil || len(first.Kvs) == 0 || m.compact(ctx) != nil {
+		return
+	}
+	if _, err := kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: first.Kvs[0].Key}); err != nil {
+		return
+	}
+	request := &pb.TxnRequest{
+		Compare: []*pb.Compare{{Key: key[:1], Result: pb.Compare_GREATER, Target: pb.Compare_VERSION}},
+		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}},
+	}
+	for n := range 16 {
+		if _, err = kv.Txn(ctx, request); errors.Is(err, rpctypes.ErrGRPCNoSpace) && n > 0 {
+			c.failf(ruleSmallDeletes, "%s refuses one after %d whose condition has failed", m, n)
+		} else if err != nil {
+			return
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+// rejoinOnFullDisk removes the victim, and another program fills its disk. It must refuse
+// to join again if a second copy of its data cannot fit. Then the operator frees space.
+func (c *cluster) rejoinOnFullDisk() {
+	p := &c.pressure
+	m := p.machines[0]
+	if len(c.unstarved()) < len(c.members()) || !m.expendable() || !c.roomyMajority() {
+		return
+	}
+	cluster := m.clusterID()
+	m.condemn()
+	(&injection{fault: fault{seed: p.Uint64()}}).begin(m, func(j *job) {
+		j.remove()
+		j.awaitDismissal()
+		j.useClusterToken()
+		m.settings["on-removal"] = "rejoin"
+		m.take(0)
+		free, data := m.Disk.Free()+m.ballast(), m.Disk.Used("data/state")
+		m.start()
+		time.Sleep(500 * time.Millisecond)
+		refused := says(m.refused, "enlarge the disk")
+		if free < data && !refused {
+			c.failf(ruleRejoinFits, "%s does not refuse it with %d bytes of data and %d free", m, data, free)
+		}
+		m.releaseSpace()
+		if m.start(); refused {
+			c.reach(stateNoRejoin)
+		}
+		j.awaitHealth(cluster, nothing)
+		delete(m.settings, "on-removal")
+	})
+	c.awaitJobs()
+	p.machines = nil
+}
+
+// freeSpace deletes and compacts until all members accept writes. Other programs keep what
+// they have taken beside the reserve.
+func (c *cluster) freeSpace() {
+	refused := slices.ContainsFunc(c.members(), (*machine).short)
+	for _, m := range c.members() {
+		if m.space.squeezed = false; m.space.starved || m.space.takes > 0 && c.pressure.leaves != aboveReserve {
+			m.releaseSpace()
+			m.start()
+		}
+	}
+	for until := host.Now() + freeingTime; ; time.Sleep(time.Second) {
+		err := errors.New("no member commits")
+		if m := c.serving(); m != nil {
+			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+			_, err = m.cleatctl(ctx, "del", workload.BulkPrefix, "--prefix", "--compact")
+			cancel()
+		}
+		if err == nil {
+			err = c.awaitGrowth(10 * time.Second)
+		}
+		if err == nil {
+			break
+		}
+		if host.Now() > until {
+			c.failf(ruleFrees, "after %s: %v%s", freeingTime, err, c.describeDisks())
+		}
+	}
+	if refused {
+		c.reach(stateWritesBack)
+	}
+	c.resetSpace()
+}
+
+// awaitGrowth waits until each member has caught up and accepted a put.
+func (c *cluster) awaitGrowth(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	for _, m := range c.members() {
+		err := eventually(ctx, 3*time.Second, func(ctx context.Context) error {
+			if err := m.read(ctx); err != nil {
+				return err
+			}
+			return m.put(ctx)
+		})
+		if err != nil {
+			return fmt.Errorf("%s accepts no put: %w", m, err)
+		}
+	}
+	return nil
+}
+
+func (m *machine) put(ctx context.Context) error {
+	_, err := pb.NewKVClient(m.cluster.probes[m]).Put(ctx, &pb.PutRequest{Key: []byte(healthKey)}, grpc.WaitForReady(true))
+	return err
+}
+
+func (c *cluster) describeDisks() (text string) {
+	for _, m := range c.members() {
+		text += fmt.Sprintf("\n%s has %d bytes free; ballast %d, log %d, state %d", m, m.Disk.Free(), m.ballast(), m.Disk.Used("data/raft/wal"), m.Disk.Used("data/state"))
+	}
+	return text
+}
