@@ -26,21 +26,21 @@ import (
 )
 
 const (
-	ruleBackup   = "a backup is a state that the cluster had"
-	ruleServed   = "a backup has what its member had served"
-	rulePruned   = "the best backup is never deleted"
-	ruleMinority = "a member without a quorum deletes no backup, and saves only a higher revision"
-	ruleDiverged = "a backup is marked as diverged if the cluster has lost its writes"
+	ruleBackup       = "a backup is a state that the cluster had"
+	ruleServed       = "a backup has what its member had served"
+	rulePruned       = "the best backup is never deleted"
+	ruleMinority     = "a member without a quorum deletes no backup, and saves only a higher revision"
+	ruleOtherHistory = "a backup is marked as diverged if the cluster has lost its writes"
 
 	statePruned         = "a backup replaces an older one"
 	stateClockedBackup  = "a backup is dated before an older one"
 	stateMinorityBackup = "a member without a quorum saves a backup"
-	stateDiverged       = "a backup is marked as diverged"
+	stateOtherHistory   = "a backup is marked as diverged"
 )
 
 var backupFaults = []*kind{backupFault, recoveryFault}
 
-var backupStates = []string{statePruned, stateClockedBackup, stateMinorityBackup, stateDiverged, stateUnfinished, stateUnchanged}
+var backupStates = []string{statePruned, stateClockedBackup, stateMinorityBackup, stateOtherHistory, stateUnfinished, stateUnchanged}
 
 // A run with this kind also has scheduled backups, and so do most with disasters.
 var backupFault = &kind{"backup", 0.8, saveBackup}
@@ -205,9 +205,9 @@ func (c *cluster) listBackups(folder string) []archive.Backup {
 		}
 		switch {
 		case each.Diverged && !b.lost[path]:
-			c.failf(ruleDiverged, "%s is marked, but the cluster has lost nothing", each.Name())
+			c.failf(ruleOtherHistory, "%s is marked, but the cluster has lost nothing", each.Name())
 		case each.Diverged:
-			c.reach(stateDiverged)
+			c.reach(stateOtherHistory)
 		case i > 0 && each.Cluster == all[i-1].Cluster && each.Time.Before(all[i-1].Time):
 			c.reach(stateClockedBackup)
 		}

@@ -45,7 +45,7 @@ func (a *aftermath) rollBack(members []*machine, beforeCrash func()) {
 	}
 	restart()
 	kept = a.found(members[0], kept).Header.Revision
-	a.insist(ruleDiverged, "the backups of the lost writes", func(context.Context) error {
+	a.insist(ruleOtherHistory, "the backups of the lost writes", func(context.Context) error {
 		return a.checkMarkers(members, lost.id, kept)
 	})
 	a.insist(ruleOneHistory, "the watchers of the lost writes", func(context.Context) error {

@@ -282,7 +282,7 @@ func (c *cluster) rejoinOnFullDisk() {
 		if m.start(); refused {
 			c.reach(stateNoRejoin)
 		}
-		j.awaitHealth(cluster, nothing)
+		j.awaitHealth(cluster)
 		delete(m.settings, "on-removal")
 	})
 	c.awaitJobs()
