@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 	"time"
 
@@ -197,8 +196,7 @@ func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader
 // nothing without it, so one side runs on an old copy of a disk, and an installation would
 // replace writes that only this member has.
 func (n *Node) checkSameHistory(from, index uint64) error {
-	voters := slices.DeleteFunc(n.servers(), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
-	if last := n.raft.LastIndex(); len(voters) == 1 && voters[0].ID == n.id && index > last {
+	if last := n.raft.LastIndex(); isSoleVoter(n.servers(), n.id) && index > last {
 		return fmt.Errorf("%w: it is the only voter and its log ends at entry %d, but %s sends a checkpoint at entry %d",
 			ErrDiverged, last, serverID(from), index)
 	}

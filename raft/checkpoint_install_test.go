@@ -344,6 +344,26 @@ func TestReceiveCheckpoint_KeepsTheWritesOfASoleVoter(t *testing.T) {
 	}
 }
 
+func TestInstallSnapshot_KeepsTheWritesOfASoleVoter(t *testing.T) {
+	m := newCluster(t).start(1)
+	m.write(t, "only here")
+	index, id := m.raft.LastIndex(), []byte(serverID(9))
+	if err := m.ReceiveCheckpoint(t.Context(), 9, strings.NewReader(fmt.Sprintf(`{"Index":%d}`, index))); err != nil {
+		t.Fatal(err)
+	}
+	_, err := m.transport.installSnapshot(&hraft.InstallSnapshotRequest{
+		RPCHeader:       hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: id, Addr: id},
+		SnapshotVersion: 1, Term: 20, LastLogIndex: index, LastLogTerm: 20, Size: tokenSize,
+		Configuration: hraft.EncodeConfiguration(hraftConfiguration(9)), ConfigurationIndex: 2,
+	}, strings.NewReader(strings.Repeat("\x00", tokenSize)))
+	if !errors.Is(err, ErrDiverged) {
+		t.Fatalf("installSnapshot: %v, want ErrDiverged; the state has %q", err, m.state.commands())
+	}
+	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+		t.Errorf("it stops with %v, want ErrDiverged", err)
+	}
+}
+
 func TestReceiveCheckpoint_TakesOneAtATime(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -87,6 +88,9 @@ func (t *transport) installSnapshot(request *hraft.InstallSnapshotRequest, data 
 	if reply.Term, reply.Success = matched.Term, matched.Success; matched.Success || matched.Term > request.Term {
 		return reply, t.entries.snapshots.installation.decline(checkpoint.index)
 	}
+	if err := t.checkReplaceable(checkpoint); err != nil {
+		return reply, err
+	}
 	installed, err := ask[hraft.InstallSnapshotResponse](t, hraft.RPC{Command: request, Reader: bytes.NewReader(token)})
 	if err != nil {
 		return reply, err
@@ -95,6 +99,23 @@ func (t *transport) installSnapshot(request *hraft.InstallSnapshotRequest, data 
 		err = t.checkInstalled(checkpoint, matched.LastLog)
 	}
 	return installed, err
+}
+
+// checkReplaceable stops a sole voter that lacks a checkpoint's last entry, for the reason
+// that [Node.checkSameHistory] gives.
+func (t *transport) checkReplaceable(checkpoint position) error {
+	r := t.raft.Load()
+	if r == nil || !isSoleVoter(r.GetConfiguration().Configuration().Servers, t.self) {
+		return nil
+	}
+	err := fmt.Errorf("%w: it is the only voter, but gets a checkpoint with an entry %d that it lacks", ErrDiverged, checkpoint.index)
+	t.fail(err)
+	return err
+}
+
+func isSoleVoter(servers []hraft.Server, id hraft.ServerID) bool {
+	voters := slices.DeleteFunc(slices.Clone(servers), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
+	return len(voters) == 1 && voters[0].ID == id
 }
 
 // checkInstalled makes sure that the log ends with an installed checkpoint. Before

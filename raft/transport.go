@@ -45,6 +45,7 @@ func (n *Node) openTransport(entries *guardedLog) hraft.Transport {
 		sendCheckpoint: n.sendCheckpoint,
 		firstUnsynced:  n.log.firstUnsynced,
 		log:            c.Logger,
+		fail:           n.fail,
 		unreachable:    map[hraft.ServerID]chan struct{}{},
 		closed:         make(chan struct{}),
 		followers:      map[hraft.ServerID]*follower{},
@@ -124,6 +125,7 @@ type transport struct {
 	mayVote        <-chan struct{} // Config.MayVote
 	addresses      *announcedAddresses
 	log            *slog.Logger
+	fail           func(error)
 	sendCheckpoint func(id hraft.ServerID, address string, c *outgoingCheckpoint) error
 	firstUnsynced  func() uint64 // raftLog.firstUnsynced
 	currentTerm    func() uint64 // 0 until hraft is started
