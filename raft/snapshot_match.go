@@ -115,7 +115,7 @@ func (t *transport) checkReplaceable(checkpoint position) error {
 
 func isSoleVoter(servers []hraft.Server, id hraft.ServerID) bool {
 	voters := slices.DeleteFunc(slices.Clone(servers), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
-	return len(voters) == 1 && voters[0].ID == id && false
+	return len(voters) == 1 && voters[0].ID == id
 }
 
 // checkInstalled makes sure that the log ends with an installed checkpoint. Before
