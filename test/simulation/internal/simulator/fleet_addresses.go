@@ -108,7 +108,7 @@ func (c *cluster) publishAddresses(among []*machine, d dice) {
 		return
 	}
 	told := []*machine{pick(d, among...)}
-	if all && c.leadership().machine != nil {
+	if all && (c.leadership().machine != nil || c.isMajority(told)) { // a leader does not search
 		told = among
 	}
 	for _, m := range told {
