@@ -42,7 +42,7 @@ func (c *cluster) checkTransfers(d dice) {
 	hang := func(i *injection) func() { return i.stall(to, host.DiskFault{Hangs: true}) }
 	heal := pick(d, hang, hang, hang, pause)(i)
 	c.whileWriting([]*machine{from}, timeout/4, d, func() {
-		for range 3 {
+		for range 5 {
 			_ = from.transferTo(to, 2*timeout) // it fails
 		}
 	})
@@ -52,11 +52,13 @@ func (c *cluster) checkTransfers(d dice) {
 
 // transferTo asks the machine's member to move the leadership.
 func (m *machine) transferTo(to *machine, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
 	done, asked := make(chan error, 1), m.member
 	m.logf("transfer to %s", to)
-	asked.process.Go(func() { done <- asked.node.TransferLeadership(ctx, to.member.id) })
+	asked.process.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout) // by the member's clock
+		defer cancel()
+		done <- asked.node.TransferLeadership(ctx, to.member.id)
+	})
 	select {
 	case err := <-done:
 		return err
