@@ -100,7 +100,13 @@ func (c *client) useChosenLease() {
 		})
 	}
 	c.inspectAsTenant(l.ID, true)
-	if k := c.newCall(pb.Lease_LeaseRevoke_FullMethodName, &pb.LeaseRevokeRequest{ID: l.ID}); c.invoke(k, new(pb.LeaseRevokeResponse)) == nil {
+	revocation := &pb.LeaseRevokeRequest{ID: l.ID}
+	k := c.newCall(pb.Lease_LeaseRevoke_FullMethodName, revocation)
+	w.locked(func() { // other clients may revoke it too
+		same := w.equalToLocked(revocation)
+		same.last, same.calls = k, same.calls+1
+	})
+	if c.invoke(k, new(pb.LeaseRevokeResponse)) == nil {
 		w.verify(ruleTenant, k, func() string { return unless(w.grantAt(l.ID, w.newest()) == nil, "leaves the lease") })
 	}
 }
