@@ -33,6 +33,9 @@ func (c *cluster) startVoters(voters []*machine) {
 	if err := os.WriteFile(clusterTokenFile, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
 		panic(err)
 	}
+	for _, m := range allBut(c.members(), voters...) { // a learner may become the only member that can admit others
+		m.settings["cluster-token-file"] = clusterTokenFile
+	}
 	d, founder, grows := newDice(c.plan.seed, 32), voters[0], c.plan.fleet.forming != atOnce
 	if grows {
 		founder.runAlone(d)
