@@ -42,13 +42,17 @@ func (c *cluster) resetSpace() {
 // take lets another program take all free space but some bytes.
 func (m *machine) take(leave int64) (release func()) {
 	s := &m.space
-	m.logf("another program leaves %d of %d free bytes", leave, m.Disk.Free())
+	var owed int64
+	if s.takes == 0 { // deletes were admitted for the space that is taken now
+		owed = 2 * int64(m.cluster.workload.UncompactedDeletes())
+	}
+	m.logf("another program leaves %d of %d free bytes; deletes still need %d", leave, m.Disk.Free(), owed)
 	release = m.Disk.Fill(leave)
 	s.releases = append(s.releases, release)
 	if m.belowReserve() {
 		s.squeezed = s.squeezed || s.ballasted == m.process && m.process.Running()
 		s.takes, s.taken = s.takes+1, host.Now()
-		s.starved = s.starved || leave < safeRoom || m.cluster.plan.space.coarse
+		s.starved = s.starved || leave-owed < safeRoom || m.cluster.plan.space.coarse
 	}
 	return release
 }

@@ -220,6 +220,9 @@ func (c *cluster) deletePart() {
 		if blobs <= most || m.space.starved || !m.belowReserve() || m.Disk.Free() < 2*s.margin() {
 			return nil
 		}
+		if r := m.running(); r != nil && r.state.Store().LacksSpace() { // a Pebble compaction does not fit
+			return nil
+		}
 		return fmt.Errorf("%s has %d bytes of blob files for %d of data, of formerly %d", m, blobs, live, before)
 	})
 }

@@ -132,3 +132,16 @@ func (w *Workload) BulkBytes() (bytes int) {
 	}
 	return bytes
 }
+
+// UncompactedDeletes returns the size of the deleted keys of Fill that the next history
+// compaction writes again.
+func (w *Workload) UncompactedDeletes() (bytes int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, h := range w.keys {
+		if last := h.versions[len(h.versions)-1]; bulkKeys.contains(h.key) && last.Version == 0 && last.ModRevision >= w.now().compacted {
+			bytes += len(h.key)
+		}
+	}
+	return bytes
+}
