@@ -73,7 +73,7 @@ func (c *cluster) playDisasters() {
 		return
 	}
 	c.witness = &witness{run: c, ackedBy: map[string]*history{}, conns: map[*machine]*grpc.ClientConn{}}
-	a := &aftermath{cluster: c, witness: c.witness, dice: newDice(c.plan.seed, 72), agentsFind: true}
+	a := &aftermath{cluster: c, witness: c.witness, dice: newDice(c.plan.seed, 72), agentsFind: c.fleet.moves == 0}
 	if len(c.report.Faults) > 0 {
 		a.noteFaults()
 	}
