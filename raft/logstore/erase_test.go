@@ -110,21 +110,14 @@ func TestOpen_ErasesATornBatchAgainAfterAFailedSync(t *testing.T) {
 // A process is killed between the erasure of a torn batch and its fsync, and the fsync of
 // the next start fails.
 func TestOpen_StoresAnErasureThatOnlyThePageCacheHas(t *testing.T) {
-	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: 1 << 20, Disk: new(OS), Logger: hclog.NewNullLogger()}
-	s, err := Open(o)
-	if err == nil {
-		err = s.StoreLog(entry(1, "a"))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	closeStore(t, s)
+	o := logWithOneEntry(t, 1<<20)
 	names, _ := filepath.Glob(filepath.Join(o.Path, "*.wal"))
 	cached, _ := os.ReadFile(names[0])
 	disk := &pagedDisk{dirty: map[int64]bool{}, image: bytes.Clone(cached)}
 	copy(disk.image[2*blockBytes:], "the rest of a torn batch")
 	o.Disk = disk
-	if s, err = Open(o); err != nil {
+	s, err := Open(o)
+	if err != nil {
 		t.Fatal(err)
 	}
 	closeStore(t, s)
@@ -151,7 +144,18 @@ func (f holedFile) WriteAt(b []byte, at int64) (int, error) {
 }
 
 func TestOpen_NeedsNoSpaceAfterTheLastBatch(t *testing.T) {
-	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: 8 << 20, Disk: new(OS), Logger: hclog.NewNullLogger()}
+	o := logWithOneEntry(t, 8<<20)
+	o.Disk = new(holedDisk)
+	s, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	closeStore(t, s)
+}
+
+func logWithOneEntry(t *testing.T, segmentSize int) Options {
+	t.Helper()
+	o := Options{Kind: WAL, Path: t.TempDir(), SegmentSize: segmentSize, Disk: new(OS), Logger: hclog.NewNullLogger()}
 	s, err := Open(o)
 	if err == nil {
 		err = s.StoreLog(entry(1, "a"))
@@ -160,9 +164,5 @@ func TestOpen_NeedsNoSpaceAfterTheLastBatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	closeStore(t, s)
-	o.Disk = new(holedDisk)
-	if s, err = Open(o); err != nil {
-		t.Fatal(err)
-	}
-	closeStore(t, s)
+	return o
 }
