@@ -15,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/schema"
 )
 
 var (
@@ -28,20 +30,21 @@ const minCaught = 90
 
 // trial is a seed that passes without a patch.
 type trial struct {
-	seed  uint64
-	focus string
-	ends  time.Duration // the CPU time of a search up to and with it
+	seed   uint64
+	focus  string
+	begins time.Duration // the CPU time of a search before it
 }
 
 // trials returns the seeds that fit into the budget.
 func (s *simulator) trials(t *testing.T) (all []trial) {
 	t.Helper()
 	var cost time.Duration
-	err := s.search(t.Context(), *firstSeed, 1, func(o *outcome) bool {
+	err := s.search(t.Context(), chooseFirstSeed(), *processors, func(o *outcome) bool {
 		if o.failed() {
 			t.Errorf("without a patch: %s", o.headline())
+			keepLog(t, o)
 		} else if cost += o.cost; cost <= *budget {
-			all = append(all, trial{o.Seed, o.Focus, cost})
+			all = append(all, trial{o.Seed, o.Focus, cost - o.cost})
 		}
 		return cost < *budget
 	})
@@ -64,8 +67,8 @@ func (s *simulator) hunt(t *testing.T, trials []trial, focus string) (caught *ou
 			if err != nil {
 				t.Fatal(err)
 			}
-			if o.failed() {
-				return o, next.ends
+			if cost := next.begins + o.cost; o.failed() && cost <= *budget {
+				return o, cost
 			}
 		}
 	}
@@ -105,10 +108,25 @@ func mutantNames(t *testing.T) (names []string) {
 // score counts the mutants of a folder.
 type score struct{ tried, caught, repeated int }
 
-// try hunts a mutant, and prints the verdict. A seed that fails is run a second time.
-func try(t *testing.T, name string, trials []trial) score {
+// buildAll builds one simulator for all mutants that fit into a schema, and returns their
+// numbers in it.
+func buildAll(t *testing.T, names []string) (s *simulator, numbers map[string]int) {
 	t.Helper()
-	s := build(t, patched(t, name))
+	var all schema.Schema
+	numbers = map[string]int{}
+	for _, name := range names {
+		number, err := all.Add(patched(t, name))
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		numbers[name] = number
+	}
+	return build(t, all.Files(moduleRoot(t), path.Clean(module))), numbers
+}
+
+// try hunts a mutant, and prints the verdict. A seed that fails is run a second time.
+func (s *simulator) try(t *testing.T, name string, trials []trial) score {
+	t.Helper()
 	o, cost := s.hunt(t, trials, focusOf(t, name))
 	if o == nil {
 		fmt.Printf("%-50s %4.0f s  SURVIVES\n", name, cost.Seconds())
@@ -134,17 +152,23 @@ func TestMutants_AreCaught(t *testing.T) {
 	if *mutants == "" {
 		t.Skip("make mutants runs it")
 	}
-	names, trials := mutantNames(t), build(t, nil).trials(t)
+	names := mutantNames(t)
+	shared, numbers := buildAll(t, names)
+	trials := shared.trials(t)
 	var mu sync.Mutex
 	scores := map[string]score{} // by folder
 	t.Run("all", func(t *testing.T) {
 		for _, name := range names {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				s := try(t, name, trials)
+				s := &simulator{path: shared.path, mutant: numbers[name]}
+				if s.mutant == 0 {
+					s = build(t, patched(t, name))
+				}
+				verdict := s.try(t, name, trials)
 				mu.Lock()
 				defer mu.Unlock()
-				scores[path.Dir(name)] = scores[path.Dir(name)].plus(s)
+				scores[path.Dir(name)] = scores[path.Dir(name)].plus(verdict)
 			})
 		}
 	})

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/result"
+	"github.com/cleatd/cleat/test/simulation/internal/schema"
 )
 
 const (
@@ -30,6 +31,7 @@ const (
 // simulator is the built program.
 type simulator struct {
 	path     string
+	mutant   int    // its number, if the program is a schema
 	counters string // directory for the coverage of each run; empty: none
 }
 
@@ -61,7 +63,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	var report bytes.Buffer
-	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1,adaptivestackstart=0,gcshrinkstackoff=1,tlsmlkem=0"}, &report, log
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1,adaptivestackstart=0,gcshrinkstackoff=1,tlsmlkem=0", schema.Env(s.mutant)}, &report, log
 	if s.counters != "" {
 		dir := filepath.Join(s.counters, fmt.Sprint(seed))
 		if err := os.Mkdir(dir, 0o700); err != nil {

@@ -39,13 +39,17 @@ type totals struct {
 	failures        []*outcome
 }
 
+func chooseFirstSeed() uint64 {
+	if *firstSeed == 0 {
+		return uint64(time.Now().UnixNano() % 1e12)
+	}
+	return *firstSeed
+}
+
 // explore searches as the flags say.
 func (s *simulator) explore(t *testing.T) *totals {
 	t.Helper()
-	seed := *firstSeed
-	if seed == 0 {
-		seed = uint64(time.Now().UnixNano() % 1e12)
-	}
+	seed := chooseFirstSeed()
 	sum, until := &totals{reached: map[string]int{}}, time.Now().Add(*searchFor)
 	err := s.search(t.Context(), seed, *processors, func(o *outcome) bool {
 		sum.runs, sum.simulated, sum.cost = sum.runs+1, sum.simulated+o.Simulated, sum.cost+o.cost
