@@ -80,6 +80,7 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 			},
 			BlobFileRewriteEnd: func(i pebble.BlobFileRewriteInfo) {
 				s.blobFS.setRewriting(i.Input.DiskFileNum, false)
+				s.space.end()
 				s.pauseIfTooLarge(i.Err)
 				if i.Err != nil && !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
 					_ = s.fail(fmt.Errorf("background: %w", s.nameDamagedBlob(i.Err))) // Pebble would retry immediately and forever
@@ -121,6 +122,7 @@ func (s *Store) noteBackgroundError(err error) {
 func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
 	s.logger().Debug(fmt.Sprintf("pebble: %s", i))
 	s.batchReader.invalidate()
+	s.space.end()
 	s.pauseIfTooLarge(i.Err)
 }
 

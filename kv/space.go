@@ -4,6 +4,7 @@ package kv
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -39,6 +40,9 @@ type spaceGuard struct {
 	short  atomic.Bool
 	margin atomic.Int64
 	floor  atomic.Int64 // the margin of the running compactions
+
+	mu      sync.Mutex // protects running, and is held to change floor
+	running int
 }
 
 // spaceCheckBytes is how much a compaction writes between two checks of the disk.
@@ -47,14 +51,26 @@ const spaceCheckBytes = 256 << 10
 var errCompactionTooLarge = fmt.Errorf("%w: the disk has no space for its output", pebble.ErrCancelledCompaction)
 
 // begin is called when a compaction starts. It may always use half of the free space,
-// because a small output may free a full disk.
+// because a small output may free a full disk. It does not lower the floor of others that
+// run: a large one could fill the disk by halves, while small ones start beside it.
 func (g *spaceGuard) begin() {
 	floor := g.margin.Load()
 	if floor > 0 {
 		usage, _ := g.fs.GetDiskUsage(g.dir) // without a measurement there is no floor
 		floor = min(floor, int64(usage.AvailBytes/2))
 	}
-	g.floor.Store(floor)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.running++; g.running == 1 || floor > g.floor.Load() {
+		g.floor.Store(floor)
+	}
+}
+
+// end is called once for each begin.
+func (g *spaceGuard) end() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.running--
 }
 
 func (g *spaceGuard) check() error {

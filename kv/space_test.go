@@ -96,6 +96,26 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 	}
 }
 
+func TestSpaceGuard_AConcurrentCompactionKeepsTheFloor(t *testing.T) {
+	disk := &blobLimitDisk{FS: vfs.NewMem()}
+	g := &spaceGuard{fs: disk}
+	g.margin.Store(100)
+	disk.free.Store(1000)
+	g.begin()
+	disk.free.Store(110)
+	g.begin()
+	g.end()
+	disk.free.Store(90)
+	if g.check() == nil {
+		t.Error("the first compaction may take the margin after another one has begun")
+	}
+	g.end()
+	g.begin()
+	if err := g.check(); err != nil {
+		t.Errorf("the next compaction may not use half of the free space: %v", err)
+	}
+}
+
 func TestSize_CountsBlobFilesAfterARestart(t *testing.T) {
 	disk, value := vfs.NewMem(), make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value) // never fails
