@@ -22,6 +22,8 @@ type space struct {
 	// OnRefusal is called with a write that does not fit, and OnPreallocation before each
 	// fallocate. They may be nil.
 	OnRefusal, OnPreallocation func(path string, bytes int64)
+	// OnMeasurement is called with each statfs. It may be nil.
+	OnMeasurement func()
 
 	size     int64 // zero: it never fills
 	foreign  int64 // what other programs take
@@ -49,6 +51,14 @@ func (d *Disk) Free() int64 {
 		d.used, d.measured = d.Used(""), true
 	}
 	return max(0, d.size-d.foreign-d.used)
+}
+
+// measure is Free for a process.
+func (d *Disk) measure() int64 {
+	if d.OnMeasurement != nil {
+		d.OnMeasurement()
+	}
+	return d.Free()
 }
 
 // Used returns the bytes that the files below a directory take.

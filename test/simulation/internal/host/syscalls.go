@@ -124,7 +124,7 @@ func position(fd int) int64 {
 func statfs(s *syscall.Statfs_t) {
 	p := kernel.enter(nil)
 	defer kernel.enter(p)
-	size, free := uint64(p.Machine.Disk.Size())/sectorBytes, uint64(p.Machine.Disk.Free())/sectorBytes
+	size, free := uint64(p.Machine.Disk.Size())/sectorBytes, uint64(p.Machine.Disk.measure())/sectorBytes
 	s.Bsize, s.Frsize, s.Blocks, s.Bfree, s.Bavail = sectorBytes, sectorBytes, size, free, free
 }
 

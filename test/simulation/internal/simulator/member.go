@@ -79,6 +79,7 @@ func (m *member) emit(e event) { host.Outside(func() { m.machine.cluster.emit(m.
 
 func (m *member) Apply(entries []raft.Entry) [][]byte {
 	host.Outside(func() { m.showWorkload(entries, nil) })
+	defer m.watchApply(entries)()
 	results := m.Machine.Apply(m.misread(entries))
 	if results != nil {
 		host.Outside(func() { m.showWorkload(entries, results) })

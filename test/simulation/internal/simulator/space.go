@@ -17,7 +17,7 @@ import (
 // Some runs have small disks, or a quota. In each episode a client writes bulk data, and
 // another program takes the free space of some members, which is cheaper than filling it.
 // Then the operator inspects the cluster, deletes and compacts (space_operator.go). The
-// members' writes are checked all the time (space_disk.go).
+// members' writes are checked all the time (space_disk.go, space_store.go).
 
 const (
 	ruleOwnWrites    = "cleat's own writes never fill a disk"
@@ -27,6 +27,7 @@ const (
 	ruleKeepsQuorum  = "a full disk never takes the quorum"
 	ruleShortMember  = "a member below its reserve truncates its log and does not lead"
 	ruleSmallDeletes = "small deletes pass after a compaction"
+	ruleAwaitsMerges = "near the reserve, a history compaction waits for Pebble"
 	ruleFrees        = "deleting and compacting free space, and let writes resume"
 	ruleRejoinFits   = "a rejoin needs space for both copies"
 	ruleQuota        = "the data stays within the quota"
@@ -229,7 +230,7 @@ func (c *cluster) limitSpace() {
 	}
 	for _, m := range c.members() {
 		m.Disk.Resize(int64(c.plan.space.reserve + spareRoom))
-		m.Disk.OnRefusal, m.Disk.OnPreallocation = m.checkRefusal, m.checkPreallocation
+		m.Disk.OnRefusal, m.Disk.OnPreallocation, m.Disk.OnMeasurement = m.checkRefusal, m.checkPreallocation, m.noteMeasurement
 	}
 	if c.awaitGrowth(time.Second) == nil {
 		c.resetSpace()
@@ -256,6 +257,9 @@ func (c *cluster) fillDisks() {
 	}
 	*p = pressure{squeeze: s.squeezes[p.episode], dice: newDice(c.plan.seed, uint64(host.Now())), episode: p.episode + 1}
 	c.logf("the squeeze is %v", p.squeeze)
+	if p.oneIn(2) {
+		c.workload.RaceAlarm(p.Uint64())
+	}
 	b := s.drawBulk(p.dice)
 	switch {
 	case s.quota > 0:

@@ -3,38 +3,36 @@
 package main
 
 import (
-	"cmp"
-	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-// machineSpace is what the checks know of a machine's disk in an episode.
+// machineSpace is what the checks know of a machine's disk.
 type machineSpace struct {
+	episodeSpace
+	releases   []func() // of what other programs have taken
+	unfinished []string // tables and blob files that were not closed
+	store      *storeFS // of the last start
+}
+
+// episodeSpace is the part that begins anew with each episode.
+type episodeSpace struct {
 	ballasted *host.Process // it has accepted a write, so it has its ballast
 	squeezed  bool          // its disk was filled while that ran, and it has not started since
-	releases  []func()      // of what other programs have taken
 	takes     int           // how often they have taken a part of the reserve
-	taken     time.Duration // when they last did
+	noticed   time.Duration // when the member checks its disk after the last time, at the latest
 	starved   bool          // its writes may fail
 	mergesFit bool          // its Pebble compactions had no backlog when the episode began
-
-	unfinished []string // tables and blob files that were not closed; it outlasts the episode
 }
 
 // resetSpace follows a write that all members have accepted.
 func (c *cluster) resetSpace() {
 	for _, m := range c.members() {
 		r := m.running()
-		m.space = machineSpace{
-			ballasted: m.process, mergesFit: r != nil && !r.state.Store().LacksSpace(), releases: m.space.releases, unfinished: m.space.unfinished,
-		}
+		m.space.episodeSpace = episodeSpace{ballasted: m.process, mergesFit: r != nil && !r.state.Store().LacksSpace()}
 		m.releaseSpace()
 	}
 }
@@ -51,10 +49,32 @@ func (m *machine) take(leave int64) (release func()) {
 	s.releases = append(s.releases, release)
 	if m.belowReserve() {
 		s.squeezed = s.squeezed || s.ballasted == m.process && m.process.Running()
-		s.takes, s.taken = s.takes+1, host.Now()
+		s.takes++
+		m.awaitNotice()
 		s.starved = s.starved || leave-owed < safeRoom || m.cluster.plan.space.coarse
 	}
 	return release
+}
+
+// idleCheck is the longest time between two checks of a member's disk.
+func (p *plan) idleCheck() time.Duration {
+	return time.Duration(float64(1200*time.Millisecond) / (1 - p.drift))
+}
+
+// awaitNotice allows a member that writes no log to miss a change of its disk for a while.
+func (m *machine) awaitNotice() {
+	s, r := &m.space, m.running()
+	if s.noticed = host.Now(); r == nil {
+		return
+	}
+	idle, written := m.cluster.plan.idleCheck(), r.node.LogWritten()
+	latest := host.Now() + idle
+	s.noticed = latest
+	go func() {
+		if !sleep(idle, written) && s.noticed == latest {
+			s.noticed = host.Now()
+		}
+	}()
 }
 
 func (m *machine) releaseSpace() {
@@ -90,7 +110,7 @@ func (m *machine) checkRefusal(path string, bytes int64) {
 	leads := c.plan.voters > 1 && m.running() != nil && m.running().leads > 0 // it cannot refuse entries
 	switch {
 	case s.starved:
-	case s.takes > 0 && (host.Now()-s.taken < inFlight || leads || m.hindered()):
+	case s.takes > 0 && (host.Now()-s.noticed < inFlight || leads || m.hindered()):
 	case c.plan.has("delays") && m.hindered():
 	default:
 		c.failf(ruleOwnWrites, "%s has no space for %d bytes of %s%s", m, bytes, path, c.describeDisks())
@@ -159,118 +179,4 @@ func (m *machine) tableBytes(chosen int64) int64 {
 		return int64(p.sizes.table)
 	}
 	return max(chosen/spaceScale, smallTable)
-}
-
-// watchStore returns the file system for a start of the store.
-func (m *machine) watchStore(fs vfs.FS) vfs.FS {
-	if m.cluster.plan.space.reserve == 0 {
-		return fs
-	}
-	return &storeFS{FS: cmp.Or(fs, vfs.Default), machine: m}
-}
-
-// storeFS checks how Pebble uses a small disk.
-type storeFS struct {
-	vfs.FS
-	machine *machine
-	created bool // a file, since the start
-
-	// The outputs of one Pebble compaction follow each other without a pause.
-	outputs int           // that are open
-	closed  time.Duration // when the last one was
-	failed  time.Duration // when a write did, after which Pebble begins again at once
-	floor   int64         // the free space that the compaction must leave
-}
-
-// writeStep is how much of a file the store buffers, and writes between two checks of the disk.
-const writeStep = 256 << 10
-
-func (f *storeFS) Unwrap() vfs.FS { return f.FS }
-
-func (f *storeFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	merges := category == "pebble-compaction" || category == "pebble-blob-file-rewrite"
-	host.Outside(func() {
-		f.checkLeftovers()
-		if merges {
-			f.beginOutput(name)
-		}
-	})
-	file, err := f.FS.Create(name, category)
-	if ext := filepath.Ext(name); err != nil || ext != ".sst" && ext != ".blob" || filepath.Base(filepath.Dir(name)) != "state" {
-		return file, err
-	}
-	name = filepath.Base(name)
-	f.machine.space.unfinished = append(f.machine.space.unfinished, name)
-	if merges {
-		f.outputs++
-	}
-	return &storeFile{File: file, fs: f, name: name, merges: merges}, nil
-}
-
-// checkLeftovers requires that a start on a full disk deletes the files of a flush or a
-// Pebble compaction that has failed, before it needs space itself.
-func (f *storeFS) checkLeftovers() {
-	if f.created {
-		return
-	}
-	m := f.machine
-	for _, name := range m.space.unfinished {
-		if bytes, _ := m.Disk.Files("data/state/" + name); bytes > 0 && m.belowReserve() && !m.hindered() {
-			m.cluster.failf(ruleStarts, "%s has %d bytes free, and keeps %d bytes in the unfinished %s", m, m.Disk.Free(), bytes, name)
-		}
-	}
-	f.created, m.space.unfinished = true, nil
-}
-
-// beginOutput allows a compaction half of the free space, or all but the margin.
-func (f *storeFS) beginOutput(name string) {
-	m, free := f.machine, f.machine.Disk.Free()
-	if f.outputs == 0 && (f.closed != host.Now() || f.failed == host.Now()) {
-		f.floor = min(m.cluster.plan.space.margin(), free/2)
-	}
-	if free < f.floor && !m.hindered() {
-		m.cluster.failf(ruleMargin, "%s creates %s with %d bytes free; want %d", m, name, free, f.floor)
-	}
-}
-
-// storeFile is a table or a blob file.
-type storeFile struct {
-	vfs.File
-	fs        *storeFS
-	name      string
-	merges    bool // it is the output of a compaction
-	overdrawn int  // bytes written since the disk has less than the floor
-}
-
-func (f *storeFile) Write(p []byte) (int, error) {
-	if f.merges {
-		host.Outside(func() { f.checkFloor(len(p)) })
-	}
-	n, err := f.File.Write(p)
-	if err != nil {
-		f.fs.failed = host.Now()
-	}
-	return n, err
-}
-
-func (f *storeFile) checkFloor(bytes int) {
-	m := f.fs.machine
-	switch free := m.Disk.Free(); {
-	case free >= f.fs.floor || m.hindered():
-		f.overdrawn = 0
-	case f.overdrawn >= 2*writeStep && bytes >= writeStep:
-		m.cluster.failf(ruleMargin, "%s still writes %s with %d bytes free; want %d", m, f.name, free, f.fs.floor)
-	default:
-		f.overdrawn += bytes
-	}
-}
-
-func (f *storeFile) Close() error {
-	s := &f.fs.machine.space
-	s.unfinished = slices.DeleteFunc(s.unfinished, func(name string) bool { return name == f.name })
-	err := f.File.Close()
-	if f.merges {
-		f.fs.outputs, f.fs.closed = f.fs.outputs-1, host.Now()
-	}
-	return err
 }

@@ -35,6 +35,9 @@ func (c *cluster) checkSpace() {
 	if p.rejoins {
 		c.rejoinOnFullDisk()
 	}
+	if p.oneIn(2) {
+		c.compactInSteps()
+	}
 	steps := []func(){c.restartMember, c.deletePart, pick(p.dice, c.restartMember, c.deletePart), c.repeatFailedDelete, c.squeezeAnother}
 	for _, step := range shuffled(p.dice, steps) {
 		if step(); p.leaves != aboveReserve {
@@ -111,18 +114,26 @@ func (m *machine) compact(ctx context.Context) error {
 	return err
 }
 
+// shortLog is what a member below its reserve keeps of its log, and the step in which it
+// counts that.
+const shortLog = 1<<20 + 256<<10
+
 func (c *cluster) checkShortMembers() {
-	sizes := c.plan.sizes
-	most := int64(1<<20 + sizes.snapshot + 2*sizes.segment + 128<<10)
+	reserve := int64(c.plan.space.reserve)
 	c.expect(ruleShortMember, func(context.Context) error {
+		// Between the reserve and a twentieth more, a member may or may not accept writes.
+		successors := slices.DeleteFunc(c.members(), func(m *machine) bool {
+			return m.role != voter || m.running() == nil || m.short() || m.Disk.Free()+m.ballast() < reserve+reserve/20
+		})
 		for _, m := range c.unstarved() {
-			r := m.running()
-			switch log := m.Disk.Used("data/raft/wal"); {
-			case !m.belowReserve():
-			case r.leads > 0 && c.roomyMajority():
+			switch r := m.running(); {
+			case r == nil || !m.belowReserve():
+			case r.leads > 0 && len(successors) > c.plan.voters/2:
 				return fmt.Errorf("%s leads", m)
-			case log > most && !r.node.LacksSpace() && c.leadership().machine != nil:
-				return fmt.Errorf("%s keeps %d bytes of log; want at most %d", m, log, most)
+			case !r.node.LacksSpace() && c.leadership().machine != nil:
+				if log := m.space.store.loggedBytes(r.node.Status().First); log > shortLog {
+					return fmt.Errorf("%s keeps %d bytes of entries; want at most %d", m, log, shortLog)
+				}
 			}
 		}
 		return nil
@@ -130,13 +141,14 @@ func (c *cluster) checkShortMembers() {
 }
 
 // checkGrowth requires that members with space refuse puts for a second, if they are no
-// majority and know why.
+// majority and reach a voter that is short.
 func (c *cluster) checkGrowth() {
 	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
 		for range 5 {
 			members := c.unstarved()
 			roomy := slices.IndexFunc(members, func(m *machine) bool { return !m.short() })
-			if len(members) < len(c.members()) || roomy < 0 || c.roomyMajority() {
+			known := slices.ContainsFunc(members, func(m *machine) bool { return m.role == voter && m.short() })
+			if !known || roomy < 0 || c.roomyMajority() {
 				return nil
 			}
 			if err := members[roomy].put(ctx); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
@@ -148,11 +160,12 @@ func (c *cluster) checkGrowth() {
 	})
 }
 
-// squeezeAnother takes a member just below its reserve for a while, beside one that is short.
+// squeezeAnother takes a member just below its reserve for a while, beside one that is short
+// or down.
 func (c *cluster) squeezeAnother() {
 	members := shuffled(c.pressure.dice, c.unstarved())
 	roomy := slices.DeleteFunc(slices.Clone(members), (*machine).short)
-	if len(roomy) < 2 || len(roomy) == len(members) {
+	if len(roomy) < 2 || len(roomy) == len(c.members()) {
 		return
 	}
 	m := roomy[0]
@@ -164,9 +177,13 @@ func (c *cluster) squeezeAnother() {
 func (c *cluster) checkSizes() {
 	c.expect(ruleSize, func(context.Context) error {
 		for _, m := range c.unstarved() {
+			r := m.running()
+			if r == nil { // it has ended while another store was locked
+				continue
+			}
+			size, _ := r.state.Store().Size()
 			tables, _ := m.Disk.Files("data/state/*.sst")
 			blobs, _ := m.Disk.Files("data/state/*.blob")
-			size, _ := m.running().state.Store().Size()
 			if size < tables+blobs || size > m.Disk.Used("data/state")+int64(2*c.plan.sizes.memtable+512<<10) {
 				return fmt.Errorf("%s reports %d bytes, and has %d in tables and %d in blob files", m, size, tables, blobs)
 			}
@@ -182,6 +199,7 @@ func (c *cluster) restartMember() {
 	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate))
 	if len(c.members()) > 1 {
 		time.Sleep(2 * time.Second)
+		pick(p.dice, c.checkGrowth, c.checkGrowth, c.squeezeAnother)()
 	}
 	c.squeezeAgain()
 	restart()
@@ -200,6 +218,26 @@ func (c *cluster) serving() *machine {
 	return nil
 }
 
+// compactInSteps sends compactions of older revisions in quick succession, so that they queue.
+func (c *cluster) compactInSteps() {
+	p, m := &c.pressure, pick(c.pressure.dice, c.members()...)
+	r := m.running()
+	if r == nil || !m.ready {
+		return
+	}
+	kv, store := pb.NewKVClient(c.probes[m]), r.state.Store()
+	for range 3 {
+		time.Sleep(inFlight)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		revision := store.Compacted() + p.Int64N(1+max(0, store.Revision()-store.Compacted())/2)
+		for range 2 + p.IntN(2) {
+			revision++
+			_, _ = kv.Compact(ctx, &pb.CompactionRequest{Revision: revision}) // it may be too old or too new
+		}
+		cancel()
+	}
+}
+
 // deletePart deletes some of the data, which has to free space on disks below their reserve.
 func (c *cluster) deletePart() {
 	p, s, m := &c.pressure, c.plan.space, c.serving()
@@ -214,8 +252,9 @@ func (c *cluster) deletePart() {
 	if err != nil || s.data != largeValues || s.coarse {
 		return
 	}
-	most := int64(live + live/50 + max(4*smallTable, (before-live)/2) + 32<<10) // Pebble's first level may keep the tombstones
+	slack := live/50 + max(4*smallTable, (before-live)/2) + 32<<10 // Pebble's first level may keep the tombstones
 	c.expect(ruleFrees, func(context.Context) error {
+		most := int64(c.workload.StoredBytes() + slack)
 		blobs, _ := m.Disk.Files("data/state/*.blob")
 		if blobs <= most || m.space.starved || !m.belowReserve() || m.Disk.Free() < 2*s.margin() {
 			return nil
@@ -241,6 +280,14 @@ func (c *cluster) repeatFailedDelete() {
 	if err != nil || len(first.Kvs) == 0 || m.compact(ctx) != nil {
 		return
 	}
+	// Earlier deletes count while the newest compaction runs, which may be another client's.
+	state := m.member.state
+	compacted := state.Store().Compacted()
+	select {
+	case <-state.CompactionDone(compacted):
+	case <-ctx.Done():
+		return
+	}
 	if _, err := kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: first.Kvs[0].Key}); err != nil {
 		return
 	}
@@ -249,7 +296,7 @@ func (c *cluster) repeatFailedDelete() {
 		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}},
 	}
 	for n := range 16 {
-		if _, err = kv.Txn(ctx, request); errors.Is(err, rpctypes.ErrGRPCNoSpace) && n > 0 {
+		if _, err = kv.Txn(ctx, request); errors.Is(err, rpctypes.ErrGRPCNoSpace) && n > 0 && state.Store().Compacted() == compacted {
 			c.failf(ruleSmallDeletes, "%s refuses one after %d whose condition has failed", m, n)
 		} else if err != nil {
 			return
@@ -306,6 +353,7 @@ func (c *cluster) freeSpace() {
 		err := errors.New("no member commits")
 		if m := c.serving(); m != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+			c.workload.ClearAlarm(c.pressure.Uint64())
 			_, err = m.cleatctl(ctx, "del", workload.BulkPrefix, "--prefix", "--compact")
 			cancel()
 		}

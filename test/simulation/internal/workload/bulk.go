@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -71,6 +72,30 @@ func (w *Workload) Fill(ctx context.Context, seed uint64, b Bulk) {
 	}
 }
 
+// RaceAlarm raises and clears the alarm NOSPACE, each amid puts. A fault may leave it raised.
+func (w *Workload) RaceAlarm(seed uint64) {
+	c := w.bulkClient(context.Background(), seed)
+	for _, action := range []pb.AlarmRequest_AlarmAction{pb.AlarmRequest_ACTIVATE, pb.AlarmRequest_DEACTIVATE} {
+		var requests sync.WaitGroup
+		alarm := c.IntN(6)
+		for i := range 8 {
+			f := c.asRoot()
+			f.timeout = c.timeout
+			if i == alarm {
+				requests.Go(func() { _ = f.setAlarm(action) })
+			} else {
+				requests.Go(f.put)
+			}
+		}
+		requests.Wait()
+	}
+}
+
+// ClearAlarm tries to clear the alarm of RaceAlarm.
+func (w *Workload) ClearAlarm(seed uint64) {
+	_ = w.bulkClient(context.Background(), seed).setAlarm(pb.AlarmRequest_DEACTIVATE)
+}
+
 // BulkKey returns where one of the 256 parts of the data begins.
 func BulkKey(part int) []byte { return fmt.Appendf(nil, "%s%02x", BulkPrefix, part) }
 
@@ -129,6 +154,22 @@ func (w *Workload) BulkBytes() (bytes int) {
 	defer w.mu.Unlock()
 	for _, kv := range w.list(bulkKeys, w.revision()) {
 		bytes += len(kv.Key) + len(kv.Value)
+	}
+	return bytes
+}
+
+// StoredBytes returns the size of all keys and values that are not compacted.
+func (w *Workload) StoredBytes() (bytes int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	compacted := w.now().compacted
+	for _, h := range w.keys {
+		oldest := h.at(compacted)
+		for _, kv := range h.versions {
+			if kv == oldest || kv.ModRevision > compacted {
+				bytes += len(kv.Key) + len(kv.Value)
+			}
+		}
 	}
 	return bytes
 }

@@ -1,0 +1,219 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"cmp"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// watchStore returns the file system for a start of the store.
+func (m *machine) watchStore(fs vfs.FS) vfs.FS {
+	if m.cluster.plan.space.reserve == 0 {
+		return fs
+	}
+	f := &storeFS{FS: cmp.Or(fs, vfs.Default), machine: m, jobs: map[string]*storeJob{}, nearSince: host.Now()}
+	host.Outside(func() { m.space.store, f.startedShort = f, m.belowReserve() })
+	return f
+}
+
+// storeFS checks how one start of the store uses a small disk.
+type storeFS struct {
+	vfs.FS
+	machine      *machine
+	startedShort bool
+	created      bool                 // a file, since the start
+	jobs         map[string]*storeJob // by goroutine: each Pebble compaction has its own
+	outputs      []*storeFile         // of compactions, while they are open
+	applied      []entrySize
+	nearSince    time.Duration // later measurements were below the reserve, with room for a compaction
+}
+
+// storeJob may be a Pebble compaction.
+type storeJob struct {
+	begun time.Duration
+	floor int64 // the free space that it must leave
+	wrote bool
+}
+
+type entrySize struct {
+	index uint64
+	bytes int
+}
+
+// writeStep is how much of a file the store buffers, and writes between two checks of the disk.
+const writeStep = 256 << 10
+
+func (f *storeFS) Unwrap() vfs.FS { return f.FS }
+
+func (f *storeFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	host.Outside(func() { f.currentJob() })
+	return f.FS.GetDiskUsage(path)
+}
+
+// currentJob allows a compaction all but the margin, or half of the least free space that
+// it can have seen before its first file.
+func (f *storeFS) currentJob() *storeJob {
+	var stack [32]byte
+	id := strings.Fields(string(stack[:runtime.Stack(stack[:], false)]))[1] // "goroutine 7 [running]:"
+	j := f.jobs[id]
+	if j == nil {
+		j = &storeJob{begun: host.Now(), floor: f.machine.cluster.plan.space.margin()}
+		f.jobs[id] = j
+	}
+	if !j.wrote {
+		j.floor = min(j.floor, f.machine.Disk.Free()/2)
+	}
+	return j
+}
+
+func (f *storeFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	var compaction *storeJob
+	host.Outside(func() {
+		f.checkLeftovers()
+		if category == "pebble-compaction" || category == "pebble-blob-file-rewrite" {
+			compaction = f.beginOutput(name)
+		}
+	})
+	file, err := f.FS.Create(name, category)
+	if ext := filepath.Ext(name); err != nil || ext != ".sst" && ext != ".blob" || filepath.Base(filepath.Dir(name)) != "state" {
+		return file, err
+	}
+	watched := &storeFile{File: file, fs: f, name: filepath.Base(name), compaction: compaction}
+	f.machine.space.unfinished = append(f.machine.space.unfinished, watched.name)
+	if compaction != nil {
+		f.outputs = append(f.outputs, watched)
+	}
+	return watched, nil
+}
+
+// checkLeftovers requires that a start on a full disk deletes the files of a flush or a
+// Pebble compaction that has failed, before it needs space itself.
+func (f *storeFS) checkLeftovers() {
+	if f.created {
+		return
+	}
+	m := f.machine
+	for _, name := range m.space.unfinished {
+		if bytes, _ := m.Disk.Files("data/state/" + name); bytes > 0 && f.startedShort && len(m.excuses) == 0 {
+			m.cluster.failf(ruleStarts, "%s has %d bytes free, and keeps %d bytes in the unfinished %s", m, m.Disk.Free(), bytes, name)
+		}
+	}
+	f.created, m.space.unfinished = true, nil
+}
+
+func (f *storeFS) beginOutput(name string) *storeJob {
+	m, j := f.machine, f.currentJob()
+	if free := m.Disk.Free(); free < j.floor && !m.hindered() {
+		m.cluster.failf(ruleMargin, "%s creates %s with %d bytes free; want %d", m, name, free, j.floor)
+	}
+	j.wrote = true
+	return j
+}
+
+// storeFile is a table or a blob file.
+type storeFile struct {
+	vfs.File
+	fs         *storeFS
+	name       string
+	compaction *storeJob // nil in a flush
+	overdrawn  int       // bytes written since the disk has less than the floor
+}
+
+func (f *storeFile) Write(p []byte) (int, error) {
+	if f.compaction != nil {
+		host.Outside(func() { f.checkFloor(len(p)) })
+	}
+	return f.File.Write(p)
+}
+
+func (f *storeFile) checkFloor(bytes int) {
+	m, floor := f.fs.machine, f.compaction.floor
+	switch free := m.Disk.Free(); {
+	case free >= floor || m.hindered():
+		f.overdrawn = 0
+	case f.overdrawn >= 2*writeStep && bytes >= writeStep:
+		m.cluster.failf(ruleMargin, "%s still writes %s with %d bytes free; want %d", m, f.name, free, floor)
+	default:
+		f.overdrawn += bytes
+	}
+}
+
+func (f *storeFile) Close() error {
+	s := &f.fs.machine.space
+	s.unfinished = slices.DeleteFunc(s.unfinished, func(name string) bool { return name == f.name })
+	f.fs.outputs = slices.DeleteFunc(f.fs.outputs, func(o *storeFile) bool { return o == f })
+	return f.File.Close()
+}
+
+// noteMeasurement is called whenever a process of the machine asks for the free space.
+func (m *machine) noteMeasurement() {
+	if f := m.space.store; f != nil && (!m.belowReserve() || 2*m.Disk.Free() < 3*m.cluster.plan.space.margin()) {
+		f.nearSince = host.Now()
+	}
+}
+
+// watchApply precedes a call of Apply, and after follows it.
+func (m *member) watchApply(entries []raft.Entry) (after func()) {
+	f, store := m.machine.space.store, m.state.Store()
+	if f == nil {
+		return nothing
+	}
+	for _, e := range entries {
+		size := entrySize{index: e.Index}
+		for _, command := range e.Commands {
+			size.bytes += len(command)
+		}
+		f.applied = append(f.applied, size)
+	}
+	begun, compacted := host.Now(), store.Compacted()
+	return func() {
+		if store.Compacted() != compacted && host.Now() == begun {
+			host.Outside(func() { go m.checkCompactionDone(f) })
+		}
+	}
+}
+
+// checkCompactionDone requires that the newest history compaction waits for Pebble near the
+// reserve. More deletes are admitted when it is done.
+func (m *member) checkCompactionDone(f *storeFS) {
+	c, store := m.machine.cluster, m.state.Store()
+	begun, compacted, revision := host.Now(), store.Compacted(), store.Revision()
+	select {
+	case <-m.state.CompactionDone(compacted):
+	case <-m.process.Done():
+		return
+	case <-time.After(2 * time.Second): // it waits for three, by a clock that may be fast
+		return
+	}
+	disturbed := len(m.machine.excuses) > 0 || m.machine.interrupted >= begun || store.Compacted() != compacted || store.Revision() != revision
+	if disturbed || host.Now()-f.nearSince < c.plan.idleCheck() {
+		return
+	}
+	for _, o := range f.outputs {
+		if o.compaction.begun < host.Now() {
+			c.failf(ruleAwaitsMerges, "%s is done with revision %d after %s, while Pebble still writes %s", m.machine, compacted, host.Now()-begun, o.name)
+		}
+	}
+}
+
+// loggedBytes returns the size of the entries from an index on that were applied since the
+// start, without the largest. A start only estimates the size of older ones.
+func (f *storeFS) loggedBytes(first uint64) int {
+	sum, largest := 0, 0
+	for _, e := range f.applied {
+		if e.index >= first {
+			sum, largest = sum+e.bytes, max(largest, e.bytes)
+		}
+	}
+	return sum - largest
+}
