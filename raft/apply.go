@@ -38,6 +38,8 @@ type applier struct {
 	last          position   // of the last applied entry
 	configuration hraft.Configuration
 
+	lastApplied atomic.Pointer[position] // a copy of last that needs no lock
+
 	configurationIndex atomic.Uint64 // of the newest committed configuration
 	id                 hraft.ServerID
 	wasMember          bool   // a committed configuration contained this member
@@ -74,6 +76,7 @@ func (a *applier) locate(log *raftLog, applied uint64) error {
 		}
 		a.last = position{l.Index, l.Term}
 	}
+	a.lastApplied.Store(new(a.last))
 	return nil
 }
 
@@ -132,6 +135,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 	}
 	if newest.index >= a.last.index { // hraft applies entries from before the start again
 		a.last = newest
+		a.lastApplied.Store(new(newest))
 	}
 	a.progress.advance(newest.index)
 	for _, g := range a.localGroups {
@@ -207,6 +211,7 @@ func (a *applier) Restore(token io.ReadCloser) error {
 	a.last = position{meta.Index, meta.Term}
 	a.setConfiguration(meta.Configuration, meta.ConfigurationIndex)
 	a.progress.advance(meta.Index)
+	a.lastApplied.Store(new(a.last))
 	return token.Close()
 }
 

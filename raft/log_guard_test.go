@@ -57,9 +57,8 @@ func TestGuardedLog_KeepsAppliedEntries(t *testing.T) {
 		}
 		l.overwrite(7)
 		l.mustSend(6, 8, 6)
-		l.overwrite(6)
-		if l.send(5, 9, 6) {
-			t.Fatal("an applied entry was overwritten")
+		if m.transport.entries.DeleteRange(6, 8) == nil {
+			t.Fatal("an applied entry was deleted")
 		}
 		if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
 			t.Errorf("stopped with %v, want %v", err, ErrDiverged)

@@ -58,7 +58,7 @@ func (t *transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
 		index, term, entries = entries[0].Index, entries[0].Term, entries[1:]
 	}
 	if term > snapshot.term || index == snapshot.index && term != snapshot.term {
-		return // another history: hraft refuses it
+		return // a deposed leader's: hraft refuses it
 	}
 	request.PrevLogEntry, request.PrevLogTerm, request.Entries = 0, 0, entries // hraft checks no entry 0
 }
@@ -79,6 +79,9 @@ func (t *transport) installSnapshot(request *hraft.InstallSnapshotRequest, data 
 	notice := &hraft.AppendEntriesRequest{
 		RPCHeader: request.RPCHeader, Term: request.Term,
 		PrevLogEntry: checkpoint.index, PrevLogTerm: checkpoint.term, LeaderCommitIndex: checkpoint.index,
+	}
+	if err := t.checkHistory(notice); err != nil {
+		return reply, err
 	}
 	t.skipSnapshotted(notice)
 	matched, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: notice})

@@ -329,6 +329,9 @@ func (t *transport) answer(request *hraft.AppendEntriesRequest, replies chan hra
 			return nil, net.ErrClosed
 		}
 		defer t.releaseLog()
+		if err := t.checkHistory(request); err != nil {
+			return &hraft.AppendEntriesResponse{RPCHeader: t.header()}, err
+		}
 		t.skipSnapshotted(request)
 		if err := t.entries.checkRoom(request); err != nil {
 			return &hraft.AppendEntriesResponse{RPCHeader: t.header()}, err

@@ -46,6 +46,7 @@ func (n *Node) openTransport(entries *guardedLog) hraft.Transport {
 		firstUnsynced:  n.log.firstUnsynced,
 		log:            c.Logger,
 		fail:           n.fail,
+		lastApplied:    &n.applier.lastApplied,
 		unreachable:    map[hraft.ServerID]chan struct{}{},
 		closed:         make(chan struct{}),
 		followers:      map[hraft.ServerID]*follower{},
@@ -104,6 +105,7 @@ func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * e
 //   - A checkpoint is sent before the message to install it
 //     (checkpoint_send.go).
 //   - Messages are matched against the snapshot, too (snapshot_match.go).
+//   - A message that contradicts the applied entries stops the member (divergence.go).
 //   - Nothing is sent while a log write hangs (slow_disk.go).
 //   - A deposed leader sends nothing once it knows a later term (checkTerm).
 //   - Votes wait until this member may take part in elections (awaitMayVote).
@@ -126,6 +128,7 @@ type transport struct {
 	addresses      *announcedAddresses
 	log            *slog.Logger
 	fail           func(error)
+	lastApplied    *atomic.Pointer[position]
 	sendCheckpoint func(id hraft.ServerID, address string, c *outgoingCheckpoint) error
 	firstUnsynced  func() uint64 // raftLog.firstUnsynced
 	currentTerm    func() uint64 // 0 until hraft is started

@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"fmt"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// How a follower notices a leader that lacks what it has applied.
+//
+// The leader of the current term has every committed entry, and the terms in its log do
+// not fall. So each entry that it names fits on one log with the follower's snapshot and
+// last applied entry. If one does not, a majority has lost entries, as after a start from
+// old disk images, and the follower may have their last copy. It stops before the leader
+// replaces its log, or sends a checkpoint.
+//
+// A checkpoint beyond the last applied entry, and of its term or a later one, cannot be
+// told from a legitimate one.
+
+// checkHistory stops this member if a request contradicts what it has applied.
+func (t *transport) checkHistory(request *hraft.AppendEntriesRequest) error {
+	snapshot, applied := t.entries.snapshots.newestPosition(), t.lastApplied.Load()
+	// The term is read last, so that both were committed in it or before.
+	if term := t.currentTerm(); term == 0 || request.Term < term {
+		return nil
+	}
+	named := position{request.PrevLogEntry, request.PrevLogTerm}
+	for i := 0; !named.contradicts(snapshot) && !named.contradicts(*applied); i++ {
+		if i == len(request.Entries) || request.Entries[i].Index > applied.index {
+			return nil
+		}
+		named = position{request.Entries[i].Index, request.Entries[i].Term}
+	}
+	err := fmt.Errorf("%w: the leader has entry %d in term %d, and this member has applied another history up to entry %d in term %d",
+		ErrDiverged, named.index, named.term, applied.index, applied.term)
+	t.fail(err)
+	return err
+}
+
+// contradicts reports whether no log can have both entries. Term 0 names no entry.
+func (p position) contradicts(q position) bool {
+	if p.term == 0 || q.term == 0 {
+		return false
+	}
+	return p.index <= q.index && p.term > q.term || p.index >= q.index && p.term < q.term
+}

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package raft
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/cleatd/cleat/raft/logstore"
+)
+
+// followerAt20 returns a leader whose follower has installed a checkpoint at entry 10 of
+// term 2, and has applied the entries up to 20, those from 15 on in term 3.
+func followerAt20(t *testing.T) *scriptedLeader {
+	l := newScriptedLeader(t, logstore.BoltDB)
+	l.mustInstall(10)
+	l.overwrite(15)
+	l.mustSend(10, 20, 20)
+	if err := l.members[2].awaitApplied(timeout(t), 20); err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// A majority has returned from old disk images. The follower has the last copy of the rest.
+func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
+	for name, x := range map[string]struct {
+		newFrom uint64 // the leader's entries before it have term 2
+		first   func(*scriptedLeader)
+	}{
+		"entries that the snapshot covers":      {8, func(l *scriptedLeader) { l.send(7, 9, 9) }},
+		"entries after an applied one":          {12, func(l *scriptedLeader) { l.send(20, 30, 30) }},
+		"a longer log of an earlier term":       {28, func(l *scriptedLeader) { l.send(27, 30, 30) }},
+		"a checkpoint before the applied entry": {12, func(l *scriptedLeader) { _ = l.install(18) }},
+		"a checkpoint at the applied entry":     {12, func(l *scriptedLeader) { _ = l.install(20) }},
+		"a checkpoint of an earlier term":       {28, func(l *scriptedLeader) { _ = l.install(25) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := followerAt20(t)
+			m, want := l.members[2], l.commands(20)
+			l.termAt = func(uint64) uint64 { return 2 }
+			l.overwrite(x.newFrom)
+			x.first(l)
+			_ = l.install(30) // by itself it looks like a continuation
+			if got := m.state.commands(); !slices.Equal(got, want) {
+				t.Fatalf("the state is now %q", got)
+			}
+			if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+				t.Errorf("stopped with %v, want %v", err, ErrDiverged)
+			}
+		})
+	}
+}
+
+// A deposed leader's log may differ from what its successor has committed.
+func TestDivergence_IgnoresADeposedLeader(t *testing.T) {
+	l := followerAt20(t)
+	deposed := &scriptedLeader{cluster: l.cluster, term: 2, termAt: func(uint64) uint64 { return 2 }}
+	if deposed.send(20, 25, 14) || deposed.install(25) == nil {
+		t.Error("accepted a message of an earlier term")
+	}
+	l.wantLog(20)
+}
+
+// The guard of the log would take the conflict for a truncation, and delete all entries.
+func TestDivergence_KeepsALogWhoseFirstEntryConflicts(t *testing.T) {
+	withEachLogStore(t, func(t *testing.T, l *scriptedLeader) {
+		m := l.members[2]
+		l.mustSend(0, 10, 10)
+		if err := errors.Join(m.awaitApplied(timeout(t), 10), m.raft.Snapshot().Error()); err != nil {
+			t.Fatal(err)
+		}
+		l.overwrite(11)
+		l.mustSend(10, 20, 20)
+		if err := errors.Join(m.awaitApplied(timeout(t), 20), m.transport.entries.DeleteRange(1, 5)); err != nil {
+			t.Fatal(err)
+		}
+		l.termAt = func(index uint64) uint64 { return min(2+index/6, 3) }
+		l.send(5, 12, 12)
+		if last, err := m.log.LastIndex(); last != 20 || err != nil {
+			t.Errorf("the log ends at %d, %v, want 20", last, err)
+		}
+		if err := m.failed(); !errors.Is(err, ErrDiverged) {
+			t.Errorf("stopped with %v, want %v", err, ErrDiverged)
+		}
+	})
+}
