@@ -17,6 +17,10 @@ type Hash struct {
 	HashRevision    int64 // the hash covers the history up to it
 }
 
+// maxHashAttempts ends a hash of the current revision that takes longer than the time
+// between two compactions. Nothing else would, not even the caller's deadline.
+const maxHashAttempts = 8
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // HashKV computes etcd's checksum of the history up to rev. Zero means the
@@ -28,12 +32,12 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func (s *Store) HashKV(rev int64) (Hash, error) {
 	start := time.Now()
 	defer func() { s.metrics.hash.Observe(time.Since(start).Seconds()) }()
-	for {
+	for attempt := 1; ; attempt++ {
 		before := s.Compacted()
 		h, err := s.hashHistory(rev)
 		// A compaction that reaches rev meanwhile changes which hash is asked for.
 		overtaken := rev == 0 && errors.Is(err, ErrCompacted) || rev > 0 && err == nil && h.CompactRevision == rev
-		if !overtaken || before == s.Compacted() {
+		if !overtaken || before == s.Compacted() || attempt == maxHashAttempts {
 			return h, err
 		}
 	}

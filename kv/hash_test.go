@@ -4,9 +4,11 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 )
 
 // The expected number is etcd 3.7.3's answer.
@@ -139,5 +141,39 @@ func TestHash_SurvivesACompactionThatReachesItsRevision(t *testing.T) {
 		compactBesideReaders(t, s, rev+1)
 		stop()
 		hashing.Wait()
+	}
+}
+
+// Nothing cancels a hash, so it must not start over forever.
+func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
+	s := newStore(t)
+	for i := range 20000 {
+		put(t, s, s.AppliedIndex()+1, strconv.Itoa(i), "1")
+	}
+	compactBesideReaders(t, s, s.Revision())
+	done := make(chan error, 1)
+	go func() {
+		_, err := s.HashKV(0)
+		done <- err
+	}()
+	for start := time.Now(); len(done) == 0; {
+		if time.Since(start) > 20*time.Second {
+			t.Error("the hash is still running")
+			break
+		}
+		put(t, s, s.AppliedIndex()+1, "a", "1")
+		b := s.NewBatch()
+		_, err := b.Compact(s.Revision())
+		if err == nil {
+			err = b.Commit(s.AppliedIndex() + 1)
+		}
+		if b.Close(); err != nil {
+			t.Error(err)
+			break
+		}
+		time.Sleep(time.Millisecond) // the interval of the compactions
+	}
+	if err := <-done; err != nil && !errors.Is(err, ErrCompacted) {
+		t.Error(err)
 	}
 }
