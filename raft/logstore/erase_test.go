@@ -127,30 +127,38 @@ func TestOpen_StoresAnErasureThatOnlyThePageCacheHas(t *testing.T) {
 }
 
 // holedDisk is full, reports no holes, and has allocated the first MiB of each segment.
-type holedDisk struct{ OS }
+type holedDisk struct {
+	OS
+	full error
+}
 
-type holedFile struct{ types.WritableFile }
+type holedFile struct {
+	types.WritableFile
+	full error
+}
 
 func (d *holedDisk) OpenWriter(dir, name string) (types.WritableFile, error) {
 	f, err := d.OS.OpenWriter(dir, name)
-	return holedFile{f}, err
+	return holedFile{f, d.full}, err
 }
 
 func (f holedFile) WriteAt(b []byte, at int64) (int, error) {
 	if at+int64(len(b)) > 1<<20 {
-		return 0, syscall.ENOSPC
+		return 0, f.full
 	}
 	return f.WritableFile.WriteAt(b, at)
 }
 
 func TestOpen_NeedsNoSpaceAfterTheLastBatch(t *testing.T) {
 	o := logWithOneEntry(t, 8<<20)
-	o.Disk = new(holedDisk)
-	s, err := Open(o)
-	if err != nil {
-		t.Fatal(err)
+	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT} {
+		o.Disk = &holedDisk{full: full}
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		closeStore(t, s)
 	}
-	closeStore(t, s)
 }
 
 func logWithOneEntry(t *testing.T, segmentSize int) Options {

@@ -63,7 +63,7 @@ func syncLastBatch(f types.WritableFile, s segmentData, end int) error {
 	}
 	if again := s.data[last.start:min(end+maxRewrite, len(s.data))]; len(again) > 0 {
 		_, err := f.WriteAt(again, int64(last.start))
-		if errors.Is(err, syscall.ENOSPC) { // what follows the batch may be a hole
+		if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) { // what follows the batch may be a hole
 			_, err = f.WriteAt(again[:end-last.start], int64(last.start))
 		}
 		if err != nil {
