@@ -76,6 +76,9 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 	return response, err
 }
 
+// errRegranted makes a request start over whose keys may belong to a newer grant than its TTLs.
+var errRegranted = errors.New("api: the lease was granted anew")
+
 func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
 	var keys [][]byte
 	if s.accessLog.Load() != nil {
@@ -88,14 +91,21 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 	if err != nil {
 		return nil, err
 	}
-	reply, err := s.timeToLive(s.deadlines.context(ctx, c.start), r.ID)
-	if err == nil && r.Keys {
+	var reply *pb.LeaseTimeToLiveResponse
+	for err = errRegranted; errors.Is(err, errRegranted); {
+		asked, _ := s.config.Machine.Leases().Lookup(r.ID)
+		if reply, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID); err != nil || !r.Keys {
+			break
+		}
 		var response any
 		response, err = s.readList(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
 			reply.Keys, err = s.config.Machine.ReadLeaseKeys(id, r.ID, reserve)
+			if err == nil && !s.config.Machine.Leases().Contains(asked.Ref()) {
+				err = errRegranted
+			}
 			return reply, err
 		})
-		if !errors.Is(err, lease.ErrNotFound) {
+		if !errors.Is(err, lease.ErrNotFound) && !errors.Is(err, errRegranted) {
 			keys = reply.Keys
 			return response, err
 		}

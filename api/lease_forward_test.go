@@ -3,6 +3,7 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
 )
@@ -114,6 +116,46 @@ func TestLeaseForward_ReportsBothTTLsOfOneGrant(t *testing.T) {
 	}
 	if r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7}); err != nil || r.TTL != 900 || r.GrantedTTL != 900 {
 		t.Errorf("got %v, %v; want both TTLs of the second grant", r, err)
+	}
+}
+
+// A long list of keys waits for a slot, after the TTLs were read.
+func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
+	s := startServer(t, func(*Config) {})
+	conn := s.dial(t)
+	leases := pb.NewLeaseClient(conn)
+	grant := func(ttl int64, keys int) {
+		_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: ttl})
+		for i := 0; i < keys && err == nil; i++ {
+			_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: bytes.Repeat([]byte{byte(i)}, smallBytes/16), Lease: 7})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	grant(100, 10)
+	s.admission.slots.resize(0)
+	replies := make(chan *pb.LeaseTimeToLiveResponse, 1)
+	go func() {
+		r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
+		if err != nil {
+			t.Error(err)
+		}
+		replies <- r
+	}()
+	testprocess.Eventually(t, "the request waits", func() error {
+		if s.admission.slots.waiting.Load() == 0 {
+			return errors.New("it does not")
+		}
+		return nil
+	})
+	if _, err := leases.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 7}); err != nil {
+		t.Error(err)
+	}
+	grant(900, 1)
+	s.admission.slots.resize(1)
+	if r := <-replies; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
+		t.Errorf("%d keys with a granted TTL of %d, want both of the second grant", len(r.GetKeys()), r.GetGrantedTTL())
 	}
 }
 
