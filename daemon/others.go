@@ -136,7 +136,7 @@ type prober struct {
 	*Daemon
 	former   []string        // addresses from before a recovery
 	seen     map[string]bool // addresses that members have had since the start
-	strange  sync.Map        // by address, the unknown incarnation or removed member that the last probe found
+	strange  sync.Map        // by address, the sighting of the last probe
 	yielding sync.Once
 }
 
@@ -210,13 +210,12 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 
 // servesAsCopy reports whether the process at an address has this cluster's ID and a
 // leader, but is none that this member has heard from, or is a removed member. That must
-// hold twice in a row, because one that has just started is unknown too, and one that was
+// hold for some time, because one that has just started is unknown too, and one that was
 // just removed has yet to end.
 func (p *prober) servesAsCopy(ctx context.Context, member uint64, address string) bool {
 	before, _ := p.strange.LoadAndDelete(address)
 	if p.machine.Removed(member) { // its certificate is refused, so it cannot be asked
-		p.strange.Store(address, member)
-		return before == member
+		return p.staysStrange(address, member, before)
 	}
 	s := new(admin.StatusResponse)
 	if p.peers == nil || p.peers.Invoke(ctx, 0, address, admin.Peer_Status_FullMethodName, new(admin.StatusRequest), s) != nil {
@@ -227,6 +226,22 @@ func (p *prober) servesAsCopy(ctx context.Context, member uint64, address string
 	if known || s.Incarnation == 0 || s.Raft.GetLeader() == 0 || p.node.Status().Leader == 0 {
 		return false
 	}
-	p.strange.Store(address, s.Incarnation)
-	return before == s.Incarnation
+	return p.staysStrange(address, s.Incarnation, before)
+}
+
+// sighting is an unknown incarnation or a removed member that consecutive probes have found.
+type sighting struct {
+	id    uint64
+	since time.Time
+}
+
+// staysStrange records a sighting, and reports whether it has lasted for probeInterval.
+// Counting probes is not enough, because a reload starts the next one at once.
+func (p *prober) staysStrange(address string, id uint64, before any) bool {
+	s, ok := before.(sighting)
+	if !ok || s.id != id {
+		s = sighting{id, time.Now()}
+	}
+	p.strange.Store(address, s)
+	return time.Since(s.since) >= probeInterval
 }

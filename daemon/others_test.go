@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -115,6 +116,20 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
+}
+
+// A reload starts the next probe at once, while a removed member has yet to end.
+func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
+	t.Parallel()
+	members := startRejoining(t, equalOptions(t, "one", "two"))
+	members[0].remove(members[1])
+	p, start := &prober{Daemon: members[0].d}, time.Now()
+	testprocess.Eventually(t, "it is taken for a copy", func() error {
+		return want(p.servesAsCopy(t.Context(), members[1].d.dir.memberID(), "two:2380"), true)
+	})
+	if took := time.Since(start); took < probeInterval {
+		t.Errorf("it was taken for a copy after %s", took)
+	}
 }
 
 // recoverFirst stops all members and recovers the first.
