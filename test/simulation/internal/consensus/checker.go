@@ -19,13 +19,17 @@
 // blocks.
 package consensus
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	ruleApplies    = "all members apply the same entries"
 	ruleCommits    = "only what a majority has synced is committed"
 	ruleVotesOnce  = "a member votes once in a term"
 	ruleVotesWell  = "a member votes only for a log as new as its own"
+	rulePreVote    = "a candidate needs the pre-vote of a member without a leader"
 	ruleOneLeader  = "a term has one leader, which a majority has elected"
 	ruleComplete   = "a leader has all committed entries"
 	ruleSynced     = "a member acknowledges only what it has synced"
@@ -94,6 +98,10 @@ type Config struct {
 	Fail    func(rule, text string)
 	Reach   func(state string)
 	Outside func(func()) // host.Outside, through which all other functions are called
+
+	Now func() time.Duration // the true clock
+	// Loyalty is a true time that is shorter than the election timeout on every clock.
+	Loyalty time.Duration
 }
 
 // Checker checks all clusters of a run.

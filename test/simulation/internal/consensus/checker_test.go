@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -18,6 +19,7 @@ import (
 type cluster struct {
 	checker    *Checker
 	broken     []string // rules
+	now        time.Duration
 	a, b, c, d *node
 }
 
@@ -56,7 +58,10 @@ func (checkpoint) Install() error  { return nil }
 // newCluster returns one in which a leads in term 2, and a and b have committed entry 2.
 func newCluster() *cluster {
 	c := new(cluster)
-	c.checker = New(Config{Fail: func(rule, _ string) { c.broken = append(c.broken, rule) }, Reach: func(string) {}, Outside: func(do func()) { do() }})
+	c.checker = New(Config{
+		Fail: func(rule, _ string) { c.broken = append(c.broken, rule) }, Reach: func(string) {}, Outside: func(do func()) { do() },
+		Now: func() time.Duration { return c.now }, Loyalty: time.Second,
+	})
 	for i, n := range []**node{&c.a, &c.b, &c.c, &c.d} {
 		*n = &node{cluster: c, store: memoryStore{hraft.NewInmemStore()}, state: &memoryState{digest: 1}}
 		(*n).start(uint64(i + 1))
@@ -120,6 +125,15 @@ func (n *node) replicate(to *node, term uint64, previous position, logs ...*hraf
 
 func (n *node) reply(request any, accepted bool) { n.replying(n.receiving(request), accepted) }
 
+func (n *node) preVoteFor(term uint64, candidate *node) {
+	n.reply(&hraft.RequestPreVoteRequest{RPCHeader: hraft.RPCHeader{Addr: fmt.Append(nil, candidate.ID)}, Term: term}, true)
+}
+
+func (n *node) campaign(term uint64, claimed position) {
+	n.voteFor(term, n)
+	n.sending(&hraft.RequestVoteRequest{Term: term, LastLogIndex: claimed.index, LastLogTerm: claimed.term})
+}
+
 func TestChecker_NamesTheBrokenRule(t *testing.T) {
 	last := position{2, 2}
 	for _, test := range []struct {
@@ -152,9 +166,12 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 		}},
 		{"a vote for a shorter log", ruleVotesWell, func(c *cluster) {
 			c.c.voteFor(3, c.c)
-			c.c.sending(&hraft.RequestVoteRequest{Term: 3})
+			c.c.sending(&hraft.RequestVoteRequest{Term: 3, LeadershipTransfer: true})
 			c.b.voteFor(3, c.c)
 		}},
+		{"an election after the leader fell silent", "", func(c *cluster) { c.now += time.Second; c.b.preVoteFor(3, c.c); c.c.campaign(3, position{}) }},
+		{"an election without a pre-vote", rulePreVote, func(c *cluster) { c.b.campaign(3, last) }},
+		{"a pre-vote beside a leader", rulePreVote, func(c *cluster) { c.b.preVoteFor(3, c.c) }},
 		{"a second leader", ruleOneLeader, func(c *cluster) { c.b.sending(entries(2, position{}, 0)) }},
 		{"a leader without votes", ruleOneLeader, func(c *cluster) { c.b.voteFor(3, c.b); c.b.write(command(3, 3)) }},
 		{"a leader without a committed entry", ruleComplete, func(c *cluster) {

@@ -50,6 +50,7 @@ type term struct {
 	parent     uint64 // term of the entry before that
 	configs    []configuration
 	candidates map[uint64]position // the ends of their logs
+	preVoted   map[uint64]bool     // the candidates that have got a pre-vote
 	votes      map[uint64]uint64   // candidates by voter
 	synced     map[uint64]uint64   // by member: the highest index that counts for a commit in this term
 	committed  position            // the last entry whose commit this term has brought about
@@ -85,7 +86,9 @@ func parseID(text []byte) uint64 {
 
 func (h *history) term(number uint64) *term {
 	if h.terms[number] == nil {
-		h.terms[number] = &term{number: number, candidates: map[uint64]position{}, votes: map[uint64]uint64{}, synced: map[uint64]uint64{}}
+		h.terms[number] = &term{
+			number: number, candidates: map[uint64]position{}, preVoted: map[uint64]bool{}, votes: map[uint64]uint64{}, synced: map[uint64]uint64{},
+		}
 	}
 	return h.terms[number]
 }

@@ -41,6 +41,9 @@ type Member struct {
 	applied uint64
 	led     uint64 // the last term in which it led
 
+	contact   contact // heartbeats do not count, because hashicorp/raft may not see them
+	orderedIn uint64  // the last term in which it was told to campaign
+
 	changes, changing int    // of its log: how many have begun, and are in progress
 	overwritten       bool   // it has deleted the end of its log, and not written since
 	installing        bool   // from an installation until the reply to it

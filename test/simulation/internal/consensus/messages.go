@@ -5,6 +5,7 @@ package consensus
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -23,10 +24,7 @@ func (m *Member) sending(request any) {
 			m.failf(ruleOneLog, "sends a checkpoint at %s with the voters %x of entry %d, not with %x of entry %d", p, sent.voters, sent.index, want.voters, want.index)
 		}
 	case *hraft.RequestVoteRequest:
-		m.history.term(r.Term).candidates[m.ID] = position{r.LastLogIndex, r.LastLogTerm}
-		if r.Term > m.term {
-			m.failf(ruleSynced, "asks for votes in term %d, and has stored term %d", r.Term, m.term)
-		}
+		m.campaigning(r)
 		m.Emit(Campaigns)
 	}
 }
@@ -73,10 +71,15 @@ type arrival struct {
 	end           position
 	changes       int // negative: one was in progress
 	installations int
+	at            time.Duration
+	contact       contact
 }
 
 func (m *Member) receiving(request any) arrival {
-	a := arrival{request, m.past.term, m.past.vote.term, m.end, m.changes, m.installations}
+	if _, ok := request.(*hraft.TimeoutNowRequest); ok {
+		m.orderedIn = m.term
+	}
+	a := arrival{request, m.past.term, m.past.vote.term, m.end, m.changes, m.installations, m.config.Now(), m.contact}
 	if m.changing > 0 || m.installing {
 		a.changes = -1
 	}
@@ -107,6 +110,10 @@ func (m *Member) replying(a arrival, accepted bool) {
 	case *hraft.RequestVoteRequest:
 		if accepted {
 			m.grant(a, vote{r.Term, parseID(r.Addr)})
+		}
+	case *hraft.RequestPreVoteRequest:
+		if accepted {
+			m.grantPreVote(a, vote{r.Term, parseID(r.Addr)})
 		}
 	}
 }
@@ -143,6 +150,7 @@ func (m *Member) acceptedEntries(a arrival, r *hraft.AppendEntriesRequest) {
 		return
 	}
 	m.checkTerm(r.Term, a.term)
+	m.contact = contact{r.Term, a.at}
 	if len(r.Entries) == 0 && m.led > 0 && !m.has(last) {
 		return // a former leader may still be writing it; such a reply counts for no commit
 	}

@@ -58,7 +58,7 @@ func newCluster(p *plan, log io.Writer) *cluster {
 			"watch-progress-interval": "2s",
 		},
 	}
-	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside})
+	c.consensus = consensus.New(consensus.Config{Fail: c.fail, Reach: c.reach, Outside: host.Outside, Now: host.Now, Loyalty: p.timeout / 2})
 	c.backups = drawBackups(p)
 	if p.certificateLife > 0 {
 		c.settings["cert-ttl"] = p.certificateLife.String()
