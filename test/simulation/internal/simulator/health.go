@@ -10,8 +10,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-
-	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // healthKey is what the simulator itself writes and reads.
@@ -156,10 +154,9 @@ func (c *cluster) checkRecovery() {
 // checkCalm requires that everything works while nothing is broken.
 func (c *cluster) checkCalm(length time.Duration) {
 	time.Sleep(5*time.Second + 10*c.plan.timeout) // connections that hang time out
-	since, before := host.Now(), c.leadership()
+	before := c.leadership()
 	c.logf("calm for %s", length)
-	time.Sleep(length)
-	for _, text := range c.workload.Failures(since) {
+	for _, text := range c.workload.FailuresDuring(func() { time.Sleep(length) }) {
 		c.fail(ruleAnswers, text)
 	}
 	if now := c.leadership(); now != before {

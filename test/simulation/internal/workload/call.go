@@ -90,6 +90,7 @@ func (c *client) deadline() (context.Context, context.CancelFunc) {
 
 // invoke sends a unary request, and checks what all responses have in common.
 func (c *client) invoke(k *call, out proto.Message) error {
+	defer c.w.track(k)()
 	ctx, cancel := c.deadline()
 	defer cancel()
 	err := c.conn.Invoke(ctx, k.method, k.request, out)
@@ -101,6 +102,7 @@ func (c *client) invoke(k *call, out proto.Message) error {
 
 // receive sends a request, and passes on each response of its stream.
 func receive[R any](c *client, k *call, each func(*R)) error {
+	defer c.w.track(k)()
 	ctx, cancel := c.deadline()
 	defer cancel()
 	stream, err := c.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, k.method)

@@ -115,6 +115,7 @@ func (c *client) renewOn(ctx context.Context, stream pb.Lease_LeaseKeepAliveClie
 		k := c.newCall(pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: id})
 		k.mayFail = k.mayFail || stream != nil // it may have broken long ago
 		calls = append(calls, k)
+		defer w.track(k)()
 		w.locked(func() { w.renewals[id] = w.config.Now() })
 	}
 	var err error

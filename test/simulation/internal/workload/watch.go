@@ -290,9 +290,17 @@ func (s *watchStream) requestProgress() {
 }
 
 func (s *watchStream) receive() {
-	for {
+	for worked := s.w.config.Now(); ; {
+		before := s.w.config.Now()
 		r, err := s.stream.Recv()
-		if err != nil || !s.w.verify(ruleWatch, s, func() string { return s.acceptLocked(r) }) {
+		if err != nil {
+			s.noteBreak(worked, err)
+			return
+		}
+		if now := s.w.config.Now(); now > before { // it was not buffered
+			worked = now
+		}
+		if !s.w.verify(ruleWatch, s, func() string { return s.acceptLocked(r) }) {
 			return
 		}
 		var stall time.Duration

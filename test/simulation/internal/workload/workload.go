@@ -125,7 +125,8 @@ type Workload struct {
 	streams    []*watchStream // by slot; nil while it has none
 	bursting   chan struct{}  // closed when the next burst begins
 	failures   []failure
-	events     int // that watchers have received
+	inFlight   *sync.WaitGroup // calls for which FailuresDuring waits; nil: it does not run
+	events     int             // that watchers have received
 	violated   bool
 }
 
@@ -135,11 +136,6 @@ type target struct {
 	conns  map[string]*grpc.ClientConn // by user; complete after Start
 	tenant *grpc.ClientConn            // or nil
 	floor  position                    // under the workload's lock
-}
-
-type failure struct {
-	call *call
-	err  error
 }
 
 // New returns a workload that has no clients yet. It must learn of all entries.
@@ -199,19 +195,6 @@ func (w *Workload) usersOf(t *target) []string {
 		return users[:1]
 	}
 	return users
-}
-
-// Failures returns the requests that were sent since a time and failed for another
-// reason than what they asked for.
-func (w *Workload) Failures(since time.Duration) (all []string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, f := range w.failures {
-		if f.call.sent >= since {
-			all = append(all, fmt.Sprintf("%v: %v", f.call, f.err))
-		}
-	}
-	return all
 }
 
 // Summary tells what the clients have done.
