@@ -129,11 +129,17 @@ func (w *Workload) acknowledgeLocked(k *call, same *equalWrites, got response) s
 func (c *client) explainRefusalLocked(k *call, same *equalWrites, err error) string {
 	w := c.w
 	o, problem := same.claim(k, func(o *outcome) string { return unless(is(err, o.err), "should end with %v", o.err) })
-	// A member may refuse a write before the log, by rules that are out of date.
 	r, _ := k.request.(*pb.TxnRequest)
 	repeats := r != nil && (overlap(leaves(txnOf(r.Success...))) || overlap(leaves(txnOf(r.Failure...))))
+	// A member may refuse a request before the log by rules that are out of date, unless it
+	// changes keys: that is authorized when it is applied.
+	first := 0
+	switch k.request.(type) {
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest:
+		first = k.from
+	}
 	if o != nil || repeats && is(err, rpctypes.ErrGRPCDuplicateKey) ||
-		c.reauthenticateLocked(err, 0) || w.since(0, func(at int) bool { return is(err, w.denial(k, at)) }) {
+		c.reauthenticateLocked(err, first) || w.since(first, func(at int) bool { return is(err, w.denial(k, at)) }) {
 		return ""
 	}
 	return fmt.Sprintf("fails with %v, but %s", err, problem)
