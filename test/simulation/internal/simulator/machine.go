@@ -121,11 +121,23 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 	if err == nil {
 		m.fleet.stoppedCleanly = p
 	}
-	if ctx.Err() != nil && err != nil {
+	switch {
+	case ctx.Err() == nil && err == nil:
+		return errors.New("it exits with code 0, after which systemd does not restart it")
+	case ctx.Err() != nil && err != nil:
 		m.logf("cleatd has not stopped in order: %v", err)
+		if !isInterrupted(err) {
+			host.Outside(func() { m.checkExit(err) })
+		}
 		return nil
 	}
 	return err
+}
+
+// isInterrupted reports whether a stop has cut something short. Without a quorum, it may
+// also exceed its own timeout.
+func isInterrupted(err error) bool {
+	return says(err, context.Canceled.Error()) || says(err, context.DeadlineExceeded.Error()) || says(err, "stop: timeout")
 }
 
 func (m *machine) options(p *host.Process) (daemon.Options, error) {

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -31,6 +32,9 @@ func (m *machine) cleatctl(ctx context.Context, args ...string) (output string, 
 	case <-p.Done():
 	case <-ctx.Done():
 		p.Kill()
+	}
+	if errors.Is(p.Err(), host.ErrPanic) {
+		m.cluster.failf(ruleLives, "cleatctl %s on %s: %v", strings.Join(args, " "), m, p.Err())
 	}
 	if p.Err() != nil {
 		err = fmt.Errorf("cleatctl %s on %s: %w: %s", strings.Join(args, " "), m, p.Err(), strings.TrimSpace(stderr.String()))
