@@ -28,6 +28,10 @@ func main() {
 // simulate writes the report to standard output, and the log to standard error. After a
 // violation the log ends with the stacks of all goroutines.
 func simulate(seed uint64, with, without string) error {
+	wanted := strings.Split(with, ",")
+	if err := checkWanted(wanted); err != nil {
+		return err
+	}
 	if err := host.Boot(seed); err != nil {
 		return err
 	}
@@ -37,7 +41,7 @@ func simulate(seed uint64, with, without string) error {
 			leftOut[n] = true
 		}
 	}
-	c := newCluster(drawPlan(seed, strings.Split(with, ","), leftOut), os.Stderr)
+	c := newCluster(drawPlan(seed, wanted, leftOut), os.Stderr)
 	go c.run()
 	<-c.ended
 	c.report.Without, c.report.Simulated, c.report.Trace = without, host.Now(), c.journal.trace()

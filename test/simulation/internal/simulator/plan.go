@@ -119,7 +119,37 @@ func shuffled[T any](d dice, all []T) []T {
 // wants reports whether the run must have a kind of fault or a feature, whatever its seed.
 func (p *plan) wants(name string) bool { return slices.Contains(p.with, name) }
 
-func (p *plan) wantsAny() bool { return len(p.with) > 0 && p.with[0] != "" }
+// wantsAny reports whether the run must have anything but a focus.
+func (p *plan) wantsAny() bool {
+	return slices.ContainsFunc(p.with, func(name string) bool { return name != "" && name != p.focus.name })
+}
+
+// features are what a run can be told to have, beside a focus, faults and disasters.
+var features = []string{
+	"automatic compaction", "corruption check", "forming", "lease checkpoints", "little memory", "long keys", "quota",
+	"short certificates", "slow followers", "small disks", "tenants",
+}
+
+// checkWanted returns an error for a name that would have no effect on any plan.
+func checkWanted(names []string) error {
+	known := slices.Clone(features)
+	for _, f := range turns {
+		known = append(known, f.name)
+	}
+	for _, k := range kinds {
+		known = append(known, k.name)
+	}
+	for _, k := range disasterKinds {
+		known = append(known, k.name)
+	}
+	slices.Sort(known)
+	for _, name := range names {
+		if name != "" && !slices.Contains(known, name) {
+			return fmt.Errorf("-with: %q is none of %q", name, slices.Compact(known))
+		}
+	}
+	return nil
+}
 
 func drawPlan(seed uint64, with []string, leftOut map[int]bool) *plan {
 	d := newDice(seed, 1)
