@@ -73,3 +73,31 @@ func TestDisk_ASecondSyncWaitsForTheFirst(t *testing.T) {
 		t.Errorf("found %v", found)
 	}
 }
+
+func TestDisk_AFailedSyncLosesTheWritesOfAWriteOnlyFile(t *testing.T) {
+	found := outcomes("file", func(p *Process) error {
+		f, err := os.OpenFile(create(p, "file", "old.").Name(), os.O_WRONLY, 0)
+		must(err)
+		_, first := f.WriteAt([]byte("new"), 0)
+		heal := p.Machine.Disk.Inject(DiskFault{Fails: syscall.EIO, SyncsOnly: true})
+		_ = f.Sync() // it fails
+		heal()
+		_, second := f.WriteAt([]byte("!"), 3)
+		return errors.Join(first, second, f.Sync())
+	})
+	if found["old!"] == 0 || found["old."] > 0 {
+		t.Errorf("found %v", found)
+	}
+}
+
+func TestFile_BesideTheDisksHasTheSimulatedTime(t *testing.T) {
+	path := filepath.Join(Root, "backup")
+	must(run(newTestMachine(), func(p *Process) error {
+		return errors.Join(create(p, "file", "").Close(), os.WriteFile(path, []byte("data"), 0o600))
+	}))
+	info, err := os.Stat(path)
+	must(err)
+	if age := time.Since(info.ModTime()); age.Abs() > time.Second {
+		t.Errorf("a new file is %s old", age)
+	}
+}

@@ -73,8 +73,10 @@ func (n *inode) persist(fd int, dirty []span) {
 	for _, s := range dirty {
 		part := n.synced[min(int(s.offset), size):min(int(s.offset)+s.length, size)]
 		if _, err := syscall.Pread(fd, part, s.offset); err == syscall.EBADF {
-			n.synced, err = os.ReadFile(fmt.Sprint("/proc/self/fd/", fd))
+			readable, err := syscall.Open(fmt.Sprint("/proc/self/fd/", fd), syscall.O_RDONLY, 0)
 			must(err)
+			defer syscall.Close(readable)
+			n.persist(readable, dirty)
 			return
 		}
 	}

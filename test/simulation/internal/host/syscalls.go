@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,6 +17,7 @@ import (
 type descriptor struct {
 	process *Process
 	inode   *inode // nil: it is not on the machine's disk
+	created bool   // it is a file beside all disks, as on a file server
 }
 
 var descriptors []descriptor // by number
@@ -75,9 +77,10 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 	switch file := descriptorOf(args[0]).inode; {
 	case trap == unix.SYS_OPENAT:
 		file = p.Machine.Disk.opened(int(result))
-		if open(result, descriptor{p, file}); file != nil && file.countOpen() > maxOpens {
+		if open(result, descriptor{p, file, file == nil && args[2]&unix.O_CREAT != 0 && isSimulated(int(result))}); file != nil && file.countOpen() > maxOpens {
 			p.end(fmt.Errorf("it spins: it has opened %s %d times without waiting", file.path, maxOpens))
 		}
+		touch(result)
 	case trap == unix.SYS_UNLINKAT, trap == unix.SYS_RENAMEAT, trap == unix.SYS_RENAMEAT2, trap == unix.SYS_TRUNCATE, trap == unix.SYS_FTRUNCATE:
 		p.Machine.Disk.measured = false
 	case trap == unix.SYS_ACCEPT4, trap == unix.SYS_CONNECT, trap == unix.SYS_BIND:
@@ -85,6 +88,8 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 			result = args[0]
 		}
 		open(result, descriptor{process: p})
+	case file == nil && (trap == unix.SYS_WRITE || trap == unix.SYS_PWRITE64):
+		touch(args[0])
 	case file == nil:
 	case trap == unix.SYS_FCHMOD:
 		file.mode = file.mode&^fs.ModePerm | fs.FileMode(args[1]).Perm()
@@ -92,6 +97,22 @@ func afterSyscall(trap uintptr, args [4]uintptr, result uintptr) {
 		file.wrote(position(int(args[0]))-int64(result), int(result))
 	case trap == unix.SYS_PWRITE64:
 		file.wrote(int64(args[3]), int(result))
+	}
+}
+
+// isSimulated reports whether a descriptor is that of a file on the simulation's file system.
+func isSimulated(fd int) bool {
+	var s unix.Stat_t
+	must(unix.Fstat(fd, &s))
+	return s.Dev == device && s.Mode&unix.S_IFMT == unix.S_IFREG
+}
+
+// touch dates a file beside the disks by the true clock. By the real machine's, a backup in
+// progress would look abandoned. Nothing reads the times of the files on a disk.
+func touch(fd uintptr) {
+	if descriptorOf(fd).created {
+		now := unix.NsecToTimespec(time.Now().UnixNano())
+		must(unix.UtimesNano(fmt.Sprint("/proc/self/fd/", fd), []unix.Timespec{now, now}))
 	}
 }
 
