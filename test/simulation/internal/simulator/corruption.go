@@ -123,7 +123,12 @@ func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ e
 	if !d.oneIn(5) {
 		put, puts, pause = &pb.PutRequest{Key: corruptKey, IgnoreValue: true}, sampledVersions, c.plan.timeout*2/5
 		i := &injection{dice: d, cluster: c, machine: c.resolve(follower, d)}
-		defer host.Inject(host.LinkFault{Links: i.across(0, true), Delay: c.plan.timeout / 4})()
+		heal, over := host.Inject(host.LinkFault{Links: i.across(0, true), Delay: c.plan.timeout / 4}), make(chan struct{})
+		defer close(over)
+		go func() {
+			c.await(trigger{event: installs, count: 1}, over) // behind a tiny log, it would hash one slice per checkpoint
+			heal()
+		}()
 	}
 	for granted := (time.Time{}); ; time.Sleep(pause) {
 		var others sync.WaitGroup
