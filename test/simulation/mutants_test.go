@@ -106,7 +106,7 @@ func mutantNames(t *testing.T) (names []string) {
 }
 
 // score counts the mutants of a folder.
-type score struct{ tried, caught, repeated int }
+type score struct{ tried, failed, caught int }
 
 // buildAll builds one simulator for all mutants that fit into a schema, and returns their
 // numbers in it.
@@ -124,7 +124,7 @@ func buildAll(t *testing.T, names []string) (s *simulator, numbers map[string]in
 	return build(t, all.Files(moduleRoot(t), path.Clean(module))), numbers
 }
 
-// try hunts a mutant, and prints the verdict. A seed that fails is run a second time.
+// try hunts a mutant, and prints the verdict. A mutant is caught if its seed fails twice.
 func (s *simulator) try(t *testing.T, name string, trials []trial) score {
 	t.Helper()
 	o, cost := s.hunt(t, trials, focusOf(t, name))
@@ -139,13 +139,13 @@ func (s *simulator) try(t *testing.T, name string, trials []trial) score {
 	}
 	if !again.failed() {
 		fmt.Printf("%-50s seed %d does not fail again\n", name, o.Seed)
-		return score{tried: 1, caught: 1}
+		return score{tried: 1, failed: 1}
 	}
 	return score{1, 1, 1}
 }
 
 func (s score) plus(o score) score {
-	return score{s.tried + o.tried, s.caught + o.caught, s.repeated + o.repeated}
+	return score{s.tried + o.tried, s.failed + o.failed, s.caught + o.caught}
 }
 
 func TestMutants_AreCaught(t *testing.T) {
@@ -177,7 +177,7 @@ func TestMutants_AreCaught(t *testing.T) {
 		fmt.Printf("%s: %d of %d caught within %s\n", folder, scores[folder].caught, scores[folder].tried, *budget)
 		all = all.plus(scores[folder])
 	}
-	fmt.Printf("%d of %d seeds that failed did so again\n", all.repeated, all.caught)
+	fmt.Printf("%d of %d seeds that failed did so again\n", all.caught, all.failed)
 	if 100*all.caught < minCaught*all.tried {
 		t.Errorf("%d of %d mutants are caught, want %d %%", all.caught, all.tried, minCaught)
 	}
