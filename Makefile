@@ -132,7 +132,7 @@ simulate: toolchain ## search for FOR (15m) for a bug, in simulated clusters und
 
 .PHONY: reach
 reach: toolchain ## measure the statements that a search of FOR (15m) covers, into .build/simulation.cover
-	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run CoversTheCore -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
+	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run CoversTheCore -seed 0 -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
 
 .PHONY: mutants
 mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds, and how fast

@@ -29,9 +29,7 @@ func TestSimulation_CoversTheCore(t *testing.T) {
 	}
 	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module))
 	s.counters = t.TempDir()
-	if sum := s.explore(t); len(sum.failures) > 0 {
-		t.Errorf("%d runs failed", len(sum.failures))
-	}
+	s.check(t)
 	runs, _ := filepath.Glob(filepath.Join(s.counters, "*")) // its only error is a malformed pattern
 	output(t, exec.Command("go", "tool", "covdata", "textfmt", "-i", strings.Join(runs, ","), "-o", *coverage))
 	all, executed := countStatements(t, *coverage)

@@ -66,7 +66,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"TZ=UTC", "GODEBUG=gcstoptheworld=1,adaptivestackstart=0,gcshrinkstackoff=1,tlsmlkem=0", schema.Env(s.mutant)}, &report, log
 	if s.counters != "" {
 		dir := filepath.Join(s.counters, fmt.Sprint(seed))
-		if err := os.Mkdir(dir, 0o700); err != nil {
+		if err := os.MkdirAll(dir, 0o700); err != nil { // a failing seed runs again
 			return nil, err
 		}
 		cmd.Env = append(cmd.Env, "GOCOVERDIR="+dir)

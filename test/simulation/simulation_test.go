@@ -81,7 +81,12 @@ func keepLog(t *testing.T, o *outcome) {
 }
 
 func TestSimulation_KeepsAllRules(t *testing.T) {
-	s := build(t, patched(t, *mutant))
+	build(t, patched(t, *mutant)).check(t)
+}
+
+// check searches, and reports the failures and the rare states.
+func (s *simulator) check(t *testing.T) {
+	t.Helper()
 	sum := s.explore(t)
 	var table strings.Builder
 	for _, state := range slices.Sorted(maps.Keys(sum.reached)) {
