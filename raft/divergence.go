@@ -21,6 +21,10 @@ import (
 
 // checkHistory stops this member if a request contradicts what it has applied.
 func (t *transport) checkHistory(request *hraft.AppendEntriesRequest) error {
+	// The network closes later, and the next request may be a checkpoint that looks legitimate.
+	if err := t.failed(); err != nil {
+		return err
+	}
 	snapshot, applied := t.entries.snapshots.newestPosition(), t.lastApplied.Load()
 	// The term is read last, so that both were committed in it or before.
 	if term := t.currentTerm(); term == 0 || request.Term < term {

@@ -53,6 +53,21 @@ func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
 	}
 }
 
+// Another goroutine closes the network of a member that has failed, and may be late.
+func TestDivergence_RefusesACheckpointBeforeTheNetworkCloses(t *testing.T) {
+	l := followerAt20(t)
+	m, want := l.members[2], l.commands(20)
+	m.transport.fail = func(err error) { m.failure.Store(&err) }
+	l.overwrite(12)
+	l.send(20, 30, 30)
+	if err := l.install(30); !errors.Is(err, ErrDiverged) {
+		t.Errorf("install: %v, want %v", err, ErrDiverged)
+	}
+	if got := m.state.commands(); !slices.Equal(got, want) {
+		t.Errorf("the state is now %q", got)
+	}
+}
+
 // A deposed leader's log may differ from what its successor has committed.
 func TestDivergence_IgnoresADeposedLeader(t *testing.T) {
 	l := followerAt20(t)

@@ -46,6 +46,7 @@ func (n *Node) openTransport(entries *guardedLog) hraft.Transport {
 		firstUnsynced:  n.log.firstUnsynced,
 		log:            c.Logger,
 		fail:           n.fail,
+		failed:         n.failed,
 		lastApplied:    &n.applier.lastApplied,
 		unreachable:    map[hraft.ServerID]chan struct{}{},
 		closed:         make(chan struct{}),
@@ -128,6 +129,7 @@ type transport struct {
 	addresses      *announcedAddresses
 	log            *slog.Logger
 	fail           func(error)
+	failed         func() error
 	lastApplied    *atomic.Pointer[position]
 	sendCheckpoint func(id hraft.ServerID, address string, c *outgoingCheckpoint) error
 	firstUnsynced  func() uint64 // raftLog.firstUnsynced
