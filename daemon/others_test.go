@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -123,13 +124,20 @@ func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
 	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two"))
 	members[0].remove(members[1])
-	p, start := &prober{Daemon: members[0].d}, time.Now()
-	testprocess.Eventually(t, "it is taken for a copy", func() error {
-		return want(p.servesAsCopy(t.Context(), members[1].d.dir.memberID(), "two:2380"), true)
+	p, removed := &prober{Daemon: members[0].d}, members[1].d.dir.memberID()
+	testprocess.Eventually(t, "the removal is applied", func() error { return want(p.machine.Removed(removed), true) })
+	synctest.Test(t, func(t *testing.T) {
+		isCopy := func() bool { return p.servesAsCopy(t.Context(), removed, "two:2380") }
+		for range 2 {
+			if isCopy() {
+				t.Error("it was taken for a copy at once")
+			}
+		}
+		time.Sleep(probeInterval) // on the bubble's clock
+		if !isCopy() {
+			t.Error("it was not taken for a copy")
+		}
 	})
-	if took := time.Since(start); took < probeInterval {
-		t.Errorf("it was taken for a copy after %s", took)
-	}
 }
 
 // recoverFirst stops all members and recovers the first.

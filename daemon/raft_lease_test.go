@@ -5,6 +5,7 @@ package daemon
 import (
 	"encoding/binary"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -16,7 +17,8 @@ import (
 // gatedMachine is a probe whose member applies nothing while gate is locked.
 type gatedMachine struct {
 	raft.Machine
-	gate sync.Mutex
+	gate    sync.Mutex
+	blocked atomic.Bool // Apply has found the gate locked
 }
 
 func (*gatedMachine) NewestFormat() uint32       { return 0 }
@@ -28,7 +30,10 @@ func (g *gatedMachine) OpenRaft(c raft.Config, machine raft.Machine, _ *state.Ma
 }
 
 func (g *gatedMachine) Apply(entries []raft.Entry) [][]byte {
-	g.gate.Lock()
+	if !g.gate.TryLock() {
+		g.blocked.Store(true)
+		g.gate.Lock()
+	}
 	defer g.gate.Unlock()
 	return g.Machine.Apply(entries)
 }
@@ -57,10 +62,7 @@ func TestForwardedKeeper_AppliesWhatIsCommittedFirst(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	testprocess.Eventually(t, "an entry is committed", func() error {
-		s := m.d.node.Status()
-		return want(s.Applied < s.Commit, true)
-	})
+	testprocess.Eventually(t, "an entry is committed", func() error { return want(machine.blocked.Load(), true) })
 	if tellsTTL() {
 		t.Error("it tells a TTL although it has not applied all that is committed")
 	}
