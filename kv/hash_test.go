@@ -8,7 +8,8 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
+
+	dto "github.com/prometheus/client_model/go"
 )
 
 // The expected number is etcd 3.7.3's answer.
@@ -147,7 +148,7 @@ func TestHash_SurvivesACompactionThatReachesItsRevision(t *testing.T) {
 // Nothing cancels a hash, so it must not start over forever.
 func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 	s := newStore(t)
-	for i := range 20000 {
+	for i := range 4000 {
 		put(t, s, s.AppliedIndex()+1, strconv.Itoa(i), "1")
 	}
 	compactBesideReaders(t, s, s.Revision())
@@ -156,9 +157,10 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 		_, err := s.HashKV(0)
 		done <- err
 	}()
-	for start := time.Now(); len(done) == 0; {
-		if time.Since(start) > 20*time.Second {
-			t.Error("the hash is still running")
+	for len(done) == 0 {
+		var ranges dto.Metric // an attempt reads at most two
+		if err := s.metrics.ranges.Write(&ranges); err != nil || ranges.Counter.GetValue() > 4*maxHashAttempts {
+			t.Errorf("the hash is still running after %v ranges (%v)", ranges.Counter.GetValue(), err)
 			break
 		}
 		put(t, s, s.AppliedIndex()+1, "a", "1")
@@ -171,7 +173,6 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 			t.Error(err)
 			break
 		}
-		time.Sleep(time.Millisecond) // the interval of the compactions
 	}
 	if err := <-done; err != nil && !errors.Is(err, ErrCompacted) {
 		t.Error(err)
