@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
@@ -35,6 +36,8 @@ const (
 var corruptionStates = []string{stateCorruptAlarm, stateDiverged, stateDisputed, stateReplaying, stateOldEntry}
 
 var corruptKey = []byte("simulator/corrupt")
+
+const otherValue = "only here"
 
 // fencedExpiryFormat is the format from which no lease expires under the alarm.
 const fencedExpiryFormat = 6
@@ -63,11 +66,16 @@ func (m *member) corrupt(entries []raft.Entry) {
 	b := store.NewBatch()
 	defer b.Close()
 	txn := b.Begin()
-	txn.Put(corruptKey, []byte("only here"), 0)
+	txn.Put(corruptKey, []byte(otherValue), 0)
 	txn.End()
 	if err := b.Commit(store.AppliedIndex()); err != nil {
 		panic(err) // no disk has a fault
 	}
+}
+
+func (m *member) hasOtherValue() bool {
+	found, err := m.state.Store().Range(kv.Range{Key: corruptKey}, kv.ReadOptions{})
+	return err == nil && len(found.Records) == 1 && bytes.Contains(found.Records[0], []byte(otherValue))
 }
 
 func (c *cluster) checkCorruptionAlarm() {
@@ -88,6 +96,9 @@ func (c *cluster) checkCorruptionAlarm() {
 		c.failf(ruleAnswers, "%v", err)
 	}
 	lease, err := c.writeUntilAlarm(ctx, d)
+	if slices.ContainsFunc(members, func(m *machine) bool { return m.member.hasOtherValue() != (m == c.corrupted) }) {
+		return // a checkpoint has replaced the value, or spread it
+	}
 	if err != nil {
 		c.failf(ruleAlarm, "%s has another value, but writes go on: %v", c.corrupted, err)
 	}
@@ -119,7 +130,7 @@ const sampledVersions = 8
 // makes each step of the check outlast a compaction.
 func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ error) {
 	conn, pause := c.probes[c.resolve(leader, d)], pick(d, 100*time.Millisecond, 500*time.Millisecond)
-	kv, put, puts := pb.NewKVClient(conn), &pb.PutRequest{Key: []byte(healthKey)}, int64(1)
+	client, put, puts := pb.NewKVClient(conn), &pb.PutRequest{Key: []byte(healthKey)}, int64(1)
 	if !d.oneIn(5) {
 		put, puts, pause = &pb.PutRequest{Key: corruptKey, IgnoreValue: true}, sampledVersions, c.plan.timeout*2/5
 		i := &injection{dice: d, cluster: c, machine: c.resolve(follower, d)}
@@ -133,12 +144,12 @@ func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ e
 	for granted := (time.Time{}); ; time.Sleep(pause) {
 		var others sync.WaitGroup
 		for range puts - 1 {
-			others.Go(func() { _, _ = kv.Put(ctx, put) }) // the last one fails, too
+			others.Go(func() { _, _ = client.Put(ctx, put) }) // the last one fails, too
 		}
 		others.Wait()
-		written, err := kv.Put(ctx, put)
+		written, err := client.Put(ctx, put)
 		if err == nil {
-			_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: written.Header.Revision - puts + 1})
+			_, err = client.Compact(ctx, &pb.CompactionRequest{Revision: written.Header.Revision - puts + 1})
 		}
 		if err == nil && time.Since(granted) > time.Second/2 {
 			var l *pb.LeaseGrantResponse
