@@ -22,7 +22,7 @@ import (
 const (
 	startedNote    = "started"    // it has had a raft log
 	removedNote    = "removed"    // the cluster has removed it; see removal
-	outdatedNote   = "outdated"   // it has newer data elsewhere; the text says why
+	outdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
 	supersededNote = "superseded" // another member was recovered without it; the text says which
 	recoveredNote  = "recovered"  // it has been recovered; see recovery
 	namesakeNote   = "namesake"   // a running member had its name, which is the text

@@ -32,7 +32,7 @@ func (d *Daemon) openRaft() error {
 		Removed:         func() { d.onRemoved(nil) },
 		Logger:          d.log,
 		Registerer:      d.registry,
-		Fatal:           func(err error) { d.fail(d.adviseOnDivergence(err)) },
+		Fatal:           func(err error) { d.fail(d.noteDivergence(err)) },
 	}
 	d.incarnations = newIncarnations(d.peerAddress())
 	c.MayVote = d.incarnations.mayVote
@@ -70,14 +70,19 @@ func (d *Daemon) openRaft() error {
 	return d.checkSuperseded()
 }
 
-// adviseOnDivergence adds advice to the error of a member that has applied another
-// history. It wraps ErrConfig, because a restart does not help.
-func (d *Daemon) adviseOnDivergence(err error) error {
+// noteDivergence adds advice to the error of a member that has applied another history,
+// and makes its next starts fail: the leader may by then have truncated the entries that
+// show the difference, and its checkpoint would replace the last copy of this history.
+func (d *Daemon) noteDivergence(err error) error {
 	if !errors.Is(err, raft.ErrDiverged) {
 		return err
 	}
-	return fmt.Errorf("%w: %w; keep a copy of %s, run `cleatctl member remove %x` on another member, and join again with an empty data directory",
-		ErrConfig, err, d.dir.path, d.dir.memberID())
+	err = fmt.Errorf("%w; keep a copy of %s, run `cleatctl member remove %x` on another member, and join again with an empty data directory; "+
+		"if this member has the right data, stop those that do not, and delete %s", err, d.dir.path, d.dir.memberID(), filepath.Join(d.dir.path, outdatedNote))
+	if failed := d.dir.writeNote(outdatedNote, err.Error()); failed != nil {
+		d.log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
+	}
+	return fmt.Errorf("%w: %w", ErrConfig, err)
 }
 
 // The first byte of a request between members that does not go through the log.

@@ -33,6 +33,7 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	again := odd.restartOptions()
 	if err := odd.d.node.AwaitReadIndex(testContext(t)); err == nil {
 		t.Error("the diverged member allowed a linearizable read")
 	}
@@ -41,5 +42,12 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 	}
 	if r, err := leader.client.Get(testContext(t), "k"); err != nil || r.Count != 0 {
 		t.Errorf("the others: %v, %v", r, err)
+	}
+	d, err := Open(t.Context(), again)
+	if err == nil {
+		_ = d.Close() // the test has failed
+	}
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), raft.ErrDiverged.Error()) {
+		t.Errorf("its next start: %v; want a refusal, so that no checkpoint replaces its data", err)
 	}
 }
