@@ -5,7 +5,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -116,10 +115,22 @@ func (c *cluster) deleteAt(m *machine, key []byte) {
 
 func (c *cluster) diverge(m *machine) {
 	m.logf("applies another command")
-	m.excuse(func(err error) bool { return errors.Is(err, raft.ErrDiverged) })
+	m.excuse(hasDiverged)
 	m.member.observer.Diverge()
 	c.diverged = m.member
 	c.deleteAt(m, loggedKey)
+}
+
+// hasDiverged also covers the refusal of a later start, which has only the text.
+func hasDiverged(err error) bool { return says(err, raft.ErrDiverged.Error()) }
+
+// checkStaysDown starts a member that has exited, as a reboot would.
+func (c *cluster) checkStaysDown(m *machine) {
+	former := m.member
+	m.start()
+	if sleep(c.recovery(), m.process.Done()) || m.member != former {
+		c.failf(ruleDiverged, "%s opens its log again", m)
+	}
 }
 
 // checkDispute reads at both members. A leader learns of the difference from the reads of
@@ -150,6 +161,7 @@ func (c *cluster) resolveDispute(wrong, healthy, third *machine, stuck bool) {
 		c.failf(ruleDiverged, "%s still runs %s after it has applied another command", wrong, c.recovery())
 	} else {
 		c.reach(stateDiverged)
+		c.checkStaysDown(wrong)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery())
 	defer cancel()
