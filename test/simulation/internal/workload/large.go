@@ -34,12 +34,12 @@ func (c *client) useLargeValue() {
 	if err := c.write(pb.KV_Put_FullMethodName, put, new(pb.PutResponse)); is(err, rpctypes.ErrGRPCRequestTooLarge) {
 		c.w.locked(func() { c.w.failf(ruleResponse, "a put of %d bytes fails with %v", len(put.Value), err) })
 	}
-	run, clients := (*client).readLargeValue, 12+c.IntN(12)
-	if c.chance(60) {
-		run, clients = (*client).spendBudget, 4
+	clients := slices.Repeat([]func(*client){(*client).readLargeValue}, 12+c.IntN(12))
+	if c.chance(60) { // each member copies all that these read, so only one exceeds the budget
+		clients = []func(*client){spendBudget(2), spendBudget(10), spendBudget(10), spendBudget(maxTxnOps - 1)}
 	}
 	var running sync.WaitGroup
-	for range clients {
+	for _, run := range clients {
 		f := c.asRoot()
 		f.mayFail = true
 		running.Go(func() { run(f) })
@@ -63,14 +63,16 @@ func (c *client) readLargeValue() {
 	}
 }
 
-// spendBudget sends a write that reads much, or too much. Its response is small.
-func (c *client) spendBudget() {
-	read := rangeOp(&pb.RangeRequest{Key: largeKey, KeysOnly: true})
-	r := txnOf(append(slices.Repeat([]*pb.RequestOp{read}, pick(c.Rand, 2, 30, 30, maxTxnOps-1, maxTxnOps-1)), putOp(&pb.PutRequest{Key: c.key(), Value: c.bytes(16)}))...)
-	var before int
-	c.w.locked(func() { before = c.w.begin(c.w.newest()).reads(r) })
-	if c.write(pb.KV_Txn_FullMethodName, r, new(pb.TxnResponse)) != nil && before > maxReadBytes {
-		c.w.config.Reach(reachReadLimit)
+// spendBudget returns a write that reads the large value repeatedly. Its response is small.
+func spendBudget(reads int) func(*client) {
+	return func(c *client) {
+		read := rangeOp(&pb.RangeRequest{Key: largeKey, KeysOnly: true})
+		r := txnOf(append(slices.Repeat([]*pb.RequestOp{read}, reads), putOp(&pb.PutRequest{Key: c.key(), Value: c.bytes(16)}))...)
+		var before int
+		c.w.locked(func() { before = c.w.begin(c.w.newest()).reads(r) })
+		if c.write(pb.KV_Txn_FullMethodName, r, new(pb.TxnResponse)) != nil && before > maxReadBytes {
+			c.w.config.Reach(reachReadLimit)
+		}
 	}
 }
 
