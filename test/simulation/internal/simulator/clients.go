@@ -57,8 +57,14 @@ func (m *machine) connect(user string) *grpc.ClientConn {
 }
 
 func (m *machine) newClient(security credentials.TransportCredentials, dial func(context.Context, string) (net.Conn, error)) *grpc.ClientConn {
-	conn, err := grpc.NewClient("passthrough:"+m.Name, grpc.WithTransportCredentials(security), grpc.WithConnectParams(reconnect),
-		grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)), grpc.WithDisableRetry())
+	options := []grpc.DialOption{
+		grpc.WithTransportCredentials(security), grpc.WithConnectParams(reconnect),
+		grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1 << 30)), grpc.WithDisableRetry(),
+	}
+	if m.cluster.plan.tuning.watchBuffers.smallWindows {
+		options = append(options, grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(1<<20))
+	}
+	conn, err := grpc.NewClient("passthrough:"+m.Name, options...)
 	if err != nil {
 		panic(err) // the configuration is always the same
 	}

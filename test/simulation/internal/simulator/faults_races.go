@@ -17,21 +17,29 @@ import (
 //	separation          ├───────────────────────────────────────┤
 //	new leader             │
 //	bursts         here       everywhere      here      either
-var raceFaults = []*kind{racesFault}
+var raceFaults = []*kind{racesFault, stallsFault}
 
-var racesFault = &kind{"races", 2, func(i *injection) func() {
-	over, done := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(done)
-		for sleep(i.duration(20*time.Millisecond, time.Second), over) {
-			i.race(over)
+var (
+	racesFault  = &kind{"races", 2, inRounds((*injection).race, time.Second)}
+	stallsFault = &kind{"stalled requests", 0.5, inRounds((*injection).stallRequests, 400*time.Millisecond)}
+)
+
+// inRounds makes a fault that repeats a round, with pauses up to a limit.
+func inRounds(round func(*injection, <-chan struct{}), pause time.Duration) func(*injection) func() {
+	return func(i *injection) func() {
+		over, done := make(chan struct{}), make(chan struct{})
+		go func() {
+			defer close(done)
+			for sleep(i.duration(20*time.Millisecond, pause), over) {
+				round(i, over)
+			}
+		}()
+		return func() {
+			close(over)
+			<-done
 		}
-	}()
-	return func() {
-		close(over)
-		<-done
 	}
-}}
+}
 
 var (
 	slowdowns = []string{"slow links", "slow links", "late messages", "late requests", "late replies", "slow disk", "broken connections"}
@@ -44,9 +52,9 @@ var (
 	inRaft, inLease, inState = layer("raft", 10), layer("lease", 2), layer("state", 3)
 	inAPI, inAgent, inAuth   = layer("api", 8), layer("agent", 6), layer("auth", 2)
 	inKV, inKVReads          = layer("kv", 6), layer("kv.(*Store).newIter", 1)
-	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Packages: []string{module + "raft", module + "lease"}}
+	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Longest: 3 * time.Second, Packages: []string{module + "raft", module + "lease"}}
 	// The tasks of a leader learn late that it is deposed, which raft.Node.RunAsLeader allows.
-	atStepDown = host.Delays{OneIn: 1, Chance: 1, Warmup: time.Millisecond, Packages: []string{module + "raft.(*Node).runOnce"}}
+	atStepDown = host.Delays{OneIn: 1, Chance: 1, Warmup: time.Millisecond, Longest: time.Minute, Packages: []string{module + "raft.(*Node).runOnce"}}
 
 	layers = map[workload.Topic][]host.Delays{
 		workload.Registers:   {inRaft, inRaft, inAPI, inAgent, inKV, onRarePaths},
@@ -68,38 +76,38 @@ func (i *injection) race(over <-chan struct{}) {
 	topic := pick(i.dice, c.workload.Topics()...)
 	m, burst := c.resolve(pick(i.dice, leader, leader, leader, leader, anyone), i.dice), c.workload.Bursts(i.Uint64(), topic)
 	length := pick(i.dice, i.duration(10*time.Millisecond, 300*time.Millisecond), i.duration(300*time.Millisecond, 5*time.Second))
+	delays := pick(i.dice, layers[topic]...)
+	if slices.Equal(delays.Packages, atStepDown.Packages) && i.oneIn(2) { // TTLs are whole seconds, so stale clocks show late
+		length = i.duration(time.Second, 3*time.Second)
+	}
 	part := func() { sleep(i.duration(length/8, length), over) }
 	moment := func() { sleep(i.duration(200*time.Microsecond, 10*time.Millisecond), over) }
 	m.logf("RACE of %s for %s", topic, length)
-	deposes := !i.oneIn(4)
-	switch {
-	case topic != workload.Leases:
-	case !deposes: // its leases expire by the clocks that it has set
-		defer sleep(shortestLease, over)
-	case i.oneIn(3): // these leases expire during the race
-		burst("")
+	deposes := !i.oneIn(6)
+	if topic == workload.Leases && i.oneIn(3) { // these leases expire during the race
+		burst()
 		sleep(shortestLease-i.duration(10*time.Millisecond, 200*time.Millisecond), over)
 	}
 	if i.oneIn(2) {
 		defer i.injectNamed(m, pick(i.dice, slowdowns...))()
 	}
-	if delays := pick(i.dice, layers[topic]...); !i.oneIn(8) {
+	if !i.oneIn(8) {
 		defer i.delayAround(m, delays, length)()
 		burst(m.Name)
 		sleep(delays.Warmup, over)
 	}
 	burst(m.Name)
 	moment()
-	rejoin, separated := nothing, i.oneIn(2) && (deposes || m != c.leadership().machine)
+	rejoin, side, separated := nothing, []*machine{m}, i.oneIn(2) && (deposes || m != c.leadership().machine)
 	if separated {
-		rejoin = i.injectNamed(m, pick(i.dice, absences...))
+		side, rejoin = i.separate(m)
 	}
 	if deposes {
-		i.depose(m, over)
+		i.depose(side, over)
 	}
-	burst("")
+	burst()
 	part()
-	burst(m.Name)
+	burst(pick(i.dice, side...).Name, side[len(side)-1].Name)
 	if separated && !i.oneIn(4) {
 		c.outrun(m)
 	}
@@ -109,6 +117,60 @@ func (i *injection) race(over <-chan struct{}) {
 	m.logf("RACE ends")
 	rejoin()
 	part()
+}
+
+// separate takes a machine away from the majority, often with as many members as a
+// minority can have. It returns those, the machine first.
+func (i *injection) separate(m *machine) (side []*machine, rejoin func()) {
+	side, spare := []*machine{m}, (i.cluster.plan.voters-1)/2-1
+	var rest []*machine
+	for _, o := range shuffled(i.dice, i.cluster.members()) {
+		switch {
+		case o == m:
+		case o.role == learner:
+			side = append(side, o)
+		case spare > 0:
+			side, spare = append(side, o), spare-1
+		default:
+			rest = append(rest, o)
+		}
+	}
+	if len(side) == 1 || i.oneIn(3) {
+		return side[:1], i.injectNamed(m, pick(i.dice, absences...))
+	}
+	m.logf("RACE minority %v", side)
+	return side, cut(linksBetween(side, rest))
+}
+
+// stalls pair a topic with the goroutines that its writes overtake. A goroutine stalls at
+// few of its places, so that the rest of its work is quick. Repeated rows are more likely.
+var stalls = []struct {
+	topic            workload.Topic
+	packages, caller string
+}{
+	{workload.Expiries, "lease", "lease.(*Keeper)"},
+	{workload.Expiries, "lease", "lease.(*Keeper)"},
+	{workload.Grants, "", "api.(*Server).leaseTimeToLive"},
+	{workload.Grants, "", "api.(*Server).leaseTimeToLive"},
+	{workload.Grants, "", "api."},
+	{workload.Compactions, "kv", "api."},
+	{workload.Compactions, "kv.(*Store).newIter", "api."},
+}
+
+// stallRequests is a race under one leader, whose clocks then decide when leases expire.
+func (i *injection) stallRequests(over <-chan struct{}) {
+	s := pick(i.dice, stalls...)
+	d := host.Delays{
+		Packages: []string{module + s.packages}, Callers: []string{module + s.caller},
+		OneIn: 1, Chance: pick(i.dice, 0.1, 0.3), Longest: pick(i.dice, 100*time.Millisecond, 400*time.Millisecond),
+	}
+	i.cluster.logf("RACE of %s, with delays in %s below %s", s.topic, d.Packages, d.Callers)
+	defer each(i.cluster.members(), func(m *machine) func() { return m.delay(d) })()
+	burst := i.cluster.workload.Bursts(i.Uint64(), s.topic)
+	for range 2 {
+		burst()
+		sleep(i.duration(d.Longest/10, d.Longest), over)
+	}
 }
 
 // injectNamed injects another kind of fault with a random size.
@@ -121,21 +183,21 @@ func (i *injection) injectNamed(m *machine, name string) (heal func()) {
 
 // delayAround delays goroutines of the machine, or of all.
 func (i *injection) delayAround(m *machine, d host.Delays, length time.Duration) (heal func()) {
-	if d.Salt, d.Longest = i.Uint64(), 3*time.Second; d.Warmup == 0 {
+	if d.Salt = i.Uint64(); d.Longest == 0 {
 		d.Chance, d.Longest = pick(i.dice, 0.1, 0.3, 1), pick(i.dice, 30*time.Millisecond, 300*time.Millisecond, length)
 	}
 	m.logf("RACE delays in %s, up to %s", d.Packages, d.Longest)
 	return each(pick(i.dice, []*machine{m}, []*machine{m}, i.cluster.machines), func(m *machine) func() { return m.delay(d) })
 }
 
-// depose has the other voters campaign in turn, as the late order of a former leader
-// does, until one leads. A separated leader notices nothing.
-func (i *injection) depose(old *machine, over <-chan struct{}) {
+// depose has the voters outside a side campaign in turn, as the late order of a former
+// leader does, until one leads. A separated leader notices nothing.
+func (i *injection) depose(side []*machine, over <-chan struct{}) {
 	for _, m := range slices.Repeat(i.others(), 2) {
-		if now := i.cluster.leadership().machine; now != old && now != nil {
+		if now := i.cluster.leadership().machine; now != side[0] && now != nil {
 			return
 		}
-		if r := m.running(); r != nil && slices.Contains(r.voters(), r.id) {
+		if r := m.running(); r != nil && slices.Contains(r.voters(), r.id) && !slices.Contains(side[1:], m) {
 			r.observer.Campaign()
 			sleep(10*time.Millisecond, over)
 		}

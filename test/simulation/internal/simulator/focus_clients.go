@@ -12,13 +12,9 @@ import (
 // focusOnClients has requests race with each other and with changes of the leader. The
 // clocks mostly agree, so that the rules for leases are tight.
 func focusOnClients(p *plan, d dice) {
-	p.voters, p.learners, p.agents, p.idleness = 3, 0, 1, 4
-	switch p.round % 10 { // each member costs as much as the races
-	case 4:
-		p.learners = 1
-	case 9:
-		p.voters = 5
-	}
+	type size struct{ voters, learners, agents int } // each member costs as much as the races
+	s := deal(p, 1, size{3, 0, 1}, size{3, 0, 1}, size{3, 0, 1}, size{3, 1, 0}, size{3, 1, 0}, pick(d, size{3, 1, 1}, size{5, 0, 1}))
+	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, s.agents, 4
 	p.timeout, p.drift = d.duration(600*time.Millisecond, 1300*time.Millisecond).Round(time.Millisecond), deal(p, 3, 0, 0, 0, 0, 0.1)
 	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, uint32(state.Format-1-d.IntN(3)))
 	p.sizes.reply, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
@@ -29,7 +25,7 @@ func focusOnClients(p *plan, d dice) {
 
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults, messageFaults))
 	for range 2 {
-		e := episode{length: 35 * time.Second}
+		e := episode{length: 25 * time.Second}
 		for range d.IntN(3) {
 			p.faults++
 			f := p.drawFault(d, p.faults, e.length, 0.5)
@@ -40,5 +36,7 @@ func focusOnClients(p *plan, d dice) {
 		e.faults = append(e.faults, fault{number: p.faults, kind: racesFault, lasts: e.length, target: anyone, seed: d.Uint64()})
 		p.episodes = append(p.episodes, e)
 	}
-	p.episodes[1].calm = deal(p, 6, 0, 0, 0, 10*time.Second)
+	p.faults++
+	stalls := fault{number: p.faults, kind: stallsFault, lasts: 5 * time.Second, target: anyone, seed: d.Uint64()}
+	p.episodes = append(p.episodes, episode{length: stalls.lasts, faults: []fault{stalls}, calm: deal(p, 6, 0, 0, 0, 10*time.Second)})
 }

@@ -20,6 +20,7 @@ func focusOnWatches(p *plan, d dice) {
 	p.tuning.hashInterval, p.tuning.retention = 0, 0
 	p.drawWatchBuffers()
 	p.tuning.watchBuffers.progress = 100 * time.Millisecond // the least
+	p.tuning.watchBuffers.smallWindows = !d.oneIn(4)
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults))
 	for range 2 {
 		e := episode{length: d.duration(9*time.Second, 12*time.Second)}
@@ -40,11 +41,12 @@ func focusOnWatches(p *plan, d dice) {
 type watchBuffers struct {
 	pending, unsent, agentCache int
 	progress                    time.Duration
+	smallWindows                bool // of clients, whose stalls then soon block the sender
 }
 
 func (p *plan) drawWatchBuffers() {
 	d, b := newDice(p.seed, 43), &p.tuning.watchBuffers
-	b.pending = deal(p, 3, d.bytes(1<<10, 8<<10), d.bytes(8<<10, 64<<10), 0)
+	b.pending = deal(p, 3, d.bytes(1<<10, 8<<10), d.bytes(16<<10, 128<<10), 0)
 	b.agentCache = deal(p, 4, d.bytes(2<<10, 16<<10), d.bytes(16<<10, 128<<10), 0)
-	b.unsent = deal(p, 5, d.bytes(64<<10, 256<<10), 0)
+	b.unsent = deal(p, 5, d.bytes(64<<10, 256<<10), d.bytes(64<<10, 256<<10), 0)
 }

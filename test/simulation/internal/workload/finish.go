@@ -22,6 +22,9 @@ func (w *Workload) Finish(ctx context.Context) {
 	defer w.close()
 	w.stopTraffic()
 	c := (&client{w: w, ctx: ctx, Rand: rand.New(rand.NewPCG(w.config.Seed, 0xc120)), keys: w.profile.keys}).fork()
+	if w.profile.freezes {
+		c.asRoot().freeze()
+	}
 	c.eventually(func() string {
 		c := c.fork().asRoot()
 		err := c.setAlarm(pb.AlarmRequest_DEACTIVATE)

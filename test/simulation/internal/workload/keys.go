@@ -348,6 +348,31 @@ func (c *client) compact() {
 	}
 }
 
+// undercut compacts as far as it can without failing the reads that it has just started.
+func (c *client) undercut() {
+	c = c.asRoot()
+	put := new(pb.PutResponse)
+	if c.write(pb.KV_Put_FullMethodName, c.putRequest(), put) != nil {
+		return
+	}
+	revision := put.Header.Revision
+	for range 3 {
+		c.asRoot().spawn(func(f *client) {
+			s := f.span()
+			r := &pb.RangeRequest{Key: s.key, RangeEnd: s.end, Revision: revision, Serializable: true, Limit: 30}
+			switch f.IntN(4) {
+			case 0:
+				_, _ = f.get(r)
+			case 1:
+				f.getStream(r)
+			default:
+				_ = f.hash(revision)
+			}
+		})
+	}
+	_ = c.write(pb.KV_Compact_FullMethodName, &pb.CompactionRequest{Revision: revision - c.Int64N(2), Physical: c.chance(30)}, new(pb.CompactionResponse))
+}
+
 // invalid sends a request that no state admits.
 func (c *client) invalid() {
 	key := c.key()

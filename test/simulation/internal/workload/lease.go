@@ -220,6 +220,7 @@ func (c *client) inspectLease() {
 	}
 	id := pick(c.Rand, idle...)
 	c.fork().renew(id)
+	c.sleep(time.Microsecond) // so that the renewal is known to precede the request
 	c.timeToLive(id)
 }
 
@@ -251,17 +252,19 @@ func (c *client) timeToLive(id int64) {
 		if _, renewed := w.renewals[id]; !renewed && before.remaining > 0 && got.TTL > before.remaining && len(w.grants[id]) == 1 {
 			return fmt.Sprintf("gets {%s} after a checkpoint of %d seconds", text(got), before.remaining)
 		}
-		lives := w.livesSince(id, k.from)
-		if !slices.ContainsFunc(lives, func(g *grant) bool { return g.ttl == got.GrantedTTL && got.TTL <= g.ttl }) {
+		// All parts of the response belong to one grant.
+		lives := slices.DeleteFunc(w.livesSince(id, k.from), func(g *grant) bool { return g.ttl != got.GrantedTTL || got.TTL > g.ttl })
+		if len(lives) == 0 {
 			return fmt.Sprintf("gets {%s}, but there is no such lease", text(got))
 		}
-		if spent := time.Duration(got.GrantedTTL-got.TTL-1) * time.Second; len(lives) == 1 && w.fastest(spent) > lives[0].longestGap(k.sent, now) {
-			return fmt.Sprintf("gets {%s}, although renewals were at most %v apart", text(got), lives[0].longestGap(k.sent, now))
+		spent, gap := w.fastest(time.Duration(got.GrantedTTL-got.TTL-1)*time.Second), lives[0].longestGap(k.sent, now)
+		if lives = slices.DeleteFunc(lives, func(g *grant) bool { return spent > g.longestGap(k.sent, now) }); len(lives) == 0 {
+			return fmt.Sprintf("gets {%s}, although renewals were at most %v apart", text(got), gap)
 		}
 		return unless(w.since(k.from, func(at int) bool {
 			want, err := keys(at)
-			return err == nil && slices.EqualFunc(got.Keys, want, bytes.Equal)
-		}), "gets the keys %q, which the lease did not have or the user may not read", got.Keys)
+			return err == nil && slices.Contains(lives, w.grantAt(id, at)) && slices.EqualFunc(got.Keys, want, bytes.Equal)
+		}), "gets {%s}, with keys that this grant did not have or the user may not read", text(got))
 	})
 }
 

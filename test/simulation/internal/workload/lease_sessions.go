@@ -69,4 +69,28 @@ func (c *client) shareLease() {
 	}
 }
 
+// regrant takes an ID through several grants, each with a key and another TTL, while
+// other clients inspect and renew it.
+func (c *client) regrant() {
+	id, pace := c.newLeaseID(), pick(c.Rand, 2*time.Millisecond, 10*time.Millisecond, 30*time.Millisecond)
+	for _, n := range c.Perm(4) {
+		if ttl := int64(2 + 2*n); c.grant(id, ttl) == nil && (c.failed || c.grant(id, ttl) == nil) {
+			return
+		}
+		_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.bytes(12), Lease: id}, new(pb.PutResponse))
+		for range 3 {
+			c.fork().asRoot().spawn(func(f *client) {
+				f.sleep(f.upTo(pace))
+				pick(f.Rand, f.timeToLive, f.timeToLive, f.timeToLive, f.renewOne)(id)
+			})
+		}
+		c.sleep(c.upTo(pace))
+		c.asRoot().spawn(func(f *client) { f.revoke(id) })
+		c.sleep(c.upTo(100 * time.Microsecond)) // the next grant may share its entry
+	}
+}
+
+// abandonLease grants a lease that is meant to expire soon.
+func (c *client) abandonLease() { c.grant(0, 2) }
+
 func (c *client) renewOne(id int64) { c.renew(id) }

@@ -69,8 +69,20 @@ func (c *client) raiseAlarm() {
 	w.locked(func() { w.alarmUntil = w.config.Now() + time.Second })
 }
 
+// freeze raises the alarm CORRUPT for as long as leases last. It also refuses the commands
+// of the leader's own tasks, which must try again without a new term.
+func (c *client) freeze() {
+	_ = c.changeAlarm(pb.AlarmType_CORRUPT, pb.AlarmRequest_ACTIVATE) // it may have been raised anyway
+	c.sleep(c.upTo(maxShortTTL * time.Second))
+	c.insist(func(c *client) error { return c.changeAlarm(pb.AlarmType_CORRUPT, pb.AlarmRequest_DEACTIVATE) })
+}
+
 func (c *client) setAlarm(action pb.AlarmRequest_AlarmAction) error {
-	r := &pb.AlarmRequest{Action: action, Alarm: ownAlarm.kind, MemberID: ownAlarm.member}
+	return c.changeAlarm(ownAlarm.kind, action)
+}
+
+func (c *client) changeAlarm(kind pb.AlarmType, action pb.AlarmRequest_AlarmAction) error {
+	r := &pb.AlarmRequest{Action: action, Alarm: kind, MemberID: ownAlarm.member}
 	return c.invoke(c.newCall(pb.Maintenance_Alarm_FullMethodName, r), new(pb.AlarmResponse))
 }
 

@@ -16,6 +16,7 @@ type kind struct {
 	run    func(*client)
 }
 
+// allKinds has the usual weights. Only a focus or a topic selects a kind without one.
 func allKinds() []kind {
 	return []kind{
 		{"put", 30, (*client).put}, // the first one is in every profile
@@ -24,6 +25,7 @@ func allKinds() []kind {
 		{"range", 20, func(c *client) { _, _ = c.get(c.rangeRequest()) }},
 		{"stream", 4, (*client).streamRange},
 		{"poll", 6, (*client).poll},
+		{"warm", 0, (*client).warmCache},
 		{"reread", 3, (*client).reread},
 		{"txn", 20, func(c *client) { c.txn(c.txnRequest(0, false, new(writeSet))) }},
 		{"read-txn", 8, func(c *client) { c.txn(c.txnRequest(0, true, new(writeSet))) }},
@@ -32,11 +34,14 @@ func allKinds() []kind {
 		{"heavy", 1, (*client).heavyTxn},
 		{"invalid", 1, (*client).invalid},
 		{"compact", 3, (*client).compact},
+		{"undercut", 1, (*client).undercut},
 		{"grant", 5, (*client).grantLease},
 		{"revoke", 2, (*client).revokeLease},
 		{"renew", 4, (*client).renewLeases},
 		{"session", 1, func(c *client) { c.fork().spawn((*client).session) }},
 		{"share", 1, (*client).shareLease},
+		{"regrant", 0, (*client).regrant},
+		{"abandon", 0, (*client).abandonLease},
 		{"ttl", 4, (*client).inspectLease},
 		{"leases", 1, func(c *client) { _, _ = c.listLeases() }},
 		{"lock", 1, func(c *client) { c.fork().spawn((*client).lock) }},
@@ -73,6 +78,9 @@ type profile struct {
 	large     bool // values near the limit of a request
 
 	keepsLease bool
+	crowds     bool
+	audits     bool // of members that have started or installed a checkpoint
+	freezes    bool // the traffic ends with the alarm CORRUPT
 }
 
 func newProfile(r *rand.Rand) profile {
@@ -89,7 +97,7 @@ func newProfile(r *rand.Rand) profile {
 		if p.auth && (k.name == "rules" || k.name == "login" || k.name == "password") {
 			k.weight *= 2
 			p.kinds = append(p.kinds, k)
-		} else if i == 0 || r.IntN(3) > 0 {
+		} else if i == 0 || k.weight > 0 && r.IntN(3) > 0 {
 			k.weight *= pick(r, 1, 1, 2, 4)
 			p.kinds = append(p.kinds, k)
 		}

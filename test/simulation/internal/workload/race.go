@@ -17,6 +17,9 @@ const (
 	Isolation   Topic = "isolation"
 	Leases      Topic = "leases"
 	Permissions Topic = "permissions"
+	Expiries    Topic = "expiries"
+	Grants      Topic = "grants"
+	Compactions Topic = "compactions"
 )
 
 // topics has the weights of kinds.
@@ -25,6 +28,9 @@ var topics = map[Topic]map[string]int{
 	Isolation:   {"put": 4, "read-txn": 12, "compact": 6, "range": 3, "stream": 2, "heavy": 1, "history": 1, "hash": 1, "rules": 1},
 	Leases:      {"put": 2, "grant": 4, "renew": 6, "ttl": 8, "revoke": 2, "share": 3, "leases": 1, "rules": 2},
 	Permissions: {"put": 4, "rules": 8, "get": 4, "range": 2, "stream": 1, "txn": 2, "renew": 1, "ttl": 1, "login": 3, "password": 3, "users": 2},
+	Expiries:    {"abandon": 1},
+	Grants:      {"regrant": 1, "ttl": 2, "leases": 1, "grant": 1},
+	Compactions: {"put": 3, "undercut": 2, "read-txn": 3, "history": 1},
 }
 
 // Topics returns those that make sense with the profile, the more fruitful ones twice.
@@ -36,10 +42,10 @@ func (w *Workload) Topics() []Topic {
 	return all
 }
 
-// Bursts returns a function that starts a burst on the named target, or on all of them
-// if it has no such target. The bursts share a few keys and the topic. One goroutine
-// calls the function, between Start and Finish.
-func (w *Workload) Bursts(seed uint64, topic Topic) (start func(target string)) {
+// Bursts returns a function that starts a burst on the named targets, or on all of them
+// without a name. The bursts share a few keys and the topic. One goroutine calls the
+// function, between Start and Finish.
+func (w *Workload) Bursts(seed uint64, topic Topic) (start func(targets ...string)) {
 	c := &client{w: w, ctx: w.traffic, Rand: rand.New(rand.NewPCG(seed, 0xb025)), keys: w.profile.keys}
 	c.keys = [][]byte{c.key(), c.key(), c.key()}[:1+c.IntN(3)]
 	kinds := allKinds()
@@ -47,13 +53,14 @@ func (w *Workload) Bursts(seed uint64, topic Topic) (start func(target string)) 
 		kinds[i].weight = topics[topic][k.name] * pick(c.Rand, 1, 1, 3)
 	}
 	asRoot := topic != Permissions && c.chance(70)
-	return func(name string) {
-		at := slices.IndexFunc(w.targets, func(t *target) bool { return t.Name == name })
+	return func(names ...string) {
+		named := slices.DeleteFunc(slices.Clone(w.targets), func(t *target) bool { return !slices.Contains(names, t.Name) })
 		pace := pick(c.Rand, 200*time.Microsecond, time.Millisecond, 5*time.Millisecond, 30*time.Millisecond)
 		for range 2 + c.IntN(4) {
 			f := c.fork()
-			if at >= 0 {
-				f.on(w.targets[at], pick(c.Rand, w.usersOf(w.targets[at])...))
+			if len(named) > 0 {
+				t := pick(c.Rand, named...)
+				f.on(t, pick(c.Rand, w.usersOf(t)...))
 			}
 			if asRoot {
 				f.on(f.target, root)
@@ -71,6 +78,7 @@ func (w *Workload) Bursts(seed uint64, topic Topic) (start func(target string)) 
 func shapeForRaces(p *profile, r *rand.Rand, round uint64) {
 	p.auth, p.passwords, p.large = round%2 == 1, true, round%3 == 0
 	p.streams, p.floods, p.keepsLease = 1, false, true
+	p.audits, p.freezes = true, r.IntN(3) > 0
 	p.leased, p.filler = pick(r, 10, 30, 70), min(p.filler, 300)
 	p.width, p.pause = 8, 4*time.Second
 	p.kinds = allKinds()

@@ -177,8 +177,14 @@ func (w *Workload) Start() {
 	if w.profile.keepsLease {
 		first.fork().spawn((*client).keepLease)
 	}
+	if w.profile.crowds {
+		first.fork().spawn((*client).runCrowds)
+	}
 	for _, t := range w.targets {
 		first.fork().on(t, root).spawn((*client).runSteadily)
+		if w.profile.audits && !t.Agent {
+			first.fork().on(t, root).spawn((*client).audit)
+		}
 	}
 	w.locked(func() { w.streams = make([]*watchStream, w.profile.streams+len(w.tenants)) })
 	for slot := range w.streams {
