@@ -33,11 +33,17 @@ type dialed struct {
 	endpoint string
 }
 
+// candidate is an endpoint, and how long the others may try before it.
+type candidate struct {
+	endpoint string
+	delay    time.Duration
+}
+
 // dialNearest connects to the member that answers first. It tries each endpoint until
 // ctx ends, so that neither a member that restarts nor one that hangs is in the way of
 // the others. It reports the error of each attempt, unless report is nil.
-func dialNearest(ctx context.Context, endpoints []string, config *tls.Config, report func(error)) (dialed, error) {
-	if len(endpoints) == 0 {
+func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config, report func(error)) (dialed, error) {
+	if len(candidates) == 0 {
 		return dialed{}, errors.New("the identity names no member")
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -46,18 +52,18 @@ func dialNearest(ctx context.Context, endpoints []string, config *tls.Config, re
 		dialed
 		err error
 	}
-	results := make(chan result, len(endpoints))
+	results := make(chan result, len(candidates))
 	turns := make(turns, 1)
 	turns <- struct{}{}
-	for _, endpoint := range endpoints {
+	for _, c := range candidates {
 		go func() { // the loop below waits for it
-			conn, err := redial(ctx, endpoint, config, turns, report)
+			conn, err := redial(ctx, c, config, turns, report)
 			results <- result{conn, err}
 		}()
 	}
 	var nearest dialed
 	var failed []error
-	for range endpoints {
+	for range candidates {
 		switch r := <-results; {
 		case r.err != nil:
 			failed = append(failed, r.err)
@@ -75,9 +81,16 @@ func dialNearest(ctx context.Context, endpoints []string, config *tls.Config, re
 }
 
 // redial connects to one endpoint, and repeats that until ctx ends.
-func redial(ctx context.Context, endpoint string, config *tls.Config, t turns, report func(error)) (dialed, error) {
+func redial(ctx context.Context, c candidate, config *tls.Config, t turns, report func(error)) (dialed, error) {
+	if c.delay > 0 {
+		select {
+		case <-ctx.Done():
+			return dialed{}, ctx.Err()
+		case <-time.After(c.delay):
+		}
+	}
 	for pause := minRedial; ; pause = min(2*pause, maxRedial) {
-		conn, err := dialMember(ctx, endpoint, config, t)
+		conn, err := dialMember(ctx, c.endpoint, config, t)
 		if err == nil {
 			return conn, nil
 		}

@@ -22,8 +22,9 @@ const (
 	checkTimeout  = 5 * time.Second
 	// stallTimeout is checkTimeout when leases wait for their renewal.
 	stallTimeout = time.Second
-	// avoidTime is how long a member without a quorum is not connected to again.
-	avoidTime = time.Minute
+	// For avoidTime, a member without a quorum is dialed only if no other has responded
+	// within avoidDelay. It may have recovered, and be the only one in reach.
+	avoidTime, avoidDelay = time.Minute, 2 * time.Second
 )
 
 // followCluster keeps the members' addresses current, and leaves a member that has lost
@@ -99,6 +100,7 @@ func (u *upstream) leave(ctx context.Context) bool {
 		}
 		u.mu.Lock()
 		u.avoided[endpoint] = time.Now().Add(avoidTime)
+		delete(u.avoided, other)
 		u.mu.Unlock()
 		if u.replace() == nil {
 			u.drop(here) // its requests would wait, and watches see nothing new
@@ -114,7 +116,7 @@ func (u *upstream) quorumAt(ctx context.Context, endpoint string) bool {
 	defer cancel()
 	conn, err := grpc.NewClient("passthrough:///cleat", grpc.WithTransportCredentials(insecure.NewCredentials()), // as in newUpstream
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			won, err := dialNearest(ctx, []string{endpoint}, protocol(u.bundle, "h2"), nil)
+			won, err := dialNearest(ctx, []candidate{{endpoint: endpoint}}, protocol(u.bundle, "h2"), nil)
 			return won.Conn, err
 		}))
 	if err != nil {
@@ -125,14 +127,18 @@ func (u *upstream) quorumAt(ctx context.Context, endpoint string) bool {
 	return hasQuorum(err)
 }
 
-// candidates returns the endpoints without those to avoid, or all if none is left.
-func (u *upstream) candidates() []string {
-	all := u.bundle.Endpoints()
+// candidates returns all endpoints. Those to avoid are delayed, unless no other is left.
+func (u *upstream) candidates() (all []candidate) {
+	endpoints, now := u.bundle.Endpoints(), time.Now()
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	good := slices.DeleteFunc(slices.Clone(all), func(e string) bool { return time.Now().Before(u.avoided[e]) })
-	if len(good) == 0 {
-		return all
+	preferred := func(endpoint string) bool { return !now.Before(u.avoided[endpoint]) }
+	for _, endpoint := range endpoints {
+		c := candidate{endpoint: endpoint}
+		if !preferred(endpoint) && slices.ContainsFunc(endpoints, preferred) {
+			c.delay = avoidDelay
+		}
+		all = append(all, c)
 	}
-	return good
+	return all
 }

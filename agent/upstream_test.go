@@ -284,6 +284,26 @@ func TestUpstream_LeavesAMemberWithoutQuorumOnlyForABetterOne(t *testing.T) {
 	}
 }
 
+func TestUpstream_ReturnsToAnAvoidedMemberIfNoOtherResponds(t *testing.T) {
+	c := newFakeCluster(t)
+	members := []*fakeMember{c.startMember("0000000000000001"), c.startMember("0000000000000002")}
+	u := c.connect(members[0].endpoint, members[1].endpoint)
+	if err := get(t, u); err != nil {
+		t.Fatal(err)
+	}
+	first, _ := u.current()
+	at := slices.IndexFunc(members, func(m *fakeMember) bool { return m.endpoint == "https://"+first.Address })
+	if !u.leave(t.Context()) {
+		t.Fatal("stayed, although another member has a quorum")
+	}
+	members[1-at].server.Stop()
+	left := time.Now()
+	testprocess.Eventually(t, "requests go to the first member again", func() error { return get(t, u) })
+	if took := time.Since(left); took > avoidTime*3/4 {
+		t.Errorf("reached no member for %v", took)
+	}
+}
+
 // A revocation closes the connections of valid certificates only, so none may outlive its
 // own.
 func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T) {
