@@ -17,6 +17,8 @@ func focusOnSpace(p *plan, d dice) {
 	v := deal(p, 1,
 		variant{1, space{data: largeValues, harsh: true}},
 		variant{1, space{data: largeValues, harsh: true, coarse: true}},
+		variant{1, space{data: largeValues, harsh: true}},
+		variant{1, space{data: largeValues, harsh: true, coarse: true}},
 		variant{1, space{data: longKeys, harsh: true}},
 		variant{1, space{data: longKeys, harsh: true, coarse: true}},
 		variant{1, space{data: smallValues}},

@@ -24,6 +24,7 @@ const (
 	ruleMargin       = "Pebble compactions and preallocations leave a margin"
 	ruleMergesFit    = "a Pebble compaction fits into the reserve"
 	ruleStarts       = "a member starts on a full disk"
+	ruleBallast      = "a member above its reserve has its ballast"
 	ruleKeepsQuorum  = "a full disk never takes the quorum"
 	ruleShortMember  = "a member below its reserve truncates its log and does not lead"
 	ruleSmallDeletes = "small deletes pass after a compaction"
@@ -154,8 +155,9 @@ func (p *plan) limitTo(s space, d dice) {
 	p.sizes.table, p.sizes.memtable = smallTable, 2*smallTable
 	p.sizes.segment, p.sizes.snapshot = d.bytes(128<<10, 1<<20), d.bytes(128<<10, 512<<10)
 	p.sizes.trailing = deal(p, 2, p.sizes.trailing, 64<<20, 64<<20, p.sizes.trailing, 64<<20)
-	if s.harsh && p.voters == 1 { // a new segment takes most of the room
-		p.sizes.segment, p.sizes.snapshot = d.bytes(700<<10, 1<<20), 128<<10
+	if s.harsh && p.voters == 1 { // a new segment takes most of the room, and is often made beside a truncation
+		p.sizes.trailing = pick(d, 64, 64, 64, p.sizes.trailing)
+		p.sizes.segment, p.sizes.snapshot = d.bytes(800<<10, 1<<20), pick(d, 48<<10, 48<<10, 128<<10)
 	}
 	if s.coarse {
 		p.sizes.table, p.sizes.memtable, p.sizes.snapshot = 16<<20, 16<<20, 8<<20

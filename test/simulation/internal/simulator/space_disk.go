@@ -91,6 +91,11 @@ func (m *machine) belowReserve() bool {
 	return m.Disk.Free()+m.ballast() < int64(m.cluster.plan.space.reserve)
 }
 
+// aboveReserve is not the opposite of belowReserve: in between, a member may refuse writes.
+func (m *machine) aboveReserve() bool {
+	return m.Disk.Free()+m.ballast() >= int64(m.cluster.plan.space.reserve)*21/20
+}
+
 // hindered reports whether a recent fault may have come between a check of the disk and a write.
 func (m *machine) hindered() bool {
 	for e := range m.excuses {

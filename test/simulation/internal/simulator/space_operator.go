@@ -44,6 +44,9 @@ func (c *cluster) checkSpace() {
 			c.squeezeAgain()
 			time.Sleep(inFlight)
 		}
+		if m := pick(p.dice, c.members()...); m.running() != nil && m.running().state.Store().LacksSpace() && !p.oneIn(5) {
+			c.restart(m) // the Pebble compaction that did not fit resumes
+		}
 	}
 	c.checkSizes()
 	if p.oneIn(3) || c.plan.space.data == longKeys {
@@ -119,11 +122,9 @@ func (m *machine) compact(ctx context.Context) error {
 const shortLog = 1<<20 + 256<<10
 
 func (c *cluster) checkShortMembers() {
-	reserve := int64(c.plan.space.reserve)
 	c.expect(ruleShortMember, func(context.Context) error {
-		// Between the reserve and a twentieth more, a member may or may not accept writes.
 		successors := slices.DeleteFunc(c.members(), func(m *machine) bool {
-			return m.role != voter || m.running() == nil || m.short() || m.Disk.Free()+m.ballast() < reserve+reserve/20
+			return m.role != voter || m.running() == nil || m.short() || !m.aboveReserve()
 		})
 		for _, m := range c.unstarved() {
 			switch r := m.running(); {
@@ -192,10 +193,11 @@ func (c *cluster) checkSizes() {
 	})
 }
 
-// restartMember keeps a member down until the others have noticed it.
-func (c *cluster) restartMember() {
+func (c *cluster) restartMember() { c.restart(pick(c.pressure.dice, c.members()...)) }
+
+// restart keeps a member down until the others have noticed it.
+func (c *cluster) restart(m *machine) {
 	p := &c.pressure
-	m := pick(p.dice, c.members()...)
 	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate))
 	if len(c.members()) > 1 {
 		time.Sleep(2 * time.Second)
@@ -267,7 +269,7 @@ func (c *cluster) deletePart() {
 }
 
 // repeatFailedDelete compacts, deletes a key, and sends deletes whose condition fails. Those
-// must not use up the share.
+// must not use up the share. They also grow the log, that of a sole member by up to a segment.
 func (c *cluster) repeatFailedDelete() {
 	m := c.serving()
 	if m == nil || !m.short() {
@@ -295,7 +297,11 @@ func (c *cluster) repeatFailedDelete() {
 		Compare: []*pb.Compare{{Key: key[:1], Result: pb.Compare_GREATER, Target: pb.Compare_VERSION}},
 		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}},
 	}
-	for n := range 16 {
+	count := 16
+	if len(c.members()) == 1 {
+		count += c.plan.sizes.segment / len(key)
+	}
+	for n := range count {
 		if _, err = kv.Txn(ctx, request); errors.Is(err, rpctypes.ErrGRPCNoSpace) && n > 0 && state.Store().Compacted() == compacted {
 			c.failf(ruleSmallDeletes, "%s refuses one after %d whose condition has failed", m, n)
 		} else if err != nil {
@@ -371,6 +377,20 @@ func (c *cluster) freeSpace() {
 		c.reach(stateWritesBack)
 	}
 	c.resetSpace()
+	c.checkBallast()
+}
+
+// checkBallast requires that members which accept writes hold half of their reserve again.
+func (c *cluster) checkBallast() {
+	reserve := int64(c.plan.space.reserve)
+	c.expect(ruleBallast, func(context.Context) error {
+		for _, m := range c.unstarved() {
+			if m.aboveReserve() && m.ballast() < reserve/2 {
+				return fmt.Errorf("%s has too little", m)
+			}
+		}
+		return nil
+	})
 }
 
 // awaitGrowth waits until each member has caught up and accepted a put.
