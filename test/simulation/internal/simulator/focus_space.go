@@ -14,13 +14,12 @@ func focusOnSpace(p *plan, d dice) {
 		voters int
 		space
 	}
+	values := variant{1, space{data: largeValues, harsh: true}}
+	coarseValues := variant{1, space{data: largeValues, harsh: true, coarse: true}}
+	coarseKeys := variant{1, space{data: longKeys, harsh: true, coarse: true}}
 	v := deal(p, 1,
-		variant{1, space{data: largeValues, harsh: true}},
-		variant{1, space{data: largeValues, harsh: true, coarse: true}},
-		variant{1, space{data: largeValues, harsh: true}},
-		variant{1, space{data: largeValues, harsh: true, coarse: true}},
+		values, values, coarseValues, coarseValues, coarseKeys, coarseKeys,
 		variant{1, space{data: longKeys, harsh: true}},
-		variant{1, space{data: longKeys, harsh: true, coarse: true}},
 		variant{1, space{data: smallValues}},
 		variant{3, space{data: largeValues}},
 		variant{3, space{data: largeValues, harsh: true}},
