@@ -17,16 +17,15 @@ func focusOnSpace(p *plan, d dice) {
 	values := variant{1, space{data: largeValues, harsh: true}}
 	coarseValues := variant{1, space{data: largeValues, harsh: true, coarse: true}}
 	coarseKeys := variant{1, space{data: longKeys, harsh: true, coarse: true}}
-	v := deal(p, 1,
-		values, values, coarseValues, coarseValues, coarseKeys, coarseKeys,
-		variant{1, space{data: longKeys, harsh: true}},
-		variant{1, space{data: smallValues}},
-		variant{3, space{data: largeValues}},
-		variant{3, space{data: largeValues, harsh: true}},
-		variant{3, space{data: largeValues, harsh: d.oneIn(2)}},
-		pick(d, variant{1, space{data: longKeys}}, variant{3, space{data: longKeys, harsh: d.oneIn(2)}},
-			variant{pick(d, 1, 3), space{data: largeValues, quota: d.bytes(2<<20, 4<<20)}}),
-	)
+	three := variant{3, space{data: largeValues}}
+	rare := pick(d, variant{1, space{data: longKeys}}, variant{3, space{data: longKeys, harsh: d.oneIn(2)}},
+		variant{pick(d, 1, 3), space{data: largeValues, quota: d.bytes(2<<20, 4<<20)}})
+	cycle := []variant{ // not shuffled, so that any twelve consecutive runs have all
+		three, values, coarseValues, {1, space{data: longKeys, harsh: true}},
+		three, coarseKeys, {1, space{data: smallValues}}, {3, space{data: largeValues, harsh: true}},
+		three, values, coarseValues, pick(d, coarseKeys, rare, rare),
+	}
+	v := cycle[p.round%uint64(len(cycle))]
 	if p.wants("long keys") {
 		v = variant{3, space{data: longKeys, harsh: d.oneIn(2)}}
 	}
@@ -34,6 +33,9 @@ func focusOnSpace(p *plan, d dice) {
 	p.timeout = min(p.timeout, 400*time.Millisecond)
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults, diskFaults))
 	p.limitTo(v.space, d)
+	if v.voters > 1 && !v.harsh { // an absent member gets its backlog; missTruncation makes one need a checkpoint
+		p.sizes.trailing, p.sizes.segment = 64<<20, d.bytes(128<<10, 512<<10)
+	}
 	p.drawTuning()
 	p.drawEpisodes(d, len(p.space.squeezes))
 	p.fitEpisodesToSpace()

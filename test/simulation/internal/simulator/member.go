@@ -39,6 +39,7 @@ func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machin
 	observer, observed := p.cluster.consensus.Observe(start, &c, m)
 	p.checkDurableAtOpen(&c)
 	m.watchOverwrites(&c)
+	m.watchAppends(&c)
 	node, err := raft.Open(c, observed)
 	if err != nil {
 		return nil, err

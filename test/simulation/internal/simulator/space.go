@@ -17,11 +17,12 @@ import (
 // Some runs have small disks, or a quota. In each episode a client writes bulk data, and
 // another program takes the free space of some members, which is cheaper than filling it.
 // Then the operator inspects the cluster, deletes and compacts (space_operator.go). The
-// members' writes are checked all the time (space_disk.go, space_store.go).
+// members' writes are checked all the time (space_disk.go, space_room.go, space_store.go).
 
 const (
 	ruleOwnWrites    = "cleat's own writes never fill a disk"
 	ruleMargin       = "Pebble compactions and preallocations leave a margin"
+	ruleNoRoom       = "a member refuses entries and deletes that do not fit"
 	ruleMergesFit    = "a Pebble compaction fits into the reserve"
 	ruleStarts       = "a member starts on a full disk"
 	ruleBallast      = "a member above its reserve has its ballast"
@@ -83,7 +84,7 @@ type squeeze struct {
 	victims role
 	leaves  level
 	absent  bool // they are down while the client writes
-	rejoins bool // afterwards the operator removes one, which joins again
+	rejoins bool // afterwards one needs a checkpoint, is removed, and joins again
 }
 
 const (
@@ -195,7 +196,7 @@ func (p *plan) drawSqueezes(d dice) {
 			add(pick(d, someRoom, noRoom), pick(d, leader, aMajority, allMembers))
 		}
 	default:
-		v := pick(d, leader, leader, leader, aMajority, allMembers)
+		v := pick(d, leader, leader, leader, pick(d, leader, aMajority, allMembers))
 		deck = []squeeze{{victims: v, leaves: aboveReserve, rejoins: v == leader}, {victims: follower, leaves: aboveReserve, absent: true}}
 	}
 	s.squeezes = shuffled(d, deck)
@@ -222,6 +223,7 @@ type pressure struct {
 	squeeze
 	dice
 	episode  int
+	keyBytes int // of each key of the bulk data, at least
 	machines []*machine
 }
 
@@ -263,6 +265,7 @@ func (c *cluster) fillDisks() {
 		c.workload.RaceAlarm(p.Uint64())
 	}
 	b := s.drawBulk(p.dice)
+	p.keyBytes = b.Key
 	switch {
 	case s.quota > 0:
 		b.Bytes = 2 * s.quota
@@ -279,6 +282,8 @@ func (s space) drawBulk(d dice) workload.Bulk {
 	switch {
 	case s.data == largeValues && s.harsh && s.reserve == smallReserve: // a fifth exceeds Pebble's first level
 		b.Bytes = 9 << 19
+	case s.data == largeValues && s.coarse: // its Pebble compaction does not fit even with the ballast
+		b.Bytes = 9 << 19
 	case s.data == smallValues:
 		b.Bytes, b.Value = 7<<19, 200
 	case s.data == longKeys:
@@ -291,7 +296,11 @@ func (s space) drawBulk(d dice) workload.Bulk {
 }
 
 func (c *cluster) fill(b workload.Bulk, seed uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second*time.Duration(b.Bytes)/fillRate)
+	timeout := max(time.Second, 2*time.Second*time.Duration(b.Bytes)/fillRate)
+	if c.pressure.absent { // the backlog must grow, even if faults stop the majority for a while
+		timeout += 3 * time.Second
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	c.workload.Fill(ctx, seed, b)
 	if quota := c.plan.space.quota; quota > 0 && !c.plan.has("delays") && c.workload.BulkBytes() > quota+quotaSlack {
@@ -308,7 +317,7 @@ func (c *cluster) fillUpToReserve(b workload.Bulk) {
 		spare += 2 << 20
 	}
 	if p.absent {
-		spare, b.Bytes, b.Churn = 512<<10, smallReserve, 0
+		spare, b.Churn = 512<<10, 0
 		defer each(p.machines, func(m *machine) func() { return down(m, m.terminate) })()
 	}
 	for _, m := range p.machines {
@@ -329,7 +338,7 @@ func (c *cluster) fillAndSqueeze(b workload.Bulk) {
 	if c.plan.space.coarse { // their large memtables would not fit
 		each(p.machines, func(m *machine) func() { return m.stopAndWait(m.terminate) })()
 	}
-	b.Bytes = 3 * safeRoom
+	b.Bytes = safeRoom * 3 / 2
 	var work sync.WaitGroup
 	defer work.Wait()
 	work.Go(func() {

@@ -13,9 +13,11 @@ import (
 // machineSpace is what the checks know of a machine's disk.
 type machineSpace struct {
 	episodeSpace
-	releases   []func() // of what other programs have taken
-	unfinished []string // tables and blob files that were not closed
-	store      *storeFS // of the last start
+	releases     []func() // of what other programs have taken
+	unfinished   []string // tables and blob files that were not closed
+	store        *storeFS // of the last start
+	measurements []measurement
+	mergeDelay   time.Duration // of each file of a Pebble compaction
 }
 
 // episodeSpace is the part that begins anew with each episode.
@@ -51,8 +53,9 @@ func (m *machine) take(leave int64) (release func()) {
 		s.squeezed = s.squeezed || s.ballasted == m.process && m.process.Running()
 		s.takes++
 		m.awaitNotice()
-		s.starved = s.starved || leave-owed < safeRoom || m.cluster.plan.space.coarse
+		s.starved = s.starved || leave-owed < safeRoom
 	}
+	s.starved = s.starved || m.cluster.plan.space.coarse // its memtable may exceed the reserve
 	return release
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,10 +34,15 @@ func (c *cluster) checkSpace() {
 	c.checkShortMembers()
 	c.checkGrowth()
 	if p.rejoins {
+		release := c.missTruncation()
 		c.rejoinOnFullDisk()
+		release()
 	}
-	if p.oneIn(2) {
+	if len(c.members()) == 1 || p.oneIn(3) {
 		c.compactInSteps()
+	}
+	if c.plan.space.data == longKeys && !p.oneIn(4) {
+		c.deleteAll()
 	}
 	steps := []func(){c.restartMember, c.deletePart, pick(p.dice, c.restartMember, c.deletePart), c.repeatFailedDelete, c.squeezeAnother}
 	for _, step := range shuffled(p.dice, steps) {
@@ -50,7 +56,7 @@ func (c *cluster) checkSpace() {
 	}
 	c.checkSizes()
 	if p.oneIn(3) || c.plan.space.data == longKeys {
-		c.workload.DeleteBulk(context.Background(), p.Uint64())
+		c.deleteAll()
 		time.Sleep(500 * time.Millisecond)
 	}
 	c.freeSpace()
@@ -198,7 +204,7 @@ func (c *cluster) restartMember() { c.restart(pick(c.pressure.dice, c.members().
 // restart keeps a member down until the others have noticed it.
 func (c *cluster) restart(m *machine) {
 	p := &c.pressure
-	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate))
+	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate, m.crashInFlush))
 	if len(c.members()) > 1 {
 		time.Sleep(2 * time.Second)
 		pick(p.dice, c.checkGrowth, c.checkGrowth, c.squeezeAnother)()
@@ -206,6 +212,39 @@ func (c *cluster) restart(m *machine) {
 	c.squeezeAgain()
 	restart()
 	c.checkSizes()
+}
+
+// crashInFlush stops cleatd in order, and kills it when it syncs a table or a blob file.
+func (m *machine) crashInFlush() {
+	disarm := m.Disk.BeforeSync(1, func(path string) bool {
+		return strings.HasSuffix(path, ".sst") || strings.HasSuffix(path, ".blob")
+	}, m.kill)
+	defer disarm()
+	m.terminate()
+	<-m.process.Done()
+}
+
+// missTruncation keeps the victim down while the others truncate their logs, as they would
+// after more writes. Another program leaves it too little for a large checkpoint.
+func (c *cluster) missTruncation() (release func()) {
+	p := &c.pressure
+	m := p.machines[0]
+	if len(c.unstarved()) < len(c.members()) || !c.roomyMajority() {
+		return nothing
+	}
+	restart := m.stopAndWait(m.terminate)
+	// More than a segment, so that the truncation deletes one.
+	c.fill(workload.Bulk{Bytes: c.plan.sizes.segment + 64<<10, Key: p.keyBytes, Value: 16 << 10, Rate: fillRate}, p.Uint64())
+	for _, other := range c.members() {
+		if r := other.running(); r != nil {
+			r.process.Go(func() { r.node.TrimLog(0) })
+		}
+	}
+	time.Sleep(100 * time.Millisecond)
+	release = m.take(int64(p.bytes(safeRoom+64<<10, safeRoom*5/4)))
+	restart()
+	time.Sleep(3 * inFlight)
+	return release
 }
 
 // serving returns a member that commits now, or nil.
@@ -221,6 +260,7 @@ func (c *cluster) serving() *machine {
 }
 
 // compactInSteps sends compactions of older revisions in quick succession, so that they queue.
+// Meanwhile Pebble compactions are slow, as they are with more data.
 func (c *cluster) compactInSteps() {
 	p, m := &c.pressure, pick(c.pressure.dice, c.members()...)
 	r := m.running()
@@ -228,11 +268,14 @@ func (c *cluster) compactInSteps() {
 		return
 	}
 	kv, store := pb.NewKVClient(c.probes[m]), r.state.Store()
-	for range 3 {
+	m.space.mergeDelay = p.duration(10*time.Millisecond, 40*time.Millisecond)
+	defer func() { m.space.mergeDelay = 0 }()
+	for range 2 {
 		time.Sleep(inFlight)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		revision := store.Compacted() + p.Int64N(1+max(0, store.Revision()-store.Compacted())/2)
-		for range 2 + p.IntN(2) {
+		for range 3 + p.IntN(3) {
+			time.Sleep(pick(p.dice, 0, p.duration(time.Millisecond, 20*time.Millisecond)))
 			revision++
 			_, _ = kv.Compact(ctx, &pb.CompactionRequest{Revision: revision}) // it may be too old or too new
 		}

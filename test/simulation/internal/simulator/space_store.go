@@ -31,11 +31,12 @@ type storeFS struct {
 	vfs.FS
 	machine      *machine
 	startedShort bool
+	served       bool                 // the member has been ready
 	created      bool                 // a file, since the start
 	jobs         map[string]*storeJob // by goroutine: each Pebble compaction has its own
 	outputs      []*storeFile         // of compactions, while they are open
 	applied      []entrySize
-	nearSince    time.Duration // later measurements were below the reserve, with room for a compaction
+	nearSince    time.Duration // later measurements were near the reserve or below, with room for a compaction
 }
 
 // storeJob may be a Pebble compaction.
@@ -92,6 +93,7 @@ func (f *storeFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	f.machine.space.unfinished = append(f.machine.space.unfinished, watched.name)
 	if compaction != nil {
 		f.outputs = append(f.outputs, watched)
+		time.Sleep(f.machine.space.mergeDelay)
 	}
 	return watched, nil
 }
@@ -153,13 +155,6 @@ func (f *storeFile) Close() error {
 	s.unfinished = slices.DeleteFunc(s.unfinished, func(name string) bool { return name == f.name })
 	f.fs.outputs = slices.DeleteFunc(f.fs.outputs, func(o *storeFile) bool { return o == f })
 	return f.File.Close()
-}
-
-// noteMeasurement is called whenever a process of the machine asks for the free space.
-func (m *machine) noteMeasurement() {
-	if f := m.space.store; f != nil && (!m.belowReserve() || 2*m.Disk.Free() < 3*m.cluster.plan.space.margin()) {
-		f.nearSince = host.Now()
-	}
 }
 
 // watchApply precedes a call of Apply, and after follows it.

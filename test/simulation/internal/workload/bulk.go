@@ -57,13 +57,16 @@ func (w *Workload) Fill(ctx context.Context, seed uint64, b Bulk) {
 		if !stays || c.failed {
 			c = c.fork().asRoot()
 		}
-		c.timeout, c.failed = time.Second, false
+		c.timeout, c.failed = 250*time.Millisecond, false
 		err := c.write(pb.KV_Txn_FullMethodName, c.bulkPuts(b, puts), new(pb.TxnResponse))
-		if is(err, rpctypes.ErrGRPCNoSpace) {
+		switch {
+		case is(err, rpctypes.ErrGRPCNoSpace):
 			w.config.Reach(reachFull)
 			stays = false // another member may have space
 			c.sleep(4 * pause)
-		} else {
+		case err != nil:
+			stays = true // at the next member that responds
+		default:
 			written += batch
 		}
 		if c.chance(b.Churn) {
@@ -129,15 +132,18 @@ func (c *client) deleteBulk() {
 	}
 }
 
-// DeleteBulk tries to delete all data of Fill with one request.
-func (w *Workload) DeleteBulk(ctx context.Context, seed uint64) {
-	w.bulkClient(ctx, seed).deleteOnce(&pb.DeleteRangeRequest{Key: bulkKeys.key, RangeEnd: bulkKeys.end})
+// DeleteBulk tries to delete all data of Fill with one request. It returns how many keys
+// that has deleted, or zero if it has failed.
+func (w *Workload) DeleteBulk(ctx context.Context, seed uint64) int64 {
+	return w.bulkClient(ctx, seed).deleteOnce(&pb.DeleteRangeRequest{Key: bulkKeys.key, RangeEnd: bulkKeys.end})
 }
 
-func (c *client) deleteOnce(r *pb.DeleteRangeRequest) {
-	if is(c.write(pb.KV_DeleteRange_FullMethodName, r, new(pb.DeleteRangeResponse)), rpctypes.ErrGRPCNoSpace) {
+func (c *client) deleteOnce(r *pb.DeleteRangeRequest) (deleted int64) {
+	response := new(pb.DeleteRangeResponse)
+	if is(c.write(pb.KV_DeleteRange_FullMethodName, r, response), rpctypes.ErrGRPCNoSpace) {
 		c.w.config.Reach(reachLargeDelete)
 	}
+	return response.Deleted
 }
 
 // bulkClient returns a client of a random target, whose requests may time out.
