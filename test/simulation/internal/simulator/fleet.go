@@ -38,6 +38,9 @@ const (
 	ruleEvicts    = "a running member is not evicted"
 	ruleUpgrades  = "the data format rises when all members read it"
 	ruleNoFounder = "a machine that replaces a member founds no cluster"
+	ruleFounder   = "a cluster is founded only when all in join have responded"
+	ruleKeptWhole = "the data of a former member is kept as a complete directory"
+	ruleNoCopy    = "a new member is not reported as a copy"
 	ruleListed    = "the member list has the present members, roles and addresses"
 )
 
@@ -58,13 +61,14 @@ const (
 	stateSwapped          = "members swap their addresses"
 	stateImageRefused     = "a member refuses an old image of its disk"
 	stateNamesake         = "a namesake is refused"
+	stateSuccession       = "a member changes the configuration after it has installed a checkpoint"
 	stateUpgraded         = "the data format rises"
 	stateKeyRotated       = "the cluster key is rotated"
 )
 
 var fleetStates = []string{
 	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped,
-	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated, stateJoinInterrupted, stateForkReported, stateForkDiverges,
+	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated, stateJoinInterrupted, stateForkReported, stateForkDiverges, stateSuccession,
 }
 
 // fleet is what the operator remembers of the cluster.
@@ -75,6 +79,7 @@ type fleet struct {
 	addresses   int        // handed out so far
 	loneFounder files      // an image of the founder before anybody joined
 	rotates     bool       // a rotation of the CA may have begun
+	successor   *member    // the last voter that was left behind, and has installed a checkpoint
 
 	quiet     quiet
 	strays    int  // made so far
@@ -90,6 +95,7 @@ type machineFleet struct {
 	starts         int           // of members, up to their open log
 	former         uint64        // the member that rejoins, until the new one has started
 	moved          bool          // its address or its member has changed since the cluster formed
+	listedFirst    bool          // in its own setting join
 	upgraded       bool          // to the newest format
 	stray          bool
 	image          files  // of its data directory

@@ -16,7 +16,13 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-var moveFault = &kind{"new addresses", 0.8, move}
+var (
+	moveFault       = &kind{"new addresses", 0.8, move}
+	singleMoveFault = &kind{"new address", 0, func(i *injection) func() {
+		i.readdress(i.machine, 1, false)()
+		return nothing
+	}}
+)
 
 // move gives some members, or all, new addresses or those of each other.
 func move(i *injection) func() {
@@ -79,6 +85,14 @@ func (c *cluster) newAddress() netip.Addr {
 // joinList returns the setting join with the present addresses of all members.
 func (c *cluster) joinList() string { return joinOf(c.members()) }
 
+// joinList returns the same list in the order of the machine's own settings.
+func (m *machine) joinList() string {
+	if m.fleet.listedFirst {
+		return joinOf(slices.Concat([]*machine{m}, allBut(m.cluster.members(), m)))
+	}
+	return m.cluster.joinList()
+}
+
 func joinOf(machines []*machine) string {
 	var join []string
 	for _, m := range machines {
@@ -90,7 +104,7 @@ func joinOf(machines []*machine) string {
 // followAddresses restarts a machine that looks for the cluster, if its setting join is
 // outdated.
 func (j *job) followAddresses() {
-	if join := j.cluster.joinList(); j.settings["join"] != join {
+	if join := j.joinList(); j.settings["join"] != join {
 		j.settings["join"] = join
 		j.kill()
 		j.start()

@@ -9,14 +9,11 @@ import (
 	"slices"
 	"time"
 
-	hraft "github.com/hashicorp/raft"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/raft/logstore"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -26,9 +23,12 @@ import (
 //	images ─► the originals write, and restart or shrink ─────────────┬─► the sides meet
 //	   └─► copies start, cut off from the originals ─► they write, grow ┘
 type fork struct {
-	images  images
-	inPlace bool // a copy takes the address of its original, which is lost
-	between interlude
+	images    images
+	inPlace   bool // a copy takes the address of its original, which is lost
+	between   interlude
+	truncates bool // the originals write far ahead and truncate their logs, so a copy needs a checkpoint
+
+	oneReturns bool // at first only one original runs, which must be enough to end a lone copy
 }
 
 // images says whose disks are copied.
@@ -47,12 +47,15 @@ type interlude string
 const (
 	nothingElse interlude = "keep running"
 	forgetting  interlude = "restart"
+	downtime    interlude = "are down"
 	shrinking   interlude = "remove a member"
 )
 
 const (
 	ruleReported    = "a second cluster is reported"
 	ruleOverwrites  = "no applied entry is overwritten"
+	ruleLeaderLacks = "a member does not follow a leader that lacks what it has applied"
+	ruleSoleVoter   = "no checkpoint replaces the writes of a sole voter"
 	ruleKeepsPlace  = "a copy does not take the address of a running member"
 	ruleOneAdmitter = "only the cluster that has admitted a machine adds it"
 
@@ -63,13 +66,29 @@ const (
 // sideKey tells the two histories apart.
 const sideKey, originalSide, copiedSide = "side", "original", "copied"
 
-func allForks() (all []*fork) {
-	for _, between := range []interlude{nothingElse, forgetting, shrinking} {
-		cheapest := &fork{ofLoneFounder, true, between}
-		all = append(all, cheapest, cheapest, &fork{ofMajority, true, between},
-			&fork{ofOne, false, between}, &fork{ofMajority, false, between}, &fork{ofAll, false, between})
+// drawFork returns the fork of a run, or nil for none. The list is not shuffled, so that
+// any twelve runs in a row have all of it.
+func drawFork(round uint64, d dice) *fork {
+	running, whatever := pick(d, nothingElse, forgetting), pick(d, nothingElse, forgetting, downtime, shrinking)
+	forks := []*fork{
+		{images: ofLoneFounder, inPlace: true, between: downtime, oneReturns: true},
+		nil,
+		{images: ofMajority, inPlace: true, between: pick(d, forgetting, downtime), truncates: true},
+		{images: ofMajority, between: running},
+		{images: ofLoneFounder, inPlace: true, between: shrinking},
+		nil,
+		{images: ofMajority, inPlace: true, between: shrinking},
+		{images: ofOne, between: whatever},
+		{images: ofLoneFounder, inPlace: true, between: forgetting, truncates: true},
+		nil,
+		{images: pick(d, ofLoneFounder, ofMajority), inPlace: true, between: pick(d, running, running, downtime)},
+		{images: pick(d, ofAll, ofAll, ofMajority), between: whatever},
 	}
-	return all
+	f := forks[round%uint64(len(forks))]
+	if f != nil && d.oneIn(2) {
+		f.truncates = true
+	}
+	return f
 }
 
 // forking is a fork in progress.
@@ -83,7 +102,7 @@ type forking struct {
 
 func (c *cluster) playFork() {
 	f := &forking{cluster: c, fork: c.plan.fleet.fork, dice: newDice(c.plan.seed, 33)}
-	f.logf("FORK of %s, in place: %t; the originals %s", f.images, f.inPlace, f.between)
+	f.logf("FORK of %s, in place: %t; the originals %s, and truncate: %t", f.images, f.inPlace, f.between, f.truncates)
 	f.consensus.Abandon(c.firstCluster)
 	c.firstCluster = 0
 	f.originals = shuffled(f.dice, c.machines)
@@ -92,11 +111,8 @@ func (c *cluster) playFork() {
 	if f.between == shrinking {
 		f.shrink()
 	}
-	if f.oneIn(2) { // a copy then needs a checkpoint
-		for _, m := range f.originals {
-			m.process.Go(func() { m.member.node.TrimLog(0) })
-		}
-		time.Sleep(100 * time.Millisecond)
+	if f.images != ofLoneFounder {
+		f.outrunCopies()
 	}
 	for n, m := range sources {
 		if f.inPlace {
@@ -106,15 +122,20 @@ func (c *cluster) playFork() {
 		}
 	}
 	restart, late := f.restartOriginals(), nothing
-	if f.images == ofLoneFounder && f.removed == nil && f.oneIn(2) { // one member must be enough to end it
+	if f.images == ofLoneFounder && f.originals[0].holds == 0 { // in a term that is as new as the copy's
+		f.outrunCopies()
+	}
+	if f.oneReturns || f.images == ofLoneFounder && f.between == nothingElse && f.oneIn(2) {
 		late = each(f.originals[1:], func(m *machine) func() { return down(m, m.kill) })
 	}
 	heal := host.Inject(host.LinkFault{Links: linksBetween(f.originals, f.copies), Cut: true})
 	f.startCopies()
 	time.Sleep(f.duration(50*time.Millisecond, 2*time.Second))
 	heal()
+	term := f.newestTerm()
 	restart()
 	f.meet()
+	f.checkFollowers(term)
 	f.checkLoneCopy(late)
 	f.checkOutcome()
 }
@@ -150,15 +171,35 @@ func (f *forking) mayEndCopy(err error) bool {
 // write marks the history of a side, and waits until its members have applied that.
 func (f *forking) write(side []*machine, value string) {
 	f.await(ruleRecovers, func() error {
-		err := side[0].callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) error {
-			_, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(sideKey), Value: []byte(value)})
-			return err
-		})
+		err := side[0].putOften(sideKey, []byte(value), 1)
 		if serving := sides(side)[value]; err != nil || len(serving) < len(side) {
 			return fmt.Errorf("of %v, only %v have the %s history: %v", side, serving, value, err)
 		}
 		return nil
 	})
+}
+
+// putOften writes a key several times.
+func (m *machine) putOften(key string, value []byte, times int) error {
+	return m.callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		for ; times > 0 && err == nil; times-- {
+			_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(key), Value: value})
+		}
+		return err
+	})
+}
+
+// outrunCopies makes the logs of the originals begin after those of the copies will end.
+func (f *forking) outrunCopies() {
+	if !f.truncates {
+		return
+	}
+	f.await(ruleRecovers, func() error { return f.originals[0].putOften("filler", make([]byte, 1<<10), 16) })
+	f.write(f.originals, originalSide)
+	for _, m := range f.originals {
+		m.trimLog()
+	}
+	time.Sleep(100 * time.Millisecond)
 }
 
 // shrink removes the founder if its image is to return, or else a member that is copied last.
@@ -185,7 +226,7 @@ func (f *forking) restartOriginals() (restart func()) {
 	for _, m := range f.originals {
 		<-m.process.Done()
 	}
-	if f.inPlace && !f.oneIn(3) {
+	if f.inPlace && (f.between == downtime || f.between == shrinking && !f.oneIn(3)) {
 		return restart
 	}
 	if restart(); !f.inPlace {
@@ -208,6 +249,8 @@ func (f *forking) startCopies() {
 	}
 	if f.images != ofLoneFounder {
 		each(f.originals, func(m *machine) func() { return m.excuse(f.mayDiverge) })
+	} else {
+		go f.watchSoleVoter()
 	}
 	f.write(f.copies, copiedSide)
 	if !f.inPlace {
@@ -233,8 +276,7 @@ func (f *forking) addNewcomer() {
 	s.settings["name"], s.settings["join"] = s.Name, joinOf(slices.Concat(first[:1], second[:1], first[1:], second[1:]))
 	s.excuse(f.mayEndCopy)
 	s.startOnce()
-	over := make(chan struct{})
-	time.AfterFunc(f.recovery(), func() { close(over) })
+	over := after(f.recovery())
 	if admitter := f.cluster.await(trigger{event: admits, count: 1}, over); slices.Contains(second, admitter) {
 		first, second = second, first
 	}
@@ -243,7 +285,12 @@ func (f *forking) addNewcomer() {
 		time.Sleep(f.duration(300*time.Millisecond, time.Second))
 		heal()
 	}
-	time.Sleep(time.Second)
+	for s.member == nil || !s.member.lists(s.member.id) {
+		if !sleep(50*time.Millisecond, over) {
+			break
+		}
+	}
+	time.Sleep(1200 * time.Millisecond) // it calls each member that it lists once a second
 	for _, m := range second {
 		if s.member != nil && m.member.lists(s.member.id) {
 			f.failf(ruleOneAdmitter, "%s lists %s, which %v have admitted", m, s, first)
@@ -273,109 +320,4 @@ func (f *forking) meet() {
 			f.checkAddresses()
 		}
 	}
-}
-
-// checkAddresses requires that the originals do not take the copy for one of them.
-func (f *forking) checkAddresses() {
-	for _, m := range f.originals {
-		for _, listed := range m.member.node.Members() {
-			if listed.Address == f.copies[0].address(peerPort) {
-				f.failf(ruleKeepsPlace, "%s has member %x at %s", m, listed.ID, listed.Address)
-			}
-		}
-	}
-}
-
-// checkLoneCopy requires that a single copy exits, and that the originals go on once all
-// have returned.
-func (f *forking) checkLoneCopy(returnLate func()) {
-	if len(f.copies) > 1 {
-		return
-	}
-	if f.images == ofOne || f.removed == nil { // nobody calls a removed founder
-		f.await(ruleOutdated, func() error {
-			if s := f.copies[0]; s.refused == nil {
-				return fmt.Errorf("%s runs on an old image", s)
-			}
-			return nil
-		})
-	}
-	returnLate()
-	f.write(f.originals, originalSide)
-}
-
-// checkOutcome requires that two histories are not both served in silence, and that none
-// has lost its last copy to a rejoin.
-func (f *forking) checkOutcome() {
-	all := slices.Concat(f.originals, f.copies)
-	f.await(ruleReported, func() error {
-		serving := sides(all)
-		if len(serving) < 2 {
-			return nil
-		}
-		if !slices.ContainsFunc(all, (*machine).reportsOtherCluster) {
-			return fmt.Errorf("two clusters serve without a fault: %v", serving)
-		}
-		f.reach(stateForkReported)
-		return nil
-	})
-	if m := f.removed; m != nil && !m.holdsData(m.fleet.condemned) && sides([]*machine{m})[copiedSide] != nil {
-		f.failf(ruleKept, "%s has deleted the data of member %x, and its cluster has another history", m, m.fleet.condemned)
-	}
-}
-
-// await requires that a check soon succeeds.
-func (f *forking) await(rule string, check func() error) {
-	ctx, cancel := context.WithTimeout(context.Background(), f.recovery()+15*time.Second)
-	defer cancel()
-	if err := eventually(ctx, time.Minute, func(context.Context) error { return check() }); err != nil {
-		f.fail(rule, err.Error())
-	}
-}
-
-// sides returns the machines that serve linearizable reads, by their history.
-func sides(machines []*machine) map[string][]*machine {
-	serving := map[string][]*machine{}
-	for _, m := range machines {
-		_ = m.callSocket(200*time.Millisecond, func(ctx context.Context, conn *grpc.ClientConn) error { // it need not serve
-			r, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte(sideKey)})
-			for _, kv := range r.GetKvs() {
-				serving[string(kv.Value)] = append(serving[string(kv.Value)], m)
-			}
-			return err
-		})
-	}
-	return serving
-}
-
-func (m *machine) reportsOtherCluster() bool {
-	var s *admin.StatusResponse
-	err := m.callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		s, err = admin.NewAdminClient(conn).Status(ctx, new(admin.StatusRequest))
-		return err
-	})
-	return err == nil && len(s.OtherClusters) > 0
-}
-
-// watchOverwrites checks the one rule of the log that holds with two histories.
-func (m *member) watchOverwrites(c *raft.Config) {
-	if wrap := c.WrapStores; m.machine.cluster.plan.fleet.fork != nil {
-		c.WrapStores = func(log logstore.Store, stable logstore.StableStore) (logstore.Store, logstore.StableStore) {
-			return wrap(forkedLog{log, m}, stable)
-		}
-	}
-}
-
-type forkedLog struct {
-	logstore.Store
-	member *member
-}
-
-func (s forkedLog) StoreLogs(logs []*hraft.Log) error {
-	if m, applied := s.member.machine, s.member.state.AppliedIndex(); logs[0].Index <= applied {
-		host.Outside(func() {
-			m.cluster.failf(ruleOverwrites, "%s stores entry %d, and has applied entry %d", m, logs[0].Index, applied)
-		})
-	}
-	return s.Store.StoreLogs(logs)
 }

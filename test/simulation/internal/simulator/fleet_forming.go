@@ -19,6 +19,7 @@ type forming string
 
 const (
 	atOnce            forming = "" // with equal settings and a cluster token
+	oneByOne          forming = "with equal settings, in any order"
 	fromUnusedFounder forming = "from a founder that has stored nothing"
 	fromUsedFounder   forming = "from a founder that has data"
 )
@@ -36,7 +37,8 @@ func (c *cluster) startVoters(voters []*machine) {
 	for _, m := range allBut(c.members(), voters...) { // a learner may become the only member that can admit others
 		m.settings["cluster-token-file"] = clusterTokenFile
 	}
-	d, founder, grows := newDice(c.plan.seed, 32), voters[0], c.plan.fleet.forming != atOnce
+	d, founder, way := newDice(c.plan.seed, 32), voters[0], c.plan.fleet.forming
+	grows := way == fromUnusedFounder || way == fromUsedFounder
 	if grows {
 		founder.runAlone(d)
 		founder.settings["join"] = joinOf(voters)
@@ -51,13 +53,31 @@ func (c *cluster) startVoters(voters []*machine) {
 			if grows && (j.oneIn(3) || !m.reload()) {
 				m.kill()
 			}
+			if way == oneByOne {
+				time.Sleep(j.duration(time.Millisecond, time.Second))
+			}
 			m.start()
 			j.awaitVote(founder)
 		})
 	}
+	defer c.reloadWhileForming(d)()
 	time.Sleep(time.Nanosecond) // a fault must not start a machine that has no settings
 	c.formUnderFaults(c.machines[len(voters):])
 	c.awaitJobs()
+}
+
+// checkFounder is called when a member has opened its log. With equal settings, none does
+// before all voters have started.
+func (m *machine) checkFounder() {
+	c := m.cluster
+	if c.plan.fleet.forming != oneByOne {
+		return
+	}
+	for _, other := range c.machines[:c.plan.voters] {
+		if other.process == nil {
+			c.failf(ruleFounder, "%s is in a cluster, and %s has never started", m, other)
+		}
+	}
 }
 
 func (j *job) awaitVote(founder *machine) {
@@ -95,7 +115,7 @@ func (j *job) awaitReady() {
 // invitation in its settings, or by cleatctl join.
 func (j *job) joinFounder(founder *machine, voters []*machine) {
 	const byClusterToken, bySettings, byCommand = 0, 1, 2
-	way, token := j.IntN(3), ""
+	way, token := pick(j.dice, byClusterToken, bySettings, bySettings, byCommand), ""
 	if way == byCommand || !j.oneIn(3) {
 		j.start()
 		j.awaitReady()
@@ -121,7 +141,11 @@ func (j *job) joinFounder(founder *machine, voters []*machine) {
 		return
 	case bySettings:
 		j.Disk.WriteFile("token", token)
-		j.settings["join"], j.settings["token-file"] = joinOf(allBut(shuffled(j.dice, voters), j.machine)), j.path("token")
+		order := append(allBut(voters, founder), founder) // those before it may be outside the cluster
+		if j.oneIn(4) {
+			order = shuffled(j.dice, order)
+		}
+		j.settings["join"], j.settings["token-file"] = joinOf(allBut(order, j.machine)), j.path("token")
 	default:
 		j.settings["join"], j.settings["cluster-token-file"] = joinOf(voters), clusterTokenFile
 	}
@@ -130,21 +154,29 @@ func (j *job) joinFounder(founder *machine, voters []*machine) {
 	j.awaitVote(founder)
 }
 
-// interruptJoin lets the machine crash before some of its next writes. A second crash may
-// hit the start that finishes the join.
+// interruptJoin lets the machine crash before some of its next writes, or of those during
+// which a temporary folder exists. A second crash may hit the start that finishes the join.
 func (j *job) interruptJoin() (disarm func()) {
 	var disarms []func()
-	for at := 0; len(disarms) < 2 && j.oneIn(2); {
-		at += 1 + j.IntN(joinWrites)
+	folder, writes := pick(j.dice, "", "", "data/kept.new", "data/kept.new", "data/joining"), joinWrites
+	if folder != "" {
+		writes /= 4
+	}
+	exists := func(string) bool {
+		_, err := os.Stat(j.path(folder))
+		return err == nil
+	}
+	for at := 0; len(disarms) < 2 && j.IntN(5) < 3; {
+		at += 1 + j.IntN(writes)
 		crash := pick(j.dice, j.kill, j.PowerOff)
-		disarms = append(disarms, j.Disk.BeforeChange(at, func(string) bool { return true }, func() {
+		disarms = append(disarms, j.Disk.BeforeChange(at, exists, func() {
 			j.logf("it crashes before a write")
 			j.cluster.reach(stateJoinInterrupted)
 			time.AfterFunc(time.Millisecond, j.start)
 			crash()
 		}))
 	}
-	return together(disarms...)
+	return together(append(disarms, j.checkKept)...)
 }
 
 // formUnderFaults injects ordinary faults while the voters start, in some runs.

@@ -28,7 +28,7 @@ func (c *cluster) beginRemoval(id uint64) {
 		if m.member == nil {
 			continue
 		}
-		r.commit = max(r.commit, m.member.state.AppliedIndex())
+		r.commit = max(r.commit, m.member.state.AppliedIndex(), m.member.observer.Committed())
 		if m.running() == nil {
 			r.down = append(r.down, m.member)
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 var (
@@ -74,14 +75,25 @@ func loseLog(i *injection) func() {
 }
 
 // removeSeveral removes the leader and another member at almost the same time, in any order.
+// Slow disks and late calls make the removals overlap. The other member has the slowest
+// disk, so that the leader prefers a successor that stays.
 func removeSeveral(i *injection) func() {
-	for _, target := range shuffled(i.dice, []role{leader, follower}) {
-		next := *i
-		next.machine, next.seed = i.cluster.resolve(target, i.dice), i.Uint64()
-		removeMember(&next)
-		time.Sleep(i.duration(100*time.Microsecond, i.cluster.plan.timeout/4))
+	c, heal := i.cluster, nothing
+	targets := []*machine{c.resolve(follower, i.dice), c.resolve(leader, i.dice)}
+	if slow := i.duration(2*time.Millisecond, 10*time.Millisecond); !i.oneIn(8) {
+		heal = together(i.holdDeposed(), i.stall(targets[0], host.DiskFault{Slow: 3 * slow}),
+			each(allBut(c.members(), targets[0]), func(m *machine) func() { return i.stall(m, host.DiskFault{Slow: slow}) }))
 	}
-	return nothing
+	if i.oneIn(8) {
+		slices.Reverse(targets)
+	}
+	for _, m := range targets {
+		next := *i
+		next.machine, next.seed = m, i.Uint64()
+		removeMember(&next)
+		c.await(trigger{event: proposes, count: 1, delay: i.duration(10*time.Microsecond, 5*time.Millisecond)}, after(c.plan.timeout/4))
+	}
+	return heal
 }
 
 // removeMember removes a member that may be running. Cleat has to refuse that as long as
@@ -197,7 +209,7 @@ func (j *job) awaitDismissal() {
 func (j *job) replace(cluster uint64) {
 	release := j.hold()
 	j.wipe()
-	j.latent = false
+	j.latent, j.fleet.listedFirst = false, j.oneIn(2)
 	delete(j.settings, "on-removal")
 	defer j.interruptJoin()()
 	if !j.oneIn(3) {
@@ -225,7 +237,7 @@ func (c *cluster) mayAddLearner() bool {
 func (j *job) useClusterToken() {
 	j.role = voter
 	delete(j.settings, "token-file")
-	j.settings["join"], j.settings["cluster-token-file"] = j.cluster.joinList(), clusterTokenFile
+	j.settings["join"], j.settings["cluster-token-file"] = j.joinList(), clusterTokenFile
 }
 
 func (j *job) useInvitation() {
@@ -240,7 +252,7 @@ func (j *job) useInvitation() {
 		}
 		return err
 	})
-	j.settings["join"], j.settings["token-file"] = j.cluster.joinList(), j.path("token")
+	j.settings["join"], j.settings["token-file"] = j.joinList(), j.path("token")
 }
 
 // awaitHealth waits until the machine has an intact member of the cluster that serves
@@ -281,7 +293,7 @@ func (j *job) rejoin(cluster uint64) {
 		time.Sleep(50 * time.Millisecond)
 	}
 	j.awaitHealth(cluster)
-	j.settings["join"] = j.cluster.joinList()
+	j.settings["join"] = j.joinList()
 	if time.Sleep(2 * j.cluster.plan.timeout); !j.holdsData(old) {
 		j.cluster.reach(stateRejoined)
 	}
@@ -291,9 +303,20 @@ func (j *job) rejoin(cluster uint64) {
 // the cluster's history at its first start.
 func (m *machine) noteStart() {
 	m.fleet.starts++
+	m.checkFounder()
 	if old := m.fleet.former; old != 0 && m.intact() {
 		if m.fleet.former = 0; !m.holdsData(old) {
 			m.cluster.failf(ruleKept, "%s has deleted the data of member %x", m, old)
+		}
+	}
+}
+
+// checkKept requires that each kept directory says whose data it has, as a recovery needs.
+func (m *machine) checkKept() {
+	kept, _ := filepath.Glob(m.path("data/kept/*")) // the pattern is valid
+	for _, dir := range kept {
+		if _, err := os.Stat(filepath.Join(dir, "member.json")); err != nil && filepath.Ext(dir) != ".deleting" {
+			m.cluster.failf(ruleKeptWhole, "%s: %v", m, err)
 		}
 	}
 }

@@ -2,12 +2,7 @@
 
 package main
 
-import (
-	"slices"
-	"time"
-
-	"github.com/cleatd/cleat/test/simulation/internal/host"
-)
+import "time"
 
 // fleetPlan is the part of a plan that concerns the life cycle of members.
 type fleetPlan struct {
@@ -21,17 +16,23 @@ func focusOnFleet(p *plan, d dice) {
 	p.voters, p.learners, p.agents, p.idleness = 3, 0, 0, 30
 	p.timeout = d.duration(250*time.Millisecond, 500*time.Millisecond).Round(time.Millisecond)
 	p.tuning.diskPoll = 5 * time.Second
-	p.fleet.forming = pick(d, atOnce, fromUnusedFounder, fromUsedFounder)
-	if p.fleet.fork = deal(p, 0, slices.Concat(allForks(), make([]*fork, 5))...); p.fleet.fork != nil {
+	p.fleet.forming = deal(p, 0, oneByOne, oneByOne, fromUnusedFounder, fromUsedFounder)
+	p.fleet.fork = drawFork(p.round, d)
+	if p.fleet.fork == nil || p.fleet.fork.truncates { // raft-wal still serves the truncated entries of a segment
+		p.logStore, p.sizes.segment = pick(d, "wal", "boltdb"), 4<<10
+	}
+	if p.fleet.fork != nil {
 		p.drift = 0 // cleat orders a member and its copy by their clocks
 		if p.fleet.fork.images == ofLoneFounder {
 			p.fleet.forming = fromUsedFounder
 		}
 		return
 	}
-	p.voters, p.learners = pick(d, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
-	p.kinds = []*kind{lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, moveFault, namesakeFault}
-	p.kinds = append(p.kinds, pick(d, oldImageFault, rotationFault, upgradeFault))
+	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
+	p.kinds = []*kind{
+		lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, exodusFault,
+		moveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
+	}
 	if p.learners > 0 {
 		p.kinds = append(p.kinds, promotionFault)
 	}
@@ -41,16 +42,10 @@ func focusOnFleet(p *plan, d dice) {
 	}
 }
 
-// lagFault lets a member respond, but store late or not at all.
-var lagFault = &kind{"lagging member", 0, func(i *injection) func() {
-	timeout := i.cluster.plan.timeout
-	return i.stall(i.machine, host.DiskFault{Slow: i.duration(timeout/50, timeout), Hangs: i.oneIn(3)})
-}}
-
 // drawChange returns a short episode with one fault of the fleet. Others are in place
 // before it begins, or wait for one of its steps.
 func (p *plan) drawChange(d dice, change *kind) episode {
-	e := episode{length: d.duration(3*p.timeout, 8*p.timeout), bareMajority: d.oneIn(8)}
+	e := episode{length: d.duration(3*p.timeout, 8*p.timeout), bareMajority: d.oneIn(8), drills: []func(*cluster, dice){(*cluster).checkSuccession}}
 	add := func(k *kind, begins time.Duration, t trigger, target role) {
 		p.faults++
 		e.faults = append(e.faults, fault{
@@ -60,11 +55,22 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 	ordinary := func() *kind { return pick(d, pick(d, processFaults, networkFaults, messageFaults, diskFaults)...) }
 	add(change, p.timeout/10, trigger{}, pick(d, anyone, leader, follower))
 	e.faults[0].lasts = e.length
-	if !d.oneIn(4) {
+	switch sparesOne := change == removalFault || change == singleMoveFault; { // these can begin without a third voter
+	case sparesOne && !d.oneIn(6), d.oneIn(6):
+		add(bystanderFault, p.timeout/10+time.Nanosecond, trigger{}, follower)
+		e.faults[1].lasts = e.length
+	case change == exodusFault && !d.oneIn(4): // it slows the disks itself
+	case !d.oneIn(3):
 		add(pick(d, lagFault, lagFault, ordinary()), 0, trigger{}, pick(d, leader, follower))
 	}
-	if d.oneIn(2) {
+	switch d.IntN(5) {
+	case 0, 1:
 		add(moveFault, 0, trigger{event: pick(d, admits, admits, admitted, configures), count: 1}, source)
+	case 2, 3:
+		add(admitterFault, 0, trigger{event: admits, count: 1}, source)
+	}
+	if d.oneIn(3) {
+		add(reloadFault, 0, trigger{event: admitted, count: 1}, source)
 	}
 	for range d.IntN(3) {
 		t := trigger{event: pick(d, admits, admitted, starts, configures, configures, logs, receives), count: pick(d, 1, 1, 2, 4)}
