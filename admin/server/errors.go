@@ -58,6 +58,7 @@ var statusCodes = []struct {
 	{errNoCAListener, codes.FailedPrecondition},
 	{raft.ErrNoLeader, codes.Unavailable},
 	{raft.ErrStopped, codes.Unavailable},
+	{raft.ErrWrongMember, codes.Unavailable}, // the leader has just removed this member
 	{raft.ErrUnknown, codes.Unknown},
 	{raft.ErrTooLarge, codes.ResourceExhausted},
 	{context.Canceled, codes.Canceled},

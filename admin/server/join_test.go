@@ -223,3 +223,23 @@ func TestJoinServer_UnknownOutcomeIsRetryable(t *testing.T) {
 		t.Errorf("member %x the first time, %x the second, %v", first.MemberID, again.MemberID, err)
 	}
 }
+
+// The leader refuses the proposals of a member that it has removed before that member
+// knows. The machine must ask again instead of giving up.
+func TestJoinServer_RemovedMemberLetsTheMachineRetry(t *testing.T) {
+	s := start(t)
+	*s.address = startJoinServer(t, s.authority, new(error))
+	invited, err := s.client.Invite(t.Context(), &admin.InviteRequest{TtlSeconds: 60})
+	if err != nil {
+		t.Fatal(err)
+	}
+	j := newJoinAttempt(t, invited.Token)
+	s.ledger.fail(fmt.Errorf("%w: 8 is not a member of this cluster", raft.ErrWrongMember))
+	if _, err := requestJoin(t, invited.Address, j, nil); status.Code(err) != codes.Unavailable {
+		t.Errorf("at a removed member: %v; want Unavailable", err)
+	}
+	s.ledger.fail(nil)
+	if _, err := requestJoin(t, invited.Address, j, nil); err != nil {
+		t.Errorf("the next attempt: %v", err)
+	}
+}
