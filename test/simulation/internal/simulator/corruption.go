@@ -106,10 +106,16 @@ func (c *cluster) checkCorruptionAlarm() {
 	if len(members) > 2 { // else there is no majority
 		want.Member = c.corrupted.member.id
 	}
+	// A pass that has skipped a member may lack a majority. The next one names the member.
+	unnamed := state.Alarm{Type: want.Type}
+	for ctx.Err() == nil && !slices.Contains(members[0].member.state.Alarms(), want) {
+		time.Sleep(100 * time.Millisecond)
+	}
 	time.Sleep((frozenTTL + 2) * time.Second)
 	for _, m := range members {
 		s := m.member.state
-		if alarms := slices.DeleteFunc(slices.Clone(s.Alarms()), func(a state.Alarm) bool { return a.Type != want.Type }); !slices.Equal(alarms, []state.Alarm{want}) {
+		alarms := slices.DeleteFunc(slices.Clone(s.Alarms()), func(a state.Alarm) bool { return a.Type != want.Type || a == unnamed && a != want })
+		if !slices.Equal(alarms, []state.Alarm{want}) {
 			c.failf(ruleAlarm, "%s has the alarms %+v; want %+v", m, alarms, want)
 		}
 		if _, exists := s.Leases().Lookup(lease); lease != 0 && !exists && s.Format() >= fencedExpiryFormat {
