@@ -22,7 +22,7 @@ type probe struct{ *machine }
 func (p probe) ConfigureStore(o *kv.Options) {
 	s := p.cluster.plan.sizes
 	o.CacheBytes, o.MemtableBytes, o.TableBytes = 1<<20, int64(s.memtable), p.tableBytes(o.TableBytes)
-	o.FS = p.watchStore(o.FS)
+	o.FS = p.watchManifest(p.watchStore(o.FS))
 	o.EventCacheBytes, o.RecordCacheBytes = s.eventCache, int64(s.recordCache)
 }
 

@@ -20,8 +20,9 @@ import (
 // A start repairs what the last crash has left, and the next crash may come before or
 // during that repair. A crash loop therefore gives one member many short lives:
 //
-//	start ─► reads ─► writes until a crash at a sync ─► sometimes lives without a quorum ─┐
-//	  ▲───────────────────────────────────────────────────────────────────────────────────┘
+//	start ─► reads ─► writes until a crash at a sync ─► crashes in the repair ─► no quorum ─┐
+//	  ▲                                                 (sometimes)             (sometimes) │
+//	  └─────────────────────────────────────────────────────────────────────────────────────┘
 
 const ruleDurableStart = "a member starts only from what is durable"
 
@@ -34,13 +35,15 @@ const (
 	byError     = "a failed sync"
 	byStop      = "a clean stop"
 
-	inLog = "the log" // in place of a path
+	// In place of a path:
+	inLog        = "the log"
+	inCompaction = "the manifest, after a Pebble compaction"
 )
 
 var endings = []ending{
 	{byKill, inLog}, {byError, inLog}, {byPowerLoss, inLog}, {byPowerLoss, inLog}, {byPowerLoss, inLog},
 	{byKill, "wal-meta.db"}, {byError, "wal-meta.db"}, {"", "stable.db"}, {"", "data/state"}, {"", "data/raft"}, {"", ""},
-	{byKill, ".label"}, {"", ".label"}, {how: byStop},
+	{byKill, ".label"}, {"", ".label"}, {how: byStop}, {byError, inCompaction},
 }
 
 func crashLoop(i *injection) func() {
@@ -53,18 +56,24 @@ func crashLoop(i *injection) func() {
 	if i.cluster.plan.storesFrames() {
 		defer m.excuse(m.cutFirstWrite)()
 	}
+	if i.cluster.plan.focus.name == "storage" && !i.oneIn(4) { // a start then cleans up before it writes
+		m.Disk.Resize(12 << 20)
+		defer m.Disk.Resize(0)
+	}
 	for _, e := range shuffled(i.dice, endings)[:int(max(0.3, i.size)*float64(len(endings)))] {
 		if m.holds > 0 || m.fleet.job != nil {
 			break
 		}
-		i.live(e, e.path == "stable.db" || i.oneIn(6)) // only a start and an election write that file
-		if e == (ending{byPowerLoss, inLog}) && i.oneIn(2) {
-			i.liveAlone()
+		if e.how == "" {
+			e.how = pick(i.dice, byKill, byPowerLoss, byError)
 		}
-		for e.path == inLog && i.oneIn(2) {
-			i.live(ending{"", inLog}, true)
+		early := e.path == "stable.db" || i.oneIn(6) && e.path != inCompaction // only a start and an election write that file
+		i.live(e, i.anySync(e), early)
+		tears := e == ending{byPowerLoss, inLog}
+		if tears && !i.oneIn(3) || e.path == inLog && i.oneIn(4) {
+			i.hitRepair(e)
 		}
-		if i.oneIn(6) {
+		if tears && i.oneIn(2) || i.oneIn(6) {
 			i.liveAlone()
 		}
 	}
@@ -73,18 +82,31 @@ func crashLoop(i *injection) func() {
 	return nothing
 }
 
-// live starts the member, and writes through it until it ends. An early ending may hit
-// the start.
-func (i *injection) live(e ending, early bool) {
-	m, c := i.machine, i.cluster
-	if e.how == "" {
-		e.how = pick(i.dice, byKill, byPowerLoss, byError)
+// hitRepair ends the next starts at the sync that repairs the last ending. The first sync of
+// a start stores what a kill has left in the page cache, and the second erases a torn write.
+func (i *injection) hitRepair(e ending) {
+	for range pick(i.dice, 1, 2, 2, 2, 2, 3) {
+		how, sync := pick(i.dice, byKill, byPowerLoss, byError), 1+i.IntN(2)
+		switch aimed := !i.oneIn(4); {
+		case aimed && e.how == byPowerLoss:
+			how, sync = byKill, 2
+		case aimed && e.how == byKill:
+			how, sync = byError, 1
+		}
+		e.how = how
+		i.live(e, sync, true)
 	}
+}
+
+// live starts the member, and writes through it until it ends at a sync. An early ending
+// counts the syncs of the start, too.
+func (i *injection) live(e ending, sync int, early bool) {
+	m, c := i.machine, i.cluster
 	if e.path == inLog {
 		e.path = c.plan.logPath()
 	}
 	if early {
-		defer i.arm(e)()
+		defer i.arm(e, sync)()
 	}
 	m.start()
 	if !m.awaitReady() {
@@ -99,11 +121,13 @@ func (i *injection) live(e ending, early bool) {
 		rounds = 2
 	case e.path == ".label" || e.path == "data/state": // these need flushes
 		value = func() []byte { return i.noise(i.bytes(2<<10, 16<<10)) }
+	case e.path == inCompaction:
+		value = func() []byte { return i.noise(c.plan.sizes.memtable / 3) }
 	case e.how == byPowerLoss && c.plan.storesFrames() && !i.oneIn(3):
 		value = func() []byte { return logFrames(m.member.node.Status().Last+8, i.bytes(2000, 12000)) }
 	}
 	if !early {
-		defer i.arm(e)()
+		defer i.arm(e, sync)()
 	}
 	for p := m.process; rounds > 0 && p.Running() && w.putAll(1+i.IntN(3), 100*time.Microsecond, value) == nil; {
 		rounds--
@@ -114,13 +138,29 @@ func (i *injection) live(e ending, early bool) {
 	m.end(e.how)
 }
 
-// arm lets the ending hit one of the next syncs.
-func (i *injection) arm(e ending) (disarm func()) {
-	m, count := i.machine, 1+i.IntN(2)
-	if !strings.Contains(e.path, ".") { // a folder
-		count = 1 + i.IntN(20)
-	} else if i.oneIn(3) {
-		count += 2
+// anySync returns the number of one of the next syncs that an ending can hit.
+func (d dice) anySync(e ending) int {
+	switch {
+	case e.path == inCompaction:
+		return 1
+	case e.path != inLog && !strings.Contains(e.path, "."): // a folder
+		return 1 + d.IntN(20)
+	}
+	return pick(d, 1, 1, 2, 2, 3, 4)
+}
+
+// arm lets the ending hit a sync.
+func (i *injection) arm(e ending, count int) (disarm func()) {
+	m := i.machine
+	if e.path == inCompaction {
+		over := make(chan struct{})
+		go func() {
+			if i.cluster.awaitFrom(compacts, over, m) {
+				defer i.arm(ending{e.how, "MANIFEST"}, count)()
+				<-over
+			}
+		}()
+		return func() { close(over) }
 	}
 	m.logf("%s is due at sync %d of %q", e.how, count, e.path)
 	switch e.how {

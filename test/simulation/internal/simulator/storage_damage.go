@@ -87,7 +87,9 @@ func damageFiles(i *injection) func() {
 func (i *injection) damageAfter(how string) {
 	m, w := i.machine, i.machine.newWriter(i.dice)
 	olderList, _ := os.ReadFile(m.path("data/" + segmentList)) // a bolt log has none
-	for _, size := range []int{i.cluster.plan.sizes.segment, i.bytes(300, 3000), i.bytes(8, 300), i.bytes(8, 3000)} {
+	// A start infers the segment that follows a full one, so the list must miss two.
+	segment := i.cluster.plan.sizes.segment
+	for _, size := range []int{segment, segment, i.bytes(300, 3000), i.bytes(8, 300), i.bytes(8, 3000)} {
 		_ = w.put(i.noise(size)) // any state will do
 	}
 	w.close()

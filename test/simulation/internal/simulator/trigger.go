@@ -105,3 +105,12 @@ func (c *cluster) await(t trigger, over <-chan struct{}) *machine {
 		return nil
 	}
 }
+
+// awaitFrom waits for an event of one of some machines. It returns false if over is closed first.
+func (c *cluster) awaitFrom(e event, over <-chan struct{}, sources ...*machine) bool {
+	for {
+		if m := c.await(trigger{event: e, count: 1}, over); m == nil || slices.Contains(sources, m) {
+			return m != nil
+		}
+	}
+}

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+const ruleDurableManifest = "a start deletes tables only by a durable manifest"
+
+// compacts is the creation of a file by a Pebble compaction.
+const compacts event = "Pebble compaction"
+
+// manifestFS watches what one start of the store creates and deletes.
+type manifestFS struct {
+	vfs.FS
+	machine *machine
+	created bool // a file; from then on the manifest is this start's own
+}
+
+func (m *machine) watchManifest(fs vfs.FS) vfs.FS {
+	return &manifestFS{FS: cmp.Or(fs, vfs.Default), machine: m}
+}
+
+func (f *manifestFS) Unwrap() vfs.FS { return f.FS }
+
+func (f *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if f.created = true; category == "pebble-compaction" {
+		host.Outside(func() { f.machine.cluster.emit(f.machine, compacts) })
+	}
+	return f.FS.Create(name, category)
+}
+
+func (f *manifestFS) Remove(name string) error {
+	if ext := filepath.Ext(name); !f.created && (ext == ".sst" || ext == ".blob") && filepath.Base(filepath.Dir(name)) == "state" {
+		host.Outside(func() { f.checkDurable(filepath.Base(name)) })
+	}
+	return f.FS.Remove(name)
+}
+
+// checkDurable requires that a power loss would not bring back a manifest that lists the file.
+func (f *manifestFS) checkDurable(deleted string) {
+	m := f.machine
+	markers, _ := filepath.Glob(m.path("data/state/marker.manifest.*")) // the pattern is valid
+	if len(markers) == 0 {
+		return
+	}
+	current := "data/state/" + strings.TrimPrefix(filepath.Ext(markers[len(markers)-1]), ".")
+	written, _ := os.ReadFile(m.path(current)) // the store has read it
+	for path, synced := range m.Disk.Synced() {
+		if path == current && bytes.Equal(written, synced) {
+			return
+		}
+	}
+	m.cluster.failf(ruleDurableManifest, "%s deletes %s, and a write to %s is not synced", m, deleted, current)
+}
