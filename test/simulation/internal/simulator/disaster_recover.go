@@ -176,10 +176,14 @@ func (a *aftermath) loseMajority(survivors []*machine, byPartition bool) {
 	}
 	a.storm(func() {
 		able := slices.DeleteFunc(slices.Clone(survivors), func(m *machine) bool { return !a.isMajority(a.except(m)) })
-		if len(able) > 0 && (len(survivors) > 1 || a.oneIn(3)) {
+		fails := len(votersOf(able)) > 0 && len(survivors) > 1 && a.has("a failover", 3, 4)
+		if !fails && len(able) > 0 && (len(survivors) > 1 || a.oneIn(3)) {
 			defer a.halt(able[a.IntN(len(able))*a.IntN(2)])()
 		}
-		if a.write(1 + a.IntN(3)); byPartition {
+		if a.write(1 + a.IntN(3)); fails {
+			defer a.depose(pick(a.dice, votersOf(able)...), survivors)()
+		}
+		if byPartition {
 			a.lost = append(a.lost, cut(linksBetween(survivors, lost)))
 		} else {
 			a.lost = append(a.lost, a.crash(lost...))
@@ -201,6 +205,26 @@ func (a *aftermath) loseMajority(survivors []*machine, byPartition bool) {
 	} else {
 		_, _ = m.cleatctl(ctx, "backup", "now") // noteBackup checks it
 	}
+}
+
+// depose isolates a member as it begins to lead, so that its log ends with entries that are
+// never committed. It returns when another survivor has the first entries of a successor.
+func (a *aftermath) depose(m *machine, survivors []*machine) (heal func()) {
+	over := make(chan struct{})
+	time.AfterFunc(6*a.plan.timeout, func() { close(over) })
+	if r := m.running(); r != nil && r.leads == 0 {
+		r.observer.Campaign()
+		a.awaitFrom(votes, over, a.except(m)...)
+		outward := slices.DeleteFunc(linksBetween([]*machine{m}, a.except(m)), func(l host.Link) bool { return l.From != m.Machine })
+		defer cut(outward)()
+		time.Sleep(a.plan.timeout / 10) // the votes still arrive
+	}
+	a.logf("%s is isolated", m)
+	heal = cut(linksBetween([]*machine{m}, a.except(m)))
+	go func() { _, _ = a.put(m, 0) }() // it fails
+	time.Sleep(a.plan.timeout / 4)     // its own entries are no longer in flight
+	a.awaitFrom(acknowledges, over, survivors...)
+	return heal
 }
 
 func linksBetween(these, those []*machine) (links []host.Link) {

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/kv"
@@ -132,7 +133,9 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 }
 
 // recoverWith is recoverOffline with a probe, which the command line cannot set.
+// The log is slow to read, so that the store flushes meanwhile.
 func (m *machine) recoverWith(i *inspector) error {
+	defer m.Disk.Inject(host.DiskFault{Path: m.cluster.plan.logPath(), Slow: 5 * time.Millisecond, Throttled: true})()
 	return m.runToEnd("recovery", func(p *host.Process) error {
 		o, err := m.options(p)
 		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
