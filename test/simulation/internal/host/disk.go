@@ -27,6 +27,9 @@ const (
 // Disk is a directory of real files, with a record of what is durable (durable.go).
 type Disk struct {
 	Dir string
+	// Tears makes a power loss keep half of the unsynced sectors, and these small.
+	// Otherwise most power losses keep a short write whole, or none of it.
+	Tears bool
 
 	inodes  []*inode // by number; a map would allocate differently from run to run
 	entries []entry  // the names that are durable

@@ -117,6 +117,9 @@ func (d *Disk) Synced() iter.Seq2[string, []byte] {
 func (d *Disk) crash() {
 	kept := []int{0, 50, 50, 80, 100}[rand.IntN(5)] // percent of the unsynced writes
 	sector := []int{512, sectorBytes}[rand.IntN(2)]
+	if d.Tears {
+		kept, sector = 50, 512
+	}
 	now := d.list()
 	for _, e := range now {
 		if e.mode.IsRegular() {

@@ -56,8 +56,8 @@ func crashLoop(i *injection) func() {
 	if i.cluster.plan.storesFrames() {
 		defer m.excuse(m.cutFirstWrite)()
 	}
-	if i.cluster.plan.focus.name == "storage" && !i.oneIn(4) { // a start then cleans up before it writes
-		m.Disk.Resize(12 << 20)
+	resizes := i.cluster.plan.focus.name == "storage" // elsewhere the disk may have a size
+	if resizes {
 		defer m.Disk.Resize(0)
 	}
 	for _, e := range shuffled(i.dice, endings)[:int(max(0.3, i.size)*float64(len(endings)))] {
@@ -69,6 +69,9 @@ func crashLoop(i *injection) func() {
 		}
 		early := e.path == "stable.db" || i.oneIn(6) && e.path != inCompaction // only a start and an election write that file
 		i.live(e, i.anySync(e), early)
+		if resizes {
+			m.Disk.Resize(i.diskSizeAfter(e))
+		}
 		tears := e == ending{byPowerLoss, inLog}
 		if tears && !i.oneIn(3) || e.path == inLog && i.oneIn(4) {
 			i.hitRepair(e)
@@ -80,6 +83,15 @@ func crashLoop(i *injection) func() {
 	m.awaitExit()
 	m.start()
 	return nothing
+}
+
+// diskSizeAfter returns the size of the disk at the next start. On a small one, the store
+// deletes unlisted tables before it writes. Counting its blocks costs CPU time.
+func (d dice) diskSizeAfter(e ending) int64 {
+	if e.path == inCompaction || e.path == "data/state" || d.oneIn(8) {
+		return 12 << 20
+	}
+	return 0
 }
 
 // hitRepair ends the next starts at the sync that repairs the last ending. The first sync of
@@ -103,7 +115,8 @@ func (i *injection) hitRepair(e ending) {
 func (i *injection) live(e ending, sync int, early bool) {
 	m, c := i.machine, i.cluster
 	if e.path == inLog {
-		e.path = c.plan.logPath()
+		e.path, m.Disk.Tears = c.plan.logPath(), !i.oneIn(3)
+		defer func() { m.Disk.Tears = false }()
 	}
 	if early {
 		defer i.arm(e, sync)()
