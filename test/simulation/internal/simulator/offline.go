@@ -63,10 +63,15 @@ func (m *machine) countWrites(do func()) (writes int) {
 
 // interrupt lets a kill, a power loss or a failing disk hit one of the next writes.
 func (m *machine) interrupt(d dice, writes int) (heal func()) {
-	at, how := 1+d.IntN(max(writes, 1)), pick(d, "a kill", "a power loss", "one error", "errors")
+	return m.interruptAt(d, 1+d.IntN(max(writes, 1)))
+}
+
+// interruptAt is interrupt for a chosen write, counted from 1.
+func (m *machine) interruptAt(d dice, at int) (heal func()) {
+	how := pick(d, "a kill", "a power loss", "one error", "errors")
 	failure, repair := host.DiskFault{Fails: pick(d, syscall.EIO, syscall.ENOSPC)}, nothing
 	disarm := m.Disk.BeforeChange(at, anyPath, func() {
-		m.logf("%s at write %d of %d", how, at, writes)
+		m.logf("%s at write %d", how, at)
 		switch how {
 		case "a kill":
 			m.KillAll()

@@ -90,12 +90,14 @@ func (m *machine) recoverOffline() (output string, err error) {
 	return m.offline("recover", "--force-new-cluster")
 }
 
-// recoverCopy compares interrupted recoveries with one that is not.
+// recoverCopy compares interrupted recoveries with one that is not. The first are interrupted
+// anywhere, and the others bisect for the write from which the member cannot go back.
 func (c *cluster) recoverCopy(data files, had served, d dice) {
 	m := c.spareWith(data)
 	old := m.clusterID()
 	before, err := m.inspect()
-	if err != nil || before.cluster != old || old != had.cluster {
+	unflushed := before.cluster == 0 && c.witness != nil && had.revision > 1 // no member of a disaster is joining
+	if err != nil || before.cluster != old && !unflushed || old != had.cluster {
 		return // it is joining
 	}
 	output, err := c.spareWith(data).recoverOffline()
@@ -106,12 +108,18 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 	}
 	small := &inspector{memtable: d.bytes(4<<10, 16<<10)}
 	writes := c.spareWith(data).countWrites(func() { _ = m.recoverWith(small) }) // the attempts below check it
-	for attempt := range 4 {
-		heal := c.spareWith(data).interrupt(d, writes)
+	early, late := 0, writes+1
+	for attempt := range 5 {
+		at, random := max(1, (early+late)/2), attempt < 2
+		if random {
+			at = 1 + d.IntN(max(writes, 1))
+		}
+		heal := c.spareWith(data).interruptAt(d, at)
 		err := m.recoverWith(small)
 		heal()
-		switch after, refusal := m.inspect(); {
-		case refusal == nil && after.cluster != old:
+		after, refusal := m.inspect()
+		switch {
+		case refusal == nil && after.cluster != old && after.cluster != before.cluster:
 		case err == nil:
 			c.failf(ruleRecovered, "after a recovery the member has cluster %x: %v", after.cluster, refusal)
 		case refusal == nil && after.applied != before.applied:
@@ -123,7 +131,12 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 		default:
 			c.failf(ruleUnfinished, "it fails with exit code 1: %v", refusal)
 		}
-		if attempt%2 == 0 {
+		if refusal == nil && after.applied == before.applied {
+			early = max(early, at)
+		} else {
+			late = min(late, at)
+		}
+		if !random {
 			continue // to save CPU time
 		}
 		if output, err := m.recoverOffline(); numberAfter(output, "at revision") != want {
