@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -31,6 +32,8 @@ type installation struct {
 	intentPath, donePath string // of "installing" and "installed"
 	emptyLogExpected     bool   // "installed" was there at start
 
+	senders atomic.Int32 // calls of openCheckpoint that need the snapshot slot
+
 	mu       sync.Mutex
 	prepared PreparedCheckpoint  // nil: none
 	meta     *hraft.SnapshotMeta // set when hraft has begun to install it
@@ -40,7 +43,9 @@ type installation struct {
 
 var errNoCheckpoint = errors.New("raft: the checkpoint to install has not been received")
 
-// hold keeps a prepared checkpoint until hraft installs it.
+// hold keeps a prepared checkpoint until hraft installs it. It discards one that
+// arrives while this member waits to send its own: the sender no longer leads, or
+// will send it again.
 func (i *installation) hold(p PreparedCheckpoint, release func()) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -52,6 +57,9 @@ func (i *installation) hold(p PreparedCheckpoint, release func()) {
 			_ = i.discardLocked() // files that are left are overwritten by the next checkpoint
 		}
 	})
+	if i.senders.Load() > 0 {
+		_ = i.discardLocked() // as above
+	}
 }
 
 // start notes durably that the held checkpoint is being installed.

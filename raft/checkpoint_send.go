@@ -94,6 +94,8 @@ func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	if !n.digests.covers(0) {
 		return nil, nil, errDisputed
 	}
+	n.installation.senders.Add(1)
+	defer n.installation.senders.Add(-1)
 	if err := n.installation.decline(anyIndex); err != nil { // of a former leader; it holds the slot
 		return nil, nil, err
 	}

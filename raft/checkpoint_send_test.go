@@ -79,3 +79,38 @@ func TestSnapshot_OfASoleVoterKeepsTheLogForALearner(t *testing.T) {
 		t.Errorf("after the snapshot at %d the log begins at %d, want 1", snapshot.index, first)
 	}
 }
+
+// A member is elected while it receives a former leader's checkpoint, which then gets the
+// snapshot slot before the checkpoint that the member must send.
+func TestCheckpoint_IsSentAlthoughAnotherArrivesMeanwhile(t *testing.T) {
+	m := open(t, t.TempDir())
+	m.write(t, "x")
+	late, err := m.machine.PrepareCheckpoint(strings.NewReader(fmt.Sprintf(`{"Index":%d}`, m.raft.LastIndex())))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.snapshotSlot <- struct{}{}
+	opened := make(chan error, 1)
+	go func() {
+		_, c, err := m.openCheckpoint()
+		if err == nil {
+			err = c.Close()
+		}
+		opened <- err
+	}()
+	eventually(t, func() error {
+		if m.installation.senders.Load() == 0 {
+			return errors.New("nobody waits to send a checkpoint")
+		}
+		return nil
+	})
+	m.installation.hold(late, func() { <-m.snapshotSlot })
+	select {
+	case err := <-opened:
+		if err != nil {
+			t.Fatal(err)
+		}
+	case <-time.After(installTimeout / 6):
+		t.Fatal("the leader waits for a checkpoint that it will never install")
+	}
+}
