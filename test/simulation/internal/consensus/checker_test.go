@@ -190,6 +190,7 @@ func TestChecker_NamesTheBrokenRule(t *testing.T) {
 		{"other data", ruleMatching, func(c *cluster) { c.c.enterTerm(2); c.c.write(configure(1, 1, 2)) }},
 		{"the leader's entry is deleted", ruleKeeps, func(c *cluster) { _ = c.b.log.DeleteRange(2, 2) }},
 		{"an entry is lost", ruleKeeps, func(c *cluster) { _ = c.b.store.DeleteRange(2, 2); c.b.start(c.b.ID) }},
+		{"an empty log without a note", ruleKeeps, func(c *cluster) { c.a.persisted(2); _ = c.a.log.DeleteRange(1, 2) }},
 		{"a vote is lost", ruleKeeps, func(c *cluster) { _ = c.b.store.SetUint64([]byte(keyVoteTerm), 1); c.b.start(c.b.ID) }},
 		{"an old leader is obeyed", ruleTerms, func(c *cluster) { c.b.enterTerm(3); c.b.reply(entries(2, last, 0), true) }},
 		{"a needless refusal", ruleCheckpoint, func(c *cluster) { c.b.reply(entries(2, last, 0), false); c.b.apply(2, 2, "x") }},

@@ -44,6 +44,19 @@ func (m *Member) checkSynced(l *hraft.Log) {
 	}
 }
 
+// checkEmptyLog requires the durable note without which a start takes an empty log for a
+// lost one. A crash may follow at any time.
+func (m *Member) checkEmptyLog() {
+	for path := range m.Disk.Synced {
+		if path == "installed" || path == "installing" {
+			return
+		}
+	}
+	if m.opened && m.past.durable > 0 {
+		m.failf(ruleKeeps, "has emptied its log without a note, and could not start after a crash")
+	}
+}
+
 // find begins where it has found the previous entry.
 func (m *Member) find(data, checksum []byte) bool {
 	from := min(m.hint, len(data))

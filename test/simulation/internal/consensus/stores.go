@@ -109,8 +109,12 @@ func (s logStore) DeleteRange(first, last uint64) error {
 		return s.Store.DeleteRange(first, last)
 	})
 	m.overwritten = m.overwritten || overwrites
+	changes, alone := m.changes, m.changing == 0
 	if end, failed := s.LastIndex(); failed == nil && end == 0 && !m.installing {
 		m.observe(func() {
+			if alone && m.changes == changes { // the next entry ends the need for a note
+				m.checkEmptyLog()
+			}
 			m.reach(stateEmptied)
 			m.Emit(Empties)
 		})
