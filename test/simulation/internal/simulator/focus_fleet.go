@@ -31,7 +31,7 @@ func focusOnFleet(p *plan, d dice) {
 	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
 	p.kinds = []*kind{
 		lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, exodusFault,
-		moveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
+		moveFault, singleMoveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
 	}
 	if p.learners > 0 {
 		p.kinds = append(p.kinds, promotionFault)
@@ -59,7 +59,7 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 	case sparesOne && !d.oneIn(6), d.oneIn(6):
 		add(bystanderFault, p.timeout/10+time.Nanosecond, trigger{}, follower)
 		e.faults[1].lasts = e.length
-	case change == exodusFault && !d.oneIn(4): // it slows the disks itself
+	case (change == exodusFault || change == namesakeFault) && !d.oneIn(4): // these need all other voters
 	case !d.oneIn(3):
 		add(pick(d, lagFault, lagFault, ordinary()), 0, trigger{}, pick(d, leader, follower))
 	}
