@@ -149,22 +149,22 @@ func (c *cluster) checkShortMembers() {
 
 // checkGrowth requires that members with space refuse puts for a second, if they are no
 // majority and reach a voter that is short.
-func (c *cluster) checkGrowth() {
-	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
-		for range 5 {
-			members := c.unstarved()
-			roomy := slices.IndexFunc(members, func(m *machine) bool { return !m.short() })
-			known := slices.ContainsFunc(members, func(m *machine) bool { return m.role == voter && m.short() })
-			if !known || roomy < 0 || c.roomyMajority() {
-				return nil
-			}
-			if err := members[roomy].put(ctx); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
-				return fmt.Errorf("the voters with space are no majority, but a put at %s returns %v", members[roomy], err)
-			}
-			time.Sleep(200 * time.Millisecond)
+func (c *cluster) checkGrowth() { c.expect(ruleKeepsQuorum, c.refusesGrowth) }
+
+func (c *cluster) refusesGrowth(ctx context.Context) error {
+	for range 5 {
+		members := c.unstarved()
+		roomy := slices.IndexFunc(members, func(m *machine) bool { return !m.short() })
+		known := slices.ContainsFunc(members, func(m *machine) bool { return m.role == voter && m.short() })
+		if !known || roomy < 0 || c.roomyMajority() {
+			return nil
 		}
-		return nil
-	})
+		if err := members[roomy].put(ctx); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+			return fmt.Errorf("the voters with space are no majority, but a put at %s returns %v", members[roomy], err)
+		}
+		time.Sleep(200 * time.Millisecond)
+	}
+	return nil
 }
 
 // squeezeAnother takes a member just below its reserve for a while, beside one that is short
@@ -175,9 +175,14 @@ func (c *cluster) squeezeAnother() {
 	if len(roomy) < 2 || len(roomy) == len(c.members()) {
 		return
 	}
-	m := roomy[0]
-	defer m.take(int64(c.plan.space.reserve)*7/8 - m.ballast())()
-	c.checkGrowth()
+	m, release := roomy[0], nothing
+	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
+		if !m.belowReserve() { // also after it has truncated its log
+			release = together(release, m.take(int64(c.plan.space.reserve)*7/8-m.ballast()))
+		}
+		return c.refusesGrowth(ctx)
+	})
+	release()
 }
 
 // checkSizes compares what each store reports with its files.
@@ -207,7 +212,8 @@ func (c *cluster) restart(m *machine) {
 	restart := m.stopAndWait(pick(p.dice, m.kill, m.terminate, m.crashInFlush))
 	if len(c.members()) > 1 {
 		time.Sleep(2 * time.Second)
-		pick(p.dice, c.checkGrowth, c.checkGrowth, c.squeezeAnother)()
+		c.checkGrowth()
+		c.squeezeAnother()
 	}
 	c.squeezeAgain()
 	restart()
@@ -385,7 +391,7 @@ func (c *cluster) rejoinOnFullDisk() {
 		delete(m.settings, "on-removal")
 	})
 	c.awaitJobs()
-	p.machines = nil
+	p.machines, m.space.episodeSpace = nil, episodeSpace{} // the new member has space
 }
 
 // freeSpace deletes and compacts until all members accept writes. Other programs keep what
