@@ -80,6 +80,7 @@ const (
 	Appends      Event = "entries sent"
 	Proposes     Event = "write of a leader's commands"
 	Acknowledges Event = "entries acknowledged"
+	Loses        Event = "election lost" // a candidate refuses entries of the winner
 	Overwrites   Event = "log overwritten"
 	Empties      Event = "log emptied" // other than by an installation
 	Truncates    Event = "log truncation"

@@ -66,7 +66,20 @@ type past struct {
 	led          uint64
 	installation []byte // the last request for one
 	checkpoint   func() // sends the last one again
-	unreliable   bool   // see Checker.LosePast
+	received     delivery
+	unreliable   bool // see Checker.LosePast
+}
+
+// delivery is the last checkpoint that a member has received.
+type delivery struct {
+	from uint64
+	data []byte
+}
+
+// LastCheckpoint returns the last checkpoint that any start of the member has received,
+// or nil.
+func (m *Member) LastCheckpoint() (from uint64, data []byte) {
+	return m.past.received.from, m.past.received.data
 }
 
 func (h *history) past(id uint64) *past {

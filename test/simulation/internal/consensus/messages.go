@@ -182,6 +182,9 @@ func (m *Member) refusedEntries(a arrival, r *hraft.AppendEntriesRequest) {
 	if m.term == r.Term && a.changes == m.changes && m.has(previousOf(r)) {
 		m.refusal = fmt.Sprintf("has refused entries after %s, when its log ended with %s", previousOf(r), m.end)
 	}
+	if m.term == r.Term && m.vote == (vote{r.Term, m.ID}) {
+		m.Emit(Loses)
+	}
 }
 
 // reportRefusal is called when the member applies entries. By then it has told whether

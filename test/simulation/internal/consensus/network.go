@@ -142,6 +142,7 @@ func (n *network) SendCheckpoint(ctx context.Context, member uint64, address str
 		return err
 	}
 	to := n.member.history.past(member)
+	to.received = delivery{n.member.ID, sent.copy.Bytes()}
 	to.checkpoint = n.repeater(func(ctx context.Context) {
 		err := n.Network.SendCheckpoint(ctx, member, address, bytes.NewReader(sent.copy.Bytes()))
 		if err == nil && to.installation != nil && rand.IntN(2) == 0 {

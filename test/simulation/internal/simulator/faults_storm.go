@@ -85,7 +85,7 @@ func storm(i *injection) func() {
 		{named(restarts), pick(i.dice, events...), source, 8 * pace, 0.2},
 		{crashSoon, pick(i.dice, votes, overwrites, truncates, persists, installs, installed, installed), source, 20 * pace, 0.4},
 		{crashSoon, empties, source, 8 * pace, 0.3},
-		{crashSoon, shortens, source, 8 * pace, 0.7},
+		{crashSoon, shortens, source, 8 * pace, 0.5},
 	}
 	over := make(chan struct{})
 	var running sync.WaitGroup
@@ -95,9 +95,10 @@ func storm(i *injection) func() {
 			running.Go(func() { c.repeat(s, d, over) })
 		}
 	}
-	share := pick(i.dice, 0, 0.3, 0.7)
+	share := pick(i.dice, 0, 0.2, 0.6)
+	racing := pick(i.dice, nil, nil, []event{persists, overwrites}, []event{persists, pick(i.dice, overwrites, installs, sends)})
 	for _, e := range []event{proposes, overwrites, truncates, persists, sends, streams, receives, installs, installed} {
-		if d := newDice(i.Uint64(), 0); d.Float64() < share {
+		if d := newDice(i.Uint64(), 0); d.Float64() < share || slices.Contains(racing, e) {
 			running.Go(func() { c.stallAt(e, pace, d, over) })
 		}
 	}

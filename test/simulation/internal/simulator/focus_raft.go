@@ -11,12 +11,13 @@ import (
 // states need a member beside the majority and its leader: a learner, or five voters.
 func focusOnRaft(p *plan, d dice) {
 	type shape struct{ voters, learners int }
-	s := deal(p, 1, shape{3, 0}, shape{3, 1}, shape{3, 1}, shape{3, 1}, shape{5, 0}, shape{1, 1}, shape{pick(d, 2, 3, 4, 5), d.IntN(2)})
+	s := deal(p, 1, shape{3, 0}, shape{3, 1}, shape{3, 1}, shape{3, 1}, shape{5, 0}, shape{1, 1}, shape{pick(d, 2, 4, 5, 6, 7), d.IntN(2)})
 	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, 0, 10
 	p.timeout = d.duration(200*time.Millisecond, 400*time.Millisecond).Round(time.Millisecond)
 	p.sizes.segment, p.sizes.memtable = d.bytes(256, 16<<10), 128<<10
 	p.tuning.diskPoll = 5 * time.Second
-	storms := 12
+	// A large cluster costs more.
+	storms := min(16, 64/(p.voters+p.learners))
 	if p.voters == 1 || d.oneIn(20) { // the default trailing log is far more than a run writes
 		p.keepsLog, p.sizes.trailing, p.sizes.segment, storms = true, 0, 256<<10, 3
 	}
@@ -25,14 +26,14 @@ func focusOnRaft(p *plan, d dice) {
 		p.drawStorm(d)
 	}
 	if last := &p.episodes[storms-1]; deal(p, 2, false, true) {
-		last.calm, last.drills = time.Second, []func(*cluster, dice){(*cluster).checkSlowFollowers, (*cluster).checkTransfers}
+		last.calm, last.drills = time.Second, []func(*cluster, dice){(*cluster).checkSlowFollowers, (*cluster).checkAbsentFollower, (*cluster).checkTransfers}
 	}
 }
 
 // drawStorm adds an episode with a storm. It leaves a bare majority at an event, or after
 // all members have stopped.
 func (p *plan) drawStorm(d dice) {
-	e := episode{length: d.duration(200*time.Millisecond, 800*time.Millisecond), bareMajority: !d.oneIn(8)}
+	e := episode{length: d.duration(120*time.Millisecond, 500*time.Millisecond), bareMajority: !d.oneIn(8)}
 	add := func(k *kind, begins time.Duration, t trigger) {
 		p.faults++
 		e.faults = append(e.faults, fault{number: p.faults, kind: k, begins: begins, trigger: t, lasts: 2 * time.Second, target: anyone, size: d.Float64(), seed: d.Uint64()})
@@ -41,8 +42,8 @@ func (p *plan) drawStorm(d dice) {
 	if d.oneIn(4) {
 		add(pick(d, stopApart, stopApart, stopApart, basicKind("power loss of a group")), e.length/2, trigger{event: sends, count: 1})
 	} else {
-		e.until = trigger{event: pick(d, streams, streams, streams, sends, receives, elected, elected, elected, votes), count: 1}
-		if !d.oneIn(4) {
+		e.until = trigger{event: pick(d, streams, streams, streams, streams, sends, receives, elected, elected, elected, votes, loses, loses, loses), count: 1}
+		if e.until.event != loses && !d.oneIn(6) {
 			e.until.delay = d.duration(10*time.Microsecond, 2*time.Millisecond)
 			e.until.stall = 2 * e.until.delay
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // loseMinority ends an episode by taking away all members but a bare majority. That
-// probably needs the voter with the oldest log, or has a leader that was just elected.
+// probably needs the voter with the oldest log, or one that has just won or lost an election.
 func (c *cluster) loseMinority(e episode, d dice) (majority []*machine, releases []func()) {
 	var source *machine
 	if e.until.event != "" {
@@ -17,8 +17,13 @@ func (c *cluster) loseMinority(e episode, d dice) (majority []*machine, releases
 		source = c.await(e.until, ctx.Done())
 	}
 	lost, needed := source, c.furthestBehind()
-	if e.until.event == elected {
+	switch {
+	case e.until.event == elected && source != nil:
 		lost, needed = nil, source
+	case e.until.event == loses && source != nil:
+		lost, needed = c.newestLeader(), source
+	case e.until.event != "" && source == nil && c.newestLeader() != nil: // it may be stuck
+		needed = c.newestLeader()
 	}
 	for range 3 {
 		if majority = c.bareMajority(lost, d); slices.Contains(majority, needed) {
@@ -35,6 +40,20 @@ func (c *cluster) loseMinority(e episode, d dice) (majority []*machine, releases
 		}
 	}
 	return majority, releases
+}
+
+// newestLeader returns the member that leads in the newest term, even if it has committed
+// nothing. It may return nil.
+func (c *cluster) newestLeader() (newest *machine) {
+	var term uint64
+	for _, m := range c.members() {
+		if r := m.running(); r != nil {
+			if s := r.node.Status(); s.Leader == r.id && s.Term > term {
+				newest, term = m, s.Term
+			}
+		}
+	}
+	return newest
 }
 
 // furthestBehind returns the voter with the oldest log, or nil.

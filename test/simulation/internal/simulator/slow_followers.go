@@ -5,11 +5,34 @@ package main
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-const ruleSlowFollowers = "a leader stays while only the disks of its followers are slow"
+const (
+	ruleSlowFollowers  = "a leader stays while only the disks of its followers are slow"
+	ruleAbsentFollower = "a follower leaves and returns without disturbing the leader"
+)
+
+// checkAbsentFollower takes away a member that the leader can spare. Once it is back, it
+// must serve under the same leader. All must have been well for a while.
+func (c *cluster) checkAbsentFollower(d dice) {
+	before, timeout := c.leadership(), c.plan.timeout
+	spare := slices.DeleteFunc(c.members(), func(m *machine) bool { return m == before.machine || m.role == voter && c.plan.voters < 3 })
+	if before.machine == nil || len(spare) == 0 {
+		return
+	}
+	m, k := pick(d, spare...), basicKind(pick(d, "isolation", "isolation", "isolation", "isolation", "pause", "kill"))
+	m.logf("DRILL %s", k.name)
+	heal := k.inject(&injection{dice: d, cluster: c, machine: m})
+	time.Sleep(d.duration(2*timeout, 12*timeout))
+	heal()
+	c.checkMajority(c.members())
+	if now := c.leadership(); now != before {
+		c.failf(ruleAbsentFollower, "%v led in term %d, and after the return of %s %v leads in term %d", before.machine, before.term, m, now.machine, now.term)
+	}
+}
 
 // checkSlowFollowers requires that a healthy leader stays, whatever the disks of the others
 // do: they answer heartbeats without them. All must have been well for a while.

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/test/simulation/internal/consensus"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // rounds is the core of a storm. Each round partitions the members anew, elects a leader,
@@ -23,7 +25,7 @@ type rounds struct {
 
 	order     []*machine // the first ones are cut off; it often stays, so that they fall far behind
 	absent    []*machine // learners that are always cut off
-	installed *machine   // it has installed a checkpoint, and not campaigned since; or nil
+	installed *machine   // a voter that has installed a checkpoint, and not campaigned since; or nil
 
 	far   []*machine // the side of the partition without the leader
 	total bool       // otherwise votes, heartbeats and calls pass
@@ -43,19 +45,18 @@ func (r *rounds) run() {
 		all[k] = 1
 	}
 	defer r.cluster.addMessageFault(&messageFault{direction: requests, chances: all, dice: r.dice, hit: r.hold})()
+	defer r.cluster.addMessageFault(&messageFault{direction: replies, chances: all, dice: r.dice, hit: r.noteReply})()
 	defer r.partition(nil, false)
-	go func() {
-		for sleep(0, r.over) {
-			r.installed = r.cluster.await(trigger{event: installed, count: 1}, r.over)
-		}
-	}()
-	if r.oneIn(2) {
+	if !r.oneIn(3) {
 		r.absent = slices.DeleteFunc(r.cluster.members(), func(m *machine) bool { return m.role != learner })
 	}
 	for sleep(0, r.over) {
-		if r.oneIn(4) {
+		switch {
+		case r.installed != nil && !r.oneIn(3):
+			r.leadAll(r.installed)
+		case r.oneIn(3):
 			r.leadMinority()
-		} else {
+		default:
 			r.leadMajority()
 		}
 		r.read()
@@ -69,20 +70,8 @@ func (r *rounds) pause() { sleep(r.duration(r.pace/8, 3*r.pace), r.over) }
 // await waits for the result of a step, but not always, and not for long. Without it most
 // rounds would only undo each other.
 func (r *rounds) await(done func() bool) {
-	for left := pick(r.dice, 1, 20, 20, 20); left > 0 && !done() && sleep(r.pace/2, r.over); left-- {
+	for left := pick(r.dice, 1, 20, 20, 20, 20, 20); left > 0 && !done() && sleep(r.pace/2, r.over); left-- {
 	}
-}
-
-// leader returns the member that leads in the newest term, even if it has committed
-// nothing. It may return nil.
-func (r *rounds) leader() (newest *machine) {
-	var term uint64
-	for _, v := range r.voters() {
-		if s := v.node.Status(); s.Leader == v.id && s.Term > term {
-			newest, term = v.machine, s.Term
-		}
-	}
-	return newest
 }
 
 // leadMajority cuts off as many members as a leader can spare, or none.
@@ -90,7 +79,7 @@ func (r *rounds) leadMajority() {
 	if r.order == nil || r.oneIn(2) {
 		r.order = shuffled(r.dice, r.cluster.members())
 	}
-	leads, stuck := r.leader(), len(r.minority(r.far)) < len(r.far)
+	leads, stuck := r.cluster.newestLeader(), len(r.minority(r.far)) < len(r.far)
 	deposes := r.oneIn(3) || stuck && !r.oneIn(4)
 	for at, m := range r.order {
 		if m.running() == nil || m == leads && deposes {
@@ -102,21 +91,37 @@ func (r *rounds) leadMajority() {
 		far = r.minority(r.order)
 	}
 	r.partition(slices.Concat(far, r.absent), r.oneIn(3))
-	switch {
-	case r.installed != nil && !slices.Contains(r.far, r.installed) && r.oneIn(2):
-		leads, r.installed = r.installed, nil
-		r.elect(leads)
-	case leads == nil || slices.Contains(r.far, leads) || r.oneIn(8):
+	if leads == nil || slices.Contains(r.far, leads) || r.oneIn(8) {
 		leads = r.candidate(r.far)
-		r.elect(leads)
+		r.elect(leads, r.rival())
 	}
 	r.await(r.write(pick(r.dice, leads, leads, leads, pick(r.dice, r.order...))))
+}
+
+// leadAll lets a member lead that has just installed a checkpoint, and so has the shortest
+// log. All others must then catch up with it. If one does not, the rounds stand still, so
+// that the cause remains for the test of liveness.
+func (r *rounds) leadAll(m *machine) {
+	r.installed = nil
+	r.partition(slices.DeleteFunc(slices.Clone(r.far), func(o *machine) bool { return o == m || o == r.cluster.newestLeader() }), false)
+	r.await(func() bool { return !r.lags(m) })
+	r.pause()
+	r.elect(m, nil)
+	r.partition(nil, false)
+	for r.cluster.newestLeader() == m && slices.ContainsFunc(r.cluster.members(), r.lags) && sleep(r.pace, r.over) {
+	}
+}
+
+// lags reports whether a running member lacks committed entries of the leader.
+func (r *rounds) lags(m *machine) bool {
+	leads, follows := r.cluster.newestLeader(), m.running()
+	return leads != nil && follows != nil && follows.node.Status().Commit < leads.member.node.Status().Commit
 }
 
 // leadMinority lets a leader reach too few members to commit. Each of its terms makes its
 // log longer.
 func (r *rounds) leadMinority() {
-	m, terms := r.leader(), pick(r.dice, 0, 0, 0, 1, 3, 5)
+	m, terms := r.cluster.newestLeader(), pick(r.dice, 0, 0, 0, 0, 1, 4, 5, 6)
 	if m == nil || terms > 0 && r.oneIn(3) {
 		m = r.candidate(nil)
 	}
@@ -126,11 +131,48 @@ func (r *rounds) leadMinority() {
 	others := slices.DeleteFunc(shuffled(r.dice, r.cluster.members()), func(o *machine) bool { return o == m })
 	near := r.minority(slices.Concat([]*machine{m}, others))
 	r.partition(slices.DeleteFunc(others, func(o *machine) bool { return slices.Contains(near, o) && !slices.Contains(r.absent, o) }), false)
+	overtaken := terms > 1 || !r.oneIn(3)
+	if overtaken && terms == 0 {
+		defer r.delayLogStore(m)()
+	}
 	r.write(m)
 	for range terms {
 		r.pause()
-		r.elect(m)
+		r.elect(m, r.rival())
 	}
+	if overtaken {
+		r.overtake(m, terms > 1 && !r.oneIn(8) || r.oneIn(3))
+	}
+}
+
+// delayLogStore makes a member's log store late, above all in what it does in the background
+// after a write. That work then meets the next leader's entries.
+func (r *rounds) delayLogStore(m *machine) (heal func()) {
+	const wal = "github.com/hashicorp/raft-wal.(*WAL)"
+	d := host.Delays{Salt: r.Uint64(), OneIn: 1, Chance: 1, Longest: 500 * r.pace, Packages: []string{wal + ".runRotate"}}
+	if r.oneIn(4) {
+		d.OneIn, d.Packages = 4, []string{wal, module + "raft/logstore"}
+	}
+	m.logf("STORM delays in %v", d.Packages)
+	return m.delay(d)
+}
+
+// overtake lets the others commit without a leader, which then returns with entries that
+// must be replaced. That takes a checkpoint if its successor has truncated the log.
+func (r *rounds) overtake(m *machine, truncates bool) {
+	r.partition(append(slices.Clone(r.absent), m), false)
+	next := r.candidate(r.far)
+	r.elect(next, nil)
+	r.await(r.write(next))
+	if next != nil && truncates {
+		next.trimLog()
+		r.pause()
+	}
+	if r.oneIn(2) {
+		m.trimLog()
+	}
+	r.partition(r.absent, false)
+	r.await(func() bool { return !r.lags(m) })
 }
 
 // minority returns the longest prefix of machines that leaves a majority of the voters.
@@ -177,6 +219,21 @@ func (r *rounds) hold(from *machine, e consensus.Exchange) consensus.Fate {
 	return consensus.Fate{Held: h.release, Lost: r.oneIn(2)}
 }
 
+// noteReply finds the voters that have installed a checkpoint. Most get it again, as from a
+// sender that has stalled, and no order to install it follows.
+func (r *rounds) noteReply(from *machine, e consensus.Exchange) consensus.Fate {
+	m := from.running()
+	if e.Kind != consensus.Installation || from.role != voter || m == nil {
+		return consensus.Fate{}
+	}
+	r.installed = from
+	if sender, data := m.observer.LastCheckpoint(); data != nil && !r.oneIn(4) {
+		from.logf("STORM repeats the checkpoint")
+		m.process.Go(func() { _ = m.node.ReceiveCheckpoint(context.Background(), sender, bytes.NewReader(data)) }) // it may refuse
+	}
+	return consensus.Fate{}
+}
+
 // voters returns the running members that are voters by their own logs.
 func (r *rounds) voters() (voters []*member) {
 	for _, m := range shuffled(r.dice, r.cluster.members()) {
@@ -199,24 +256,29 @@ func (r *rounds) candidate(except []*machine) *machine {
 	return nil
 }
 
-// elect makes a voter campaign, as a late order of a former leader does. Sometimes it has
-// a rival.
-func (r *rounds) elect(m *machine) {
+// rival returns a member that will probably lose an election, or nil.
+func (r *rounds) rival() *machine {
+	behind := r.cluster.furthestBehind()
+	return pick(r.dice, nil, nil, behind, behind, pick(r.dice, r.cluster.members()...))
+}
+
+// elect makes voters campaign, as a late order of a former leader does. Both may be nil.
+func (r *rounds) elect(m, rival *machine) {
 	for _, v := range r.voters() {
-		if v.machine == m || r.oneIn(32) {
+		if v.machine == m || v.machine == rival {
 			v.machine.logf("STORM election")
 			v.observer.Campaign()
 		}
 	}
 	sleep(r.pace/2, r.over)
-	r.await(func() bool { return m == nil || r.leader() == m })
+	r.await(func() bool { return m == nil || r.cluster.newestLeader() == m })
 }
 
 // write adds up to a segment to the log, and nothing to the state. The machine may be nil.
 func (r *rounds) write(m *machine) (done func() bool) {
 	p, size, returned := r.cluster.plan, 0, m == nil
 	if !p.space.tight() {
-		size = pick(r.dice, 0, r.IntN(p.sizes.segment), p.sizes.segment)
+		size = pick(r.dice, 0, r.IntN(p.sizes.segment), p.sizes.segment, p.sizes.segment)
 	}
 	if m != nil {
 		go func() {

@@ -40,10 +40,11 @@ func (c *cluster) checkTransfers(d dice) {
 	i := &injection{dice: d, cluster: c, machine: to}
 	c.logf("%s fails, and is to lead", to)
 	hang := func(i *injection) func() { return i.stall(to, host.DiskFault{Hangs: true}) }
-	heal := pick(d, hang, hang, hang, pause)(i)
+	heal := pick(d, hang, hang, hang, hang, hang, pause)(i)
 	c.whileWriting([]*machine{from}, timeout/4, d, func() {
 		for range 5 {
 			_ = from.transferTo(to, 2*timeout) // it fails
+			time.Sleep(d.duration(timeout/10, timeout))
 		}
 	})
 	heal()

@@ -25,6 +25,7 @@ const (
 	appends      = event(consensus.Appends)
 	proposes     = event(consensus.Proposes)
 	acknowledges = event(consensus.Acknowledges)
+	loses        = event(consensus.Loses)
 	overwrites   = event(consensus.Overwrites)
 	empties      = event(consensus.Empties)
 	truncates    = event(consensus.Truncates)
