@@ -10,9 +10,14 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
@@ -173,5 +178,19 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 	}
 	if list := other.list(); len(list) != 2 {
 		t.Errorf("after the removal: %v", list)
+	}
+}
+
+// The leader refuses the proposals of a removed member before that member knows of its
+// removal. Clients try another member only after Unavailable.
+func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
+	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
+	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.memberID() })
+	target, other := members[follower], members[(follower+1)%len(members)]
+	client := pb.NewKVClient(target.grpcConn())
+	must(t, target.put("k", 1))
+	must(t, other.d.node.Remove(testContext(t), target.d.dir.memberID()))
+	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
+		t.Errorf("a write at the removed member: %v; want Unavailable", err)
 	}
 }
