@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -133,7 +134,8 @@ func (a *Agent) forwardHTTP(w http.ResponseWriter, r *http.Request) {
 func (i *identity) newGateway() *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.Host = "https", "cleat"
+			// Connections are pooled by host, so those of a replaced link are not used again.
+			r.Out.URL.Scheme, r.Out.URL.Host = "https", "cleat-"+strconv.FormatUint(i.upstream.generation.Load(), 10)
 		},
 		Transport: &http.Transport{
 			DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

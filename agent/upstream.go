@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -43,6 +44,8 @@ const (
 type upstream struct {
 	bundle *client.Bundle
 	dials  prometheus.Counter
+
+	generation atomic.Uint64 // how often link was replaced
 
 	mu      sync.Mutex            // guards the fields below
 	link    *link                 // for new requests
@@ -250,6 +253,7 @@ func (u *upstream) replace() error {
 	next.member = last.member // until it is connected
 	defer next.Connect()      // which changes that
 	u.link = next
+	u.generation.Add(1)
 	u.old[last] = time.AfterFunc(min(maxDrain, time.Until(last.expires)/2), func() { u.drop(last) })
 	return nil
 }
