@@ -77,12 +77,13 @@ func (d *Daemon) noteDivergence(err error) error {
 	if !errors.Is(err, raft.ErrDiverged) {
 		return err
 	}
-	err = fmt.Errorf("%w; keep a copy of %s, run `cleatctl member remove %x` on another member, and join again with an empty data directory; "+
-		"if this member has the right data, stop those that do not, and delete %s", err, d.dir.path, d.dir.memberID(), filepath.Join(d.dir.path, outdatedNote))
+	// The note names no path, because it is copied with the directory.
+	err = fmt.Errorf("%w; keep a copy of its data directory, run `cleatctl member remove %x` on another member, and join again with an empty one; "+
+		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, d.dir.memberID(), outdatedNote)
 	if failed := d.dir.writeNote(outdatedNote, err.Error()); failed != nil {
 		d.log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
 	}
-	return fmt.Errorf("%w: %w", ErrConfig, err)
+	return fmt.Errorf("%w: data directory %s: %w", ErrConfig, d.dir.path, err)
 }
 
 // The first byte of a request between members that does not go through the log.

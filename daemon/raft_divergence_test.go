@@ -50,4 +50,17 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), raft.ErrDiverged.Error()) {
 		t.Errorf("its next start: %v; want a refusal, so that no checkpoint replaces its data", err)
 	}
+
+	copied := again
+	copied.Config.DataDir = shortDir(t)
+	copyData(t, again.Config.DataDir, copied.Config.DataDir)
+	if d, err = Open(t.Context(), copied); err == nil {
+		_ = d.Close() // the test has failed
+	}
+	if !errors.Is(err, ErrConfig) || strings.Contains(err.Error(), again.Config.DataDir) {
+		t.Errorf("the start of a copy: %v; want a refusal that does not advise to change the original", err)
+	}
+	_, err = Recover(copied)
+	must(t, err)
+	startMember(t, copied).has("k")
 }
