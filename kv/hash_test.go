@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // The expected number is etcd 3.7.3's answer.
@@ -147,6 +149,7 @@ func TestHash_SurvivesACompactionThatReachesItsRevision(t *testing.T) {
 
 // Nothing cancels a hash, so it must not start over forever.
 func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
+	unraced.Skip(t, "hashes thousands of keys at each compaction")
 	s := newStore(t)
 	for i := range 4000 {
 		put(t, s, s.AppliedIndex()+1, strconv.Itoa(i), "1")
