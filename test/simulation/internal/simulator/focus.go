@@ -12,12 +12,16 @@ type focus struct {
 }
 
 var (
-	areas = []*focus{
+	onFleet = &focus{"fleet", focusOnFleet}
+	onSpace = &focus{"space", focusOnSpace}
+	areas   = []*focus{
 		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"watches", focusOnWatches}, {"storage", focusOnStorage},
-		{"fleet", focusOnFleet}, {"disasters", focusOnDisasters}, {"space", focusOnSpace},
+		onFleet, {"disasters", focusOnDisasters}, onSpace,
 	}
 	mixed = &focus{"mixed", mixAll}
-	turns = slices.Concat([]*focus{mixed}, areas, areas)
+
+	// Cheap runs get more turns, so that the areas get similar shares of the CPU time.
+	turns = slices.Concat([]*focus{mixed, onFleet}, areas, []*focus{onFleet, onSpace}, areas, []*focus{onFleet})
 )
 
 // chooseFocus also returns how many smaller seeds have the same focus. A run that must
