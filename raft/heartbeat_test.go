@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,5 +98,27 @@ func TestHeartbeat_IsAnsweredForTheKnownLeaderOnly(t *testing.T) {
 		if (reply != nil) != x.want || reply != nil && (!reply.Success || reply.Term != x.term) {
 			t.Errorf("%s: %+v, want an answer: %v", name, reply, x.want)
 		}
+	}
+}
+
+// Otherwise a deposed leader that cannot deliver a checkpoint keeps its lease, and refuses
+// the pre-votes of the only other member that runs.
+func TestHeartbeat_FailsAtAMemberOfALaterTerm(t *testing.T) {
+	c := newCluster(t)
+	one, two := c.start(1), c.start(2) // without a configuration, two gets no other messages
+	one.sync(t)
+	send := func() error {
+		heartbeat := &hraft.AppendEntriesRequest{RPCHeader: one.transport.header(), Term: one.raft.CurrentTerm()}
+		return one.transport.AppendEntries(two.id, hraft.ServerAddress(address(2)), heartbeat, new(hraft.AppendEntriesResponse))
+	}
+	if err := send(); err != nil {
+		t.Fatalf("in the same term: %v", err)
+	}
+	vote := &hraft.RequestVoteRequest{RPCHeader: one.transport.header(), Term: one.raft.CurrentTerm() + 1, LeadershipTransfer: true}
+	if err := one.transport.RequestVote(two.id, hraft.ServerAddress(address(2)), vote, new(hraft.RequestVoteResponse)); err != nil {
+		t.Fatal(err)
+	}
+	if err := send(); !errors.Is(err, errDeposed) {
+		t.Errorf("in a later term: %v, want %v", err, errDeposed)
 	}
 }

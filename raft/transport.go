@@ -96,6 +96,8 @@ func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * e
 //     that is delayed between two checks can set the term back after an
 //     election, and committed entries of that term could be lost. While the main
 //     loop is busy, the transport answers them (heartbeat.go).
+//   - A heartbeat fails at a member of a later term. hraft learns terms only from
+//     replication, which may be stuck in a checkpoint, and would keep leading.
 //   - Followers get the commit index without waiting for the next entries
 //     (commit_broadcast.go).
 //   - Entries have their own streams and encoding (append_entries.go).
@@ -203,6 +205,9 @@ func (t *transport) AppendEntries(id hraft.ServerID, a hraft.ServerAddress,
 	case errors.Is(err, errDeposed): // says nothing about the member
 	case isHeartbeat(args):
 		t.noteReachable(id, err)
+		if err == nil && resp.Term > args.Term {
+			return errDeposed // hraft would ignore the term, and take the response for support
+		}
 	case err != nil:
 		t.noteReplicated(id, a, args, false)
 		t.awaitReachable(id)
