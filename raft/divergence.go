@@ -43,6 +43,14 @@ func (t *transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 	return err
 }
 
+// showHistory names the last entry of a checkpoint that was not delivered. A member that
+// has applied more refuses the checkpoint unread, and gets no other entries to check. It
+// would follow this leader until a later checkpoint passes its state and replaces it.
+func (t *transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) {
+	probe := &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: c.LastLogIndex, PrevLogTerm: c.LastLogTerm}
+	_ = t.exchange(target, probe, new(hraft.AppendEntriesResponse), nil) // the next attempt repeats it
+}
+
 // contradicts reports whether no log can have both entries. Term 0 names no entry.
 func (p position) contradicts(q position) bool {
 	if p.term == 0 || q.term == 0 {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	hraft "github.com/hashicorp/raft"
+
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -50,6 +52,27 @@ func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
 				t.Errorf("stopped with %v, want %v", err, ErrDiverged)
 			}
 		})
+	}
+}
+
+func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
+	l := followerAt20(t)
+	leader := l.start(1)
+	for leader.sync(t); leader.raft.CurrentTerm() <= l.term; leader.sync(t) {
+		l.kill(1)
+		leader = l.start(1)
+	}
+	meta, checkpoint, err := leader.openCheckpoint()
+	if err != nil || meta.Index >= 20 {
+		t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
+	}
+	leader.transport.sendCheckpoint = func(hraft.ServerID, string, *outgoingCheckpoint) error { return errors.New("older than the store") }
+	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
+	if leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint) == nil {
+		t.Error("the checkpoint was delivered")
+	}
+	if err := l.members[2].failed(); !errors.Is(err, ErrDiverged) {
+		t.Errorf("the follower has stopped with %v, want %v", err, ErrDiverged)
 	}
 }
 

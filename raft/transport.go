@@ -320,6 +320,7 @@ func (t *transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	}
 	if err != nil {
 		err = errors.Join(err, c.Close()) // an unreachable member gets a newer one later
+		t.showHistory(t.target(id, a), args)
 		t.awaitReachable(id)
 	}
 	return err
