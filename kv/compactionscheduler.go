@@ -24,6 +24,7 @@ type compactionScheduler struct {
 
 	mu      sync.Mutex // protects what follows
 	running int        // never more than really run, or a waiting one could be forgotten
+	opening bool       // see holdWhileOpening
 	closed  bool
 	check   *time.Timer   // runs startWaiting
 	idle    chan struct{} // closed when no compaction runs or may start; nil while nobody waits
@@ -43,6 +44,20 @@ func (s *compactionScheduler) Register(_ int, db pebble.DBForCompaction) {
 	defer s.mu.Unlock()
 	s.db = db
 	s.check = time.AfterFunc(idleCompactionCheckInterval, s.startWaiting)
+}
+
+// holdWhileOpening starts no compaction until opened is called. If pebble.Open fails, it
+// frees its caches without waiting for compactions, which then panic.
+func (s *compactionScheduler) holdWhileOpening() (opened func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.opening = true
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.opening = false
+		s.check.Reset(0)
+	}
 }
 
 // Unregister returns when db will not be called any more.
@@ -69,7 +84,7 @@ func (s *compactionScheduler) TrySchedule() (bool, pebble.CompactionGrantHandle)
 }
 
 func (s *compactionScheduler) mayStartLocked() bool {
-	return !s.closed && !time.Now().Before(s.pausedUntil) && s.running < s.db.GetAllowedWithoutPermission()
+	return !s.opening && !s.closed && !time.Now().Before(s.pausedUntil) && s.running < s.db.GetAllowedWithoutPermission()
 }
 
 // pause starts no compactions for a time, which it returns. Pebble would retry a

@@ -118,3 +118,15 @@ func TestCompactionScheduler_RestsInAnIdleStore(t *testing.T) {
 		d.scheduler.Unregister()
 	})
 }
+
+func TestCompactionScheduler_WaitsUntilPebbleIsOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newCompactingDB()
+		defer d.scheduler.Unregister()
+		opened := d.scheduler.holdWhileOpening()
+		d.want()
+		d.check(t, "while it opens", 0)
+		opened()
+		d.check(t, "once it is open", 1)
+	})
+}

@@ -181,7 +181,11 @@ func (s *Store) openPebble(o Options) (*pebble.DB, error) {
 		if err := s.removeOrphans(); err != nil {
 			s.logger().Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
+		release := s.scheduler.holdWhileOpening()
 		db, err := pebble.Open(o.Dir, s.options)
+		if err == nil {
+			release()
+		}
 		opened <- result{db, err}
 	}()
 	select {

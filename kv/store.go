@@ -45,7 +45,7 @@ type Options struct {
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size of the cache of records, outside of Go's heap; zero: 64 MiB
 
-	Space Space // until SetSpace; Pebble may compact while the store opens
+	Space Space // until SetSpace; Pebble may compact before Open returns
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer // nil: no metrics
