@@ -24,7 +24,7 @@ import (
 const (
 	// maxCPUTime limits a run, in seconds. The clock stands still while anybody
 	// runs, so that a loop without a pause never ends.
-	maxCPUTime = 120
+	maxCPUTime = 60
 	ruleRuns   = "the simulator neither crashes nor spins"
 )
 

@@ -36,7 +36,7 @@ func (c *client) useLargeValue() {
 	}
 	clients := slices.Repeat([]func(*client){(*client).readLargeValue}, 12+c.IntN(12))
 	if c.chance(60) { // each member copies all that these read, so only one exceeds the budget
-		clients = []func(*client){spendBudget(2), spendBudget(10), spendBudget(10), spendBudget(maxTxnOps - 1)}
+		clients = []func(*client){spendBudget(2), spendBudget(30), spendBudget(2), spendBudget(maxTxnOps - 1)}
 	}
 	var running sync.WaitGroup
 	for _, run := range clients {
@@ -45,9 +45,20 @@ func (c *client) useLargeValue() {
 		running.Go(func() { run(f) })
 	}
 	running.Wait()
+	c.fork().asRoot().watchFragments(put.Value)
 	c.insist(func(c *client) error {
 		return c.write(pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: largeKey, PrevKv: c.chance(50)}, new(pb.DeleteRangeResponse))
 	})
+}
+
+// watchFragments watches a revision that exceeds a response together with its previous values.
+func (c *client) watchFragments(value []byte) {
+	c.mayFail = true
+	out, small := new(pb.TxnResponse), append(slices.Clone(largeKey), 0)
+	r := txnOf(putOp(&pb.PutRequest{Key: largeKey, Value: value}), putOp(&pb.PutRequest{Key: small}))
+	if c.write(pb.KV_Txn_FullMethodName, r, out) == nil {
+		c.joinCrowd([]*pb.WatchCreateRequest{{Key: largeKey, RangeEnd: append(small, 0), StartRevision: out.Header.Revision, PrevKv: true, Fragment: true}}, 0)
+	}
 }
 
 // readLargeValue competes with others for the memory of responses.
