@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -255,14 +254,19 @@ func (f *forking) startCopies() {
 	f.write(f.copies, copiedSide)
 	if !f.inPlace {
 		f.addNewcomer()
+	} else if f.truncates && f.images == ofMajority && f.oneIn(2) { // then an original gets only checkpoints
+		f.write(f.copies, copiedSide)
+		for _, s := range f.copies {
+			s.trimLog()
+		}
 	}
 }
 
 func (f *forking) mayDiverge(err error) bool {
-	if errors.Is(err, raft.ErrDiverged) {
+	if hasDiverged(err) {
 		f.reach(stateForkDiverges)
 	}
-	return errors.Is(err, raft.ErrDiverged)
+	return hasDiverged(err)
 }
 
 // addNewcomer starts an empty machine whose setting join names both sides. The side that
