@@ -95,12 +95,17 @@ func (o *Origins) Of(revision int64) (Origin, error) {
 	return Origin{Time: o.time, User: o.writer.user, Expired: o.writer.expired}, nil
 }
 
+// existing returns the revisions that a following lookup can cover. Later ones may get
+// records of their own.
+func (o *Origins) existing() span { return span{0, o.store.Revision() + 1} }
+
 func (o *Origins) findTime(revision int64) error {
+	existing := o.existing()
 	before, from, err := o.store.Around(tableTime, revisionKey(revision))
 	if err != nil {
 		return err
 	}
-	o.times, o.time = span{0, math.MaxInt64}, time.Time{}
+	o.times, o.time = existing, time.Time{}
 	if from.Key != nil {
 		last, at, err := decodeTime(from)
 		if err != nil {
@@ -120,11 +125,12 @@ func (o *Origins) findTime(revision int64) error {
 }
 
 func (o *Origins) findUser(revision int64) error {
+	existing := o.existing()
 	at, next, err := o.store.Around(tableUser, revisionKey(revision+1))
 	if err != nil {
 		return err
 	}
-	o.users, o.writer = span{0, math.MaxInt64}, writer{}
+	o.users, o.writer = existing, writer{}
 	if next.Key != nil {
 		o.users.end = int64(binary.BigEndian.Uint64(next.Key))
 	}

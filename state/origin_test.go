@@ -228,3 +228,18 @@ func FuzzOrigin(f *testing.F) {
 		}
 	})
 }
+
+func TestOrigin_OfRevisionsMadeAfterALookup(t *testing.T) {
+	m, at := newestFormat(t), time.UnixMilli(1e12)
+	put := func(user string) []byte { return PutCommand(Identity{Name: user}, &pb.PutRequest{Key: []byte("k")}) }
+	mustFollow(t, m, TimeCommand(term, at), put("alice"))
+	lookup := m.Origins(at.Add(time.Second))
+	if _, err := lookup.Of(m.Store().Revision()); err != nil {
+		t.Fatal(err)
+	}
+	want := Origin{Time: at.Add(time.Minute), User: "bob"}
+	mustFollow(t, m, put(want.User), TimeCommand(term, want.Time))
+	if got, err := lookup.Of(m.Store().Revision()); got != want || err != nil {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+}
