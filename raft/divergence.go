@@ -48,6 +48,7 @@ func (t *transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 // would follow this leader until a later checkpoint passes its state and replaces it.
 func (t *transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) {
 	probe := &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: c.LastLogIndex, PrevLogTerm: c.LastLogTerm}
+	t.awaitUnmuted()
 	_ = t.exchange(target, probe, new(hraft.AppendEntriesResponse), nil) // the next attempt repeats it
 }
 
