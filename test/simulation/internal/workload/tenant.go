@@ -52,7 +52,7 @@ var tenantKinds = []string{"put", "delete", "get", "range", "stream", "poll", "t
 // runTenant uses keys with a lease whose ID the agent chooses.
 func (c *client) runTenant() {
 	kinds := slices.DeleteFunc(allKinds(), func(k kind) bool { return !slices.Contains(tenantKinds, k.name) })
-	kinds = append(kinds, kind{"foreign", 5, (*client).trespass}, kind{"chosen", 5, (*client).useChosenLease}, kind{"own", 5, (*client).useOwnLease})
+	kinds = append(kinds, kind{"foreign", 20, (*client).trespass}, kind{"chosen", 5, (*client).useChosenLease}, kind{"own", 5, (*client).useOwnLease})
 	if c.chance(50) {
 		c.own = c.grant(0, 1+c.Int64N(5)).GetID()
 	}
@@ -120,6 +120,11 @@ func (c *client) trespass() {
 	c = c.asRoot()
 	c.mayFail = true
 	id, ttl := 1+c.Int64N(sharedLeases), new(pb.LeaseTimeToLiveResponse)
+	c.w.locked(func() {
+		for n := 0; n < sharedLeases && c.w.grantAt(id, c.w.newest()) == nil; n++ {
+			id = id%sharedLeases + 1
+		}
+	})
 	a := pick(c.Rand,
 		attempt{pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Lease: id}, new(pb.PutResponse)},
 		attempt{pb.KV_Txn_FullMethodName, txnOf(txnOp(txnOf(putOp(&pb.PutRequest{Key: c.key(), Lease: id})))), new(pb.TxnResponse)},
