@@ -141,9 +141,12 @@ func isInterrupted(err error) bool {
 }
 
 func (m *machine) options(p *host.Process) (daemon.Options, error) {
-	load := func() (settings.Config, error) { return settings.Load(os.DevNull, nil, m.flags(p)) }
+	load := func() (settings.Config, error) {
+		config, err := settings.Load(os.DevNull, nil, m.flags(p))
+		m.scheduleBackups(&config)
+		return config, err
+	}
 	config, err := load()
-	m.scheduleBackups(&config)
 	return daemon.Options{
 		Config: config, Reload: load, Level: new(slog.LevelVar), Logger: slog.New(machineLog{machine: m}), Version: "simulated", Probe: probe{m},
 		Steps: m.cluster.plan.tuning.steps(),
