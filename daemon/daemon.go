@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -391,5 +392,6 @@ func (d *Daemon) formCluster(ctx context.Context) error {
 // one has joined.
 func (d *Daemon) hasPeers() bool {
 	members := d.node.Members()
-	return len(members) > 1 || len(members) == 0 && d.dir.member.Joined != nil
+	other := slices.ContainsFunc(members, func(m raft.Member) bool { return m.ID != d.dir.memberID() }) // this one may be removed
+	return other || len(members) == 0 && d.dir.member.Joined != nil
 }

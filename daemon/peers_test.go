@@ -20,7 +20,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 // connect opens an unused connection between two members.
@@ -178,6 +180,29 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 	}
 	if list := other.list(); len(list) != 2 {
 		t.Errorf("after the removal: %v", list)
+	}
+}
+
+// Its log ends with a configuration of one member, and it must not take itself for that one.
+func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
+	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.memberID() })
+	leader, removed := members[at], members[(at+1)%3]
+	for _, m := range []*testMember{members[(at+2)%3], removed} {
+		must(t, leader.d.node.Remove(testContext(t), m.d.dir.memberID()))
+	}
+	testprocess.Eventually(t, "the removal in its log", func() error {
+		if ids := removed.d.memberIDs(); len(ids) != 1 {
+			return fmt.Errorf("it lists %x", ids)
+		}
+		return nil
+	})
+	o := removed.restartOptions()
+	must(t, removed.shutdown())
+	_, err := committed(leader.d.node.Propose(testContext(t), state.MemberRemoveCommand(rootIdentity, removed.d.dir.memberID())))
+	must(t, err)
+	if err := startMember(t, o).awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "was removed from cluster") {
+		t.Errorf("the removed member ended with %v", err)
 	}
 }
 
