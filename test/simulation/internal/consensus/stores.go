@@ -3,6 +3,7 @@
 package consensus
 
 import (
+	"os"
 	"slices"
 
 	hraft "github.com/hashicorp/raft"
@@ -23,7 +24,7 @@ func (m *Member) wrapStores(log logstore.Store, stable logstore.StableStore) (lo
 		m.loadLog(log)
 		m.checkPast()
 	})
-	return logStore{log, m}, voteStore{stable, m}
+	return logStore{log, m, new(bool)}, voteStore{stable, m}
 }
 
 func (m *Member) loadVote(s logstore.StableStore) {
@@ -66,7 +67,22 @@ func (m *Member) loadLog(s logstore.Store) {
 
 type logStore struct {
 	logstore.Store
-	member *Member
+	member  *Member
+	closing *bool
+}
+
+func (s logStore) Close() error {
+	*s.closing = true
+	return s.Store.Close()
+}
+
+// FirstIndex does not wait for Close. The simulator calls it for a member's status, and
+// would wait forever if the process ended with the store locked.
+func (s logStore) FirstIndex() (uint64, error) {
+	if *s.closing {
+		return 0, os.ErrClosed
+	}
+	return s.Store.FirstIndex()
 }
 
 func (s logStore) GetLog(index uint64, l *hraft.Log) error {
