@@ -270,6 +270,7 @@ func (c *client) timeToLive(id int64) {
 
 // listLeases returns the IDs in order. Only a member without a leader may list old ones.
 func (c *client) listLeases() (ids []int64, err error) {
+	began := c.w.config.Now() // a member that wakes from a pause reports a leader, and then forgets it
 	w, out, before := c.w, new(pb.LeaseLeasesResponse), c.status()
 	k := c.newCall(pb.Lease_LeaseLeases_FullMethodName, new(pb.LeaseLeasesRequest))
 	if err := c.invoke(k, out); err != nil {
@@ -287,7 +288,7 @@ func (c *client) listLeases() (ids []int64, err error) {
 	slices.Sort(ids)
 	after := c.status()
 	led := !c.target.Agent && before.GetLeader() != 0 && after.GetLeader() == before.Leader && after.RaftTerm == before.RaftTerm &&
-		w.config.Now()-k.sent < maxLeaderCheck
+		w.config.Now()-began < maxLeaderCheck
 	w.verify(ruleLease, k, func() string {
 		first := w.floorOf(k, out.Header)
 		if led {
