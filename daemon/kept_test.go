@@ -84,17 +84,23 @@ func stopAll(members []*testMember) {
 // remove removes a member and waits until it has ended.
 func (m *testMember) remove(other *testMember) {
 	m.t.Helper()
-	ctx, id := testContext(m.t), other.d.dir.memberID()
+	m.removeID(other.d.dir.memberID())
+	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
+		m.t.Fatalf("the removed member ended with %v", err)
+	}
+}
+
+// removeID repeats the request if a change of leader has refused it, or left its outcome unknown.
+func (m *testMember) removeID(id uint64) {
+	m.t.Helper()
+	ctx := testContext(m.t)
 	_, err := m.client.MemberRemove(ctx, id)
-	for errors.Is(err, rpctypes.ErrTimeout) { // a change of leader leaves the outcome unknown
+	for errors.Is(err, rpctypes.ErrTimeout) || errors.Is(err, rpctypes.ErrNoLeader) {
 		if _, err = m.client.MemberRemove(ctx, id); errors.Is(err, rpctypes.ErrMemberNotFound) {
 			err = nil
 		}
 	}
 	must(m.t, err)
-	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
-		m.t.Fatalf("the removed member ended with %v", err)
-	}
 }
 
 func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {

@@ -20,9 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 // connect opens an unused connection between two members.
@@ -186,21 +184,11 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 // Its log ends with a configuration of one member, and it must not take itself for that one.
 func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.memberID() })
-	leader, removed := members[at], members[(at+1)%3]
-	for _, m := range []*testMember{members[(at+2)%3], removed} {
-		must(t, leader.d.node.Remove(testContext(t), m.d.dir.memberID()))
-	}
-	testprocess.Eventually(t, "the removal in its log", func() error {
-		if ids := removed.d.memberIDs(); len(ids) != 1 {
-			return fmt.Errorf("it lists %x", ids)
-		}
-		return nil
-	})
-	o := removed.restartOptions()
+	last, removed := members[0], members[1]
+	last.removeID(members[2].d.dir.memberID())
+	last.removeID(removed.d.dir.memberID())
+	o := removed.restartOptions() // the leader usually still delivers the last entry, but need not
 	must(t, removed.shutdown())
-	_, err := committed(leader.d.node.Propose(testContext(t), state.MemberRemoveCommand(rootIdentity, removed.d.dir.memberID())))
-	must(t, err)
 	if err := startMember(t, o).awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "was removed from cluster") {
 		t.Errorf("the removed member ended with %v", err)
 	}
