@@ -14,12 +14,15 @@ import (
 	"github.com/cleatd/cleat/test/simulation/internal/overlay"
 )
 
-// output runs a command and returns what it printed.
+// output runs a command and returns its standard output. The go command reports its
+// downloads on standard error.
 func output(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
-	text, err := cmd.CombinedOutput()
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	text, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s: %v\n%s", cmd, err, text)
+		t.Fatalf("%s: %v\n%s%s", cmd, err, text, &stderr)
 	}
 	return strings.TrimSpace(string(text))
 }
