@@ -57,6 +57,14 @@ func (c *client) warmCache() {
 	close(warm)
 	read(4, 1)
 	read(3, 10*time.Millisecond)
+	// No option of a read may change the copy.
+	other := c.rangeRequest()
+	other.Key, other.RangeEnd, other.Revision, other.Serializable = r.Key, r.RangeEnd, 0, true
+	other.SortOrder, other.SortTarget = pb.RangeRequest_SortOrder(c.IntN(3)), pb.RangeRequest_SortTarget(c.IntN(5))
+	if !c.failed {
+		_, _ = c.get(other)
+	}
+	read(1, 1)
 }
 
 // audit reads keys one by one whenever its member has started or installed a checkpoint,
