@@ -22,6 +22,8 @@ var raceFaults = []*kind{racesFault, stallsFault}
 var (
 	racesFault  = &kind{"races", 2, inRounds((*injection).race, time.Second)}
 	stallsFault = &kind{"stalled requests", 0.5, inRounds((*injection).stallRequests, 400*time.Millisecond)}
+	// Only the focus on clients has it.
+	overtakingFault = &kind{"overtaken requests", 0, overtakeRequests}
 )
 
 // inRounds makes a fault that repeats a round, with pauses up to a limit.
@@ -142,12 +144,15 @@ func (i *injection) separate(m *machine) (side []*machine, rejoin func()) {
 	return side, cut(linksBetween(side, rest))
 }
 
-// stalls pair a topic with the goroutines that its writes overtake. A goroutine stalls at
-// few of its places, so that the rest of its work is quick. Repeated rows are more likely.
-var stalls = []struct {
+// stall pairs a topic with the goroutines that its writes overtake. A goroutine stalls at
+// few of its places, so that the rest of its work is quick.
+type stall struct {
 	topic            workload.Topic
 	packages, caller string
-}{
+}
+
+// Repeated rows are more likely.
+var stalls = []stall{
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
 	{workload.Grants, "", "api.(*Server).leaseTimeToLive"},
@@ -171,6 +176,39 @@ func (i *injection) stallRequests(over <-chan struct{}) {
 		burst()
 		sleep(i.duration(d.Longest/10, d.Longest), over)
 	}
+}
+
+// overtakings have topics that order their requests themselves, so few rounds are enough.
+var overtakings = []stall{
+	{workload.ColdKeys, "kv", "api."},
+	{workload.Deadlines, "api", "api."},
+	{workload.Inspections, "", "api.(*Server).readList"},
+}
+
+// overtakeRequests takes turns among the overtakings, while responses reach agents late.
+func overtakeRequests(i *injection) func() {
+	c, turn := i.cluster, i.IntN(len(overtakings))
+	var toAgents []host.Link
+	for _, to := range c.machines {
+		for _, from := range c.members() {
+			if to.role == agent {
+				toAgents = append(toAgents, host.Link{From: from.Machine, To: to.Machine})
+			}
+		}
+	}
+	return inRounds(func(i *injection, over <-chan struct{}) {
+		turn++
+		s := overtakings[turn%len(overtakings)]
+		d := host.Delays{Packages: []string{module + s.packages}, Callers: []string{module + s.caller}, OneIn: 1, Chance: 0.3, Longest: 100 * time.Millisecond}
+		if s.topic == workload.Deadlines {
+			d.Chance = 0.05 // its requests visit many places
+		}
+		c.logf("RACE of %s, with delays in %s below %s", s.topic, d.Packages, d.Callers)
+		defer each(c.members(), func(m *machine) func() { return m.delay(d) })()
+		defer host.Inject(host.LinkFault{Links: toAgents, Delay: i.duration(5*time.Millisecond, 20*time.Millisecond)})()
+		c.workload.Bursts(i.Uint64(), s.topic)()
+		sleep(2*d.Longest, over)
+	}, 50*time.Millisecond)(i)
 }
 
 // injectNamed injects another kind of fault with a random size.

@@ -36,7 +36,8 @@ func focusOnClients(p *plan, d dice) {
 		e.faults = append(e.faults, fault{number: p.faults, kind: racesFault, lasts: e.length, target: anyone, seed: d.Uint64()})
 		p.episodes = append(p.episodes, e)
 	}
-	p.faults++
-	stalls := fault{number: p.faults, kind: stallsFault, lasts: 5 * time.Second, target: anyone, seed: d.Uint64()}
-	p.episodes = append(p.episodes, episode{length: stalls.lasts, faults: []fault{stalls}, calm: deal(p, 6, 0, 0, 0, 10*time.Second)})
+	p.faults += 2
+	overtaking := fault{number: p.faults - 1, kind: overtakingFault, lasts: 1400 * time.Millisecond, target: anyone, seed: d.Uint64()}
+	stalls := fault{number: p.faults, kind: stallsFault, begins: overtaking.lasts, lasts: 5 * time.Second, target: anyone, seed: d.Uint64()}
+	p.episodes = append(p.episodes, episode{length: stalls.begins + stalls.lasts, faults: []fault{overtaking, stalls}, calm: deal(p, 6, 0, 0, 0, 10*time.Second)})
 }

@@ -73,11 +73,11 @@ func (c *client) shareLease() {
 // other clients inspect and renew it.
 func (c *client) regrant() {
 	id, pace := c.newLeaseID(), pick(c.Rand, 2*time.Millisecond, 10*time.Millisecond, 30*time.Millisecond)
-	for _, n := range c.Perm(4) {
+	for i, n := range c.Perm(4) {
 		if ttl := int64(2 + 2*n); c.grant(id, ttl) == nil && (c.failed || c.grant(id, ttl) == nil) {
 			return
 		}
-		_ = c.write(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: c.key(), Value: c.bytes(12), Lease: id}, new(pb.PutResponse))
+		c.putWith(c.key(), id)
 		for range 3 {
 			c.fork().asRoot().spawn(func(f *client) {
 				f.sleep(f.upTo(pace))
@@ -85,7 +85,11 @@ func (c *client) regrant() {
 			})
 		}
 		c.sleep(c.upTo(pace))
-		c.asRoot().spawn(func(f *client) { f.revoke(id) })
+		c.asRoot().spawn(func(f *client) {
+			if i < 3 || f.sleep(400*time.Millisecond) { // stalled requests still find the last grant
+				f.revoke(id)
+			}
+		})
 		c.sleep(c.upTo(100 * time.Microsecond)) // the next grant may share its entry
 	}
 }
