@@ -4,7 +4,6 @@ package api
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/kv"
-	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -276,9 +274,6 @@ func (s *Server) propose(ctx context.Context, c call, command []byte) (state.Rep
 	var reply state.Reply
 	err := s.traceStep(ctx, "agree", func(ctx context.Context) error {
 		result, err := s.config.Node.Propose(s.deadlines.context(ctx, c.start), command)
-		if errors.Is(err, raft.ErrWrongMember) && !errors.Is(err, raft.ErrNoLeader) {
-			return raft.ErrStopped // the leader has just removed this member, and refused the command
-		}
 		if err != nil {
 			return s.deadlines.waitError(ctx, err)
 		}
