@@ -25,6 +25,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
@@ -192,6 +194,28 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A member that restarts during its removal asks to be added, like a new one. It would stay
+// in raft's configuration without a record.
+func TestMemberRemoval_IsNotUndoneByAnArrival(t *testing.T) {
+	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
+	for _, m := range members {
+		m.d.removalLock.Lock() // no leader finishes the removal
+		defer m.d.removalLock.Unlock()
+	}
+	removed, left := members[2].d, members[0].d
+	ctx, id := testContext(t), removed.dir.memberID()
+	must(t, left.markLeaving(ctx, id, true))
+	must(t, left.node.Remove(ctx, id))
+	request := &admin.ArriveRequest{Name: removed.config().Name, PeerUrls: removed.peerURLs(), ClientUrls: removed.clientURLs(), Format: removed.newestFormat}
+	err := removed.peers.Invoke(ctx, 0, left.peerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
+	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is being removed") {
+		t.Errorf("the arrival returns %v; want Unavailable, because of the removal", err)
+	}
+	if _, listed := findMember(left.node.Members(), id); listed {
+		t.Errorf("member %x is in the configuration again", id)
+	}
 }
 
 // The member's connection to the leader closes in the middle of the removal.

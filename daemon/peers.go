@@ -137,6 +137,9 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	current, listed := findMember(s.node.Members(), id)
 	if listed {
 		update = s.node.SetAddress
+	} else if record, known := s.machine.Member(id); !known || record.Leaving {
+		// A member that restarts during its removal does not find itself in its configuration.
+		return nil, status.Errorf(codes.Unavailable, "member %s is being removed from the cluster", hexID(id))
 	}
 	if !listed || current.Address != address {
 		if err := update(ctx, id, address); err != nil {
