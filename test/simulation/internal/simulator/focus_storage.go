@@ -17,6 +17,7 @@ var (
 	oldEntryFault  = &kind{"rot of an old entry", 0, rotOldEntry}
 	failoverFault  = &kind{"failovers to slow disks", 0, failOverToSlowDisks}
 	slowFlushFault = &kind{"slow flushes", 0, slowFlushes}
+	historyFault   = &kind{"interrupted history compaction", 0, interruptCompaction}
 )
 
 // focusOnStorage has few members with tiny files, and starts them a few dozen times. A
@@ -29,11 +30,14 @@ func focusOnStorage(p *plan, d dice) {
 	p.tuning = tuning{diskPoll: 5 * time.Second}
 	p.kinds = []*kind{pick(d, networkFaults...), pick(d, diskFaults[:3]...)}
 	if p.voters == 1 {
-		p.addStorageEpisodes(d, crashLoopFault, crashLoopFault, crashLoopFault, slowFlushFault)
+		p.addStorageEpisodes(d, crashLoopFault, crashLoopFault, crashLoopFault, historyFault, slowFlushFault)
 		return
 	}
 	p.tuning.hashInterval = 1500 * time.Millisecond
 	p.addStorageEpisodes(d, shuffled(d, []*kind{crashLoopFault, damageFault, oldEntryFault, failoverFault})...)
+	if d.oneIn(2) {
+		p.addStorageEpisodes(d, historyFault)
+	}
 }
 
 // addStorageEpisodes adds an episode for each kind. A crash loop meets a few other faults.

@@ -38,6 +38,7 @@ const (
 	// In place of a path:
 	inLog        = "the log"
 	inCompaction = "the manifest, after a Pebble compaction"
+	inOutput     = "a table of a Pebble compaction"
 )
 
 var endings = []ending{
@@ -80,9 +81,28 @@ func crashLoop(i *injection) func() {
 			i.liveAlone()
 		}
 	}
-	m.awaitExit()
+	if m.awaitExit(); resizes && m.holds == 0 && (i.cluster.plan.voters > 1 || !i.oneIn(3)) {
+		i.failOpenings()
+	}
 	m.start()
 	return nothing
+}
+
+// failOpenings fails some of the syncs with which the store opens, each in a start that finds
+// a Pebble compaction undone.
+func (i *injection) failOpenings() {
+	const syncs = 7
+	m := i.machine
+	for _, n := range i.Perm(syncs)[:2] {
+		i.live(ending{byKill, inOutput}, 1, true)
+		m.awaitExit()
+		disarm := i.arm(ending{byError, "data/state"}, 1+n)
+		m.start()
+		m.awaitReady()
+		disarm()
+		m.kill() // the sync may have failed in the background
+		m.awaitExit()
+	}
 }
 
 // diskSizeAfter returns the size of the disk at the next start. On a small one, the store
@@ -134,7 +154,7 @@ func (i *injection) live(e ending, sync int, early bool) {
 		rounds = 2
 	case e.path == ".label" || e.path == "data/state": // these need flushes
 		value = func() []byte { return i.noise(i.bytes(2<<10, 16<<10)) }
-	case e.path == inCompaction:
+	case e.path == inCompaction || e.path == inOutput:
 		value = func() []byte { return i.noise(c.plan.sizes.memtable / 3) }
 	case e.how == byPowerLoss && c.plan.storesFrames() && !i.oneIn(3):
 		value = func() []byte { return logFrames(m.member.node.Status().Last+8, i.bytes(2000, 12000)) }
@@ -165,11 +185,11 @@ func (d dice) anySync(e ending) int {
 // arm lets the ending hit a sync.
 func (i *injection) arm(e ending, count int) (disarm func()) {
 	m := i.machine
-	if e.path == inCompaction {
+	if path := map[string]string{inCompaction: "MANIFEST", inOutput: ".sst"}[e.path]; path != "" {
 		over := make(chan struct{})
 		go func() {
 			if i.cluster.awaitFrom(compacts, over, m) {
-				defer i.arm(ending{e.how, "MANIFEST"}, count)()
+				defer i.arm(ending{e.how, path}, count)()
 				<-over
 			}
 		}()

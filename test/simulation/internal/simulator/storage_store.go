@@ -14,7 +14,10 @@ import (
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-const ruleDurableManifest = "a start deletes tables only by a durable manifest"
+const (
+	ruleDurableManifest = "a start deletes tables only by a durable manifest"
+	ruleOpensFirst      = "no Pebble compaction runs while the store may still fail to open"
+)
 
 // compacts is the creation of a file by a Pebble compaction.
 const compacts event = "Pebble compaction"
@@ -24,6 +27,7 @@ type manifestFS struct {
 	vfs.FS
 	machine *machine
 	created bool // a file; from then on the manifest is this start's own
+	opened  bool // Pebble has stored its options, which is its last write in Open
 }
 
 func (m *machine) watchManifest(fs vfs.FS) vfs.FS {
@@ -34,9 +38,23 @@ func (f *manifestFS) Unwrap() vfs.FS { return f.FS }
 
 func (f *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if f.created = true; category == "pebble-compaction" {
-		host.Outside(func() { f.machine.cluster.emit(f.machine, compacts) })
+		host.Outside(func() { f.beginCompaction(name) })
 	}
 	return f.FS.Create(name, category)
+}
+
+// beginCompaction requires an open store: a failed Open frees what a compaction uses.
+func (f *manifestFS) beginCompaction(output string) {
+	m := f.machine
+	if !f.opened && filepath.Base(filepath.Dir(output)) == "state" {
+		m.cluster.failf(ruleOpensFirst, "%s creates %s", m, filepath.Base(output))
+	}
+	m.cluster.emit(m, compacts)
+}
+
+func (f *manifestFS) Rename(from, to string) error {
+	f.opened = f.opened || strings.HasPrefix(filepath.Base(to), "OPTIONS-")
+	return f.FS.Rename(from, to)
 }
 
 func (f *manifestFS) Remove(name string) error {
