@@ -234,6 +234,7 @@ func (c *cluster) limitSpace() {
 	}
 	for _, m := range c.members() {
 		m.Disk.Resize(int64(c.plan.space.reserve + spareRoom))
+		m.space.seenFree = map[string]int64{}
 		m.Disk.OnRefusal, m.Disk.OnPreallocation, m.Disk.OnMeasurement = m.checkRefusal, m.checkPreallocation, m.noteMeasurement
 	}
 	if c.awaitGrowth(time.Second) == nil {

@@ -17,7 +17,8 @@ type machineSpace struct {
 	unfinished   []string // tables and blob files that were not closed
 	store        *storeFS // of the last start
 	measurements []measurement
-	mergeDelay   time.Duration // of each file of a Pebble compaction
+	seenFree     map[string]int64 // in the last measurement of each goroutine
+	mergeDelay   time.Duration    // of each file of a Pebble compaction
 }
 
 // episodeSpace is the part that begins anew with each episode.
@@ -127,8 +128,17 @@ func (m *machine) checkRefusal(path string, bytes int64) {
 }
 
 // checkPreallocation allows half of the free space, and some more for concurrent writes.
+// A member that a fault has held up may act on the space that it saw before.
 func (m *machine) checkPreallocation(path string, bytes int64) {
-	if free := m.Disk.Free(); bytes > free/2+64<<10 && !m.hindered() {
+	free := m.Disk.Free()
+	if m.hindered() {
+		seen, measured := m.space.seenFree[goroutineID()]
+		if !measured || !isSegment(path) {
+			return
+		}
+		free = max(free, seen)
+	}
+	if bytes > free/2+64<<10 {
 		m.cluster.failf(ruleMargin, "%s preallocates %d of %d free bytes for %s", m, bytes, free, path)
 	}
 }

@@ -35,6 +35,7 @@ type measurement struct {
 func (m *machine) noteMeasurement() {
 	s, now := m.cluster.plan.space, measurement{host.Now(), m.Disk.Free(), m.ballast()}
 	m.space.measurements = append(m.recentMeasurements(), now)
+	m.space.seenFree[goroutineID()] = now.free
 	f := m.space.store
 	if f == nil {
 		return

@@ -64,8 +64,7 @@ func (f *storeFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 // currentJob allows a compaction all but the margin, or half of the least free space that
 // it can have seen before its first file.
 func (f *storeFS) currentJob() *storeJob {
-	var stack [32]byte
-	id := strings.Fields(string(stack[:runtime.Stack(stack[:], false)]))[1] // "goroutine 7 [running]:"
+	id := goroutineID()
 	j := f.jobs[id]
 	if j == nil {
 		j = &storeJob{begun: host.Now(), floor: f.machine.cluster.plan.space.margin()}
@@ -75,6 +74,11 @@ func (f *storeFS) currentJob() *storeJob {
 		j.floor = min(j.floor, f.machine.Disk.Free()/2)
 	}
 	return j
+}
+
+func goroutineID() string {
+	var stack [32]byte
+	return strings.Fields(string(stack[:runtime.Stack(stack[:], false)]))[1] // "goroutine 7 [running]:"
 }
 
 func (f *storeFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
