@@ -43,7 +43,9 @@ func (p *plan) drawStorm(d dice) {
 		add(pick(d, stopApart, stopApart, stopApart, basicKind("power loss of a group")), e.length/2, trigger{event: sends, count: 1})
 	} else {
 		e.until = trigger{event: pick(d, streams, streams, streams, streams, sends, receives, elected, elected, elected, votes, loses, loses, loses), count: 1}
-		if e.until.event != loses && !d.oneIn(6) {
+		if p.voters == 3 && len(p.episodes)%7 == 3 { // in a larger majority, a third member would depose the leader
+			e.until.event = lingers
+		} else if e.until.event != loses && !d.oneIn(6) {
 			e.until.delay = d.duration(10*time.Microsecond, 2*time.Millisecond)
 			e.until.stall = 2 * e.until.delay
 		}

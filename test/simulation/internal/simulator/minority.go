@@ -14,13 +14,14 @@ func (c *cluster) loseMinority(e episode, d dice) (majority []*machine, releases
 	if e.until.event != "" {
 		ctx, cancel := context.WithTimeout(context.Background(), e.length)
 		defer cancel()
+		c.logf("the episode ends at: %s", e.until.event)
 		source = c.await(e.until, ctx.Done())
 	}
 	lost, needed := source, c.furthestBehind()
 	switch {
 	case e.until.event == elected && source != nil:
 		lost, needed = nil, source
-	case e.until.event == loses && source != nil:
+	case (e.until.event == loses || e.until.event == lingers) && source != nil:
 		lost, needed = c.newestLeader(), source
 	case e.until.event != "" && source == nil && c.newestLeader() != nil: // it may be stuck
 		needed = c.newestLeader()

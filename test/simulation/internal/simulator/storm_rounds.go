@@ -52,6 +52,8 @@ func (r *rounds) run() {
 	}
 	for sleep(0, r.over) {
 		switch {
+		case r.cluster.awaits(lingers):
+			r.outliveSuccessor()
 		case r.installed != nil && !r.oneIn(3):
 			r.leadAll(r.installed)
 		case r.oneIn(3):
@@ -173,6 +175,37 @@ func (r *rounds) overtake(m *machine, truncates bool) {
 	}
 	r.partition(r.absent, false)
 	r.await(func() bool { return !r.lags(m) })
+}
+
+// lingers is the moment at which a deposed leader has not heard of a successor that has committed.
+const lingers event = "unnoticed succession"
+
+// outliveSuccessor replaces a leader without its knowledge, while a follower needs its log or
+// a checkpoint. The follower gets that from the successor.
+func (r *rounds) outliveSuccessor() {
+	old := r.cluster.newestLeader()
+	behind := r.minority(allBut(shuffled(r.dice, r.cluster.members()), append(slices.Clone(r.absent), old)...))
+	if old == nil || len(behind) == 0 {
+		r.leadMajority()
+		return
+	}
+	r.partition(slices.Concat(behind, r.absent), false)
+	for range 3 {
+		r.await(r.write(old))
+	}
+	if !r.oneIn(6) {
+		old.trimLog()
+	}
+	r.pause()
+	r.partition(append(slices.Clone(r.absent), old), true)
+	next := r.candidate(slices.Concat(r.far, behind))
+	r.elect(next, nil)
+	r.await(r.write(next))
+	r.await(func() bool { return !slices.ContainsFunc(behind, r.lags) })
+	if m := old.running(); m != nil && m.leads > 0 && next != nil && r.cluster.newestLeader() == next {
+		old.logf("STORM leaves it deposed")
+		r.cluster.emit(old, lingers)
+	}
 }
 
 // minority returns the longest prefix of machines that leaves a majority of the voters.

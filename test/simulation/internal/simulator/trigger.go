@@ -115,3 +115,8 @@ func (c *cluster) awaitFrom(e event, over <-chan struct{}, sources ...*machine) 
 		}
 	}
 }
+
+// awaits reports whether a trigger waits for an event.
+func (c *cluster) awaits(e event) bool {
+	return slices.ContainsFunc(c.armed, func(a *armed) bool { return a.event == e })
+}
