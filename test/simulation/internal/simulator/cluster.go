@@ -93,6 +93,7 @@ func (c *cluster) run() {
 	c.liftSpaceLimits()
 	c.finishClients()
 	c.checkBackups()
+	c.checkAgentFailover()
 	c.checkCorruptionAlarm()
 	if t := c.plan.tuning; t.hashInterval == 0 && t.retention == 0 { // disasters need writes, and the whole history
 		c.playDisasters()

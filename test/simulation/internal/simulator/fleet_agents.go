@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+const ruleAgentFinds = "an agent serves if it reaches any member with a quorum"
+
+// agentPatience covers an agent's check of its member and the search for another, by the
+// slowest clock.
+const agentPatience = 40 * time.Second
+
+// checkAgentFailover leaves an agent one useful member, then only the others, and then the
+// first one again. It needs an agent that knows all addresses.
+func (c *cluster) checkAgentFailover() {
+	d, members := newDice(c.plan.seed, 34), c.members()
+	agents, m := allBut(c.machines, members...), pick(d, members...)
+	changed := c.fleet.moves > 0 || len(c.fleet.removals) > 0 || c.fleet.rotates || c.plan.certificateLife > 0
+	if len(agents) == 0 || changed || c.plan.tuning.hashInterval > 0 || !m.expendable() || !d.oneIn(3) {
+		return
+	}
+	a, others := pick(d, agents...), allBut(members, m)
+	refused := host.LinkFault{Links: linksBetween([]*machine{a}, others), Reset: 1}
+	isolated := host.LinkFault{Links: linksBetween([]*machine{m}, others), Cut: true}
+	for step, f := range []host.LinkFault{refused, isolated, refused} {
+		a.logf("step %d of the failover from and to %s", step+1, m)
+		heal := host.Inject(f)
+		ctx, cancel := context.WithTimeout(context.Background(), agentPatience)
+		if err := eventually(ctx, time.Second, a.read); err != nil {
+			c.failf(ruleAgentFinds, "in step %d of the failover from and to %s: %v", step+1, m, err)
+		}
+		cancel()
+		heal()
+		c.checkRecovery()
+	}
+}
