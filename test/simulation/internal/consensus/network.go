@@ -35,9 +35,10 @@ const (
 // Exchange is a request that is about to be sent, or that has taken effect and whose
 // sender has no reply yet.
 type Exchange struct {
-	Kind   Kind
-	Unsent bool
-	To     uint64 // the receiver of an unsent one
+	Kind     Kind
+	Unsent   bool
+	To       uint64 // the receiver of an unsent one
+	Proposal bool   // an unsent call that forwards commands
 	// Repeat delivers the request again, also to a later start of its receiver, and does
 	// not block. It is nil for an unsent one, and for a call that cleat never repeats.
 	Repeat func()
@@ -54,9 +55,12 @@ var errLost = errors.New("the simulator has lost a message")
 // repeatTimeout limits a repeated call or checkpoint, for which nobody waits.
 const repeatTimeout = 5 * time.Second
 
+// callPropose is the kind of a call that forwards commands (raft/calls.go).
+const callPropose = 1
+
 // unrepeatable are the calls that propose, change the configuration, transfer the
 // leadership, or carry a request of package daemon (raft/calls.go).
-var unrepeatable = []byte{1, 6, 7, 8}
+var unrepeatable = []byte{callPropose, 6, 7, 8}
 
 type network struct {
 	raft.Network
@@ -116,7 +120,7 @@ func (n *network) acceptAll() {
 }
 
 func (n *network) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
-	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true, To: member}); err != nil {
+	if err := n.intercept(ctx, Exchange{Kind: Call, Unsent: true, To: member, Proposal: request[1] == callPropose}); err != nil {
 		return nil, err
 	}
 	reply, err := n.Network.Call(ctx, member, address, request)

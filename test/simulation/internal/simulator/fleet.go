@@ -95,7 +95,7 @@ type machineFleet struct {
 	starts         int           // of members, up to their open log
 	former         uint64        // the member that rejoins, until the new one has started
 	moved          bool          // its address or its member has changed since the cluster formed
-	listedFirst    bool          // in its own setting join
+	asksFirst      *machine      // the first in its setting join, which may be itself; nil: the usual order
 	upgraded       bool          // to the newest format
 	stray          bool
 	image          files  // of its data directory

@@ -87,8 +87,8 @@ func (c *cluster) joinList() string { return joinOf(c.members()) }
 
 // joinList returns the same list in the order of the machine's own settings.
 func (m *machine) joinList() string {
-	if m.fleet.listedFirst {
-		return joinOf(slices.Concat([]*machine{m}, allBut(m.cluster.members(), m)))
+	if first := m.fleet.asksFirst; first != nil {
+		return joinOf(slices.Concat([]*machine{first}, allBut(m.cluster.members(), first)))
 	}
 	return m.cluster.joinList()
 }
@@ -183,5 +183,5 @@ func (m *member) compareList(want []*machine) error {
 			return fmt.Errorf("has the configuration %v; want %v for %s", listed, entry, w)
 		}
 	}
-	return nil
+	return m.compareAlarms(want)
 }

@@ -27,7 +27,8 @@ type fork struct {
 	between   interlude
 	truncates bool // the originals write far ahead and truncate their logs, so a copy needs a checkpoint
 
-	oneReturns bool // at first only one original runs, which must be enough to end a lone copy
+	copiesTruncate bool // so an original gets only checkpoints
+	oneReturns     bool // at first only one original runs, which must be enough to end a lone copy
 }
 
 // images says whose disks are copied.
@@ -66,7 +67,7 @@ const (
 const sideKey, originalSide, copiedSide = "side", "original", "copied"
 
 // drawFork returns the fork of a run, or nil for none. The list is not shuffled, so that
-// any twelve runs in a row have all of it.
+// any thirteen runs in a row have all of it.
 func drawFork(round uint64, d dice) *fork {
 	running, whatever := pick(d, nothingElse, forgetting), pick(d, nothingElse, forgetting, downtime, shrinking)
 	forks := []*fork{
@@ -78,6 +79,7 @@ func drawFork(round uint64, d dice) *fork {
 		nil,
 		{images: ofMajority, inPlace: true, between: shrinking},
 		{images: ofOne, between: whatever},
+		{images: ofMajority, inPlace: true, between: pick(d, forgetting, downtime), truncates: true, copiesTruncate: true},
 		{images: ofLoneFounder, inPlace: true, between: forgetting, truncates: true},
 		nil,
 		{images: pick(d, ofLoneFounder, ofMajority), inPlace: true, between: pick(d, running, running, downtime)},
@@ -254,7 +256,7 @@ func (f *forking) startCopies() {
 	f.write(f.copies, copiedSide)
 	if !f.inPlace {
 		f.addNewcomer()
-	} else if f.truncates && f.images == ofMajority && f.oneIn(2) { // then an original gets only checkpoints
+	} else if f.copiesTruncate || f.truncates && f.images == ofMajority && f.oneIn(2) {
 		f.write(f.copies, copiedSide)
 		for _, s := range f.copies {
 			s.trimLog()

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -10,6 +11,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
@@ -130,14 +134,7 @@ func (j *job) joinFounder(founder *machine, voters []*machine) {
 	}
 	switch way {
 	case byCommand:
-		j.until("cleatctl join succeeds", func() error {
-			if j.clusterID() == founder.clusterID() {
-				return nil
-			}
-			_, err := j.command("join", "--no-wait", "--token", token, founder.address(peerPort))
-			return errors.Join(err, errors.New("it is still alone"))
-		})
-		j.awaitVote(founder)
+		j.joinByCommand(founder, token)
 		return
 	case bySettings:
 		j.Disk.WriteFile("token", token)
@@ -152,6 +149,45 @@ func (j *job) joinFounder(founder *machine, voters []*machine) {
 	j.kill()
 	j.start()
 	j.awaitVote(founder)
+}
+
+// joinByCommand joins a machine that has run alone. A client may write to it until the last
+// moment, and then its data must be kept.
+func (j *job) joinByCommand(founder *machine, token string) {
+	former, written, over := j.member, false, make(chan struct{})
+	if !j.oneIn(4) {
+		t := trigger{event: pick(j.dice, admits, admitted), count: 1, stall: j.duration(time.Millisecond, 20*time.Millisecond)}
+		go func() {
+			if j.cluster.await(t, over) != nil {
+				written = former.acknowledgesPut()
+			}
+		}()
+	}
+	args := []string{"join", "--no-wait", "--token", token}
+	j.until("cleatctl join succeeds", func() error {
+		if j.clusterID() == founder.clusterID() {
+			return nil
+		}
+		_, err := j.command(append(args, founder.address(peerPort))...)
+		if says(err, "give up this member's data") {
+			args = append(args, "--discard")
+		}
+		return errors.Join(err, errors.New("it is still alone"))
+	})
+	close(over)
+	if j.awaitVote(founder); written && !j.holdsData(former.id) {
+		j.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", j.machine, former.id)
+	}
+}
+
+// acknowledgesPut writes to the machine, and reports whether this member has responded.
+func (m *member) acknowledgesPut() (acknowledged bool) {
+	_ = m.machine.callSocket(time.Second, func(ctx context.Context, conn *grpc.ClientConn) error { // it may be stopping
+		r, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(healthKey)})
+		acknowledged = err == nil && r.Header.MemberId == m.id
+		return err
+	})
+	return acknowledged
 }
 
 // interruptJoin lets the machine crash before some of its next writes, or of those during

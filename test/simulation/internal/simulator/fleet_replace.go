@@ -87,38 +87,47 @@ func removeSeveral(i *injection) func() {
 	if i.oneIn(8) {
 		slices.Reverse(targets)
 	}
-	for _, m := range targets {
+	for n, m := range targets {
 		next := *i
 		next.machine, next.seed = m, i.Uint64()
-		removeMember(&next)
+		next.removeMember(n > 0 && !i.oneIn(3))
 		c.await(trigger{event: proposes, count: 1, delay: i.duration(10*time.Microsecond, 5*time.Millisecond)}, after(c.plan.timeout/4))
 	}
 	return heal
 }
 
-// removeMember removes a member that may be running. Cleat has to refuse that as long as
-// it would take the quorum, unless a fault is hidden from it.
 func removeMember(i *injection) func() {
+	i.removeMember(i.oneIn(4))
+	return nothing
+}
+
+// removeMember removes a member that may be running, and may crash meanwhile. Cleat has to
+// refuse that as long as it would take the quorum, unless a fault is hidden from it.
+func (i *injection) removeMember(crashes bool) {
 	c := i.cluster
 	hidden := slices.ContainsFunc(c.members(), func(m *machine) bool { return m.fleet.job != nil && m.fleet.job.latent })
 	m := i.victim(func(m *machine) bool {
 		return m.expendable() || !hidden && slices.ContainsFunc(c.intactBut(m), func(o *machine) bool { return o.role == voter && o.fleet.job == nil })
 	})
 	if m == nil {
-		return nothing
+		return
 	}
 	m.condemn()
 	cluster := m.clusterID()
 	i.begin(m, func(j *job) {
-		if j.oneIn(2) {
-			j.rejoin(cluster)
-			return
+		disarm := nothing
+		if crashes {
+			disarm = j.interruptRemoval()
 		}
 		j.remove()
 		j.awaitDismissal()
+		disarm()
+		if j.oneIn(2) && !j.needsInvitation() {
+			j.rejoin(cluster)
+			return
+		}
 		j.replace(cluster)
 	})
-	return nothing
 }
 
 // promote gives a permanent learner a vote.
@@ -196,6 +205,9 @@ func (j *job) remove() {
 // awaitDismissal waits until the removed member has learned of it.
 func (j *job) awaitDismissal() {
 	j.until("the removed member exits", func() error {
+		if says(j.refused, "the cluster refuses this member") { // it has asked to be added, and has noted nothing
+			j.start()
+		}
 		if says(j.refused, "was removed") {
 			return nil
 		}
@@ -209,11 +221,12 @@ func (j *job) awaitDismissal() {
 func (j *job) replace(cluster uint64) {
 	release := j.hold()
 	j.wipe()
-	j.latent, j.fleet.listedFirst = false, j.oneIn(2)
+	j.latent, j.fleet.asksFirst = false, pick(j.dice, j.machine, nil)
 	delete(j.settings, "on-removal")
 	defer j.interruptJoin()()
-	if !j.oneIn(3) {
+	if !j.oneIn(3) && !j.needsInvitation() {
 		j.useClusterToken()
+		j.cluster.emit(j.machine, joins)
 		release()
 		j.awaitHealth(cluster)
 		j.cluster.reach(stateReplacedByToken)
@@ -224,10 +237,15 @@ func (j *job) replace(cluster uint64) {
 		j.role = learner
 	}
 	j.useInvitation()
+	j.cluster.emit(j.machine, joins)
 	release()
 	j.awaitHealth(cluster)
 	j.cluster.reach(stateInvited)
 }
+
+// needsInvitation is mostly true if a fault waits for the join. A machine with the cluster
+// token retries after any refusal, and an invited one must tell which are final.
+func (j *job) needsInvitation() bool { return j.cluster.awaits(joins) && !j.oneIn(8) }
 
 // mayAddLearner keeps enough voters for later faults. Old formats allow only one learner.
 func (c *cluster) mayAddLearner() bool {
@@ -275,12 +293,10 @@ func (j *job) awaitHealth(cluster uint64) {
 	})
 }
 
-// rejoin removes the member, and starts it again with on-removal = "rejoin".
+// rejoin starts a removed member again with on-removal = "rejoin".
 func (j *job) rejoin(cluster uint64) {
 	old := j.fleet.condemned
 	defer delete(j.settings, "on-removal")
-	j.remove()
-	j.awaitDismissal()
 	j.useClusterToken()
 	j.settings["on-removal"] = "rejoin"
 	defer j.interruptJoin()()
@@ -288,6 +304,7 @@ func (j *job) rejoin(cluster uint64) {
 	if j.oneIn(2) { // it also asks the members that it knew
 		j.settings["join"] = j.address(peerPort)
 	}
+	j.cluster.emit(j.machine, joins)
 	j.start()
 	for end := time.Now().Add(2 * time.Second); !j.intact() && time.Now().Before(end); {
 		time.Sleep(50 * time.Millisecond)

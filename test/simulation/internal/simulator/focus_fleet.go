@@ -31,7 +31,7 @@ func focusOnFleet(p *plan, d dice) {
 	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
 	p.kinds = []*kind{
 		lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, exodusFault,
-		moveFault, singleMoveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
+		firstRemovalFault, moveFault, singleMoveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
 	}
 	if p.learners > 0 {
 		p.kinds = append(p.kinds, promotionFault)
@@ -55,6 +55,11 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 	ordinary := func() *kind { return pick(d, pick(d, processFaults, networkFaults, messageFaults, diskFaults)...) }
 	add(change, p.timeout/10, trigger{}, pick(d, anyone, leader, follower))
 	e.faults[0].lasts = e.length
+	if change == firstRemovalFault { // the second needs all other voters
+		e.length = 6 * p.timeout
+		add(admitterRemovalFault, 0, trigger{event: joins, count: 1}, source)
+		return e
+	}
 	switch sparesOne := change == removalFault || change == singleMoveFault; { // these can begin without a third voter
 	case sparesOne && !d.oneIn(6), d.oneIn(6):
 		add(bystanderFault, p.timeout/10+time.Nanosecond, trigger{}, follower)
@@ -71,6 +76,11 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 	}
 	if d.oneIn(3) {
 		add(reloadFault, 0, trigger{event: admitted, count: 1}, source)
+	}
+	if f := &e.faults[0]; (change == lostDiskFault || change == lostLogFault) && d.oneIn(2) {
+		target := f.target
+		f.begins, f.trigger, f.target = 0, trigger{event: raisesAlarm, count: 1}, source
+		add(quotaFault, 0, trigger{}, target)
 	}
 	for range d.IntN(3) {
 		t := trigger{event: pick(d, admits, admitted, starts, configures, configures, logs, receives), count: pick(d, 1, 1, 2, 4)}
