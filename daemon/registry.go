@@ -131,6 +131,7 @@ const (
 func (d *Daemon) completeChanges(ctx context.Context) error {
 	for {
 		written := d.node.LogWritten()
+		d.evictRemoved(ctx)
 		promoted, removed := d.promoteLearners(ctx), d.finishRemovals(ctx)
 		if promoted && removed {
 			select {
@@ -195,4 +196,21 @@ func (d *Daemon) finishRemovals(ctx context.Context) (done bool) {
 		}
 	}
 	return done
+}
+
+// evictRemoved removes members from raft's configuration that the cluster has removed for
+// good. A member's arrival can overlap with its removal, and add it again.
+func (d *Daemon) evictRemoved(ctx context.Context) {
+	for _, m := range d.node.Members() {
+		if m.ID == d.dir.memberID() || !d.machine.Removed(m.ID) {
+			continue
+		}
+		err := d.node.Remove(ctx, m.ID)
+		switch {
+		case err == nil:
+			d.log.Info("removed member evicted from raft's configuration", "member", hexID(m.ID))
+		case !errors.Is(err, raft.ErrQuorumLoss) && ctx.Err() == nil:
+			d.log.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexID(m.ID), "cause", err)
+		}
+	}
 }
