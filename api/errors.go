@@ -73,7 +73,7 @@ var clientErrors = []struct{ cause, status error }{
 	{raft.ErrUnknown, rpctypes.ErrGRPCTimeoutDueToLeaderFail},
 	{raft.ErrTooLarge, rpctypes.ErrGRPCRequestTooLarge},
 	{raft.ErrStopped, rpctypes.ErrGRPCStopped},
-	{raft.ErrWrongMember, rpctypes.ErrGRPCStopped}, // the leader has just removed this member, or changed the one named
+	{raft.ErrNotMember, rpctypes.ErrGRPCStopped}, // the leader has just removed this member
 	{errStopping, rpctypes.ErrGRPCStopped},
 	{errLeaderLost, rpctypes.ErrGRPCNoLeader},
 	{context.Canceled, rpctypes.ErrGRPCCanceled},

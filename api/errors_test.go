@@ -27,7 +27,7 @@ func TestErrors_AreEtcds(t *testing.T) {
 		{fmt.Errorf("%w: lost", raft.ErrUnknown), rpctypes.ErrGRPCTimeoutDueToLeaderFail},
 		{raft.ErrTooLarge, rpctypes.ErrGRPCRequestTooLarge},
 		{raft.ErrStopped, rpctypes.ErrGRPCStopped},
-		{raft.ErrWrongMember, rpctypes.ErrGRPCStopped},
+		{raft.ErrNotMember, rpctypes.ErrGRPCStopped},
 		{kv.ErrFailed, rpctypes.ErrGRPCStopped},
 		{fmt.Errorf("%w: %w", raft.ErrUnknown, context.DeadlineExceeded), rpctypes.ErrGRPCTimeout},
 		{errors.New("a bug"), status.Error(codes.Internal, "a bug")},

@@ -264,6 +264,11 @@ func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string)
 	if !known {
 		return rpctypes.ErrGRPCMemberNotFound
 	}
+	// The registry compares URLs, and raft their addresses.
+	held := slices.ContainsFunc(m.node.Members(), func(s raft.Member) bool { return s.ID != id && s.Address == address })
+	if held && !m.reachableAt(ctx, id, address) {
+		return rpctypes.ErrGRPCPeerURLExist
+	}
 	record.PeerURLs = peerURLs
 	err = m.propose(ctx, state.MemberSetCommand(rootIdentity, record))
 	if errors.Is(err, rpctypes.ErrGRPCPeerURLExist) && m.reachableAt(ctx, id, address) {
@@ -305,9 +310,12 @@ func (m memberService) Promote(ctx context.Context, id uint64) error {
 	case !s.Learner:
 		return rpctypes.ErrGRPCMemberNotLearner
 	}
-	if err := m.node.Promote(ctx, id); errors.Is(err, raft.ErrLearnerNotReady) {
+	switch err := m.node.Promote(ctx, id); {
+	case errors.Is(err, raft.ErrLearnerNotReady):
 		return rpctypes.ErrGRPCLearnerNotReady
-	} else if err != nil {
+	case namesWrongMember(err): // it was promoted or removed meanwhile
+		return rpctypes.ErrGRPCMemberNotLearner
+	case err != nil:
 		return err
 	}
 	return m.propose(ctx, state.MemberPromoteCommand(rootIdentity, id))
@@ -318,5 +326,15 @@ func (m memberService) MoveLeader(ctx context.Context, to uint64) error {
 	if s, listed := findMember(m.node.Members(), to); !listed || s.Learner {
 		return rpctypes.ErrGRPCBadLeaderTransferee
 	}
-	return m.node.TransferLeadership(ctx, to)
+	err := m.node.TransferLeadership(ctx, to)
+	if namesWrongMember(err) {
+		return status.Errorf(codes.FailedPrecondition, "cleat: member %s cannot become the leader, because it does not respond", hexID(to))
+	}
+	return err
+}
+
+// namesWrongMember reports whether the leader has refused a request because of the member
+// that it names.
+func namesWrongMember(err error) bool {
+	return errors.Is(err, raft.ErrWrongMember) && !errors.Is(err, raft.ErrNotMember) && !errors.Is(err, raft.ErrUnreachable)
 }

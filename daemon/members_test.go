@@ -438,3 +438,14 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestMoveLeader_NamesAMemberThatIsDown(t *testing.T) {
+	members := startThreeWith(t, func(*Options) {})
+	down := members[2].d.dir.memberID()
+	must(t, members[2].shutdown())
+	members[0].awaitWrite()
+	err := memberService{members[0].d}.MoveLeader(testContext(t), down)
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), hexID(down)) {
+		t.Errorf("got %v; want FailedPrecondition with the member's ID", err)
+	}
+}

@@ -176,3 +176,27 @@ func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 	}
 	awaitRegistered(t, m)
 }
+
+func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
+	members := startThreeWith(t, func(*Options) {})
+	one, id := members[0], members[2].d.dir.memberID()
+	must(t, members[2].shutdown())
+	one.awaitWrite()
+	_, err := committed(one.d.node.Propose(testContext(t), state.MemberRemoveCommand(rootIdentity, id)))
+	must(t, err)
+	one.awaitStatus(func(*admin.StatusResponse) error { return want(slices.Contains(one.d.memberIDs(), id), false) })
+}
+
+func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
+	members := startThreeWith(t, func(*Options) {})
+	one, id := members[0], members[2].d.dir.memberID()
+	must(t, members[2].shutdown())
+	one.awaitWrite()
+	taken := []string{"HTTPS://" + members[1].d.peerAddress()}
+	if _, err := one.client.MemberUpdate(testContext(t), id, taken); !errors.Is(err, rpctypes.ErrPeerURLExist) {
+		t.Errorf("got %v, want %v", err, rpctypes.ErrPeerURLExist)
+	}
+	if record, _ := one.d.machine.Member(id); slices.Equal(record.PeerURLs, taken) {
+		t.Errorf("the refused update has changed the record to %v", record.PeerURLs)
+	}
+}

@@ -86,6 +86,10 @@ func decodeError(code byte, text string) error {
 	if text == "" {
 		return sentinel
 	}
+	// It has no code of its own, because older versions would not know that code.
+	if who, ok := strings.CutSuffix(text, ErrNotMember.Error()); ok {
+		return fmt.Errorf("%w: %s%w", sentinel, who, ErrNotMember)
+	}
 	return fmt.Errorf("%w: %s", sentinel, text)
 }
 
@@ -192,7 +196,7 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 		return n.handleRequest(ctx, from, body)
 	}
 	if _, ok := n.server(from); !ok {
-		return nil, fmt.Errorf("%w: %s is not a member of this cluster", ErrWrongMember, serverID(from))
+		return nil, fmt.Errorf("%w: %s is %w", ErrWrongMember, serverID(from), ErrNotMember)
 	}
 	switch kind {
 	case callPropose:

@@ -25,6 +25,9 @@ var (
 	// ErrWrongMember: the directory belongs to another member, or the member
 	// that a request names is not in the cluster, or is in it already.
 	ErrWrongMember = errors.New("raft: wrong member")
+	// ErrNotMember comes with ErrWrongMember if another member has refused a request
+	// because its configuration lacks this one. The request was not carried out.
+	ErrNotMember = errors.New("not a member of this cluster")
 	// ErrDamaged: a file of the directory is missing or damaged. Opening it
 	// again gives the same error.
 	ErrDamaged = errors.New("raft: damaged directory")
