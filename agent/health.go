@@ -10,9 +10,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 const (
@@ -68,10 +68,7 @@ func memberList(ctx context.Context, member grpc.ClientConnInterface, timeout ti
 
 // hasQuorum tells by the error of memberList whether the member has one. A refusal comes
 // from a member that has.
-func hasQuorum(err error) bool {
-	code := status.Code(err)
-	return err == nil || code != codes.Unavailable && code != codes.DeadlineExceeded
-}
+func hasQuorum(err error) bool { return !rpcerror.Unserved(err) }
 
 func (i *identity) noteMembers(list []*pb.Member) {
 	var urls []string

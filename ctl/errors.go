@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -162,7 +163,7 @@ func (e unservedError) hint(err error) string {
 func isTimeout(err error) bool {
 	known := etcdError(err)
 	return errors.Is(known, rpctypes.ErrTimeout) || errors.Is(known, rpctypes.ErrTimeoutDueToLeaderFail) ||
-		errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded
+		errors.Is(err, context.DeadlineExceeded) || rpcerror.Code(err) == codes.DeadlineExceeded
 }
 
 // etcdError converts a member's error as etcd's client does, which the admin API's
@@ -185,7 +186,7 @@ func hint(err error) string {
 			return known.next
 		}
 	}
-	switch status.Code(err) {
+	switch rpcerror.Code(err) {
 	case codes.DeadlineExceeded:
 		return hint(context.DeadlineExceeded)
 	case codes.ResourceExhausted:

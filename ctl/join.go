@@ -21,6 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -248,7 +249,7 @@ func explainJoinError(address string, err error) error {
 			return fmt.Errorf("join the cluster at %s: %s: %s", address, withoutPackageNames(text), known.next)
 		}
 	}
-	switch status.Code(err) {
+	switch rpcerror.Code(err) {
 	case codes.DeadlineExceeded:
 		return fmt.Errorf("join the cluster at %s: timed out, but the join may still succeed: check with cleatctl status; it is safe to run the same command again", address)
 	case codes.Unimplemented:

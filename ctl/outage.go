@@ -17,11 +17,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 // Without a leader, requests time out or wait, and none says why. So a command that fails
@@ -51,7 +51,7 @@ func (e unservedError) Unwrap() error { return e.error }
 // isUnserved reports whether an outage can be the cause of an error.
 func isUnserved(err error) bool {
 	return slices.ContainsFunc(unjoin(err), func(err error) bool {
-		code := status.Code(err)
+		code := rpcerror.Code(err)
 		if known := (rpctypes.EtcdError{}); errors.As(err, &known) {
 			code = known.Code()
 		}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -159,7 +160,7 @@ func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt fun
 		switch {
 		case err == nil:
 			return d.dir.open(d.config().RaftLog)
-		case status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded:
+		case !rpcerror.Unserved(err):
 			return fmt.Errorf("%w: join %s: %s", ErrConfig, members, status.Convert(err).Message())
 		case !logged:
 			d.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
@@ -200,7 +201,7 @@ func askOneOf(addresses []string, ask func(address string) error) error {
 		switch err := ask(address); {
 		case errors.As(err, new(outsiderError)):
 			outside = cmp.Or(outside, err)
-		case status.Code(err) == codes.Unavailable, status.Code(err) == codes.DeadlineExceeded:
+		case rpcerror.Unserved(err):
 			silent = err
 		default:
 			return err

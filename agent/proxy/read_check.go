@@ -7,9 +7,9 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 // answer returns the response to a request from the copy of its range, or nil if the
@@ -135,9 +135,7 @@ func (s *readSession) runChecks(ctx context.Context) error {
 	for {
 		select {
 		case <-s.checks:
-			switch err := s.check(ctx); status.Code(err) {
-			case codes.OK, codes.Unavailable, codes.DeadlineExceeded: // there may be no majority
-			default:
+			if err := s.check(ctx); err != nil && !rpcerror.Unserved(err) { // there may be no majority
 				return err
 			}
 		case <-ctx.Done():

@@ -12,10 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 const (
@@ -99,8 +98,7 @@ func isSlow(request any) bool {
 
 // isMemberFailure reports whether another member, or the same one later, may succeed.
 func isMemberFailure(err error) bool {
-	code := status.Code(err)
-	return code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev)
+	return rpcerror.Unserved(err) || errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev)
 }
 
 // pause waits for a while, or until ctx ends.
