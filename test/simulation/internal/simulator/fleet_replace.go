@@ -207,8 +207,7 @@ func (j *job) awaitDismissal() {
 	j.until("the removed member exits", func() error {
 		if says(j.refused, "the cluster refuses this member") { // it has asked to be added, and has noted nothing
 			j.start()
-		}
-		if says(j.refused, "was removed") {
+		} else if says(j.refused, "was removed") {
 			return nil
 		}
 		j.followAddresses()
