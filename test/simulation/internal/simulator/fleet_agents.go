@@ -15,6 +15,9 @@ const ruleAgentFinds = "an agent serves if it reaches any member with a quorum"
 // slowest clock.
 const agentPatience = 40 * time.Second
 
+// agentRefresh is when every agent has read the list of members for the second time.
+const agentRefresh = 30 * time.Second
+
 // checkAgentFailover leaves an agent one useful member, then only the others, and then the
 // first one again. It needs an agent that knows all addresses.
 func (c *cluster) checkAgentFailover() {
@@ -24,6 +27,7 @@ func (c *cluster) checkAgentFailover() {
 	if len(agents) == 0 || changed || c.plan.tuning.hashInterval > 0 || !m.expendable() || !d.oneIn(3) {
 		return
 	}
+	time.Sleep(agentRefresh - min(agentRefresh, host.Now())) // the agent may be older than a learner
 	a, others := pick(d, agents...), allBut(members, m)
 	refused := host.LinkFault{Links: linksBetween([]*machine{a}, others), Reset: 1}
 	isolated := host.LinkFault{Links: linksBetween([]*machine{m}, others), Cut: true}
