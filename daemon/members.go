@@ -264,8 +264,10 @@ func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string)
 	if !known {
 		return rpctypes.ErrGRPCMemberNotFound
 	}
-	// The registry compares URLs, and raft their addresses.
-	held := slices.ContainsFunc(m.node.Members(), func(s raft.Member) bool { return s.ID != id && s.Address == address })
+	held := slices.ContainsFunc(m.machine.Members(), func(other state.Member) bool {
+		at, _ := peerHost(other.PeerURLs) // the registry compares URLs, and raft their addresses
+		return other.ID != id && at == address
+	})
 	if held && !m.reachableAt(ctx, id, address) {
 		return rpctypes.ErrGRPCPeerURLExist
 	}
@@ -280,7 +282,22 @@ func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string)
 	if _, listed := findMember(m.node.Members(), id); !listed {
 		return nil
 	}
-	return m.node.SetAddress(ctx, id, address)
+	err = m.node.SetAddress(ctx, id, address)
+	if namesWrongMember(err) {
+		return m.notFoundOr(ctx, id, rpctypes.ErrGRPCPeerURLExist)
+	}
+	return err
+}
+
+// notFoundOr returns the refusal of a change, unless its member was removed meanwhile.
+func (m memberService) notFoundOr(ctx context.Context, id uint64, refusal error) error {
+	if err := m.node.AwaitReadIndex(ctx); err != nil {
+		return err
+	}
+	if !slices.Contains(m.memberIDs(), id) {
+		return rpctypes.ErrGRPCMemberNotFound
+	}
+	return refusal
 }
 
 // reachableAt reports whether a member accepts connections at an address.
@@ -313,8 +330,8 @@ func (m memberService) Promote(ctx context.Context, id uint64) error {
 	switch err := m.node.Promote(ctx, id); {
 	case errors.Is(err, raft.ErrLearnerNotReady):
 		return rpctypes.ErrGRPCLearnerNotReady
-	case namesWrongMember(err): // it was promoted or removed meanwhile
-		return rpctypes.ErrGRPCMemberNotLearner
+	case namesWrongMember(err):
+		return m.notFoundOr(ctx, id, rpctypes.ErrGRPCMemberNotLearner)
 	case err != nil:
 		return err
 	}
