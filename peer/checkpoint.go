@@ -28,7 +28,8 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 		return fmt.Errorf("peer: %w", err)
 	}
 	defer conn.Close()
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, sendMethod)
+	// A transparent retry would repeat the first chunks after writing has ended with io.EOF.
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, sendMethod, grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
 		return fmt.Errorf("peer: send a checkpoint: %s", status.Convert(err).Message())
 	}

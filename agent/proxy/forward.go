@@ -270,7 +270,7 @@ func forwardRequests(ctx context.Context, t *translator, down *call, up grpc.Cli
 		}
 		err = sendMessage(up.SendMsg, m, func() { down.release(charge) })
 		m.free()
-		if err != nil {
+		if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, gRPC may repeat the stream
 			return nil // forwardResponses receives the reason
 		}
 	}

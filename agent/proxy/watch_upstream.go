@@ -126,9 +126,9 @@ func (h *hub) sendRequests(ctx context.Context, up grpc.ClientStream) {
 		h.requests = nil
 		h.mu.Unlock()
 		for _, r := range requests {
-			if sendWatchRequest(up, r) != nil {
-				return // receiving fails too, with the reason
-			}
+			// Only receiving tells whether the stream has ended. If the member has not seen
+			// it, gRPC repeats it on the next connection even after an error.
+			_ = sendWatchRequest(up, r)
 		}
 	}
 }
