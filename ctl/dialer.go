@@ -272,7 +272,7 @@ func (d dialer) config(c *cli.Context) (clientv3.Config, error) {
 	}
 	// MaxCallRecvMsgSize does not cover the admin services, whose lists can be long.
 	receive := grpc.MaxCallRecvMsgSize(cmp.Or(config.MaxCallRecvMsgSize, math.MaxInt32))
-	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive))
+	config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(receive), grpc.WithChainStreamInterceptor(withoutRetry))
 	if d.socket != "" {
 		if sourceOf(c, "dial-timeout") == fromDefault {
 			config.DialTimeout = socketTimeout
