@@ -183,8 +183,10 @@ func (c *cluster) observeSpace() {
 			continue
 		}
 		c.reach(stateMergeCanceled)
-		// Other members' entries may take a part of the reserve.
-		if m.space.mergesFit && m.space.takes == 0 && len(c.members()) == 1 && !c.plan.space.coarse && !m.hindered() {
+		// Other members' entries may take a part of the reserve, and so may writes between
+		// two checks of the disk. A small compaction then waits for the ballast.
+		large := m.space.store != nil && m.space.store.lastOutput > int64(c.plan.space.reserve)*10/32
+		if large && m.space.mergesFit && m.space.takes == 0 && len(c.members()) == 1 && !c.plan.space.coarse && !m.hindered() {
 			c.failf(ruleMergesFit, "%s has canceled one%s", m, c.describeDisks())
 		}
 	}

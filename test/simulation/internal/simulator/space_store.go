@@ -35,6 +35,7 @@ type storeFS struct {
 	created      bool                 // a file, since the start
 	jobs         map[string]*storeJob // by goroutine: each Pebble compaction has its own
 	outputs      []*storeFile         // of compactions, while they are open
+	lastOutput   int64                // bytes of the compaction that has written last
 	applied      []entrySize
 	nearSince    time.Duration // later measurements were near the reserve or below, with room for a compaction
 }
@@ -44,6 +45,7 @@ type storeJob struct {
 	begun time.Duration
 	floor int64 // the free space that it must leave
 	wrote bool
+	bytes int64
 }
 
 type entrySize struct {
@@ -137,6 +139,8 @@ type storeFile struct {
 
 func (f *storeFile) Write(p []byte) (int, error) {
 	if f.compaction != nil {
+		f.compaction.bytes += int64(len(p))
+		f.fs.lastOutput = f.compaction.bytes
 		host.Outside(func() { f.checkFloor(len(p)) })
 	}
 	return f.File.Write(p)
