@@ -31,6 +31,9 @@ func (d *Daemon) wasRecovered(ctx context.Context, member uint64, address string
 			return false
 		}
 	}
+	if d.machine.Removed(member) { // a checkpoint changes the state before raft's configuration
+		return false
+	}
 	return d.peers.ConfirmsRecovery(ctx, address, d.pki.RecoveryDialTLS(member))
 }
 
