@@ -70,7 +70,7 @@ func removeAdmitter(i *injection) func() {
 	for over := after(c.plan.timeout); r.lists(id) && sleep(500*time.Microsecond, over); {
 	}
 	close(removed)
-	time.Sleep(2 * slow.Slow)
+	time.Sleep(2 * slow.Slow) // the fault lasts while the held proposal arrives
 	return nothing
 }
 
