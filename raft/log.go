@@ -44,6 +44,7 @@ type raftLog struct {
 	latency      writeLatency
 	space        logSpace
 	newest       newestEntries
+	first        firstIndex
 	async        func() bool                   // whether commands may be written later; nil: never
 	writeStart   atomic.Int64                  // of the current write, in Unix nanoseconds; 0: none
 	nextWrite    atomic.Pointer[chan struct{}] // made by awaitWrite; closed when the next write begins
@@ -141,6 +142,7 @@ func (r *raftLog) write(logs []*hraft.Log) error {
 		}
 		r.started = true
 	}
+	r.first.afterWrite(r.store)
 	r.space.refusing.Store(false) // it may have become the leader
 	took := time.Since(start)
 	r.latency.observe(took)
@@ -168,6 +170,7 @@ func (r *raftLog) DeleteRange(first, last uint64) error {
 	if err := r.store.DeleteRange(first, last); err != nil {
 		return r.failWrite(fmt.Errorf("delete entries %d to %d from the raft log %s: %w", first, last, r.path, err))
 	}
+	r.first.reload(r.store)
 	r.newest.remove(first, last)
 	r.mu.Lock()
 	r.sizes.remove(first, last)

@@ -174,6 +174,7 @@ func (n *Node) openFiles() (*voteStore, error) {
 			c.Logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
 		},
 	}
+	n.log.first.reload(log)
 	v := &voteStore{StableStore: stable, path: stablePath(c), fail: n.fail}
 	n.log.onFirstWrite = func() error {
 		err := v.SetUint64(keyMember, c.Member)

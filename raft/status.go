@@ -28,11 +28,8 @@ func (n *Node) Status() Status {
 	_, leader := n.raft.LeaderWithID()
 	s := Status{
 		Member: n.config.Member, Leader: memberOf(leader), Term: n.raft.CurrentTerm(),
-		Commit: n.commitIndex(), Applied: n.progress.applied.Load(), Last: n.raft.LastIndex(),
-		Replaying: n.replaying(),
-	}
-	if first, err := n.log.FirstIndex(); err == nil { // it fails once the log is closed
-		s.First = first
+		Commit: n.commitIndex(), Applied: n.progress.applied.Load(),
+		First: n.log.first.index.Load(), Last: n.raft.LastIndex(), Replaying: n.replaying(),
 	}
 	self, known := n.server(n.config.Member)
 	s.Learner = !known || self.Suffrage != hraft.Voter

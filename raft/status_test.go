@@ -3,7 +3,11 @@
 package raft
 
 import (
+	"fmt"
+	"sync/atomic"
 	"testing"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestStatus_OfASoleVoter(t *testing.T) {
@@ -16,5 +20,57 @@ func TestStatus_OfASoleVoter(t *testing.T) {
 	}
 	if s.First != 1 || s.Applied != s.Last || s.Commit != s.Last || s.Last < 4 {
 		t.Errorf("indexes %+v: want everything in the log committed and applied", s)
+	}
+}
+
+// committingLog counts the reads that would wait while bolt fsyncs a commit.
+type committingLog struct {
+	logstore.Store
+	reads *atomic.Int32
+}
+
+func (l committingLog) FirstIndex() (uint64, error) {
+	l.reads.Add(1)
+	return l.Store.FirstIndex()
+}
+
+func (l committingLog) LastIndex() (uint64, error) {
+	l.reads.Add(1)
+	return l.Store.LastIndex()
+}
+
+func TestStatus_DoesNotWaitForTheLogStore(t *testing.T) {
+	var reads atomic.Int32
+	m := open(t, t.TempDir(), func(c *Config) {
+		c.faults.log = func(s logstore.Store) logstore.Store { return committingLog{s, &reads} }
+	})
+	m.write(t, "x")
+	before := reads.Load()
+	if s := m.Status(); s.First != 1 || reads.Load() != before {
+		t.Errorf("status %+v after %d reads of the store", s, reads.Load()-before)
+	}
+}
+
+func TestStatus_FirstFollowsTheLog(t *testing.T) {
+	for _, kind := range logStores {
+		t.Run(kind, func(t *testing.T) {
+			c := newCluster(t)
+			c.with = func(o *Config) { smallLog(o); o.LogStore = kind }
+			c.start(1)
+			truncateLog(t, c.members[1], 1)
+			c.join(2) // a checkpoint empties its log
+			c.members[1].write(t, "after the checkpoint")
+			c.agree(t)
+			c.kill(1)
+			c.start(1)
+			for id, m := range c.members {
+				eventually(t, func() error {
+					if stored, err := m.log.FirstIndex(); err != nil || stored == 0 || m.Status().First != stored {
+						return fmt.Errorf("member %d reports %d, and its log begins at %d: %v", id, m.Status().First, stored, err)
+					}
+					return nil
+				})
+			}
+		})
 	}
 }
