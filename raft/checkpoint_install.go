@@ -34,6 +34,10 @@ type installation struct {
 
 	senders atomic.Int32 // calls of openCheckpoint that need the snapshot slot
 
+	// configuration is that of the installed checkpoint, until the log has an entry
+	// again; otherwise nil. hraft adopts it only after reads can see the new state.
+	configuration atomic.Pointer[hraft.Configuration]
+
 	mu       sync.Mutex
 	prepared PreparedCheckpoint  // nil: none
 	meta     *hraft.SnapshotMeta // set when hraft has begun to install it
@@ -144,6 +148,7 @@ func (i *installation) logEmptied(meta *hraft.SnapshotMeta) error {
 
 // logStarted is called when the log has an entry again.
 func (i *installation) logStarted() error {
+	i.configuration.Store(nil)
 	if err := i.disk.Remove(i.donePath); err != nil {
 		return fmt.Errorf("remove %s: %w", i.donePath, err)
 	}
@@ -255,6 +260,7 @@ func (n *Node) install() (*hraft.SnapshotMeta, error) {
 		return nil, err
 	}
 	n.log.started = false // no write can run: hraft's main loop waits for install
+	n.installation.configuration.Store(&meta.Configuration)
 	if err := n.installation.discard(); err != nil {
 		n.config.Logger.Warn("raft: files of an installed checkpoint not removed", "err", err)
 	}

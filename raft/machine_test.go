@@ -32,6 +32,7 @@ type testMachine struct {
 	failed       bool          // Apply's disk has failed
 	persistError error         // of Persist
 	onWrite      func() error  // if set, called before and after each write
+	onInstalled  func()        // if set, called when the checkpoint is installed, before hraft learns so
 	installed    int           // checkpoints
 	appliedTwice []string      // commands
 	seen         map[string]bool
@@ -167,7 +168,18 @@ type preparedMachine struct {
 
 func (n *preparedMachine) Index() uint64 { return n.state.Index }
 
-func (n *preparedMachine) Close() error { n.closed++; return nil }
+func (n *preparedMachine) Close() error {
+	n.closed++
+	if b := n.machine; b != nil {
+		b.mu.Lock()
+		notify, installed := b.onInstalled, b.state.Index == n.state.Index
+		b.mu.Unlock()
+		if notify != nil && installed {
+			notify()
+		}
+	}
+	return nil
+}
 
 func (n *preparedMachine) Install() error {
 	b := n.machine

@@ -45,7 +45,8 @@ type Member struct {
 }
 
 // Members never waits. The configuration that it reads may not be committed
-// yet, and an address that a member has announced overrides the one in it.
+// yet, and an address that a member has announced overrides the one in it. After
+// AwaitReadIndex it has every change that was committed before that call.
 func (n *Node) Members() []Member {
 	var members []Member
 	for _, s := range n.servers() {
@@ -60,10 +61,16 @@ func memberFrom(s hraft.Server) Member {
 	return Member{ID: memberOf(s.ID), Address: lastAddress(s.Address), Learner: s.Suffrage != hraft.Voter}
 }
 
-// servers returns a copy, because hraft returns its own slice.
-func (n *Node) servers() []hraft.Server {
-	return slices.Clone(n.raft.GetConfiguration().Configuration().Servers)
+// configuration returns the newest one, which the caller must not change.
+func (n *Node) configuration() hraft.Configuration {
+	if installed := n.installation.configuration.Load(); installed != nil {
+		return *installed
+	}
+	return n.raft.GetConfiguration().Configuration()
 }
+
+// servers returns a copy of the newest configuration.
+func (n *Node) servers() []hraft.Server { return slices.Clone(n.configuration().Servers) }
 
 // server finds a member in the newest configuration.
 func (n *Node) server(member uint64) (hraft.Server, bool) {
@@ -80,7 +87,7 @@ func (n *Node) server(member uint64) (hraft.Server, bool) {
 // configuration in the log counts, committed or not.
 func (n *Node) soleVoter() bool {
 	voters, self := 0, false
-	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
+	for _, s := range n.configuration().Servers {
 		if s.Suffrage != hraft.Voter {
 			continue
 		}

@@ -4,6 +4,8 @@ package raft
 
 import (
 	"fmt"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -72,5 +74,45 @@ func TestStatus_FirstFollowsTheLog(t *testing.T) {
 				})
 			}
 		})
+	}
+}
+
+// Reads see a checkpoint's state before hraft has its configuration.
+func TestMembers_ChangeWithTheStateOfACheckpoint(t *testing.T) {
+	c := newCluster(t)
+	c.with = smallLog
+	one := c.start(1)
+	c.join(3)
+	c.join(2).sync(t)
+	c.kill(2)
+	c.kill(3)
+	if err := one.Remove(timeout(t), 3); err != nil {
+		t.Fatal(err)
+	}
+	truncateLog(t, one, one.Status().Last)
+	c.isolate(2, c.ids(), true)
+	two := c.start(2)
+	lists := func(id uint64) bool {
+		return slices.ContainsFunc(two.Members(), func(m Member) bool { return m.ID == id })
+	}
+	if !lists(3) {
+		t.Fatal("it knows of the removal before the checkpoint")
+	}
+	stale := make(chan bool, 1)
+	two.state.mu.Lock()
+	two.state.onInstalled = sync.OnceFunc(func() { stale <- lists(3) })
+	two.state.mu.Unlock()
+	c.isolate(2, c.ids(), false)
+	c.agree(t)
+	if two.installedTimes() == 0 {
+		t.Fatal("it caught up without a checkpoint")
+	}
+	if <-stale {
+		t.Error("a member that was removed before the checkpoint is listed after its installation")
+	}
+	c.join(4)
+	two.sync(t)
+	if !lists(4) {
+		t.Errorf("a member that was added after the checkpoint is missing in %v", two.Members())
 	}
 }
