@@ -34,9 +34,10 @@ type installation struct {
 
 	senders atomic.Int32 // calls of openCheckpoint that need the snapshot slot
 
-	// configuration is that of the installed checkpoint, until the log has an entry
-	// again; otherwise nil. hraft adopts it only after reads can see the new state.
-	configuration atomic.Pointer[hraft.Configuration]
+	// replacing is the checkpoint that replaces state and log, until the log has an entry
+	// again; otherwise nil. hraft adopts its configuration and clears the log only after
+	// reads can see the new state.
+	replacing atomic.Pointer[hraft.SnapshotMeta]
 
 	mu       sync.Mutex
 	prepared PreparedCheckpoint  // nil: none
@@ -148,7 +149,7 @@ func (i *installation) logEmptied(meta *hraft.SnapshotMeta) error {
 
 // logStarted is called when the log has an entry again.
 func (i *installation) logStarted() error {
-	i.configuration.Store(nil)
+	i.replacing.Store(nil)
 	if err := i.disk.Remove(i.donePath); err != nil {
 		return fmt.Errorf("remove %s: %w", i.donePath, err)
 	}
@@ -245,6 +246,7 @@ func (n *Node) install() (*hraft.SnapshotMeta, error) {
 	}
 	err := n.log.sync() // entries from a time as the leader must not be written after the log is cleared
 	if err == nil {
+		n.installation.replacing.Store(meta)
 		err = prepared.Install()
 	}
 	if err != nil {
@@ -260,7 +262,6 @@ func (n *Node) install() (*hraft.SnapshotMeta, error) {
 		return nil, err
 	}
 	n.log.started = false // no write can run: hraft's main loop waits for install
-	n.installation.configuration.Store(&meta.Configuration)
 	if err := n.installation.discard(); err != nil {
 		n.config.Logger.Warn("raft: files of an installed checkpoint not removed", "err", err)
 	}

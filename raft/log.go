@@ -246,7 +246,7 @@ func (r *raftLog) verify(index uint64, l *hraft.Log, sum []byte) error {
 func (r *raftLog) FirstIndex() (uint64, error) { return r.store.FirstIndex() }
 
 func (r *raftLog) LastIndex() (uint64, error) {
-	if last := r.newest.last(); last != 0 {
+	if last := r.newest.last().index; last != 0 {
 		return last, nil
 	}
 	return r.store.LastIndex()

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -21,9 +22,17 @@ func (e LogEnd) Compare(other LogEnd) int {
 	return cmp.Or(cmp.Compare(e.Term, other.Term), cmp.Compare(e.Index, other.Index))
 }
 
-// LogEnd returns the end of this member's log. It reads from the disk, and may
-// fail while a leader truncates the log.
-func (n *Node) LogEnd() (LogEnd, error) { return logEnd(n.log, n.snapshots) }
+// LogEnd returns the end of this member's log. Before the first write after a start or
+// a truncation it reads from the disk, and may fail while a leader truncates the log.
+func (n *Node) LogEnd() (LogEnd, error) {
+	if checkpoint := n.installation.replacing.Load(); checkpoint != nil {
+		return LogEnd{Term: checkpoint.Term, Index: checkpoint.Index}, nil
+	}
+	if last := n.log.newest.last(); last.index > n.snapshots.newestPosition().index {
+		return LogEnd{Term: last.term, Index: last.index}, nil
+	}
+	return logEnd(n.log, n.snapshots)
+}
 
 // LastIndexOf asks another member for the last index of its log. It needs no
 // leader, and members of all versions respond.
@@ -32,7 +41,8 @@ func (n *Node) LastIndexOf(ctx context.Context, member uint64) (uint64, error) {
 }
 
 // ReadLogEnd returns the end of a stopped member's log. It uses Dir, Member,
-// LogStore and Logger of the configuration.
+// LogStore and Logger of the configuration. It fails if only the machine can tell
+// whether a checkpoint has replaced the log.
 func ReadLogEnd(c Config) (_ LogEnd, err error) {
 	if err := c.complete(); err != nil {
 		return LogEnd{}, err
@@ -46,7 +56,39 @@ func ReadLogEnd(c Config) (_ LogEnd, err error) {
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
 	log := &raftLog{store: store, path: logPath(&c), fail: func(error) {}} // GetLog also returns the error
-	return logEnd(log, &snapshotStore{disk: c.Disk, dir: snapshotsPath(&c)})
+	snapshots := &snapshotStore{disk: c.Disk, dir: snapshotsPath(&c)}
+	end, err := logEnd(log, snapshots)
+	if err != nil || exists(c.Disk, recoveringPath(&c)) { // its file "installing" adds nothing to the log
+		return end, err
+	}
+	return endAfterInstallation(&c, log, end)
+}
+
+// endAfterInstallation corrects the end of a log that a crash has left beside an installed
+// checkpoint. The next start deletes that log (installation.resume).
+func endAfterInstallation(c *Config, log *raftLog, end LogEnd) (LogEnd, error) {
+	first, firstErr := log.FirstIndex()
+	last, lastErr := log.LastIndex()
+	if err := errors.Join(firstErr, lastErr); err != nil {
+		return LogEnd{}, fmt.Errorf("raft: read log %s: %w", log.path, err)
+	}
+	for _, name := range []string{installingFile, installedFile} {
+		checkpoint, err := readSnapshot(c.Disk, filepath.Join(c.Dir, name))
+		if err != nil {
+			return LogEnd{}, fmt.Errorf("raft: %w", err)
+		}
+		switch continued, err := continues(log, first, last, checkpoint); {
+		case err != nil:
+			return LogEnd{}, fmt.Errorf("raft: %w", err)
+		case checkpoint == nil, continued:
+		case name == installingFile:
+			return LogEnd{}, fmt.Errorf("raft: the member stopped while a checkpoint at term %d, index %d was replacing its log; "+
+				"start it, and it completes or discards the installation", checkpoint.Term, checkpoint.Index)
+		default:
+			return LogEnd{Term: checkpoint.Term, Index: checkpoint.Index}, nil
+		}
+	}
+	return end, nil
 }
 
 func logEnd(log *raftLog, snapshots *snapshotStore) (end LogEnd, err error) {

@@ -151,14 +151,15 @@ func (e *newestEntries) get(index uint64, to *hraft.Log) bool {
 	return true
 }
 
-// last returns the index of the newest entry, or 0.
-func (e *newestEntries) last() uint64 {
+// last returns the position of the newest entry, or zeros.
+func (e *newestEntries) last() position {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if len(e.entries) == 0 {
-		return 0
+		return position{}
 	}
-	return e.entries[len(e.entries)-1].Index
+	last := e.entries[len(e.entries)-1]
+	return position{last.Index, last.Term}
 }
 
 // firstUnsynced returns the index of the oldest entry that this member has not

@@ -63,8 +63,8 @@ func memberFrom(s hraft.Server) Member {
 
 // configuration returns the newest one, which the caller must not change.
 func (n *Node) configuration() hraft.Configuration {
-	if installed := n.installation.configuration.Load(); installed != nil {
-		return *installed
+	if checkpoint := n.installation.replacing.Load(); checkpoint != nil {
+		return checkpoint.Configuration
 	}
 	return n.raft.GetConfiguration().Configuration()
 }

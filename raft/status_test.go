@@ -116,3 +116,22 @@ func TestMembers_ChangeWithTheStateOfACheckpoint(t *testing.T) {
 		t.Errorf("a member that was added after the checkpoint is missing in %v", two.Members())
 	}
 }
+
+// A reader that sees a checkpoint's state must also see its members.
+func TestMembers_AreThoseOfTheVisibleState(t *testing.T) {
+	withEachLogStore(t, func(t *testing.T, l *scriptedLeader) {
+		m := l.members[2]
+		m.state.mu.Lock()
+		m.state.onWrite = func() error {
+			if m.state.AppliedIndex() == 10 && len(m.Members()) != 1 {
+				t.Errorf("the state is that of the checkpoint, and the members are %v", m.Members())
+			}
+			return nil
+		}
+		m.state.mu.Unlock()
+		l.mustInstall(10)
+		m.state.mu.Lock()
+		m.state.onWrite = nil
+		m.state.mu.Unlock()
+	})
+}
