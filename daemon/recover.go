@@ -3,6 +3,8 @@
 package daemon
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -110,13 +112,12 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 
 func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 	r.Cluster = newID()
-	if err := d.dir.noteRecovery(d.machine.Members()); err != nil { // first: a repeated recovery no longer knows them
-		return err
+	recorder := &memberRecorder{
+		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.noteRecovery,
 	}
-	recorder := &memberRecorder{Machine: replica.Machine{Machine: d.machine}}
 	done, err := raft.Recover(raft.Config{
 		Dir: filepath.Join(d.dir.path, "raft"), Member: r.Member, LogStore: d.config().RaftLog, Logger: d.log,
-	}, recorder, state.RecoverCommand(r.Cluster, r.Member))
+	}, recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
 	for _, m := range recorder.members {
@@ -124,10 +125,7 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 			r.Removed = append(r.Removed, m)
 		}
 	}
-	if err != nil {
-		return err
-	}
-	return d.dir.noteRecovery(recorder.members)
+	return cmp.Or(recorder.err, err)
 }
 
 // adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
@@ -138,16 +136,26 @@ func (d *Daemon) adviseToFinishRecovery(err error) error {
 		ErrConfig, d.dir.path, err)
 }
 
-// memberRecorder records the members before the last entry. The last entry of a
-// recovery removes the others, and before the log is applied the state may not
-// know them all.
+// memberRecorder notes the members just before a recovery's command removes them.
+// Before the log is applied the state may not know them all, and after the command a
+// repetition of the recovery no longer does.
 type memberRecorder struct {
 	replica.Machine
+	command []byte
+	note    func([]state.Member) error
+
 	members []state.Member
+	err     error // of note
 }
 
+// Apply gets one entry at a time.
 func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
-	r.members = r.Members()
+	if bytes.Equal(entries[0].Commands[0], r.command) {
+		r.members = r.Members()
+		if r.err = r.note(r.members); r.err != nil {
+			return nil
+		}
+	}
 	return r.Machine.Apply(entries)
 }
 

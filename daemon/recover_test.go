@@ -8,12 +8,15 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -195,6 +198,41 @@ func TestRecover_UnfinishedRecoveryRefusesTheStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	startMember(t, o).goesOn(cluster)
+}
+
+// The note decides whether the old members are stopped when they return.
+func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	address, dir, o := two.d.peerAddress(), one.d.dir, one.restartOptions()
+	err := errors.Join(one.put("k", 10), two.shutdown(), one.shutdown(),
+		dir.writeNote(recoveredNote, `{"was_removed":true}`), // by an earlier recovery
+		os.RemoveAll(filepath.Join(dir.path, "state")))       // only the log names the members
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Once the state is flushed, the next step fails.
+	obstacle := filepath.Join(dir.path, "raft", "installed")
+	o.faults.state = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if strings.HasSuffix(op.Path, ".sst") {
+			return os.MkdirAll(obstacle, 0o700)
+		}
+		return nil
+	}))
+	if _, err := Recover(o); err == nil {
+		t.Fatal("the recovery was not interrupted")
+	}
+	o.faults.state = nil
+	if err := os.Remove(obstacle); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Recover(o); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := dir.readRecovery(); err != nil || r.WasRemoved || !slices.Contains(r.Addresses, address) {
+		t.Errorf("the note is %+v, want the address %s of a cluster that must stop: %v", r, address, err)
+	}
 }
 
 // copyOptions returns options for a copy of a stopped member's data directory.
