@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -86,6 +87,33 @@ func (m *member) Apply(entries []raft.Entry) [][]byte {
 		host.Outside(func() { m.showWorkload(entries, results) })
 	}
 	return results
+}
+
+func (m *member) PrepareCheckpoint(from io.Reader) (raft.PreparedCheckpoint, error) {
+	prepared, err := m.Machine.PrepareCheckpoint(from)
+	if err != nil {
+		return nil, err
+	}
+	return &installation{prepared, m}, nil
+}
+
+// installation checks what a member reports once clients can read a checkpoint's state.
+type installation struct {
+	raft.PreparedCheckpoint
+	member *member
+}
+
+func (i *installation) Install() error {
+	if err := i.PreparedCheckpoint.Install(); err != nil {
+		return err
+	}
+	m := i.member
+	if end, err := m.node.LogEnd(); err == nil && end.Index != i.Index() {
+		host.Outside(func() {
+			m.machine.cluster.failf(ruleLogEnd, "%s shows entry %d, and has installed entry %d", m.machine, end.Index, i.Index())
+		})
+	}
+	return nil
 }
 
 // raftFiles shows the checker the machine's raft directory.

@@ -86,7 +86,7 @@ func (m *machine) interruptAt(d dice, at int) (heal func()) {
 	return func() { disarm(); repair() }
 }
 
-// numberAfter returns the number that follows a phrase in a command's output, or zero.
+// numberAfter returns the number that follows a pattern in a command's output, or zero.
 func numberAfter(output, phrase string) int64 {
 	match := regexp.MustCompile(fmt.Sprint(phrase, ` (\d+)`)).FindStringSubmatch(output)
 	if match == nil {

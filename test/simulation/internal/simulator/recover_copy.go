@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -24,6 +25,7 @@ import (
 const (
 	ruleUnfinished = "an unfinished recovery leaves a member unchanged, or unable to start"
 	ruleRecovered  = "a recovery keeps all that its member has"
+	ruleLogEnd     = "a member shows the end of the log from which it would be recovered"
 
 	stateUnfinished = "a member refuses to start after an unfinished recovery"
 	stateUnchanged  = "a member starts after a recovery that has changed nothing"
@@ -100,10 +102,8 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 	if err != nil || before.cluster != old && !unflushed || old != had.cluster {
 		return // it is joining
 	}
-	output, err := c.spareWith(data).recoverOffline()
-	want := numberAfter(output, "at revision")
-	if err != nil || want < had.revision {
-		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, want, err)
+	want, ok := c.recoverUndisturbed(data, had)
+	if !ok {
 		return
 	}
 	small := &inspector{memtable: d.bytes(4<<10, 16<<10)}
@@ -139,10 +139,37 @@ func (c *cluster) recoverCopy(data files, had served, d dice) {
 		if !random {
 			continue // to save CPU time
 		}
-		if output, err := m.recoverOffline(); numberAfter(output, "at revision") != want {
-			c.failf(ruleRecovered, "the repeated recovery does not end at revision %d: %v %s", want, err, output)
+		if output, err := m.recoverOffline(); m.recovered(output) != want {
+			c.failf(ruleRecovered, "the repeated recovery ends with %+v in place of %+v: %v", m.recovered(output), want, err)
 		}
 	}
+}
+
+// recovered is what a recovery leaves, however often it was interrupted.
+type recovered struct {
+	revision int64
+	note     string // of the old cluster
+}
+
+func (m *machine) recovered(output string) recovered {
+	note, _ := os.ReadFile(m.path("data/recovered")) // empty if it is missing
+	return recovered{numberAfter(output, "at revision"), string(note)}
+}
+
+// recoverUndisturbed looks at the end of a copy's log, as an operator does, and recovers it.
+func (c *cluster) recoverUndisturbed(data files, had served) (_ recovered, ok bool) {
+	const logEnd = `log end(?:s|ed) at term \d+, index`
+	_, refusal := c.spareWith(data).offline("recover")
+	output, err := c.spareWith(data).recoverOffline()
+	got := c.spare.recovered(output)
+	if err != nil || got.revision < had.revision {
+		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, got.revision, err)
+		return got, false
+	}
+	if shown, used := numberAfter(fmt.Sprint(refusal), logEnd), numberAfter(output, logEnd); shown != 0 && shown != used {
+		c.failf(ruleLogEnd, "it shows entry %d, and is recovered at entry %d", shown, used)
+	}
+	return got, true
 }
 
 // recoverWith is recoverOffline with a probe, which the command line cannot set.
