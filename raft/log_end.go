@@ -25,7 +25,7 @@ func (e LogEnd) Compare(other LogEnd) int {
 // LogEnd returns the end of this member's log. Before the first write after a start or
 // a truncation it reads from the disk, and may fail while a leader truncates the log.
 func (n *Node) LogEnd() (LogEnd, error) {
-	if checkpoint := n.installation.replacing.Load(); checkpoint != nil {
+	if checkpoint := n.installation.replacing.Load(); checkpoint != nil && n.machine.AppliedIndex() >= checkpoint.Index {
 		return LogEnd{Term: checkpoint.Term, Index: checkpoint.Index}, nil
 	}
 	if last := n.log.newest.last(); last.index > n.snapshots.newestPosition().index {
@@ -42,7 +42,7 @@ func (n *Node) LastIndexOf(ctx context.Context, member uint64) (uint64, error) {
 
 // ReadLogEnd returns the end of a stopped member's log. It uses Dir, Member,
 // LogStore and Logger of the configuration. It fails if only the machine can tell
-// whether a checkpoint has replaced the log.
+// whether a checkpoint has replaced the log, or if an unfinished recovery has.
 func ReadLogEnd(c Config) (_ LogEnd, err error) {
 	if err := c.complete(); err != nil {
 		return LogEnd{}, err
@@ -58,8 +58,14 @@ func ReadLogEnd(c Config) (_ LogEnd, err error) {
 	log := &raftLog{store: store, path: logPath(&c), fail: func(error) {}} // GetLog also returns the error
 	snapshots := &snapshotStore{disk: c.Disk, dir: snapshotsPath(&c)}
 	end, err := logEnd(log, snapshots)
-	if err != nil || exists(c.Disk, recoveringPath(&c)) { // its file "installing" adds nothing to the log
+	if err != nil {
 		return end, err
+	}
+	switch recovery, err := readSnapshot(c.Disk, recoveringPath(&c)); {
+	case err != nil:
+		return LogEnd{}, fmt.Errorf("%w: %w", ErrRecovering, err)
+	case recovery != nil && end.Index >= recovery.Index:
+		return LogEnd{}, fmt.Errorf("%w: it has replaced the log; repeat it", ErrRecovering)
 	}
 	return endAfterInstallation(&c, log, end)
 }
@@ -81,6 +87,7 @@ func endAfterInstallation(c *Config, log *raftLog, end LogEnd) (LogEnd, error) {
 		case err != nil:
 			return LogEnd{}, fmt.Errorf("raft: %w", err)
 		case checkpoint == nil, continued:
+		case name == installingFile && isSoleVoter(checkpoint.Configuration.Servers, serverID(c.Member)): // of a recovery
 		case name == installingFile:
 			return LogEnd{}, fmt.Errorf("raft: the member stopped while a checkpoint at term %d, index %d was replacing its log; "+
 				"start it, and it completes or discards the installation", checkpoint.Term, checkpoint.Index)
