@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/raft"
 )
 
 // Three kinds of machines join at their start, as the settings say: a new one, one that
@@ -32,6 +33,8 @@ func (d *Daemon) joinAtStart(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
+	case r != nil && raft.IsRecovering(filepath.Join(d.dir.path, "raft")):
+		return d.adviseToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering))
 	case r != nil:
 		return d.rejoin(ctx, r)
 	case d.dir.isNew():

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -213,13 +214,22 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: record.Learner})
 		}
 	}
-	next := restart{"recovering", func() error { _, err := d.recoverDir(); return err }}
+	next := restart{"recovering", d.recoverBeforeRestart}
 	select {
 	case d.restarts <- next:
 		return reply, nil
 	default:
 		return nil, status.Error(codes.Aborted, "this member is already restarting")
 	}
+}
+
+// recoverBeforeRestart is the step of the restart that recovers a running member.
+func (d *Daemon) recoverBeforeRestart() error {
+	_, err := d.recoverDir()
+	if errno := syscall.Errno(0); errors.As(err, &errno) {
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.path)
+	}
+	return err
 }
 
 // canCommit reports whether the cluster commits an entry in the time that a write
