@@ -155,7 +155,7 @@ func (c *cluster) writeUntilAlarm(ctx context.Context, d dice) (lease int64, _ e
 		others.Wait()
 		written, err := client.Put(ctx, put)
 		if err == nil {
-			_, err = client.Compact(ctx, &pb.CompactionRequest{Revision: written.Header.Revision - puts + 1})
+			err = c.sendCompaction(ctx, client, &pb.CompactionRequest{Revision: written.Header.Revision - puts + 1})
 		}
 		if err == nil && time.Since(granted) > time.Second/2 {
 			var l *pb.LeaseGrantResponse

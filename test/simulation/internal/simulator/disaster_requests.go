@@ -108,7 +108,7 @@ func (a *aftermath) deleteScratch(ctx context.Context, m *machine) error {
 
 func (a *aftermath) compact(revision int64) {
 	a.request("a compaction", func(ctx context.Context, m *machine) error {
-		_, err := pb.NewKVClient(a.conn(m)).Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
+		err := a.sendCompaction(ctx, pb.NewKVClient(a.conn(m)), &pb.CompactionRequest{Revision: revision, Physical: true})
 		return unlessSays(err, "has been compacted")
 	})
 }

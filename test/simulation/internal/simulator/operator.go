@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/cleatd/cleat/ctl"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
@@ -79,4 +81,11 @@ func eventually(ctx context.Context, timeout time.Duration, try func(context.Con
 		case <-time.After(200 * time.Millisecond):
 		}
 	}
+}
+
+// sendCompaction tells the workload first, which knows a request only by its revision.
+func (c *cluster) sendCompaction(ctx context.Context, kv pb.KVClient, r *pb.CompactionRequest) error {
+	c.workload.Announce(r)
+	_, err := kv.Compact(ctx, r)
+	return err
 }

@@ -115,7 +115,7 @@ func (m *machine) compact(ctx context.Context) error {
 	kv := pb.NewKVClient(m.cluster.probes[m])
 	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(healthKey)})
 	if err == nil {
-		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: true})
+		err = m.cluster.sendCompaction(ctx, kv, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: true})
 	}
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
@@ -283,7 +283,7 @@ func (c *cluster) compactInSteps() {
 		for range 3 + p.IntN(3) {
 			time.Sleep(pick(p.dice, 0, p.duration(time.Millisecond, 20*time.Millisecond)))
 			revision++
-			_, _ = kv.Compact(ctx, &pb.CompactionRequest{Revision: revision}) // it may be too old or too new
+			_ = c.sendCompaction(ctx, kv, &pb.CompactionRequest{Revision: revision}) // it may be too old or too new
 		}
 		cancel()
 	}

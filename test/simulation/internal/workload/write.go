@@ -35,6 +35,11 @@ func (w *Workload) equalToLocked(request proto.Message) *equalWrites {
 	return w.writes[string(key)]
 }
 
+// Announce is called before somebody else sends a write that may equal a client's.
+func (w *Workload) Announce(request proto.Message) {
+	w.locked(func() { w.equalToLocked(request).calls++ })
+}
+
 // noteCommandLocked is called for each request in the log.
 func (w *Workload) noteCommandLocked(request proto.Message, o *outcome) {
 	same := w.equalToLocked(request)
