@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 var (
@@ -126,11 +127,40 @@ func (c *cluster) publishAddresses(among []*machine, d dice) {
 		told = among
 	}
 	for _, m := range told {
-		m.logf("the operator lists all addresses in join")
-		m.settings["join"] = c.joinList()
-		if !m.reload() {
-			m.kill()
-			m.start()
+		m.listAddresses()
+	}
+	if all && len(told) < len(among) {
+		c.tellLatecomers(allBut(among, told...))
+	}
+}
+
+func (m *machine) listAddresses() {
+	m.logf("the operator lists all addresses in join")
+	m.settings["join"] = m.cluster.joinList()
+	if !m.reload() {
+		m.kill()
+		m.start()
+	}
+}
+
+// tellLatecomers lists the addresses on the members that were down at some time while the
+// others elected a leader, and have not found it.
+func (c *cluster) tellLatecomers(members []*machine) {
+	up := map[*machine]*member{}
+	for _, m := range members {
+		if m.ready {
+			up[m] = m.running()
+		}
+	}
+	for end := host.Now() + c.recovery(); c.leadership().machine == nil; time.Sleep(c.plan.timeout) {
+		if host.Now() > end {
+			return // the check of the recovery fails
+		}
+	}
+	time.Sleep(4 * c.plan.timeout)
+	for _, m := range members {
+		if r := m.running(); m.fleet.job == nil && (r == nil || r != up[m] && r.node.Status().Leader == 0) {
+			m.listAddresses()
 		}
 	}
 }
