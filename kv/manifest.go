@@ -24,10 +24,10 @@ import (
 // database.
 //
 // Pebble reads its manifest, the list of table files, up to the first record
-// with a wrong checksum, because a crash may have torn the last one. If an
-// earlier record is damaged, Pebble would open the store with an old list of
-// tables. Without the marker file that names the manifest, Pebble would create
-// a new database over the existing tables.
+// with a wrong checksum, because a crash may have torn the last one. If that
+// record is damaged instead, Pebble would open the store with an old list of
+// tables, and delete the newer ones. Without the marker file that names the
+// manifest, Pebble would create a new database over the existing tables.
 func checkFiles(disk vfs.FS, dir string) error {
 	if err := checkPebbleFormat(disk, dir); err != nil {
 		return err
@@ -86,9 +86,8 @@ func readFile(disk vfs.FS, name string) ([]byte, error) {
 	return raw, errors.Join(err, f.Close())
 }
 
-// findDamage returns the offset of an unreadable record that is followed by
-// another one. Pebble syncs each record before it writes the next, so a crash
-// can tear only the last.
+// findDamage returns the offset of an unreadable record that is not torn. Pebble
+// syncs each record before it writes the next, so a crash can tear only the last.
 func findDamage(manifest []byte) (at int64, damaged bool) {
 	r := record.NewReader(bytes.NewReader(manifest), 0)
 	for {
@@ -101,13 +100,16 @@ func findDamage(manifest []byte) (at int64, damaged bool) {
 			_, err = io.Copy(io.Discard, one)
 		}
 		if err != nil {
-			return at, recordAfter(manifest, int(at)+1)
+			return at, recordAfter(manifest, int(at)+1) || !isTorn(manifest, int(at))
 		}
 	}
 }
 
-// A manifest record consists of chunks: checksum, length, type, data.
+// A manifest record consists of a chunk in each block that it touches: checksum,
+// length, type, data.
 const (
+	blockBytes  = 32 << 10
+	sectorBytes = 512
 	chunkHeader = 4 + 2 + 1
 	chunkFull   = 1 // the types that begin a record
 	chunkFirst  = 2
@@ -117,14 +119,45 @@ const (
 func recordAfter(manifest []byte, from int) bool {
 	for ; from+chunkHeader <= len(manifest); from++ {
 		rest := manifest[from:]
-		end := chunkHeader + int(binary.LittleEndian.Uint16(rest[4:]))
-		if kind := rest[6]; kind != chunkFull && kind != chunkFirst || end > len(rest) {
-			continue
-		}
-		sum := crc32.Checksum(rest[6:end], castagnoli)
-		if binary.LittleEndian.Uint32(rest) == (sum>>15|sum<<17)+0xa282ead8 { // LevelDB's checksum mask
+		kind, size := rest[6], chunkSize(rest)
+		if (kind == chunkFull || kind == chunkFirst) && size <= len(rest) && matchesChecksum(rest[:size]) {
 			return true
 		}
+	}
+	return false
+}
+
+// isTorn reports whether a crash explains why the last record is unreadable: the
+// file ends within it, or its part of a sector is all zeros.
+func isTorn(manifest []byte, at int) bool {
+	for end := at; at < len(manifest); at = end {
+		end = min(at-at%blockBytes+blockBytes, len(manifest))
+		switch chunk := manifest[at:end]; {
+		case len(chunk) < chunkHeader: // padding, or the file ends in the header
+		case !matchesChecksum(chunk):
+			return end == len(manifest) && chunkSize(chunk) > len(chunk) || hasZeroSector(chunk, at)
+		case chunkSize(chunk) != len(chunk): // the checksum does not cover the length
+			return hasZeroSector(chunk, at)
+		}
+	}
+	return true
+}
+
+func chunkSize(chunk []byte) int { return chunkHeader + int(binary.LittleEndian.Uint16(chunk[4:])) }
+
+func matchesChecksum(chunk []byte) bool {
+	sum := crc32.Checksum(chunk[6:], castagnoli)
+	return binary.LittleEndian.Uint32(chunk) == (sum>>15|sum<<17)+0xa282ead8 // LevelDB's checksum mask
+}
+
+// hasZeroSector reports whether data at an offset of a file is all zeros within one sector.
+func hasZeroSector(data []byte, offset int) bool {
+	for n := sectorBytes - offset%sectorBytes; len(data) > 0; n = sectorBytes {
+		n = min(n, len(data))
+		if len(bytes.TrimLeft(data[:n], "\x00")) == 0 {
+			return true
+		}
+		data = data[n:]
 	}
 	return false
 }

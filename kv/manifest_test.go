@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
@@ -133,8 +135,9 @@ func findFile(t *testing.T, fs vfs.FS, prefix string) string {
 	return ""
 }
 
-// Pebble would stop reading at the first damaged record, as if it were torn.
-func TestManifest_DamagedIsRefusedAndTornIsNot(t *testing.T) {
+// Pebble would stop reading at the damaged record, and delete the tables that it and
+// later ones have added. The log may no longer have their entries.
+func TestManifest_DamagedIsRefusedAndNothingIsDeleted(t *testing.T) {
 	disk := usedStore(t)
 	desc, err := pebble.Peek("db", disk)
 	if err != nil {
@@ -145,28 +148,69 @@ func TestManifest_DamagedIsRefusedAndTornIsNot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	last := 0 // offset of the last record
-	for at := range whole {
-		if recordAfter(whole, at) {
-			last = at
-		}
-	}
 	for at := range whole {
 		fs := disk.CrashClone(vfs.CrashCloneCfg{})
 		flip(t, fs, name, int64(at))
 		s, err := Open(Options{Dir: "db", FS: fs})
-		switch {
-		case at >= last && err == nil: // like a torn record: the log repeats the flush that it recorded
-			if got := s.AppliedIndex(); got != 5 && got != 6 {
-				t.Errorf("byte %d: applied index %d", at, got)
-			}
-			_ = s.Close()
-		case at >= last:
-		case err == nil:
+		if err == nil {
 			t.Fatalf("byte %d of %d: opened at index %d", at, len(whole), s.AppliedIndex())
-		case !strings.Contains(err.Error(), strings.TrimPrefix(name, "db/")):
-			t.Errorf("byte %d: %v does not name %s", at, err, name)
 		}
+		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), strings.TrimPrefix(name, "db/")) {
+			t.Errorf("byte %d: %v does not report damage to %s", at, err, name)
+		}
+		flip(t, fs, name, int64(at))
+		if s = open(t, fs); s.AppliedIndex() != 6 {
+			t.Errorf("byte %d: applied index %d after the repair, want 6", at, s.AppliedIndex())
+		}
+		_ = s.Close()
+	}
+}
+
+// manifestOf returns records of these sizes without zeros, and the offset of the last.
+func manifestOf(t *testing.T, sizes ...int) (manifest []byte, last int) {
+	t.Helper()
+	var file bytes.Buffer
+	w := record.NewWriter(&file)
+	for _, size := range sizes {
+		last = file.Len()
+		if _, err := w.WriteRecord(bytes.Repeat([]byte{0x5a}, size)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return file.Bytes(), last
+}
+
+func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
+	for name, sizes := range map[string][]int{
+		"within a sector":          {100, 100},
+		"length in another sector": {sectorBytes - chunkHeader - 5, 700},
+		"in two blocks":            {blockBytes - 700, 1400},
+		"after padding":            {blockBytes - chunkHeader - 3, 700},
+		"after an empty chunk":     {blockBytes - 2*chunkHeader, 700},
+	} {
+		t.Run(name, func(t *testing.T) {
+			whole, last := manifestOf(t, sizes...)
+			for at := last; at < len(whole); at++ {
+				if _, damaged := findDamage(whole[:at]); damaged {
+					t.Fatalf("cut at byte %d: damaged", at)
+				}
+				torn, sector := bytes.Clone(whole), at-at%sectorBytes
+				clear(torn[max(sector, last):min(sector+sectorBytes, len(torn))])
+				for _, size := range []int{at, len(torn)} {
+					if _, damaged := findDamage(torn[:size]); damaged {
+						t.Fatalf("the sector of byte %d is missing, of %d bytes: damaged", at, size)
+					}
+				}
+				if at < blockBytes && last > blockBytes-chunkHeader {
+					continue // padding
+				}
+				flipped := bytes.Clone(whole)
+				flipped[at] ^= 1 << (at % 8)
+				if _, damaged := findDamage(flipped); !damaged {
+					t.Errorf("a bit of byte %d is flipped: not damaged", at)
+				}
+			}
+		})
 	}
 }
 
