@@ -164,14 +164,11 @@ func (m *Machine) Txn(id Identity, r *pb.TxnRequest, reserve func(bytes int) err
 	}
 }
 
-// readAtOneRevision calls read with the current revision. If a compaction overtakes
-// it, it starts again on a view of the store, which is slower but which no
-// compaction changes.
+// readAtOneRevision calls read with the current revision. The compact revision that it
+// sees may be of a later commit. So after kv.ErrCompacted it starts again on a view of
+// the store, which is slower but has both from one commit.
 func (m *Machine) readAtOneRevision(read func(revisionView) error) error {
-	compacted := m.store.Compacted()
-	v := revisionView{m.store, m.store.Revision()}
-	err := read(v)
-	if now := m.store.Compacted(); !errors.Is(err, kv.ErrCompacted) || now == compacted && now <= v.revision {
+	if err := read(revisionView{m.store, m.store.Revision()}); !errors.Is(err, kv.ErrCompacted) {
 		return err
 	}
 	pinned, err := m.store.View()

@@ -9,6 +9,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/kv"
 )
 
 func listExists() *pb.Compare {
@@ -57,5 +59,20 @@ func TestTxn_NestedReadsAreReadOnlyAndAdmitted(t *testing.T) {
 	refused := errors.New("refused")
 	if _, err := m.Txn(Identity{Root: true}, &pb.TxnRequest{Compare: inner.Compare}, func(int) error { return refused }); !errors.Is(err, refused) {
 		t.Errorf("a large compare without admission: %v", err)
+	}
+}
+
+// A commit shows its compaction before its revision. A transaction in between would
+// compare at the old revision and fail by the new compaction, as no single state does.
+func TestTxn_CompactedIsConfirmedOnAView(t *testing.T) {
+	m := withList(t, newMachine(t))
+	err := m.readAtOneRevision(func(v revisionView) error {
+		if _, pinned := v.store.(*kv.View); !pinned {
+			return kv.ErrCompacted
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
