@@ -104,6 +104,9 @@ func (w *Workload) budgetLocked(request proto.Message, result error) error {
 	if !ok || len(r.Success) < maxTxnOps/2 {
 		return nil
 	}
+	if result != nil && !errors.Is(result, state.ErrReadLimit) {
+		return nil // permissions are checked first; the model must confirm the error
+	}
 	if reads := w.begin(w.newest()).reads(r); reads > maxReadBytes && w.limitsReads || reads > maxReadBytes*9/10 && errors.Is(result, state.ErrReadLimit) {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
