@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"path"
 	"regexp"
 	"strings"
@@ -196,6 +197,7 @@ func (s *Store) valueSeparation(bytes int) func() pebble.ValueSeparationPolicy {
 			MinimumSize:           bytes,
 			MaxBlobReferenceDepth: 32,
 			TargetGarbageRatio:    garbage,
+			RewriteMinimumAge:     math.MinInt64, // also files that a wrong clock has dated in the future
 		}
 	}
 }

@@ -85,6 +85,13 @@ func (c *compactor) run() {
 		case <-c.quit:
 			return
 		case <-c.wake:
+		case <-c.store.space.becameShort:
+			// Pebble looks for garbage only after a flush or a compaction, and a member
+			// below its reserve accepts no writes that would cause one.
+			if _, err := c.store.db.AsyncFlush(); err != nil {
+				_ = c.store.fail(err)
+				return
+			}
 		}
 		for next := c.first(); next != nil; next = c.first() {
 			start := time.Now()

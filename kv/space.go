@@ -23,8 +23,13 @@ type Space struct {
 
 // SetSpace changes how the store treats its disk.
 func (s *Store) SetSpace(space Space) {
-	s.space.short.Store(space.Short)
 	s.space.margin.Store(space.Margin)
+	if was := s.space.short.Swap(space.Short); space.Short && !was {
+		select {
+		case s.space.becameShort <- struct{}{}:
+		default:
+		}
+	}
 }
 
 // LacksSpace reports whether a Pebble compaction waits because it did not fit.
@@ -36,6 +41,8 @@ func (s *Store) LacksSpace() bool { return s.scheduler.paused() }
 type spaceGuard struct {
 	fs  vfs.FS
 	dir string
+
+	becameShort chan struct{} // capacity 1; the compactor receives
 
 	short  atomic.Bool
 	margin atomic.Int64

@@ -317,3 +317,44 @@ func TestCompact_WaitsForPebbleIfTheNextDeletesNothing(t *testing.T) {
 		}
 	})
 }
+
+// A member below its reserve refuses writes, so no flush makes Pebble look for garbage.
+// The bubble's clock is also decades behind the one that has dated the blob files.
+func TestSetSpace_ShortFreesTheGarbageOfAnIdleStore(t *testing.T) {
+	const keys = 1000
+	disk := vfs.NewMem()
+	s := open(t, disk)
+	random, value := rand.NewChaCha8([32]byte{}), make([]byte, 1000)
+	for i := range uint64(keys) {
+		_, _ = random.Read(value) // never fails
+		put(t, s, i+1, fmt.Sprint(i%(keys*9/10)), string(value))
+	}
+	if err := s.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	compact(t, s, keys+1, s.Revision())
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s, err := Open(Options{Dir: "db", FS: disk})
+		if err != nil {
+			t.Fatal(err)
+		}
+		garbage := func() uint64 {
+			<-time.After(2 * idleCompactionCheckInterval)
+			blobs := s.db.Metrics().BlobFiles
+			return 100 - 100*blobs.ReferencedValueSize/blobs.ValueSize
+		}
+		if percent := garbage(); percent < 5 {
+			t.Errorf("%d %% of garbage on a large disk, want about 10", percent)
+		}
+		s.SetSpace(Space{Short: true})
+		if percent := garbage(); percent > 1 {
+			t.Errorf("%d %% of garbage on a short disk", percent)
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
