@@ -92,6 +92,10 @@ func (t *leadershipTracker) notifyLocked() {
 }
 
 // watchLeadership follows this member's elections until hraft has stopped.
+//
+// becomeLeader waits for hraft's main loop, so that loop must never wait for this
+// goroutine, as it would at a full NotifyCh. LeaderCh drops the older report instead.
+// A victory may thus follow a victory, and every report ends the previous leadership.
 func (n *Node) watchLeadership() {
 	for {
 		select {

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	hraft "github.com/hashicorp/raft"
 )
 
 func TestLeadership_MovesWhenTheLeaderDies(t *testing.T) {
@@ -64,11 +66,11 @@ func TestRunAsLeader_EndsWithLeadership(t *testing.T) {
 		})
 	}()
 	<-began
-	m.elections <- false // as hraft does after a lost election
+	electionsOf(m) <- false // as hraft does after a lost election
 	if cause := <-ended; !errors.Is(cause, errLeadershipLost) {
 		t.Errorf("ended by %v, want the loss of leadership", cause)
 	}
-	m.elections <- true
+	electionsOf(m) <- true
 	<-began
 	go m.stop(t)
 	if cause := <-ended; !errors.Is(cause, ErrStopped) {
@@ -121,11 +123,8 @@ func TestLeadership_LostBeforeItsBarrierEndsNoMember(t *testing.T) {
 	refuses := refuseProposals(m)
 	refuses(true)
 	m.leadership.mu.Lock() // nothing is handled before all of it has happened
-	for range 7 {
-		m.elections <- false
-		m.elections <- true
-	}
-	m.elections <- false
+	electionsOf(m) <- true
+	electionsOf(m) <- false
 	m.leadership.mu.Unlock()
 	eventually(t, func() error {
 		if n := len(m.elections); n > 0 {
@@ -134,8 +133,41 @@ func TestLeadership_LostBeforeItsBarrierEndsNoMember(t *testing.T) {
 		return m.failed()
 	})
 	refuses(false)
-	m.elections <- true
+	electionsOf(m) <- true
 	m.write(t, "after")
+}
+
+// hraft's main loop must not wait for the goroutine that proposes the barriers, which
+// in turn waits for that loop.
+func TestLeadership_UnhandledElectionsDoNotBlockRaft(t *testing.T) {
+	c := newCluster(t)
+	c.with = steady
+	m := c.start(1)
+	learner := c.join(2)
+	m.write(t, "before")
+	func() {
+		m.leadership.mu.Lock() // no election is handled
+		defer m.leadership.mu.Unlock()
+		for range 20 {
+			term := m.Status().Term
+			if err := learner.transport.startElection(m.id, hraft.ServerAddress(m.address())); err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, func() error {
+				if s := m.Status(); s.Term == term || s.Leader != s.Member {
+					return fmt.Errorf("no leader after term %d", term)
+				}
+				return nil
+			})
+		}
+	}()
+	m.write(t, "after")
+}
+
+// electionsOf returns the channel on which hraft reports a member's elections.
+func electionsOf(m *member) chan<- bool {
+	field := reflect.ValueOf(m.raft).Elem().FieldByName("leaderCh")
+	return *(*chan bool)(field.Addr().UnsafePointer())
 }
 
 // refuseProposals returns a function that has hraft refuse proposals, as during a

@@ -56,7 +56,7 @@ type Node struct {
 
 	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
 
-	elections     chan bool              // from hraft: this member became the leader, or lost leadership
+	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
 	snapshotDue   chan struct{}          // holds one: the log has grown by SnapshotBytes
 
@@ -120,8 +120,7 @@ func newNode(config Config, machine Machine) *Node {
 		config: config, id: serverID(config.Member), machine: machine, progress: &progress{},
 		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), forwarder: newForwarder(),
 		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(),
-		elections: make(chan bool, 16), leaderChanges: make(chan hraft.Observation, 16),
-		changeSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
+		leaderChanges: make(chan hraft.Observation, 16), changeSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
 		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1),
 		stopping: make(chan struct{}), raftStopped: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -228,7 +227,6 @@ func (n *Node) openRaft(stable *voteStore) error {
 	}
 	log := &guardedLog{raftLog: n.log, snapshots: n.snapshots, applied: n.progress.applied.Load}
 	h := n.config.hraftConfig()
-	h.NotifyCh = n.elections
 	// checkConsistency has refused a machine that is older than the newest
 	// snapshot, so there is never a state to restore from it.
 	h.NoSnapshotRestoreOnStart = true
@@ -249,6 +247,7 @@ func (n *Node) openRaft(stable *voteStore) error {
 	if err != nil {
 		return fmt.Errorf("raft: start: %w", err)
 	}
+	n.elections = n.raft.LeaderCh()
 	if n.transport != nil {
 		n.transport.raft.Store(n.raft)
 	}

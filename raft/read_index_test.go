@@ -136,7 +136,7 @@ func TestReadIndex_FailsAtADeposedLeader(t *testing.T) {
 func TestReadIndex_EndsWithItsContext(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.sync(t)
-	m.elections <- false // as hraft does after a lost election
+	electionsOf(m) <- false // as hraft does after a lost election
 	eventually(t, func() error {
 		if l, _ := m.leadership.current(); l != nil {
 			return errors.New("still leads")
