@@ -65,8 +65,8 @@ func (d *Daemon) advertisedAddress(l net.Listener) string {
 	return net.JoinHostPort(settings.TrimBrackets(host), port)
 }
 
-// searchAddresses returns where this member looks for the others while it has no
-// leader: at the present addresses in join.
+// searchAddresses returns where this member or its leader looks for missing members:
+// at the present addresses in join.
 func (d *Daemon) searchAddresses(ctx context.Context) []string {
 	addresses, err := joinAddresses(d.config())
 	if err != nil {

@@ -132,7 +132,7 @@ func (n *Node) learnAddress(ctx context.Context, member uint64, address string) 
 	if present := n.addresses.resolve(s.ID, s.Address); present != address {
 		ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
 		defer cancel()
-		if there, err := n.locate(ctx, member, present); err == nil && there.address != address {
+		if there, err := n.locate(ctx, member, present, nil); err == nil && there.address != address {
 			return false
 		}
 	}

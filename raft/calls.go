@@ -29,7 +29,7 @@ import (
 //	transfer      member, or 0               –
 //	request       1: for the leader only, | … …
 //	write latency –                          mean time of a log write in ns, or 0; more if one hangs
-//	locate        –                          member | its address | addresses of the others (search.go)
+//	locate        –, or locateAll            member | its address | addresses of the others (search.go)
 const messageVersion = 1
 
 const (
@@ -191,7 +191,7 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	case callAnnounce:
 		return n.handleAnnouncement(ctx, from, string(body))
 	case callLocate:
-		return encodeLocation(location{n.config.Member, n.address(), n.knownAddresses()}), nil
+		return n.handleLocate(ctx, body), nil
 	case callRequest:
 		return n.handleRequest(ctx, from, body)
 	}

@@ -291,7 +291,7 @@ func (n *Node) start() {
 	n.calls.Go(n.compareRegularly)
 	n.calls.Go(n.forwardQueued)
 	n.calls.Go(n.announceUntilKnown)
-	n.calls.Go(n.searchWithoutLeader)
+	n.calls.Go(n.searchRegularly)
 	n.calls.Go(n.watchLogWrites)
 	n.calls.Go(func() {
 		<-n.stopping

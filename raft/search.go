@@ -5,6 +5,7 @@ package raft
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 )
@@ -19,34 +20,59 @@ import (
 //
 // It notes the address of each member that responds, and announces its own there.
 // Addresses that it reports for other members are only queried, never trusted.
+//
+// A majority may elect a leader before the only member with the new addresses has
+// searched at them. So a leader searches too while a member does not respond, and also
+// at the addresses from SearchAt of the members that it finds.
 
-// searchInterval is the time between two searches, in election timeouts. Most
-// elections are over sooner.
-const searchInterval = 2
+const (
+	// searchInterval is the time between two searches, in election timeouts. Most
+	// elections are over sooner.
+	searchInterval = 2
+	// leaderSearchFactor makes a leader's searches rarer: a member may be down for days.
+	leaderSearchFactor = 5
+)
 
-// SearchAt sets a function that returns further addresses at which this member looks
-// for the others while it has no leader. It is called before each search.
+// locateAll is the body of a callLocate that also asks for the addresses from SearchAt.
+// Only a leader's search sends it, because they may take long to resolve. Older versions
+// ignore it.
+const locateAll = "\x01"
+
+// SearchAt sets a function that returns further addresses at which to look for the other
+// members. It is called for each search of this member or of its leader, possibly
+// concurrently.
 func (n *Node) SearchAt(addresses func(context.Context) []string) {
 	n.searchAddresses.Store(&addresses)
 }
 
-func (n *Node) searchWithoutLeader() {
+func (n *Node) furtherAddresses(ctx context.Context) []string {
+	if more := n.searchAddresses.Load(); more != nil {
+		return (*more)(ctx)
+	}
+	return nil
+}
+
+func (n *Node) searchRegularly() {
 	tick := time.NewTicker(searchInterval * n.config.ElectionTimeout)
 	defer tick.Stop()
-	for {
+	for ticks := 1; ; ticks++ {
 		select {
 		case <-tick.C:
 		case <-n.stopping:
 			return
 		}
-		if n.leader() == 0 && len(n.servers()) > 1 {
-			n.search()
+		switch leader := n.leader(); {
+		case leader == 0 && len(n.servers()) > 1:
+			n.search(nil)
+		case leader == n.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(n.servers(), n.transport.isUnreachable):
+			n.search([]byte(locateAll))
 		}
 	}
 }
 
-// search asks at all addresses at once, and at each of them once.
-func (n *Node) search() {
+// search asks at all addresses at once, and at each of them once. The body is that of
+// callLocate.
+func (n *Node) search(body []byte) {
 	ctx, cancel := context.WithTimeout(n.callCtx, 2*announceTimeout*n.config.ElectionTimeout)
 	defer cancel()
 	var (
@@ -57,14 +83,12 @@ func (n *Node) search() {
 	ask = func(addresses []string) {
 		for _, address := range addresses {
 			if _, done := asked.LoadOrStore(address, true); !done && address != n.address() {
-				calls.Go(func() { ask(n.searchAddress(ctx, address)) })
+				calls.Go(func() { ask(n.searchAddress(ctx, address, body)) })
 			}
 		}
 	}
 	ask(n.knownAddresses())
-	if more := n.searchAddresses.Load(); more != nil {
-		ask((*more)(ctx))
-	}
+	ask(n.furtherAddresses(ctx))
 	calls.Wait()
 }
 
@@ -79,8 +103,8 @@ func (n *Node) knownAddresses() []string {
 
 // searchAddress exchanges addresses with the member at one, and returns those that it
 // knows of the others.
-func (n *Node) searchAddress(ctx context.Context, address string) []string {
-	found, err := n.locate(ctx, 0, address)
+func (n *Node) searchAddress(ctx context.Context, address string, body []byte) []string {
+	found, err := n.locate(ctx, 0, address, body)
 	switch {
 	case errors.Is(err, ErrUnreachable), found.member == n.config.Member:
 		return nil
@@ -100,12 +124,20 @@ type location struct {
 }
 
 // locate asks the member at an address who it is. Member 0 accepts any.
-func (n *Node) locate(ctx context.Context, member uint64, address string) (location, error) {
-	reply, err := n.callAt(ctx, member, address, callLocate, nil)
+func (n *Node) locate(ctx context.Context, member uint64, address string, body []byte) (location, error) {
+	reply, err := n.callAt(ctx, member, address, callLocate, body)
 	if err != nil {
 		return location{}, err
 	}
 	return decodeLocation(reply)
+}
+
+func (n *Node) handleLocate(ctx context.Context, body []byte) []byte {
+	others := n.knownAddresses()
+	if string(body) == locateAll {
+		others = append(others, n.furtherAddresses(ctx)...)
+	}
+	return encodeLocation(location{n.config.Member, n.address(), others})
 }
 
 func encodeLocation(l location) []byte {

@@ -65,6 +65,29 @@ func TestSearch_FindsALeaderThatTheMemberDoesNotKnow(t *testing.T) {
 	c.awaitAddresses()
 }
 
+// The majority has a leader before anybody searches at the third member's address, and
+// the third member knows none of theirs.
+func TestSearch_LeaderFindsAMemberThatMissedTheElection(t *testing.T) {
+	for name, leads := range map[string]bool{"the leader has the address": true, "a follower has it": false} {
+		t.Run(name, func(t *testing.T) {
+			c := movingVoters(t, 3)
+			c.killAll()
+			c.startAt(1, "new-1")
+			c.startAt(2, "new-2").SearchAt(searchAt("new-1"))
+			c.awaitAddresses()
+			told := c.leader()
+			if !leads {
+				told = c.others(told.config.Member)[0]
+			}
+			told.SearchAt(searchAt("new-1", "new-2", "new-3"))
+			c.startAt(3, "new-3")
+			c.awaitAddresses()
+			c.commit("after")
+			c.agree(t, "before", "after")
+		})
+	}
+}
+
 func FuzzLocation(f *testing.F) {
 	f.Add(encodeLocation(location{7, "a:1", []string{"b:1", ""}}))
 	f.Fuzz(func(t *testing.T, raw []byte) {

@@ -269,6 +269,14 @@ func (t *transport) noteReachable(id hraft.ServerID, cause error) {
 	}
 }
 
+// isUnreachable reports whether a member has not responded since a heartbeat failed.
+func (t *transport) isUnreachable(s hraft.Server) bool {
+	t.unreachableMu.Lock()
+	defer t.unreachableMu.Unlock()
+	_, known := t.unreachable[s.ID]
+	return known
+}
+
 // awaitReachable waits until a member answers again.
 func (t *transport) awaitReachable(id hraft.ServerID) {
 	t.unreachableMu.Lock()

@@ -14,7 +14,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 var (
@@ -114,54 +113,19 @@ func (j *job) followAddresses() {
 
 // publishAddresses does what docs/three-machines.md asks for, so that some members find
 // each other: nothing if one of them has kept its address, and otherwise it lists the new
-// addresses on one of them. One that was down while the others found each other needs them too.
+// addresses on one of them.
 func (c *cluster) publishAddresses(among []*machine, d dice) {
-	all := len(among) == len(c.members())
 	among = slices.DeleteFunc(slices.Clone(among), func(m *machine) bool { return !m.intact() || m.fleet.job != nil })
 	stays := slices.ContainsFunc(among, func(m *machine) bool { return !m.fleet.moved })
 	if stays || len(among) == 0 || c.fleet.moves == 0 {
 		return
 	}
-	told := []*machine{pick(d, among...)}
-	if all && (c.leadership().machine != nil || c.isMajority(told)) { // a leader does not search
-		told = among
-	}
-	for _, m := range told {
-		m.listAddresses()
-	}
-	if all && len(told) < len(among) {
-		c.tellLatecomers(allBut(among, told...))
-	}
-}
-
-func (m *machine) listAddresses() {
+	m := pick(d, among...)
 	m.logf("the operator lists all addresses in join")
-	m.settings["join"] = m.cluster.joinList()
+	m.settings["join"] = c.joinList()
 	if !m.reload() {
 		m.kill()
 		m.start()
-	}
-}
-
-// tellLatecomers lists the addresses on the members that were down at some time while the
-// others elected a leader, and have not found it.
-func (c *cluster) tellLatecomers(members []*machine) {
-	up := map[*machine]*member{}
-	for _, m := range members {
-		if m.ready {
-			up[m] = m.running()
-		}
-	}
-	for end := host.Now() + c.recovery(); c.leadership().machine == nil; time.Sleep(c.plan.timeout) {
-		if host.Now() > end {
-			return // the check of the recovery fails
-		}
-	}
-	time.Sleep(4 * c.plan.timeout)
-	for _, m := range members {
-		if r := m.running(); m.fleet.job == nil && (r == nil || r != up[m] && r.node.Status().Leader == 0) {
-			m.listAddresses()
-		}
 	}
 }
 
