@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -137,10 +138,20 @@ func (f *guardedFile) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
+// SyncData skips a canceled file. Pebble closes a file only after a successful sync, and
+// an open one keeps its space after it is deleted.
+func (f *guardedFile) SyncData() error {
+	if f.canceled {
+		return nil
+	}
+	return f.File.SyncData()
+}
+
 // Close deletes an incomplete blob file, which Pebble would keep until the next Open.
 func (f *guardedFile) Close() error {
-	if err := f.File.Close(); err != nil || !f.canceled || !isBlob(f.name) {
-		return err
+	err := f.File.Close()
+	if f.canceled && isBlob(f.name) {
+		return errors.Join(err, f.fs.Remove(f.name))
 	}
-	return f.fs.Remove(f.name)
+	return err
 }

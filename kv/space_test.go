@@ -358,3 +358,41 @@ func TestSetSpace_ShortFreesTheGarbageOfAnIdleStore(t *testing.T) {
 		}
 	})
 }
+
+// fullFile is on a disk that has no space for its buffered data.
+type fullFile struct {
+	vfs.File
+	closed bool
+}
+
+func (*fullFile) SyncData() error { return syscall.ENOSPC }
+
+func (f *fullFile) Close() error {
+	f.closed = true
+	return errors.Join(syscall.ENOSPC, f.File.Close())
+}
+
+// A file that stays open keeps its space after it is deleted.
+func TestSpaceGuard_ReleasesACanceledFileOnAFullDisk(t *testing.T) {
+	disk := &blobLimitDisk{FS: vfs.NewMem()}
+	guard := &spaceGuard{fs: disk}
+	created, err := guardedFS{disk, guard}.Create("1.blob", "pebble-compaction")
+	if err != nil {
+		t.Fatal(err)
+	}
+	guarded := created.(*guardedFile)
+	full := &fullFile{File: guarded.File}
+	guarded.File = full
+	file := vfs.NewSyncingFile(guarded, vfs.SyncingFileOptions{}) // as in Pebble
+	if _, err := file.Write([]byte("unsynced")); err != nil {
+		t.Fatal(err)
+	}
+	guard.floor.Store(1)
+	if _, err := file.Write(make([]byte, spaceCheckBytes)); !errors.Is(err, errCompactionTooLarge) {
+		t.Fatalf("the write ends with %v", err)
+	}
+	_ = file.Close() // Pebble ignores the error
+	if _, err := disk.Stat("1.blob"); !full.closed || err == nil {
+		t.Errorf("closed: %t, deleted: %t", full.closed, err != nil)
+	}
+}
