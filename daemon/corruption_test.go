@@ -76,6 +76,25 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	}
 }
 
+// A corrupt leader has sent a checkpoint. The third member has the last intact copy.
+func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T) {
+	members := startThreeUnchecked(t)
+	leader := members[0]
+	corrupt, receiver, intact := leader.d.dir.memberID(), members[1].d.dir.memberID(), members[2].d.dir.memberID()
+	for _, received := range []uint32{1, 2} {
+		leader.newComparison().confirm(testContext(t), func() map[uint64]historyHash {
+			return map[uint64]historyHash{corrupt: {hash: 2}, receiver: {hash: received}, intact: {hash: 1}}
+		})
+	}
+	var named []uint64
+	for _, a := range leader.d.machine.Alarms() {
+		named = append(named, a.Member)
+	}
+	if slices.Sort(named); !slices.Equal(named, []uint64{0, corrupt}) {
+		t.Errorf("the alarms name %x; %x is corrupt, and %x intact", named, corrupt, intact)
+	}
+}
+
 // startThreeUnchecked starts three members whose corruption check the test runs
 // itself. The leader is the first.
 func startThreeUnchecked(t *testing.T) []*testMember {

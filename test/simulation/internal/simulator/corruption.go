@@ -96,7 +96,8 @@ func (c *cluster) checkCorruptionAlarm() {
 		c.failf(ruleAnswers, "%v", err)
 	}
 	lease, err := c.writeUntilAlarm(ctx, d)
-	if slices.ContainsFunc(members, func(m *machine) bool { return m.member.hasOtherValue() != (m == c.corrupted) }) {
+	copied := func(m *machine) bool { return m.member.hasOtherValue() != (m == c.corrupted) }
+	if slices.ContainsFunc(members, copied) {
 		return // a checkpoint has replaced the value, or spread it
 	}
 	if err != nil {
@@ -110,6 +111,9 @@ func (c *cluster) checkCorruptionAlarm() {
 	unnamed := state.Alarm{Type: want.Type}
 	for ctx.Err() == nil && !slices.Contains(members[0].member.state.Alarms(), want) {
 		time.Sleep(100 * time.Millisecond)
+	}
+	if ctx.Err() != nil && slices.ContainsFunc(members, copied) {
+		return // before any pass had a majority
 	}
 	time.Sleep((frozenTTL + 2) * time.Second)
 	for _, m := range members {
