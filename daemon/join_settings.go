@@ -121,7 +121,7 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 		return err
 	}
 	d.log.Info(errJoinInstead.Error() + ": joining like a new member")
-	if err := d.shutdown(ctx); err != nil {
+	if err := d.shutdownToRestart(ctx, "joining a cluster"); err != nil {
 		return err
 	}
 	d.dir.unused = true

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os/signal"
+
+	"github.com/cleatd/cleat/kv"
 )
 
 // Run serves until ctx ends or the member fails, and returns the cause of the
@@ -39,8 +41,8 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 	defer d.startProgress.report(d.log, true)()
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
-	if err := d.shutdown(closing); err != nil {
-		d.log.Warn("cannot close cleanly before a restart", "reason", next.reason, "cause", err)
+	if err := d.shutdownToRestart(closing, next.reason); err != nil {
+		return err
 	}
 	if err := next.prepare(); err != nil {
 		return fmt.Errorf("%s: %w", next.reason, err)
@@ -50,6 +52,16 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 	default:
 	}
 	return d.start(ctx, nil)
+}
+
+// shutdownToRestart stops the member before this process changes or reopens its data
+// directory. After an error the store or the log may still be open, so the process must
+// exit. The error does not wrap ErrConfig, because another process can continue.
+func (d *Daemon) shutdownToRestart(ctx context.Context, reason string) error {
+	if err := d.shutdown(ctx); err != nil {
+		return d.adviseOnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
+	}
+	return nil
 }
 
 // awaitEnd handles reloads until the member has to stop or to restart.
@@ -106,7 +118,10 @@ func (d *Daemon) Close() error {
 
 func (d *Daemon) closeInOrder(ctx context.Context) error {
 	signal.Stop(d.sighup)
-	errs := []error{d.shutdown(ctx)}
+	var errs []error
+	if err := d.shutdown(ctx); !errors.Is(err, kv.ErrFailed) { // the store reports that to fail
+		errs = append(errs, err)
+	}
 	if d.listeners != nil {
 		d.listeners.Close()
 	}

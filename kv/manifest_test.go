@@ -99,6 +99,47 @@ func TestManifest_WriteErrorIsReported(t *testing.T) {
 	if err := <-reported; !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), "MANIFEST") {
 		t.Errorf("Fatal got %v, want the file and the cause", err)
 	}
+	if err := s.Close(); !errors.Is(err, ErrFailed) || !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("close: %v, want ErrFailed and the cause", err)
+	}
+}
+
+// unclosableDirs fails to close directories while broken is set.
+type unclosableDirs struct {
+	vfs.FS
+	broken atomic.Bool
+}
+
+func (u *unclosableDirs) OpenDir(name string) (vfs.File, error) {
+	f, err := u.FS.OpenDir(name)
+	return unclosableDir{f, &u.broken}, err
+}
+
+type unclosableDir struct {
+	vfs.File
+	broken *atomic.Bool
+}
+
+func (u unclosableDir) Close() error {
+	if u.broken.Load() {
+		return syscall.EIO
+	}
+	return u.File.Close()
+}
+
+func TestClose_ReturnsIfPebbleHaltsMeanwhile(t *testing.T) {
+	disk := &unclosableDirs{FS: vfs.NewMem()}
+	s, err := Open(Options{Dir: "db", FS: disk})
+	if err == nil {
+		err = s.Flush()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	disk.broken.Store(true)
+	if err := s.Close(); !errors.Is(err, ErrFailed) || !errors.Is(err, syscall.EIO) {
+		t.Errorf("close: %v, want ErrFailed and the cause", err)
+	}
 }
 
 // usedStore returns a disk with a store that was opened and closed several

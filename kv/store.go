@@ -110,7 +110,8 @@ type Store struct {
 	closed  atomic.Bool
 	failure atomic.Pointer[error]
 	failed  chan struct{} // closed by fail
-	halted  atomic.Bool   // Pebble is blocked in Fatalf and cannot be closed
+	halted  chan struct{} // closed by halt: Pebble is blocked and cannot be closed
+	halting sync.Once
 
 	mu              sync.Mutex
 	revisionChanged chan struct{} // guarded by mu; closed and replaced at every new revision
@@ -136,7 +137,7 @@ func Open(o Options) (*Store, error) {
 	if o.EventCacheBytes == 0 {
 		o.EventCacheBytes = 16 << 20
 	}
-	s := &Store{dir: o.Dir, log: o.Logger, fatal: o.Fatal, revisionChanged: make(chan struct{}), failed: make(chan struct{}), recordCache: newRecordCache(cmp.Or(o.RecordCacheBytes, 64<<20))}
+	s := &Store{dir: o.Dir, log: o.Logger, fatal: o.Fatal, revisionChanged: make(chan struct{}), failed: make(chan struct{}), halted: make(chan struct{}), recordCache: newRecordCache(cmp.Or(o.RecordCacheBytes, 64<<20))}
 	s.batchReader = newBatchReader(s)
 	if o.FS == nil {
 		o.FS = vfs.Default
@@ -369,11 +370,23 @@ func (s *Store) Size() (total, inUse int64) {
 }
 
 // Close flushes and closes the store. Nobody may use it afterwards. A second
-// call returns ErrClosed.
+// call returns ErrClosed. If a failure has blocked Pebble, Close returns ErrFailed
+// with the cause, and the directory stays locked until the process exits.
 func (s *Store) Close() error {
 	if s.closed.Swap(true) {
 		return ErrClosed
 	}
+	closed := make(chan error, 1)
+	go func() { closed <- s.close() }() // any step may wait for a lock of a halted Pebble
+	select {
+	case err := <-closed:
+		return err
+	case <-s.halted:
+		return s.haltError()
+	}
+}
+
+func (s *Store) close() error {
 	s.compactor.stop()
 	s.batchReader.stop()
 	s.recordCache.close()
@@ -381,16 +394,24 @@ func (s *Store) Close() error {
 	if errors.Is(err, ErrFailed) {
 		err = nil // Fatal has reported it
 	}
-	if s.halted.Load() {
-		return err
+	select {
+	case <-s.halted:
+		return s.haltError()
+	default:
+		return errors.Join(err, s.db.Close())
 	}
-	return errors.Join(err, s.db.Close())
+}
+
+// haltError returns the store's failure, which halt records after it has closed halted.
+func (s *Store) haltError() error {
+	<-s.failed
+	return s.err()
 }
 
 // halt is called on errors after which Pebble cannot continue. It blocks the
 // calling goroutine forever, with the locks that it holds.
 func (s *Store) halt(cause error) {
-	s.halted.Store(true)
+	s.halting.Do(func() { close(s.halted) })
 	_ = s.fail(cause)
 	select {}
 }

@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/raft"
+)
+
+// failingManifest fails the first write to the manifest after broken is set. Pebble
+// cannot be closed after that.
+func failingManifest(broken *atomic.Bool) vfs.FS {
+	return errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, "MANIFEST") && broken.Swap(false) {
+			return &os.PathError{Op: "write", Path: op.Path, Err: syscall.EIO}
+		}
+		return nil
+	}))
+}
+
+func checkRestartable(t *testing.T, err error) {
+	t.Helper()
+	if !errors.Is(err, syscall.EIO) || errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "restart cleatd") {
+		t.Errorf("it exited with %v, want the disk's error and no ErrConfig", err)
+	}
+}
+
+func TestRestart_ExitsIfTheStoreStaysOpen(t *testing.T) {
+	var broken atomic.Bool
+	o := testOptions(t, shortDir(t))
+	o.faults.state = failingManifest(&broken)
+	m := startMember(t, o)
+	must(t, m.put("k", 10))
+	broken.Store(true)
+	m.d.restarts <- restart{"joining a cluster", func() error {
+		t.Error("the restart changes the directory of an open store")
+		return nil
+	}}
+	checkRestartable(t, m.awaitExit())
+}
+
+func TestRestart_UnusedMemberExitsIfTheStoreStaysOpen(t *testing.T) {
+	invitation := startMember(t, advertisedOptions(t, "one")).invite(&admin.InviteRequest{})
+	o := advertisedOptions(t, "two")
+	o.Config.Join, o.Config.TokenFile = []string{invitation.Address}, filepath.Join(t.TempDir(), "token")
+	write(t, o.Config.TokenFile, invitation.Token)
+	dir, err := openDir(o.Config.DataDir, o.Config.RaftLog)
+	must(t, err)
+	must(t, os.Mkdir(filepath.Join(dir.path, "state"), 0o700), dir.Close()) // as after a failed first start
+	var broken atomic.Bool
+	o.faults.state = failingManifest(&broken)
+	o.faults.raft = func(*raft.Config) { broken.Store(true) } // the store is open by then
+	d, err := Open(testContext(t), o)
+	if err == nil {
+		must(t, d.Close())
+	}
+	checkRestartable(t, err)
+}
