@@ -63,6 +63,10 @@ type removal struct {
 	// Receipt is set if the member followed the leader until its removal. A cluster
 	// that has the same receipt has the member's whole history; see receiptBucket.
 	Receipt []byte `json:"receipt,omitempty"`
+
+	// Recovering is set once a recovery has begun: this may be the last copy, so the
+	// member does not rejoin. The recovery's last step, setCluster, ends the note.
+	Recovering bool `json:"recovering,omitempty"`
 }
 
 func (d *dataDir) noteRemoval(r removal) error {
@@ -84,6 +88,16 @@ func (d *dataDir) readRemoval() (*removal, error) {
 		return new(removal), nil
 	}
 	return &r, nil
+}
+
+// suspendRemoval sets Recovering if the cluster has removed this member.
+func (d *dataDir) suspendRemoval() error {
+	r, err := d.readRemoval()
+	if r == nil || r.Recovering {
+		return err
+	}
+	r.Recovering = true
+	return d.noteRemoval(*r)
 }
 
 func (d *dataDir) removedError() error {

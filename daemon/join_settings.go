@@ -33,8 +33,8 @@ func (d *Daemon) joinAtStart(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case r != nil && raft.IsRecovering(filepath.Join(d.dir.path, "raft")):
-		return d.adviseToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering))
+	case r != nil && r.Recovering:
+		return d.adviseToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
 	case r != nil:
 		return d.rejoin(ctx, r)
 	case d.dir.isNew():

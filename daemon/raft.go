@@ -53,7 +53,7 @@ func (d *Daemon) openRaft() error {
 		d.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return d.adviseToFinishRecovery(err)
+		return d.adviseToFinishRecovery(err, "remove this member there, move the directory away and join again")
 	}
 	if err != nil {
 		return d.adviseOnDataDir(err)

@@ -112,6 +112,9 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 }
 
 func (d *Daemon) forceNewCluster(r *RecoverResult) error {
+	if err := d.dir.suspendRemoval(); err != nil {
+		return err
+	}
 	r.Cluster = newID()
 	recorder := &memberRecorder{
 		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.noteRecovery,
@@ -131,10 +134,10 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 
 // adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
 // before one of the two steps.
-func (d *Daemon) adviseToFinishRecovery(err error) error {
+func (d *Daemon) adviseToFinishRecovery(err error, instead string) error {
 	return fmt.Errorf("%w: data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
-		"if the old cluster has its majority again, instead remove this member there, move the directory away and join again",
-		ErrConfig, d.dir.path, err)
+		"if the old cluster has its majority again, instead %s",
+		ErrConfig, d.dir.path, err, instead)
 }
 
 // memberRecorder notes the members just before a recovery's command removes them.

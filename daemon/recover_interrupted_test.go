@@ -65,3 +65,28 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 		t.Errorf("open: %v", err)
 	}
 }
+
+// The last step of a recovery, the write of member.json, follows the removal of raft/recovering.
+func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	o := two.restartOptions()
+	one.remove(two)
+	obstacle := filepath.Join(o.Config.DataDir, "member.json.tmp")
+	must(t, os.Mkdir(obstacle, 0o700))
+	if _, err := Recover(o); err == nil || !strings.Contains(err.Error(), "member.json") {
+		t.Fatalf("the recovery was not interrupted at its last step: %v", err)
+	}
+	must(t, os.Remove(obstacle))
+	d, err := Open(testContext(t), o)
+	if err == nil {
+		must(t, d.Close())
+	}
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") || strings.Contains(err.Error(), "remove this member") {
+		t.Errorf("open: %v", err)
+	}
+	_, err = Recover(o)
+	must(t, err)
+	startMember(t, o).checkWorks()
+}
