@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -134,12 +135,7 @@ func (d *Daemon) unlessFatal(act func() error) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case cause := <-d.fatal:
-			return cause
-		default:
-			return err
-		}
+		return cmp.Or(d.takeFatal(), err)
 	case err := <-d.fatal:
 		return err
 	}

@@ -228,9 +228,14 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 
 // recoverBeforeRestart is the step of the restart that recovers a running member.
 func (d *Daemon) recoverBeforeRestart() error {
+	_ = d.takeFatal() // an error of the stopped member
 	_, err := d.recoverDir()
-	if errno := syscall.Errno(0); errors.As(err, &errno) {
-		return fmt.Errorf("%w; free space on the disk of %s or repair it, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.path)
+	if err == nil {
+		return nil
+	}
+	err = d.adviseOnContent(cmp.Or(d.takeFatal(), err)) // raft does not know why the machine failed
+	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.path)
 	}
 	return err
 }

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,18 +13,30 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/kv"
 )
+
+// duringRecovery passes the store's operations to inject once a recovery has begun.
+func duringRecovery(dataDir string, inject func(errorfs.Op) error) vfs.FS {
+	return errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if !exists(filepath.Join(dataDir, "raft", "recovering")) {
+			return nil
+		}
+		return inject(op)
+	}))
+}
 
 // fullDuringRecovery fails writes to some files of the store once a recovery has begun.
 func fullDuringRecovery(dataDir, file string) vfs.FS {
-	return errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, file) && exists(filepath.Join(dataDir, "raft", "recovering")) {
+	return duringRecovery(dataDir, func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, file) {
 			return &os.PathError{Op: "write", Path: op.Path, Err: syscall.ENOSPC}
 		}
 		return nil
-	}))
+	})
 }
 
 func TestRecover_RunningMemberExitsWithAdviceOnAFullDisk(t *testing.T) {
@@ -41,6 +54,45 @@ func TestRecover_RunningMemberExitsWithAdviceOnAFullDisk(t *testing.T) {
 				t.Errorf("it exited with %v", err)
 			}
 		})
+	}
+}
+
+// The machine reports a failure to Fatal, and raft only sees that results are missing.
+func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	o.faults.state = duringRecovery(o.Config.DataDir, func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileReadAt {
+			return &os.PathError{Op: "read", Path: op.Path, Err: syscall.EIO}
+		}
+		return nil
+	})
+	one, two := startMember(t, o), startMember(t, advertisedOptions(t, "two"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	for i := range 50 {
+		must(t, one.put(fmt.Sprint("k", i), 4<<10))
+	}
+	must(t, two.shutdown())
+	request := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true} // the recovery applies it, and reads the values
+	if _, err := pb.NewKVClient(one.grpcConn()).DeleteRange(testContext(t), request); err == nil {
+		t.Fatal("a write succeeded without a quorum")
+	}
+	_, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
+	must(t, err)
+	if err := one.awaitExit(); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "stop cleatd, and run cleatd recover") {
+		t.Errorf("it exited with %v", err)
+	}
+}
+
+func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
+	o, _ := stoppedByAWrite(t)
+	d := newDaemon(o)
+	must(t, d.openDataDir())
+	d.fail(errors.New("an error of the stopped member"))
+	err := d.recoverBeforeRestart()
+	must(t, d.dir.Close())
+	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "Salvage") {
+		t.Errorf("it exited with %v", err)
 	}
 }
 

@@ -47,10 +47,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 	if err := next.prepare(); err != nil {
 		return fmt.Errorf("%s: %w", next.reason, err)
 	}
-	select {
-	case <-d.fatal: // an error of the stopped member
-	default:
-	}
+	_ = d.takeFatal() // an error of the stopped member
 	return d.start(ctx, nil)
 }
 
@@ -97,6 +94,16 @@ func (d *Daemon) fail(err error) {
 	select {
 	case d.fatal <- err:
 	default:
+	}
+}
+
+// takeFatal removes and returns the error that fail has stored, or nil.
+func (d *Daemon) takeFatal() error {
+	select {
+	case err := <-d.fatal:
+		return err
+	default:
+		return nil
 	}
 }
 
