@@ -98,10 +98,13 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 		return r, err
 	}
 	if r.Cluster == d.dir.clusterID() || r.Cluster == 0 {
-		if err := d.forceNewCluster(&r); err != nil {
-			return r, err
-		}
-	} // else an interrupted recovery has come this far
+		err = d.forceNewCluster(&r)
+	} else { // an interrupted recovery has come this far
+		err = raft.FinishRecovery(d.recoveryConfig(), replica.Machine{Machine: d.machine})
+	}
+	if err != nil {
+		return r, err
+	}
 	r.Revision = d.store.Revision()
 	if err := d.dir.setCluster(r.Cluster); err != nil {
 		return r, err
@@ -119,9 +122,7 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 	recorder := &memberRecorder{
 		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.noteRecovery,
 	}
-	done, err := raft.Recover(raft.Config{
-		Dir: filepath.Join(d.dir.path, "raft"), Member: r.Member, LogStore: d.config().RaftLog, Logger: d.log,
-	}, recorder, recorder.command)
+	done, err := raft.Recover(d.recoveryConfig(), recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
 	for _, m := range recorder.members {
@@ -130,6 +131,10 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 		}
 	}
 	return cmp.Or(recorder.err, err)
+}
+
+func (d *Daemon) recoveryConfig() raft.Config {
+	return raft.Config{Dir: filepath.Join(d.dir.path, "raft"), Member: d.dir.memberID(), LogStore: d.config().RaftLog, Logger: d.log}
 }
 
 // adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed

@@ -142,3 +142,21 @@ func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.
 	must(t, err)
 	startMember(t, o).checkWorks()
 }
+
+// The repetition finds the new cluster in the state, and has only raft's files left to change.
+func TestReadLogEnd_WorksAfterARepeatedRecovery(t *testing.T) {
+	m := startMember(t, advertisedOptions(t, "one"))
+	o := m.restartOptions()
+	must(t, m.put("k", 10), m.shutdown())
+	obstacle, faulty := filepath.Join(o.Config.DataDir, "raft", "installed"), o
+	faulty.faults.state = duringRecovery(o.Config.DataDir, func(errorfs.Op) error { return os.MkdirAll(obstacle, 0o700) })
+	if _, err := Recover(faulty); err == nil || !strings.Contains(err.Error(), "rename") {
+		t.Fatalf("the recovery was not interrupted after its snapshot: %v", err)
+	}
+	must(t, os.Remove(obstacle))
+	_, err := Recover(o)
+	must(t, err)
+	if _, err := ReadLogEnd(o); err != nil {
+		t.Errorf("after a successful recovery: %v", err)
+	}
+}

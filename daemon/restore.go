@@ -154,9 +154,7 @@ func (d *Daemon) restore(snapshot *file.Reader, found backup.Contents, r Restore
 			return 0, err
 		}
 	}
-	_, err = raft.Recover(raft.Config{
-		Dir: filepath.Join(d.dir.path, "raft"), Member: d.dir.memberID(), LogStore: d.config().RaftLog, Logger: d.log,
-	}, replica.Machine{Machine: d.machine}, state.FormCommand(d.dir.clusterID()))
+	_, err = raft.Recover(d.recoveryConfig(), replica.Machine{Machine: d.machine}, state.FormCommand(d.dir.clusterID()))
 	if err != nil {
 		return 0, err
 	}

@@ -42,9 +42,7 @@ type Recovery struct {
 // repeated. It uses Dir, Member, LogStore, Address and Logger of the
 // configuration.
 func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) {
-	c.Bootstrap, c.Network, c.Registerer = false, nil, nil
-	c.SegmentBytes = cmp.Or(c.SegmentBytes, minStepBytes) // the empty log is preallocated, and the disk may be almost full
-	if err := c.complete(); err != nil {
+	if err := c.completeForRecovery(); err != nil {
 		return r, err
 	}
 	n := newNode(c, machine)
@@ -93,6 +91,27 @@ func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) 
 		return r, fmt.Errorf("raft: %w", err)
 	}
 	return r, n.finishRecovery()
+}
+
+// FinishRecovery completes a [Recover] that was interrupted after the machine had made
+// the command durable, as the next Open would. It does nothing after a complete one.
+// It uses the same fields of the configuration.
+func FinishRecovery(c Config, machine Machine) (err error) {
+	if err := c.completeForRecovery(); err != nil {
+		return err
+	}
+	n := newNode(c, machine)
+	defer func() { err = errors.Join(err, n.closeFiles()) }()
+	if _, err := n.openFiles(); err != nil {
+		return err
+	}
+	return n.finishRecovery()
+}
+
+func (c *Config) completeForRecovery() error {
+	c.Bootstrap, c.Network, c.Registerer = false, nil, nil
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, minStepBytes) // the empty log is preallocated, and the disk may be almost full
+	return c.complete()
 }
 
 // inspectLog sets the end of the log in r, and returns the members in the
