@@ -113,6 +113,7 @@ const (
 	chunkHeader = 4 + 2 + 1
 	chunkFull   = 1 // the types that begin a record
 	chunkFirst  = 2
+	chunkLast   = 4 // the highest type
 )
 
 // recordAfter reports whether a record begins at or after an offset.
@@ -135,12 +136,19 @@ func isTorn(manifest []byte, at int) bool {
 		switch chunk := manifest[at:end]; {
 		case len(chunk) < chunkHeader: // padding, or the file ends in the header
 		case !matchesChecksum(chunk):
-			return end == len(manifest) && chunkSize(chunk) > len(chunk) || hasZeroSector(chunk, at)
+			return end == len(manifest) && isCutShort(chunk, at) || hasZeroSector(chunk, at)
 		case chunkSize(chunk) != len(chunk): // the checksum does not cover the length
 			return hasZeroSector(chunk, at)
 		}
 	}
 	return true
+}
+
+// isCutShort reports whether the chunk at an offset has a possible header, and lacks data.
+// Garbage usually has a length beyond the end of the file too.
+func isCutShort(chunk []byte, at int) bool {
+	kind, size := chunk[6], chunkSize(chunk)
+	return chunkFull <= kind && kind <= chunkLast && len(chunk) < size && at%blockBytes+size <= blockBytes
 }
 
 func chunkSize(chunk []byte) int { return chunkHeader + int(binary.LittleEndian.Uint16(chunk[4:])) }

@@ -290,3 +290,17 @@ func TestOpen_StoreOfANewerPebbleIsNotDamaged(t *testing.T) {
 		t.Errorf("%v is not only ErrFormat", err)
 	}
 }
+
+func TestManifest_GarbageInTheLastSectorIsDamage(t *testing.T) {
+	whole, _ := manifestOf(t, sectorBytes-chunkHeader, 100, 100)
+	random, torn := rand.NewChaCha8([32]byte{}), 0
+	for range 1000 {
+		_, _ = random.Read(whole[sectorBytes:]) // never fails
+		if _, damaged := findDamage(whole); !damaged {
+			torn++
+		}
+	}
+	if torn > 20 { // one header in 128 is possible
+		t.Errorf("garbage counts as a torn record in %d of 1000 cases", torn)
+	}
+}
