@@ -202,7 +202,8 @@ func (b *tableBuilder) open() error {
 		return fmt.Errorf("kv: restore: %w", err)
 	}
 	b.paths = append(b.paths, path)
-	f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes})
+	// The writer syncs a complete table. A failed sync in Close would leave the file open.
+	f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes, NoSyncOnClose: true})
 	b.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), s.options.MakeWriterOptions(6, s.db.TableFormat()))
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -301,5 +302,62 @@ func TestRestore_KeepsTheHashOfAnUnfinishedCompaction(t *testing.T) {
 		if t.Failed() {
 			return
 		}
+	}
+}
+
+// fillingDisk has limited space for the tables of a restore, and counts the open ones.
+type fillingDisk struct {
+	vfs.FS
+	room, open int
+}
+
+func (d *fillingDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := d.FS.Create(name, category)
+	if err != nil || !strings.Contains(name, restoreDir) {
+		return f, err
+	}
+	d.open++
+	return fillingFile{f, d}, nil
+}
+
+type fillingFile struct {
+	vfs.File
+	disk *fillingDisk
+}
+
+func (f fillingFile) Write(p []byte) (int, error) {
+	if f.disk.room -= len(p); f.disk.room < 0 {
+		return 0, syscall.ENOSPC
+	}
+	return f.File.Write(p)
+}
+
+func (f fillingFile) Close() error {
+	f.disk.open--
+	return f.File.Close()
+}
+
+// A file that stays open keeps its space after it is deleted.
+func TestPrepareRestore_ClosesItsTableOnAFullDisk(t *testing.T) {
+	source, value := newStore(t), make([]byte, 10_000)
+	random := rand.NewChaCha8([32]byte{})
+	for i := range uint64(200) {
+		_, _ = random.Read(value) // never fails
+		put(t, source, i+1, fmt.Sprint(i), string(value))
+	}
+	var checkpoint bytes.Buffer
+	c, err := source.Checkpoint()
+	if err == nil {
+		_, err = c.WriteTo(&checkpoint)
+		err = errors.Join(err, c.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	disk := &fillingDisk{FS: vfs.NewMem(), room: 1 << 20}
+	s := open(t, disk)
+	defer s.Close()
+	if _, err := s.PrepareRestore(&checkpoint, nil); !errors.Is(err, syscall.ENOSPC) || disk.open != 0 {
+		t.Errorf("%v, with %d open tables; want ENOSPC and none", err, disk.open)
 	}
 }

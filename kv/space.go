@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -151,7 +150,7 @@ func (f *guardedFile) SyncData() error {
 func (f *guardedFile) Close() error {
 	err := f.File.Close()
 	if f.canceled && isBlob(f.name) {
-		return errors.Join(err, f.fs.Remove(f.name))
+		return f.fs.Remove(f.name) // an error in writing its end would stop the store
 	}
 	return err
 }

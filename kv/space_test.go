@@ -391,7 +391,9 @@ func TestSpaceGuard_ReleasesACanceledFileOnAFullDisk(t *testing.T) {
 	if _, err := file.Write(make([]byte, spaceCheckBytes)); !errors.Is(err, errCompactionTooLarge) {
 		t.Fatalf("the write ends with %v", err)
 	}
-	_ = file.Close() // Pebble ignores the error
+	if err := file.Close(); err != nil {
+		t.Errorf("close: %v; blobFS would stop the store", err)
+	}
 	if _, err := disk.Stat("1.blob"); !full.closed || err == nil {
 		t.Errorf("closed: %t, deleted: %t", full.closed, err != nil)
 	}
