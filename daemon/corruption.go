@@ -181,26 +181,21 @@ func (c *comparison) confirm(ctx context.Context, hash func() map[uint64]history
 	}
 	c.divergent = slices.Compact(slices.Sorted(slices.Values(append(c.divergent, wrong...))))
 	c.corruption.divergent.Set(float64(len(c.divergent)))
-	if id, found := c.corruptInMajority(wrong, hashes); found {
-		c.log.Error("data corruption: the majority agrees with a member that was found corrupt, and may have copied its data; find out which data is right before you remove a member",
-			"corrupt", hexID(id), "minority", hexIDs(wrong), "hashes", formatHashes(hashes))
+	if c.majorityIsSuspect(wrong) {
+		c.log.Error("data corruption: the majority may have copied the data of a member that was found corrupt before; find out which data is right before you remove a member",
+			"minority", hexIDs(wrong), "hashes", formatHashes(hashes))
 		wrong = []uint64{0}
 	}
 	c.raiseCorrupt(ctx, wrong, hashes)
 }
 
-// corruptInMajority returns a member that an alarm names and that is not among the wrong
-// ones. Its checkpoints may have made it the majority, and the others the last intact copies.
-func (d *Daemon) corruptInMajority(wrong []uint64, hashes map[uint64]historyHash) (member uint64, found bool) {
-	if slices.Contains(wrong, 0) {
-		return 0, false // there is no majority
-	}
-	for _, a := range d.machine.Alarms() {
-		if _, compared := hashes[a.Member]; compared && a.Type == pb.AlarmType_CORRUPT && !slices.Contains(wrong, a.Member) {
-			return a.Member, true
-		}
-	}
-	return 0, false
+// majorityIsSuspect reports whether an alarm stands that is not about one of the wrong
+// members. The checkpoints of that member, which may be unknown or removed by now, may have
+// made the majority, and left the others as the last intact copies.
+func (d *Daemon) majorityIsSuspect(wrong []uint64) bool {
+	return !slices.Contains(wrong, 0) && slices.ContainsFunc(d.machine.Alarms(), func(a state.Alarm) bool {
+		return a.Type == pb.AlarmType_CORRUPT && !slices.Contains(wrong, a.Member)
+	})
 }
 
 // skip continues the comparison without the members that have failed.
@@ -223,7 +218,7 @@ func (d *Daemon) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[ui
 		if slices.Contains(d.machine.Alarms(), alarm) {
 			continue
 		}
-		message := "data corruption: a member's data differs from the majority's; writes are refused until you remove that member or disarm the CORRUPT alarm"
+		message := "data corruption: a member's data differs from the majority's; writes are refused until you disarm the CORRUPT alarm; remove that member first"
 		if id == 0 {
 			message = "data corruption: the members' data differs, and no reliable majority decides; writes are refused until you disarm the CORRUPT alarm"
 		}

@@ -95,6 +95,22 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 	}
 }
 
+// The corrupt member is replaced by one that gets its data from the receiver of its checkpoint.
+func TestCorruptionCheck_NamesNobodyAfterTheCorruptMemberIsReplaced(t *testing.T) {
+	leader := startThreeUnchecked(t)[0]
+	const corrupt, receiver, intact, replacement = 1, 2, 3, 4
+	for _, hashes := range []map[uint64]historyHash{
+		{corrupt: {hash: 2}, receiver: {hash: 1}, intact: {hash: 1}},
+		{replacement: {hash: 2}, receiver: {hash: 2}, intact: {hash: 1}},
+		{replacement: {hash: 2}, receiver: {hash: 2}, intact: {hash: 1}},
+	} {
+		leader.newComparison().confirm(testContext(t), func() map[uint64]historyHash { return hashes })
+	}
+	if alarms := leader.d.machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
+		t.Errorf("alarms: %v; want one for nobody, and one for member %d", alarms, corrupt)
+	}
+}
+
 // startThreeUnchecked starts three members whose corruption check the test runs
 // itself. The leader is the first.
 func startThreeUnchecked(t *testing.T) []*testMember {
