@@ -178,7 +178,7 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 		return nil, err
 	}
 	c.calls.Add(1)
-	if at.member == 0 { // nothing would replace it, and it would redial a stale address forever
+	if at.member == 0 || t.removed != nil && t.removed(at.member) { // nothing would replace it, and it would redial a stale address forever
 		t.releaseClient(at, c)
 		return c, nil
 	}
@@ -226,11 +226,12 @@ func (t *Transport) releaseClient(at peerAddress, c *client) {
 	}()
 }
 
-// ReleaseRemoved closes the clients of removed members. That of a member which was down
-// would otherwise redial its address forever.
+// ReleaseRemoved closes the clients of removed members, and those of later calls to them.
+// That of a member which was down would otherwise redial its address forever.
 func (t *Transport) ReleaseRemoved(removed func(member uint64) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.removed = removed
 	for at, c := range t.clients {
 		if removed(at.member) {
 			t.releaseClient(at, c)

@@ -99,6 +99,7 @@ type Transport struct {
 	closing   bool
 	listeners []net.Listener
 	clients   map[peerAddress]*client
+	removed   func(member uint64) bool // see ReleaseRemoved; may be nil
 
 	lifetime    context.Context
 	endLifetime context.CancelFunc

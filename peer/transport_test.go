@@ -324,6 +324,9 @@ func TestTransport_StopsDialingARemovedMember(t *testing.T) {
 	if conns[3].GetState() == connectivity.Shutdown {
 		t.Error("another member's client was closed")
 	}
+	if _, err := one.Call(timeout(t), 2, "127.0.0.1:1", nil); !errors.Is(err, raft.ErrUnreachable) || len(one.clients) != 1 {
+		t.Errorf("a late call of the removed member: %v, and %d clients; want ErrUnreachable and 1", err, len(one.clients))
+	}
 }
 
 // The node closes the transport after its last response, which may still be in
