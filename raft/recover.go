@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // ErrRecovering is the error of Open after a [Recover] that did not finish. Only
@@ -20,6 +22,11 @@ var ErrRecovering = errors.New("raft: unfinished recovery")
 const recoveringFile = "recovering"
 
 func recoveringPath(c *Config) string { return filepath.Join(c.Dir, recoveringFile) }
+
+// IsRecovering reports whether a directory is that of an unfinished [Recover].
+func IsRecovering(dir string) bool {
+	return exists(new(logstore.OS), recoveringPath(&Config{Dir: dir}))
+}
 
 // Recovery is the result of [Recover].
 type Recovery struct {
