@@ -111,7 +111,10 @@ func (d *Daemon) logInAtOneOf(ctx context.Context, token string, addresses []str
 	return askOneOf(addresses, func(address string) error {
 		attempt, cancel := context.WithTimeout(ctx, admissionTimeout)
 		defer cancel()
-		if err := agent.Create(attempt, d.dir.agentPath(), address, strings.TrimSpace(token)); err != nil {
+		switch err := agent.Create(attempt, d.dir.agentPath(), address, strings.TrimSpace(token)); {
+		case isDiskFailure(err):
+			return err
+		case err != nil:
 			return loginError(err)
 		}
 		d.log.Info("logged in as an agent", "by", address)

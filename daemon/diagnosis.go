@@ -21,18 +21,19 @@ import (
 // stops instead of running on without durable writes; everything acknowledged is
 // in the log.
 func (d *Daemon) adviseOnDisk(err error) error {
-	var errno syscall.Errno
-	switch {
-	case errors.Is(err, ErrConfig):
-		return err
-	case isDiskFull(err):
-		return d.adviseOnFullDisk(err)
-	case errors.As(err, &errno):
-		return fmt.Errorf("%w; repair the disk of %s (see dmesg) and restart cleatd: no acknowledged write is lost",
-			err, d.config().DataDir)
-	default:
+	if errors.Is(err, ErrConfig) {
 		return err
 	}
+	return d.adviseOnFullDisk(d.adviseOnBrokenDisk(err))
+}
+
+// adviseOnBrokenDisk adds advice to a disk error other than that of a full disk.
+func (d *Daemon) adviseOnBrokenDisk(err error) error {
+	if errno := syscall.Errno(0); isDiskFull(err) || !errors.As(err, &errno) {
+		return err
+	}
+	return fmt.Errorf("%w; repair the disk of %s (see dmesg) and restart cleatd: no acknowledged write is lost",
+		err, d.config().DataDir)
 }
 
 // adviseOnDataDir adds advice to errors of a data directory with which no start
@@ -143,6 +144,12 @@ func (d *Daemon) unlessFatal(act func() error) error {
 
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
+// isDiskFailure reports whether a disk is full or broken. A failed step may have taken
+// effect then, such as a rename whose directory could not be synced.
+func isDiskFailure(err error) bool {
+	return isDiskFull(err) || isAny(err, syscall.EIO, syscall.EROFS)
 }
 
 // oneLine returns the text of an error as one line, for logs and status lines.

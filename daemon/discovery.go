@@ -69,8 +69,8 @@ func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if err == nil {
 			err = d.joinOneOf(ctx, *token, []string{address})
 		}
-		if err == nil {
-			return nil
+		if err == nil || isDiskFailure(err) {
+			return err
 		}
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(d.dir.writeNote(namesakeNote, name), err)

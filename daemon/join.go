@@ -52,6 +52,9 @@ func (d *Daemon) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 	}
 	m, err := d.requestAdmission(ctx, token, r.Address, r.Advertise)
 	if err != nil {
+		if d.dir.joinPending() { // the next start finishes it, and moves later writes aside
+			d.fail(fmt.Errorf("joining a cluster: %w", err))
+		}
 		return nil, err
 	}
 	d.requestRestart(restart{"joining a cluster", next})

@@ -33,7 +33,7 @@ func (d *Daemon) joinAtStart(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case r != nil && r.Recovering:
+	case r != nil && (r.Recovering || raft.IsRecovering(filepath.Join(d.dir.path, "raft"))): // older versions do not set Recovering
 		return d.adviseToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
 	case r != nil:
 		return d.rejoin(ctx, r)
@@ -163,6 +163,8 @@ func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt fun
 		switch {
 		case err == nil:
 			return d.dir.open(d.config().RaftLog)
+		case isDiskFailure(err): // the next start finishes or repeats the attempt
+			return d.adviseOnBrokenDisk(err)
 		case !rpcerror.Unserved(err):
 			return fmt.Errorf("%w: join %s: %s", ErrConfig, members, status.Convert(err).Message())
 		case !logged:

@@ -3,7 +3,10 @@
 package daemon
 
 import (
+	"context"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -32,4 +35,12 @@ func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
 			t.Errorf("%s: %v, want %v", addresses, err, want)
 		}
 	}
+}
+
+// systemd must restart the member: the attempt may have left a join that only a start finishes.
+func TestRepeatJoin_ExitsOnADiskError(t *testing.T) {
+	d := newDaemon(testOptions(t, shortDir(t)))
+	checkRestartable(t, d.repeatJoin(testContext(t), nil, func(context.Context) error {
+		return &os.PathError{Op: "sync", Path: "joining", Err: syscall.EIO}
+	}))
 }
