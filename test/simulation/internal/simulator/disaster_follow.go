@@ -39,6 +39,7 @@ type secondSite struct {
 // fence, which loses no write, or by force after the first has lost its members or writes.
 func (a *aftermath) moveToSecondSite() {
 	s := &secondSite{aftermath: a, first: a.members(), command: a.followCommand()}
+	a.request("a delete", a.deleteScratch) // an earlier disaster may have left more than an event cache holds
 	a.overwriteScratch(4, 10)
 	resume := a.hush() // only an empty cluster can follow
 	site, start := a.takeMachine()

@@ -98,8 +98,9 @@ type machineFleet struct {
 	asksFirst      *machine      // the first in its setting join, which may be itself; nil: the usual order
 	upgraded       bool          // to the newest format
 	stray          bool
-	image          files  // of its data directory
-	imaged         uint64 // the member in it
+	image          files    // of its data directory
+	imaged         uint64   // the member in it
+	imageKnows     []uint64 // the other members at that time
 }
 
 // job is the operator's work on one machine.

@@ -46,9 +46,12 @@ func (c *cluster) prepareStrays(e episode) {
 		if r == nil {
 			return
 		}
-		if q.witnesses = append(q.witnesses, r); m.role == voter && has(oldImageFault) {
+		q.witnesses = append(q.witnesses, r)
+	}
+	for _, r := range q.witnesses {
+		if r.machine.role == voter && has(oldImageFault) {
 			q.imaged = append(q.imaged, r.id)
-			r.takeImage()
+			r.takeImage(q.witnesses)
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery())
@@ -64,10 +67,17 @@ func (c *cluster) prepareStrays(e episode) {
 }
 
 // takeImage copies the data directory as a kill would leave it. An earlier image of the
-// member stays.
-func (m *member) takeImage() {
-	if f := &m.machine.fleet; f.imaged != m.id {
-		f.image, f.imaged = readFiles(m.machine.path("data")), m.id
+// member stays while it knows another member: one that knows none has nobody to ask.
+func (m *member) takeImage(all []*member) {
+	var others []uint64
+	for _, o := range all {
+		if o != m {
+			others = append(others, o.id)
+		}
+	}
+	f := &m.machine.fleet
+	if f.imaged != m.id || !slices.ContainsFunc(others, func(id uint64) bool { return slices.Contains(f.imageKnows, id) }) {
+		f.image, f.imaged, f.imageKnows = readFiles(m.machine.path("data")), m.id, others
 	}
 }
 
