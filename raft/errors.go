@@ -5,6 +5,7 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"syscall"
 
 	hraft "github.com/hashicorp/raft"
@@ -82,6 +83,7 @@ func formatError(what string, format, newest byte) error {
 // damaged marks an error of opening the directory as ErrDamaged, unless the
 // disk, another process, a wrong member or a newer version caused it.
 func damaged(err error) error {
+	err = restoreErrno(err)
 	var errno syscall.Errno
 	disk := errors.As(err, &errno) && errno != syscall.ENOENT
 	switch {
@@ -91,4 +93,18 @@ func damaged(err error) error {
 		return newerFormat{err}
 	}
 	return damage{err}
+}
+
+// restoreErrno wraps the error of a system call again if only its text is left, as when
+// bbolt cannot grow a file.
+func restoreErrno(err error) error {
+	if err == nil || errors.As(err, new(syscall.Errno)) {
+		return err
+	}
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EROFS, syscall.ENOMEM} {
+		if before, found := strings.CutSuffix(err.Error(), ": "+errno.Error()); found {
+			return fmt.Errorf("%s: %w", before, errno)
+		}
+	}
+	return err
 }
