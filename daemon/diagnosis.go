@@ -149,7 +149,16 @@ func isDiskFull(err error) bool {
 // isDiskFailure reports whether a disk is full or broken. A failed step may have taken
 // effect then, such as a rename whose directory could not be synced.
 func isDiskFailure(err error) bool {
-	return isDiskFull(err) || isAny(err, syscall.EIO, syscall.EROFS)
+	return isDiskFull(err) || errors.Is(err, syscall.EIO)
+}
+
+// dataDirError wraps ErrConfig around an error of accessing the data directory, unless
+// the disk has failed: a restart may succeed then.
+func dataDirError(err error) error {
+	if isDiskFailure(err) {
+		return fmt.Errorf("data-dir: %w", err)
+	}
+	return fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
 }
 
 // oneLine returns the text of an error as one line, for logs and status lines.

@@ -76,7 +76,7 @@ func mustHex(s string) uint64 {
 // ErrConfig if the directory does not match the settings.
 func openDir(path, raftLog string) (*dataDir, error) {
 	if err := makeDir(path); err != nil {
-		return nil, fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
+		return nil, dataDirError(err)
 	}
 	lock, err := lockFile(filepath.Join(path, "LOCK"))
 	if err != nil {
@@ -101,7 +101,7 @@ func (d *dataDir) open(raftLog string) error {
 	d.member = memberFile{}
 	var err error
 	if d.isAgent, err = agent.Exists(d.agentPath()); err != nil {
-		return fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
+		return dataDirError(err)
 	}
 	if d.isAgent {
 		return errors.Join(d.moveAside(), os.RemoveAll(d.joinPath("")))
@@ -144,7 +144,7 @@ func makeDir(path string) error {
 func lockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
+		return nil, dataDirError(err)
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		pid, _ := os.ReadFile(path) // only for the message
@@ -178,7 +178,7 @@ func (d *dataDir) readMember() error {
 	path := filepath.Join(d.path, "member.json")
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("%w: %v", ErrConfig, err)
+		return dataDirError(err)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.DisallowUnknownFields()

@@ -48,7 +48,7 @@ func (d *dataDir) writeNote(name, text string) error {
 func (d *dataDir) readNote(name string) (text string, found bool, err error) {
 	raw, err := os.ReadFile(filepath.Join(d.path, name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", false, fmt.Errorf("%w: %v", ErrConfig, err)
+		return "", false, dataDirError(err)
 	}
 	if text, found = strings.CutPrefix(string(raw), d.noteHeading(name)); !found {
 		return "", false, nil

@@ -169,7 +169,7 @@ const restoringFile = "restoring"
 func (d *Daemon) openEmptyDir() error {
 	path := d.config().DataDir
 	if err := makeDir(path); err != nil {
-		return fmt.Errorf("%w: data-dir: %v", ErrConfig, err)
+		return dataDirError(err)
 	}
 	lock, err := lockFile(filepath.Join(path, "LOCK"))
 	if err != nil {
