@@ -10,11 +10,13 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -192,6 +194,7 @@ func (m *member) acknowledgesPut() (acknowledged bool) {
 
 // interruptJoin lets the machine crash before some of its next writes, or of those during
 // which a temporary folder exists. A second crash may hit the start that finishes the join.
+// Or one sync fails instead.
 func (j *job) interruptJoin() (disarm func()) {
 	var disarms []func()
 	folder, writes := pick(j.dice, "", "", "data/kept.new", "data/kept.new", "data/joining"), joinWrites
@@ -212,7 +215,23 @@ func (j *job) interruptJoin() (disarm func()) {
 			crash()
 		}))
 	}
+	if len(disarms) == 0 && !j.oneIn(3) {
+		disarms = append(disarms, j.failSync(1+j.IntN(writes/2), exists))
+	}
 	return together(append(disarms, j.checkKept)...)
+}
+
+// failSync makes the n-th sync of the matching files fail. systemd must restart cleatd then.
+func (m *machine) failSync(n int, matches func(path string) bool) (disarm func()) {
+	heal := nothing
+	disarm = m.Disk.BeforeSync(n, matches, func() {
+		m.logf("a sync fails")
+		heal = together(
+			m.Disk.Inject(host.DiskFault{Fails: syscall.EIO, SyncsOnly: true, Once: true}),
+			m.excuse(func(err error) bool { return says(err, syscall.EIO.Error()) && !errors.Is(err, daemon.ErrConfig) }),
+		)
+	})
+	return together(disarm, func() { heal() })
 }
 
 // formUnderFaults injects ordinary faults while the voters start, in some runs.
