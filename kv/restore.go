@@ -202,11 +202,19 @@ func (b *tableBuilder) open() error {
 		return fmt.Errorf("kv: restore: %w", err)
 	}
 	b.paths = append(b.paths, path)
-	// The writer syncs a complete table. A failed sync in Close would leave the file open.
-	f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes, NoSyncOnClose: true})
+	f = tableFile{vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes}), f}
 	b.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), s.options.MakeWriterOptions(6, s.db.TableFormat()))
 	return nil
 }
+
+// tableFile is a syncing file that Close does not sync: Pebble's stays open if that fails.
+// The writer has synced a complete table by then.
+type tableFile struct {
+	vfs.File
+	plain vfs.File
+}
+
+func (f tableFile) Close() error { return f.plain.Close() }
 
 // close finishes a table and makes it durable.
 func (b *tableBuilder) close() error {

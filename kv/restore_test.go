@@ -332,6 +332,14 @@ func (f fillingFile) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
+// SyncTo is fdatasync on most file systems.
+func (f fillingFile) SyncTo(length int64) (bool, error) {
+	if f.disk.room < 0 {
+		return false, syscall.ENOSPC
+	}
+	return f.File.SyncTo(length)
+}
+
 func (f fillingFile) Close() error {
 	f.disk.open--
 	return f.File.Close()
