@@ -38,6 +38,7 @@ func (d *Daemon) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*
 	}
 	next := d.replaceMember(d.isUnused(ctx))
 	if err := agent.Create(ctx, d.dir.agentPath(), r.Address, r.Token); err != nil {
+		d.failIfReplaced("becoming an agent", err)
 		return nil, loginError(err)
 	}
 	d.log.Info("logged in as an agent", "by", r.Address)

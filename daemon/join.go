@@ -52,13 +52,19 @@ func (d *Daemon) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 	}
 	m, err := d.requestAdmission(ctx, token, r.Address, r.Advertise)
 	if err != nil {
-		if d.dir.joinPending() { // the next start finishes it, and moves later writes aside
-			d.fail(fmt.Errorf("joining a cluster: %w", err))
-		}
+		d.failIfReplaced("joining a cluster", err)
 		return nil, err
 	}
 	d.requestRestart(restart{"joining a cluster", next})
 	return &admin.JoinResponse{ClusterId: m.ClusterID, MemberId: m.MemberID, Learner: m.Role == pki.RoleLearner}, nil
+}
+
+// failIfReplaced stops the member if a join or a login has failed after its last rename.
+// The next start finishes it, and would move later writes aside.
+func (d *Daemon) failIfReplaced(action string, err error) {
+	if d.dir.changesOwner() {
+		d.fail(fmt.Errorf("%s: %w", action, err))
+	}
 }
 
 // checkMayLeaveCluster refuses to leave a working cluster, and to discard data
