@@ -149,13 +149,14 @@ func isDiskFull(err error) bool {
 // isDiskFailure reports whether a disk is full or broken. A failed step may have taken
 // effect then, such as a rename whose directory could not be synced.
 func isDiskFailure(err error) bool {
-	return isDiskFull(err) || errors.Is(err, syscall.EIO)
+	return isDiskFull(err) || isAny(err, syscall.EIO, syscall.EROFS)
 }
 
 // dataDirError wraps ErrConfig around an error of accessing the data directory, unless
-// the disk has failed: a restart may succeed then.
+// the disk has failed: a restart may succeed then. A directory that is read-only from the
+// start is more likely outside the unit's writable paths.
 func dataDirError(err error) error {
-	if isDiskFailure(err) {
+	if isDiskFailure(err) && !errors.Is(err, syscall.EROFS) {
 		return fmt.Errorf("data-dir: %w", err)
 	}
 	return fmt.Errorf("%w: data-dir: %v", ErrConfig, err)

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"os"
 	"strings"
 	"syscall"
@@ -40,7 +41,12 @@ func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
 // systemd must restart the member: the attempt may have left a join that only a start finishes.
 func TestRepeatJoin_ExitsOnADiskError(t *testing.T) {
 	d := newDaemon(testOptions(t, shortDir(t)))
-	checkRestartable(t, d.repeatJoin(testContext(t), nil, func(context.Context) error {
-		return &os.PathError{Op: "sync", Path: "joining", Err: syscall.EIO}
-	}))
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EROFS} {
+		err := d.repeatJoin(testContext(t), nil, func(context.Context) error {
+			return &os.PathError{Op: "sync", Path: "joining", Err: errno}
+		})
+		if !errors.Is(err, errno) || errors.Is(err, ErrConfig) {
+			t.Errorf("it exited with %v, want %q and no ErrConfig", err, errno)
+		}
+	}
 }
