@@ -222,7 +222,7 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: record.Learner})
 		}
 	}
-	next := restart{"recovering", d.recoverBeforeRestart}
+	next := restart{recovering, d.recoverBeforeRestart}
 	select {
 	case d.restarts <- next:
 		return reply, nil
@@ -230,6 +230,9 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 		return nil, status.Error(codes.Aborted, "this member is already restarting")
 	}
 }
+
+// recovering is the reason of the restart that recovers a running member.
+const recovering = "recovering"
 
 // recoverBeforeRestart is the step of the restart that recovers a running member.
 func (d *Daemon) recoverBeforeRestart() error {

@@ -42,6 +42,9 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, next.reason); err != nil {
+		if next.reason == recovering { // unlike a join, it is not on disk yet
+			err = fmt.Errorf("%w; the recovery has not begun: repeat it then", err)
+		}
 		return err
 	}
 	if err := next.prepare(); err != nil {

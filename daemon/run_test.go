@@ -67,3 +67,16 @@ func TestRestart_UnusedMemberExitsIfTheStoreStaysOpen(t *testing.T) {
 	}
 	checkRestartable(t, err)
 }
+
+func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
+	var broken atomic.Bool
+	o := testOptions(t, shortDir(t))
+	o.faults.state = failingManifest(&broken)
+	m := startMember(t, o)
+	must(t, m.put("k", 10))
+	broken.Store(true)
+	m.d.restarts <- restart{recovering, m.d.recoverBeforeRestart}
+	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
+		t.Errorf("it exited with %v", err)
+	}
+}
