@@ -182,7 +182,7 @@ func (c *comparison) confirm(ctx context.Context, hash func() map[uint64]history
 	c.divergent = slices.Compact(slices.Sorted(slices.Values(append(c.divergent, wrong...))))
 	c.corruption.divergent.Set(float64(len(c.divergent)))
 	if c.majorityIsSuspect(wrong) {
-		c.log.Error("data corruption: the majority may have copied the data of a member that was found corrupt before; find out which data is right before you remove a member",
+		c.log.Error("data corruption: an earlier CORRUPT alarm stands, so the majority may have copied corrupt data; find out which data is right before you remove a member",
 			"minority", hexIDs(wrong), "hashes", formatHashes(hashes))
 		wrong = []uint64{0}
 	}

@@ -79,11 +79,13 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 			mend = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; the alarm clears itself once there is space, unless it was raised by hand"
 		case "CORRUPT":
 			if a.GetMember() == 0 {
-				f.add(Fault, "alarm", "use the cluster that has taken over; only if none has, run cleatctl alarm disarm",
-					"a take-over has fenced this cluster with the CORRUPT alarm")
+				f.add(Fault, "alarm", `use the cluster that has taken over; if none has, search the members' logs for "data corruption", `+
+					"and find out which data is right before you run cleatctl alarm disarm",
+					"a take-over has fenced this cluster with the CORRUPT alarm, or the members' data differs")
 				continue
 			}
-			mend = "the member's data differs from the others': remove it (cleatctl member remove), empty its data directory and let it join again (cleatctl invite), then run cleatctl alarm disarm"
+			mend = "the member's data differs from the others': remove it (cleatctl member remove), move its data directory away and let it join again (cleatctl invite); " +
+				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader without a further alarm"
 		}
 		f.add(Fault, "alarm", mend, "%s raised the %s alarm", cluster.Name(s, a.GetMember()), a.GetType())
 	}

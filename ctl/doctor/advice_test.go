@@ -75,7 +75,7 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a NOSPACE alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "NOSPACE", Member: 3}} },
 			"fault three (3) raised the NOSPACE alarm: delete keys and compact"},
 		"a fence": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "CORRUPT"}} },
-			"fault a take-over has fenced this cluster with the CORRUPT alarm: use the cluster that has taken over"},
+			"fault a take-over has fenced this cluster with the CORRUPT alarm, or the members' data differs: use the cluster that has taken over"},
 		"a CORRUPT alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "CORRUPT", Member: 3}} },
 			"fault three (3) raised the CORRUPT alarm: the member's data differs"},
 		"an expired certificate":             {func(s *admin.StatusResponse) { expire(third(s).Status, "member", now.Add(-time.Hour)) }, "fault the certificate of three (3) expired on "},
