@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package backoff spaces the attempts of a retry loop exponentially. It adds no
+// jitter.
+package backoff
+
+import (
+	"context"
+	"time"
+)
+
+// Delay starts at Min and doubles up to Max. Max may be changed between calls. A
+// Delay is not safe for concurrent use.
+type Delay struct {
+	Min, Max time.Duration
+
+	last time.Duration
+}
+
+// Next returns the delay before the next attempt: at least Min, even if Max is
+// less.
+func (d *Delay) Next() time.Duration {
+	d.last = max(d.Min, min(2*d.last, d.Max))
+	return d.last
+}
+
+// Wait sleeps for the next delay. It returns ctx's error if ctx is done first.
+func (d *Delay) Wait(ctx context.Context) error {
+	timer := time.NewTimer(d.Next())
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Reset makes the next delay Min again.
+func (d *Delay) Reset() { d.last = 0 }
