@@ -213,7 +213,7 @@ func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 	d.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	run, stop := context.WithCancel(context.WithoutCancel(ctx))
 	d.stopTasks = stop
-	d.supervise(run, "unused memory", d.returnMemory)
+	d.supervise(run, "unused memory", returnMemory)
 	if d.dir.isAgent {
 		return d.startAgent(run)
 	}

@@ -22,9 +22,6 @@ const (
 	// idleAllocation is what an idle member allocates in this time at most: for
 	// heartbeats, metrics and a few requests.
 	idleAllocation = 2 << 20
-	// unmapTicks is the number of intervals after which an idle process unmaps the
-	// program's pages again: whatever happens now and then has mapped some.
-	unmapTicks = 60
 	// minUnusedMemory, and a sixteenth of what is in use, must be unused: each
 	// collection reads everything that is in use.
 	minUnusedMemory = 4 << 20
@@ -50,10 +47,8 @@ func readHeapUse() heapUse {
 // wasted reports whether a member that last used the heap as before is idle and holds
 // much unused memory.
 func (u heapUse) wasted(before heapUse) bool {
-	return u.idle(before) && u.resident > u.live+max(minUnusedMemory, u.live/16)
+	return u.allocated-before.allocated <= idleAllocation && u.resident > u.live+max(minUnusedMemory, u.live/16)
 }
-
-func (u heapUse) idle(before heapUse) bool { return u.allocated-before.allocated <= idleAllocation }
 
 // freeUnusedMemory collects twice: buffers in pools survive the first collection, and
 // each one only halves a stack that is too large.
@@ -62,12 +57,10 @@ func freeUnusedMemory() {
 	debug.FreeOSMemory()
 }
 
-// returnMemory gives unused memory back while this process is idle, and the pages of
-// the program's file when it becomes idle and from time to time.
-func (d *Daemon) returnMemory(ctx context.Context) error {
+// returnMemory gives unused memory back while this process is idle.
+func returnMemory(ctx context.Context) error {
 	tick := time.NewTicker(idleMemoryInterval)
 	defer tick.Stop()
-	idleTicks := 0
 	for last := readHeapUse(); ; {
 		select {
 		case <-ctx.Done():
@@ -77,16 +70,6 @@ func (d *Daemon) returnMemory(ctx context.Context) error {
 		use := readHeapUse()
 		if use.wasted(last) {
 			freeUnusedMemory()
-		}
-		if !use.idle(last) {
-			idleTicks = 0
-		} else {
-			if idleTicks%unmapTicks == 0 {
-				if err := unmapProgram(); err != nil {
-					d.log.Debug("the pages of the program stay in memory", "err", err)
-				}
-			}
-			idleTicks++
 		}
 		last = use
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/cleatd/cleat/daemon/command"
 	"github.com/cleatd/cleat/internal/buildinfo"
-	_ "github.com/cleatd/cleat/internal/timerslack"
 )
 
 // Set by the linker.
@@ -20,7 +19,7 @@ var (
 
 func main() {
 	// By default a Go program that crashes exits with code 2, with which systemd does
-	// not restart cleatd. With this setting it ends with a signal instead.
+	// not restart cleatd. With this setting it exits with a signal instead.
 	debug.SetTraceback("crash")
 	version, commit = buildinfo.Complete(version, commit)
 	os.Exit(command.Build{Version: version, Commit: commit}.Main(os.Args, os.Stderr))
