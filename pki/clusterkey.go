@@ -86,7 +86,7 @@ func (k clusterKey) seal(role string, private crypto.PrivateKey) ([]byte, error)
 // sealBytes encrypts a secret.
 func (k clusterKey) sealBytes(role string, secret []byte) []byte {
 	header := append([]byte{sealVersion}, k.id[:]...)
-	return encrypt(k.aead, header, secret, additionalData(header, role))
+	return k.aead.Seal(header, nil, secret, additionalData(header, role))
 }
 
 // unseal decrypts a private key that was sealed for the role. The error is
@@ -118,7 +118,7 @@ func (k clusterKey) unsealBytes(role string, sealed []byte) ([]byte, error) {
 	if !bytes.Equal(header[1:], k.id[:]) {
 		return nil, fmt.Errorf("%w: the %s key was sealed with another cluster key", ErrClusterKey, role)
 	}
-	secret, err := decrypt(k.aead, sealed[sealHeaderSize:], additionalData(header, role))
+	secret, err := k.aead.Open(nil, nil, sealed[sealHeaderSize:], additionalData(header, role))
 	if err != nil {
 		return nil, fmt.Errorf("%w: the %s key", ErrSealed, role)
 	}

@@ -117,7 +117,6 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 	}
 	var results [][]byte
 	if len(a.entries) > 0 {
-		beforeApply(a.commands, a.localGroups)
 		results = a.machine.Apply(a.entries)
 	}
 	if len(results) != len(a.commands) {

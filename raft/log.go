@@ -65,7 +65,7 @@ func openLog(c *Config) (logstore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s = delayWrites(s); c.faults.log != nil {
+	if c.faults.log != nil {
 		s = c.faults.log(s)
 	}
 	return s, nil

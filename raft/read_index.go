@@ -37,9 +37,6 @@ import (
 // It waits for a leader as long as ctx allows, and fails with ErrNoLeader or
 // ErrStopped.
 func (n *Node) AwaitReadIndex(ctx context.Context) error {
-	if !readsConfirmed {
-		return nil
-	}
 	err := n.waitReadIndex(ctx)
 	if err != nil {
 		n.metrics.readsFailed.Inc()

@@ -253,7 +253,7 @@ func (h *Hub) takePendingLocked(c *Cursor) Delivery {
 	if len(c.pending) > 0 {
 		c.group.enqueueLocked(c)
 	}
-	return h.deliveryLocked(c, inOrder(events))
+	return h.deliveryLocked(c, events)
 }
 
 func (h *Hub) deliveryLocked(c *Cursor, events []*Event) Delivery {

@@ -19,12 +19,13 @@ for file in packaging/dev/clock/*.txt; do
 	name=fault$(basename "$file" .txt)
 	files="$files${files:+,}\"$PWD/cmd/cleatd/$name\": \"$PWD/$file\""
 done
-echo "{\"Replace\": {$files}}" >"$out/overlay.json"
 
+# build NAME [MUTANT]
 build() {
-	go build -overlay "$out/overlay.json" -tags "$2" -ldflags '-s -w' -o "$out/$1" ./cmd/cleatd
+	overlay=$(ALSO=$files sh test/mutants/overlay.sh ${2:+"$2"})
+	go build -overlay "$overlay" -tags "$tags" -ldflags '-s -w' -o "$out/$1" ./cmd/cleatd
 }
-build cleatd "$tags"
-for rule in reads acks watches; do
-	build broken_$rule "$tags,broken_$rule"
+build cleatd
+for rule in broken_reads broken_acks broken_watches; do
+	build $rule $rule
 done

@@ -35,7 +35,8 @@ cp -r "dist/stage/$arch" "$out/stage"
 )
 rm -rf "$out/stage"
 
-go build -tags "$tags,broken_apply" -ldflags '-s -w' -o "$out/broken_apply" ./cmd/cleatd
+overlay=$(sh test/mutants/overlay.sh broken_apply)
+go build -overlay "$overlay" -tags "$tags" -ldflags '-s -w' -o "$out/broken_apply" ./cmd/cleatd
 
 cat >"$out/systemd.yaml" <<'END'
 name: systemd

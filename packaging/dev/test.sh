@@ -20,7 +20,7 @@ run() {
 # The packages, with the race detector. The slowest start first, so that none runs
 # alone at the end.
 packages() {
-	local skipped=.build/skipped.packages code=0 again names
+	local skipped=.build/skipped.packages code=0 again names overlay
 	: >$skipped
 	# shellcheck disable=SC2046,SC2086 # lists of words
 	[ -z "$race" ] || export CGO_ENABLED=1
@@ -35,7 +35,8 @@ packages() {
 		run -run "^($names)\$" $(echo "$again" | cut -d' ' -f1 | uniq) || code=1
 	fi
 	# These show that a broken rule is noticed, and are built with it.
-	run -tags "$tags,broken_apply,broken_seal" -run '^(TestWatchdog_NotNotifiedByAHungMember|TestSecrets_AreNowhereInPlainText)$' ./cmd/cleatd ./daemon || code=1
+	overlay=$(sh test/mutants/overlay.sh broken_apply broken_seal) || return
+	run -overlay "$overlay" -tags "$tags,mutant" -run '^(TestWatchdog_NotNotifiedByAHungMember|TestSecrets_AreFoundIfNotSealed)$' ./cmd/cleatd ./daemon || code=1
 	return $code
 }
 

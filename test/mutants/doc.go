@@ -6,7 +6,8 @@
 // Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
 // Those in blind were written without knowledge of the simulator, so they
 // estimate how many unknown bugs it finds. They move to planted once the simulator
-// has been improved with their help.
+// has been improved with their help. Those in programs are not for the simulator:
+// overlay.sh builds them into real programs, and their Test passes if it notices.
 //
 // A file NAME.patch has a header, an empty line, and the output of git diff -U2
 // for product files:

@@ -31,8 +31,11 @@ func TestPatches_HaveAHeaderAndApply(t *testing.T) {
 			}
 			header, diff, _ := strings.Cut(string(text), "\n\n")
 			required := []string{"Breaks", "Effect", "Focus"}
-			if filepath.Dir(path) == "fixes" {
+			switch filepath.Dir(path) {
+			case "fixes":
 				required = append(required, "Reverses")
+			case "programs":
+				required = []string{"Breaks", "Effect", "Test"}
 			}
 			checkHeader(t, header, required)
 			checkDiff(t, diff)

@@ -95,7 +95,7 @@ func mutantNames(t *testing.T) (names []string) {
 	}
 	files, _ := filepath.Glob("../mutants/*/*.patch") // its only error is a malformed pattern
 	for _, file := range files {
-		if name := strings.TrimSuffix(strings.TrimPrefix(file, "../mutants/"), ".patch"); pattern.MatchString(name) {
+		if name := strings.TrimSuffix(strings.TrimPrefix(file, "../mutants/"), ".patch"); pattern.MatchString(name) && !strings.HasPrefix(name, "programs/") {
 			names = append(names, name)
 		}
 	}

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build broken_seal
+//go:build mutant
 
 package daemon
 
 import "testing"
 
-// Without encryption, the search must find the CA's keys everywhere.
-func TestSecrets_AreNowhereInPlainText(t *testing.T) {
+// With the mutant broken_seal, the search must find the CA's keys everywhere.
+func TestSecrets_AreFoundIfNotSealed(t *testing.T) {
 	found := findExposedSecrets(t)
 	for _, place := range []string{"the ledger", "state/", "raft/", "a backup"} {
 		if len(found[place]) == 0 {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build broken_apply
+//go:build mutant
 
 package main
 
@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// This program hangs when it applies the key broken_apply.
+// With the mutant broken_apply, the member hangs when it applies that key.
 func TestWatchdog_NotNotifiedByAHungMember(t *testing.T) {
 	dir := t.TempDir()
 	notified := listenNotify(t, filepath.Join(dir, "notify")).collect()
