@@ -168,12 +168,6 @@ func (a *admission) removeConn(u *connUsage) {
 	delete(a.conns, u)
 }
 
-func (a *admission) openConns() int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.conns)
-}
-
 // admit reserves the memory of a request until it is answered, and returns how
 // much that is. Once half of the listener's quota is used, no connection may
 // have more than an eighth of it.

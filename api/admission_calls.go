@@ -35,6 +35,7 @@ const (
 // callTable has the calls of one gRPC connection.
 type callTable struct {
 	frames frameScanner // only the connection's reader uses it
+	sent   sentFrames   // only its writer uses it
 
 	mu       sync.Mutex // guards the fields below, and those of the calls
 	calls    map[uint32]*trackedCall

@@ -67,6 +67,27 @@ func TestCallTable_FollowsFrames(t *testing.T) {
 	}
 }
 
+// gRPC writes whenever its buffer is full, and a payload may look like a frame.
+func TestCallTable_RemovesACallWithItsLastSentFrame(t *testing.T) {
+	reset := http2Frame(frameTypeReset, 0, 1, make([]byte, 4))
+	trailers := http2Frame(frameTypeHeaders, frameFlagEndStream, 1, []byte{1})
+	before := slices.Concat(http2Frame(frameTypeHeaders, 0, 1, []byte{1}), http2Frame(frameTypeData, 0, 1, reset),
+		http2Frame(frameTypeHeaders, frameFlagEndStream, 3, nil))
+	for _, last := range [][]byte{reset, trailers} {
+		for _, size := range []int{1, 7, 1000} {
+			table := newTestTable(1)
+			for i, sent := range [][]byte{before, last} {
+				for piece := range slices.Chunk(sent, size) {
+					table.scanSent(piece)
+				}
+				if len(table.calls) != 1-i {
+					t.Errorf("%d calls after %x in pieces of %d", len(table.calls), sent, size)
+				}
+			}
+		}
+	}
+}
+
 func FuzzFrameScanner(f *testing.F) {
 	f.Add(http2Frame(frameTypeData, 0, 1, grpcMessage(100, 10)), uint8(3))
 	f.Add(http2Frame(frameTypeData, frameFlagPadded, 1, []byte{200, 1}), uint8(0))

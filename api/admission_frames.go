@@ -4,13 +4,14 @@ package api
 
 import "encoding/binary"
 
-// A connection follows the HTTP/2 frames that gRPC reads from it, for its table of
+// A connection follows the HTTP/2 frames that gRPC reads and writes, for its table of
 // calls. It does not validate: gRPC closes a connection that violates the protocol.
 //
 //	frame:    length (3) ─ type (1) ─ flags (1) ─ stream (4) ─ payload
 //	DATA:     [padding length (1)] ─ a part of the stream's messages ─ [padding]
 const (
 	clientPrefaceBytes = 24
+	frameHeaderBytes   = 9
 	frameTypeData      = 0
 	frameTypeHeaders   = 1
 	frameTypeReset     = 3
@@ -126,4 +127,35 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 			c.messages.shorten(length - int64(len(refusedRequest))) // gRPC holds the rest until the call ends
 		}
 	})
+}
+
+// sentFrames is the position in what gRPC sends. gRPC writes whenever its buffer is
+// full, also within a frame.
+type sentFrames struct {
+	header      [frameHeaderBytes]byte
+	headerBytes int
+	payload     int // bytes of the current frame that are missing
+}
+
+// scanSent follows the next bytes that gRPC writes, and removes the calls whose
+// trailers or resets are among them.
+func (t *callTable) scanSent(b []byte) {
+	s := &t.sent
+	for len(b) > 0 {
+		if s.payload > 0 {
+			n := min(s.payload, len(b))
+			s.payload -= n
+			b = b[n:]
+			continue
+		}
+		n := copy(s.header[s.headerBytes:], b)
+		b = b[n:]
+		if s.headerBytes += n; s.headerBytes < len(s.header) {
+			return
+		}
+		s.headerBytes, s.payload = 0, int(binary.BigEndian.Uint32(s.header[:])>>8)
+		if s.header[3] == frameTypeReset || s.header[3] == frameTypeHeaders && s.header[4]&frameFlagEndStream != 0 {
+			t.end(frameStream(&s.header))
+		}
+	}
 }

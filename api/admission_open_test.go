@@ -169,3 +169,9 @@ func TestHeaders_AreLimited(t *testing.T) {
 		t.Error("a request with too much metadata was executed")
 	}
 }
+
+func (a *admission) openConns() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.conns)
+}

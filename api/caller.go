@@ -77,8 +77,7 @@ func httpCallerOf(ctx context.Context) (*caller, error) {
 type conn struct {
 	net.Conn
 	caller     *caller
-	pings      *pingAcks // nil until a gRPC server has the connection
-	grpcReader io.Reader // likewise
+	grpcReader io.Reader // nil until a gRPC server has the connection
 	onServed   func()    // called when a server accepts it or it is closed; may be called twice; may be nil
 	onClose    func()    // called when it is closed; may be called twice; may be nil
 }
@@ -94,7 +93,7 @@ func (c *conn) Write(b []byte) (written int, err error) {
 		return c.write(b)
 	}
 	size := progressBytes
-	if c.pings != nil {
+	if c.grpcReader != nil {
 		size = max(len(b), size)
 	}
 	for piece := range slices.Chunk(b, size) {
@@ -110,11 +109,10 @@ func (c *conn) Write(b []byte) (written int, err error) {
 // write yields the processor while large answers are sent: TLS and the kernel
 // take as much of it as reading does.
 func (c *conn) write(b []byte) (int, error) {
-	write := c.Conn.Write
-	if c.pings != nil {
-		write = c.pings.write
+	if c.grpcReader != nil {
+		c.caller.usage.calls.scanSent(b)
 	}
-	n, err := write(b)
+	n, err := c.Conn.Write(b)
 	if c.caller.usage.large.held.Load() > 0 {
 		runtime.Gosched()
 	}
@@ -148,8 +146,7 @@ func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		return nil, nil, errNotAccepted
 	}
 	a.admission.addConn(c)
-	c.pings, c.grpcReader = newPingAcks(c.Conn), c.Conn
-	c.pings.sent.onStreamEnd = c.caller.usage.calls.end
+	c.grpcReader = c.Conn
 	if c.caller.usage.requests.shared == &a.admission.socket { // TLS has a buffer of its own
 		c.grpcReader = bufio.NewReaderSize(c.Conn, socketReadBytes)
 	}

@@ -16,8 +16,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/cleatd/cleat/internal/stack"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -70,7 +68,6 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 	handle = traced(s, service, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-		stack.Grow()
 		c := call{start: time.Now()}
 		m.started.Inc()
 		received := new(sizedRequest[R, P])

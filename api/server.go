@@ -141,7 +141,6 @@ type Server struct {
 	streams   streams
 	permits   *permits
 	tlsConns  tlsConns
-	garbage   handshakeGarbage
 	health    healthService
 	replayed  atomic.Bool // spares requests the node's status; see replaying
 

@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -43,12 +42,7 @@ type helloConn struct {
 // listener can no longer be used.
 func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
 	config = withALPN(config)
-	return s.serve(l, func(c net.Conn) {
-		s.acceptTLS(c, config)
-		if s.garbage.due(s.admission.openConns()) {
-			runtime.GC()
-		}
-	})
+	return s.serve(l, func(c net.Conn) { s.acceptTLS(c, config) })
 }
 
 // withALPN returns a copy of the configuration that negotiates our protocols
@@ -99,7 +93,6 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		return
 	}
 	certificate := handshake.PeerCertificates[0]
-	c.Shrink(raw)
 	from := &caller{
 		identity: state.Identity{Name: certificate.Subject.CommonName},
 		usage:    s.admission.newUsage(&s.admission.network, 1),

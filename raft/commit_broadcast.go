@@ -10,8 +10,6 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
-
-	"github.com/cleatd/cleat/internal/stack"
 )
 
 // How followers learn the commit index.
@@ -243,7 +241,6 @@ func (t *transport) sendCommitLocked(id hraft.ServerID, f *follower, now bool) {
 // sendCommits returns when the follower has the newest commit index, or refuses
 // the message: hraft finds out why, and sends what it lacks.
 func (t *transport) sendCommits(id hraft.ServerID, f *follower) {
-	stack.Grow()
 	for {
 		t.followersMu.Lock()
 		if !f.needsNotice(t.waitingCalls[id] > 0) || t.followers[id] != f {

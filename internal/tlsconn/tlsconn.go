@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package tlsconn makes TLS connections that send large writes quickly, and take little
-// memory while they are idle.
+// Package tlsconn makes TLS connections that send large writes quickly.
 //
 // TLS divides a write into records of 16 KB and gives them to the kernel one by one. With
-// large answers, the kernel then spends as much time on them as encryption takes. A
+// large responses, the kernel then spends as much time on them as encryption takes. A
 // [Conn] collects the records of a write and sends up to eight at once.
 package tlsconn
 
@@ -19,9 +18,8 @@ import (
 type Conn struct {
 	*tls.Conn
 	raw     *joiner
-	reader  *pooledReader // nil before Shrink
-	writing sync.Mutex    // held by each write, so that no other bytes get into a large one
-	sending atomic.Bool   // a large write waits for the kernel
+	writing sync.Mutex  // held by each write, so that no other bytes get into a large one
+	sending atomic.Bool // a large write waits for the kernel
 }
 
 const (
@@ -78,8 +76,8 @@ func (c *Conn) writeJoined(b []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the connection. While something is being written it does not say
-// farewell to the other side, which may have stopped reading. [tls.Conn] does the same.
+// Close closes the connection. While something is being written it skips
+// close_notify, as [tls.Conn] does: the other side may have stopped reading.
 func (c *Conn) Close() error {
 	if c.sending.Load() {
 		return c.raw.Close()
