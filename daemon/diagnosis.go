@@ -71,7 +71,7 @@ func (d *Daemon) recoverySteps(cause error) string {
 
 // salvageSteps tells how to save what a corrupt data directory still has.
 func (d *Daemon) salvageSteps(cause error) string {
-	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/corruption.md`
+	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/operate/corruption.md`
 	note := filepath.Join(d.dir.path, "state", kv.CorruptFile)
 	if _, err := os.Stat(note); err != nil || !errors.Is(cause, kv.ErrCorruptFile) {
 		return guide

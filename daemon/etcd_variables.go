@@ -32,5 +32,5 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 		reason = fmt.Sprintf("may say that this machine belongs to a cluster (%v)", unreadable)
 	}
 	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
-		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/etcd-settings.md)", ErrConfig, variable, reason)
+		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
 }

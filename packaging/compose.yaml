@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 #
-# Three members that find one another. docs/containers.md explains how to use it.
+# Three members that find one another. docs/start/containers.md explains how to use it.
 
 x-member: &member
   image: cleat:0.1.0

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Makes a repository for apt and dnf, which any web server offers, from the
-# packages and archives in a directory. docs/releasing.md shows how to publish it.
+# packages and archives in a directory. docs/internals/releasing.md shows how to publish it.
 #   repository.sh check      see whether URL and KEY are usable
 #   repository.sh FROM TO    make the repository TO anew
 #

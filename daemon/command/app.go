@@ -97,7 +97,7 @@ func usageError(_ *cli.Context, err error, _ bool) error {
 	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
 	isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
 	if advice := etcdflags.Advice(name); unknown && advice != "" && !isSetting {
-		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
+		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/reference/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
 	}
 	return fmt.Errorf("%w: %v", daemon.ErrConfig, err)
 }

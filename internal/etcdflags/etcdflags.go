@@ -4,7 +4,7 @@
 //
 // No flag or variable of etcd configures cleatd. The one table here is the source of
 // the messages that say so, in daemon/command and daemon/settings, and of
-// docs/etcd-settings.md. Package daemon asks it whether a machine was meant to join.
+// docs/reference/etcd-settings.md. Package daemon asks it whether a machine was meant to join.
 package etcdflags
 
 import (

@@ -11,10 +11,10 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the tables into docs/etcd-settings.md")
+var update = flag.Bool("update", false, "write the tables into docs/reference/etcd-settings.md")
 
 func TestTable_IsInTheDocs(t *testing.T) {
-	const page, marker = "../../docs/etcd-settings.md", "<!-- The rest is generated: go test ./internal/etcdflags -update -->\n"
+	const page, marker = "../../docs/reference/etcd-settings.md", "<!-- The rest is generated: go test ./internal/etcdflags -update -->\n"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)

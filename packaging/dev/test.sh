@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.." || exit 1
 tags=$1
 race=$(sh packaging/dev/setup.sh race)
 skipped=.build/skipped
-# Tests of the simulator that need flags; docs/simulation.md has their commands.
+# Tests of the simulator that need flags; docs/internals/simulation.md has their commands.
 on_request='^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$'
 
 # run tests packages, with the reasons of skipped tests in the file $skipped.

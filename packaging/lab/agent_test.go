@@ -22,7 +22,7 @@ func formAgent(member, agent *machine) {
 	agent.installDeb(newestPackages)
 }
 
-// TestAgent_ServesAMachineWithThePackageAndATokenOnly sets an agent up as docs/agent.md
+// TestAgent_ServesAMachineWithThePackageAndATokenOnly sets an agent up as docs/operate/agent.md
 // says, and uses the cluster there without a certificate.
 func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	n := newNetwork(t)
@@ -86,13 +86,13 @@ func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	}
 }
 
-// TestAgent_RunsPatroniAndHAProxyWithoutCertificates types the example of docs/agent.md on
+// TestAgent_RunsPatroniAndHAProxyWithoutCertificates types the example of docs/operate/postgresql.md on
 // a machine that has only packages and a token.
 func TestAgent_RunsPatroniAndHAProxyWithoutCertificates(t *testing.T) {
 	n := newNetwork(t)
 	one, web := newMachineOn(t, trixie, "one", n.addPort()), newMachineOn(t, database, "web1", n.addPort())
 	formAgent(one, web)
-	web.follow("agent.md", "pg_dropcluster")
+	web.follow("operate/postgresql.md", "pg_dropcluster")
 	awaitOutput := func(want, command string) {
 		t.Helper()
 		eventually(t, command, func() error {
@@ -110,7 +110,7 @@ func TestAgent_RunsPatroniAndHAProxyWithoutCertificates(t *testing.T) {
 	web.sh(one.run("cleatctl", "token", "create", "--client", "web") + " --agent --for www-data")
 	web.writeFile("/etc/systemd/system/web.service", "[Service]\nExecStart=python3 -m http.server 8080 -d /usr/share/doc/cleat\n[Install]\nWantedBy=multi-user.target\n")
 	web.writeFile("/etc/systemd/system/web-register.service", strings.NewReplacer("10.0.0.1", "10.0.0.2", "[Service]", "[Service]\nUser=www-data").
-		Replace(documented(t, "programs.md", "BindsTo=web.service")))
+		Replace(documented(t, "operate/service-discovery.md", "BindsTo=web.service")))
 	web.run("systemctl", "enable", "--now", "web", "web-register")
 	const status = `curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:8000`
 	awaitOutput("200", status)

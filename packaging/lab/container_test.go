@@ -116,10 +116,10 @@ func (e *engine) sh(script string) string {
 	return s.stdout
 }
 
-// commandsOf returns the shell commands in a section of docs/containers.md.
+// commandsOf returns the shell commands in a section of docs/start/containers.md.
 func commandsOf(t *testing.T, heading string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/containers.md")
+	text, err := os.ReadFile("../../docs/start/containers.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,13 +135,13 @@ func commandsOf(t *testing.T, heading string) string {
 	return commands
 }
 
-// The tests type the commands of docs/containers.md.
+// The tests type the commands of docs/start/containers.md.
 
 func TestContainer_KeepsDataAndServesTheHost(t *testing.T) {
 	e := newEngine(t)
 	start := commandsOf(t, "One member")
 	e.sh(start)
-	wantContains(t, e.sh(commandsOf(t, "Give a program access")), "bar")
+	wantContains(t, e.sh(commandsOf(t, "Connect an application")), "bar")
 	wantContains(t, e.sh("docker exec cleat cleatctl endpoint health"), "is healthy")
 	if user := e.sh("docker top cleat huser"); strings.Contains(user, "root") {
 		t.Errorf("it runs as\n%s", user)

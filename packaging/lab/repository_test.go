@@ -145,20 +145,20 @@ func TestRepository_InstallsUpgradesAndRefusesForgeries(t *testing.T) {
 				m.run("rpm", "-U", m.copyIn(singleFile(t, filepath.Join(buildDir, "systemd-*.rpm")))[0])
 			}
 			site.serve(first, c.tool.index)
-			m.mustRefuse("getting-started.md", c.tool.install, "sign")
+			m.mustRefuse("start/install.md", c.tool.install, "sign")
 			site.serve(first, "")
-			m.follow("getting-started.md", c.tool.install)
+			m.follow("start/install.md", c.tool.install)
 			was := m.run(c.tool.version...)
 			m.run("cleatctl", "put", "foo", "bar")
 
 			site.serve(next, c.tool.pkg)
-			m.mustRefuse("upgrading.md", c.tool.upgrade, c.tool.damaged)
+			m.mustRefuse("operate/upgrade.md", c.tool.upgrade, c.tool.damaged)
 			site.serve(next, "")
-			m.follow("upgrading.md", c.tool.upgrade)
+			m.follow("operate/upgrade.md", c.tool.upgrade)
 			if is := m.run(c.tool.version...); is == was {
 				t.Errorf("the version is still %s after the upgrade", is)
 			}
-			m.follow("upgrading.md", c.tool.goBack)
+			m.follow("operate/upgrade.md", c.tool.goBack)
 			if is := m.run(c.tool.version...); is != was {
 				t.Errorf("version %s after going back, want %s", is, was)
 			}

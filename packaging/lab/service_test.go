@@ -52,7 +52,7 @@ WantedBy=multi-user.target
 	})
 }
 
-// TestRegister_FollowsItsService runs the unit of docs/programs.md.
+// TestRegister_FollowsItsService runs the unit of docs/operate/service-discovery.md.
 func TestRegister_FollowsItsService(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
 		m.installDeb(newestPackages)

@@ -113,7 +113,7 @@ func TestMetrics_SameTypesAndLabels(t *testing.T) {
 			t.Errorf("%s is a %s in cleat, a %s in etcd (exception: %q)", name, got.types[name], want.types[name], reason)
 		}
 	}
-	documented, err := os.ReadFile(repositoryFile("docs/from-etcd.md"))
+	documented, err := os.ReadFile(repositoryFile("docs/reference/etcd-differences.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestMetrics_SameTypesAndLabels(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(want.types)) {
 		present, listed := got.types[name] != "" || name == "etcd_network_known_peers", slices.ContainsFunc(missing, func(m *regexp.Regexp) bool { return m.MatchString(name) })
 		if present == listed {
-			t.Errorf("%s: cleat has it: %t, docs/from-etcd.md lists it as missing: %t", name, present, listed)
+			t.Errorf("%s: cleat has it: %t, docs/reference/etcd-differences.md lists it as missing: %t", name, present, listed)
 		}
 	}
 	for name, labels := range got.labels {

@@ -29,7 +29,7 @@ type apiserver struct {
 	client  *kubernetes.Clientset // with all rights
 }
 
-// startAPIServer starts kube-apiserver with the storage flags that docs/kubernetes.md
+// startAPIServer starts kube-apiserver with the storage flags that docs/operate/kubernetes.md
 // gives, and with more. The other flags let it run alone, without nodes or controllers.
 func startAPIServer(t testing.TB, dir string, s store, more ...string) *apiserver {
 	t.Helper()

@@ -18,7 +18,7 @@ import (
 // `cleatctl renew` replaces.
 type loginContext struct{ dir string }
 
-// login does what docs/kubernetes.md says for a machine of the control plane.
+// login does what docs/operate/kubernetes.md says for a machine of the control plane.
 func (c *cluster) login(t testing.TB) loginContext {
 	t.Helper()
 	l := loginContext{filepath.Join(c.dir, "pki")}

@@ -16,19 +16,19 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/config"
 )
 
-// manualFiles is where docs/kubernetes.md keeps the credentials.
+// manualFiles is where docs/operate/kubernetes.md keeps the credentials.
 const manualFiles = "/etc/kubernetes/pki/cleat/contexts/kubernetes"
 
-// kubeadm itself reads the configuration of docs/kubernetes.md, asks the members for
+// kubeadm itself reads the configuration of docs/operate/kubernetes.md, asks the members for
 // their version, and makes the apiserver's manifest.
 func TestKubeadm_TakesTheConfigurationOfTheManual(t *testing.T) {
-	page, err := os.ReadFile("../../docs/kubernetes.md")
+	page, err := os.ReadFile("../../docs/operate/kubernetes.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	found := regexp.MustCompile("(?s)```yaml\n(apiVersion: kubeadm.*?)```").FindSubmatch(page)
 	if found == nil {
-		t.Fatal("docs/kubernetes.md has no configuration for kubeadm")
+		t.Fatal("docs/operate/kubernetes.md has no configuration for kubeadm")
 	}
 	c := startCluster(t)
 	files := c.login(t).credentials()

@@ -15,7 +15,7 @@ import (
 	corev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 )
 
-// A control plane moves from etcd to cleat as docs/kubernetes.md says. Clients remember
+// A control plane moves from etcd to cleat as docs/operate/kubernetes.md says. Clients remember
 // resource versions, so that all must stay the same, and no later one may be used twice.
 func TestAPIServer_MovesFromEtcdWithAllVersions(t *testing.T) {
 	dir := tempDir(t)

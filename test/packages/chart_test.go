@@ -53,8 +53,8 @@ func TestChart_IsRenderedAndVersioned(t *testing.T) {
 		"packaging/kubernetes/cleat/Chart.yaml":  "\nappVersion: " + release + "\n",
 		"packaging/kubernetes/cleat/values.yaml": "\nimage: cleat:" + release + "\n",
 		"packaging/compose.yaml":                 "image: cleat:" + release + "\n",
-		"docs/containers.md":                     " cleat:" + release + "\n",
-		"docs/helm.md":                           "/cleat:" + release + "\n",
+		"docs/start/containers.md":               " cleat:" + release + "\n",
+		"docs/start/helm.md":                     "/cleat:" + release + "\n",
 	} {
 		text, err := os.ReadFile(filepath.Join("../..", path))
 		if err != nil {

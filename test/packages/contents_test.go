@@ -37,7 +37,7 @@ var expectedFiles = map[string]string{
 	"/usr/share/doc/cleat/README.md":                     "-rw-r--r--",
 	"/usr/share/doc/cleat/DESIGN.md":                     "-rw-r--r--",
 	"/usr/share/doc/cleat/CONTRIBUTING.md":               "-rw-r--r--",
-	"/usr/share/doc/cleat/docs/operating.md":             "-rw-r--r--",
+	"/usr/share/doc/cleat/docs/operate/backup.md":        "-rw-r--r--",
 	"/usr/share/doc/cleat/changelog.gz":                  "-rw-r--r--",
 	"/usr/share/man/man1/cleatctl.1.gz":                  "-rw-r--r--",
 	"/usr/share/man/man1/cleatctl-put.1.gz":              "-rw-r--r--",

@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// corefile is that of docs/programs.md, on a port that needs no right.
+// corefile is that of docs/operate/service-discovery.md, on a port that needs no right.
 const corefile = `skydns.local:5353 {
   bind 127.0.0.1
   errors

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package programs runs programs that need etcd against cleat, with the settings that
-// docs/programs.md gives for them. They come from Debian packages, which make setup
+// docs/start/applications.md gives for them. They come from Debian packages, which make setup
 // installs. Their tests need root, for a network of their own.
 package programs
 

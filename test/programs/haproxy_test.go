@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// haproxyTemplate is that of docs/templates.md, with a header to show how HAProxy reads a
+// haproxyTemplate is that of docs/operate/templates.md, with a header to show how HAProxy reads a
 // quoted value.
 const haproxyTemplate = `defaults
   mode http

@@ -28,7 +28,7 @@ type postgres struct {
 	etcd3 string // Patroni's settings for the cluster
 }
 
-// configuration is that of docs/programs.md, for two servers on one machine and with
+// configuration is that of docs/start/applications.md, for two servers on one machine and with
 // short intervals. The settings for etcd3 follow it.
 const configuration = `
 scope: app

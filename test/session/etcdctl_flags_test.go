@@ -133,10 +133,10 @@ func TestEtcdctl_SameShortNames(t *testing.T) {
 	}
 }
 
-// docs/etcdctl.md has a table row for every command of etcdctl and etcdutl.
+// docs/reference/etcdctl.md has a table row for every command of etcdctl and etcdutl.
 func TestCommandTable_ListsEveryCommandAndFlag(t *testing.T) {
 	t.Parallel()
-	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", "etcdctl.md"))
+	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "etcdctl.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,13 +152,13 @@ func TestCommandTable_ListsEveryCommandAndFlag(t *testing.T) {
 		for _, command := range commandsOfPeer(t, peer) {
 			row, ok := rows[filepath.Base(peer)+" "+command]
 			if !ok {
-				t.Errorf("docs/etcdctl.md has no row for %s %s", filepath.Base(peer), command)
+				t.Errorf("docs/reference/etcdctl.md has no row for %s %s", filepath.Base(peer), command)
 				continue
 			}
 			help, _, _ := strings.Cut(helpOfPeer(t, peer)[command], "Global Flags:")
 			for _, flag := range helpFlag.FindAllStringSubmatch(help, -1) {
 				if flag[2] != "help" && !strings.Contains(row, "`--"+flag[2]+"`") {
-					t.Errorf("docs/etcdctl.md does not mention --%s of %s %s", flag[2], filepath.Base(peer), command)
+					t.Errorf("docs/reference/etcdctl.md does not mention --%s of %s %s", flag[2], filepath.Base(peer), command)
 				}
 			}
 		}
@@ -166,7 +166,7 @@ func TestCommandTable_ListsEveryCommandAndFlag(t *testing.T) {
 	for _, peer := range [][]string{{etcdctl, "options"}, {etcdutl, "--help"}} {
 		for _, flag := range helpFlag.FindAllStringSubmatch(mustRun(t, peer[0], peer[1]), -1) {
 			if name := filepath.Base(peer[0]) + " --" + flag[2]; flag[2] != "help" && rows[name] == "" {
-				t.Errorf("docs/etcdctl.md has no row for %s", name)
+				t.Errorf("docs/reference/etcdctl.md has no row for %s", name)
 			}
 		}
 	}
@@ -174,7 +174,7 @@ func TestCommandTable_ListsEveryCommandAndFlag(t *testing.T) {
 
 func TestCommandTable_ListsOnlyExistingCommands(t *testing.T) {
 	t.Parallel()
-	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", "etcdctl.md"))
+	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "etcdctl.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

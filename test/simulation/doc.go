@@ -2,7 +2,7 @@
 
 // Package simulation searches for bugs in whole clusters of the real cleatd, under random
 // faults. Its tests build the simulator, and run it once for each seed.
-// docs/simulation.md tells what a run contains, and how to read a failure.
+// docs/internals/simulation.md tells what a run contains, and how to read a failure.
 //
 //	internal/overlay     patches Go's runtime: one seed decides everything
 //	internal/host        machines: processes, clocks, disks and TCP

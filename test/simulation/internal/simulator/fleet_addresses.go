@@ -111,7 +111,7 @@ func (j *job) followAddresses() {
 	}
 }
 
-// publishAddresses does what docs/three-machines.md asks for, so that some members find
+// publishAddresses does what docs/operate/addresses.md asks for, so that some members find
 // each other: nothing if one of them has kept its address, and otherwise it lists the new
 // addresses on one of them.
 func (c *cluster) publishAddresses(among []*machine, d dice) {

@@ -61,7 +61,7 @@ func (j *job) loseFile() {
 }
 
 // flipBit corrupts a file while the member runs, or after it has ended in any way. The
-// checksum of a bolt file is reliable only after a clean stop (docs/corruption.md).
+// checksum of a bolt file is reliable only after a clean stop (docs/internals/integrity.md).
 func (j *job) flipBit() {
 	part := pick(j.dice, "", "", "raft/", "raft/", ".wal", ".db", "state/", ".sst", "MANIFEST", "pki/")
 	clean := false

@@ -188,7 +188,7 @@ func (p *plan) drawSqueezes(d dice) {
 		if s.data == largeValues && !s.coarse {
 			add(noRoom, allMembers)
 		}
-	case s.data == longKeys && !p.wants("long keys"): // a known limit: docs/simulation.md
+	case s.data == longKeys && !p.wants("long keys"): // a known limit: docs/internals/simulation.md
 		add(aboveReserve, pick(d, allMembers, aMajority))
 	case s.harsh:
 		add(someRoom, pick(d, follower, follower, follower, leader))

@@ -23,7 +23,7 @@ import (
 const freeingTime = 3 * time.Minute
 
 // checkSpace follows the faults of an episode, while the disks are still full. It compares
-// the cluster with docs/operating.md, "When a member has no space", and takes some of the
+// the cluster with docs/operate/disk-space.md, and takes some of the
 // steps there in a random order. In the end all members must accept writes.
 func (c *cluster) checkSpace() {
 	if !c.plan.space.tight() {

@@ -258,7 +258,7 @@ func (p *plan) storesFrames() bool { return p.focus.name == "storage" }
 
 var tornFirstWrite = regexp.MustCompile(`([0-9a-f-]+\.wal): corrupt in the write that begins at byte 0 .* follows intact`)
 
-// cutFirstWrite follows docs/corruption.md if a member takes the frames in a value of a
+// cutFirstWrite follows docs/operate/corruption.md if a member takes the frames in a value of a
 // segment's torn first write for later entries.
 func (m *machine) cutFirstWrite(err error) bool {
 	match := tornFirstWrite.FindStringSubmatch(err.Error())

@@ -49,7 +49,7 @@ type place struct {
 }
 
 // After a crash the state lacks the end of the log. The checksum of a bolt file is reliable
-// only after a clean stop (docs/corruption.md).
+// only after a clean stop (docs/internals/integrity.md).
 var places = map[string][]place{
 	byKill: {{lastSegment, host.Tail}, {lastSegment, host.Tail}, {lastSegment, host.Anywhere}, {".wal", host.Head}, {"MANIFEST", host.Tail}},
 	byStop: {

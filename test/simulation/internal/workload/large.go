@@ -14,7 +14,7 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// The limits of docs/limits.md.
+// The limits of docs/reference/limits.md.
 const (
 	maxRequestBytes = 3 << 19
 	maxReadBytes    = 128 << 20
