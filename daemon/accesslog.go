@@ -23,14 +23,14 @@ func (d *Daemon) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 			return l, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: audit-log: %w", ErrConfig, err)
+	return nil, fmt.Errorf("%w: access-log: %w", ErrConfig, err)
 }
 
 // replaceAccessLog makes the server use another log, or none, and closes the one before.
 func (d *Daemon) replaceAccessLog(next *accesslog.Log) {
 	d.server.SetAccessLog(next)
 	if err := d.accessLog.Close(); err != nil {
-		d.log.Warn("cannot close the audit log", "err", err)
+		d.log.Warn("cannot close the access log", "err", err)
 	}
 	d.accessLog = next
 }

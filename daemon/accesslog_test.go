@@ -37,7 +37,7 @@ func TestAccessLog_FollowsReloads(t *testing.T) {
 		return m.d.reload().err
 	}
 	get("before")
-	if err := reload(filepath.Join(path, "missing")); err == nil || !strings.Contains(err.Error(), "audit-log") {
+	if err := reload(filepath.Join(path, "missing")); err == nil || !strings.Contains(err.Error(), "access-log") {
 		t.Errorf("a file that cannot be written: %v", err)
 	}
 	if err := reload(path, "reads:secret/", "writes"); err != nil {

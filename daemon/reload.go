@@ -119,7 +119,7 @@ func (d *Daemon) separatePending(next settings.Config) (now settings.Config, cha
 		fixed["advertise"], fixed["listen-peer"] = true, true
 	}
 	for _, s := range settings.All() {
-		if s.Equal(&old, &next) {
+		if s.Equal(&old, &next) || s.ReplacedBy() != "" {
 			continue
 		}
 		c := settingChange{s.Name, s.Text(&old), s.Text(&next)}

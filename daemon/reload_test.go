@@ -130,7 +130,9 @@ var effects = map[string]struct {
 		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
 	"administrators":       {"", nil}, // TestAdministrators_FollowReloads
-	"audit-log":            {"", nil}, // TestAccessLog_FollowsReloads
+	"access-log":           {"", nil}, // TestAccessLog_FollowsReloads
+	"access-log-rules":     {"", nil}, // likewise
+	"audit-log":            {"", nil}, // likewise
 	"audit-log-rules":      {"", nil}, // likewise
 	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Allow), 1) }},
 	"acme-deny":            {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.config().ACMEPolicy().Deny), 2) }},

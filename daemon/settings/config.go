@@ -58,16 +58,16 @@ type Config struct {
 	AuthToken             string // in the syntax of auth.ParseTokenSetting
 	AuthTokenTTL          int64  // seconds
 	BcryptCost            int64
-	ReserveBytes          int64  // -1: a share of the disk
-	QuotaBytes            int64  // 0 or less: no quota
-	MemoryBytes           int64  // 0: found out from the environment
-	TracingAddress        string // see TracingEndpoint; empty: no tracing
-	TracingRate           int64  // per million requests
-	CompactionMode        string // CompactPeriodic or CompactByRevision
-	AuditLog              string // accesslog.Journal or the path of a file; empty: none
-	AuditLogRules         []string
-	Administrators        string // AnyAdministrator or RootAdministrator
-	BackupTo              string // a directory, or the URL of a bucket; empty: no backups
+	ReserveBytes          int64    // -1: a share of the disk
+	QuotaBytes            int64    // 0 or less: no quota
+	MemoryBytes           int64    // 0: found out from the environment
+	TracingAddress        string   // see TracingEndpoint; empty: no tracing
+	TracingRate           int64    // per million requests
+	CompactionMode        string   // CompactPeriodic or CompactByRevision
+	AuditLog              string   // access-log: accesslog.Journal or the path of a file; empty: none
+	AuditLogRules         []string // access-log-rules
+	Administrators        string   // AnyAdministrator or RootAdministrator
+	BackupTo              string   // a directory, or the URL of a bucket; empty: no backups
 	BackupEvery           time.Duration
 	BackupKeep            string // see archive.ParseKeep
 	BackupS3Endpoint      string // URL; empty: Amazon's
@@ -168,9 +168,9 @@ func (c *Config) problems() (found Problems) {
 	check(c.BcryptCost < auth.MinCost || c.BcryptCost > auth.MaxCost, "bcrypt-cost", "%d is not between %d and %d", c.BcryptCost, auth.MinCost, auth.MaxCost)
 	check(c.ReserveBytes < -1, "reserve-bytes", "%d is negative", c.ReserveBytes)
 	check(c.MemoryBytes != 0 && c.MemoryBytes < 128<<20, "memory-bytes", "%d is neither 0 nor at least 134217728", c.MemoryBytes)
-	check(c.AuditLog != "" && c.AuditLog != accesslog.Journal && !filepath.IsAbs(c.AuditLog), "audit-log", "%q is neither %s nor an absolute path", c.AuditLog, accesslog.Journal)
+	check(c.AuditLog != "" && c.AuditLog != accesslog.Journal && !filepath.IsAbs(c.AuditLog), "access-log", "%q is neither %s nor an absolute path", c.AuditLog, accesslog.Journal)
 	if _, err := accesslog.ParseRules(c.AuditLogRules); err != nil {
-		check(true, "audit-log-rules", "%v", err)
+		check(true, "access-log-rules", "%v", err)
 	}
 	check(c.Administrators != AnyAdministrator && c.Administrators != RootAdministrator, "administrators", "%q is neither %s nor %s", c.Administrators, AnyAdministrator, RootAdministrator)
 	check(c.TracingRate < 0 || c.TracingRate > 1_000_000, "distributed-tracing-sampling-rate", "%d is not between 0 and 1000000", c.TracingRate)

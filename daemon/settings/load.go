@@ -52,13 +52,16 @@ func (p Problems) ErrorOrNil() error {
 
 // Load returns the configuration from the defaults, the file at path (none if path
 // is empty), CLEATD_* variables and flags. A later source overrides an earlier one.
+// One source must not give a setting and its deprecated name different values.
 // Errors wrap ErrConfig and are Problems.
 func Load(path string, environ []string, flags map[string]string) (Config, error) {
-	l := loader{config: Default(), sources: map[string]string{}}
+	l := loader{config: Default(), origins: map[string]origin{}}
 	if path != "" {
 		l.file(path)
 	}
+	l.layer++
 	l.environ(environ)
+	l.layer++
 	for _, s := range All() {
 		if v, given := flags[s.Name]; given {
 			l.set(s, v, "flag --"+s.Name, "")
@@ -66,7 +69,9 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 	}
 	l.config.CompactionMode, l.config.RaftLog = strings.ToLower(l.config.CompactionMode), strings.ToLower(l.config.RaftLog)
 	for _, f := range l.config.problems() {
-		f.Source = l.sources[f.Setting]
+		if from, given := l.origins[f.Setting]; given {
+			f.Source, f.Setting = from.source, from.name
+		}
 		if strings.HasPrefix(f.Source, "flag ") || strings.HasPrefix(f.Source, "variable ") {
 			f.Setting = "" // Source names it
 		}
@@ -78,8 +83,16 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 // loader reads one source after the other.
 type loader struct {
 	config   Config
-	sources  map[string]string // by setting
+	layer    int               // counts the file, the environment and the flags
+	origins  map[string]origin // by the current name of a setting
 	problems Problems
+}
+
+// origin tells where a setting got its value.
+type origin struct {
+	layer  int
+	source string // as in Problem
+	name   string // may be the deprecated one
 }
 
 func (l *loader) report(source, setting, format string, args ...any) {
@@ -89,11 +102,17 @@ func (l *loader) report(source, setting, format string, args ...any) {
 // set parses a value. A problem names the setting, unless name is empty because
 // the source already does.
 func (l *loader) set(s Setting, value, source, name string) {
+	before := l.config
 	if err := s.Set(&l.config, value); err != nil {
 		l.report(source, name, "%v", err)
 		return
 	}
-	l.sources[s.Name] = source
+	current := cmp.Or(s.ReplacedBy(), s.Name)
+	if other, given := l.origins[current]; given && other.layer == l.layer && !s.Equal(&before, &l.config) {
+		l.report(source, name, "%q conflicts with %q (%s): both name the same setting; keep only %s",
+			s.Text(&l.config), s.Text(&before), other.source, current)
+	}
+	l.origins[current] = origin{l.layer, source, s.Name}
 }
 
 // setList sets a setting from a TOML array.

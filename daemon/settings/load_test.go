@@ -42,6 +42,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"auth-token": "jwt,sign-method=HS256,priv-key=/k", "auth-token-ttl": "60", "bcrypt-cost": "4",
 		"distributed-tracing-address": "localhost:4317", "distributed-tracing-sampling-rate": "7",
 		"quota-backend-bytes": "1", "auto-compaction-mode": "revision", "auto-compaction-retention": "7",
+		"access-log": "/a", "access-log-rules": "reads:secret/,none@prom",
 		"audit-log": "/a", "audit-log-rules": "reads:secret/,none@prom",
 		"backup-to": "/b", "backup-every": "2m0s", "backup-keep": "1 daily",
 		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "root", "backup-s3-ca-file": "/ca",
@@ -73,6 +74,39 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		}
 		if defaults := Default(); s.Equal(&want, &defaults) {
 			t.Errorf("%s: the test's value is the default, it proves nothing", s.Name)
+		}
+	}
+}
+
+func TestLoad_DeprecatedNames(t *testing.T) {
+	for name, c := range map[string]struct {
+		file    string
+		environ []string
+		flags   map[string]string
+		want    string // the access log, or a part of the error
+		fails   bool
+	}{
+		"equal values":           {file: "access-log = \"/a\"\naudit-log = \"/a\"\n", want: "/a"},
+		"a flag overrides":       {file: "access-log = \"/a\"\n", flags: map[string]string{"audit-log": "/b"}, want: "/b"},
+		"a variable overrides":   {file: "audit-log = \"/a\"\n", environ: []string{"CLEATD_ACCESS_LOG=/b"}, want: "/b"},
+		"a conflict in the file": {file: "access-log = \"/a\"\naudit-log = \"/b\"\n", want: `:2: audit-log: "/b" conflicts with "/a"`, fails: true},
+		"conflicting variables": {
+			environ: []string{"CLEATD_AUDIT_LOG=", "CLEATD_ACCESS_LOG=/a"}, fails: true,
+			want: `variable CLEATD_AUDIT_LOG: "" conflicts with "/a" (variable CLEATD_ACCESS_LOG)`,
+		},
+		"conflicting flags": {
+			flags: map[string]string{"access-log-rules": "reads", "audit-log-rules": "writes"}, fails: true,
+			want: "keep only access-log-rules",
+		},
+		"a problem has the old name": {file: "audit-log = \"here\"\n", want: `:1: audit-log: "here"`, fails: true},
+		"a problem has the new name": {file: "access-log = \"here\"\n", want: `:1: access-log: "here"`, fails: true},
+	} {
+		got, err := Load(writeConfig(t, c.file), c.environ, c.flags)
+		switch {
+		case c.fails && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.want)):
+			t.Errorf("%s: %v, want %s", name, err, c.want)
+		case !c.fails && (err != nil || got.AuditLog != c.want):
+			t.Errorf("%s: the access log is %q, want %q: %v", name, got.AuditLog, c.want, err)
 		}
 	}
 }

@@ -47,6 +47,13 @@ func (s Setting) Env() string {
 	return "CLEATD_" + strings.ToUpper(strings.ReplaceAll(s.Name, "-", "_"))
 }
 
+// renamed maps deprecated names to the current ones.
+var renamed = map[string]string{"audit-log": "access-log", "audit-log-rules": "access-log-rules"}
+
+// ReplacedBy returns the current name of a setting whose name is deprecated, and
+// otherwise "". Both names stand for the same value.
+func (s Setting) ReplacedBy() string { return renamed[s.Name] }
+
 // TOML returns the setting's value in c in the syntax of the configuration file.
 func (s Setting) TOML(c *Config) string {
 	switch p := s.field(c).(type) {
@@ -74,7 +81,7 @@ func (s Setting) TOML(c *Config) string {
 	return ""
 }
 
-// All returns all settings in the order of the help.
+// All returns all settings in the order of the help, deprecated names included.
 func All() []Setting {
 	return []Setting{
 		{"name", OnRestart, "name of this member (default: the host name)", func(c *Config) any { return &c.Name }},
@@ -85,7 +92,7 @@ func All() []Setting {
 		{"listen-peer", OnReload, "HOST:PORT to listen on for other members, port 0 for any free one (default: port 2380 of the advertised host)", func(c *Config) any { return &c.ListenPeer }},
 		{"listen-ca", OnReload, "HOST:PORT to listen on for cleatctl login, step and ACME clients, port 0 for any free one (default: port 2381 of the advertised host)", func(c *Config) any { return &c.ListenCA }},
 		{"listen-metrics", OnReload, "HOST:PORT to listen on for health probes and metrics scrapers without a certificate, over plain HTTP, port 0 for any free one (default: none)", func(c *Config) any { return &c.ListenMetrics }},
-		{"listen-agent", OnReload, "USER@HOST:PORT on loopback where an agent serves programs that cannot use its Unix socket: everybody on this machine acts there as that user of the cluster (default: none)", func(c *Config) any { return &c.ListenAgent }},
+		{"listen-agent", OnReload, "USER@HOST:PORT on loopback where an agent serves clients that cannot use its Unix socket: everybody on this machine acts there as that user of the cluster (default: none)", func(c *Config) any { return &c.ListenAgent }},
 		{"join", OnReload, "HOST:PORT of members whose cluster to join at a start, while this member has never stored anything; with a cluster token, the first of them founds the cluster once all are started; members also look there for others whose addresses have changed, and report another cluster", func(c *Config) any { return &c.Join }},
 		{"token-file", OnFirstStart, "file with the token for join (default: the systemd credential join-token)", func(c *Config) any { return &c.TokenFile }},
 		{"cluster-token-file", OnReload, "file with 32 random bytes in base64, the same on all members: whoever has it may join without an invitation (default: the systemd credential cluster-token)", func(c *Config) any { return &c.ClusterTokenFile }},
@@ -103,9 +110,11 @@ func All() []Setting {
 		{"bcrypt-cost", OnReload, "cost of password hashes; each step doubles the time to check a password, or to guess one (default: 10)", func(c *Config) any { return &c.BcryptCost }},
 		{"reserve-bytes", OnReload, "free disk space in bytes below which writes are refused; -1: 5 % of the disk, at least 256 MiB, at most 2 GiB or 40 % of a small disk (default: -1)", func(c *Config) any { return &c.ReserveBytes }},
 		{"quota-backend-bytes", OnReload, "maximum size in bytes of keys, leases and history on disk; 0: no limit but reserve-bytes (default: 0)", func(c *Config) any { return &c.QuotaBytes }},
-		{"memory-bytes", OnReload, "memory in bytes that this member may use, which limits the number and size of concurrent requests; 0: GOMEMLIMIT, else 90 % of the control group's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
-		{"audit-log", OnReload, "journal, or path of a file, that records who reads and writes which keys (default: none)", func(c *Config) any { return &c.AuditLog }},
-		{"audit-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
+		{"memory-bytes", OnReload, "memory in bytes that this member may use, which limits the number and size of concurrent requests; 0: GOMEMLIMIT, else 90 % of the cgroup's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
+		{"access-log", OnReload, "journal, or path of a file, that records who reads and writes which keys (default: none)", func(c *Config) any { return &c.AuditLog }},
+		{"access-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
+		{"audit-log", OnReload, "deprecated name of access-log", func(c *Config) any { return &c.AuditLog }},
+		{"audit-log-rules", OnReload, "deprecated name of access-log-rules", func(c *Config) any { return &c.AuditLogRules }},
 		{"administrators", OnReload, "any or root: who may administer the cluster through this member while authentication is off: any client, or only callers on the Unix socket and the user root (default: any)", func(c *Config) any { return &c.Administrators }},
 		{"acme-names", OnReload, "names for which ACME clients get certificates: host names, *.DOMAIN for all subdomains, addresses, networks (default: none, ACME is disabled)", func(c *Config) any { return &c.ACMENames }},
 		{"acme-allow", OnReload, "loopback or link-local networks to which names of ACME clients may resolve (default: none)", func(c *Config) any { return &c.ACMEAllow }},

@@ -30,6 +30,9 @@ func configFile() string {
 `)
 	c := presets()
 	for _, s := range settings.All() {
+		if s.ReplacedBy() != "" {
+			continue
+		}
 		b.WriteString("\n")
 		for _, line := range wrapped(sentence(s.Usage), 78) {
 			b.WriteString("# " + line + "\n")
@@ -178,9 +181,11 @@ Requests for large lists wait up to a minute for memory.`,
 the collector's certificate is verified with the system's certificate authorities.`,
 	"distributed-tracing-sampling-rate": `Requests whose caller traces them are always traced and do not count.`,
 	"auto-compaction-mode":              `As in etcd: periodic keeps the history of a duration, revision keeps a number of revisions.`,
-	"audit-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
+	"access-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
 cannot follow, requests go on, and it says how many entries are lost.`,
-	"audit-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
+	"access-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
+	"audit-log":        `It still works. Giving both names different values in the same source is an error.`,
+	"audit-log-rules":  `It still works. Giving both names different values in the same source is an error.`,
 	"administrators": `Administration is everything that needs the role root when authentication is on: members, alarms, users, roles,
 snapshots, hashes and compaction. With authentication on, this setting has no effect. Set it on all members: each applies its own.`,
 	"backup-to": `For example "/srv/cleat-backups", on another disk or a network file system. Each file is a snapshot in etcd's format,
