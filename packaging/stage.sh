@@ -19,7 +19,7 @@ ldflags=$(sh packaging/version.sh ldflags)
 
 rm -rf "$top" dist/cleatd_*
 mkdir -p "$top/shared"
-go run ./internal/manual -o "$top/shared" -version "$version" -commit "$commit" -epoch "$epoch"
+go run ./tools/manual -o "$top/shared" -version "$version" -commit "$commit" -epoch "$epoch"
 
 # The licences of the linked modules must be distributed with the programs.
 licences() {

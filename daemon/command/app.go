@@ -4,7 +4,7 @@
 // error into one line and an exit code: 2 if only the administrator can fix it, else 1.
 //
 // Package daemon does everything else. The package is separate from cmd/cleatd because
-// internal/manual writes the manual from the same help texts.
+// tools/manual writes the manual from the same help texts.
 package command
 
 import (

@@ -8,7 +8,7 @@
 // problems of a configuration are found at once, each with its source.
 //
 // Package daemon applies the settings; daemon/command hands over the flags, and
-// internal/manual writes the configuration file and the manual from [All].
+// tools/manual writes the configuration file and the manual from [All].
 package settings
 
 import (

@@ -25,12 +25,12 @@ func TestSettings_EachHasAnExplanation(t *testing.T) {
 	for _, s := range settings.All() {
 		names = append(names, s.Name)
 		if notes[s.Name] == "" {
-			t.Errorf("internal/manual/settings.go has no note on %s", s.Name)
+			t.Errorf("tools/manual/settings.go has no note on %s", s.Name)
 		}
 	}
 	for name := range notes {
 		if !slices.Contains(names, name) {
-			t.Errorf("internal/manual/settings.go has a note on %s, which is not a setting", name)
+			t.Errorf("tools/manual/settings.go has a note on %s, which is not a setting", name)
 		}
 	}
 }
