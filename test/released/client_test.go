@@ -3,17 +3,13 @@
 package released
 
 import (
-	"bytes"
 	"fmt"
 	"go/ast"
-	"go/importer"
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io"
 	"maps"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -29,13 +25,8 @@ var imports = []string{
 // Items are Go expressions with their types. A program that uses all of them must
 // compile, so a type may get another name if an alias keeps the old one.
 func TestClient_CompilesWithReleasedPrograms(t *testing.T) {
-	fset := token.NewFileSet()
-	from := importer.ForCompiler(fset, "gc", compiled(t))
-	client, err := from.Import(clientPath)
-	if err != nil {
-		t.Fatal(err)
-	}
-	present := exported(client)
+	from, client := compiled(t, clientPath)
+	present := exported(client[0])
 	if *add {
 		released, _ := readList("testdata/client.txt") // none at first
 		if err := os.WriteFile("testdata/client.txt", []byte(released.with(present).String()), 0o644); err != nil {
@@ -46,27 +37,9 @@ func TestClient_CompilesWithReleasedPrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, problem := range compile(t, fset, from, released) {
+	for _, problem := range compile(t, token.NewFileSet(), from, released) {
 		t.Errorf("a program written for a released version no longer compiles: %s", problem)
 	}
-}
-
-// compiled finds the packages as the go command has compiled them.
-func compiled(t *testing.T) importer.Lookup {
-	t.Helper()
-	var complaint bytes.Buffer
-	list := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}\t{{.Export}}", clientPath)
-	list.Stderr = &complaint
-	out, err := list.Output()
-	if err != nil {
-		t.Fatalf("go list: %v: %s", err, &complaint)
-	}
-	files := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		path, file, _ := strings.Cut(strings.TrimSpace(line), "\t")
-		files[path] = file
-	}
-	return func(path string) (io.ReadCloser, error) { return os.Open(files[path]) }
 }
 
 // exported are the names that a program can use.

@@ -2,16 +2,17 @@
 
 // Package released holds what users write against: commands and their flags,
 // settings, environment variables, exit codes, fields of JSON, HTTP routes, gRPC
-// methods, metrics, alerts and the Go package client.
+// methods, metrics, alerts and the exported names of all importable Go packages.
 //
-// Each file in testdata is a sorted list, one item a line, with what is promised
-// of it behind " = ". The tests make the same lists of the present source and
-// fail for each item that is missing or has changed. New items are free. A
-// release takes them over:
+// testdata/api has records of the Go API, which apidiff compares with the source.
+// Each other file in testdata is a sorted list, one item a line, with what is
+// promised of it behind " = ". The tests make the same lists of the present source
+// and fail for each item that is missing or has changed. New items are free. A
+// release records them:
 //
 //	go test ./test/released -add
 //
-// -add only adds lines; it changes and removes none. The lists begin with commit
+// -add only adds lines; it changes and removes no item. The lists begin with commit
 // 31eb6d5, the first with data format 1. Package test/upgrade does the same for
 // what is on disk.
 package released

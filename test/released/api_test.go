@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package released
+
+import (
+	"bytes"
+	"go/ast"
+	"go/importer"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/exp/apidiff"
+)
+
+const module = "github.com/cleatd/cleat"
+
+// accepted has the beginnings of the incompatible changes that are no failure.
+var accepted = []string{
+	"State_Format: value changed", // rises with each data format
+
+	// These were released between c92de20 and fe15ae13.
+	"admin_AdminClient.DeleteKept: added",
+	"admin_FollowClient.ReplayParts: added",
+	"kv_Txn: old is comparable",
+	"pki_RevokeRequest: old is comparable",
+}
+
+// Each file in testdata/api records the Go API of a release. With -add, the present
+// API becomes newest.txt if it is compatible with all of them.
+func TestAPI_IsCompatibleWithReleases(t *testing.T) {
+	from, importable := compiled(t, module+"/...")
+	present := record(importable)
+	records, _ := filepath.Glob("testdata/api/*.txt") // the pattern is valid
+	if len(records) == 0 {
+		t.Fatal("testdata/api has no record")
+	}
+	for _, path := range records {
+		released, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, change := range incompatible(t, from, string(released), present) {
+			t.Errorf("%s: programs written for a released version depend on it (%s)", change, path)
+		}
+	}
+	if *add && !t.Failed() {
+		if err := os.WriteFile("testdata/api/newest.txt", []byte(present), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestAPI_FollowsAliasesIntoInternalPackages(t *testing.T) {
+	const released = `type Key struct{ ID int }; func (*Key) Seal(any) {}; func New() *Key { return nil }`
+	const moved = `import "` + module + `/p/internal/q"; type Key = q.Secret; func New() *Key { return nil }`
+	for name, c := range map[string]struct{ public, internal, want string }{
+		"a type moves and leaves an alias": {moved, `type Secret struct{ ID int }; func (*Secret) Seal(any) {}`, ""},
+		"a method is promoted":             {moved, `type Secret struct{ ID int; s }; type s struct{}; func (*s) Seal(any) {}`, ""},
+		"a moved type loses a method":      {moved, `type Secret struct{ ID int }`, "(*p_Key).Seal: removed"},
+		"a field leaves the literal":       {moved, `type Secret struct{ s }; type s struct{ ID int }; func (*s) Seal(any) {}`, "p_Key.ID: removed"},
+		"a function is removed":            {`type Key struct{ ID int }; func (*Key) Seal(any) {}`, "", "P_New: removed"},
+		"a type leaves no alias":           {strings.ReplaceAll(released, "Key", "key"), "", "Type_p_Key: removed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			internal := typeCheck(t, nil, module+"/p/internal/q", "package q;"+c.internal)
+			recordOf := func(source string) string {
+				return record([]*types.Package{typeCheck(t, onePackage{internal}, module+"/p", "package p;"+source)})
+			}
+			if got := strings.Join(incompatible(t, nil, recordOf(released), recordOf(c.public)), "\n"); got != c.want {
+				t.Errorf("incompatible changes: %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// onePackage imports the same package for every path.
+type onePackage struct{ imported *types.Package }
+
+func (p onePackage) Import(string) (*types.Package, error) { return p.imported, nil }
+
+// incompatible returns the changes between two records that break a program.
+func incompatible(t *testing.T, from types.Importer, released, present string) (changes []string) {
+	t.Helper()
+	for _, change := range apidiff.Changes(typeCheck(t, from, "api", released), typeCheck(t, from, "api", present)).Changes {
+		if !change.Compatible && !slices.ContainsFunc(accepted, func(prefix string) bool { return strings.HasPrefix(change.Message, prefix) }) {
+			changes = append(changes, change.Message)
+		}
+	}
+	return changes
+}
+
+func typeCheck(t *testing.T, from types.Importer, path, source string) *types.Package {
+	t.Helper()
+	fset := token.NewFileSet()
+	file, err := parser.ParseFile(fset, path, source, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := types.Config{Importer: from, IgnoreFuncBodies: true}
+	checked, err := config.Check(path, fset, []*ast.File{file}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return checked
+}
+
+// compiled has the go command compile the packages that match a pattern. It returns
+// an importer for them and their dependencies, and those that other modules can import.
+func compiled(t *testing.T, pattern string) (from types.Importer, importable []*types.Package) {
+	t.Helper()
+	var paths []string
+	for _, path := range goList(t, "-f", `{{if and .GoFiles (ne .Name "main")}}{{.ImportPath}}{{end}}`, pattern) {
+		if !isInternal(path) {
+			paths = append(paths, path)
+		}
+	}
+	files := map[string]string{}
+	for _, line := range goList(t, append([]string{"-export", "-deps", "-f", "{{.ImportPath}}\t{{.Export}}\t{{.Dir}}"}, paths...)...) {
+		fields := strings.Split(line, "\t")
+		files[fields[0]] = fields[1]
+		if strings.HasPrefix(fields[0], module) {
+			_, _ = os.ReadDir(fields[2]) // the test cache does not see what a child process reads
+		}
+	}
+	from = importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(files[path]) })
+	for _, path := range paths {
+		imported, err := from.Import(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		importable = append(importable, imported)
+	}
+	return from, importable
+}
+
+// goList returns the lines of go list. It passes -race on, so that it finds the
+// packages that were compiled for this test in the build cache.
+func goList(t *testing.T, args ...string) []string {
+	t.Helper()
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		args = append([]string{"-race"}, args...)
+	}
+	var stderr bytes.Buffer
+	list := exec.Command("go", append([]string{"list"}, args...)...)
+	list.Stderr = &stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("go list: %v: %s", err, &stderr)
+	}
+	return strings.Split(strings.TrimSuffix(string(out), "\n"), "\n")
+}
+
+func isInternal(path string) bool { return slices.Contains(strings.Split(path, "/"), "internal") }
