@@ -164,7 +164,7 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	@bash packaging/dev/named.sh -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
 	@bash packaging/dev/named.sh -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@bash packaging/dev/named.sh -v ./test/crash -run Join_ -keys 2500000 -value 2048
-	@bash packaging/dev/named.sh ./raft -run IsRefusedOrWhole -every-bit
+	@bash packaging/dev/named.sh ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 	@sh packaging/dev/setup.sh podman
 	GOFLAGS='-buildvcs=false -trimpath' go test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
 	test/kubernetes/storage.sh

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // announceReply is the reply to a member that announces its address.
@@ -109,16 +111,16 @@ func (n *Node) announceToOthers(ctx context.Context) {
 // this member leads.
 func (n *Node) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
 	if _, known := n.server(from); !known {
-		return encodeNumber(uint64(maybeNotMember)), nil
+		return codec.EncodeNumber(uint64(maybeNotMember)), nil
 	}
 	if !n.learnAddress(ctx, from, address) {
 		return nil, fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
 	}
 	if l, _ := n.leadership.current(); !l.isReady() {
-		return encodeNumber(uint64(addressNoted)), nil
+		return codec.EncodeNumber(uint64(addressNoted)), nil
 	}
 	_, err := n.changeHere(ctx, setAddress, from, address)
-	return encodeNumber(uint64(addressSet)), err
+	return codec.EncodeNumber(uint64(addressSet)), err
 }
 
 // learnAddress notes the address that a member of the configuration advertises. It

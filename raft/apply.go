@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // applier passes committed entries from hraft to the machine. hraft calls
@@ -29,16 +31,16 @@ type applier struct {
 	// install installs the checkpoint that another member has sent.
 	install func() (*hraft.SnapshotMeta, error)
 
-	awaitSynced func(first, last uint64) (uint64, error) // raftLog.awaitSynced
-	onCommit    func(position)                           // if set, called before entries are applied
+	awaitSynced func(first, last uint64) (uint64, error) // storage.Log.AwaitSynced
+	onCommit    func(storage.Position)                   // if set, called before entries are applied
 	onResults   func(Entry, [][]byte)                    // called with the results of each entry
 	unawaited   func(command []byte) bool                // Entry.Unawaited for entries that this member did not submit
 
-	mu            sync.Mutex // held while entries are applied; protects what follows
-	last          position   // of the last applied entry
+	mu            sync.Mutex       // held while entries are applied; protects what follows
+	last          storage.Position // of the last applied entry
 	configuration hraft.Configuration
 
-	lastApplied atomic.Pointer[position] // a copy of last that needs no lock
+	lastApplied atomic.Pointer[storage.Position] // a copy of last that needs no lock
 
 	configurationIndex atomic.Uint64 // of the newest committed configuration
 	id                 hraft.ServerID
@@ -51,9 +53,6 @@ type applier struct {
 	localGroups []localGroup
 }
 
-// position is an entry's place in the log.
-type position struct{ index, term uint64 }
-
 // localGroup is a group of this member's proposals whose entry is being
 // applied.
 type localGroup struct {
@@ -64,17 +63,17 @@ type localGroup struct {
 
 // locate reads term and configuration up to the machine's index from the log, at
 // start. A leader may need them for a checkpoint before it can commit anything.
-func (a *applier) locate(log *raftLog, applied uint64) error {
-	for a.last.index < applied {
+func (a *applier) locate(log *storage.Log, applied uint64) error {
+	for a.last.Index < applied {
 		var l hraft.Log
-		if err := log.GetLog(a.last.index+1, &l); err != nil {
+		if err := log.GetLog(a.last.Index+1, &l); err != nil {
 			return err
 		}
 		if l.Type == hraft.LogConfiguration {
 			a.configurationIndex.Store(l.Index)
 			a.configuration = hraft.DecodeConfiguration(l.Data)
 		}
-		a.last = position{l.Index, l.Term}
+		a.last = storage.Position{Index: l.Index, Term: l.Term}
 	}
 	a.lastApplied.Store(new(a.last))
 	return nil
@@ -111,7 +110,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.fail(err)
 		return false
 	}
-	newest := position{logs[len(logs)-1].Index, logs[len(logs)-1].Term}
+	newest := storage.Position{Index: logs[len(logs)-1].Index, Term: logs[len(logs)-1].Term}
 	if a.onCommit != nil {
 		a.onCommit(newest)
 	}
@@ -132,11 +131,11 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		a.onResults(e, results[first:first+len(e.Commands)])
 		first += len(e.Commands)
 	}
-	if newest.index >= a.last.index { // hraft applies entries from before the start again
+	if newest.Index >= a.last.Index { // hraft applies entries from before the start again
 		a.last = newest
 		a.lastApplied.Store(new(newest))
 	}
-	a.progress.advance(newest.index)
+	a.progress.advance(newest.Index)
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
 	}
@@ -207,7 +206,7 @@ func (a *applier) Restore(token io.ReadCloser) error {
 		return errors.Join(err, token.Close())
 	}
 	a.skipTo.Store(meta.Index)
-	a.last = position{meta.Index, meta.Term}
+	a.last = storage.Position{Index: meta.Index, Term: meta.Term}
 	a.setConfiguration(meta.Configuration, meta.ConfigurationIndex)
 	a.progress.advance(meta.Index)
 	a.lastApplied.Store(new(a.last))
@@ -220,13 +219,13 @@ type snapshot applier
 // Persist makes the machine durable up to the snapshot's index before the
 // snapshot is written.
 func (s *snapshot) Persist(to hraft.SnapshotSink) error {
-	sink := to.(*snapshotSink)
-	if err := s.machine.Persist(sink.meta.Index); err != nil {
-		err = fmt.Errorf("make the state durable up to entry %d: %w", sink.meta.Index, err)
+	sink := to.(*storage.SnapshotSink)
+	if err := s.machine.Persist(sink.Index()); err != nil {
+		err = fmt.Errorf("make the state durable up to entry %d: %w", sink.Index(), err)
 		s.fail(err)
 		return err
 	}
-	sink.durable = true
+	sink.MarkDurable()
 	return sink.Close()
 }
 

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // Calls between members, beside hraft's own messages. Integers are uvarints,
@@ -100,11 +102,9 @@ func encodeReply(body []byte, err error) []byte {
 	return append([]byte{messageVersion, encodeError(err)}, body...)
 }
 
-var errMessage = errors.New("raft: damaged message")
-
 func decodeReply(reply []byte) ([]byte, error) {
 	if len(reply) < 2 {
-		return nil, errMessage
+		return nil, codec.ErrMessage
 	}
 	if reply[0] != messageVersion {
 		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", reply[0], messageVersion)
@@ -144,9 +144,9 @@ func (n *Node) callNumber(ctx context.Context, member uint64, kind byte, body []
 	if err != nil {
 		return 0, err
 	}
-	number, rest, ok := cutUvarint(reply)
+	number, rest, ok := codec.CutUvarint(reply)
 	if !ok || len(rest) != 0 {
-		return 0, errMessage
+		return 0, codec.ErrMessage
 	}
 	return number, nil
 }
@@ -157,7 +157,7 @@ func (n *Node) callNumber(ctx context.Context, member uint64, kind byte, body []
 // unknown format.
 func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]byte, error) {
 	if len(request) < 2 {
-		return nil, errMessage
+		return nil, codec.ErrMessage
 	}
 	if request[0] != messageVersion {
 		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", request[0], messageVersion)
@@ -181,11 +181,11 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	}
 	switch kind { // these are open to members that this one's configuration does not contain, or not yet
 	case callTerm:
-		return encodeNumber(n.raft.CurrentTerm()), nil
+		return codec.EncodeNumber(n.raft.CurrentTerm()), nil
 	case callLastIndex:
-		return encodeNumber(n.raft.LastIndex()), nil
+		return codec.EncodeNumber(n.raft.LastIndex()), nil
 	case callWriteLatency:
-		return encodeNumber(uint64(max(n.log.latency.recentMean(), n.log.writeAge()))), nil
+		return codec.EncodeNumber(uint64(max(n.store.Log.MeanWriteLatency(), n.store.Log.WriteAge()))), nil
 	case callDigest:
 		return n.handleDigest(ctx, body)
 	case callAnnounce:
@@ -247,7 +247,7 @@ func (n *Node) Request(ctx context.Context, member uint64, request []byte) ([]by
 
 func (n *Node) handleRequest(ctx context.Context, from uint64, body []byte) ([]byte, error) {
 	if len(body) == 0 {
-		return nil, errMessage
+		return nil, codec.ErrMessage
 	}
 	if body[0] == 1 {
 		if _, err := n.requireLeadership(ctx); err != nil {

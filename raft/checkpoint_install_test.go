@@ -13,9 +13,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/durable"
-	"github.com/cleatd/cleat/raft/logstore"
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/internal/transport"
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func hraftConfiguration(member uint64) hraft.Configuration {
@@ -226,54 +228,6 @@ func (m *member) installedTimes() int {
 	return m.state.installed
 }
 
-// fakeCheckpoint is a prepared checkpoint that cannot be installed.
-type fakeCheckpoint struct {
-	index  uint64
-	closed int
-}
-
-func (s *fakeCheckpoint) Index() uint64 { return s.index }
-
-func (s *fakeCheckpoint) Install() error { return errDisk }
-
-func (s *fakeCheckpoint) Close() error { s.closed++; return nil }
-
-func TestInstallation_HoldsOneCheckpoint(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, installingFile)
-	i := &installation{disk: new(logstore.OS), intentPath: path, donePath: filepath.Join(dir, installedFile)}
-	if err := i.start(newSnapshotMeta(5, 1, hraftConfiguration(1), 1)); !errors.Is(err, errNoCheckpoint) {
-		t.Errorf("intended what is not here: %v", err)
-	}
-	p, released := &fakeCheckpoint{index: 5}, 0
-	i.hold(p, func() { released++ })
-	if err := i.start(newSnapshotMeta(6, 1, hraftConfiguration(1), 1)); !errors.Is(err, errNoCheckpoint) {
-		t.Errorf("intended another than is here: %v", err)
-	}
-	if _, err := os.Stat(path); err == nil {
-		t.Error("there is an intent")
-	}
-	if err := i.start(newSnapshotMeta(5, 1, hraftConfiguration(1), 1)); err != nil {
-		t.Error(err)
-	}
-	if meta, got := i.started(); got != p || meta.Index != 5 {
-		t.Errorf("intended %+v", meta)
-	}
-	for range 2 {
-		if err := i.discard(); err != nil {
-			t.Error(err)
-		}
-	}
-	if p.closed != 1 || released != 1 {
-		t.Errorf("closed %d times, released %d times, want once", p.closed, released)
-	}
-	for range 2 {
-		if err := i.removeIntent(); err != nil {
-			t.Error(err)
-		}
-	}
-}
-
 // The member applies a newer entry before hraft installs the checkpoint.
 func TestInstallation_RefusesAnOldCheckpoint(t *testing.T) {
 	m := open(t, t.TempDir())
@@ -282,13 +236,13 @@ func TestInstallation_RefusesAnOldCheckpoint(t *testing.T) {
 	if err := m.ReceiveCheckpoint(t.Context(), 9, strings.NewReader(`{"Index":1}`)); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.installation.start(newSnapshotMeta(1, 1, hraftConfiguration(7), 1)); err != nil {
+	if err := m.store.Installation.Start(storage.NewSnapshotMeta(1, 1, hraftConfiguration(7), 1)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := m.install(); err == nil || !strings.Contains(err.Error(), "the state is at entry") {
 		t.Errorf("install: %v", err)
 	}
-	if _, err := os.Stat(m.installation.intentPath); err == nil {
+	if _, err := os.Stat(filepath.Join(m.config.Dir, installingFile)); err == nil {
 		t.Error("the intent stayed: the next start would clear the log")
 	}
 	m.write(t, "y")
@@ -306,10 +260,14 @@ func TestInstallation_IgnoresAnOldIntent(t *testing.T) {
 	m.write(t, "x")
 	index := m.Status().Applied
 	m.write(t, "y")
-	path := m.installation.intentPath
-	m.stop(t)
-	if err := durable.WriteFile(path, encodeSnapshot(newSnapshotMeta(index, 2, hraftConfiguration(7), 1))); err != nil {
+	path := filepath.Join(m.config.Dir, installingFile)
+	m.store.Installation.Hold(&preparedMachine{state: machineState{Index: index}}, func() {})
+	if err := m.store.Installation.Start(storage.NewSnapshotMeta(index, 2, hraftConfiguration(7), 1)); err != nil {
 		t.Fatal(err)
+	}
+	m.stop(t)
+	if !exists(path) {
+		t.Fatal("there is no intent")
 	}
 	m = open(t, m.dir)
 	m.sync(t)
@@ -325,7 +283,7 @@ func TestInstallation_NamesADamagedIntent(t *testing.T) {
 	m := open(t, t.TempDir())
 	m.write(t, "x")
 	m.stop(t)
-	if err := os.WriteFile(m.installation.intentPath, []byte{snapshotVersion, 2, 3, 4, 5, 6, 7}, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(m.config.Dir, installingFile), []byte{1, 2, 3, 4, 5, 6, 7}, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	wantRefused(t, m.dir, logstore.WAL, installingFile, "damaged")
@@ -351,11 +309,11 @@ func TestInstallSnapshot_KeepsTheWritesOfASoleVoter(t *testing.T) {
 	if err := m.ReceiveCheckpoint(t.Context(), 9, strings.NewReader(fmt.Sprintf(`{"Index":%d}`, index))); err != nil {
 		t.Fatal(err)
 	}
-	_, err := m.transport.installSnapshot(&hraft.InstallSnapshotRequest{
+	_, err := m.transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
 		RPCHeader:       hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: id, Addr: id},
-		SnapshotVersion: 1, Term: 20, LastLogIndex: index, LastLogTerm: 20, Size: tokenSize,
+		SnapshotVersion: 1, Term: 20, LastLogIndex: index, LastLogTerm: 20, Size: transport.TokenSize,
 		Configuration: hraft.EncodeConfiguration(hraftConfiguration(9)), ConfigurationIndex: 2,
-	}, strings.NewReader(strings.Repeat("\x00", tokenSize)))
+	}, strings.NewReader(strings.Repeat("\x00", transport.TokenSize)))
 	if !errors.Is(err, ErrDiverged) {
 		t.Fatalf("installSnapshot: %v, want ErrDiverged; the state has %q", err, m.state.commands())
 	}

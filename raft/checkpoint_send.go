@@ -3,15 +3,16 @@
 package raft
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 // How a member that is far behind catches up.
@@ -23,12 +24,12 @@ import (
 // on another way:
 //
 //	leader                                     member
-//	snapshotStore.Open takes a checkpoint
-//	transport.InstallSnapshot: sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
-//	                                             current state (installation.hold)
-//	hraft's InstallSnapshot with the token ────► transport.installSnapshot passes it on, unless
-//	                                             the log has the checkpoint's last entry
-//	                                             snapshotSink.Close notes the installation
+//	Node.openCheckpoint takes a checkpoint
+//	Transport.InstallSnapshot: sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
+//	                                             current state (Installation.Hold)
+//	hraft's InstallSnapshot with the token ────► Transport.HandleInstallSnapshot passes it on,
+//	                                             unless the log has the checkpoint's last entry
+//	                                             SnapshotSink.Close records the installation
 //	                                             applier.Restore installs the checkpoint and
 //	                                             writes the snapshot
 //	                                             hraft clears the log
@@ -37,52 +38,9 @@ import (
 // The token's index is that of the checkpoint, not of the leader's snapshot,
 // which is older.
 
-const (
-	// tokenSize is what hraft takes for the size of a snapshot. It multiplies
-	// the timeout of InstallSnapshot with it (see TimeoutScale in
-	// openTransport): what remains to be done then does not depend on the size
-	// of the state.
-	tokenSize = 12
-	// stallTimeout limits the time between two writes of a checkpoint to a
-	// member, and that for its installation to be prepared.
-	stallTimeout = time.Minute
-	// maxCheckpointPause limits the pause after each part of a checkpoint. While
-	// others write, the leader pauses for as long as a part took: both members
-	// would otherwise keep processors and disks so busy that writes wait.
-	maxCheckpointPause = 100 * time.Millisecond
-)
-
-// yieldToWrites is called after each part of a checkpoint, with the time that it took.
-func (t *transport) yieldToWrites(ctx context.Context, took time.Duration) {
-	if !t.commitsLately() {
-		return
-	}
-	select {
-	case <-time.After(min(took, maxCheckpointPause)):
-	case <-ctx.Done():
-	}
-}
-
-// outgoingCheckpoint is a checkpoint for another member. hraft reads the token
-// from it.
-type outgoingCheckpoint struct {
-	bytes.Reader
-	checkpoint Checkpoint
-	index      uint64
-	closed     func() // called once
-	once       sync.Once
-}
-
-// Close may be called more than once.
-func (c *outgoingCheckpoint) Close() (err error) {
-	c.once.Do(func() {
-		c.closed()
-		err = c.checkpoint.Close()
-	})
-	return err
-}
-
-var errNothingApplied = errors.New("raft: no checkpoint for another member yet: nothing has been applied")
+// stallTimeout limits the time between two writes of a checkpoint to a
+// member, and that for its installation to be prepared.
+const stallTimeout = time.Minute
 
 var errDisputed = errors.New("raft: no checkpoint for another member while members differ in what they have applied")
 
@@ -94,9 +52,9 @@ func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	if !n.digests.covers(0) {
 		return nil, nil, errDisputed
 	}
-	n.installation.senders.Add(1)
-	defer n.installation.senders.Add(-1)
-	if err := n.installation.decline(anyIndex); err != nil { // of a former leader; it holds the slot
+	n.store.Installation.Senders.Add(1)
+	defer n.store.Installation.Senders.Add(-1)
+	if err := n.store.Installation.Decline(storage.AnyIndex); err != nil { // of a former leader; it holds the slot
 		return nil, nil, err
 	}
 	select {
@@ -109,29 +67,28 @@ func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	meta.Size = tokenSize
+	meta.Size = transport.TokenSize
 	n.sendingCheckpoints.Add(1)
-	out := &outgoingCheckpoint{checkpoint: c, index: meta.Index, closed: func() { n.sendingCheckpoints.Add(-1) }}
-	return meta, out, nil
+	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, func() { n.sendingCheckpoints.Add(-1) }), nil
 }
 
 // checkpoint takes a checkpoint after the last applied entry.
 func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.last.index == 0 || a.last.index < a.machine.AppliedIndex() {
-		return nil, nil, errNothingApplied
+	if a.last.Index == 0 || a.last.Index < a.machine.AppliedIndex() {
+		return nil, nil, transport.ErrNothingApplied
 	}
-	c, err := a.machine.Checkpoint(a.last.index)
+	c, err := a.machine.Checkpoint(a.last.Index)
 	if err != nil {
-		return nil, nil, fmt.Errorf("take a checkpoint at entry %d: %w", a.last.index, err)
+		return nil, nil, fmt.Errorf("take a checkpoint at entry %d: %w", a.last.Index, err)
 	}
-	return c, newSnapshotMeta(a.last.index, a.last.term, a.configuration, a.configurationIndex.Load()), nil
+	return c, storage.NewSnapshotMeta(a.last.Index, a.last.Term, a.configuration, a.configurationIndex.Load()), nil
 }
 
 // sendCheckpoint sends a checkpoint to a member, which installs it when it gets
 // the token.
-func (n *Node) sendCheckpoint(id hraft.ServerID, address string, c *outgoingCheckpoint) error {
+func (n *Node) sendCheckpoint(id hraft.ServerID, address string, c *transport.OutgoingCheckpoint) error {
 	l, _ := n.leadership.current()
 	if l == nil {
 		return fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
@@ -145,21 +102,21 @@ func (n *Node) sendCheckpoint(id hraft.ServerID, address string, c *outgoingChec
 		case <-ctx.Done():
 		}
 	}()
-	n.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.index)
+	n.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
 	start := time.Now()
-	s := &stallWatch{checkpoint: c.checkpoint, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
-		yield: func(took time.Duration) { n.transport.yieldToWrites(ctx, took) }}
+	s := &stallWatch{checkpoint: c.State, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
+		yield: func(took time.Duration) { n.transport.YieldToWrites(ctx, took) }}
 	defer s.timer.Stop()
 	err := n.config.Network.SendCheckpoint(ctx, memberOf(id), address, s)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
 			err = fmt.Errorf("%w: %w", cause, err)
 		}
-		n.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.index, "bytes", s.bytes, "cause", err)
+		n.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", s.bytes, "cause", err)
 		return err
 	}
 	n.metrics.delivered.Inc()
-	n.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.index,
+	n.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.Index,
 		"bytes", s.bytes, "took", time.Since(start).Round(time.Millisecond))
 	return nil
 }

@@ -3,36 +3,14 @@
 package raft
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
-)
 
-func TestCheckpoint_SendingYieldsToWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		leader := new(transport)
-		ended, end := context.WithCancel(t.Context())
-		end()
-		check := func(name string, ctx context.Context, took, want time.Duration) {
-			t.Helper()
-			start := time.Now()
-			if leader.yieldToWrites(ctx, took); time.Since(start) != want {
-				t.Errorf("%s: a pause of %s, want %s", name, time.Since(start), want)
-			}
-		}
-		check("nothing was ever written", t.Context(), time.Millisecond, 0)
-		leader.lastCommit = time.Now()
-		check("others write", t.Context(), 3*time.Millisecond, 3*time.Millisecond)
-		check("a slow part", t.Context(), time.Minute, maxCheckpointPause)
-		check("the member stops", ended, time.Minute, 0)
-		leader.lastCommit = time.Now().Add(-time.Second)
-		check("nobody writes any more", t.Context(), time.Millisecond, 0)
-	})
-}
+	"github.com/cleatd/cleat/raft/internal/storage"
+)
 
 // One member is far behind, one is lost, and the third restarts with a machine that is
 // ahead of its snapshot. It cannot commit before the follower has a checkpoint.
@@ -75,8 +53,8 @@ func TestSnapshot_OfASoleVoterKeepsTheLogForALearner(t *testing.T) {
 		one.write(t, fmt.Sprint(i, strings.Repeat("x", soleMemberTrailingBytes)))
 	}
 	one.takeSnapshot()
-	if snapshot, first := one.snapshots.newestPosition(), one.Status().First; snapshot.index == 0 || first != 1 {
-		t.Errorf("after the snapshot at %d the log begins at %d, want 1", snapshot.index, first)
+	if snapshot, first := one.store.Snapshots.Newest(), one.Status().First; snapshot.Index == 0 || first != 1 {
+		t.Errorf("after the snapshot at %d the log begins at %d, want 1", snapshot.Index, first)
 	}
 }
 
@@ -99,18 +77,18 @@ func TestCheckpoint_IsSentAlthoughAnotherArrivesMeanwhile(t *testing.T) {
 		opened <- err
 	}()
 	eventually(t, func() error {
-		if m.installation.senders.Load() == 0 {
+		if m.store.Installation.Senders.Load() == 0 {
 			return errors.New("nobody waits to send a checkpoint")
 		}
 		return nil
 	})
-	m.installation.hold(late, func() { <-m.snapshotSlot })
+	m.store.Installation.Hold(late, func() { <-m.snapshotSlot })
 	select {
 	case err := <-opened:
 		if err != nil {
 			t.Fatal(err)
 		}
-	case <-time.After(installTimeout / 6):
+	case <-time.After(storage.InstallTimeout / 6):
 		t.Fatal("the leader waits for a checkpoint that it will never install")
 	}
 }

@@ -13,6 +13,9 @@ import (
 	hraft "github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/internal/transport"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -26,7 +29,7 @@ const (
 	// full groups stay below 64 MiB, and so does one entry, which is the
 	// largest record that raft-wal takes.
 	maxGroupBytes    = 1 << 20
-	maxCommandBytes  = 32 << 20
+	maxCommandBytes  = transport.MaxCommandBytes
 	maxAppendEntries = 48
 
 	// commitFraction says how often hraft sends the commit index when no entries
@@ -112,12 +115,13 @@ type Config struct {
 	faults faults
 }
 
-// faults replace what lies between the node and its disk in tests.
+// faults replace what lies between the node and its disk or network in tests.
 type faults struct {
 	log           func(logstore.Store) logstore.Store
 	soleVoter     func() bool   // in place of Node.soleVoter
 	commitTimeout time.Duration // in place of the constant
 	leaderTimeout time.Duration // in place of ElectionTimeout, for vote requests
+	transport     func(*transport.Config)
 }
 
 func (c *Config) complete() error {
@@ -170,6 +174,13 @@ func (c *Config) complete() error {
 	return nil
 }
 
+func (c *Config) storageConfig() storage.Config {
+	return storage.Config{
+		Dir: c.Dir, Member: c.Member, LogStore: c.LogStore, Disk: c.Disk, SegmentBytes: c.SegmentBytes, Bootstrap: c.Bootstrap,
+		Logger: c.Logger, LibraryLogger: newHclog(c.Logger), WrapLog: c.faults.log,
+	}
+}
+
 // hraftConfig is the configuration until the first election: the timeouts are 1
 // ms longer than wanted, because hraft starts an election at once when they are
 // shortened (see Node.electSoleVoter).
@@ -192,5 +203,5 @@ func (c *Config) hraftConfig() *hraft.Config {
 
 // serverID is a member's id in hraft, and the address of one without a network.
 func serverID(member uint64) hraft.ServerID {
-	return hraft.ServerID(fmt.Sprintf("%016x", member))
+	return hraft.ServerID(hexid.Padded(member))
 }

@@ -7,14 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // callerLog is what the callers know of their commands.
@@ -135,15 +132,17 @@ func checkSnapshot(t *testing.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &snapshotStore{disk: new(logstore.OS), dir: filepath.Join(dir, "raft", snapshotsDir)}
-	list, err := s.List()
-	if errors.Is(err, os.ErrNotExist) {
-		return
-	}
+	names, err := filepath.Glob(filepath.Join(dir, "raft", snapshotsDir, "*"+snapshotSuffix))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(list) > 0 && list[0].Index > b.state.Index {
-		t.Fatalf("the snapshot is at entry %d, but the state on disk is at %d", list[0].Index, b.state.Index)
+	for _, name := range names {
+		var index uint64
+		if _, err := fmt.Sscanf(filepath.Base(name), "%x-", &index); err != nil {
+			t.Fatal(err)
+		}
+		if index > b.state.Index {
+			t.Fatalf("the snapshot is at entry %d, but the state on disk is at %d", index, b.state.Index)
+		}
 	}
 }

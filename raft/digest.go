@@ -9,6 +9,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // How members notice that one of them has applied another history.
@@ -66,10 +68,12 @@ func (n *Node) digestAt(index uint64) indexedDigest {
 }
 
 func appendDigest(to []byte, d indexedDigest) []byte {
-	return appendUvarints(to, d.index, uint64(d.digest))
+	return codec.AppendUvarints(to, d.index, uint64(d.digest))
 }
 
-func (d *decoder) digest() indexedDigest { return indexedDigest{d.uvarint(), uint32(d.uvarint())} }
+func decodeDigest(d *codec.Decoder) indexedDigest {
+	return indexedDigest{d.Uvarint(), uint32(d.Uvarint())}
+}
 
 // confirmDigest returns once this member's digest is confirmed up to an applied entry.
 func (n *Node) confirmDigest(ctx context.Context, index uint64) error {
@@ -151,9 +155,9 @@ func (n *Node) askDigests(ctx context.Context, atLeast uint64, newest indexedDig
 			continue
 		}
 		n.calls.Go(func() {
-			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendDigest(encodeNumber(atLeast), newest))
-			r := decoder{rest: reply}
-			if d := r.digest(); err == nil && !r.bad && d.index <= newest.index {
+			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
+			r := codec.Decoder{Rest: reply}
+			if d := decodeDigest(&r); err == nil && !r.Bad && d.index <= newest.index {
 				results <- d
 				return
 			}
@@ -164,10 +168,10 @@ func (n *Node) askDigests(ctx context.Context, atLeast uint64, newest indexedDig
 }
 
 func (n *Node) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
-	r := decoder{rest: body}
-	atLeast, callers := r.uvarint(), r.digest()
-	if r.bad {
-		return nil, errMessage
+	r := codec.Decoder{Rest: body}
+	atLeast, callers := r.Uvarint(), decodeDigest(&r)
+	if r.Bad {
+		return nil, codec.ErrMessage
 	}
 	if err := n.awaitApplied(ctx, atLeast); err != nil {
 		return nil, err

@@ -4,8 +4,11 @@ package raft
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,6 +17,25 @@ import (
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
+// The names in the directory and the keys in its stable store.
+const (
+	stableFile     = "stable.db"
+	walDir         = "wal"
+	boltFile       = "log.db"
+	snapshotsDir   = "labels"
+	snapshotSuffix = ".label"
+	installingFile = "installing"
+	recoveringFile = "recovering"
+
+	keyTerm   = "CurrentTerm"
+	keyMember = "Member"
+)
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
 // usedDirectory returns the directory of a stopped member with ten commands, a
 // snapshot after the fifth, a truncated log, and a machine that is durable up
 // to the last entry.
@@ -21,7 +43,7 @@ func usedDirectory(t *testing.T, kind string) string {
 	t.Helper()
 	dir := t.TempDir()
 	m := open(t, dir, withLogStore(kind))
-	m.write(t, strings.Repeat("x", soleMemberTrailingBytes+markBytes))
+	m.write(t, strings.Repeat("x", soleMemberTrailingBytes+256<<10)) // the log is truncated in steps of 256 KiB
 	for i := range 10 {
 		m.write(t, fmt.Sprintf("line number %d", i))
 		if i == 4 {
@@ -75,7 +97,7 @@ func TestDirectory_RefusesTheOtherLogStore(t *testing.T) {
 
 func TestDirectory_RefusesMissingFiles(t *testing.T) {
 	for _, kind := range logStores {
-		log := filepath.Base(logPath(&Config{LogStore: kind}))
+		log := map[string]string{logstore.WAL: walDir, logstore.BoltDB: boltFile}[kind]
 		for name, c := range map[string]struct {
 			gone []string
 			says []string
@@ -174,12 +196,12 @@ func TestDirectory_NamesTheDamagedFile(t *testing.T) {
 // that has lost its log.
 func TestDirectory_WithoutALogIsNewOrDamaged(t *testing.T) {
 	c := newCluster(t)
-	restart := func(key []byte, value uint64) error {
+	restart := func(key string, value uint64) error {
 		s, err := logstore.OpenBolt(filepath.Join(c.dir, address(2), "raft", stableFile))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(s.SetUint64(key, value), s.Close()); err != nil {
+		if err := errors.Join(s.SetUint64([]byte(key), value), s.Close()); err != nil {
 			t.Fatal(err)
 		}
 		m, err := c.tryStart(2)
@@ -265,4 +287,13 @@ func TestDirectory_OfANewerVersionIsNotDamaged(t *testing.T) {
 	if _, err := tryOpen(t, dir); !errors.Is(err, ErrFormat) || errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), names[0]) {
 		t.Errorf("%v is not only ErrFormat", err)
 	}
+}
+
+// newerSnapshot returns a snapshot file as a later version would write it.
+func newerSnapshot(data []byte) []byte {
+	data = bytes.Clone(data)
+	data[0]++
+	end := len(data) - 4
+	binary.LittleEndian.PutUint32(data[end:], crc32.Checksum(data[:end], crc32.MakeTable(crc32.Castagnoli)))
+	return data
 }

@@ -9,13 +9,14 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/raft/internal/transport"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // followerAt20 returns a leader whose follower has installed a checkpoint at entry 10 of
 // term 2, and has applied the entries up to 20, those from 15 on in term 3.
-func followerAt20(t *testing.T) *scriptedLeader {
-	l := newScriptedLeader(t, logstore.BoltDB)
+func followerAt20(t *testing.T, with ...func(*Config)) *scriptedLeader {
+	l := newScriptedLeader(t, logstore.BoltDB, with...)
 	l.mustInstall(10)
 	l.overwrite(15)
 	l.mustSend(10, 20, 20)
@@ -57,17 +58,21 @@ func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
 
 func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 	l := followerAt20(t)
-	leader := l.start(1)
+	refused := withTransport(func(c *transport.Config) {
+		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error {
+			return errors.New("older than the store")
+		}
+	})
+	leader := l.start(1, refused)
 	for leader.sync(t); leader.raft.CurrentTerm() <= l.term; leader.sync(t) {
 		l.kill(1)
-		leader = l.start(1)
+		leader = l.start(1, refused)
 	}
 	meta, checkpoint, err := leader.openCheckpoint()
 	if err != nil || meta.Index >= 20 {
 		t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
 	}
-	leader.transport.sendCheckpoint = func(hraft.ServerID, string, *outgoingCheckpoint) error { return errors.New("older than the store") }
-	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
+	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.Header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
 	if leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint) == nil {
 		t.Error("the checkpoint was delivered")
 	}
@@ -78,9 +83,9 @@ func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 
 // Another goroutine closes the network of a member that has failed, and may be late.
 func TestDivergence_RefusesACheckpointBeforeTheNetworkCloses(t *testing.T) {
-	l := followerAt20(t)
+	var m *member
+	l := followerAt20(t, withTransport(func(c *transport.Config) { c.Fail = func(err error) { m.failure.Store(&err) } }))
 	m, want := l.members[2], l.commands(20)
-	m.transport.fail = func(err error) { m.failure.Store(&err) }
 	l.overwrite(12)
 	l.send(20, 30, 30)
 	if err := l.install(30); !errors.Is(err, ErrDiverged) {
@@ -111,12 +116,12 @@ func TestDivergence_KeepsALogWhoseFirstEntryConflicts(t *testing.T) {
 		}
 		l.overwrite(11)
 		l.mustSend(10, 20, 20)
-		if err := errors.Join(m.awaitApplied(timeout(t), 20), m.transport.entries.DeleteRange(1, 5)); err != nil {
+		if err := errors.Join(m.awaitApplied(timeout(t), 20), m.store.Guarded.DeleteRange(1, 5)); err != nil {
 			t.Fatal(err)
 		}
 		l.termAt = func(index uint64) uint64 { return min(2+index/6, 3) }
 		l.send(5, 12, 12)
-		if last, err := m.log.LastIndex(); last != 20 || err != nil {
+		if last, err := m.store.Log.LastIndex(); last != 20 || err != nil {
 			t.Errorf("the log ends at %d, %v, want 20", last, err)
 		}
 		if err := m.failed(); !errors.Is(err, ErrDiverged) {

@@ -26,21 +26,20 @@
 // A leader transfers leadership before it stops, without losing a proposal
 // (transfer.go).
 //
-// Assertions stop a member whose log would get a gap (log_guard.go), or that has
-// applied other commands than the majority (digest.go).
+// Assertions stop a member whose log would get a gap (internal/storage), or that
+// has applied other commands than the majority (digest.go).
 //
 // The machine keeps its state on disk, so a snapshot contains no data: it is an
 // index, a term and the configuration, and it is written once the machine is
 // durable up to that index (snapshot.go). Members that lack more than the log
 // still has get a checkpoint of the machine (checkpoint_send.go).
 //
-// The raft algorithm itself is hashicorp/raft, imported as hraft here and in
-// package logstore only; no exported signature shows one of its types. This
-// package adds what hraft leaves open: many commands share an entry
-// (propose.go), entries are checksummed and a failed write stops the member
-// (log.go), messages and votes are corrected where hraft's would lose time or
-// data (transport.go), and an inconsistent directory is refused at start
-// (directory.go).
+// The raft algorithm itself is hashicorp/raft, imported as hraft; no exported
+// signature shows one of its types. This package adds what hraft leaves open: many
+// commands share an entry (propose.go); entries are checksummed, a failed write
+// stops the member, and an inconsistent directory is refused at start
+// (internal/storage); and messages and votes are corrected where hraft's would lose
+// time or data (internal/transport).
 //
 // Its neighbours: package state is the Machine, package peer the Network, and
 // package daemon connects them.

@@ -5,7 +5,6 @@ package raft
 import (
 	"errors"
 	"fmt"
-	"syscall"
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
@@ -30,15 +29,6 @@ func TestProposalError_TranslatesHraftsErrors(t *testing.T) {
 		}
 		if !errors.Is(got, c.says) {
 			t.Errorf("%v lost its cause %v", got, c.says)
-		}
-	}
-}
-
-func TestDamaged_IsNoDiskErrorThatBoltHasFormatted(t *testing.T) {
-	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC} {
-		cause := fmt.Errorf("file sync error: sync stable.db.tmp: %s", errno)
-		if err := damaged(cause); errors.Is(err, ErrDamaged) || !errors.Is(err, errno) || err.Error() != cause.Error() {
-			t.Errorf("%v: damage: %t, has the errno: %t", err, errors.Is(err, ErrDamaged), errors.Is(err, errno))
 		}
 	}
 }

@@ -10,8 +10,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/cleatd/cleat/raft/logstore"
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/transport"
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // faultyLog fails before or after it writes.
@@ -102,7 +104,7 @@ func (d crashingDisk) Remove(path string) error {
 	return around(d.crasher.write, d.crasher.write, func() error { return d.Disk.Remove(path) })
 }
 
-func (d crashingDisk) OpenStable(path string) (stableStore, error) {
+func (d crashingDisk) OpenStable(path string) (logstore.StableStore, error) {
 	s, err := d.Disk.OpenStable(path)
 	if err != nil {
 		return nil, err
@@ -122,16 +124,16 @@ func (d unwritable) WriteFile(path string, data []byte) error { return d.write(p
 // it cannot save its term, so the goroutine ends there, as it would with the
 // process.
 type crashingVotes struct {
-	stableStore
+	logstore.StableStore
 	crasher *crasher
 }
 
 func (s *crashingVotes) Set(key, value []byte) error {
-	return s.exit(around(s.crasher.write, s.crasher.write, func() error { return s.stableStore.Set(key, value) }))
+	return s.exit(around(s.crasher.write, s.crasher.write, func() error { return s.StableStore.Set(key, value) }))
 }
 
 func (s *crashingVotes) SetUint64(key []byte, value uint64) error {
-	return s.exit(around(s.crasher.write, s.crasher.write, func() error { return s.stableStore.SetUint64(key, value) }))
+	return s.exit(around(s.crasher.write, s.crasher.write, func() error { return s.StableStore.SetUint64(key, value) }))
 }
 
 func (s *crashingVotes) exit(err error) error {
@@ -160,4 +162,22 @@ func logFailsWhile(sick *atomic.Bool) func(*Config) {
 	return func(c *Config) {
 		c.faults.log = func(s logstore.Store) logstore.Store { return &faultyLog{Store: s, before: noError, after: fails} }
 	}
+}
+
+// withTransport changes the dependencies of a member's transport.
+func withTransport(change func(*transport.Config)) func(*Config) {
+	return func(c *Config) { c.faults.transport = change }
+}
+
+// entriesWaitFor blocks a member's incoming entries, but not heartbeats, while gate is
+// locked. The transport calls Failed before it passes entries to hraft.
+func entriesWaitFor(gate *sync.RWMutex) func(*Config) {
+	return withTransport(func(c *transport.Config) {
+		failed := c.Failed
+		c.Failed = func() error {
+			gate.RLock()
+			defer gate.RUnlock()
+			return failed()
+		}
+	})
 }

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 const (
@@ -303,7 +305,7 @@ func (n *Node) handleProposals(ctx context.Context, from uint64, body []byte) ([
 		return nil, err
 	}
 	if n.transport != nil {
-		defer n.transport.followerWaits(serverID(from))()
+		defer n.transport.FollowerWaits(serverID(from))()
 	}
 	ps := make([]*proposal, len(commands))
 	for i, c := range commands {
@@ -336,7 +338,7 @@ func (n *Node) awaitOutcome(ctx context.Context, p *proposal) outcome {
 // left out. The reply has at most limit bytes.
 func appendOutcome(reply []byte, out outcome, indexes bool, limit int) []byte {
 	if out.err == nil && out.large && indexes {
-		return appendUvarints(append(reply, codeIndexOnly), out.index, uint64(out.position))
+		return codec.AppendUvarints(append(reply, codeIndexOnly), out.index, uint64(out.position))
 	}
 	if size := len(reply) + len(out.result); size > limit {
 		out.err = fmt.Errorf("%w: it was carried out, but its result of %d bytes is too large for a reply to this member's version",
@@ -345,33 +347,33 @@ func appendOutcome(reply []byte, out outcome, indexes bool, limit int) []byte {
 	reply = append(reply, encodeError(out.err))
 	reply = binary.AppendUvarint(reply, out.index)
 	if out.err != nil {
-		return appendText(reply, out.err.Error())
+		return codec.AppendText(reply, out.err.Error())
 	}
-	return appendText(reply, out.result)
+	return codec.AppendText(reply, out.result)
 }
 
 func decodeOutcomes(reply []byte, want int) ([]outcome, error) {
-	r := decoder{rest: reply}
-	if r.uvarint() != uint64(want) {
-		return nil, errMessage
+	r := codec.Decoder{Rest: reply}
+	if r.Uvarint() != uint64(want) {
+		return nil, codec.ErrMessage
 	}
 	outs := make([]outcome, want)
 	for i := range outs {
-		code := r.byte()
-		outs[i].index = r.uvarint()
+		code := r.Byte()
+		outs[i].index = r.Uvarint()
 		if code == codeIndexOnly {
-			outs[i].large, outs[i].position = true, int(r.uvarint())
+			outs[i].large, outs[i].position = true, int(r.Uvarint())
 			continue
 		}
-		text := r.text()
+		text := r.Text()
 		if code == 0 {
 			outs[i].result = []byte(text)
 		} else {
 			outs[i].err = decodeError(code, text)
 		}
 	}
-	if r.bad || len(r.rest) != 0 {
-		return nil, errMessage
+	if r.Bad || len(r.Rest) != 0 {
+		return nil, codec.ErrMessage
 	}
 	return outs, nil
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // leadership is one period in which this member leads.
@@ -60,10 +62,10 @@ func (t *leadershipTracker) begin() *leadership {
 	return t.held
 }
 
-func (t *leadershipTracker) ready(l *leadership, barrier position) {
+func (t *leadershipTracker) ready(l *leadership, barrier storage.Position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l.index, l.term = barrier.index, barrier.term
+	l.index, l.term = barrier.Index, barrier.Term
 	close(l.ready)
 	t.notifyLocked()
 }
@@ -127,7 +129,7 @@ func (n *Node) becomeLeader() {
 		out := n.proposeHere(context.Background(), nil, true)
 		switch {
 		case out.err == nil:
-			n.leadership.ready(l, position{out.index, out.term})
+			n.leadership.ready(l, storage.Position{Index: out.index, Term: out.term})
 			return
 		case !errors.Is(out.err, ErrNoLeader), n.raft.State() != hraft.Leader, len(n.elections) > 0:
 			return // leadership was lost, which hraft reports next, or the node is stopping

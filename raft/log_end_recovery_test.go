@@ -21,11 +21,11 @@ func interruptEachRecovery(t *testing.T, check func(steps int, o Config, before 
 	if err := errors.Join(err, o.complete()); err != nil {
 		t.Fatal(err)
 	}
-	stable, err := openStable(&o)
+	stable, err := o.Disk.OpenStable(filepath.Join(o.Dir, stableFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(stable.SetUint64(keyTerm, before.Term+5), stable.Close(), os.CopyFS(original, os.DirFS(dir))); err != nil {
+	if err := errors.Join(stable.SetUint64([]byte(keyTerm), before.Term+5), stable.Close(), os.CopyFS(original, os.DirFS(dir))); err != nil {
 		t.Fatal(err)
 	}
 	for steps := 0; ; steps++ {
@@ -52,7 +52,7 @@ func TestReadLogEnd_WorksAfterARecoveryThatChangedNothing(t *testing.T) {
 // An operator who interrupts a recovery may compare the members again.
 func TestReadLogEnd_IsNotRaisedByAnUnfinishedRecovery(t *testing.T) {
 	interruptEachRecovery(t, func(steps int, o Config, before LogEnd) {
-		if end, err := ReadLogEnd(o); err == nil && exists(o.Disk, recoveringPath(&o)) && end != before {
+		if end, err := ReadLogEnd(o); err == nil && exists(filepath.Join(o.Dir, recoveringFile)) && end != before {
 			t.Errorf("crash at write %d: the log ends at %+v, and ended at %+v", steps, end, before)
 		}
 	})

@@ -61,7 +61,7 @@ func TestReadLogEnd_IncludesAnInterruptedInstallation(t *testing.T) {
 					l.with(&o)
 					stopped, err := ReadLogEnd(o)
 					if err != nil {
-						if !strings.Contains(err.Error(), "start it") || !exists(o.Disk, filepath.Join(o.Dir, installingFile)) {
+						if !strings.Contains(err.Error(), "start it") || !exists(filepath.Join(o.Dir, installingFile)) {
 							t.Error(err)
 						}
 						return
@@ -134,8 +134,8 @@ func TestLogEnd_DoesNotWaitForTheHangingWriteOfAFormerLeader(t *testing.T) {
 	disks[old.config.Member].set(hang, 0)
 	go func() { _, _ = old.Propose(t.Context(), []byte("hangs")) }()
 	eventually(t, func() error {
-		if old.raft.State() == hraft.Leader || old.log.writeAge() == 0 {
-			return fmt.Errorf("it is the %s, and its write has taken %s", old.raft.State(), old.log.writeAge())
+		if old.raft.State() == hraft.Leader || old.store.Log.WriteAge() == 0 {
+			return fmt.Errorf("it is the %s, and its write has taken %s", old.raft.State(), old.store.Log.WriteAge())
 		}
 		return nil
 	})

@@ -16,16 +16,16 @@ import (
 
 func TestGuardedLog_RefusesGapsAndFallingTerms(t *testing.T) {
 	for name, x := range map[string]struct {
-		last    uint64 // of the log after a checkpoint at entry 10 of term 2
-		entries []position
+		last    uint64      // of the log after a checkpoint at entry 10 of term 2
+		entries [][2]uint64 // index and term
 	}{
-		"a gap after the snapshot":          {10, []position{{12, 2}}},
-		"an entry that the snapshot covers": {10, []position{{10, 2}}},
-		"a term below the snapshot's":       {10, []position{{11, 1}}},
-		"a gap after the log":               {12, []position{{14, 2}}},
-		"a term below the log's":            {12, []position{{13, 1}}},
-		"a gap within a write":              {12, []position{{13, 2}, {15, 2}}},
-		"a falling term within a write":     {12, []position{{13, 3}, {14, 2}}},
+		"a gap after the snapshot":          {10, [][2]uint64{{12, 2}}},
+		"an entry that the snapshot covers": {10, [][2]uint64{{10, 2}}},
+		"a term below the snapshot's":       {10, [][2]uint64{{11, 1}}},
+		"a gap after the log":               {12, [][2]uint64{{14, 2}}},
+		"a term below the log's":            {12, [][2]uint64{{13, 1}}},
+		"a gap within a write":              {12, [][2]uint64{{13, 2}, {15, 2}}},
+		"a falling term within a write":     {12, [][2]uint64{{13, 3}, {14, 2}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newScriptedLeader(t, logstore.BoltDB) // which checks nothing itself
@@ -33,9 +33,9 @@ func TestGuardedLog_RefusesGapsAndFallingTerms(t *testing.T) {
 			l.mustSend(10, x.last, 10)
 			var logs []*hraft.Log
 			for _, p := range x.entries {
-				logs = append(logs, &hraft.Log{Index: p.index, Term: p.term})
+				logs = append(logs, &hraft.Log{Index: p[0], Term: p[1]})
 			}
-			if err := l.members[2].transport.entries.StoreLogs(logs); err == nil {
+			if err := l.members[2].store.Guarded.StoreLogs(logs); err == nil {
 				t.Fatal("stored")
 			}
 			if err := <-l.members[2].fatal; !strings.Contains(err.Error(), "cannot follow") {
@@ -57,13 +57,13 @@ func TestGuardedLog_KeepsAppliedEntries(t *testing.T) {
 		}
 		l.overwrite(7)
 		l.mustSend(6, 8, 6)
-		if m.transport.entries.DeleteRange(6, 8) == nil {
+		if m.store.Guarded.DeleteRange(6, 8) == nil {
 			t.Fatal("an applied entry was deleted")
 		}
 		if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
 			t.Errorf("stopped with %v, want %v", err, ErrDiverged)
 		}
-		if last, err := m.log.LastIndex(); last != 8 || err != nil {
+		if last, err := m.store.Log.LastIndex(); last != 8 || err != nil {
 			t.Errorf("the log ends at %d, %v, want 8", last, err)
 		}
 	})
@@ -73,7 +73,7 @@ func TestGuardedLog_ReportsAConflictWithTheSnapshotAsDivergence(t *testing.T) {
 	l := newScriptedLeader(t, logstore.BoltDB)
 	l.mustInstall(10)
 	m := l.members[2]
-	if err := m.transport.entries.StoreLog(&hraft.Log{Index: 9, Term: 3}); err == nil {
+	if err := m.store.Guarded.StoreLog(&hraft.Log{Index: 9, Term: 3}); err == nil {
 		t.Fatal("stored")
 	}
 	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
@@ -143,7 +143,7 @@ func TestGuardedLog_MayCrashWhileASnapshotMeetsAnOverwrite(t *testing.T) {
 			t.Fatal("the write did not fail")
 		}
 		l.kill(2)
-		if got := l.start(2).snapshots.newestPosition().index; got != 10 {
+		if got := l.start(2).store.Snapshots.Newest().Index; got != 10 {
 			t.Fatalf("the snapshot is at entry %d, want 10", got)
 		}
 		l.mustSend(10, 13, 10)

@@ -8,6 +8,8 @@ import (
 	"fmt"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // promoteLag is how many entries a learner may lack when its promotion begins.
@@ -69,7 +71,7 @@ func (n *Node) change(ctx context.Context, op changeKind, member uint64, address
 		if l != nil {
 			index, err = n.changeHere(ctx, op, member, address)
 		} else {
-			index, err = n.callLeader(ctx, callChange, appendText(appendUvarints(nil, uint64(op), member), address))
+			index, err = n.callLeader(ctx, callChange, codec.AppendText(codec.AppendUvarints(nil, uint64(op), member), address))
 		}
 		switch {
 		case err == nil && op == remove && member == n.config.Member:
@@ -94,13 +96,13 @@ func (n *Node) callLeader(ctx context.Context, kind byte, body []byte) (uint64, 
 }
 
 func (n *Node) handleChange(ctx context.Context, body []byte) ([]byte, error) {
-	r := decoder{rest: body}
-	op, member, address := changeKind(r.uvarint()), r.uvarint(), r.text()
-	if r.bad || len(r.rest) != 0 {
-		return nil, errMessage
+	r := codec.Decoder{Rest: body}
+	op, member, address := changeKind(r.Uvarint()), r.Uvarint(), r.Text()
+	if r.Bad || len(r.Rest) != 0 {
+		return nil, codec.ErrMessage
 	}
 	index, err := n.changeHere(ctx, op, member, address)
-	return encodeNumber(index), err
+	return codec.EncodeNumber(index), err
 }
 
 // changeHere makes a change as the leader and returns the index of its entry.
@@ -246,7 +248,7 @@ func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 		return fmt.Errorf("%w: %s does not answer: %v", ErrLearnerNotReady, s.ID, err)
 	}
 	own := n.Status()
-	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.awaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
+	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
 		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, own.Commit)
 	}
 	return nil
@@ -278,7 +280,7 @@ func (n *Node) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error 
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*n.config.ElectionTimeout)
 	defer cancel()
-	if n.transport.awaitReplicated(ctx, n.raft.CurrentTerm(), n.commitIndex(), needed, answering...) != nil {
+	if n.transport.AwaitReplicated(ctx, n.raft.CurrentTerm(), n.commitIndex(), needed, answering...) != nil {
 		return fmt.Errorf("%w: without %s, a majority needs a voter that is still catching up", ErrQuorumLoss, id)
 	}
 	return nil

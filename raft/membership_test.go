@@ -5,6 +5,7 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 )
@@ -122,9 +123,10 @@ func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
 			return func() { <-two.receiveSlot }
 		},
 		"it waits for entries": func(_ *testing.T, c *cluster) func() {
-			two := c.start(2)
-			two.transport.acquireLog()
-			return two.transport.releaseLog
+			var gate sync.RWMutex
+			gate.Lock()
+			c.start(2, entriesWaitFor(&gate))
+			return gate.Unlock
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -147,15 +149,20 @@ func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
 
 func TestRemove_RefusesWhileTheMajorityNeedsALaggingVoter(t *testing.T) {
 	c := newCluster(t)
-	c.with = func(o *Config) { o.ElectionTimeout = time.Second }
+	var gates [4]sync.RWMutex // by member
+	c.with = func(o *Config) {
+		o.ElectionTimeout = time.Second
+		entriesWaitFor(&gates[o.Member])(o)
+	}
 	c.startVoters()
 	leader := c.leader()
 	others := c.others(leader.config.Member)
-	others[0].transport.acquireLog() // it responds, but takes no entries
+	gate := &gates[others[0].config.Member]
+	gate.Lock() // it responds, but takes no entries
 	leader.write(t, "x")
 	if err := leader.Remove(timeout(t), others[1].config.Member); !errors.Is(err, ErrQuorumLoss) {
 		t.Errorf("remove: %v, want %v", err, ErrQuorumLoss)
 	}
-	others[0].transport.releaseLog()
+	gate.Unlock()
 	eventually(t, func() error { return leader.Remove(timeout(t), others[1].config.Member) })
 }

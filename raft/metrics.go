@@ -87,9 +87,9 @@ func (n *Node) gauges() []prometheus.Collector {
 			return 0
 		}),
 		gauge("cleat_raft_log_bytes", "Bytes written to the raft log since the last snapshot.",
-			func() float64 { return float64(n.log.bytesSinceSnapshot()) }),
+			func() float64 { return float64(n.store.Log.BytesSinceSnapshot()) }),
 		gauge("cleat_raft_log_write_seconds", "Duration so far of the current raft log write; 0 if there is none.",
-			func() float64 { return n.log.writeAge().Seconds() }),
+			func() float64 { return n.store.Log.WriteAge().Seconds() }),
 	}
 }
 

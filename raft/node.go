@@ -6,13 +6,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/internal/transport"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -25,10 +25,9 @@ type Node struct {
 	metrics *metrics
 
 	raft        *hraft.Raft
-	log         *raftLog
-	asyncWrites atomic.Bool // raftLog.writeAsync runs
-	snapshots   *snapshotStore
-	closers     []io.Closer // what Open opened, oldest first
+	started     atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
+	store       *storage.Store
+	asyncWrites atomic.Bool // storage.Log.WriteAsync runs
 	applier     *applier
 	progress    *progress
 	replayTo    atomic.Uint64 // see replay.go; zero: nothing to replay
@@ -44,7 +43,7 @@ type Node struct {
 
 	digests digestChecks
 
-	transport          *transport // nil without a network
+	transport          *transport.Transport // nil without a network
 	addresses          announcedAddresses
 	changeSlot         chan struct{} // holds one: a configuration change is in progress
 	removedOnce        sync.Once
@@ -59,13 +58,13 @@ type Node struct {
 	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
 	snapshotDue   chan struct{}          // holds one: the log has grown by SnapshotBytes
+	trimTo        atomic.Pointer[int64]  // bytes that the next snapshot keeps; nil: no TrimLog is pending
 
 	snapshotSlot        chan struct{} // holds one: a snapshot is being taken, or must not be
 	sendingCheckpoints  atomic.Int32
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
 	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
-	installation        *installation
-	incomingCheckpoints inFlight // calls of ReceiveCheckpoint
+	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
 
 	opened       bool                  // Open has checked the files: from now on Config.Fatal gets failures
 	failure      atomic.Pointer[error] // why the member acknowledges nothing any more
@@ -93,11 +92,16 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 	}
 	n := newNode(config, machine)
 	defer func() {
-		if err != nil {
-			err = errors.Join(err, n.closeNetwork(), n.closeFiles())
+		if err == nil {
+			return
+		}
+		if err = errors.Join(err, n.closeNetwork()); n.store != nil {
+			err = errors.Join(err, n.store.Close())
 		}
 	}()
-	stable, err := n.openFiles()
+	n.store, err = storage.Open(config.storageConfig(), machine.AppliedIndex(), storage.Hooks{
+		Fail: n.fail, Applied: n.progress.applied.Load, WritesAsync: n.writesAsync, Wrote: n.onLogWrite, OpenCheckpoint: n.openCheckpoint,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +109,7 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 	if config.Salvage {
 		open = n.openForSalvage
 	}
-	if err := open(stable); err != nil {
+	if err := open(); err != nil {
 		return nil, err
 	}
 	if err := n.metrics.register(config.Registerer); err != nil {
@@ -136,121 +140,63 @@ func newNode(config Config, machine Machine) *Node {
 	return n
 }
 
-// openFiles opens the stores and checks that they are consistent.
-func (n *Node) openFiles() (*voteStore, error) {
-	c := &n.config
-	if err := c.Disk.MkdirAll(c.Dir); err != nil {
-		return nil, fmt.Errorf("raft: make directory: %w", err)
-	}
-	if err := checkLogKind(c); err != nil {
-		return nil, err
-	}
-	applied := n.machine.AppliedIndex()
-	if err := checkFilesPresent(c, applied); err != nil {
-		return nil, damaged(err)
-	}
-	stable, err := openStable(c)
-	if err != nil {
-		return nil, damaged(err)
-	}
-	n.closers = append(n.closers, stable)
-	log, err := openLog(c)
-	if err != nil {
-		return nil, damaged(err)
-	}
-	n.closers = append(n.closers, log)
-	if n.snapshots, err = openSnapshots(c.Disk, snapshotsPath(c), n.fail); err != nil {
-		return nil, err
-	}
-	n.installation = &installation{
-		disk: c.Disk, intentPath: filepath.Join(c.Dir, installingFile), donePath: filepath.Join(c.Dir, installedFile),
-	}
-	n.snapshots.installation, n.snapshots.openCheckpoint = n.installation, n.openCheckpoint
-	n.log = &raftLog{
-		store: log, path: logPath(c), metrics: n.metrics, fail: n.fail, onAppend: n.onLogGrowth,
-		newest: newestEntries{wake: make(chan struct{}, 1)}, async: n.writesAsync,
-		snapshot: n.snapshots.newestPosition, onUnreadable: func(err error) {
-			c.Logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
-		},
-	}
-	n.log.first.reload(log)
-	v := &voteStore{StableStore: stable, path: stablePath(c), fail: n.fail}
-	n.log.onFirstWrite = func() error {
-		err := v.SetUint64(keyMember, c.Member)
-		if err == nil {
-			err = n.installation.logStarted()
-		}
-		if err != nil {
-			n.fail(err)
-		}
-		return err
-	}
-	if err := n.installation.resume(n.log, n.snapshots, applied); err != nil {
-		return nil, damaged(fmt.Errorf("raft: %w", err))
-	}
-	return v, damaged(checkConsistency(c, n.log, v, n.snapshots, applied))
-}
-
-func (n *Node) openForService(stable *voteStore) error {
-	if err := n.finishRecovery(); err != nil {
+func (n *Node) openForService() error {
+	if err := n.store.FinishRecovery(n.machine.AppliedIndex()); err != nil {
 		return err
 	}
 	if err := n.beginReplay(); err != nil {
 		return err
 	}
 	if wrap := n.config.WrapStores; wrap != nil {
-		n.log.store, stable.StableStore = wrap(n.log.store.(logstore.Store), stable.StableStore.(stableStore))
+		n.store.Wrap(wrap)
 	}
-	return n.openRaft(stable)
+	return n.openRaft()
 }
 
-func (n *Node) openRaft(stable *voteStore) error {
+func (n *Node) openRaft() error {
 	applied := n.machine.AppliedIndex()
 	n.progress.applied.Store(applied)
 	n.applier = &applier{
 		machine: n.machine, queue: n.queue, progress: n.progress, install: n.install,
-		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved, awaitSynced: n.log.awaitSynced,
-		onResults: n.forwarder.keepResults, unawaited: n.forwarder.unawaited,
+		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved, awaitSynced: n.store.Log.AwaitSynced,
+		onResults: n.forwarder.keepResults, unawaited: n.forwarder.unawaited, onCommit: n.broadcastCommit,
 	}
 	n.applier.skipTo.Store(applied)
-	snapshots, err := n.snapshots.List()
+	snapshots, err := n.store.Snapshots.Load()
 	if err != nil {
 		return fmt.Errorf("raft: %w", err)
 	}
 	for _, m := range snapshots {
 		n.applier.setConfiguration(m.Configuration, m.ConfigurationIndex)
-		n.applier.last = position{m.Index, m.Term}
-		n.snapshots.newest.Store(&position{m.Index, m.Term})
+		n.applier.last = storage.Position{Index: m.Index, Term: m.Term}
 	}
-	if err := n.applier.locate(n.log, applied); err != nil {
-		return damaged(fmt.Errorf("raft: %w", err))
+	if err := n.applier.locate(n.store.Log, applied); err != nil {
+		return storage.Damaged(fmt.Errorf("raft: %w", err))
 	}
-	log := &guardedLog{raftLog: n.log, snapshots: n.snapshots, applied: n.progress.applied.Load}
 	h := n.config.hraftConfig()
-	// checkConsistency has refused a machine that is older than the newest
+	// storage.Open has refused a machine that is older than the newest
 	// snapshot, so there is never a state to restore from it.
 	h.NoSnapshotRestoreOnStart = true
-	transport := n.openTransport(log)
-	if n.transport != nil {
-		n.applier.onCommit = n.broadcastCommit
-	}
+	t := n.openTransport()
 	if n.config.Bootstrap {
-		if err := bootstrap(n, h, stable, transport); err != nil {
+		address := t.LocalAddr()
+		if n.config.Network != nil {
+			address = hraft.ServerAddress(n.config.Address)
+		}
+		if err := n.store.Bootstrap(h, t, address); err != nil {
 			return err
 		}
 	}
 	n.opened = true                                // before hraft's goroutines begin
 	err = logstore.CatchPanic(func() (err error) { // hraft panics when it cannot save its term
-		n.raft, err = hraft.NewRaft(h, n.applier, log, stable, n.snapshots, transport)
+		n.raft, err = hraft.NewRaft(h, n.applier, n.store.Guarded, n.store.Votes, n.store.Snapshots, t)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("raft: start: %w", err)
 	}
 	n.elections = n.raft.LeaderCh()
-	if n.transport != nil {
-		n.transport.raft.Store(n.raft)
-	}
+	n.started.Store(n.raft)
 	return n.checkMembership()
 }
 
@@ -274,7 +220,7 @@ func (n *Node) checkMembership() error {
 func (n *Node) start() {
 	isLeader := func(o *hraft.Observation) bool { _, ok := o.Data.(hraft.LeaderObservation); return ok }
 	n.raft.RegisterObserver(hraft.NewObserver(n.leaderChanges, false, isLeader))
-	n.work.Go(func() { n.log.writeAsync(n.raftStopped) })
+	n.work.Go(func() { n.store.Log.WriteAsync(n.raftStopped) })
 	n.asyncWrites.Store(true)
 	n.work.Go(n.watchLeadership)
 	n.work.Go(n.watchLeaderChanges)
@@ -316,6 +262,12 @@ func (n *Node) electSoleVoter() {
 	if err := n.raft.ReloadConfig(reload); err != nil {
 		n.config.Logger.Warn("raft: sole voter waits for its election timeout", "err", err)
 	}
+}
+
+// writesAsync says whether this member leads others. A sole voter has nobody to
+// send to during a write.
+func (n *Node) writesAsync() bool {
+	return n.asyncWrites.Load() && n.raft.State() == hraft.Leader && !n.isSoleVoter()
 }
 
 // fail ends this member: it acknowledges nothing from now on. The first error

@@ -11,6 +11,9 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 var proposalPool = sync.Pool{New: func() any { return &proposal{done: make(chan outcome, 1)} }}
@@ -196,14 +199,14 @@ func appendGroup(commands [][]byte, data []byte) ([][]byte, error) {
 		return nil, fmt.Errorf("%w: it has no version", errGroup)
 	}
 	if data[0] > groupVersion {
-		return nil, formatError("group of commands", data[0], groupVersion)
+		return nil, storage.FormatError("group of commands", data[0], groupVersion)
 	}
-	count, rest, ok := cutUvarint(data[1:])
+	count, rest, ok := codec.CutUvarint(data[1:])
 	if !ok || count > uint64(len(rest)) {
 		return nil, fmt.Errorf("%w: count", errGroup)
 	}
 	for i := range count {
-		size, tail, ok := cutUvarint(rest)
+		size, tail, ok := codec.CutUvarint(rest)
 		if !ok || size > uint64(len(tail)) {
 			return nil, fmt.Errorf("%w: command %d of %d", errGroup, i+1, count)
 		}

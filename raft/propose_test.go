@@ -5,18 +5,17 @@ package raft
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
-	"github.com/cleatd/cleat/raft/logstore"
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestPropose_ReturnsEachCallersResult(t *testing.T) {
@@ -111,7 +110,7 @@ func TestPropose_ReturnsWhileTheDiskHangs(t *testing.T) {
 		}
 		return nil
 	})
-	if m.log.writeAge() <= 0 {
+	if m.store.Log.WriteAge() <= 0 {
 		t.Error("the running write has no age")
 	}
 	cancel()
@@ -124,7 +123,7 @@ func TestPropose_ReturnsWhileTheDiskHangs(t *testing.T) {
 	hang.Store(nil)
 	close(gate)
 	eventually(t, func() error {
-		if age := m.log.writeAge(); age != 0 {
+		if age := m.store.Log.WriteAge(); age != 0 {
 			return fmt.Errorf("no write runs, but it has the age %s", age)
 		}
 		return nil
@@ -193,28 +192,11 @@ func TestGroup_RefusesDamage(t *testing.T) {
 	}
 }
 
-func TestFormats_NameANewerVersion(t *testing.T) {
-	newer := append([]byte{groupVersion + 1}, groupOf("x")[1:]...)
-	_, group := appendGroup(nil, newer)
-	_, snapshot := decodeSnapshot(newerSnapshot(encodeSnapshot(&hraft.SnapshotMeta{Index: 3})))
-	l := &hraft.Log{Index: 3}
-	sealed := entryChecksum(l)
-	sealed[0]++
-	entry := (&raftLog{path: "log"}).verify(3, l, sealed)
-	for what, err := range map[string]error{"group": group, "snapshot": snapshot, "log entry": entry} {
-		if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "format 2, this version reads 1") {
-			t.Errorf("%s: %v", what, err)
-		}
+func TestGroup_NamesANewerVersion(t *testing.T) {
+	_, err := appendGroup(nil, append([]byte{groupVersion + 1}, groupOf("x")[1:]...))
+	if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "format 2, this version reads 1") {
+		t.Error(err)
 	}
-}
-
-// newerSnapshot returns a snapshot file as a later version would write it.
-func newerSnapshot(data []byte) []byte {
-	data = bytes.Clone(data)
-	data[0]++
-	end := len(data) - 4
-	binary.LittleEndian.PutUint32(data[end:], crc32.Checksum(data[:end], crcTable))
-	return data
 }
 
 func FuzzGroup(f *testing.F) {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // AwaitReadIndex returns when this member has applied every command whose
@@ -226,7 +228,7 @@ func (n *Node) countVoters(term, caller uint64) (voters, inTerm int, others []ui
 // call, so this one knows everything that was acknowledged until then, and need
 // not ask anybody else.
 func (n *Node) readIndexFor(l *leadership, from uint64, body []byte) (index uint64, ok bool) {
-	term, rest, ok := cutUvarint(body)
+	term, rest, ok := codec.CutUvarint(body)
 	if !ok || len(rest) != 0 || term != l.term {
 		return 0, false
 	}
@@ -253,7 +255,7 @@ func (n *Node) handleReadIndex(ctx context.Context, from uint64, kind byte, body
 	}
 	n.sendCommitTo(from)
 	if kind == callReadIndex {
-		return encodeNumber(index), nil
+		return codec.EncodeNumber(index), nil
 	}
 	if err := n.awaitApplied(ctx, index); err != nil {
 		return nil, err
@@ -280,17 +282,17 @@ func (n *Node) remoteReadIndex() (readPoint, error) {
 	defer cancel()
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
-	reply, err := n.call(ctx, leader, kind, encodeNumber(n.raft.CurrentTerm()))
+	reply, err := n.call(ctx, leader, kind, codec.EncodeNumber(n.raft.CurrentTerm()))
 	if err != nil {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	r := decoder{rest: reply}
-	at := readPoint{index: r.uvarint()}
+	r := codec.Decoder{Rest: reply}
+	at := readPoint{index: r.Uvarint()}
 	if kind == callReadPoint {
-		at.leaders = indexedDigest{at.index, uint32(r.uvarint())}
+		at.leaders = indexedDigest{at.index, uint32(r.Uvarint())}
 	}
-	if r.bad || len(r.rest) != 0 {
-		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, errMessage)
+	if r.Bad || len(r.Rest) != 0 {
+		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, codec.ErrMessage)
 	}
 	return at, nil
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 func withOtherVoters(c *Config) { c.faults.soleVoter = func() bool { return false } }
@@ -168,13 +170,13 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 		body []byte
 		want bool
 	}{
-		"a voter in the term":     {voter, encodeNumber(l.term), true},
-		"a voter of an older one": {voter, encodeNumber(l.term - 1), false},
-		"a voter of a newer one":  {voter, encodeNumber(l.term + 1), false},
+		"a voter in the term":     {voter, codec.EncodeNumber(l.term), true},
+		"a voter of an older one": {voter, codec.EncodeNumber(l.term - 1), false},
+		"a voter of a newer one":  {voter, codec.EncodeNumber(l.term + 1), false},
 		"one who does not say":    {voter, nil, false},
-		"a learner":               {4, encodeNumber(l.term), false},
-		"an unknown member":       {9, encodeNumber(l.term), false},
-		"the leader itself":       {leader.config.Member, encodeNumber(l.term), false},
+		"a learner":               {4, codec.EncodeNumber(l.term), false},
+		"an unknown member":       {9, codec.EncodeNumber(l.term), false},
+		"the leader itself":       {leader.config.Member, codec.EncodeNumber(l.term), false},
 	} {
 		index, ok := leader.readIndexFor(l, ask.from, ask.body)
 		if ok != ask.want || ok && index < leader.Status().Applied {
@@ -184,7 +186,7 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 	c.promote(4)
 	c.join(5)
 	c.promote(5)
-	if _, ok := leader.readIndexFor(l, voter, encodeNumber(l.term)); ok {
+	if _, ok := leader.readIndexFor(l, voter, codec.EncodeNumber(l.term)); ok {
 		t.Error("two of five voters are taken for a majority")
 	}
 }

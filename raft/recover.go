@@ -6,27 +6,18 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/logstore"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // ErrRecovering is the error of Open after a [Recover] that did not finish. Only
 // another Recover makes the directory usable.
-var ErrRecovering = errors.New("raft: unfinished recovery")
-
-// recoveringFile exists from before a recovery applies its first entry until
-// the new cluster is durable. It contains the first snapshot of that cluster.
-const recoveringFile = "recovering"
-
-func recoveringPath(c *Config) string { return filepath.Join(c.Dir, recoveringFile) }
+var ErrRecovering = storage.ErrRecovering
 
 // IsRecovering reports whether a directory is that of an unfinished [Recover].
-func IsRecovering(dir string) bool {
-	return exists(new(logstore.OS), recoveringPath(&Config{Dir: dir}))
-}
+func IsRecovering(dir string) bool { return storage.IsRecovering(dir) }
 
 // Recovery is the result of [Recover].
 type Recovery struct {
@@ -52,52 +43,49 @@ func Recover(c Config, machine Machine, command []byte) (r Recovery, err error) 
 	if err := c.completeForRecovery(); err != nil {
 		return r, err
 	}
-	n := newNode(c, machine)
-	defer func() { err = errors.Join(err, n.closeFiles()) }()
-	stable, err := n.openFiles()
+	store, err := storage.Open(c.storageConfig(), machine.AppliedIndex(), storage.Hooks{})
 	if err != nil {
 		return r, err
 	}
-	term, err := currentTerm(stable)
+	defer func() { err = errors.Join(err, store.Close()) }()
+	term, err := store.Term()
 	if err != nil {
 		return r, fmt.Errorf("raft: %w", err)
 	}
 	r.Applied = machine.AppliedIndex()
-	servers, err := n.inspectLog(&r)
+	end, servers, err := store.Inspect()
+	r.Last, r.LastTerm = end.Index, end.Term
 	if err != nil {
 		return r, err
 	}
-	self := hraft.Server{ID: n.id, Address: hraft.ServerAddress(n.id)}
+	id := serverID(c.Member)
+	self := hraft.Server{ID: id, Address: hraft.ServerAddress(id)}
 	if c.Address != "" {
 		self.Address = hraft.ServerAddress(c.Address)
 	}
 	for _, s := range servers {
-		if s.ID != n.id {
+		if s.ID != id {
 			r.Others = append(r.Others, memberFrom(s))
 		}
 	}
 	r.Index = r.Last + 1
-	snapshot := newSnapshotMeta(r.Index, max(term, 1), hraft.Configuration{Servers: []hraft.Server{self}}, r.Index)
-	// Both files come before the first entry is applied, because the machine may
-	// flush at any time.
-	for _, path := range []string{n.installation.intentPath, recoveringPath(&c)} {
-		if err := c.Disk.WriteFile(path, encodeSnapshot(snapshot)); err != nil {
-			return r, fmt.Errorf("raft: write %s: %w", path, err)
-		}
-	}
-	if err := n.applyLog(r.Applied+1, r.Last); err != nil {
+	snapshot := storage.NewSnapshotMeta(r.Index, max(term, 1), hraft.Configuration{Servers: []hraft.Server{self}}, r.Index)
+	if err := store.BeginRecovery(snapshot); err != nil {
 		return r, err
 	}
-	if err := n.applyOne(Entry{Index: r.Index, Term: snapshot.Term, Commands: [][]byte{command}}); err != nil {
+	if err := applyLog(store.Log, machine, r.Applied+1, r.Last); err != nil {
+		return r, err
+	}
+	if err := applyOne(machine, Entry{Index: r.Index, Term: snapshot.Term, Commands: [][]byte{command}}); err != nil {
 		return r, err
 	}
 	if err := machine.Persist(r.Index); err != nil {
 		return r, fmt.Errorf("raft: make the state durable: %w", err)
 	}
-	if err := n.installation.resume(n.log, n.snapshots, machine.AppliedIndex()); err != nil {
+	if err := store.Resume(machine.AppliedIndex()); err != nil {
 		return r, fmt.Errorf("raft: %w", err)
 	}
-	return r, n.finishRecovery()
+	return r, store.FinishRecovery(machine.AppliedIndex())
 }
 
 // FinishRecovery completes a [Recover] that was interrupted after the machine had made
@@ -107,12 +95,12 @@ func FinishRecovery(c Config, machine Machine) (err error) {
 	if err := c.completeForRecovery(); err != nil {
 		return err
 	}
-	n := newNode(c, machine)
-	defer func() { err = errors.Join(err, n.closeFiles()) }()
-	if _, err := n.openFiles(); err != nil {
+	store, err := storage.Open(c.storageConfig(), machine.AppliedIndex(), storage.Hooks{})
+	if err != nil {
 		return err
 	}
-	return n.finishRecovery()
+	defer func() { err = errors.Join(err, store.Close()) }()
+	return store.FinishRecovery(machine.AppliedIndex())
 }
 
 func (c *Config) completeForRecovery() error {
@@ -121,45 +109,17 @@ func (c *Config) completeForRecovery() error {
 	return c.complete()
 }
 
-// inspectLog sets the end of the log in r, and returns the members in the
-// newest configuration.
-func (n *Node) inspectLog(r *Recovery) ([]hraft.Server, error) {
-	var servers []hraft.Server
-	snapshots, err := n.snapshots.List()
-	if err != nil {
-		return nil, fmt.Errorf("raft: %w", err)
-	}
-	for _, m := range snapshots {
-		r.Last, r.LastTerm, servers = m.Index, m.Term, m.Configuration.Servers
-	}
-	last, err := n.log.LastIndex()
-	if err != nil {
-		return nil, fmt.Errorf("raft: %w", err)
-	}
-	for index := r.Last + 1; index <= last; index++ {
-		var l hraft.Log
-		if err := n.log.GetLog(index, &l); err != nil {
-			return nil, fmt.Errorf("raft: %w", err)
-		}
-		r.Last, r.LastTerm = index, l.Term
-		if l.Type == hraft.LogConfiguration {
-			servers = hraft.DecodeConfiguration(l.Data).Servers
-		}
-	}
-	return servers, nil
-}
-
 // applyLog applies the entries from first to last, committed or not.
-func (n *Node) applyLog(first, last uint64) error {
+func applyLog(log *storage.Log, machine Machine, first, last uint64) error {
 	for index := first; index <= last; index++ {
-		e, err := n.readEntry(index)
+		e, err := readEntry(log, index)
 		if err != nil {
 			return err
 		}
 		if len(e.Commands) == 0 {
 			continue
 		}
-		if err := n.applyOne(e); err != nil {
+		if err := applyOne(machine, e); err != nil {
 			return err
 		}
 	}
@@ -168,9 +128,9 @@ func (n *Node) applyLog(first, last uint64) error {
 
 // readEntry reads an entry of the log. Barriers and configurations have no
 // commands.
-func (n *Node) readEntry(index uint64) (Entry, error) {
+func readEntry(log *storage.Log, index uint64) (Entry, error) {
 	var l hraft.Log
-	err := n.log.GetLog(index, &l)
+	err := log.GetLog(index, &l)
 	if err != nil {
 		return Entry{}, fmt.Errorf("raft: %w", err)
 	}
@@ -184,29 +144,12 @@ func (n *Node) readEntry(index uint64) (Entry, error) {
 	return e, nil
 }
 
-func (n *Node) applyOne(e Entry) error {
-	if results := n.machine.Apply([]Entry{e}); len(results) != len(e.Commands) {
+func applyOne(machine Machine, e Entry) error {
+	if results := machine.Apply([]Entry{e}); len(results) != len(e.Commands) {
 		return fmt.Errorf("raft: apply entry %d: the machine answered %d of %d commands", e.Index, len(results), len(e.Commands))
 	}
 	return nil
 }
 
-// finishRecovery removes recoveringFile if the machine belongs to the new
-// cluster. Otherwise the machine may have entries that the old cluster never
-// committed, and the member must not return there.
-func (n *Node) finishRecovery() error {
-	path := recoveringPath(&n.config)
-	snapshot, err := readSnapshot(n.config.Disk, path)
-	switch {
-	case err != nil:
-		return fmt.Errorf("%w: %w", ErrRecovering, err)
-	case snapshot == nil:
-		return nil
-	case n.machine.AppliedIndex() < snapshot.Index:
-		return fmt.Errorf("%w: the state may contain entries that were never committed", ErrRecovering)
-	}
-	if err := n.config.Disk.Remove(path); err != nil {
-		return fmt.Errorf("raft: remove %s: %w", path, err)
-	}
-	return nil
-}
+// HasFiles reports whether a directory has a vote or a log.
+func HasFiles(dir string) bool { return storage.HasFiles(dir) }

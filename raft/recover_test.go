@@ -125,7 +125,7 @@ func uncommittedTail(t *testing.T, kind string) (c *cluster, committed []string)
 		if m.Status().Last == before {
 			return errors.New("the proposal is not in the log")
 		}
-		return m.log.sync()
+		return m.store.Log.Sync()
 	})
 	cancel()
 	proposal.Wait()

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // After a crash the machine has the state of its last flush, which may be older
@@ -30,7 +32,7 @@ func stoppedPath(c *Config) string { return filepath.Join(c.Dir, stoppedFile) }
 func (n *Node) beginReplay() error {
 	unapplied, note, err := n.lastUnapplied()
 	if err != nil {
-		return damaged(err)
+		return storage.Damaged(err)
 	}
 	path := stoppedPath(&n.config)
 	stopped, err := n.config.Disk.ReadFile(path)
@@ -75,12 +77,12 @@ func (n *Node) noteCleanStop() error {
 // machine and log. It differs if the machine loses entries after the stop.
 func (n *Node) lastUnapplied() (index uint64, note string, err error) {
 	applied := n.machine.AppliedIndex()
-	last, err := n.log.LastIndex()
+	last, err := n.store.Log.LastIndex()
 	if err != nil {
-		return 0, "", fmt.Errorf("raft: read log %s: %w", n.log.path, err)
+		return 0, "", fmt.Errorf("raft: read log %s: %w", n.store.Log.Path(), err)
 	}
 	for index := last; index > applied; index-- {
-		e, err := n.readEntry(index)
+		e, err := readEntry(n.store.Log, index)
 		if err != nil {
 			return 0, "", err
 		}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // An announcement reaches only members that are still at their addresses. So a member
@@ -64,7 +66,7 @@ func (n *Node) searchRegularly() {
 		switch leader := n.leader(); {
 		case leader == 0 && len(n.servers()) > 1:
 			n.search(nil)
-		case leader == n.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(n.servers(), n.transport.isUnreachable):
+		case leader == n.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(n.servers(), n.transport.IsUnreachable):
 			n.search([]byte(locateAll))
 		}
 	}
@@ -141,21 +143,21 @@ func (n *Node) handleLocate(ctx context.Context, body []byte) []byte {
 }
 
 func encodeLocation(l location) []byte {
-	b := appendText(appendUvarints(nil, l.member), l.address)
+	b := codec.AppendText(codec.AppendUvarints(nil, l.member), l.address)
 	for _, address := range l.others {
-		b = appendText(b, address)
+		b = codec.AppendText(b, address)
 	}
 	return b
 }
 
 func decodeLocation(b []byte) (location, error) {
-	r := decoder{rest: b}
-	l := location{member: r.uvarint(), address: r.text()}
-	for len(r.rest) > 0 && !r.bad {
-		l.others = append(l.others, r.text())
+	r := codec.Decoder{Rest: b}
+	l := location{member: r.Uvarint(), address: r.Text()}
+	for len(r.Rest) > 0 && !r.Bad {
+		l.others = append(l.others, r.Text())
 	}
-	if r.bad {
-		return location{}, errMessage
+	if r.Bad {
+		return location{}, codec.ErrMessage
 	}
 	return l, nil
 }

@@ -4,9 +4,7 @@ package raft
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 )
@@ -59,7 +57,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if err := withTimeout(stopTimeout, func() error { return n.raft.Shutdown().Error() }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
-	if err := n.installation.discard(); err != nil {
+	if err := n.store.Installation.Discard(); err != nil {
 		n.config.Logger.Warn("raft: files of a received checkpoint not removed", "err", err)
 	}
 	close(n.raftStopped)
@@ -70,7 +68,7 @@ func (n *Node) stop(ctx context.Context) error {
 		n.config.Logger.Warn("raft: clean stop not recorded", "err", err)
 	}
 	n.metrics.unregister()
-	if err := n.closeFiles(); err != nil {
+	if err := n.store.Close(); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
 	return nil
@@ -91,16 +89,6 @@ func (n *Node) leaveGracefully(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-}
-
-// closeFiles closes the files that Open opened, in the reverse order.
-func (n *Node) closeFiles() error {
-	var errs []error
-	for _, c := range slices.Backward(n.closers) {
-		errs = append(errs, c.Close())
-	}
-	n.closers = nil
-	return errors.Join(errs...)
 }
 
 // withTimeout stops waiting for do after a while: a disk that hangs blocks

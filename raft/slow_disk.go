@@ -4,7 +4,6 @@ package raft
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 )
 
@@ -27,39 +26,14 @@ const (
 	slowFraction = 5
 	// fasterFactor is how many times faster the next leader's writes must be.
 	fasterFactor = 4
-	// latencyWindow is the number of writes over which the mean is taken,
-	// roughly.
-	latencyWindow = 16
 	// evacuationInterval is the least time between two evacuations, in election
 	// timeouts.
 	evacuationInterval = 20
 )
 
-// writeLatency is the mean time of a log write. The zero value is ready for
-// use.
-type writeLatency struct {
-	mean  atomic.Int64 // nanoseconds
-	count atomic.Int64
-}
-
-// observe is called by one goroutine at a time, the one that writes.
-func (l *writeLatency) observe(took time.Duration) {
-	n := min(l.count.Add(1), latencyWindow)
-	mean := l.mean.Load()
-	l.mean.Store(mean + (int64(took)-mean)/n)
-}
-
-// recentMean returns zero until latencyWindow writes were observed.
-func (l *writeLatency) recentMean() time.Duration {
-	if l.count.Load() < latencyWindow {
-		return 0
-	}
-	return time.Duration(l.mean.Load())
-}
-
 // LogWritten returns a channel that is closed when this member next writes to
 // its log.
-func (n *Node) LogWritten() <-chan struct{} { return n.log.awaitWrite() }
+func (n *Node) LogWritten() <-chan struct{} { return n.store.Log.AwaitWrite() }
 
 // watchLogWrites looks for hanging and slow writes until the node stops. It
 // sleeps while there are none.
@@ -68,8 +42,8 @@ func (n *Node) watchLogWrites() {
 	defer tick.Stop()
 	muted, evacuated := false, time.Now()
 	for {
-		written := n.log.awaitWrite() // before writeAge, which a write may follow at once
-		if n.log.writeAge() == 0 && !muted && !n.diskSlow() {
+		written := n.store.Log.AwaitWrite() // before WriteAge, which a write may follow at once
+		if n.store.Log.WriteAge() == 0 && !muted && !n.diskSlow() {
 			select {
 			case <-written:
 			case <-n.stopping:
@@ -81,20 +55,20 @@ func (n *Node) watchLogWrites() {
 		case <-n.stopping:
 			return
 		}
-		age := n.log.writeAge()
+		age := n.store.Log.WriteAge()
 		switch hangs := age > n.config.ElectionTimeout; {
 		case hangs && !muted:
 			n.metrics.hung.Inc()
 			n.config.Logger.Error("raft: log write hangs, messages to other members paused so that they elect a leader",
-				"log", n.log.path, "for", age.Round(time.Millisecond))
+				"log", n.store.Log.Path(), "for", age.Round(time.Millisecond))
 		case !hangs && muted:
 			n.config.Logger.Info("raft: log write finished, messages to other members resumed")
 		}
 		if muted = age > n.config.ElectionTimeout; muted {
-			n.transport.mute()
+			n.transport.Mute()
 			continue
 		}
-		n.transport.unmute()
+		n.transport.Unmute()
 		if time.Since(evacuated) > evacuationInterval*n.config.ElectionTimeout && n.diskSlow() {
 			evacuated = time.Now()
 			n.calls.Go(n.evacuate) // the disk may hang meanwhile
@@ -105,7 +79,7 @@ func (n *Node) watchLogWrites() {
 // diskSlow says whether this member leads and its disk delays the cluster.
 func (n *Node) diskSlow() bool {
 	l, _ := n.leadership.current()
-	return l.isReady() && n.log.latency.recentMean() > n.config.ElectionTimeout/slowFraction
+	return l.isReady() && n.store.Log.MeanWriteLatency() > n.config.ElectionTimeout/slowFraction
 }
 
 // evacuate transfers leadership to a voter with a much faster disk, if there is
@@ -113,7 +87,7 @@ func (n *Node) diskSlow() bool {
 func (n *Node) evacuate() {
 	ctx, cancel := context.WithTimeout(n.callCtx, 4*n.config.ElectionTimeout)
 	defer cancel()
-	own := n.log.latency.recentMean()
+	own := n.store.Log.MeanWriteLatency()
 	for id := range n.lastIndexes(ctx) {
 		if id == n.id {
 			continue
@@ -124,7 +98,7 @@ func (n *Node) evacuate() {
 		}
 		n.metrics.evacuated.Inc()
 		n.config.Logger.Warn("raft: disk is slow, transferring leadership to a member with a faster one",
-			"log", n.log.path, "write", own.Round(time.Microsecond), "member", string(id), "its_write", time.Duration(latency).Round(time.Microsecond))
+			"log", n.store.Log.Path(), "write", own.Round(time.Microsecond), "member", string(id), "its_write", time.Duration(latency).Round(time.Microsecond))
 		if err := n.transferHere(ctx, memberOf(id)); err != nil && n.callCtx.Err() == nil {
 			n.config.Logger.Warn("raft: leadership not transferred", "err", err)
 		}

@@ -170,21 +170,41 @@ func TestLogWritten_TellsOfEachNextWrite(t *testing.T) {
 	}
 }
 
-func TestWriteLatency_ForgetsOldWrites(t *testing.T) {
-	var p writeLatency
-	for i := range latencyWindow {
-		if got := p.recentMean(); got != 0 {
-			t.Fatalf("%v after %d writes", got, i)
+// The followers may have fsynced an entry, and hraft count it as committed,
+// before the leader has fsynced it.
+func TestUnsyncedEntries_AreNotAcknowledged(t *testing.T) {
+	c, drags := newSlowDiskCluster(t)
+	leader := c.leader()
+	leader.write(t, "before")
+	c.agree(t, "before")
+	hang := make(chan struct{})
+	drags[leader.config.Member].set(hang, 0)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	outcome := make(chan error, 1)
+	go func() {
+		_, err := leader.Propose(ctx, []byte("hangs"))
+		outcome <- err
+	}()
+	index := leader.Status().Applied + 1
+	eventually(t, func() error {
+		if leader.raft.CommitIndex() < index {
+			return errors.New("the others do not have it")
 		}
-		p.observe(time.Second)
+		return nil
+	})
+	for _, m := range c.members {
+		if applied := m.Status().Applied; applied >= index && m.Status().Leader == leader.config.Member {
+			t.Errorf("member %d has applied entry %d", m.config.Member, applied)
+		}
 	}
-	if got := p.recentMean(); got != time.Second {
-		t.Errorf("mean %v, want 1s", got)
+	if len(outcome) != 0 {
+		t.Errorf("it was answered: %v", <-outcome)
 	}
-	for range 10 * latencyWindow {
-		p.observe(time.Millisecond)
+	drags[leader.config.Member].set(nil, 0)
+	close(hang)
+	if err := <-outcome; err != nil && !errors.Is(err, ErrUnknown) {
+		t.Errorf("the command that hung: %v, want ErrUnknown or nothing", err)
 	}
-	if got := p.recentMean(); got > 2*time.Millisecond {
-		t.Errorf("mean %v, want about 1ms", got)
-	}
+	c.agree(t, "before", "hangs")
 }

@@ -11,6 +11,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/raft/internal/transport"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -22,10 +23,10 @@ type scriptedLeader struct {
 	termAt func(index uint64) uint64
 }
 
-func newScriptedLeader(t *testing.T, kind string) *scriptedLeader {
+func newScriptedLeader(t *testing.T, kind string, with ...func(*Config)) *scriptedLeader {
 	c := newCluster(t)
 	c.with = func(o *Config) { steady(o); o.LogStore = kind }
-	c.start(2)
+	c.start(2, with...)
 	return &scriptedLeader{cluster: c, term: 2, termAt: func(uint64) uint64 { return 2 }}
 }
 
@@ -41,7 +42,10 @@ func (l *scriptedLeader) overwrite(from uint64) {
 	}
 }
 
-func (l *scriptedLeader) header() hraft.RPCHeader { return (&transport{self: serverID(1)}).header() }
+func (l *scriptedLeader) header() hraft.RPCHeader {
+	id := []byte(serverID(1))
+	return hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: id, Addr: id}
+}
 
 func (l *scriptedLeader) commands(last uint64) []string {
 	var commands []string
@@ -61,7 +65,7 @@ func (l *scriptedLeader) send(previous, last, commit uint64) bool {
 		index := previous + 1 + uint64(i)
 		request.Entries = append(request.Entries, &hraft.Log{Index: index, Term: l.termAt(index), Data: groupOf(command)})
 	}
-	reply, err := l.members[2].transport.answer(request, make(chan hraft.RPCResponse, 1))
+	reply, err := l.members[2].transport.HandleAppendEntries(request, make(chan hraft.RPCResponse, 1))
 	return err == nil && reply.Success
 }
 
@@ -81,10 +85,10 @@ func (l *scriptedLeader) install(index uint64) error {
 	if err != nil {
 		return err
 	}
-	reply, err := m.transport.installSnapshot(&hraft.InstallSnapshotRequest{
+	reply, err := m.transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
 		RPCHeader: l.header(), SnapshotVersion: 1, Term: l.term, LastLogIndex: index, LastLogTerm: l.termAt(index),
-		Configuration: hraft.EncodeConfiguration(hraftConfiguration(1)), ConfigurationIndex: 1, Size: tokenSize,
-	}, bytes.NewReader(make([]byte, tokenSize)))
+		Configuration: hraft.EncodeConfiguration(hraftConfiguration(1)), ConfigurationIndex: 1, Size: transport.TokenSize,
+	}, bytes.NewReader(make([]byte, transport.TokenSize)))
 	if err == nil && !reply.Success {
 		return fmt.Errorf("the checkpoint at entry %d was refused", index)
 	}

@@ -3,18 +3,17 @@
 package raft
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/raft/logstore"
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestSnapshot_FollowsTheDurableState(t *testing.T) {
@@ -22,7 +21,7 @@ func TestSnapshot_FollowsTheDurableState(t *testing.T) {
 	m.sync(t)
 	m.state.mu.Lock()
 	m.state.onWrite = func() error { // before and after each write of the machine
-		list, err := m.snapshots.List()
+		list, err := m.store.Snapshots.List()
 		if err != nil {
 			return err
 		}
@@ -36,7 +35,7 @@ func TestSnapshot_FollowsTheDurableState(t *testing.T) {
 		m.write(t, fmt.Sprintf("%d %s", i, strings.Repeat("x", 200)))
 	}
 	eventually(t, func() error {
-		list, err := m.snapshots.List()
+		list, err := m.store.Snapshots.List()
 		if err == nil && len(list) == 0 {
 			err = errors.New("no snapshot")
 		}
@@ -57,7 +56,7 @@ func TestSnapshot_NeedsADurableState(t *testing.T) {
 		t.Fatalf("Fatal got %v", err)
 	}
 	m.stop(t)
-	if list, err := m.snapshots.List(); err != nil || len(list) != 0 {
+	if list, err := m.store.Snapshots.List(); err != nil || len(list) != 0 {
 		t.Errorf("snapshots %v, %v: want none", list, err)
 	}
 }
@@ -85,7 +84,7 @@ func TestSnapshot_CountsTheLogOfEarlierRuns(t *testing.T) {
 	m = open(t, dir, func(c *Config) { c.SnapshotBytes = 2 << 10 })
 	m.sync(t)
 	eventually(t, func() error {
-		list, err := m.snapshots.List()
+		list, err := m.store.Snapshots.List()
 		if err == nil && len(list) == 0 {
 			err = errors.New("no snapshot")
 		}
@@ -128,7 +127,7 @@ func TestSnapshot_KeepsAtLeastOneEntry(t *testing.T) {
 			m.write(t, "small")
 			m.write(t, strings.Repeat("x", 2*soleMemberTrailingBytes))
 			m.takeSnapshot()
-			list, err := m.snapshots.List()
+			list, err := m.store.Snapshots.List()
 			if err != nil || len(list) != 1 || list[0].Index != m.Status().Last {
 				t.Fatalf("snapshots %v, %v: want entry %d", list, err, m.Status().Last)
 			}
@@ -162,29 +161,8 @@ func TestSnapshot_KeepsTrailingLogForOthersOnly(t *testing.T) {
 	}
 }
 
-// hraft must not write a snapshot before the machine is durable.
-func TestSnapshotSink_RefusesToCloseEarly(t *testing.T) {
-	s, err := openSnapshots(new(logstore.OS), t.TempDir(), func(error) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	to, err := s.Create(1, 10, 2, hraft.Configuration{}, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := to.Close(); !errors.Is(err, errSnapshotEarly) {
-		t.Errorf("closed early: %v", err)
-	}
-	if list, err := s.List(); err != nil || len(list) != 0 {
-		t.Errorf("snapshots %v, %v: want none", list, err)
-	}
-}
-
 func TestSnapshotSink_WritesAfterPersist(t *testing.T) {
-	s, err := openSnapshots(new(logstore.OS), t.TempDir(), func(error) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := openStore(t, config(t.TempDir())).Snapshots
 	b, err := openTestMachine(filepath.Join(t.TempDir(), "machine"))
 	if err != nil {
 		t.Fatal(err)
@@ -209,103 +187,6 @@ func TestSnapshotSink_WritesAfterPersist(t *testing.T) {
 	if list, err := s.List(); err != nil || len(list) != 1 || list[0].Index != 10 || b.durableIndex() != 10 {
 		t.Errorf("snapshots %v, %v, state at %d: want both at 10", list, err, b.durableIndex())
 	}
-}
-
-// A crash may leave the previous snapshot, and the log after that may be
-// deleted.
-func TestSnapshotStore_ListsTheNewest(t *testing.T) {
-	s, err := openSnapshots(new(logstore.OS), t.TempDir(), func(error) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var old string
-	for _, index := range []uint64{9, 16, 300} { // without leading zeros they would sort differently
-		to, err := s.Create(1, index, 2, hraft.Configuration{}, 1, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		label := to.(*snapshotSink)
-		label.durable = true
-		var left []byte
-		if old != "" {
-			left = read(t, old)
-		}
-		if err := label.Close(); err != nil {
-			t.Fatal(err)
-		}
-		if old != "" { // put back what was removed
-			if err := os.WriteFile(old, left, 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		old = filepath.Join(s.dir, label.ID()+snapshotSuffix)
-		if list, err := s.List(); err != nil || len(list) != 1 || list[0].Index != index {
-			t.Errorf("snapshots %v, %v: want entry %d", list, err, index)
-		}
-	}
-}
-
-func TestSnapshotStore_KeepsTheOldOneUntilTheNewOneIsWritten(t *testing.T) {
-	dir := t.TempDir()
-	s, err := openSnapshots(new(logstore.OS), dir, func(error) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	label := func(index uint64) error {
-		return s.write(&hraft.SnapshotMeta{ID: fmt.Sprintf("%016x-2", index), Index: index})
-	}
-	if err := label(5); err != nil {
-		t.Fatal(err)
-	}
-	s.disk = unwritable{s.disk, func(path string, data []byte) error { // crashes before the rename
-		return errors.Join(errDisk, os.WriteFile(path+".tmp", data[:3], 0o600))
-	}}
-	if err := label(9); !errors.Is(err, errDisk) {
-		t.Fatal(err)
-	}
-	if list, err := s.List(); err != nil || len(list) != 1 || list[0].Index != 5 {
-		t.Fatalf("snapshots %v, %v: want the old one", list, err)
-	}
-	s.disk = new(logstore.OS)
-	if err := label(9); err != nil {
-		t.Fatal(err)
-	}
-	if names, err := s.names(snapshotSuffix); err != nil || len(names) != 1 {
-		t.Fatalf("snapshots %v, %v: want only the new one", names, err)
-	}
-}
-
-func TestSnapshotStore_RemovesPartialFiles(t *testing.T) {
-	torn := filepath.Join(t.TempDir(), "0000000000000001-0000000000000001.label.tmp")
-	if err := os.WriteFile(torn, []byte{1}, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	s, err := openSnapshots(new(logstore.OS), filepath.Dir(torn), func(error) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if list, err := s.List(); err != nil || len(list) != 0 || exists(new(logstore.OS), torn) {
-		t.Errorf("snapshots %v, %v; partial one there: %t", list, err, exists(new(logstore.OS), torn))
-	}
-}
-
-// FuzzSnapshot adds a correct checksum to its input, without which only the
-// checksum would be tested.
-func FuzzSnapshot(f *testing.F) {
-	f.Add(encodeSnapshot(&hraft.SnapshotMeta{}))
-	f.Add(encodeSnapshot(&hraft.SnapshotMeta{Index: 1 << 40, Term: 3, ConfigurationIndex: 9,
-		Configuration: hraft.Configuration{Servers: []hraft.Server{{ID: "a", Address: "b"}, {Suffrage: hraft.Nonvoter, ID: "c"}}}}))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		m, err := decodeSnapshot(binary.LittleEndian.AppendUint32(data, crc32.Checksum(data, crcTable)))
-		if err != nil {
-			return
-		}
-		again, err := decodeSnapshot(encodeSnapshot(m))
-		if err != nil || again.Index != m.Index || again.Term != m.Term ||
-			len(again.Configuration.Servers) != len(m.Configuration.Servers) {
-			t.Fatalf("%+v became %+v: %v", m, again, err)
-		}
-	})
 }
 
 // Members that are a little behind would need a checkpoint otherwise.
@@ -336,4 +217,22 @@ func TestSnapshot_KeepsTrailingBytesAfterARestart(t *testing.T) {
 	if s := m.Status(); s.First == 1 || s.Last-s.First < 7*64 {
 		t.Errorf("the log has entries %d to %d, want about the last 512", s.First, s.Last)
 	}
+}
+
+// openStore opens a new directory without a node.
+func openStore(t *testing.T, c Config) *storage.Store {
+	t.Helper()
+	if err := c.complete(); err != nil {
+		t.Fatal(err)
+	}
+	store, err := storage.Open(c.storageConfig(), 0, storage.Hooks{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := store.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return store
 }

@@ -29,7 +29,7 @@ func (n *Node) Status() Status {
 	s := Status{
 		Member: n.config.Member, Leader: memberOf(leader), Term: n.raft.CurrentTerm(),
 		Commit: n.commitIndex(), Applied: n.progress.applied.Load(),
-		First: n.log.first.index.Load(), Last: n.raft.LastIndex(), Replaying: n.replaying(),
+		First: n.store.Log.CachedFirstIndex(), Last: n.raft.LastIndex(), Replaying: n.replaying(),
 	}
 	self, known := n.server(n.config.Member)
 	s.Learner = !known || self.Suffrage != hraft.Voter
@@ -63,7 +63,7 @@ func memberFrom(s hraft.Server) Member {
 
 // configuration returns the newest one, which the caller must not change.
 func (n *Node) configuration() hraft.Configuration {
-	if checkpoint := n.installation.replacing.Load(); checkpoint != nil {
+	if checkpoint := n.store.Installation.Replacing(); checkpoint != nil {
 		return checkpoint.Configuration
 	}
 	return n.raft.GetConfiguration().Configuration()
@@ -106,7 +106,7 @@ func (n *Node) leader() uint64 {
 // commitIndex returns the newest committed index. hraft's own may include
 // entries that this member has not fsynced yet; whatever was acknowledged is
 // below both.
-func (n *Node) commitIndex() uint64 { return min(n.raft.CommitIndex(), n.log.firstUnsynced()-1) }
+func (n *Node) commitIndex() uint64 { return min(n.raft.CommitIndex(), n.store.Log.FirstUnsynced()-1) }
 
 // memberOf is the inverse of serverID; it returns zero for an empty id.
 func memberOf(id hraft.ServerID) uint64 {

@@ -67,7 +67,7 @@ func TestStatus_FirstFollowsTheLog(t *testing.T) {
 			c.start(1)
 			for id, m := range c.members {
 				eventually(t, func() error {
-					if stored, err := m.log.FirstIndex(); err != nil || stored == 0 || m.Status().First != stored {
+					if stored, err := m.store.Log.FirstIndex(); err != nil || stored == 0 || m.Status().First != stored {
 						return fmt.Errorf("member %d reports %d, and its log begins at %d: %v", id, m.Status().First, stored, err)
 					}
 					return nil

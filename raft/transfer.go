@@ -8,6 +8,8 @@ import (
 	"fmt"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // TransferLeadership makes a voter the leader; 0 chooses the one with the
@@ -30,7 +32,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 	case n.config.Member:
 		err = n.transferHere(ctx, to)
 	default:
-		_, err = n.callLeader(ctx, callTransfer, encodeNumber(to))
+		_, err = n.callLeader(ctx, callTransfer, codec.EncodeNumber(to))
 	}
 	if err != nil {
 		return err
@@ -39,11 +41,11 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 }
 
 func (n *Node) handleTransfer(ctx context.Context, body []byte) ([]byte, error) {
-	to, rest, ok := cutUvarint(body)
+	to, rest, ok := codec.CutUvarint(body)
 	if !ok || len(rest) != 0 {
-		return nil, errMessage
+		return nil, codec.ErrMessage
 	}
-	return encodeNumber(0), n.transferHere(ctx, to)
+	return codec.EncodeNumber(0), n.transferHere(ctx, to)
 }
 
 func (n *Node) transferHere(ctx context.Context, to uint64) error {
@@ -117,7 +119,7 @@ func (n *Node) handOver(ctx context.Context, to uint64) error {
 func (n *Node) catchUp(ctx context.Context, successor hraft.ServerID) error {
 	ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
 	defer cancel()
-	if err := n.transport.awaitReplicated(ctx, n.raft.CurrentTerm(), n.raft.LastIndex(), 1, successor); err != nil {
+	if err := n.transport.AwaitReplicated(ctx, n.raft.CurrentTerm(), n.raft.LastIndex(), 1, successor); err != nil {
 		return fmt.Errorf("%w: transfer to %s: %w", ErrNoLeader, successor, err)
 	}
 	return nil
@@ -131,7 +133,7 @@ func (n *Node) startElectionAt(ctx context.Context, l *leadership, successor hra
 	defer cancel()
 	failed := make(chan error, 1)
 	go func() { // nobody waits for it: it ends with the message's timeout, or the network
-		if err := n.transport.startElection(successor.ID, successor.Address); err != nil {
+		if err := n.transport.StartElection(successor.ID, successor.Address); err != nil {
 			failed <- err
 		}
 	}()

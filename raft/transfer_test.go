@@ -6,6 +6,8 @@ import (
 	"errors"
 	"sync"
 	"testing"
+
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 func TestLeadershipTransfer_LosesNoProposal(t *testing.T) {
@@ -36,7 +38,7 @@ func TestLeadershipTransfer_ToARestartedMember(t *testing.T) {
 	c := threeVoters(t)
 	leader := c.leader()
 	heir := c.others(leader.config.Member)[0].config.Member
-	for range streamPool { // fill both pools with idle streams
+	for range transport.StreamPool { // fill both pools with idle streams
 		for _, to := range []uint64{heir, leader.config.Member} {
 			eventually(t, func() error { return leader.TransferLeadership(timeout(t), to) })
 		}

@@ -6,45 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
-
-func entries(sizes ...int) (list []*hraft.Log) {
-	for i, size := range sizes {
-		list = append(list, &hraft.Log{Index: uint64(11 + i), Data: make([]byte, size)})
-	}
-	return list
-}
-
-// A follower commits up to the index in a message, whatever its log contains
-// there.
-func TestTrimRequest_LimitsTheCommitIndex(t *testing.T) {
-	const all = math.MaxUint64
-	for name, c := range map[string]struct {
-		entries                           []*hraft.Log
-		claimed, unsettled, count, claims uint64
-	}{
-		"all of it is committed":     {entries(1, 1), 12, all, 2, 12},
-		"less is committed":          {entries(1, 1), 11, all, 2, 11},
-		"more was committed since":   {entries(1, 1), 20, all, 2, 12},
-		"nothing but what is before": {nil, 20, all, 0, 10},
-		"what was cut off":           {entries(1, maxMessageBytes, 1), 13, all, 1, 11},
-		"less is on the own disk":    {entries(1, 1), 12, 12, 2, 11},
-		"one large entry":            {entries(maxMessageBytes + 1), 11, all, 1, 11},
-	} {
-		args := &hraft.AppendEntriesRequest{PrevLogEntry: 10, Entries: c.entries, LeaderCommitIndex: c.claimed}
-		trimRequest(args, c.unsettled)
-		if args.LeaderCommitIndex != c.claims || uint64(len(args.Entries)) != c.count {
-			t.Errorf("%s: %d entries, %d committed, want %d and %d",
-				name, len(args.Entries), args.LeaderCommitIndex, c.count, c.claims)
-		}
-	}
-}
 
 func TestTransport_HoldsEntriesForAnUnreachableMember(t *testing.T) {
 	c := threeVoters(t)
@@ -53,9 +23,7 @@ func TestTransport_HoldsEntriesForAnUnreachableMember(t *testing.T) {
 	leader.write(t, "before")
 	c.isolate(away.config.Member, c.ids(), true)
 	waits := func() error {
-		leader.transport.unreachableMu.Lock()
-		defer leader.transport.unreachableMu.Unlock()
-		if leader.transport.unreachable[away.id] == nil {
+		if !leader.transport.IsUnreachable(hraft.Server{ID: away.id}) {
 			return errors.New("the leader does not know that the member is away")
 		}
 		return nil
@@ -136,7 +104,7 @@ func TestVoteRequest_AcceptedByACandidateWhoseLeaderIsSilent(t *testing.T) {
 	one.write(t, "a")
 	c.agree(t, "a")
 	c.isolate(3, c.ids(), true)
-	if _, err := ask[hraft.TimeoutNowResponse](three.transport, hraft.RPC{Command: &hraft.TimeoutNowRequest{RPCHeader: one.transport.header()}}); err != nil {
+	if err := three.transport.StartElection(three.id, hraft.ServerAddress(address(3))); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, func() error { return one.TransferLeadership(timeout(t), 2) })
@@ -205,5 +173,135 @@ func TestVoteRequest_RejectedWhileTheLeaderIsHeard(t *testing.T) {
 	leader.write(t, "x")
 	if now := leader.Status(); now.Term != term || now.Leader != 1 {
 		t.Errorf("%d leads in term %d, want 1 in %d", now.Leader, now.Term, term)
+	}
+}
+
+// A member that sends a damaged message loses its stream only.
+func TestStreams_CloseAfterADamagedMessage(t *testing.T) {
+	const entriesMark = 0xe1 // the first byte of a stream of entries
+	c := threeVoters(t)
+	leader := c.leader()
+	other := c.others(leader.config.Member)[0]
+	for name, sent := range map[string][]byte{
+		"damage":            {entriesMark, 0, 0, 0, 3, 1, 2, 3},
+		"an endless length": {entriesMark, 0xff, 0xff, 0xff, 0xff},
+		"another format":    {entriesMark + 1, 0, 0, 0, 3, 1, 2, 3},
+	} {
+		s, err := other.config.Network.Dial(timeout(t), leader.config.Member, address(leader.config.Member))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := s.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+			t.Fatal(err)
+		}
+		_, wrote := s.Write(sent)
+		n, err := s.Read(make([]byte, 1))
+		if n != 0 || err == nil {
+			t.Errorf("%s: it answers %d bytes, %v (%v)", name, n, err, wrote)
+		}
+		_ = s.Close() // the other end is closed
+	}
+	leader.write(t, "after")
+	c.agree(t, "after")
+}
+
+// hraft's own messages with the commit index are an hour apart here.
+func TestCommitBroadcast_ReachesFollowers(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) { o.faults.commitTimeout = time.Hour }
+	c.start(1)
+	c.join(2)
+	c.promote(2)
+	c.join(3) // a learner has no callers
+	var want []string
+	for i := range 30 {
+		want = append(want, fmt.Sprint(i))
+		c.members[uint64(1+i%2)].write(t, want[i])
+		c.agree(t, want...)
+	}
+}
+
+// Each write of the followers takes longer than the election timeout.
+func TestHeartbeat_KeepsTheLeaderOfFollowersWithSlowDisks(t *testing.T) {
+	c, disks := newSlowDiskCluster(t)
+	var first, last uint64
+	for range 5 { // on a busy machine a leader may be replaced all the same
+		leader := c.leader()
+		for id, d := range disks {
+			if id != leader.config.Member {
+				d.set(nil, testElectionTimeout*5/4)
+			}
+		}
+		first = leader.Status().Term
+		for range 8 {
+			_, _ = leader.Propose(timeout(t), []byte("x")) // its outcome is unknown if the leader changes
+		}
+		last = leader.Status().Term
+		for _, d := range disks {
+			d.set(nil, 0)
+		}
+		if first == last {
+			break
+		}
+	}
+	if first != last {
+		t.Errorf("the term rose from %d to %d during 8 writes", first, last)
+	}
+	c.agree(t)
+}
+
+// Otherwise a deposed leader that cannot deliver a checkpoint keeps its lease, and refuses
+// the pre-votes of the only other member that runs.
+func TestHeartbeat_FailsAtAMemberOfALaterTerm(t *testing.T) {
+	c := newCluster(t)
+	one, two := c.start(1), c.start(2) // without a configuration, two gets no other messages
+	one.sync(t)
+	send := func() error {
+		heartbeat := &hraft.AppendEntriesRequest{RPCHeader: one.transport.Header(), Term: one.raft.CurrentTerm()}
+		return one.transport.AppendEntries(two.id, hraft.ServerAddress(address(2)), heartbeat, new(hraft.AppendEntriesResponse))
+	}
+	if err := send(); err != nil {
+		t.Fatalf("in the same term: %v", err)
+	}
+	vote := &hraft.RequestVoteRequest{RPCHeader: one.transport.Header(), Term: one.raft.CurrentTerm() + 1, LeadershipTransfer: true}
+	if err := one.transport.RequestVote(two.id, hraft.ServerAddress(address(2)), vote, new(hraft.RequestVoteResponse)); err != nil {
+		t.Fatal(err)
+	}
+	if err := send(); !errors.Is(err, transport.ErrDeposed) {
+		t.Errorf("in a later term: %v, want %v", err, transport.ErrDeposed)
+	}
+}
+
+func TestMayVote_DelaysVotesAndCandidacy(t *testing.T) {
+	c := threeVoters(t)
+	c.leader()
+	c.kill(3)
+	allowed := make(chan struct{})
+	delayed, other := c.start(3, func(o *Config) { o.MayVote = allowed }), c.members[2]
+	requests := func(from, to *member) map[string]error {
+		address, header := hraft.ServerAddress(to.config.Address), from.transport.Header()
+		return map[string]error{
+			"a vote": from.transport.RequestVote(to.id, address,
+				&hraft.RequestVoteRequest{RPCHeader: header}, new(hraft.RequestVoteResponse)),
+			"a pre-vote": from.transport.RequestPreVote(to.id, address,
+				&hraft.RequestPreVoteRequest{RPCHeader: header}, new(hraft.RequestPreVoteResponse)),
+		}
+	}
+	for _, pair := range [][2]*member{{other, delayed}, {delayed, other}} {
+		for what, err := range requests(pair[0], pair[1]) {
+			if err == nil || !strings.Contains(err.Error(), "may not vote yet") {
+				t.Errorf("%s of member %d, asked by %d: %v", what, pair[1].config.Member, pair[0].config.Member, err)
+			}
+		}
+	}
+	other.write(t, "x") // the delayed member gets entries all the same
+	c.agree(t, "x")
+	close(allowed)
+	for _, pair := range [][2]*member{{other, delayed}, {delayed, other}} {
+		for what, err := range requests(pair[0], pair[1]) {
+			if err != nil {
+				t.Errorf("%s of member %d, asked by %d: %v", what, pair[1].config.Member, pair[0].config.Member, err)
+			}
+		}
 	}
 }

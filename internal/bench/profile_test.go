@@ -52,7 +52,7 @@ func TestLayers_FunctionsExistInCleat(t *testing.T) {
 	for _, c := range []struct{ layer, dir, receiver, method string }{
 		{"apply: read the previous revision", "kv", "batchReader", "latest"},
 		{"apply: other", "raft", "applier", "ApplyBatch"},
-		{"raft log", "raft", "raftLog", `\w+`},
+		{"raft log", "raft/internal/storage", "Log", `\w+`},
 		{"decode requests", "api", "codec", "Unmarshal"},
 		{"request handling and reads", "api", "Server", `\w+`},
 	} {

@@ -5,7 +5,8 @@
 // the large ones too. With -v the test prints each counterexample step by step.
 //
 // The model is written from the code, and nothing checks that they agree. A change to
-// one of the functions below needs the same change here.
+// one of the functions below needs the same change here. They are in raft,
+// raft/internal/storage and raft/internal/transport.
 //
 // # What is modelled
 //
@@ -17,9 +18,9 @@
 //	leader.pml    hraft's replicateTo, one read at a time; trimRequest and checkTerm
 //	              (transport.go); commit notices (commit_broadcast.go); applier.checkpoint
 //	follower.pml  hraft's appendEntries and installSnapshot, with lastLogIndex apart from
-//	              the log; snapshot_match.go; Node.install; guardedLog.DeleteRange
-//	storage.pml   guardedLog.StoreLogs, log compaction, applier.ApplyBatch; at start,
-//	              installation.resume and checkConsistency
+//	              the log; snapshot_match.go; Store.Install; GuardedLog.DeleteRange
+//	storage.pml   GuardedLog.StoreLogs, log compaction, applier.ApplyBatch; at start,
+//	              Store.Resume and checkConsistency
 //
 // A leader may send any part of its log to any member, and any reply may be lost. Most
 // messages are built and handled in one step. A slow one occupies a slot while other
@@ -42,18 +43,18 @@
 //
 // Each is 1 in the code. The test sets it to 0 and requires a violation.
 //
-//	CheckTerm        transport.checkTerm
+//	CheckTerm        Transport.checkTerm
 //	NameCommitted    a commit notice names the committed entry; its bug needs CheckTerm=0, too
 //	Locate           applier.locate
-//	SkipSnapshotted  transport.skipSnapshotted
-//	DeclineInstall   transport.installSnapshot installs nothing that the log has
-//	Rewind           transport.rewindLastIndex
-//	ExpectEmpty      guardedLog.expectEmpty
-//	KeepLast         guardedLog.deleteSnapshotted
+//	SkipSnapshotted  Transport.skipSnapshotted
+//	DeclineInstall   Transport.HandleInstallSnapshot installs nothing that the log has
+//	Rewind           Transport.rewindLastIndex
+//	ExpectEmpty      GuardedLog.expectEmpty
+//	KeepLast         GuardedLog.deleteSnapshotted
 //	TrimToEntries    trimRequest limits the commit index to the message's last entry
 //	TrimToSynced     trimRequest limits it to what the leader has synced
-//	AwaitSynced      raftLog.awaitSynced
-//	SyncOnRead       raftLog.GetLog syncs at a former leader
+//	AwaitSynced      Log.AwaitSynced
+//	SyncOnRead       Log.GetLog syncs at a former leader
 //
 // # Bounds
 //

@@ -76,7 +76,7 @@ inline compact(a) {
 	member[a].last = (member[a].log -> member[a].last : 0)
 }
 
-/* continues in checkpoint_install.go */
+/* continues in installation.go */
 #define CONTINUES(a, index, term) \
 	(member[a].last > (index) && (BEFORE(member[a].log, (index) + 1) == 0 || TERM(member[a].log, index) == (term)))
 

@@ -18,7 +18,7 @@ var coverage = flag.String("coverage", "", "measure what a search covers, and wr
 const module = "github.com/cleatd/cleat/"
 
 // A long run must execute minCoverage percent of the statements in each covered
-// package.
+// package, with its internal packages.
 var covered = []string{"raft", "state", "kv", "lease", "watch", "agent/proxy"}
 
 const minCoverage = 85
@@ -27,7 +27,7 @@ func TestSimulation_CoversTheCore(t *testing.T) {
 	if *coverage == "" {
 		t.Skip("make reach runs it")
 	}
-	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module))
+	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module)+","+module+"raft/internal/...")
 	s.counters = t.TempDir()
 	s.check(t)
 	runs, _ := filepath.Glob(filepath.Join(s.counters, "*")) // its only error is a malformed pattern
@@ -54,7 +54,7 @@ func countStatements(t *testing.T, profile string) (all, executed map[string]int
 		var block string
 		var statements, count int
 		if _, err := fmt.Sscan(line, &block, &statements, &count); err == nil { // not the header
-			name := strings.TrimPrefix(path.Dir(block), module)
+			name, _, _ := strings.Cut(strings.TrimPrefix(path.Dir(block), module), "/internal/")
 			all[name] += statements
 			executed[name] += statements * min(count, 1)
 		}

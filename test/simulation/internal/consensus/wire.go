@@ -12,7 +12,7 @@ import (
 )
 
 // The checker decodes the streams between members itself. Requests and replies alternate.
-// A stream that begins with entriesMark has cleat's encoding (raft/append_entries.go), any
+// A stream that begins with entriesMark has cleat's encoding (raft/internal/transport), any
 // other that of hashicorp/raft: a byte for the kind of request, and msgpack.
 const entriesMark = 0xe1
 

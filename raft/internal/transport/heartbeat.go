@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// How a follower answers heartbeats while its disk is slow.
+//
+// hraft's main loop writes entries and answers heartbeats, one after the other.
+// With followers whose writes take as long as the election timeout, the leader
+// would lose its lease, and terms would rise without end. So when the main loop
+// is busy, the transport answers a heartbeat itself. It changes nothing in hraft,
+// and says only what hraft would say: this member still follows that leader in
+// that term.
+
+// heartbeatWaitFraction: a heartbeat waits for hraft up to this part, 1/10, of
+// the election timeout.
+const heartbeatWaitFraction = 10
+
+// isHeartbeat says whether a message only tells that the leader is alive.
+func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
+	return a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
+}
+
+// silenceFactor: a leader sends heartbeats to a follower from which hraft had no
+// other reply for so many CommitTimeouts. hraft sends the commit index after one to
+// two of them, so an idle leader sends hardly any heartbeats.
+const silenceFactor = 2.1
+
+// awaitSilence delays a heartbeat while the follower accepts other messages of
+// this leadership. They tell both sides the same, and an idle cluster would
+// otherwise exchange twice as many.
+func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
+	t.followersMu.Lock()
+	f := t.followers[id]
+	if f == nil || f.header.Term != term {
+		t.followersMu.Unlock()
+		return
+	}
+	due := time.NewTimer(time.Until(f.accepted.Add(t.silence)))
+	f.heartbeatDue = due
+	t.followersMu.Unlock()
+	defer due.Stop()
+	select {
+	case <-due.C:
+	case <-t.closed:
+	}
+}
+
+// answerHeartbeat returns nil if hraft must answer, because the sender is not the
+// leader that this member follows. A vote is sent only after the term has
+// changed, so no leader is confirmed after this member has voted for another.
+func (t *Transport) answerHeartbeat(request *hraft.AppendEntriesRequest) *hraft.AppendEntriesResponse {
+	follower := t.raft()
+	if follower == nil || follower.State() != hraft.Follower {
+		return nil
+	}
+	_, leader := follower.LeaderWithID()
+	if leader != hraft.ServerID(request.ID) || follower.CurrentTerm() != request.Term {
+		return nil
+	}
+	t.lastHeartbeat.Store(time.Now().UnixNano())
+	return &hraft.AppendEntriesResponse{
+		RPCHeader: t.Header(), Term: request.Term, LastLog: follower.LastIndex(), Success: true,
+	}
+}
+
+// leaderSilence returns how long this member has not heard from its leader.
+func (t *Transport) leaderSilence(follower *hraft.Raft) time.Duration {
+	return min(time.Since(follower.LastContact()), time.Since(time.Unix(0, t.lastHeartbeat.Load())))
+}
+
+// Header returns the header of this member's messages.
+func (t *Transport) Header() hraft.RPCHeader {
+	self := []byte(t.self)
+	return hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: self, Addr: self}
+}

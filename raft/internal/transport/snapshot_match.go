@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
+)
+
+// How a follower matches messages against its snapshot.
+//
+// hraft's follower breaks three rules of raft here, and the transport corrects them
+// before and after it passes a message on:
+//
+//   - It finds a previous entry only in its log, so it refuses a repeated message that
+//     follows the snapshot (skipSnapshotted).
+//   - It installs a snapshot whose last entry it has, and so discards later entries
+//     that it has acknowledged (HandleInstallSnapshot).
+//   - It keeps its last index when an installation clears the log (rewindLastIndex).
+//
+// Each correction depends on the log as it is, so messages that change the log take
+// turns (logSlot). hraft's main loop handles one at a time in any case.
+
+// acquireLog returns false if the transport is closed.
+func (t *Transport) acquireLog() bool {
+	select {
+	case t.logSlot <- struct{}{}:
+		return true
+	case <-t.closed:
+		return false
+	}
+}
+
+// releaseLog keeps the slot once the transport is closed, because hraft may still be
+// handling the last message.
+func (t *Transport) releaseLog() {
+	select {
+	case <-t.closed:
+	default:
+		<-t.logSlot
+	}
+}
+
+// skipSnapshotted removes the part of a request that the snapshot covers. That part
+// is committed, so every leader that hraft accepts has the same entries.
+func (t *Transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
+	snapshot := t.store.Snapshots.Newest()
+	if snapshot.Index == 0 || request.PrevLogEntry > snapshot.Index {
+		return
+	}
+	index, term, entries := request.PrevLogEntry, request.PrevLogTerm, request.Entries
+	for len(entries) > 0 && entries[0].Index <= snapshot.Index {
+		index, term, entries = entries[0].Index, entries[0].Term, entries[1:]
+	}
+	if term > snapshot.Term || index == snapshot.Index && term != snapshot.Term {
+		return // a deposed leader's: hraft refuses it
+	}
+	request.PrevLogEntry, request.PrevLogTerm, request.Entries = 0, 0, entries // hraft checks no entry 0
+}
+
+// HandleInstallSnapshot passes an InstallSnapshot on to hraft, unless this member has the
+// checkpoint's last entry. Then the message says only that this entry is committed.
+func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest, data io.Reader) (*hraft.InstallSnapshotResponse, error) {
+	reply := &hraft.InstallSnapshotResponse{RPCHeader: t.Header()}
+	token, err := io.ReadAll(io.LimitReader(data, TokenSize)) // here, so that hraft waits for no network
+	if err != nil {
+		return reply, err
+	}
+	if !t.acquireLog() {
+		return reply, net.ErrClosed
+	}
+	defer t.releaseLog()
+	checkpoint := storage.Position{Index: request.LastLogIndex, Term: request.LastLogTerm}
+	notice := &hraft.AppendEntriesRequest{
+		RPCHeader: request.RPCHeader, Term: request.Term,
+		PrevLogEntry: checkpoint.Index, PrevLogTerm: checkpoint.Term, LeaderCommitIndex: checkpoint.Index,
+	}
+	if err := t.checkHistory(notice); err != nil {
+		return reply, err
+	}
+	t.skipSnapshotted(notice)
+	matched, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: notice})
+	if err != nil {
+		return reply, err
+	}
+	if reply.Term, reply.Success = matched.Term, matched.Success; matched.Success || matched.Term > request.Term {
+		return reply, t.store.Installation.Decline(checkpoint.Index)
+	}
+	if err := t.checkReplaceable(checkpoint); err != nil {
+		return reply, err
+	}
+	installed, err := ask[hraft.InstallSnapshotResponse](t, hraft.RPC{Command: request, Reader: bytes.NewReader(token)})
+	if err != nil {
+		return reply, err
+	}
+	if installed.Success {
+		err = t.checkInstalled(checkpoint, matched.LastLog)
+	}
+	return installed, err
+}
+
+// checkReplaceable stops a sole voter that lacks a checkpoint's last entry, for the reason
+// that Node.checkSameHistory in package raft gives.
+func (t *Transport) checkReplaceable(checkpoint storage.Position) error {
+	r := t.raft()
+	if r == nil || !storage.IsSoleVoter(r.GetConfiguration().Configuration().Servers, t.self) {
+		return nil
+	}
+	err := fmt.Errorf("%w: it is the only voter, but gets a checkpoint with an entry %d that it lacks", storage.ErrDiverged, checkpoint.Index)
+	t.fail(err)
+	return err
+}
+
+// checkInstalled makes sure that the log ends with an installed checkpoint. Before
+// the installation it ended at formerLast.
+func (t *Transport) checkInstalled(checkpoint storage.Position, formerLast uint64) error {
+	if formerLast >= checkpoint.Index {
+		if err := t.rewindLastIndex(checkpoint); err != nil {
+			return err
+		}
+	}
+	stored, err := t.store.Guarded.LastIndex()
+	if err == nil && stored != 0 {
+		err = fmt.Errorf("the log still ends at entry %d", stored)
+	}
+	if r := t.raft(); r != nil && r.LastIndex() != checkpoint.Index {
+		err = fmt.Errorf("raft claims entry %d", r.LastIndex())
+	}
+	if err != nil {
+		return t.store.Guarded.FailWrite(fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.Index, err))
+	}
+	return nil
+}
+
+// rewindLastIndex makes the checkpoint hraft's last entry. hraft lowers its last
+// index only when an entry conflicts with its log. So it gets the checkpoint's last
+// entry in a message from nobody, while the log reports a conflict and writes nothing.
+//
+// Until then hraft may campaign with its former last entry. It cannot win, because
+// that log lacked a committed entry.
+func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
+	t.store.Guarded.SetRewinding(true)
+	for {
+		request := &hraft.AppendEntriesRequest{
+			RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}, Term: max(t.currentTerm(), checkpoint.Term),
+			Entries: []*hraft.Log{{Index: checkpoint.Index, Term: checkpoint.Term, Type: hraft.LogNoop}},
+		}
+		reply, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: request})
+		if err != nil {
+			return err // the member is stopping, and the entry must not be written later
+		}
+		if reply.Term <= request.Term {
+			t.store.Guarded.SetRewinding(false)
+			return nil
+		}
+	}
+}
+
+// ask passes a message to hraft and waits for the reply, or until the transport is
+// closed.
+func ask[Reply any](t *Transport, rpc hraft.RPC) (*Reply, error) {
+	replies := make(chan hraft.RPCResponse, 1)
+	rpc.RespChan = replies
+	select {
+	case t.inbox <- rpc:
+	case <-t.closed:
+		return nil, net.ErrClosed
+	}
+	select {
+	case r := <-replies:
+		reply, _ := r.Response.(*Reply) // nil with an error
+		return reply, r.Error
+	case <-t.closed:
+		return nil, net.ErrClosed
+	}
+}

@@ -1,0 +1,412 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	hraft "github.com/hashicorp/raft"
+)
+
+// streams adapts the Network to hraft. It tracks every connection, because
+// hraft does not close those on which it waits for a reply.
+type streams struct {
+	network Network
+	id      hraft.ServerID
+	serve   func(net.Conn) // serves a stream of entries until it ends
+
+	mu     sync.Mutex
+	open   map[net.Conn]struct{} // nil once closed
+	idle   map[hraft.ServerAddress][]*entryStream
+	closed sync.Once
+
+	replacing map[hraft.ServerAddress]bool // under mu: targets to which replace opens a stream
+	work      sync.WaitGroup               // the goroutines of replace
+}
+
+func newStreams(n Network, id hraft.ServerID) *streams {
+	return &streams{
+		network: n, id: id, open: map[net.Conn]struct{}{}, idle: map[hraft.ServerAddress][]*entryStream{},
+		replacing: map[hraft.ServerAddress]bool{},
+	}
+}
+
+// trackedConn is a connection that streams.Close closes.
+type trackedConn struct {
+	net.Conn
+	streams *streams
+}
+
+func (s trackedConn) Close() error {
+	s.streams.mu.Lock()
+	delete(s.streams.open, s.Conn)
+	s.streams.mu.Unlock()
+	return s.Conn.Close()
+}
+
+// Accept returns a stream that another member opened. hraft reads each one on
+// its own goroutine.
+func (s *streams) Accept() (net.Conn, error) {
+	c, err := s.track(s.network.Accept())
+	if err != nil {
+		return nil, err
+	}
+	return &incomingConn{Conn: c, serve: s.serve}, nil
+}
+
+// incomingConn is a stream of hraft's messages, or one of entries if it begins
+// with entriesMark. Then hraft's first Read serves it until it ends.
+type incomingConn struct {
+	net.Conn
+	serve   func(net.Conn)
+	started bool
+}
+
+func (c *incomingConn) Read(p []byte) (int, error) {
+	if c.started || len(p) == 0 {
+		return c.Conn.Read(p)
+	}
+	n, err := c.Conn.Read(p[:1])
+	if c.started = n > 0; !c.started || p[0] != entriesMark {
+		return n, err
+	}
+	c.serve(c.Conn)
+	return 0, io.EOF
+}
+
+func (s *streams) Dial(target hraft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	id, address, ok := strings.Cut(string(target), "@")
+	if !ok {
+		return nil, fmt.Errorf("raft: dial %q: no member", target)
+	}
+	member, err := strconv.ParseUint(id, 16, 64)
+	if err != nil {
+		member = 0 // accepts any
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return s.track(s.network.Dial(ctx, member, address))
+}
+
+func (s *streams) track(c net.Conn, err error) (net.Conn, error) {
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.open == nil {
+		return nil, errors.Join(net.ErrClosed, c.Close())
+	}
+	s.open[c] = struct{}{}
+	return trackedConn{c, s}, nil
+}
+
+func (s *streams) Close() (err error) {
+	s.closed.Do(func() {
+		err = s.network.Close()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for c := range s.open {
+			err = errors.Join(err, c.Close())
+		}
+		s.open = nil
+	})
+	s.work.Wait()
+	return err
+}
+
+func (s *streams) Addr() net.Addr { return streamAddress(s.id) }
+
+type streamAddress string
+
+func (streamAddress) Network() string { return "raft" }
+
+func (a streamAddress) String() string { return string(a) }
+
+// entryStream is a stream of entries to another member. One goroutine at a time
+// uses it.
+type entryStream struct {
+	net.Conn
+	replies *bufio.Reader
+	buffer  []byte // for the next request
+}
+
+func (s *entryStream) expiring() bool {
+	c, ok := s.Conn.(trackedConn).Conn.(interface{ Expiring() bool }) // raft.ExpiringConn
+	return ok && c.Expiring()
+}
+
+// acquire returns an idle stream to a target, or a new one. An expiring stream
+// stays in use until its replacement is open.
+func (s *streams) acquire(target hraft.ServerAddress, timeout time.Duration) (*entryStream, error) {
+	if idle := s.takeIdle(target); idle != nil {
+		if idle.expiring() {
+			s.replace(target, timeout)
+		}
+		return idle, nil
+	}
+	return s.openEntryStream(target, timeout)
+}
+
+func (s *streams) openEntryStream(target hraft.ServerAddress, timeout time.Duration) (*entryStream, error) {
+	c, err := s.Dial(target, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return &entryStream{Conn: c, replies: bufio.NewReader(c), buffer: []byte{entriesMark}}, nil
+}
+
+// takeIdle returns an idle stream to a target, or nil.
+func (s *streams) takeIdle(target hraft.ServerAddress) *entryStream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := len(s.idle[target])
+	if n == 0 {
+		return nil
+	}
+	idle := s.idle[target][n-1]
+	s.idle[target] = s.idle[target][:n-1]
+	return idle
+}
+
+// replace opens a stream to a target in the background. If that fails, the next
+// acquire tries it again.
+func (s *streams) replace(target hraft.ServerAddress, timeout time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.open == nil || s.replacing[target] {
+		return
+	}
+	s.replacing[target] = true
+	s.work.Go(func() {
+		next, err := s.openEntryStream(target, timeout)
+		s.mu.Lock()
+		delete(s.replacing, target)
+		var old []*entryStream
+		if err == nil {
+			old, s.idle[target] = s.idle[target], nil
+		}
+		s.mu.Unlock()
+		if err == nil {
+			s.release(target, next)
+		}
+		for _, idle := range old {
+			s.release(target, idle)
+		}
+	})
+}
+
+// release makes a stream idle again. It closes an expiring one if there is
+// another.
+func (s *streams) release(target hraft.ServerAddress, idle *entryStream) {
+	expiring := idle.expiring()
+	s.mu.Lock()
+	others := len(s.idle[target])
+	keep := s.open != nil && others < StreamPool && !(expiring && others > 0)
+	if keep {
+		s.idle[target] = append(s.idle[target], idle)
+	}
+	s.mu.Unlock()
+	if !keep {
+		_ = idle.Close() // nothing is in progress on it
+	}
+}
+
+// retryBroken repeats send while it fails because its stream was broken: an
+// idle stream may lead to a process that has ended since, and the member has
+// been restarted. Otherwise a vote request or a leadership transfer would be
+// lost, which costs an election timeout. Receiving a message twice does no
+// harm.
+func retryBroken(send func() error) error {
+	err := send()
+	for range StreamPool {
+		if !isBroken(err) {
+			break
+		}
+		err = send()
+	}
+	return err
+}
+
+// isBroken says whether the other end has closed the stream. A member that was
+// never reached does not count.
+func isBroken(err error) bool {
+	for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE} {
+		if errors.Is(err, gone) {
+			return !errors.Is(err, ErrUnreachable)
+		}
+	}
+	return false
+}
+
+// exchange sends entries and waits for the reply. Between the two it calls sent, if
+// that is set.
+func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, sent func()) error {
+	if err := t.checkTerm(request.Term); err != nil {
+		return err
+	}
+	return retryBroken(func() error { return t.exchangeOnce(target, request, reply, sent) })
+}
+
+func (t *Transport) exchangeOnce(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, sent func()) error {
+	s, err := t.streams.acquire(target, t.timeout)
+	if err != nil {
+		return err
+	}
+	message, err := s.roundTrip(request, t.timeout, sent)
+	if err != nil {
+		return errors.Join(err, s.Close())
+	}
+	t.streams.release(target, s)
+	return decodeEntriesReply(message, reply)
+}
+
+func (s *entryStream) roundTrip(request *hraft.AppendEntriesRequest, timeout time.Duration, sent func()) ([]byte, error) {
+	if err := s.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return nil, err
+	}
+	out := encodeEntries(s.buffer, request)
+	if s.buffer = out[:0]; cap(out) > maxBufferBytes {
+		s.buffer = nil
+	}
+	if _, err := s.Write(out); err != nil {
+		return nil, err
+	}
+	if sent != nil {
+		sent()
+	}
+	return readMessage(s.replies, maxReplyBytes)
+}
+
+const (
+	maxBufferBytes = 1 << 20 // larger buffers are not kept
+	maxReplyBytes  = 1 << 16 // only an error's text varies in length
+)
+
+// serveEntries answers the requests on a stream of entries until it ends.
+func (t *Transport) serveEntries(c net.Conn) {
+	from, replies := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
+	var out []byte
+	for {
+		message, err := readMessage(from, maxEntriesBytes)
+		if err != nil {
+			return // the sender opens another stream
+		}
+		request, err := decodeEntries(message)
+		if err != nil {
+			t.log.Warn("raft: closed a stream with a damaged message", "cause", err)
+			return
+		}
+		reply, err := t.HandleAppendEntries(request, replies)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		out = encodeEntriesReply(out[:0], reply, err)
+		if _, err := c.Write(out); err != nil {
+			return
+		}
+	}
+}
+
+// HandleAppendEntries passes a request on to hraft, and returns its reply. Heartbeats do not
+// wait for a busy hraft (heartbeat.go).
+func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+	if fromDeposedLeader(request) { // an older version may send it
+		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, ErrDeposed
+	}
+	var busy <-chan time.Time
+	if isHeartbeat(request) {
+		timer := time.NewTimer(t.leaderTimeout / heartbeatWaitFraction)
+		defer timer.Stop()
+		busy = timer.C
+	} else {
+		if !t.acquireLog() {
+			return nil, net.ErrClosed
+		}
+		defer t.releaseLog()
+		if err := t.checkHistory(request); err != nil {
+			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
+		}
+		t.skipSnapshotted(request)
+		if err := t.store.Guarded.CheckRoom(request); err != nil {
+			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
+		}
+	}
+	for {
+		select {
+		case t.inbox <- hraft.RPC{Command: request, RespChan: replies}:
+			select {
+			case r := <-replies:
+				return r.Response.(*hraft.AppendEntriesResponse), r.Error
+			case <-t.closed:
+				return nil, net.ErrClosed
+			}
+		case <-busy:
+			if reply := t.answerHeartbeat(request); reply != nil {
+				return reply, nil
+			}
+			busy = nil
+		case <-t.closed:
+			return nil, net.ErrClosed
+		}
+	}
+}
+
+var errBusy = errors.New("raft: member is busy writing")
+
+// receive passes on the messages from hraft's own streams. A vote request waits
+// until this member may vote, and no other message waits behind it.
+func (t *Transport) receive() {
+	for {
+		select {
+		case rpc := <-t.NetworkTransport.Consumer():
+			if request, ok := rpc.Command.(*hraft.InstallSnapshotRequest); ok {
+				t.work.Go(func() { rpc.Respond(t.HandleInstallSnapshot(request, rpc.Reader)) })
+				continue
+			}
+			if !isVoteRequest(rpc) || t.votes() {
+				t.deliver(rpc)
+				continue
+			}
+			t.work.Go(func() {
+				if err := t.awaitMayVote(); err != nil {
+					rpc.Respond(nil, err)
+					return
+				}
+				t.deliver(rpc)
+			})
+		case <-t.closed:
+			return
+		}
+	}
+}
+
+// deliver passes a message to hraft. The order to start an election is refused
+// if hraft is busy for so long that the leader has given up: a late election
+// would only disturb it.
+func (t *Transport) deliver(rpc hraft.RPC) {
+	t.acceptVoteRequest(rpc)
+	var expired <-chan time.Time
+	if _, ok := rpc.Command.(*hraft.TimeoutNowRequest); ok {
+		expired = time.After(t.leaderTimeout)
+	}
+	select {
+	case t.inbox <- rpc:
+	case <-expired:
+		rpc.Respond(nil, errBusy)
+	case <-t.closed:
+	}
+}
+
+// Consumer returns the messages of other members to hraft.
+func (t *Transport) Consumer() <-chan hraft.RPC { return t.inbox }

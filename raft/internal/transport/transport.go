@@ -1,0 +1,376 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package transport
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/storage"
+)
+
+const (
+	// MaxCommandBytes is the size of the largest command that a message can carry.
+	MaxCommandBytes = 32 << 20
+	// maxMessageBytes limits the entries in one message, unless a single entry
+	// is larger. hraft limits their number only.
+	maxMessageBytes = 8 << 20
+	// StreamPool is the number of idle streams to a member that are kept.
+	StreamPool = 3
+)
+
+// ErrUnreachable is the error of a Network whose request certainly did not arrive.
+var ErrUnreachable = errors.New("raft: member not reached")
+
+// Network is the part of raft.Network that carries streams.
+type Network interface {
+	Dial(ctx context.Context, member uint64, address string) (net.Conn, error)
+	Accept() (net.Conn, error)
+	Close() error
+}
+
+// Config has the dependencies of a [Transport]. Only MayVote may be nil.
+type Config struct {
+	Self    hraft.ServerID
+	Network Network // closed with the transport
+	Store   *storage.Store
+	MayVote <-chan struct{} // closed once this member may take part in elections; nil: at once
+
+	ElectionTimeout time.Duration
+	LeaderTimeout   time.Duration // how long a silent leader keeps this member's vote
+	CommitTimeout   time.Duration // hraft's
+
+	Logger        *slog.Logger
+	LibraryLogger hclog.Logger // for hraft
+
+	// Raft returns nil until hraft, which needs the transport to start, has started.
+	Raft func() *hraft.Raft
+	// Resolve returns the address at which to dial a member of the configuration.
+	Resolve func(hraft.ServerID, hraft.ServerAddress) string
+	// LastApplied returns the last applied entry.
+	LastApplied func() *storage.Position
+	// SendCheckpoint returns once the member has prepared the checkpoint.
+	SendCheckpoint func(id hraft.ServerID, address string, c *OutgoingCheckpoint) error
+	// Fail stops the member, and Failed returns why it has stopped, or nil.
+	Fail   func(error)
+	Failed func() error
+}
+
+// Transport is hraft's transport. All methods may be called concurrently.
+type Transport struct {
+	*hraft.NetworkTransport
+	self           hraft.ServerID
+	streams        *streams
+	timeout        time.Duration // of one message
+	leaderTimeout  time.Duration // how long a silent leader keeps this member's vote
+	silence        time.Duration // after which a follower gets a heartbeat
+	raft           func() *hraft.Raft
+	inbox          chan hraft.RPC // messages of other members, for hraft
+	store          *storage.Store
+	logSlot        chan struct{}   // holds one: hraft handles a message that may change the log
+	work           sync.WaitGroup  // receive, and the messages that it handles apart
+	mayVote        <-chan struct{} // Config.MayVote
+	resolve        func(hraft.ServerID, hraft.ServerAddress) string
+	log            *slog.Logger
+	fail           func(error)
+	failed         func() error
+	lastApplied    func() *storage.Position
+	sendCheckpoint func(id hraft.ServerID, address string, c *OutgoingCheckpoint) error
+	currentTerm    func() uint64 // 0 until hraft is started
+	lastHeartbeat  atomic.Int64  // when the transport answered one itself, in Unix nanoseconds
+
+	unreachableMu sync.Mutex
+	unreachable   map[hraft.ServerID]chan struct{} // closed when a message arrives again
+	closed        chan struct{}                    // closed by Close
+	closeOnce     sync.Once
+
+	mutedMu sync.Mutex
+	muted   chan struct{} // nil unless muted; closed by Unmute
+
+	followersMu  sync.Mutex // protects what follows: see commit_broadcast.go
+	followers    map[hraft.ServerID]*follower
+	waitingCalls map[hraft.ServerID]int // calls of a follower that wait for a commit
+	committed    storage.Position       // the newest entry that this member has seen committed as the leader
+	replicated   chan struct{}          // if set, closed when a follower has accepted a message
+	lastCommit   time.Time
+	delaying     bool        // the last two commits were less than commitDelay apart
+	flushTimer   *time.Timer // valid while flushPending
+	flushPending bool
+}
+
+// New returns a transport that accepts streams until it is closed.
+func New(c Config) *Transport {
+	s := newStreams(c.Network, c.Self)
+	t := &Transport{
+		self:           c.Self,
+		streams:        s,
+		timeout:        messageTimeout(c.ElectionTimeout),
+		leaderTimeout:  c.LeaderTimeout,
+		silence:        time.Duration(silenceFactor * float64(c.CommitTimeout)),
+		raft:           c.Raft,
+		inbox:          make(chan hraft.RPC),
+		store:          c.Store,
+		logSlot:        make(chan struct{}, 1),
+		mayVote:        c.MayVote,
+		resolve:        c.Resolve,
+		sendCheckpoint: c.SendCheckpoint,
+		log:            c.Logger,
+		fail:           c.Fail,
+		failed:         c.Failed,
+		lastApplied:    c.LastApplied,
+		unreachable:    map[hraft.ServerID]chan struct{}{},
+		closed:         make(chan struct{}),
+		followers:      map[hraft.ServerID]*follower{},
+		waitingCalls:   map[hraft.ServerID]int{},
+	}
+	t.currentTerm = func() uint64 {
+		if r := t.raft(); r != nil {
+			return r.CurrentTerm()
+		}
+		return 0
+	}
+	s.serve = t.serveEntries // set before hraft's transport accepts streams
+	t.NetworkTransport = hraft.NewNetworkTransportWithConfig(&hraft.NetworkTransportConfig{
+		Stream: s, MaxPool: StreamPool, Timeout: t.timeout,
+		// No pipelines: one group at a time is being committed, and hraft's
+		// pipeline hangs forever, and replication with it, when another reply
+		// follows one that refuses entries.
+		MaxRPCsInFlight: 1,
+		Logger:          c.LibraryLogger, MsgpackUseNewTimeFormat: true,
+	})
+	t.TimeoutScale = 1 // in bytes: see TokenSize
+	t.work.Go(t.receive)
+	return t
+}
+
+// messageTimeout limits one message. A full message must reach a slow disk
+// within it. After a network failure it also delays the first message on a
+// stream that hangs.
+func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * electionTimeout }
+
+// unreachableTimeout limits how long entries wait for a heartbeat. hraft sends
+// heartbeats to a removed member, too, as long as entries for it wait.
+const unreachableTimeout = 5 * time.Minute
+
+func (t *Transport) LocalAddr() hraft.ServerAddress { return hraft.ServerAddress(t.self) }
+
+func (t *Transport) EncodePeer(id hraft.ServerID, _ hraft.ServerAddress) []byte { return []byte(id) }
+
+// target is the address that streams.Dial splits again. hraft's pool keeps
+// streams by target, so a member that moved gets new ones.
+func (t *Transport) target(id hraft.ServerID, address hraft.ServerAddress) hraft.ServerAddress {
+	return hraft.ServerAddress(string(id) + "@" + t.resolve(id, address))
+}
+
+// ErrDeposed is the error of a message from an earlier term.
+var ErrDeposed = errors.New("raft: the sender no longer leads in the term of its message")
+
+// checkTerm refuses a finished message of an earlier term. hraft's goroutines for
+// replication outlive their leadership, and read a message's entries and commit index
+// one by one. If the next leader overwrites the log meanwhile, the message joins two
+// logs, and its receiver would commit entries that no majority has. The term rises
+// before the log changes, so a message that passes was read from one log.
+func (t *Transport) checkTerm(term uint64) error {
+	if t.currentTerm() != term {
+		return ErrDeposed
+	}
+	return nil
+}
+
+// fromDeposedLeader reports whether a message has entries of a newer term than its own,
+// as a version without checkTerm may send it. The receiver would store them without ever
+// having known their term, and could not start again.
+func fromDeposedLeader(args *hraft.AppendEntriesRequest) bool {
+	_, term := lastEntry(args)
+	return term > args.Term
+}
+
+func (t *Transport) AppendEntries(id hraft.ServerID, a hraft.ServerAddress,
+	args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+	trimRequest(args, t.store.Log.FirstUnsynced())
+	if isHeartbeat(args) {
+		t.awaitSilence(id, args.Term)
+	}
+	t.awaitUnmuted()
+	err := t.exchange(t.target(id, a), args, resp, func() { t.noteSent(id, args) })
+	switch {
+	case errors.Is(err, ErrDeposed): // says nothing about the member
+	case isHeartbeat(args):
+		t.noteReachable(id, err)
+		if err == nil && resp.Term > args.Term {
+			return ErrDeposed // hraft would ignore the term, and take the response for support
+		}
+	case err != nil:
+		t.noteReplicated(id, a, args, false)
+		t.awaitReachable(id)
+	default:
+		t.noteReachable(id, nil) // no heartbeat follows while other messages arrive
+		t.noteReplicated(id, a, args, resp.Success)
+	}
+	return err
+}
+
+// Mute delays all messages to other members until Unmute.
+func (t *Transport) Mute() {
+	t.mutedMu.Lock()
+	defer t.mutedMu.Unlock()
+	if t.muted == nil {
+		t.muted = make(chan struct{})
+	}
+}
+
+func (t *Transport) Unmute() {
+	t.mutedMu.Lock()
+	defer t.mutedMu.Unlock()
+	if t.muted != nil {
+		close(t.muted)
+		t.muted = nil
+	}
+}
+
+func (t *Transport) awaitUnmuted() {
+	t.mutedMu.Lock()
+	muted := t.muted
+	t.mutedMu.Unlock()
+	if muted == nil {
+		return
+	}
+	select {
+	case <-muted:
+	case <-t.closed:
+	}
+}
+
+// noteReachable notes that a member has answered, or why a heartbeat did not reach it.
+func (t *Transport) noteReachable(id hraft.ServerID, cause error) {
+	t.unreachableMu.Lock()
+	defer t.unreachableMu.Unlock()
+	reachable, known := t.unreachable[id]
+	switch {
+	case cause == nil && known:
+		close(reachable)
+		delete(t.unreachable, id)
+		t.log.Info("member answers again", "member", string(id))
+	case cause != nil && !known:
+		t.unreachable[id] = make(chan struct{})
+		select {
+		case <-t.closed: // this member is stopping
+		default:
+			t.log.Warn("member does not answer", "member", string(id), "cause", cause)
+		}
+	}
+}
+
+// IsUnreachable reports whether a member has not responded since a heartbeat failed.
+func (t *Transport) IsUnreachable(s hraft.Server) bool {
+	t.unreachableMu.Lock()
+	defer t.unreachableMu.Unlock()
+	_, known := t.unreachable[s.ID]
+	return known
+}
+
+// awaitReachable waits until a member answers again.
+func (t *Transport) awaitReachable(id hraft.ServerID) {
+	t.unreachableMu.Lock()
+	reachable, known := t.unreachable[id]
+	t.unreachableMu.Unlock()
+	if !known {
+		return
+	}
+	timeout := time.NewTimer(unreachableTimeout)
+	defer timeout.Stop()
+	select {
+	case <-reachable:
+	case <-t.closed:
+	case <-timeout.C:
+	}
+}
+
+func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,
+	args *hraft.RequestVoteRequest, resp *hraft.RequestVoteResponse) error {
+	if err := t.awaitMayVote(); err != nil {
+		return err
+	}
+	return retryBroken(func() error { return t.NetworkTransport.RequestVote(id, t.target(id, a), args, resp) })
+}
+
+func (t *Transport) RequestPreVote(id hraft.ServerID, a hraft.ServerAddress,
+	args *hraft.RequestPreVoteRequest, resp *hraft.RequestPreVoteResponse) error {
+	if err := t.awaitMayVote(); err != nil {
+		return err
+	}
+	return retryBroken(func() error { return t.NetworkTransport.RequestPreVote(id, t.target(id, a), args, resp) })
+}
+
+func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
+	args *hraft.InstallSnapshotRequest, resp *hraft.InstallSnapshotResponse, data io.Reader) error {
+	c, ok := data.(*OutgoingCheckpoint)
+	if !ok { // this member is installing a checkpoint itself
+		return ErrNothingApplied
+	}
+	if err := t.checkTerm(args.Term); err != nil {
+		return err
+	}
+	err := t.sendCheckpoint(id, t.resolve(id, a), c)
+	if err == nil {
+		err = retryBroken(func() error {
+			c.Reset(make([]byte, TokenSize)) // each attempt reads it
+			return t.NetworkTransport.InstallSnapshot(id, t.target(id, a), args, resp, c)
+		})
+	}
+	if err != nil {
+		err = errors.Join(err, c.Close()) // an unreachable member gets a newer one later
+		t.showHistory(t.target(id, a), args)
+		t.awaitReachable(id)
+	}
+	return err
+}
+
+// StartElection makes a follower start an election at once. Others vote for it
+// although they have a leader.
+func (t *Transport) StartElection(id hraft.ServerID, a hraft.ServerAddress) error {
+	request := hraft.TimeoutNowRequest{RPCHeader: t.Header()}
+	return retryBroken(func() error {
+		return t.NetworkTransport.TimeoutNow(id, t.target(id, a), &request, new(hraft.TimeoutNowResponse))
+	})
+}
+
+// SetHeartbeatHandler keeps heartbeats off hraft's fast path.
+func (t *Transport) SetHeartbeatHandler(func(hraft.RPC)) {}
+
+// Close closes all streams, so that nothing in hraft waits for another member.
+func (t *Transport) Close() error {
+	t.closeOnce.Do(func() {
+		close(t.closed)
+		t.followersMu.Lock()
+		defer t.followersMu.Unlock()
+		clear(t.followers)
+	})
+	err := t.NetworkTransport.Close()
+	t.work.Wait()
+	return err
+}
+
+// trimRequest limits a message to maxMessageBytes, and its commit index to its
+// last entry and to what this member has fsynced. hraft continues after the
+// last entry that it finds in args.
+func trimRequest(args *hraft.AppendEntriesRequest, firstUnsynced uint64) {
+	bytes := 0
+	for i, entry := range args.Entries {
+		bytes += len(entry.Data)
+		if i > 0 && bytes > maxMessageBytes {
+			args.Entries = args.Entries[:i]
+			break
+		}
+	}
+	args.LeaderCommitIndex = min(args.LeaderCommitIndex, args.PrevLogEntry+uint64(len(args.Entries)), firstUnsynced-1)
+}
