@@ -3,7 +3,6 @@
 package ca
 
 import (
-	"math"
 	"net/http"
 	"net/netip"
 	"runtime"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 )
 
 // Limits for strangers. A client is one IPv4 address or one IPv6 /64 network, which
@@ -30,29 +30,16 @@ const (
 	maxClients  = 1 << 16         // that are remembered
 )
 
-// tokenBucket limits a rate.
-type tokenBucket struct {
-	left float64
-	seen time.Time
-}
-
-func (b *tokenBucket) take(now time.Time, rate, burst float64) bool {
-	if b.seen.IsZero() {
-		b.left = rate * burst
-	}
-	b.left = math.Min(rate*burst, b.left+rate*max(now.Sub(b.seen), 0).Seconds())
-	b.seen = now
-	if b.left < 1 {
-		return false
-	}
-	b.left--
-	return true
+// newBucket returns a full token bucket that holds the tokens of that many seconds.
+func newBucket(perSecond, seconds int) *rate.Limiter {
+	return rate.NewLimiter(rate.Limit(perSecond), perSecond*seconds)
 }
 
 // clientUsage is the state of one client.
 type clientUsage struct {
 	connections                  int
-	handshakes, requests, writes tokenBucket
+	handshakes, requests, writes *rate.Limiter
+	lastHandshake                time.Time
 }
 
 // limiter bounds connections, handshakes and requests.
@@ -63,7 +50,7 @@ type limiter struct {
 
 	mu          sync.Mutex
 	connections int                         // under mu
-	handshakes  tokenBucket                 // under mu
+	handshakes  *rate.Limiter               // under mu
 	clients     map[netip.Addr]*clientUsage // under mu
 	swept       time.Time                   // under mu
 }
@@ -71,7 +58,8 @@ type limiter struct {
 func newLimiter(refused *prometheus.CounterVec) *limiter {
 	return &limiter{
 		slots: make(chan struct{}, max(1, cores()/4)), refused: refused,
-		clients: make(map[netip.Addr]*clientUsage),
+		handshakes: newBucket(handshakesPerCore*cores(), totalBurst),
+		clients:    make(map[netip.Addr]*clientUsage),
 	}
 }
 
@@ -80,14 +68,18 @@ func (l *limiter) clientLocked(from netip.Addr, now time.Time) *clientUsage {
 	if now.Sub(l.swept) > clientTTL {
 		l.swept = now
 		for address, usage := range l.clients {
-			if usage.connections == 0 && now.Sub(usage.handshakes.seen) > clientTTL {
+			if usage.connections == 0 && now.Sub(usage.lastHandshake) > clientTTL {
 				delete(l.clients, address)
 			}
 		}
 	}
 	usage := l.clients[from]
 	if usage == nil && len(l.clients) < maxClients {
-		usage = new(clientUsage)
+		usage = &clientUsage{
+			handshakes: newBucket(handshakesPerClient, clientBurst),
+			requests:   newBucket(requestsPerClient, clientBurst),
+			writes:     newBucket(writesPerClient, clientBurst),
+		}
 		l.clients[from] = usage
 	}
 	return usage
@@ -98,8 +90,11 @@ func (l *limiter) admit(from netip.Addr, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	usage := l.clientLocked(from, now)
-	if l.connections >= maxConnections || usage == nil || usage.connections >= maxConnectionsPerClient || !usage.handshakes.take(now, handshakesPerClient, clientBurst) ||
-		!l.handshakes.take(now, handshakesPerCore*float64(cores()), totalBurst) {
+	hasRoom := l.connections < maxConnections && usage != nil && usage.connections < maxConnectionsPerClient
+	if hasRoom {
+		usage.lastHandshake = now
+	}
+	if !hasRoom || !usage.handshakes.AllowN(now, 1) || !l.handshakes.AllowN(now, 1) {
 		l.refused.WithLabelValues("connection").Inc()
 		return false
 	}
@@ -122,7 +117,7 @@ func (l *limiter) allowRequest(from netip.Addr, writes bool, now time.Time) bool
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	usage := l.clientLocked(from, now)
-	if usage == nil || !usage.requests.take(now, requestsPerClient, clientBurst) || writes && !usage.writes.take(now, writesPerClient, clientBurst) {
+	if usage == nil || !usage.requests.AllowN(now, 1) || writes && !usage.writes.AllowN(now, 1) {
 		l.refused.WithLabelValues("request").Inc()
 		return false
 	}
@@ -155,5 +150,5 @@ func (s *Server) limitRate(next http.Handler) http.Handler {
 	})
 }
 
-// cores does not count the spare processor that cleatd has on small machines.
+// cores returns the number of CPUs that the process can use.
 func cores() int { return min(runtime.GOMAXPROCS(0), runtime.NumCPU()) }

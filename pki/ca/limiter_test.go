@@ -12,11 +12,11 @@ import (
 )
 
 func TestLimiter_TokenBucketKeepsItsRate(t *testing.T) {
-	var b tokenBucket
+	b := newBucket(5, clientBurst)
 	now := time.Now()
 	given := 0
 	for range 1000 {
-		if b.take(now, 5, clientBurst) {
+		if b.AllowN(now, 1) {
 			given++
 		}
 	}
@@ -25,7 +25,7 @@ func TestLimiter_TokenBucketKeepsItsRate(t *testing.T) {
 	}
 	given = 0
 	for range 1000 {
-		if b.take(now.Add(2*time.Second), 5, clientBurst) {
+		if b.AllowN(now.Add(2*time.Second), 1) {
 			given++
 		}
 	}
