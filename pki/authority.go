@@ -89,17 +89,10 @@ type Authority struct {
 	identityOptions atomic.Pointer[identityOptions]
 	saveMu          sync.Mutex // held while the identity or the CA is replaced
 
-	// recordPending holds a token while the ledger may lack the certificate in use.
-	// Open and renewals put it in, Run takes it out.
-	recordPending chan struct{}
-
-	// confirmPending holds a token while the cluster may not know which version of
-	// the CA this member uses. Changes put it in, Run takes it out.
-	confirmPending chan struct{}
-
-	// renewalChanged holds a token when Run must compute the time of the next
-	// renewal again.
-	renewalChanged chan struct{}
+	// Run receives these signals.
+	recordPending  signal // the ledger may lack the certificate in use
+	confirmPending signal // the cluster may not know which version of the CA this member uses
+	renewalChanged signal // the time of the next renewal may have changed
 
 	audit       *audit.Log
 	revocations revocations
@@ -144,7 +137,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if c.keyStore, err = openKeyStore(c); err != nil {
 		return nil, err
 	}
-	a := &Authority{config: c, keyStore: c.keyStore, log: c.Logger, recordPending: make(chan struct{}, 1), confirmPending: make(chan struct{}, 1), renewalChanged: make(chan struct{}, 1), keySyncPending: make(chan struct{}, 1)}
+	a := &Authority{config: c, keyStore: c.keyStore, log: c.Logger, recordPending: make(signal, 1), confirmPending: make(signal, 1), renewalChanged: make(signal, 1), keySyncPending: make(chan struct{}, 1)}
 	a.identityOptions.Store(&identityOptions{hosts, c.MemberTTL})
 	a.audit = audit.New(auditLedger{c.Ledger}, c.MemberID, c.Logger)
 	if err := a.loadRevocations(); err != nil {
@@ -166,7 +159,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 
 func (a *Authority) openIdentity(ctx context.Context) error {
 	if a.config.Offline {
-		a.recordLater()
+		a.recordPending.send()
 	}
 	id, err := a.loadIdentity()
 	if err == nil {
@@ -204,7 +197,7 @@ func (a *Authority) useIdentity(id *identity) {
 	id = id.withChain(a.ca(), a.config.MemberID)
 	a.identity.Store(id)
 	a.metrics.expires("member", id.certificate.Leaf)
-	a.confirmLater()
+	a.confirmPending.send()
 }
 
 func (a *Authority) logIdentity(what string, more ...any) {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/smallstep/certificates/cas"
 	casapi "github.com/smallstep/certificates/cas/apiv1"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // generation is a root with its intermediate. It never changes.
@@ -245,7 +247,7 @@ func newSerialNumber() *big.Int {
 }
 
 func caTemplate(kind string, cluster uint64, number int, now time.Time, leavesOnly bool) *x509.Certificate {
-	name := fmt.Sprintf("cleat %s %s", kind, hexID(cluster))
+	name := fmt.Sprintf("cleat %s %s", kind, hexid.Padded(cluster))
 	if number > 1 {
 		name += fmt.Sprintf(" no. %d", number)
 	}

@@ -19,6 +19,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // externalCA is a CA outside the cluster.
@@ -268,7 +270,7 @@ func TestCAImport_RefusesNameConstraintsThatExcludeAMember(t *testing.T) {
 		"three.example.org": excluding(func(c *x509.Certificate) { c.ExcludedDNSDomains = []string{"example.org"} }),
 	} {
 		err := first.Import(t.Context(), EncodePEM(ca.cert, root.cert), ca.keyPEM(), "")
-		if !errors.Is(err, ErrImport) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), memberPrefix+hexID(3)) {
+		if !errors.Is(err, ErrImport) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), memberPrefix+hexid.Padded(3)) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 const (
@@ -197,7 +198,7 @@ func createCA(ctx context.Context, c Config) ([]byte, error) {
 		return nil, fmt.Errorf("record the CA: %w", err)
 	}
 	if done {
-		c.Logger.Info("certificate authority created", "cluster", hexID(c.ClusterID))
+		c.Logger.Info("certificate authority created", "cluster", hexid.Padded(c.ClusterID))
 		return raw, nil
 	}
 	raw, err = c.Ledger.Get(ctx, caBucket, []byte(caKey))
@@ -240,5 +241,3 @@ func keyMatches(cert *x509.Certificate, key crypto.Signer) bool {
 	public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
 	return ok && public.Equal(cert.PublicKey)
 }
-
-func hexID(id uint64) string { return fmt.Sprintf("%016x", id) }

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/durable"
 )
 
@@ -32,7 +33,8 @@ func (a *Authority) followCA(ctx context.Context) {
 	if a.config.Replica == nil {
 		return
 	}
-	for delay := minRetry; ; {
+	retry := backoff.Delay{Min: minRetry, Max: maxRetry}
+	for {
 		changed := a.config.Replica.Changed(caBucket)
 		raw, err := a.config.Replica.Get(caBucket, []byte(caKey))
 		if err == nil {
@@ -40,10 +42,11 @@ func (a *Authority) followCA(ctx context.Context) {
 		}
 		var again <-chan time.Time
 		if err != nil {
+			delay := retry.Next()
 			a.log.Warn("CA change not applied; retrying", "err", err, "retry_in", delay)
-			again, delay = time.After(delay), min(2*delay, maxRetry)
+			again = time.After(delay)
 		} else {
-			delay = minRetry
+			retry.Reset()
 		}
 		select {
 		case <-ctx.Done():
@@ -117,16 +120,8 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 	a.updateExpiryMetrics()
 	a.log.Info("CA changed", "version", i.record.Version,
 		"intermediate", i.intermediate.SerialNumber.String(), "roots", len(i.roots))
-	a.wakeRenewal()
+	a.renewalChanged.send()
 	return true, nil
-}
-
-// wakeRenewal makes Run compute the time of the next renewal again.
-func (a *Authority) wakeRenewal() {
-	select {
-	case a.renewalChanged <- struct{}{}:
-	default: // Run has yet to take the last token
-	}
 }
 
 // update returns a copy of the record with a change and the next version.

@@ -166,7 +166,7 @@ func (a *Authority) reopenCA() error {
 	}
 	a.issuer.Store(i)
 	a.updateLockedMetric()
-	a.wakeRenewal()
+	a.renewalChanged.send()
 	return nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
 )
 
@@ -214,7 +215,7 @@ func (r caRecord) clusterKeyID() string {
 func hexIDs(members []uint64) string {
 	var ids []string
 	for _, m := range members {
-		ids = append(ids, hexID(m))
+		ids = append(ids, hexid.Padded(m))
 	}
 	return strings.Join(slices.Compact(ids), ", ")
 }

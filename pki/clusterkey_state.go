@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
 )
 
@@ -164,7 +165,7 @@ func (a *Authority) ConfirmExport(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: key %s was exported, but the CA is now sealed with %s; export again", ErrClusterKey, id, now)
 	}
 	err := a.updateKeyState(ctx, func(s *keyState) error {
-		s.Exported = &keyExport{Key: id, At: time.Now().UTC().Truncate(time.Second), By: hexID(a.config.MemberID)}
+		s.Exported = &keyExport{Key: id, At: time.Now().UTC().Truncate(time.Second), By: hexid.Padded(a.config.MemberID)}
 		return nil
 	})
 	if err == nil {

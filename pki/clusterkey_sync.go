@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
 )
 
@@ -51,7 +53,7 @@ func (a *Authority) ShareClusterKey(ctx context.Context, member uint64, r Cluste
 			return by.sealBytes(roleClusterKey, wanted.secret), nil
 		}
 	}
-	return nil, fmt.Errorf("%w: member %s has no key in common with this one", ErrClusterKey, hexID(member))
+	return nil, fmt.Errorf("%w: member %s has no key in common with this one", ErrClusterKey, hexid.Padded(member))
 }
 
 // ensureClusterKey saves the key in this member's key store; it fetches it from
@@ -105,19 +107,21 @@ func (a *Authority) bucketChanged(bucket string) <-chan struct{} {
 // syncKeys fetches the keys that the ledger names, records which keys this member
 // has, and deletes old ones, until ctx ends.
 func (a *Authority) syncKeys(ctx context.Context) {
-	for delay := minRetry; ; {
+	retry := backoff.Delay{Min: minRetry, Max: maxRetry}
+	for {
 		keys, ca := a.bucketChanged(keysBucket), a.bucketChanged(caBucket)
 		err := a.syncKeysOnce(ctx)
 		var again <-chan time.Time
 		if err != nil && ctx.Err() == nil {
+			delay := retry.Next()
 			level := slog.LevelDebug // a starting member has no leader yet
 			if delay > maxQuietRetry {
 				level = slog.LevelWarn
 			}
 			a.log.Log(ctx, level, "cluster key synchronization failed; retrying", "err", err, "retry_in", delay)
-			again, delay = time.After(delay), min(2*delay, maxRetry)
+			again = time.After(delay)
 		} else {
-			delay = minRetry
+			retry.Reset()
 		}
 		select {
 		case <-ctx.Done():
@@ -172,7 +176,7 @@ func (a *Authority) fetchMissingKeys(ctx context.Context, s keyState) error {
 
 // recordHeldKeys records which keys this member has, if that has changed.
 func (a *Authority) recordHeldKeys(ctx context.Context) error {
-	key := []byte(keyHolderPrefix + hexID(a.config.MemberID))
+	key := []byte(keyHolderPrefix + hexid.Padded(a.config.MemberID))
 	raw, err := a.config.Ledger.Get(ctx, keysBucket, key)
 	if err != nil {
 		return err

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -83,7 +84,7 @@ func (a *Authority) ownSubject() subject {
 
 func memberSubject(cluster, member uint64, hosts []string) subject {
 	return subject{
-		name: memberPrefix + hexID(member),
+		name: memberPrefix + hexid.Padded(member),
 		sans: append(slices.Clone(hosts), memberURI(cluster, member).String()),
 	}
 }

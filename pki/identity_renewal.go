@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/pki/audit"
 )
 
@@ -35,19 +36,21 @@ const (
 func (a *Authority) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { a.recordCertificates(ctx) })
+	wg.Go(func() { a.runPending(ctx, a.recordPending, a.recordIdentity, "certificate not recorded; retrying") })
 	wg.Go(func() { _ = a.audit.Run(ctx) }) // never fails
 	wg.Go(func() { a.followCA(ctx) })
 	wg.Go(func() { a.syncKeys(ctx) })
-	wg.Go(func() { a.runConfirmations(ctx) })
-	for a.waitUntil(ctx, a.renewalChanged, func() time.Time { return a.identity.Load().renewAt }) && a.renewWithRetries(ctx) {
+	wg.Go(func() {
+		a.runPending(ctx, a.confirmPending, a.confirmCA, "CA change not confirmed to the cluster; retrying")
+	})
+	for waitUntil(ctx, a.renewalChanged, func() time.Time { return a.identity.Load().renewAt }) && a.renewWithRetries(ctx) {
 	}
 	return nil
 }
 
 // waitUntil returns true when the moment has come, and false when ctx ends. It
-// evaluates moment again at least every minute, and when a token comes from moved.
-func (a *Authority) waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Time) bool {
+// evaluates moment again at least every minute, and when moved is signaled.
+func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Time) bool {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -69,7 +72,7 @@ func (a *Authority) waitUntil(ctx context.Context, moved <-chan struct{}, moment
 func (a *Authority) renewWithRetries(ctx context.Context) bool {
 	leaf := a.identity.Load().certificate.Leaf
 	lifetime := leaf.NotAfter.Sub(issuedAt(leaf))
-	delay := max(min(firstRenewalRetry, lifetime/100), minRenewalRetry)
+	delays := backoff.Delay{Min: max(min(firstRenewalRetry, lifetime/100), minRenewalRetry), Max: min(maxRenewalRetry, lifetime/10)}
 	deadline := leaf.NotAfter.Add(-lifetime / 10) // afterwards it renews without the ledger
 	for {
 		err := a.renewBefore(ctx, deadline, lifetime)
@@ -87,16 +90,16 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 			return false
 		}
 		a.metrics.renewals.WithLabelValues("failed").Inc()
+		delay := delays.Next()
 		retry := time.Now().Add(delay/2 + rand.N(delay))
 		if time.Now().Before(deadline) && retry.After(deadline) { // the retry could come after the expiry
 			retry = deadline
 		}
 		a.log.Log(ctx, renewalLogLevel(time.Until(leaf.NotAfter)), "certificate renewal failed",
 			"err", err, "not_after", leaf.NotAfter, "retry_at", retry)
-		if !a.waitUntil(ctx, nil, func() time.Time { return retry }) {
+		if !waitUntil(ctx, nil, func() time.Time { return retry }) {
 			return false
 		}
-		delay = min(2*delay, maxRenewalRetry, max(lifetime/10, delay))
 	}
 }
 
@@ -141,7 +144,7 @@ func (a *Authority) renewUnrecorded(ctx context.Context) error {
 	if err := a.renewWith(ctx, i); err != nil {
 		return err
 	}
-	a.recordLater()
+	a.recordPending.send()
 	return nil
 }
 
@@ -216,13 +219,13 @@ func (a *Authority) PrepareReload(hosts []string, ttl time.Duration) (install fu
 		defer a.saveMu.Unlock()
 		if changed {
 			a.identityOptions.Store(next)
-			a.recordLater()
+			a.recordPending.send()
 		}
 		if id.certificate.Leaf.Equal(a.identity.Load().certificate.Leaf) {
 			return
 		}
 		a.useIdentity(id)
-		a.wakeRenewal()
+		a.renewalChanged.send()
 		a.logIdentity(what)
 		a.auditIdentity(audit.Renew, what, "by a reload")
 	}, nil
@@ -247,33 +250,37 @@ const (
 	maxRetry = time.Minute
 )
 
-// recordLater makes Run record the certificate in use.
-func (a *Authority) recordLater() {
+// signal wakes a goroutine. It has capacity 1, so that pending signals coalesce.
+type signal chan struct{}
+
+func (s signal) send() {
 	select {
-	case a.recordPending <- struct{}{}:
-	default: // Run has yet to take the last token
+	case s <- struct{}{}:
+	default:
 	}
 }
 
-// recordCertificates records certificates that were issued without the ledger, until
-// ctx ends.
-func (a *Authority) recordCertificates(ctx context.Context) {
+// runPending runs task after each signal and retries it until it succeeds. It
+// returns when ctx is done.
+func (a *Authority) runPending(ctx context.Context, pending signal, task func(context.Context) error, warning string) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.recordPending:
+		case <-pending:
 		}
-		for delay := minRetry; ; delay = min(2*delay, maxRetry) {
-			err := a.recordIdentity(ctx)
+		delays := backoff.Delay{Min: minRetry, Max: maxRetry}
+		for {
+			err := task(ctx)
 			if err == nil {
 				break
 			}
+			delay := delays.Next()
 			if ctx.Err() == nil {
-				a.log.Warn("certificate not recorded; retrying", "err", err, "retry_in", delay)
+				a.log.Warn(warning, "err", err, "retry_in", delay)
 			}
 			retry := time.Now().Add(delay)
-			if !a.waitUntil(ctx, nil, func() time.Time { return retry }) {
+			if !waitUntil(ctx, nil, func() time.Time { return retry }) {
 				return
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -185,7 +186,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 		return nil, err
 	}
 	if id, _ := memberOf(chain[0]); id != m.MemberID {
-		return nil, fmt.Errorf("the certificate is of member %s, not %s", hexID(id), hexID(m.MemberID))
+		return nil, fmt.Errorf("the certificate is of member %s, not %s", hexid.Padded(id), hexid.Padded(m.MemberID))
 	}
 	return chain, nil
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
 )
 
@@ -71,7 +72,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 		return Admission{}, err
 	}
 	if a.config.Removed != nil && a.config.Removed(member) {
-		return Admission{}, fmt.Errorf("%w: this machine used it to join as member %s, which has been removed since", ErrTokenUsed, hexID(member))
+		return Admission{}, fmt.Errorf("%w: this machine used it to join as member %s, which has been removed since", ErrTokenUsed, hexid.Padded(member))
 	}
 	// The machine must get a CA that is at least as new as this use of the token. A
 	// rotation relies on it: it waits for machines that were admitted before.
@@ -81,7 +82,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	i := a.ca()
 	chain, err := i.sign(ctx, csr, Peer, memberSubject(a.config.ClusterID, member, hosts), i.memberTTL(a.identityOptions.Load()))
 	if err != nil {
-		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexID(member), err)
+		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexid.Padded(member), err)
 	}
 	a.metrics.issued.WithLabelValues(string(Peer)).Inc()
 	e := certificateEvent(audit.Join, "member admitted", chain[0])

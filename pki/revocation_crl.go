@@ -14,6 +14,8 @@ import (
 	"math/big"
 	"slices"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Certificate revocation lists are for programs that verify cleat's certificates
@@ -89,7 +91,7 @@ func (a *Authority) PublishCRLs(ctx context.Context) error {
 	if a.config.Replica == nil {
 		return nil
 	}
-	delay, loggedError := crlRetry, ""
+	retry, loggedError := backoff.Delay{Min: crlRetry, Max: maxRetry}, ""
 	for removals := true; ; {
 		revoked, issuer := a.config.Replica.Changed(revokedBucket), a.config.Replica.Changed(caBucket)
 		due, err := a.updateCRLs(ctx)
@@ -98,13 +100,13 @@ func (a *Authority) PublishCRLs(ctx context.Context) error {
 			removals = err != nil
 		}
 		if err == nil {
-			delay, loggedError = crlRetry, ""
+			retry.Reset()
+			loggedError = ""
 		} else if ctx.Err() == nil {
 			if loggedError != err.Error() { // a locked CA stays locked for long: log it once
 				a.log.Warn("revocation list not published; retrying", "err", err)
 			}
-			due, loggedError = time.Now().Add(delay), err.Error()
-			delay = min(2*delay, maxRetry)
+			due, loggedError = time.Now().Add(retry.Next()), err.Error()
 		}
 		if !awaitCRL(ctx, due, revoked, issuer) {
 			return nil

@@ -152,7 +152,7 @@ func (a *Authority) renewNow() {
 	if !a.identity.CompareAndSwap(id, &now) {
 		return // it was replaced meanwhile
 	}
-	a.wakeRenewal()
+	a.renewalChanged.send()
 }
 
 // rejectionInterval limits how often rejections cause a renewal. A removed member

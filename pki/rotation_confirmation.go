@@ -9,7 +9,8 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
-	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // confirmationsBucket has the last confirmation of each member, by its id in
@@ -44,40 +45,8 @@ func fingerprint(c *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// confirmLater makes Run send a confirmation.
-func (a *Authority) confirmLater() {
-	select {
-	case a.confirmPending <- struct{}{}:
-	default: // Run has yet to take the last token
-	}
-}
-
-// runConfirmations confirms changes of the CA to the cluster during a rotation,
-// until ctx ends.
-func (a *Authority) runConfirmations(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-a.confirmPending:
-		}
-		for delay := minRetry; ; delay = min(2*delay, maxRetry) {
-			err := a.confirmNow(ctx)
-			if err == nil {
-				break
-			}
-			if ctx.Err() == nil {
-				a.log.Warn("CA change not confirmed to the cluster; retrying", "err", err, "retry_in", delay)
-			}
-			retry := time.Now().Add(delay)
-			if !a.waitUntil(ctx, nil, func() time.Time { return retry }) {
-				return
-			}
-		}
-	}
-}
-
-func (a *Authority) confirmNow(ctx context.Context) error {
+// confirmCA tells the cluster, during a rotation, which CA record this member uses.
+func (a *Authority) confirmCA(ctx context.Context) error {
 	i := a.ca()
 	if i.record.Rotation == nil {
 		return nil
@@ -93,7 +62,7 @@ func (a *Authority) confirmNow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	key := []byte(hexID(a.config.MemberID))
+	key := []byte(hexid.Padded(a.config.MemberID))
 	known, err := a.config.Ledger.Get(ctx, confirmationsBucket, key)
 	if err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // CAStatus is the CA and the progress of its rotation.
@@ -123,7 +125,7 @@ func (a *Authority) memberRotations(ctx context.Context, i *issuer, members []ui
 	}
 	var out []MemberRotation
 	for _, id := range members {
-		last := confirmations[hexID(id)]
+		last := confirmations[hexid.Padded(id)]
 		trusts := last.Format != 0 && last.Version >= i.record.Rotation.Since
 		out = append(out, MemberRotation{
 			ID: id, TrustsBoth: trusts, Renewed: trusts && last.Issuer == fingerprint(i.intermediate), MayRenew: slices.Contains(i.record.Rotation.MayRenew, id),
@@ -165,15 +167,15 @@ func (r *Rotation) Blockers() []string {
 	for _, m := range r.Members {
 		switch {
 		case !m.TrustsBoth:
-			add("member %s has not confirmed that it trusts both generations: start it, upgrade it if it is older than the others, or remove it (cleatctl member remove)", hexID(m.ID))
+			add("member %s has not confirmed that it trusts both generations: start it, upgrade it if it is older than the others, or remove it (cleatctl member remove)", hexid.Padded(m.ID))
 		case r.Step == StepIssuing && !m.Renewed && !m.MayRenew:
-			add("member %s is waiting to renew its certificate after the others", hexID(m.ID))
+			add("member %s is waiting to renew its certificate after the others", hexid.Padded(m.ID))
 		case r.Step == StepIssuing && !m.Renewed:
-			add("member %s has no certificate of the new generation yet: start it, unlock its CA (cleatctl ca unlock there), or remove it (cleatctl member remove)", hexID(m.ID))
+			add("member %s has no certificate of the new generation yet: start it, unlock its CA (cleatctl ca unlock there), or remove it (cleatctl member remove)", hexid.Padded(m.ID))
 		}
 	}
 	for _, id := range r.Admitted {
-		add("member %s was admitted but has not joined: start it, or revoke its token (cleatctl token list)", hexID(id))
+		add("member %s was admitted but has not joined: start it, or revoke its token (cleatctl token list)", hexid.Padded(id))
 	}
 	if len(r.Dependents) > 0 {
 		n, last := 0, time.Time{}

@@ -6,6 +6,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"slices"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // JoinProtocol is the ALPN protocol of a machine without a certificate. The peer
@@ -123,7 +125,7 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 			}
 			leaf := c.PeerCertificates[0]
 			if id, _ := memberOf(leaf); id != member {
-				return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexID(member))
+				return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexid.Padded(member))
 			}
 			return nil
 		},
@@ -141,7 +143,7 @@ func (a *Authority) RecoveryDialTLS(member uint64) *tls.Config {
 			return err
 		}
 		if cluster == a.config.ClusterID || id != member {
-			return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexID(member)+" in another cluster")
+			return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexid.Padded(member)+" in another cluster")
 		}
 		return a.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 	}

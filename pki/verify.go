@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // The reasons of a refusal, which are also metric labels.
@@ -234,7 +236,7 @@ func MemberOf(c tls.ConnectionState) (uint64, error) {
 
 // memberURI is the URI that identifies a member in its certificate.
 func memberURI(cluster, member uint64) *url.URL {
-	return &url.URL{Scheme: "spiffe", Host: hexID(cluster), Path: "/member/" + hexID(member)}
+	return &url.URL{Scheme: "spiffe", Host: hexid.Padded(cluster), Path: "/member/" + hexid.Padded(member)}
 }
 
 // parseMemberURI accepts exactly the URIs that memberURI returns.

@@ -3,10 +3,11 @@
 package audit
 
 import (
-	"fmt"
 	"log/slog"
 	"strings"
 	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // Kind is what an event is about.
@@ -89,7 +90,7 @@ func (e Event) attributes() []slog.Attr {
 		}
 	}
 	if e.Subject != 0 {
-		out = append(out, slog.String("member", fmt.Sprintf("%016x", e.Subject)))
+		out = append(out, slog.String("member", hexid.Padded(e.Subject)))
 	}
 	if !e.NotAfter.IsZero() {
 		out = append(out, slog.Time("not_after", e.NotAfter))

@@ -28,6 +28,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 const (
@@ -133,7 +136,8 @@ func (l *Log) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { l.countRefusals(ctx) })
-	for delay := firstRetry; ; {
+	retry := backoff.Delay{Min: firstRetry, Max: lastRetry}
+	for {
 		select {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushTimeout)
@@ -144,17 +148,17 @@ func (l *Log) Run(ctx context.Context) error {
 		}
 		err := l.flush(ctx)
 		if err == nil {
-			delay = firstRetry
+			retry.Reset()
 			continue
 		}
 		l.wake()
+		delay := retry.Next()
 		if ctx.Err() == nil {
 			l.log.Debug("audit events not written; retrying", "cause", err, "retry_in", delay)
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(delay):
-			delay = min(2*delay, lastRetry)
 		}
 	}
 }
@@ -218,7 +222,7 @@ func (l *Log) readSequences(ctx context.Context) error {
 	if l.next != nil {
 		return nil
 	}
-	values, err := l.ledger.Read(ctx, fmt.Sprintf("%016x/", l.member))
+	values, err := l.ledger.Read(ctx, hexid.Padded(l.member)+"/")
 	if err != nil {
 		return fmt.Errorf("read this member's audit events: %w", err)
 	}
@@ -265,7 +269,7 @@ func encode(e Event, r ring) Entry {
 		panic(fmt.Sprintf("audit: encode an event: %v", err)) // JSON can encode all of its fields
 	}
 	return Entry{
-		Key:   fmt.Sprintf("%016x/%s/%04d", e.Member, r.name, e.Sequence%r.size),
+		Key:   fmt.Sprintf("%s/%s/%04d", hexid.Padded(e.Member), r.name, e.Sequence%r.size),
 		Value: value, Expires: e.Time.Add(retention),
 	}
 }
