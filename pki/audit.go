@@ -4,13 +4,14 @@ package pki
 
 import (
 	"context"
-	"crypto/x509"
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
-const auditBucket = bucketPrefix + "audit"
+const auditBucket = ledger.Prefix + "audit"
 
 // auditLedger stores the audit log in a bucket of its own.
 type auditLedger struct{ Ledger }
@@ -63,30 +64,13 @@ func (a *Authority) Events(ctx context.Context, since time.Time) ([]audit.Event,
 // EventsChanged returns a channel that is closed when this member's replica has
 // new events. It is never closed without Config.Replica.
 func (a *Authority) EventsChanged() <-chan struct{} {
-	if a.config.Replica == nil {
-		return nil
-	}
-	return a.config.Replica.Changed(auditBucket)
+	return ledger.Changed(a.config.Replica, auditBucket)
 }
 
 // auditIdentity stores an event about this member's own certificate, which the
 // caller has logged.
 func (a *Authority) auditIdentity(kind audit.Kind, message, detail string) {
-	e := certificateEvent(kind, message, a.identity.Load().certificate.Leaf)
+	e := profile.Event(kind, message, a.identity.Load().certificate.Leaf)
 	e.Detail = detail
 	a.audit.Store(e)
-}
-
-func certificateEvent(kind audit.Kind, message string, leaf *x509.Certificate) audit.Event {
-	e := audit.Event{
-		Kind: kind, Message: message, Name: leaf.Subject.CommonName, Profile: string(profileOf(leaf)),
-		Serial: leaf.SerialNumber.String(), NotAfter: leaf.NotAfter.UTC(),
-	}
-	if e.Name == "" && len(leaf.DNSNames) != 0 {
-		e.Name = leaf.DNSNames[0]
-	}
-	if member, err := memberOf(leaf); err == nil {
-		e.Subject = member
-	}
-	return e
 }

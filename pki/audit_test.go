@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 // auditLog returns the audit events as "kind: message", oldest first.
@@ -118,8 +119,8 @@ func TestAuditLog_HasEachStepOfARotation(t *testing.T) {
 func TestAuditLog_HasNoSecrets(t *testing.T) {
 	said := new(journal)
 	c := testConfig(t)
-	ledger := newLedger()
-	c.Ledger, c.Logger = ledger, slog.New(slog.NewTextHandler(said, nil))
+	l := ledgertest.New()
+	c.Ledger, c.Logger = l, slog.New(slog.NewTextHandler(said, nil))
 	a := open(t, c)
 	token, _, err := a.CreateToken(t.Context(), TokenRequest{})
 	if err != nil {
@@ -132,7 +133,7 @@ func TestAuditLog_HasNoSecrets(t *testing.T) {
 	auditLog(t, a)
 
 	text := said.String()
-	items, err := ledger.List(t.Context(), auditBucket, nil)
+	items, err := l.List(t.Context(), auditBucket, nil)
 	if err != nil || len(items) != 5 {
 		t.Fatalf("%d records, %v", len(items), err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 const (
@@ -125,10 +126,10 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.MemberTTL, err = checkTTL(c.MemberTTL, DefaultMemberTTL); err != nil {
+	if c.MemberTTL, err = profile.CheckTTL(c.MemberTTL, DefaultMemberTTL); err != nil {
 		return nil, fmt.Errorf("members: %w", err)
 	}
-	if c.ClientTTL, err = checkTTL(c.ClientTTL, DefaultClientTTL); err != nil {
+	if c.ClientTTL, err = profile.CheckTTL(c.ClientTTL, DefaultClientTTL); err != nil {
 		return nil, fmt.Errorf("clients: %w", err)
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
@@ -214,11 +215,11 @@ func (a *Authority) logIdentity(what string, more ...any) {
 // the request is refused. Any other error is the ledger's: the certificate may then
 // be recorded, but nobody has it.
 func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p Profile, ttl time.Duration) ([]*x509.Certificate, error) {
-	s, err := checkRequest(csr, p)
+	s, err := profile.CheckRequest(csr, p)
 	if err != nil {
 		return nil, err
 	}
-	if ttl, err = checkTTL(ttl, a.config.ClientTTL); err != nil {
+	if ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL); err != nil {
 		return nil, err
 	}
 	chain, err := a.ca().sign(ctx, csr, p, s, ttl)
@@ -226,7 +227,7 @@ func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p P
 		return nil, fmt.Errorf("sign a %s certificate: %w", p, err)
 	}
 	a.metrics.issued.WithLabelValues(string(p)).Inc()
-	a.Audit(ctx, certificateEvent(audit.Issue, "certificate issued", chain[0]))
+	a.Audit(ctx, profile.Event(audit.Issue, "certificate issued", chain[0]))
 	return chain, nil
 }
 

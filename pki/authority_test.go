@@ -21,6 +21,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // testConfig is the configuration of a single member; tests change what they test.
@@ -31,7 +36,7 @@ func testConfig(t testing.TB) Config {
 		ClusterID: 0xc1ea7,
 		MemberID:  0x1,
 		Name:      "green",
-		Ledger:    newLedger(),
+		Ledger:    ledgertest.New(),
 		Logger:    slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 }
@@ -145,12 +150,12 @@ func TestOpen_MakesFilesReadableByTheOwnerOnly(t *testing.T) {
 func TestOpen_KeepsEverythingOnASecondStart(t *testing.T) {
 	c := testConfig(t)
 	first := open(t, c)
-	calls := c.Ledger.(*memoryLedger).calls
+	calls := c.Ledger.(*ledgertest.Memory).Calls
 	second := open(t, c)
 	if !leafOf(second).Equal(leafOf(first)) || !second.ca().root.Equal(first.ca().root) {
 		t.Error("the second start made new certificates")
 	}
-	if n := c.Ledger.(*memoryLedger).calls - calls; n != 1 {
+	if n := c.Ledger.(*ledgertest.Memory).Calls - calls; n != 1 {
 		t.Errorf("the second start called the ledger %d times, want once", n)
 	}
 }
@@ -161,8 +166,8 @@ func TestOpen_ContinuesAFirstStartThatWasInterrupted(t *testing.T) {
 	for _, after := range []bool{false, true} {
 		for at := 1; ; at++ {
 			c := testConfig(t)
-			ledger := c.Ledger.(*memoryLedger)
-			ledger.failAt, ledger.failAfter = at, after
+			l := c.Ledger.(*ledgertest.Memory)
+			l.FailAt, l.FailAfter = at, after
 			_, err := Open(t.Context(), c)
 			if err == nil {
 				if at < 4 {
@@ -170,11 +175,11 @@ func TestOpen_ContinuesAFirstStartThatWasInterrupted(t *testing.T) {
 				}
 				break
 			}
-			if !errors.Is(err, errLedger) {
+			if !errors.Is(err, ledgertest.Err) {
 				t.Fatalf("call %d: %v", at, err)
 			}
 			a := open(t, c)
-			if n := ledger.count(t, caBucket); n != 1 {
+			if n := l.Count(t, ledger.CABucket); n != 1 {
 				t.Errorf("call %d: %d CAs in the ledger", at, n)
 			}
 			if err := a.checkIdentity(leafOf(a)); err != nil {
@@ -226,7 +231,7 @@ func TestOpen_RefusesNamesThatNoCertificateCanContain(t *testing.T) {
 		{"a host with a space", func(c *Config) { c.Hosts = []string{"no host"} }, ErrName},
 		{"no name", func(c *Config) { c.Name = "" }, ErrName},
 		{"a TTL below a second", func(c *Config) { c.MemberTTL = time.Millisecond }, ErrTTL},
-		{"a client TTL beyond the limit", func(c *Config) { c.ClientTTL = 100 * maxTTL }, ErrTTL},
+		{"a client TTL beyond the limit", func(c *Config) { c.ClientTTL = 100 * profile.MaxTTL }, ErrTTL},
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
@@ -275,15 +280,15 @@ func TestOpenOffline_NeedsNoLedger(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := testConfig(t)
-				ledger := c.Ledger.(*memoryLedger)
+				l := c.Ledger.(*ledgertest.Memory)
 				first := open(t, c)
 				pass(off)
-				ledger.fail(errLedger)
-				calls := ledger.calls
+				l.Fail(ledgertest.Err)
+				calls := l.Calls
 				c.Offline = true
 				second := open(t, c)
-				if ledger.calls != calls {
-					t.Errorf("the ledger was called %d times", ledger.calls-calls)
+				if l.Calls != calls {
+					t.Errorf("the ledger was called %d times", l.Calls-calls)
 				}
 				if err := second.checkIdentity(leafOf(second)); err != nil {
 					t.Error(err)
@@ -294,12 +299,12 @@ func TestOpenOffline_NeedsNoLedger(t *testing.T) {
 				serial := []byte(leafOf(second).SerialNumber.String())
 				run(t, second)
 				pass(10 * time.Second)
-				ledger.fail(nil)
+				l.Fail(nil)
 				pass(maxRetry)
-				if raw, err := ledger.Get(t.Context(), bucketPrefix+certificatesTable, serial); raw == nil || err != nil {
+				if raw, err := l.Get(t.Context(), stepdb.CertificatesBucket, serial); raw == nil || err != nil {
 					t.Errorf("the certificate is not recorded (%v)", err)
 				}
-				if n := ledger.count(t, bucketPrefix+dataTable); n != ledger.count(t, bucketPrefix+certificatesTable) {
+				if n := l.Count(t, stepdb.DataBucket); n != l.Count(t, stepdb.CertificatesBucket) {
 					t.Errorf("%d certificates are recorded with their data", n)
 				}
 			})

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // A backup contains the ledger. A cluster that is restored with the cluster key
@@ -43,19 +45,19 @@ func Restorable(bucket string) bool {
 	case tokensBucket, keysBucket:
 		return false
 	}
-	return strings.HasPrefix(bucket, bucketPrefix)
+	return strings.HasPrefix(bucket, ledger.Prefix)
 }
 
 // Scan reads one item. It does not keep the slices.
 func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {
 	switch bucket {
-	case caBucket:
-		if string(key) == caKey {
+	case ledger.CABucket:
+		if string(key) == ledger.CAKey {
 			b.ca = slices.Clone(value)
 		}
-	case bucketPrefix + revokedTable:
+	case stepdb.RevokedBucket:
 		b.revoked[string(key)] = true
-	case bucketPrefix + certificatesTable:
+	case stepdb.CertificatesBucket:
 		leaf, err := x509.ParseCertificate(value)
 		if err != nil || len(leaf.URIs) != 0 || !now.Before(leaf.NotAfter) {
 			return // not a client's or service's, or expired
@@ -108,7 +110,7 @@ func (b *Backup) CheckClusterKey(keys []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = record.openWith(discardLedger{}, ring)
+	_, err = record.openWith(ledger.Discard{}, ring)
 	return err
 }
 

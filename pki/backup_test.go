@@ -10,6 +10,10 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
@@ -22,14 +26,14 @@ func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
 	server.DNSNames = []string{"db.example.org"}
 	issue(t, a, Server, server)
 	createToken(t, a, TokenRequest{})
-	l := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	serial := []byte(gone.Leaf.SerialNumber.String())
-	if _, err := l.Commit(t.Context(), []Op{{Bucket: bucketPrefix + revokedTable, Key: serial, Value: []byte("{}")}}); err != nil {
+	if _, err := l.Commit(t.Context(), []Op{{Bucket: stepdb.RevokedBucket, Key: serial, Value: []byte("{}")}}); err != nil {
 		t.Fatal(err)
 	}
 	see := func(now time.Time) *Backup {
 		b := NewBackup()
-		for at, value := range l.values {
+		for at, value := range l.Values {
 			bucket, key, _ := bytes.Cut([]byte(at), []byte{0})
 			b.Scan(string(bucket), key, value, now)
 		}
@@ -55,7 +59,7 @@ func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
 	if err := NewBackup().CheckClusterKey(text); !errors.Is(err, ErrNoCA) {
 		t.Errorf("without a CA: %v", err)
 	}
-	for bucket, want := range map[string]bool{caBucket: true, bucketPrefix + revokedTable: true, tokensBucket: false, keysBucket: false, "other": false} {
+	for bucket, want := range map[string]bool{ledger.CABucket: true, stepdb.RevokedBucket: true, tokensBucket: false, keysBucket: false, "other": false} {
 		if Restorable(bucket) != want {
 			t.Errorf("%s: %v", bucket, !want)
 		}

@@ -19,6 +19,7 @@ import (
 	casapi "github.com/smallstep/certificates/cas/apiv1"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // generation is a root with its intermediate. It never changes.
@@ -83,20 +84,11 @@ func (i *issuer) trusts(leaf *x509.Certificate) bool {
 func rootsOf(generations []generation) []*x509.Certificate {
 	var roots []*x509.Certificate
 	for _, g := range generations {
-		if !containsCertificate(roots, g.root) {
+		if !slices.ContainsFunc(roots, g.root.Equal) {
 			roots = append(roots, g.root)
 		}
 	}
 	return roots
-}
-
-func containsCertificate(certs []*x509.Certificate, wanted *x509.Certificate) bool {
-	for _, c := range certs {
-		if c.Equal(wanted) {
-			return true
-		}
-	}
-	return false
 }
 
 func intermediatesOf(generations []generation) []*x509.Certificate {
@@ -106,6 +98,9 @@ func intermediatesOf(generations []generation) []*x509.Certificate {
 	}
 	return out
 }
+
+// caTTL is the lifetime of a root and its intermediate.
+const caTTL = 10 * 365 * 24 * time.Hour
 
 // minRootLife is the time that a root must have left for a new intermediate below
 // it.
@@ -158,7 +153,7 @@ func makeIntermediate(ctx context.Context, cluster uint64, old generationRecord,
 	}
 	now := time.Now()
 	if left := root.NotAfter.Sub(now); left < minRootLife {
-		return generationRecord{}, fmt.Errorf("%w: the root expires at %s: replace it, too (cleatctl ca rotate --root)", ErrRotation, formatTime(root.NotAfter))
+		return generationRecord{}, fmt.Errorf("%w: the root expires at %s: replace it, too (cleatctl ca rotate --root)", ErrRotation, profile.FormatTime(root.NotAfter))
 	}
 	creator, err := cas.NewCreator(ctx, casapi.Options{Type: casapi.SoftCAS})
 	if err != nil {
@@ -209,10 +204,10 @@ func (r *caRecord) crossSignRoots(key clusterKey) (err error) {
 	return nil
 }
 
-// crossSign returns the root of subject, signed by the root of by; nil if the
+// crossSign returns the root of signed, signed by the root of by; nil if the
 // cluster does not have that root's key. The certificate has no path length and
 // expires with the earlier of the two.
-func crossSign(subject, by generationRecord, key clusterKey) ([]byte, error) {
+func crossSign(signed, by generationRecord, key clusterKey) ([]byte, error) {
 	if by.RootKey == nil {
 		return nil, nil
 	}
@@ -220,13 +215,13 @@ func crossSign(subject, by generationRecord, key clusterKey) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	root, err := x509.ParseCertificate(subject.Root)
+	root, err := x509.ParseCertificate(signed.Root)
 	if err != nil {
 		return nil, err
 	}
 	template := &x509.Certificate{
 		SerialNumber: newSerialNumber(), RawSubject: root.RawSubject, SubjectKeyId: root.SubjectKeyId,
-		NotBefore: time.Now().Add(-backdate), NotAfter: root.NotAfter,
+		NotBefore: time.Now().Add(-profile.Backdate), NotAfter: root.NotAfter,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, BasicConstraintsValid: true, IsCA: true,
 	}
 	if parent.NotAfter.Before(template.NotAfter) {
@@ -253,7 +248,7 @@ func caTemplate(kind string, cluster uint64, number int, now time.Time, leavesOn
 	}
 	return &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             now.Add(-backdate),
+		NotBefore:             now.Add(-profile.Backdate),
 		NotAfter:              now.Add(caTTL),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,

@@ -22,10 +22,12 @@ import (
 
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 const (
-	importRequestKey    = "request" // in caBucket: the key for which an external CA is asked to sign a certificate
+	importRequestKey    = "request" // in ledger.CABucket: the key for which an external CA is asked to sign a certificate
 	importRequestFormat = 1
 	importRequestTTL    = 90 * 24 * time.Hour
 
@@ -75,7 +77,7 @@ func (a *Authority) newImportRequest(ctx context.Context, key clusterKey) (crypt
 	if err != nil {
 		return nil, err
 	}
-	done, err := a.config.Ledger.Commit(ctx, []Op{{Bucket: caBucket, Key: []byte(importRequestKey), Value: raw, Expires: time.Now().Add(importRequestTTL), If: Absent}})
+	done, err := a.config.Ledger.Commit(ctx, []Op{{Bucket: ledger.CABucket, Key: []byte(importRequestKey), Value: raw, Expires: time.Now().Add(importRequestTTL), If: Absent}})
 	if err != nil {
 		return nil, fmt.Errorf("record the key of the certificate request: %w", err)
 	}
@@ -90,7 +92,7 @@ func (a *Authority) newImportRequest(ctx context.Context, key clusterKey) (crypt
 // importSigner returns the key that waits for its certificate, and its record in the
 // ledger. The error is errNoImportRequest if there is none.
 func (a *Authority) importSigner(ctx context.Context, key clusterKey) (crypto.Signer, []byte, error) {
-	raw, err := a.config.Ledger.Get(ctx, caBucket, []byte(importRequestKey))
+	raw, err := a.config.Ledger.Get(ctx, ledger.CABucket, []byte(importRequestKey))
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the pending certificate request: %w", err)
 	}
@@ -139,7 +141,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 	} else {
 		var raw []byte
 		signer, raw, err = a.importSigner(ctx, key)
-		used = []Op{{Bucket: caBucket, Key: []byte(importRequestKey), If: Equals, Old: raw}}
+		used = []Op{{Bucket: ledger.CABucket, Key: []byte(importRequestKey), If: Equals, Old: raw}}
 	}
 	if errors.Is(err, errNoImportRequest) { // an earlier attempt, whose answer was lost, may have used it
 		err = cmp.Or(a.ca().record.Rotation.inProgress(), err)
@@ -197,16 +199,16 @@ func checkIntermediate(c *x509.Certificate, signer crypto.Signer, now *issuer) e
 	case !keyMatches(c, signer):
 		return fmt.Errorf("the private key does not belong to %q", name)
 	case time.Now().Before(c.NotBefore):
-		return fmt.Errorf("%q is valid only from %s", name, formatTime(c.NotBefore))
+		return fmt.Errorf("%q is valid only from %s", name, profile.FormatTime(c.NotBefore))
 	case time.Until(c.NotAfter) < minImportLife:
-		return fmt.Errorf("%q expires at %s: it must be valid for at least %d days", name, formatTime(c.NotAfter), int(minImportLife.Hours()/24))
+		return fmt.Errorf("%q expires at %s: it must be valid for at least %d days", name, profile.FormatTime(c.NotAfter), int(minImportLife.Hours()/24))
 	}
 	for _, g := range now.generations {
 		if keyMatches(g.intermediate, signer) || keyMatches(g.root, signer) {
 			return fmt.Errorf("%q has the same key as %q, which the cluster already uses: a rotation needs a new key", name, g.intermediate.Subject)
 		}
 	}
-	return checkKey(c.PublicKey)
+	return profile.CheckKey(c.PublicKey)
 }
 
 // chainToRoot finds the chain from an intermediate to a root among the certificates.
@@ -235,7 +237,7 @@ func chainToRoot(intermediate *x509.Certificate, candidates []*x509.Certificate)
 // memberSubjects returns the names of every member, as in its newest certificate.
 // Certificates tell the second of their issue only, so all of the newest second
 // count.
-func (a *Authority) memberSubjects(ctx context.Context) ([]subject, error) {
+func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, error) {
 	certs, err := a.memberCertificates(ctx)
 	if err != nil {
 		return nil, err
@@ -243,7 +245,7 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]subject, error) {
 	slices.SortStableFunc(certs, func(x, y IssuedCertificate) int {
 		return cmp.Or(cmp.Compare(x.Member, y.Member), y.NotBefore.Compare(x.NotBefore))
 	})
-	subjects := []subject{a.ownSubject()}
+	subjects := []profile.Subject{a.ownSubject()}
 	var newest IssuedCertificate // of the same member
 	for _, c := range certs {
 		if c.Member != newest.Member {
@@ -256,7 +258,7 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]subject, error) {
 		for _, ip := range c.IPAddresses {
 			hosts = append(hosts, ip.String())
 		}
-		subjects = append(subjects, memberSubject(a.config.ClusterID, c.Member, hosts))
+		subjects = append(subjects, profile.MemberSubject(a.config.ClusterID, c.Member, hosts))
 	}
 	return subjects, nil
 }
@@ -271,23 +273,23 @@ func (a *Authority) tryImport(ctx context.Context, g generation, signer crypto.S
 	}
 	for _, s := range subjects {
 		if err := trySubject(g, signer, s); err != nil {
-			return fmt.Errorf("%w: the certificate that it signs for %s would not be valid: %w", ErrImport, s.name, err)
+			return fmt.Errorf("%w: the certificate that it signs for %s would not be valid: %w", ErrImport, s.Name, err)
 		}
 	}
 	return nil
 }
 
-func trySubject(g generation, signer crypto.Signer, s subject) error {
+func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
 	}
 	template := &x509.Certificate{
-		SerialNumber: newSerialNumber(), Subject: pkix.Name{CommonName: s.name},
+		SerialNumber: newSerialNumber(), Subject: pkix.Name{CommonName: s.Name},
 		NotBefore: time.Now().Add(-time.Minute), NotAfter: time.Now().Add(time.Minute),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
-	template.DNSNames, template.IPAddresses, _, template.URIs = x509util.SplitSANs(s.sans)
+	template.DNSNames, template.IPAddresses, _, template.URIs = x509util.SplitSANs(s.SANs)
 	der, err := x509.CreateCertificate(rand.Reader, template, g.intermediate, key.Public(), signer)
 	if err != nil {
 		return err

@@ -21,6 +21,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // externalCA is a CA outside the cluster.
@@ -234,7 +236,7 @@ func TestCAImport_RefusesUnusableIntermediates(t *testing.T) {
 	if err := a.Import(t.Context(), EncodePEM(usual.cert, root.cert), usual.keyPEM(), ""); !errors.Is(err, ErrImport) {
 		t.Errorf("requested again: %v", err)
 	}
-	items, err := c.Ledger.List(t.Context(), caBucket, nil)
+	items, err := c.Ledger.List(t.Context(), ledger.CABucket, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -270,7 +272,7 @@ func TestCAImport_RefusesNameConstraintsThatExcludeAMember(t *testing.T) {
 		"three.example.org": excluding(func(c *x509.Certificate) { c.ExcludedDNSDomains = []string{"example.org"} }),
 	} {
 		err := first.Import(t.Context(), EncodePEM(ca.cert, root.cert), ca.keyPEM(), "")
-		if !errors.Is(err, ErrImport) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), memberPrefix+hexid.Padded(3)) {
+		if !errors.Is(err, ErrImport) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), profile.MemberPrefix+hexid.Padded(3)) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
@@ -284,7 +286,7 @@ func TestCAImport_TriesTheNewestNamesOfEachMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 2)
 		issue := func(host string) {
-			signFor(t, f.members[0], Peer, memberSubject(f.configs[1].ClusterID, 2, []string{host}), 0, time.Hour)
+			signFor(t, f.members[0], Peer, profile.MemberSubject(f.configs[1].ClusterID, 2, []string{host}), 0, time.Hour)
 		}
 		check := func(want ...string) {
 			t.Helper()
@@ -294,7 +296,7 @@ func TestCAImport_TriesTheNewestNamesOfEachMember(t *testing.T) {
 			}
 			var hosts []string
 			for _, s := range subjects[1:] { // the first is the member that imports
-				hosts = append(hosts, s.sans[0])
+				hosts = append(hosts, s.SANs[0])
 			}
 			if slices.Sort(hosts); !slices.Equal(hosts, want) {
 				t.Errorf("names %q, want %q", hosts, want)

@@ -16,6 +16,10 @@ import (
 	"github.com/smallstep/certificates/authority/config"
 	"github.com/smallstep/certificates/authority/provisioner"
 	"github.com/smallstep/certificates/db"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // issuer is the opened CA: smallstep's authority with the certificates and the
@@ -34,12 +38,6 @@ type issuer struct {
 	authority        *authority.Authority
 }
 
-// subject is the holder's names in a certificate.
-type subject struct {
-	name string   // common name
-	sans []string // DNS names, IP addresses, URIs
-}
-
 // newIssuer opens the CA of a record. A nil signer gives an issuer that cannot sign.
 func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error) {
 	generations, err := record.generations()
@@ -48,7 +46,7 @@ func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error)
 	}
 	i := &issuer{
 		generation: generations[0], generations: generations, roots: rootsOf(generations),
-		intermediatePool: x509.NewCertPool(), record: record, signer: signer, database: newDatabase(l),
+		intermediatePool: x509.NewCertPool(), record: record, signer: signer, database: stepdb.New(l),
 	}
 	if signer != nil && !keyMatches(i.intermediate, signer) {
 		return nil, fmt.Errorf("%w: the intermediate's key does not match its certificate", ErrSealed)
@@ -65,7 +63,7 @@ func (i *issuer) newAuthority(d db.AuthDB) (*authority.Authority, error) {
 	a, err := authority.NewEmbedded(
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
 			Provisioners: provisioner.List{profileProvisioner{Peer}, profileProvisioner{Client}, profileProvisioner{Server}},
-			Backdate:     &provisioner.Duration{Duration: backdate},
+			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
 		}}),
 		authority.WithX509RootCerts(i.roots...),
 		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
@@ -86,17 +84,17 @@ func (i *issuer) newAuthority(d db.AuthDB) (*authority.Authority, error) {
 func (i *issuer) withLedger(l Ledger) (*issuer, error) {
 	out := *i
 	var err error
-	out.authority, err = i.newAuthority(newDatabase(l))
+	out.authority, err = i.newAuthority(stepdb.New(l))
 	return &out, err
 }
 
 // withoutLedger returns a copy of the issuer that records nothing, for this member's
 // own certificate when there is no quorum.
-func (i *issuer) withoutLedger() (*issuer, error) { return i.withLedger(discardLedger{}) }
+func (i *issuer) withoutLedger() (*issuer, error) { return i.withLedger(ledger.Discard{}) }
 
 // sign issues a certificate, records it in the ledger, and returns its chain. The
 // caller has checked the request.
-func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profile, s subject, ttl time.Duration) ([]*x509.Certificate, error) {
+func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profile, s profile.Subject, ttl time.Duration) ([]*x509.Certificate, error) {
 	if i.locked != nil {
 		return nil, i.locked
 	}
@@ -106,7 +104,7 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 		return nil, fmt.Errorf("%w: %v is longer than the CA itself is valid (until %s)",
 			ErrTTL, ttl, i.intermediate.NotAfter.Format(time.RFC3339))
 	}
-	options := profileProvisioner{p}.options(s, now.Add(-backdate), notAfter)
+	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), notAfter)
 	return i.authority.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
 }
 

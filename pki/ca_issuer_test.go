@@ -16,24 +16,28 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 func TestIssue_RecordsCertificatesUntilAfterTheirExpiry(t *testing.T) {
 	c := testConfig(t)
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	issue(t, a, Client, named("alice"))
 	leaf := leafOf(a)
-	for _, table := range []string{certificatesTable, dataTable} {
-		if n := ledger.count(t, bucketPrefix+table); n != 2 {
-			t.Errorf("%s: %d records, want the member's and alice's", table, n)
+	for _, bucket := range []string{stepdb.CertificatesBucket, stepdb.DataBucket} {
+		if n := l.Count(t, bucket); n != 2 {
+			t.Errorf("%s: %d records, want the member's and alice's", bucket, n)
 		}
-		at := bucketPrefix + table + "\x00" + leaf.SerialNumber.String()
-		if end := ledger.ends[at]; !end.Equal(leaf.NotAfter.Add(recordGrace)) {
-			t.Errorf("%s expires at %v, the certificate at %v", table, end, leaf.NotAfter)
+		at := bucket + "\x00" + leaf.SerialNumber.String()
+		if end := l.Ends[at]; !end.Equal(leaf.NotAfter.Add(stepdb.Grace)) {
+			t.Errorf("%s expires at %v, the certificate at %v", bucket, end, leaf.NotAfter)
 		}
 	}
-	if raw, _ := ledger.Get(t.Context(), bucketPrefix+certificatesTable, []byte(leaf.SerialNumber.String())); !bytes.Equal(raw, leaf.Raw) {
+	if raw, _ := l.Get(t.Context(), stepdb.CertificatesBucket, []byte(leaf.SerialNumber.String())); !bytes.Equal(raw, leaf.Raw) {
 		t.Error("the record is not the certificate")
 	}
 }
@@ -95,7 +99,7 @@ func TestIssue_RefusesBadRequests(t *testing.T) {
 		{"101 names", hosts(slices.Repeat([]string{"a.example.org"}, 101)...), Server, 0, ErrName},
 		{"half a second", alice, Client, time.Second / 2, ErrTTL},
 		{"a negative TTL", alice, Client, -time.Hour, ErrTTL},
-		{"more than a year", alice, Client, maxTTL + 1, ErrTTL},
+		{"more than a year", alice, Client, profile.MaxTTL + 1, ErrTTL},
 		{"a signature that is not the key's", forged, Client, 0, ErrCertificateRequest},
 		{"no request", nil, Client, 0, ErrCertificateRequest},
 		{"P-224", request(t, p224, named("alice")), Client, 0, ErrPublicKey},
@@ -132,8 +136,8 @@ func TestIssue_AcceptsTheKeyTypesOfTLS(t *testing.T) {
 func TestIssue_ReturnsTheErrorOfTheLedger(t *testing.T) {
 	c := testConfig(t)
 	a := open(t, c)
-	c.Ledger.(*memoryLedger).fail(errLedger)
-	if _, err := a.Issue(t.Context(), request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, errLedger) {
+	c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
+	if _, err := a.Issue(t.Context(), request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, ledgertest.Err) {
 		t.Errorf("got %v, want the ledger's error", err)
 	}
 }

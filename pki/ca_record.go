@@ -16,11 +16,10 @@ import (
 
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 const (
-	caBucket = bucketPrefix + "ca"
-	caKey    = "current"
 	caFormat = 1
 	// caFormatRotating marks a record that contains a rotation or an imported
 	// intermediate, which older versions would misread.
@@ -138,7 +137,7 @@ func (r caRecord) checkCertificates() error {
 
 // loadOrCreateCA returns the record in the ledger.
 func loadOrCreateCA(ctx context.Context, c Config) ([]byte, error) {
-	raw, err := c.Ledger.Get(ctx, caBucket, []byte(caKey))
+	raw, err := c.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
 	if err != nil {
 		return nil, fmt.Errorf("read the CA from the ledger: %w", err)
 	}
@@ -193,7 +192,7 @@ func createCA(ctx context.Context, c Config) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the CA: %w", err)
 	}
-	done, err := c.Ledger.Commit(ctx, []Op{{Bucket: caBucket, Key: []byte(caKey), Value: raw, If: Absent}})
+	done, err := c.Ledger.Commit(ctx, []Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: raw, If: Absent}})
 	if err != nil {
 		return nil, fmt.Errorf("record the CA: %w", err)
 	}
@@ -201,7 +200,7 @@ func createCA(ctx context.Context, c Config) ([]byte, error) {
 		c.Logger.Info("certificate authority created", "cluster", hexid.Padded(c.ClusterID))
 		return raw, nil
 	}
-	raw, err = c.Ledger.Get(ctx, caBucket, []byte(caKey))
+	raw, err = c.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
 	if err == nil && raw == nil {
 		err = errors.New("the record has disappeared")
 	}

@@ -11,6 +11,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func TestCA_IsCommittedAfterTheClusterKeyIsOnDisk(t *testing.T) {
@@ -21,7 +24,7 @@ func TestCA_IsCommittedAfterTheClusterKeyIsOnDisk(t *testing.T) {
 	if _, err := Open(t.Context(), c); err == nil {
 		t.Fatal("opened without a cluster key")
 	}
-	if n := c.Ledger.(*memoryLedger).count(t, caBucket); n != 0 {
+	if n := c.Ledger.(*ledgertest.Memory).Count(t, ledger.CABucket); n != 0 {
 		t.Error("the ledger has a CA whose key was lost")
 	}
 }
@@ -43,7 +46,7 @@ func TestCA_IsTheSameAfterTwoMembersCreateItAtOnce(t *testing.T) {
 
 func TestCARecord_OfANewerFormatIsRefused(t *testing.T) {
 	c := testConfig(t)
-	if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: caBucket, Key: []byte(caKey), Value: []byte(`{"format":99}`)}}); err != nil {
+	if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: []byte(`{"format":99}`)}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) {
@@ -72,7 +75,7 @@ func FuzzCARecord(f *testing.F) {
 			}
 		}
 		b := NewBackup()
-		b.Scan(caBucket, []byte(caKey), raw, time.Now())
+		b.Scan(ledger.CABucket, []byte(ledger.CAKey), raw, time.Now())
 		_ = b.CheckClusterKey(a.keyStore.ring().encode(nil))
 	})
 }
@@ -97,7 +100,7 @@ func FuzzDecodeCA(f *testing.F) {
 		if record.Rotation != nil {
 			_ = record.Rotation.Other // must be readable
 		}
-		i, err := record.openWith(discardLedger{}, keyring{key})
+		i, err := record.openWith(ledger.Discard{}, keyring{key})
 		if err != nil {
 			return
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // The CA is one record in the ledger. Each member has a copy in ca.json, and an
@@ -35,8 +36,8 @@ func (a *Authority) followCA(ctx context.Context) {
 	}
 	retry := backoff.Delay{Min: minRetry, Max: maxRetry}
 	for {
-		changed := a.config.Replica.Changed(caBucket)
-		raw, err := a.config.Replica.Get(caBucket, []byte(caKey))
+		changed := a.config.Replica.Changed(ledger.CABucket)
+		raw, err := a.config.Replica.Get(ledger.CABucket, []byte(ledger.CAKey))
 		if err == nil {
 			err = a.applyNewerCA(raw)
 		}
@@ -79,7 +80,7 @@ func (a *Authority) applyNewerCA(raw []byte) error {
 func (a *Authority) refreshCA(ctx context.Context) error {
 	for {
 		current := a.ca()
-		raw, err := a.config.Ledger.Get(ctx, caBucket, []byte(caKey))
+		raw, err := a.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
 		if err != nil {
 			return fmt.Errorf("read the CA from the ledger: %w", err)
 		}
@@ -150,7 +151,7 @@ func (r caRecord) update(change func(*caRecord) error) (caRecord, error) {
 // replaceCA replaces the cluster's record by the next one and applies it. It returns
 // false if old is no longer the cluster's record.
 func (a *Authority) replaceCA(ctx context.Context, old, next caRecord, more ...Op) (bool, error) {
-	ops := append([]Op{{Bucket: caBucket, Key: []byte(caKey), Value: next.raw, If: Equals, Old: old.raw}}, more...)
+	ops := append([]Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: next.raw, If: Equals, Old: old.raw}}, more...)
 	done, err := a.config.Ledger.Commit(ctx, ops)
 	if err != nil {
 		return false, fmt.Errorf("record the CA: %w", err)
@@ -162,7 +163,7 @@ func (a *Authority) replaceCA(ctx context.Context, old, next caRecord, more ...O
 }
 
 // updateCA changes the cluster's record by compare-and-swap, and retries while
-// others change it. The error is that of change, or errConflict if a condition of
+// others change it. The error is that of change, or ledger.ErrConflict if a condition of
 // its operations fails though the record is the same.
 func (a *Authority) updateCA(ctx context.Context, change func(old caRecord) (caRecord, []Op, error)) (caRecord, error) {
 	for lastTried := []byte(nil); ; {
@@ -171,7 +172,7 @@ func (a *Authority) updateCA(ctx context.Context, change func(old caRecord) (caR
 		}
 		old := a.ca().record
 		if bytes.Equal(old.raw, lastTried) {
-			return old, errConflict
+			return old, ledger.ErrConflict
 		}
 		lastTried = old.raw
 		next, ops, err := change(old)

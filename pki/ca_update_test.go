@@ -13,6 +13,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 // otherCA returns the record, with that version, of another CA for the same cluster.
@@ -39,7 +42,7 @@ func otherCA(t *testing.T, c Config, version uint64) []byte {
 
 func putCA(t *testing.T, c Config, raw []byte) {
 	t.Helper()
-	if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: caBucket, Key: []byte(caKey), Value: raw}}); err != nil {
+	if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: raw}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -47,7 +50,7 @@ func putCA(t *testing.T, c Config, raw []byte) {
 func TestCAUpdate_AppliesWithoutARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
-		c.Replica = replica{c.Ledger.(*memoryLedger)}
+		c.Replica = c.Ledger.(*ledgertest.Memory).Replica()
 		a := open(t, c)
 		run(t, a)
 		listener, before := a.ClientListenerTLS(), a.ca().intermediate
@@ -86,7 +89,7 @@ func TestCAUpdate_AppliesWithoutARestart(t *testing.T) {
 func TestCAUpdate_IsRetriedAfterAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
-		c.Replica = replica{c.Ledger.(*memoryLedger)}
+		c.Replica = c.Ledger.(*ledgertest.Memory).Replica()
 		a := open(t, c)
 		run(t, a)
 		strange := testClusterKey(t, 9)
@@ -124,7 +127,7 @@ func TestCAUpdate_ReplacesAnOutdatedCopyOfTheCA(t *testing.T) {
 	c.Logger, c.Offline = slog.New(slog.NewTextHandler(&logged, nil)), true
 	a := open(t, c)
 	put := func(value []byte) {
-		if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: caBucket, Key: []byte(caKey), Value: value}}); err != nil {
+		if _, err := c.Ledger.Commit(t.Context(), []Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: value}}); err != nil {
 			t.Fatal(err)
 		}
 	}

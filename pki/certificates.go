@@ -13,9 +13,10 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority/provisioner"
-)
 
-const certificatesBucket = bucketPrefix + certificatesTable
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
+)
 
 // IssuedCertificate is a certificate in the ledger, where it stays for a week after
 // it expires.
@@ -54,7 +55,7 @@ func (a *Authority) ListIssued(ctx context.Context, fits func(IssuedCertificate)
 	if err != nil {
 		return nil, err
 	}
-	items, err := a.config.Ledger.List(ctx, certificatesBucket, nil)
+	items, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the certificates: %w", err)
 	}
@@ -78,7 +79,7 @@ func (a *Authority) ListIssued(ctx context.Context, fits func(IssuedCertificate)
 func (a *Authority) FindIssued(ctx context.Context, which string) ([]IssuedCertificate, error) {
 	which = strings.TrimSpace(which)
 	for _, serial := range parseSerial(which) {
-		raw, err := a.config.Ledger.Get(ctx, certificatesBucket, []byte(serial))
+		raw, err := a.config.Ledger.Get(ctx, stepdb.CertificatesBucket, []byte(serial))
 		if err != nil {
 			return nil, fmt.Errorf("read certificate %s: %w", serial, err)
 		}
@@ -95,7 +96,7 @@ func (a *Authority) FindIssued(ctx context.Context, which string) ([]IssuedCerti
 	found, err := a.ListIssued(ctx, func(i IssuedCertificate) bool { return which != "" && i.Name() == which })
 	if err == nil && len(found) == 0 {
 		err = fmt.Errorf("%w: no certificate has the serial number or name %s; cleatctl cert list shows them",
-			ErrCertificateUnknown, quoteName(which))
+			ErrCertificateUnknown, profile.QuoteName(which))
 	}
 	return found, err
 }
@@ -118,16 +119,14 @@ func issuedCertificate(serial string, der []byte, revoked map[string]*Revocation
 	if err != nil {
 		return IssuedCertificate{}, fmt.Errorf("certificate %s in the ledger: %w", serial, err)
 	}
-	i := IssuedCertificate{Certificate: leaf, Profile: profileOf(leaf), Revoked: revoked[serial]}
-	if member, err := memberOf(leaf); err == nil {
-		i.Member = member
-	}
+	i := IssuedCertificate{Certificate: leaf, Profile: profile.Of(leaf), Revoked: revoked[serial]}
+	_, i.Member = profile.Member(leaf)
 	return i, nil
 }
 
 // listRevocations returns the revocations in the ledger by decimal serial number.
 func (a *Authority) listRevocations(ctx context.Context) (map[string]*Revocation, error) {
-	items, err := a.config.Ledger.List(ctx, revokedBucket, nil)
+	items, err := a.config.Ledger.List(ctx, stepdb.RevokedBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the revocations: %w", err)
 	}
@@ -160,7 +159,7 @@ func (a *Authority) VerifyIssued(ctx context.Context, leaf *x509.Certificate) (P
 	case revoked:
 		return "", refuseCertificate(leaf, ReasonRevoked, "was revoked")
 	}
-	return profileOf(leaf), nil
+	return profile.Of(leaf), nil
 }
 
 // CertificateBySerial returns a certificate in the ledger and its profile. The error
@@ -177,32 +176,20 @@ func (a *Authority) CertificateBySerial(ctx context.Context, serial *big.Int) (*
 	if err != nil {
 		return nil, "", fmt.Errorf("certificate %s in the ledger: %w", serial, err)
 	}
-	return leaf, profileOf(leaf), nil
+	return leaf, profile.Of(leaf), nil
 }
 
 func (a *Authority) recorded(ctx context.Context, serial *big.Int) (der []byte, revoked bool, err error) {
 	key := []byte(serial.String())
-	if der, err = a.config.Ledger.Get(ctx, bucketPrefix+certificatesTable, key); err == nil {
+	if der, err = a.config.Ledger.Get(ctx, stepdb.CertificatesBucket, key); err == nil {
 		var mark []byte
-		mark, err = a.config.Ledger.Get(ctx, bucketPrefix+revokedTable, key)
+		mark, err = a.config.Ledger.Get(ctx, stepdb.RevokedBucket, key)
 		revoked = mark != nil
 	}
 	if err != nil {
 		return nil, false, fmt.Errorf("look up certificate %s: %w", serial, err)
 	}
 	return der, revoked, nil
-}
-
-// profileOf derives the profile from the URIs and extended key usages.
-func profileOf(leaf *x509.Certificate) Profile {
-	serves := slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-	switch {
-	case len(leaf.URIs) != 0:
-		return Peer
-	case serves:
-		return Server
-	}
-	return Client
 }
 
 // IssuedByACME reports whether the certificate, or the first one that it renews, was

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // A member that cannot open the CA's private keys is locked: it serves data and
@@ -133,7 +134,7 @@ func (a *Authority) Unlock(ctx context.Context, keys []byte) error {
 	// The CA may have been sealed with another key while this member was locked.
 	// Without a quorum the record that this member has must do.
 	record := a.ca().record
-	if raw, err := a.config.Ledger.Get(ctx, caBucket, []byte(caKey)); err == nil && raw != nil {
+	if raw, err := a.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey)); err == nil && raw != nil {
 		if newest, err := decodeCA(raw); err == nil {
 			record = newest
 		}

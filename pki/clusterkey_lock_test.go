@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 // issues returns why a member cannot issue certificates, or nil.
@@ -187,7 +189,7 @@ func TestCALock_MemberNeedsAValidCertificate(t *testing.T) {
 func TestCALock_IsConsistentWithConcurrentOperations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
-		c.Replica = replica{c.Ledger.(*memoryLedger)}
+		c.Replica = c.Ledger.(*ledgertest.Memory).Replica()
 		a := open(t, c)
 		run(t, a)
 		ctx, cancel := context.WithCancel(t.Context())

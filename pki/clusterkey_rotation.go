@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // ClusterKeyRotation is the progress of a cluster key rotation.
@@ -128,7 +129,7 @@ func (a *Authority) awaitKeyHolders(ctx context.Context, key string, timeout tim
 	expired := time.NewTimer(timeout)
 	defer expired.Stop()
 	for {
-		changed := a.bucketChanged(keysBucket)
+		changed := ledger.Changed(a.config.Replica, keysBucket)
 		holders, err := a.keyHolders(ctx)
 		if err != nil {
 			return nil, err
@@ -149,7 +150,7 @@ func (a *Authority) awaitKeyHolders(ctx context.Context, key string, timeout tim
 // resealCA seals the CA's keys with the new cluster key. The same commit updates the
 // rotation's state, so that the two never differ.
 func (a *Authority) resealCA(ctx context.Context, r ClusterKeyRotation) error {
-	for range maxAttempts {
+	for range ledger.MaxAttempts {
 		if err := a.refreshCA(ctx); err != nil {
 			return err
 		}
@@ -167,7 +168,7 @@ func (a *Authority) resealCA(ctx context.Context, r ClusterKeyRotation) error {
 			s.Next, s.Previous = "", r.Old
 			return nil
 		}, ops...)
-		if errors.Is(err, errConflict) {
+		if errors.Is(err, ledger.ErrConflict) {
 			continue
 		}
 		if err != nil {
@@ -176,7 +177,7 @@ func (a *Authority) resealCA(ctx context.Context, r ClusterKeyRotation) error {
 		a.Audit(ctx, audit.Event{Kind: audit.Keys, Message: "CA sealed with a new cluster key", Detail: fmt.Sprintf("key %s instead of %s", r.New, r.Old)})
 		return a.refreshCA(ctx)
 	}
-	return errConflict
+	return ledger.ErrConflict
 }
 
 // resealOps returns the operations that seal all of the CA's keys with another
@@ -187,18 +188,18 @@ func (a *Authority) resealOps(ctx context.Context, id string) ([]Op, error) {
 	if !has {
 		return nil, fmt.Errorf("%w: this member no longer has cluster key %s", ErrClusterKeyRotation, id)
 	}
-	items, err := a.config.Ledger.List(ctx, caBucket, nil)
+	items, err := a.config.Ledger.List(ctx, ledger.CABucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("read the CA from the ledger: %w", err)
 	}
 	var ops []Op
 	for _, item := range items {
-		value, err := reseal(item.Value, string(item.Key) == caKey, ring, to)
+		value, err := reseal(item.Value, string(item.Key) == ledger.CAKey, ring, to)
 		if err != nil {
 			return nil, fmt.Errorf("reseal %s: %w", item.Key, err)
 		}
 		if value != nil {
-			ops = append(ops, Op{Bucket: caBucket, Key: item.Key, Value: value, If: Equals, Old: item.Value})
+			ops = append(ops, Op{Bucket: ledger.CABucket, Key: item.Key, Value: value, If: Equals, Old: item.Value})
 		}
 	}
 	return ops, nil

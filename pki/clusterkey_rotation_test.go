@@ -14,12 +14,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 // keyCluster is members that share a ledger and fetch keys from one another.
 type keyCluster struct {
 	t       *testing.T
-	ledger  *memoryLedger
+	ledger  *ledgertest.Memory
 	members map[uint64]*keeper // fixed once all have started
 
 	mu     sync.Mutex
@@ -55,13 +57,13 @@ type keeper struct {
 // newKeyCluster starts n members; the first has created the CA.
 func newKeyCluster(t *testing.T, n int) *keyCluster {
 	t.Helper()
-	f := &keyCluster{t: t, ledger: newLedger(), members: make(map[uint64]*keeper), here: make(map[uint64]*Authority)}
+	f := &keyCluster{t: t, ledger: ledgertest.New(), members: make(map[uint64]*keeper), here: make(map[uint64]*Authority)}
 	for id := range uint64(n) {
 		f.listed = append(f.listed, id+1)
 	}
 	for _, id := range f.listed {
 		c := testConfig(t)
-		c.MemberID, c.Name, c.Ledger, c.Replica = id, fmt.Sprint("member", id), f.ledger, replica{f.ledger}
+		c.MemberID, c.Name, c.Ledger, c.Replica = id, fmt.Sprint("member", id), f.ledger, f.ledger.Replica()
 		c.Members = f.list
 		c.FetchClusterKey = func(ctx context.Context, r ClusterKeyRequest) ([]byte, error) { return f.fetch(ctx, id, r) }
 		if id > 1 {
@@ -249,22 +251,22 @@ func rotateInterrupted(t *testing.T, n int, after bool) (calls int) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newKeyCluster(t, 3)
 		pass(time.Second)
-		f.ledger.mu.Lock()
-		before := f.ledger.calls
+		f.ledger.Lock()
+		before := f.ledger.Calls
 		if n > 0 {
-			f.ledger.failAt, f.ledger.failAfter = before+n, after
+			f.ledger.FailAt, f.ledger.FailAfter = before+n, after
 		}
-		f.ledger.mu.Unlock()
+		f.ledger.Unlock()
 		_, _ = f.members[1].RotateClusterKey(t.Context(), time.Minute) // interrupted or not
-		f.ledger.mu.Lock()
-		calls = f.ledger.calls - before
-		f.ledger.mu.Unlock()
+		f.ledger.Lock()
+		calls = f.ledger.Calls - before
+		f.ledger.Unlock()
 		for _, id := range f.listed {
 			f.end(id)
 		}
-		f.ledger.mu.Lock()
-		f.ledger.failAt = 0
-		f.ledger.mu.Unlock()
+		f.ledger.Lock()
+		f.ledger.FailAt = 0
+		f.ledger.Unlock()
 		for _, id := range f.listed {
 			c := f.members[id].config
 			c.Offline = true
@@ -295,7 +297,7 @@ func TestClusterKeyRotation_ResealsEveryKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	found := 0
-	for at, value := range c.Ledger.(*memoryLedger).values {
+	for at, value := range c.Ledger.(*ledgertest.Memory).Values {
 		var fields map[string]any
 		if json.Unmarshal(value, &fields) != nil {
 			continue

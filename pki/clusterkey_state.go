@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // The ledger records the state of the cluster keys, but none of the keys:
@@ -23,7 +24,7 @@ import (
 //
 // The sealed keys themselves name the cluster key that is in use.
 const (
-	keysBucket      = bucketPrefix + "keys"
+	keysBucket      = ledger.Prefix + "keys"
 	keyStateKey     = "state"
 	keyHolderPrefix = "member/"
 	keysFormat      = 1
@@ -175,7 +176,7 @@ func (a *Authority) ConfirmExport(ctx context.Context, id string) error {
 }
 
 func (a *Authority) updateKeyState(ctx context.Context, change func(*keyState) error, more ...Op) error {
-	for range maxAttempts {
+	for range ledger.MaxAttempts {
 		s, raw, err := a.keyState(ctx)
 		if err != nil {
 			return err
@@ -195,10 +196,10 @@ func (a *Authority) updateKeyState(ctx context.Context, change func(*keyState) e
 			return nil
 		}
 		if len(more) > 0 {
-			return errConflict
+			return ledger.ErrConflict
 		}
 	}
-	return errConflict
+	return ledger.ErrConflict
 }
 
 // ClusterKeyStatus is the state of the cluster key as this member knows it.

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // maxQuietRetry is the longest retry delay at which failures are logged at debug
@@ -95,21 +96,12 @@ func (a *Authority) wakeKeySync() {
 	}
 }
 
-// bucketChanged returns a channel that is closed when the bucket may have changed;
-// nil without a replica.
-func (a *Authority) bucketChanged(bucket string) <-chan struct{} {
-	if a.config.Replica == nil {
-		return nil
-	}
-	return a.config.Replica.Changed(bucket)
-}
-
 // syncKeys fetches the keys that the ledger names, records which keys this member
 // has, and deletes old ones, until ctx ends.
 func (a *Authority) syncKeys(ctx context.Context) {
 	retry := backoff.Delay{Min: minRetry, Max: maxRetry}
 	for {
-		keys, ca := a.bucketChanged(keysBucket), a.bucketChanged(caBucket)
+		keys, ca := ledger.Changed(a.config.Replica, keysBucket), ledger.Changed(a.config.Replica, ledger.CABucket)
 		err := a.syncKeysOnce(ctx)
 		var again <-chan time.Time
 		if err != nil && ctx.Err() == nil {
@@ -157,7 +149,7 @@ func (a *Authority) fetchMissingKeys(ctx context.Context, s keyState) error {
 			return err
 		}
 	}
-	raw, err := a.config.Ledger.Get(ctx, caBucket, []byte(caKey))
+	raw, err := a.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
 	if err != nil || raw == nil {
 		return err
 	}

@@ -15,6 +15,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func testClusterKey(t testing.TB, fill byte) clusterKey {
@@ -102,9 +105,9 @@ func TestSealedKey_LeavesNoKeyMaterialInTheLedgerOrTheLog(t *testing.T) {
 	if err := a.renew(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	where := map[string][]byte{"the log": logged.Bytes()}
-	for at, value := range ledger.values {
+	for at, value := range l.Values {
 		where[fmt.Sprintf("ledger item %q", at)] = value
 	}
 	for name, secret := range secrets(t, c) {
@@ -126,7 +129,7 @@ func secrets(t *testing.T, c Config) map[string][]byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := c.Ledger.Get(t.Context(), caBucket, []byte(caKey))
+	raw, err := c.Ledger.Get(t.Context(), ledger.CABucket, []byte(ledger.CAKey))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,12 @@
 
 package pki
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+)
 
 // Errors on which callers decide.
 var (
@@ -20,21 +25,21 @@ var (
 	ErrSealed = errors.New("pki: a sealed key is damaged")
 	// ErrFormat means that stored data are damaged, or that a newer version of cleat
 	// wrote them.
-	ErrFormat = errors.New("pki: unknown format")
+	ErrFormat = ledger.ErrFormat
 
 	// ErrCertificateRequest means that a certificate request is malformed or not
 	// signed with its own key.
-	ErrCertificateRequest = errors.New("pki: bad certificate request")
+	ErrCertificateRequest = profile.ErrCertificateRequest
 	// ErrPublicKey means that a public key is too weak, or of a kind that TLS 1.3
 	// does not support.
-	ErrPublicKey = errors.New("pki: public key not accepted")
+	ErrPublicKey = profile.ErrPublicKey
 	// ErrName means that a name is reserved or does not fit into a certificate.
-	ErrName = errors.New("pki: name not accepted")
+	ErrName = profile.ErrName
 	// ErrTTL means that a TTL is too short or too long.
-	ErrTTL = errors.New("pki: certificate TTL not accepted")
+	ErrTTL = profile.ErrTTL
 	// ErrProfile means that a profile is unknown, or that the caller may not have
 	// it.
-	ErrProfile = errors.New("pki: profile not accepted")
+	ErrProfile = profile.ErrProfile
 
 	// ErrRotationInProgress means that another rotation of the CA is in progress.
 	ErrRotationInProgress = errors.New("pki: a rotation of the CA is in progress")

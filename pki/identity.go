@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
-	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // identity is this member's key and certificate, and when to renew it. It never
@@ -70,23 +70,16 @@ func renewalTime(leaf *x509.Certificate) time.Time {
 }
 
 // issuedAt returns the time of issue: NotBefore without the backdating.
-func issuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(backdate) }
+func issuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(profile.Backdate) }
 
 // subjectWith returns the subject of this member's certificate with these options.
-func (a *Authority) subjectWith(t *identityOptions) subject {
-	return memberSubject(a.config.ClusterID, a.config.MemberID, t.hosts)
+func (a *Authority) subjectWith(t *identityOptions) profile.Subject {
+	return profile.MemberSubject(a.config.ClusterID, a.config.MemberID, t.hosts)
 }
 
 // ownSubject returns the subject of this member's current certificate.
-func (a *Authority) ownSubject() subject {
+func (a *Authority) ownSubject() profile.Subject {
 	return a.subjectWith(a.identityOptions.Load())
-}
-
-func memberSubject(cluster, member uint64, hosts []string) subject {
-	return subject{
-		name: memberPrefix + hexid.Padded(member),
-		sans: append(slices.Clone(hosts), memberURI(cluster, member).String()),
-	}
 }
 
 // CheckHosts fails with ErrName if a member's certificate could not contain the name
@@ -98,7 +91,7 @@ func CheckHosts(name string, hosts ...string) error {
 
 // memberHosts returns the hosts of a member's certificate without duplicates.
 func memberHosts(name string, more []string) ([]string, error) {
-	return checkHosts(append([]string{name, "localhost", "127.0.0.1", "::1"}, more...))
+	return profile.CheckHosts(append([]string{name, "localhost", "127.0.0.1", "::1"}, more...))
 }
 
 // memberTTL shortens the TTL of a new member certificate to what the CA has left.
@@ -112,7 +105,7 @@ func (a *Authority) makeIdentity(ctx context.Context, i *issuer, t *identityOpti
 		return nil, nil, err
 	}
 	s := a.subjectWith(t)
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: s.name}}, key)
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: s.Name}}, key)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -185,9 +178,9 @@ func (a *Authority) checkIdentity(leaf *x509.Certificate) error {
 		got = append(got, uri.String())
 	}
 	slices.Sort(got)
-	slices.Sort(want.sans)
-	if leaf.Subject.CommonName != want.name || !slices.Equal(got, want.sans) {
-		return fmt.Errorf("it is for %q, this member is %q", got, want.sans)
+	slices.Sort(want.SANs)
+	if leaf.Subject.CommonName != want.Name || !slices.Equal(got, want.SANs) {
+		return fmt.Errorf("it is for %q, this member is %q", got, want.SANs)
 	}
 	return nil
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 const (
@@ -115,7 +117,7 @@ func (a *Authority) renewBefore(ctx context.Context, deadline time.Time, life ti
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	i, err := a.ca().withLedger(boundLedger{a.config.Ledger, ctx})
+	i, err := a.ca().withLedger(stepdb.WithContext(ctx, a.config.Ledger))
 	if err != nil {
 		return err
 	}
@@ -193,7 +195,7 @@ func (a *Authority) PrepareReload(hosts []string, ttl time.Duration) (install fu
 	if next.hosts, err = memberHosts(a.config.Name, hosts); err != nil {
 		return nil, err
 	}
-	if next.ttl, err = checkTTL(ttl, DefaultMemberTTL); err != nil {
+	if next.ttl, err = profile.CheckTTL(ttl, DefaultMemberTTL); err != nil {
 		return nil, fmt.Errorf("members: %w", err)
 	}
 	a.saveMu.Lock()
@@ -294,7 +296,7 @@ func (a *Authority) recordIdentity(ctx context.Context) error {
 		return err
 	}
 	leaf := a.identity.Load().certificate.Leaf
-	known, err := a.config.Ledger.Get(ctx, memberCertificatesBucket, []byte(leaf.SerialNumber.String()))
+	known, err := a.config.Ledger.Get(ctx, stepdb.MemberCertificatesBucket, []byte(leaf.SerialNumber.String()))
 	if err != nil || known != nil {
 		return err
 	}

@@ -20,6 +20,10 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority/provisioner"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // run starts Run and stops it with the test. It must be called in a synctest bubble,
@@ -137,7 +141,7 @@ func ping(t *testing.T, c *tls.Conn) {
 
 func TestRenewal_TimesAreSpread(t *testing.T) {
 	now := time.Now()
-	leaf := &x509.Certificate{NotBefore: now.Add(-backdate), NotAfter: now.Add(100 * time.Hour)}
+	leaf := &x509.Certificate{NotBefore: now.Add(-profile.Backdate), NotAfter: now.Add(100 * time.Hour)}
 	early, late := now.Add(100*time.Hour), now
 	for range 1000 {
 		at := renewalTime(leaf)
@@ -160,12 +164,12 @@ func TestRenewal_IsRetriedWithGrowingDelaysEvenAfterExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
 		c.MemberTTL = 10 * 24 * time.Hour
-		ledger := c.Ledger.(*memoryLedger)
+		l := c.Ledger.(*ledgertest.Memory)
 		var logged journal
 		c.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 		a := open(t, c)
 		before := leafOf(a)
-		ledger.fail(errLedger)
+		l.Fail(ledgertest.Err)
 		if err := os.RemoveAll(c.Dir); err != nil { // now it cannot renew without the ledger either
 			t.Fatal(err)
 		}
@@ -184,7 +188,7 @@ func TestRenewal_IsRetriedWithGrowingDelaysEvenAfterExpiry(t *testing.T) {
 		if !strings.Contains(logged.String(), "level=ERROR") {
 			t.Error("a failure past the end must be an error")
 		}
-		ledger.fail(nil)
+		l.Fail(nil)
 		if err := os.Mkdir(c.Dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -202,9 +206,9 @@ func TestRenewal_NeedsNoQuorumAndIsRecordedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
 		c.MemberTTL = time.Hour
-		ledger := c.Ledger.(*memoryLedger)
+		l := c.Ledger.(*ledgertest.Memory)
 		a := open(t, c)
-		ledger.fail(errLedger)
+		l.Fail(ledgertest.Err)
 		run(t, a)
 		for range 50 {
 			pass(5 * time.Minute)
@@ -212,12 +216,12 @@ func TestRenewal_NeedsNoQuorumAndIsRecordedLater(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		ledger.fail(nil)
+		l.Fail(nil)
 		pass(maxRetry)
 		serial := leafOf(a).SerialNumber.String()
-		for _, table := range []string{certificatesTable, dataTable} {
-			if raw, err := ledger.Get(t.Context(), bucketPrefix+table, []byte(serial)); raw == nil || err != nil {
-				t.Errorf("%s: the certificate is not recorded (%v)", table, err)
+		for _, bucket := range []string{stepdb.CertificatesBucket, stepdb.DataBucket} {
+			if raw, err := l.Get(t.Context(), bucket, []byte(serial)); raw == nil || err != nil {
+				t.Errorf("%s: the certificate is not recorded (%v)", bucket, err)
 			}
 		}
 	})
@@ -253,7 +257,7 @@ func TestRenewal_ReplacesACertificateThatExpiredWhileTheMemberWasOff(t *testing.
 		if err := second.checkIdentity(leafOf(second)); err != nil {
 			t.Error(err)
 		}
-		if n := c.Ledger.(*memoryLedger).count(t, bucketPrefix+certificatesTable); n != 2 {
+		if n := c.Ledger.(*ledgertest.Memory).Count(t, stepdb.CertificatesBucket); n != 2 {
 			t.Errorf("%d certificates recorded, want 2", n)
 		}
 	})
@@ -261,7 +265,7 @@ func TestRenewal_ReplacesACertificateThatExpiredWhileTheMemberWasOff(t *testing.
 
 // hungLedger stops answering at some moment, as without a majority.
 type hungLedger struct {
-	*memoryLedger
+	*ledgertest.Memory
 	hangs atomic.Bool
 }
 
@@ -270,7 +274,7 @@ func (l *hungLedger) Commit(ctx context.Context, ops []Op) (bool, error) {
 		<-ctx.Done()
 		return false, ctx.Err()
 	}
-	return l.memoryLedger.Commit(ctx, ops)
+	return l.Memory.Commit(ctx, ops)
 }
 
 // A call to the ledger may take longer than a short certificate lives.
@@ -278,11 +282,11 @@ func TestRenewal_DoesNotWaitForTheLedgerPastTheExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
 		c.MemberTTL = 6 * time.Second
-		ledger := &hungLedger{memoryLedger: c.Ledger.(*memoryLedger)}
-		c.Ledger = ledger
+		l := &hungLedger{Memory: c.Ledger.(*ledgertest.Memory)}
+		c.Ledger = l
 		a := open(t, c)
 		run(t, a)
-		ledger.hangs.Store(true)
+		l.hangs.Store(true)
 		for range 600 {
 			pass(100 * time.Millisecond)
 			if err := a.checkIdentity(leafOf(a)); err != nil {
@@ -315,7 +319,7 @@ func TestMemberCertificate_IsReplacedAtTheStartIfItIsNotValid(t *testing.T) {
 		key := newKey(t)
 		s := a.ownSubject()
 		options := profileProvisioner{Peer}.options(s, time.Now().Add(-time.Hour), time.Now().Add(-time.Minute))
-		chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.name)), provisioner.SignOptions{}, options...)
+		chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{}, options...)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,6 +20,8 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // joiningSuffix names the directory in which the new member's files are collected.
@@ -127,7 +129,7 @@ func (t Token) verify(chain []*x509.Certificate, now time.Time) error {
 	}
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		return fmt.Errorf("%w: the member's certificate is valid from %s to %s, here it is %s",
-			ErrClock, formatTime(leaf.NotBefore), formatTime(leaf.NotAfter), formatTime(now))
+			ErrClock, profile.FormatTime(leaf.NotBefore), profile.FormatTime(leaf.NotAfter), profile.FormatTime(now))
 	}
 	return nil
 }
@@ -170,7 +172,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	i, err := record.openWith(discardLedger{}, ring)
+	i, err := record.openWith(ledger.Discard{}, ring)
 	if err != nil {
 		return nil, err
 	}

@@ -10,11 +10,8 @@ import (
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
-
-// maxJoinRequestBytes bounds the certificate request of a joining machine or a
-// client.
-const maxJoinRequestBytes = 16 << 10
 
 // JoinRequest is a machine's request to join.
 type JoinRequest struct {
@@ -80,12 +77,12 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 		return Admission{}, err
 	}
 	i := a.ca()
-	chain, err := i.sign(ctx, csr, Peer, memberSubject(a.config.ClusterID, member, hosts), i.memberTTL(a.identityOptions.Load()))
+	chain, err := i.sign(ctx, csr, Peer, profile.MemberSubject(a.config.ClusterID, member, hosts), i.memberTTL(a.identityOptions.Load()))
 	if err != nil {
 		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexid.Padded(member), err)
 	}
 	a.metrics.issued.WithLabelValues(string(Peer)).Inc()
-	e := certificateEvent(audit.Join, "member admitted", chain[0])
+	e := profile.Event(audit.Join, "member admitted", chain[0])
 	e.Name, e.Token, e.Detail = r.Name, info.ID[:16], "as a "+string(info.Role)
 	a.Audit(ctx, e)
 	return Admission{
@@ -96,14 +93,8 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 
 // parseJoinRequest checks the request as far as that needs no ledger.
 func parseJoinRequest(r JoinRequest) (tokenRedemption, *x509.CertificateRequest, error) {
-	if len(r.CSR) > maxJoinRequestBytes {
-		return tokenRedemption{}, nil, fmt.Errorf("%w: it has %d bytes, at most %d are read", ErrCertificateRequest, len(r.CSR), maxJoinRequestBytes)
-	}
-	csr, err := x509.ParseCertificateRequest(r.CSR)
+	csr, err := profile.ParseRequest(r.CSR)
 	if err != nil {
-		return tokenRedemption{}, nil, fmt.Errorf("%w: %w", ErrCertificateRequest, err)
-	}
-	if err := checkProofOfPossession(csr); err != nil {
 		return tokenRedemption{}, nil, err
 	}
 	if _, err := memberHosts(r.Name, r.Hosts); err != nil {

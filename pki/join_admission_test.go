@@ -8,6 +8,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 func TestJoinAdmission_RefusesBadRequestsWithoutCountingAUse(t *testing.T) {
@@ -20,7 +24,7 @@ func TestJoinAdmission_RefusesBadRequestsWithoutCountingAUse(t *testing.T) {
 		want   error
 	}{
 		"no request":       {func(r *JoinRequest) { r.CSR = nil }, ErrCertificateRequest},
-		"a huge request":   {func(r *JoinRequest) { r.CSR = make([]byte, maxJoinRequestBytes+1) }, ErrCertificateRequest},
+		"a huge request":   {func(r *JoinRequest) { r.CSR = make([]byte, profile.MaxRequestBytes+1) }, ErrCertificateRequest},
 		"a forged request": {func(r *JoinRequest) { r.CSR = bytes.Clone(r.CSR); r.CSR[len(r.CSR)-1] ^= 1 }, ErrCertificateRequest},
 		"no name":          {func(r *JoinRequest) { r.Name = "" }, ErrName},
 		"a bad host":       {func(r *JoinRequest) { r.Hosts = []string{"a b"} }, ErrName},
@@ -36,7 +40,7 @@ func TestJoinAdmission_RefusesBadRequestsWithoutCountingAUse(t *testing.T) {
 			t.Errorf("%s: %v, at the check %v, want %v", name, err, checkErr, test.want)
 		}
 	}
-	if n := c.Ledger.(*memoryLedger).count(t, bucketPrefix+certificatesTable); n != 1 {
+	if n := c.Ledger.(*ledgertest.Memory).Count(t, stepdb.CertificatesBucket); n != 1 {
 		t.Errorf("%d certificates are recorded, want the member's own", n)
 	}
 	if _, err := a.Admit(t.Context(), good, 2); err != nil {

@@ -16,6 +16,9 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // join begins to join in a new directory.
@@ -76,10 +79,10 @@ func TestJoin_MakesAMachineAMemberThatReachesTheOthers(t *testing.T) {
 	if err := j.Accept(m); err != nil {
 		t.Fatal(err)
 	}
-	calls := a.config.Ledger.(*memoryLedger).calls
+	calls := a.config.Ledger.(*ledgertest.Memory).Calls
 	b := open(t, newcomer(a, j, m))
 	chain, _ := pemtext.Certificates(m.Chain)
-	if !leafOf(b).Equal(chain[0]) || a.config.Ledger.(*memoryLedger).calls != calls {
+	if !leafOf(b).Equal(chain[0]) || a.config.Ledger.(*ledgertest.Memory).Calls != calls {
 		t.Error("the new member issued itself a certificate, or called the ledger")
 	}
 	if serverErr, clientErr := accept(t, a.PeerListenerTLS(), b.PeerDialTLS(1)); serverErr != nil || clientErr != nil {
@@ -88,7 +91,7 @@ func TestJoin_MakesAMachineAMemberThatReachesTheOthers(t *testing.T) {
 	if serverErr, clientErr := accept(t, b.PeerListenerTLS(), a.PeerDialTLS(2)); serverErr != nil || clientErr != nil {
 		t.Errorf("another member connects to the new one: %v, %v", serverErr, clientErr)
 	}
-	if raw, _ := a.config.Ledger.Get(t.Context(), bucketPrefix+certificatesTable, []byte(chain[0].SerialNumber.String())); raw == nil {
+	if raw, _ := a.config.Ledger.Get(t.Context(), stepdb.CertificatesBucket, []byte(chain[0].SerialNumber.String())); raw == nil {
 		t.Error("its certificate is not recorded")
 	}
 	if _, err := os.Stat(j.staging("")); !errors.Is(err, fs.ErrNotExist) {
@@ -191,11 +194,11 @@ func TestJoin_ContinuesAfterAnInterruptionAnywhere(t *testing.T) {
 	for _, after := range []bool{false, true} {
 		for at := 1; at <= 3; at++ {
 			c := testConfig(t)
-			ledger := c.Ledger.(*memoryLedger)
+			l := c.Ledger.(*ledgertest.Memory)
 			a := open(t, c)
 			token := createToken(t, a, TokenRequest{})
 			j := join(t, token)
-			ledger.failAt, ledger.failAfter = ledger.calls+at, after
+			l.FailAt, l.FailAfter = l.Calls+at, after
 			if _, err := a.Admit(t.Context(), ask(t, j), 2); err == nil {
 				t.Fatalf("call %d did not fail", at)
 			}
@@ -297,7 +300,7 @@ func TestJoin_RefusesInconsistentAnswers(t *testing.T) {
 	strange := join(t, createToken(t, stranger, TokenRequest{}))
 	foreign := admit(t, stranger, strange, 2)
 	lured := admit(t, stranger, &JoinAttempt{token: createToken(t, stranger, TokenRequest{}), key: j.key}, 2)
-	client, err := a.ca().sign(context.Background(), request(t, j.key, named("alice")), Client, subject{name: "alice"}, time.Hour)
+	client, err := a.ca().sign(context.Background(), request(t, j.key, named("alice")), Client, profile.Subject{Name: "alice"}, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +336,7 @@ func TestJoin_CertificateIsValidByTheSlowestAcceptedClock(t *testing.T) {
 		a := open(t, testConfig(t))
 		j := join(t, createToken(t, a, TokenRequest{}))
 		r := ask(t, j)
-		pass(maxClockDifference) // the machine's clock is this far behind
+		pass(profile.MaxClockDifference) // the machine's clock is this far behind
 		m, err := a.Admit(t.Context(), r, 2)
 		if err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // LoginRequest is a user's request for a certificate.
@@ -23,13 +24,13 @@ func checkClientToken(i TokenRequest) error {
 	if i.Client == "" {
 		return fmt.Errorf("%w: a certificate TTL without a client", ErrTokenRequest)
 	}
-	if err := checkUserName(i.Client); err != nil {
+	if err := profile.CheckUserName(i.Client); err != nil {
 		return fmt.Errorf("%w: %w", ErrTokenRequest, err)
 	}
 	if i.Role != "" || i.Member != 0 {
 		return fmt.Errorf("%w: a token for client %q cannot have a role or member id", ErrTokenRequest, i.Client)
 	}
-	if _, err := checkTTL(i.CertTTL, DefaultClientTTL); err != nil {
+	if _, err := profile.CheckTTL(i.CertTTL, DefaultClientTTL); err != nil {
 		return fmt.Errorf("%w: %w", ErrTokenRequest, err)
 	}
 	return nil
@@ -48,7 +49,7 @@ func (r tokenRecord) purpose() string {
 // or ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains another
 // name; then no use is counted.
 func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certificate, error) {
-	csr, err := parseClientRequest(r.CSR)
+	csr, err := profile.ParseRequest(r.CSR)
 	if err != nil {
 		return nil, err
 	}
@@ -76,16 +77,16 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 // certificate (see VerifyIssued), ErrCertificateRequest, ErrPublicKey, or ErrName if
 // the request contains another name.
 func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, request []byte) ([]*x509.Certificate, error) {
-	csr, err := parseClientRequest(request)
+	csr, err := profile.ParseRequest(request)
 	if err != nil {
 		return nil, err
 	}
-	profile, err := a.VerifyIssued(ctx, shown)
+	p, err := a.VerifyIssued(ctx, shown)
 	if err != nil {
 		return nil, err
 	}
-	if profile != Client {
-		return nil, refuseCertificate(shown, ReasonWrongUsage, "is not a client certificate: it has the profile "+string(profile))
+	if p != Client {
+		return nil, refuseCertificate(shown, ReasonWrongUsage, "is not a client certificate: it has the profile "+string(p))
 	}
 	name := shown.Subject.CommonName
 	if err := checkRequestedName(csr, name); err != nil {
@@ -98,37 +99,25 @@ func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, re
 // rounding to full seconds at both ends, which would lengthen the life with each
 // renewal.
 func requestedTTL(leaf *x509.Certificate) time.Duration {
-	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, minTTL), maxTTL)
-}
-
-// parseClientRequest parses a certificate request and checks its key and signature.
-func parseClientRequest(der []byte) (*x509.CertificateRequest, error) {
-	if len(der) > maxJoinRequestBytes {
-		return nil, fmt.Errorf("%w: it has %d bytes, at most %d are read", ErrCertificateRequest, len(der), maxJoinRequestBytes)
-	}
-	csr, err := x509.ParseCertificateRequest(der)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrCertificateRequest, err)
-	}
-	return csr, checkProofOfPossession(csr)
+	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, profile.MinTTL), profile.MaxTTL)
 }
 
 // checkRequestedName checks that the request contains this name or none.
 func checkRequestedName(csr *x509.CertificateRequest, name string) error {
 	if requested := csr.Subject.CommonName; requested != "" && requested != name {
-		return fmt.Errorf("%w: requested %s, only %q is allowed", ErrName, quoteName(requested), name)
+		return fmt.Errorf("%w: requested %s, only %q is allowed", ErrName, profile.QuoteName(requested), name)
 	}
 	return nil
 }
 
 // issueClient issues a client certificate and records it in the audit log.
 func (a *Authority) issueClient(ctx context.Context, csr *x509.CertificateRequest, name string, ttl time.Duration, event audit.Event) ([]*x509.Certificate, error) {
-	chain, err := a.ca().sign(ctx, csr, Client, subject{name: name}, ttl)
+	chain, err := a.ca().sign(ctx, csr, Client, profile.Subject{Name: name}, ttl)
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate of %s: %w", name, err)
 	}
 	a.metrics.issued.WithLabelValues(string(Client)).Inc()
-	e := certificateEvent(event.Kind, event.Message, chain[0])
+	e := profile.Event(event.Kind, event.Message, chain[0])
 	e.Token, e.Detail = event.Token, event.Detail
 	a.Audit(ctx, e)
 	return chain, nil

@@ -18,6 +18,9 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/db"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // loginRequest returns a valid request.
@@ -98,7 +101,7 @@ func TestLogin_TokenRequestsThatNobodyCouldUseAreRefused(t *testing.T) {
 	for name, i := range map[string]TokenRequest{
 		"a member's name":                    {Client: "member/1"},
 		"a name of two lines":                {Client: "a\nb"},
-		"a name too long":                    {Client: strings.Repeat("x", maxNameBytes+1)},
+		"a name too long":                    {Client: strings.Repeat("x", profile.MaxNameBytes+1)},
 		"with a member ID":                   {Client: "alice", Member: 3},
 		"with a role":                        {Client: "alice", Role: RoleLearner},
 		"a short certificate TTL":            {Client: "alice", CertTTL: time.Millisecond},
@@ -114,10 +117,10 @@ func TestLogin_TokenRequestsThatNobodyCouldUseAreRefused(t *testing.T) {
 
 func TestLogin_WritesNothingForABadRequest(t *testing.T) {
 	c := testConfig(t)
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	token, never := createToken(t, a, TokenRequest{Client: "alice"}), newToken(a.ca().root)
-	before := fmt.Sprint(ledger.values)
+	before := fmt.Sprint(l.Values)
 	honest := loginRequest(t, token, "")
 	spoilt := request(t, newKey(t), named("")).Raw
 	spoilt[len(spoilt)-1] ^= 1
@@ -129,7 +132,7 @@ func TestLogin_WritesNothingForABadRequest(t *testing.T) {
 		"a token of another cluster": {LoginRequest{Token: newToken(open(t, testConfig(t)).ca().root), CSR: honest.CSR, Time: time.Now()}, ErrTokenDigest},
 		"another name":               {loginRequest(t, token, "root"), ErrName},
 		"no request":                 {LoginRequest{Token: token, Time: time.Now()}, ErrCertificateRequest},
-		"a request far too long":     {LoginRequest{Token: token, CSR: make([]byte, maxJoinRequestBytes+1), Time: time.Now()}, ErrCertificateRequest},
+		"a request far too long":     {LoginRequest{Token: token, CSR: make([]byte, profile.MaxRequestBytes+1), Time: time.Now()}, ErrCertificateRequest},
 		"a forged signature":         {LoginRequest{Token: token, CSR: spoilt, Time: time.Now()}, ErrCertificateRequest},
 		"a wrong clock":              {LoginRequest{Token: token, CSR: honest.CSR, Time: time.Now().Add(time.Hour)}, ErrClock},
 	} {
@@ -137,18 +140,18 @@ func TestLogin_WritesNothingForABadRequest(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}
 	}
-	if fmt.Sprint(ledger.values) != before {
+	if fmt.Sprint(l.Values) != before {
 		t.Error("the ledger has changed")
 	}
 }
 
 func TestLogin_CountsARepeatedRequestOnce(t *testing.T) {
 	c := testConfig(t)
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	r := loginRequest(t, createToken(t, a, TokenRequest{Client: "alice"}), "")
-	ledger.failAt, ledger.failAfter = ledger.calls+3, true // the use is counted, but the client gets an error
-	if _, err := a.Login(t.Context(), r); !errors.Is(err, errLedger) {
+	l.FailAt, l.FailAfter = l.Calls+3, true // the use is counted, but the client gets an error
+	if _, err := a.Login(t.Context(), r); !errors.Is(err, ledgertest.Err) {
 		t.Fatalf("%v, want the ledger's error", err)
 	}
 	if _, err := a.Login(t.Context(), r); err != nil {
@@ -250,8 +253,8 @@ func TestRenewClient_RefusesWithAReason(t *testing.T) {
 		if _, err := a.RenewClient(t.Context(), good, nil); !errors.Is(err, ErrCertificateRequest) {
 			t.Errorf("no request: %v, want ErrRequest", err)
 		}
-		c.Ledger.(*memoryLedger).fail(errLedger)
-		if _, err := renew(t, a, good); !errors.Is(err, errLedger) {
+		c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
+		if _, err := renew(t, a, good); !errors.Is(err, ledgertest.Err) {
 			t.Errorf("no ledger: %v", err)
 		}
 	})
@@ -261,7 +264,7 @@ func TestRenewClient_RefusesWithAReason(t *testing.T) {
 func forge(t *testing.T, a *Authority, name string, serial *big.Int) *x509.Certificate {
 	t.Helper()
 	template := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-backdate), NotAfter: time.Now().Add(time.Hour),
+		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-profile.Backdate), NotAfter: time.Now().Add(time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.ca().intermediate, newKey(t).Public(), a.ca().signer)

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // etcd's clients verify only the CA and the name of a server, so a certificate with a
@@ -23,7 +25,7 @@ func (a *Authority) MemberNames(ctx context.Context) (MemberNames, error) {
 	subjects, err := a.memberSubjects(ctx)
 	names := MemberNames{}
 	for _, s := range subjects {
-		for _, name := range s.sans {
+		for _, name := range s.SANs {
 			names[canonicalHost(name)] = true
 		}
 	}
@@ -58,23 +60,6 @@ func canonicalHost(host string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-// memberCertificatesBucket has a copy of each member's certificate, so that they are found
-// without reading those of all clients. Older versions do not write it.
-const memberCertificatesBucket = bucketPrefix + "member-certs"
-
-// indexMemberCertificates adds those copies to a commit.
-func indexMemberCertificates(ops []Op) []Op {
-	for _, op := range ops {
-		if op.Bucket != certificatesBucket {
-			continue
-		}
-		if i, err := issuedCertificate(string(op.Key), op.Value, nil); err == nil && i.Member != 0 {
-			ops = append(ops, Op{Bucket: memberCertificatesBucket, Key: op.Key, Value: op.Value, Expires: op.Expires})
-		}
-	}
-	return ops
-}
-
 // memberCertificates returns the unexpired certificates of the other members. It reads
 // all certificates only while a member is missing from the index.
 func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate, error) {
@@ -82,7 +67,7 @@ func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate
 	current := func(i IssuedCertificate) bool { // a restored ledger has the members of the old cluster
 		return i.Member != a.config.MemberID && now.Before(i.NotAfter) && a.checkMember(i.Certificate) == nil
 	}
-	items, err := a.config.Ledger.List(ctx, memberCertificatesBucket, nil)
+	items, err := a.config.Ledger.List(ctx, stepdb.MemberCertificatesBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the members' certificates: %w", err)
 	}
@@ -111,7 +96,7 @@ func (a *Authority) GuardMemberNames(ctx context.Context) error {
 		return nil
 	}
 	for {
-		changed := a.config.Replica.Changed(memberCertificatesBucket)
+		changed := a.config.Replica.Changed(stepdb.MemberCertificatesBucket)
 		var retry <-chan time.Time
 		if err := a.warnOfMemberNames(ctx); err != nil && ctx.Err() == nil {
 			a.log.Warn("ACME certificates not checked for names of members; retrying", "err", err)

@@ -16,6 +16,9 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority/provisioner"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // signOutside signs a certificate with the CA's key, without the ledger.
@@ -57,7 +60,7 @@ func TestMemberNames_ALaterMemberCausesAWarningAndNoRevocation(t *testing.T) {
 		defer cancel()
 		synctest.Wait()
 
-		signFor(t, a, Peer, memberSubject(a.config.ClusterID, 99, []string{"DB2.example.internal"}), 0, time.Hour)
+		signFor(t, a, Peer, profile.MemberSubject(a.config.ClusterID, 99, []string{"DB2.example.internal"}), 0, time.Hour)
 		synctest.Wait()
 		revoked, err := a.ListIssued(ctx, func(i IssuedCertificate) bool { return i.Revoked != nil })
 		if err != nil || len(revoked) != 0 {
@@ -74,8 +77,8 @@ func TestMemberNames_AreOnlyThoseOfThisCluster(t *testing.T) {
 	members := []uint64{c.MemberID, 99}
 	c.Members = func() []uint64 { return members }
 	a := open(t, c)
-	signFor(t, a, Peer, memberSubject(c.ClusterID+1, 98, []string{"old"}), 0, time.Hour) // from before a restore
-	signFor(t, a, Peer, memberSubject(c.ClusterID, 99, []string{"new"}), 0, time.Hour)
+	signFor(t, a, Peer, profile.MemberSubject(c.ClusterID+1, 98, []string{"old"}), 0, time.Hour) // from before a restore
+	signFor(t, a, Peer, profile.MemberSubject(c.ClusterID, 99, []string{"new"}), 0, time.Hour)
 	for _, unindexed := range [][]uint64{nil, {100}} {
 		members = append(members, unindexed...)
 		if names, err := a.MemberNames(t.Context()); err != nil || names["old"] || !names["new"] {
@@ -92,7 +95,7 @@ func TestMemberNames_ReadOtherCertificatesOnlyUntilAllMembersAreIndexed(t *testi
 			t.Fatal(err)
 		}
 	}
-	commit(Op{Bucket: memberCertificatesBucket, Key: []byte(older.identity.Load().certificate.Leaf.SerialNumber.String())})
+	commit(Op{Bucket: stepdb.MemberCertificatesBucket, Key: []byte(older.identity.Load().certificate.Leaf.SerialNumber.String())})
 	a := &Authority{config: Config{ClusterID: c.ClusterID, MemberID: 99, Ledger: c.Ledger, Members: func() []uint64 { return []uint64{c.MemberID, 99} }}}
 	if found, err := a.memberCertificates(t.Context()); err != nil || len(found) != 1 {
 		t.Errorf("without the index: %v, %v", found, err)
@@ -100,7 +103,7 @@ func TestMemberNames_ReadOtherCertificatesOnlyUntilAllMembersAreIndexed(t *testi
 	if err := older.recordIdentity(t.Context()); err != nil { // as after its upgrade
 		t.Fatal(err)
 	}
-	commit(Op{Bucket: certificatesBucket, Key: []byte("5"), Value: []byte("fails if it is parsed")})
+	commit(Op{Bucket: stepdb.CertificatesBucket, Key: []byte("5"), Value: []byte("fails if it is parsed")})
 	if found, err := a.memberCertificates(t.Context()); err != nil || len(found) != 1 {
 		t.Errorf("with the index: %v, %v", found, err)
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 type metrics struct {
@@ -40,8 +42,8 @@ func newMetrics(r prometheus.Registerer) metrics {
 	for _, result := range []string{"ok", "failed"} {
 		m.renewals.WithLabelValues(result)
 	}
-	for profile := range templates {
-		m.issued.WithLabelValues(string(profile))
+	for p := range profile.Templates {
+		m.issued.WithLabelValues(string(p))
 	}
 	return m
 }

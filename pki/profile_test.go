@@ -6,9 +6,10 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // weakCSR requests a certificate for an RSA key of 1024 bits, which crypto/rsa no
@@ -34,14 +35,6 @@ func weakRequest(t testing.TB) *x509.CertificateRequest {
 	return csr
 }
 
-func TestHosts_HaveOneCanonicalForm(t *testing.T) {
-	got, err := checkHosts([]string{"Green.", "10.0.0.1", "::ffff:10.0.0.1", "[::1]", "0:0::1", "fe80::1%eth0", "a_b"})
-	want := []string{"Green", "10.0.0.1", "::1", "fe80::1", "a_b"}
-	if err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %q, %v; want %q", got, err, want)
-	}
-}
-
 // Any request is either refused with a reason, or gets a certificate that contains
 // only what its profile allows.
 func FuzzIssue(f *testing.F) {
@@ -57,12 +50,12 @@ func FuzzIssue(f *testing.F) {
 		f.Add(r.Raw, "client")
 		f.Add(r.Raw, "server")
 	}
-	f.Fuzz(func(t *testing.T, der []byte, profile string) {
+	f.Fuzz(func(t *testing.T, der []byte, p string) {
 		csr, err := x509.ParseCertificateRequest(der)
 		if err != nil {
 			return
 		}
-		chain, err := a.Issue(t.Context(), csr, Profile(profile), 0)
+		chain, err := a.Issue(t.Context(), csr, Profile(p), 0)
 		if err != nil {
 			for _, expected := range []error{ErrCertificateRequest, ErrPublicKey, ErrName, ErrTTL, ErrProfile} {
 				if errors.Is(err, expected) {
@@ -73,27 +66,8 @@ func FuzzIssue(f *testing.F) {
 		}
 		leaf := chain[0]
 		if leaf.IsCA || len(leaf.URIs)+len(leaf.EmailAddresses) != 0 || len(leaf.ExtKeyUsage) != 1 ||
-			strings.HasPrefix(leaf.Subject.CommonName, memberPrefix) {
+			strings.HasPrefix(leaf.Subject.CommonName, profile.MemberPrefix) {
 			t.Fatalf("issued a certificate with more than the profile allows: %+v", leaf.Subject)
-		}
-	})
-}
-
-func FuzzHosts(f *testing.F) {
-	f.Add("green")
-	f.Add("[fe80::1%eth0]")
-	f.Add("*.example.org")
-	f.Fuzz(func(t *testing.T, host string) {
-		got, err := checkHosts([]string{host})
-		if err != nil {
-			if !errors.Is(err, ErrName) {
-				t.Fatalf("unexpected error %v", err)
-			}
-			return
-		}
-		again, err := checkHosts(got)
-		if err != nil || !slices.Equal(got, again) {
-			t.Fatalf("%q became %q, which becomes %q, %v", host, got, again, err)
 		}
 	})
 }

@@ -15,6 +15,9 @@ import (
 	"github.com/smallstep/certificates/db"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 const unspecified = "unspecified"
@@ -91,7 +94,7 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertif
 	if _, known := reasonCodes[r.Reason]; !known {
 		return nil, fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(RevocationReasons(), ", "))
 	}
-	for range maxAttempts {
+	for range ledger.MaxAttempts {
 		found, err := a.findRevocable(ctx, r)
 		if err != nil {
 			return nil, err
@@ -105,7 +108,7 @@ func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertif
 			return good, err
 		}
 	}
-	return nil, errConflict
+	return nil, ledger.ErrConflict
 }
 
 // revoke records the revocations in one commit, and updates certs. It returns false
@@ -123,7 +126,7 @@ func (a *Authority) revoke(ctx context.Context, certs []IssuedCertificate, r Rev
 		}
 		ops, changed = append(ops, op), append(changed, i)
 		if c.mustRecord {
-			ops = append(ops, setOp([]byte(certificatesTable), op.Key, c.Raw))
+			ops = append(ops, stepdb.Set(stepdb.CertificatesBucket, op.Key, c.Raw))
 		}
 	}
 	if len(ops) == 0 {
@@ -138,7 +141,7 @@ func (a *Authority) revoke(ctx context.Context, certs []IssuedCertificate, r Rev
 			what, since = "reason of a revocation replaced", earlier.Time
 		}
 		certs[i].Revoked = &Revocation{Time: since, Code: reasonCodes[r.Reason], Reason: r.Reason, final: true}
-		e := certificateEvent(audit.Revoke, what, certs[i].Certificate)
+		e := profile.Event(audit.Revoke, what, certs[i].Certificate)
 		e.By, e.Reason = r.By, r.Reason
 		a.Audit(ctx, e)
 	}
@@ -163,7 +166,7 @@ func revokeOp(c IssuedCertificate, reason string, now time.Time) (Op, error) {
 	if err != nil {
 		return Op{}, err
 	}
-	op := setOp([]byte(revokedTable), []byte(serial), value)
+	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
 	op.If = Absent
 	if c.Revoked != nil {
 		op.If, op.Old = Equals, c.Revoked.record
@@ -187,7 +190,7 @@ func (a *Authority) revokeRemovedMembers(ctx context.Context) error {
 }
 
 func (a *Authority) revokeMatching(ctx context.Context, fits func(IssuedCertificate) bool) error {
-	for range maxAttempts {
+	for range ledger.MaxAttempts {
 		now := time.Now()
 		found, err := a.ListIssued(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && now.Before(i.NotAfter) && fits(i) })
 		if err != nil {
@@ -197,7 +200,7 @@ func (a *Authority) revokeMatching(ctx context.Context, fits func(IssuedCertific
 			return err
 		}
 	}
-	return errConflict
+	return ledger.ErrConflict
 }
 
 // RevokeCertificate revokes a certificate for its holder or for the bearer of a
@@ -209,22 +212,22 @@ func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificat
 	}
 	serial := leaf.SerialNumber.String()
 	value, err := json.Marshal(db.RevokedCertificateInfo{
-		Serial: serial, ProvisionerID: string(profileOf(leaf)), ReasonCode: code, Reason: reason,
+		Serial: serial, ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
 		RevokedAt: time.Now().UTC(), ExpiresAt: leaf.NotAfter,
 	})
 	if err != nil {
 		return fmt.Errorf("revoke certificate %s: %w", serial, err)
 	}
-	op := setOp([]byte(revokedTable), []byte(serial), value)
+	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
 	op.If = Absent
 	done, err := a.config.Ledger.Commit(ctx, []Op{op})
 	if err != nil {
 		return fmt.Errorf("revoke certificate %s: %w", serial, err)
 	}
 	if !done {
-		return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, serial, quoteName(leaf.Subject.CommonName))
+		return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, serial, profile.QuoteName(leaf.Subject.CommonName))
 	}
-	e := certificateEvent(audit.Revoke, "certificate revoked", leaf)
+	e := profile.Event(audit.Revoke, "certificate revoked", leaf)
 	e.By, e.Reason = by, reason
 	a.Audit(ctx, e)
 	return nil

@@ -16,6 +16,9 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // Certificate revocation lists are for programs that verify cleat's certificates
@@ -30,7 +33,7 @@ import (
 // it stays off.)
 
 const (
-	crlBucket = bucketPrefix + "crl"
+	crlBucket = ledger.Prefix + "crl"
 	// A list is valid for crlLifetime and is replaced after crlInterval, so that
 	// lists stay valid while the cluster has no leader for a day.
 	crlLifetime = 48 * time.Hour
@@ -56,7 +59,7 @@ func (a *Authority) CRL(issuer string) ([]byte, error) {
 	if der := known[issuer]; der != nil {
 		return der, nil
 	}
-	return nil, fmt.Errorf("%w of issuer %s: the leader publishes one when there is a quorum", ErrNoCRL, quoteName(issuer))
+	return nil, fmt.Errorf("%w of issuer %s: the leader publishes one when there is a quorum", ErrNoCRL, profile.QuoteName(issuer))
 }
 
 func (a *Authority) readCRLs() error {
@@ -93,7 +96,7 @@ func (a *Authority) PublishCRLs(ctx context.Context) error {
 	}
 	retry, loggedError := backoff.Delay{Min: crlRetry, Max: maxRetry}, ""
 	for removals := true; ; {
-		revoked, issuer := a.config.Replica.Changed(revokedBucket), a.config.Replica.Changed(caBucket)
+		revoked, issuer := a.config.Replica.Changed(stepdb.RevokedBucket), a.config.Replica.Changed(ledger.CABucket)
 		due, err := a.updateCRLs(ctx)
 		if err == nil && removals {
 			err = a.revokeRemovedMembers(ctx)
@@ -161,11 +164,11 @@ func (a *Authority) updateCRLs(ctx context.Context) (due time.Time, err error) {
 // crlEntries returns the revoked certificates by their issuer's key id. Certificates
 // that the ledger does not have are assigned to the current issuer.
 func (a *Authority) crlEntries(ctx context.Context) (map[string][]x509.RevocationListEntry, error) {
-	items, err := a.config.Ledger.List(ctx, revokedBucket, nil)
+	items, err := a.config.Ledger.List(ctx, stepdb.RevokedBucket, nil)
 	if err != nil || len(items) == 0 {
 		return nil, err
 	}
-	certs, err := a.config.Ledger.List(ctx, certificatesBucket, nil)
+	certs, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +191,7 @@ func (a *Authority) crlEntries(ctx context.Context) (map[string][]x509.Revocatio
 			by = hex.EncodeToString(leaf.AuthorityKeyId)
 		}
 		out[by] = append(out[by], x509.RevocationListEntry{ // no later than the list, which is backdated, too
-			SerialNumber: serial, RevocationTime: r.RevokedAt.Add(-backdate).UTC().Truncate(time.Second), ReasonCode: r.ReasonCode,
+			SerialNumber: serial, RevocationTime: r.RevokedAt.Add(-profile.Backdate).UTC().Truncate(time.Second), ReasonCode: r.ReasonCode,
 		})
 	}
 	for _, entries := range out {
@@ -215,13 +218,13 @@ func (a *Authority) updateCRL(ctx context.Context, i *issuer, entries []x509.Rev
 		if err != nil {
 			return time.Time{}, fmt.Errorf("the list in the ledger: %w", err)
 		}
-		if old := last.ThisUpdate.Add(backdate + crlInterval); now.Before(old) && sameEntries(last.RevokedCertificateEntries, entries) {
+		if old := last.ThisUpdate.Add(profile.Backdate + crlInterval); now.Before(old) && sameEntries(last.RevokedCertificateEntries, entries) {
 			return old, nil
 		}
 		number.Add(last.Number, number)
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
-		Number: number, ThisUpdate: now.Add(-backdate), NextUpdate: now.Add(crlLifetime), RevokedCertificateEntries: entries,
+		Number: number, ThisUpdate: now.Add(-profile.Backdate), NextUpdate: now.Add(crlLifetime), RevokedCertificateEntries: entries,
 	}, i.intermediate, i.signer)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("sign list %d: %w", number, err)
@@ -232,7 +235,7 @@ func (a *Authority) updateCRL(ctx context.Context, i *issuer, entries []x509.Rev
 	}
 	done, err := a.config.Ledger.Commit(ctx, []Op{op})
 	if err == nil && !done {
-		err = errConflict // another leader was faster; the next attempt continues from its list
+		err = ledger.ErrConflict // another leader was faster; the next attempt continues from its list
 	}
 	if err != nil {
 		return time.Time{}, fmt.Errorf("save list %d: %w", number, err)

@@ -18,6 +18,10 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // leadCRL makes a publish and serve revocation lists until the test ends.
@@ -138,7 +142,7 @@ func TestCRL_HasStoredReasonsWithoutMeaningAsUnspecified(t *testing.T) {
 	for _, code := range []int{7, 8} {
 		serial := issue(t, a, Client, named("alice")).Leaf.SerialNumber.String()
 		stored := fmt.Appendf(nil, `{"Serial":%q,"ReasonCode":%d,"Reason":"remove from crl","RevokedAt":%q}`, serial, code, time.Now().Format(time.RFC3339))
-		if _, err := a.config.Ledger.Commit(t.Context(), []Op{setOp([]byte(revokedTable), []byte(serial), stored)}); err != nil {
+		if _, err := a.config.Ledger.Commit(t.Context(), []Op{stepdb.Set(stepdb.RevokedBucket, []byte(serial), stored)}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -171,7 +175,7 @@ func TestCRL_IsValidOnMachinesWhoseClocksAreBehind(t *testing.T) {
 	if err := a.readCRLs(); err != nil {
 		t.Fatal(err)
 	}
-	list, behind := crlOf(t, a), time.Now().Add(-maxClockDifference)
+	list, behind := crlOf(t, a), time.Now().Add(-profile.MaxClockDifference)
 	if behind.Before(leaf.NotBefore) || behind.Before(list.ThisUpdate) || behind.Before(list.RevokedCertificateEntries[0].RevocationTime) {
 		t.Errorf("at %v the certificate is valid from %v, the list from %v, revoked at %v",
 			behind, leaf.NotBefore, list.ThisUpdate, list.RevokedCertificateEntries[0].RevocationTime)
@@ -243,7 +247,7 @@ func TestCRL_NumbersAreUniqueWithTwoLeaders(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if _, err := a.updateCRLs(t.Context()); !errors.Is(err, errConflict) {
+		if _, err := a.updateCRLs(t.Context()); !errors.Is(err, ledger.ErrConflict) {
 			t.Errorf("the slower leader published a list, too: %v", err)
 		}
 		if err := a.readCRLs(); err != nil {

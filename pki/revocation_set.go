@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // Every handshake checks whether the certificate is revoked, so the revocations are
@@ -29,8 +30,6 @@ import (
 // the set has changed, the goroutine that waits for RevocationsChanged checks the
 // registered connections. One of the two therefore sees a connection that is made at
 // the same moment.
-
-const revokedBucket = bucketPrefix + revokedTable
 
 // revocations is the set of revoked certificates in memory.
 type revocations struct {
@@ -62,7 +61,7 @@ func (a *Authority) loadRevocations() error {
 }
 
 func (a *Authority) readRevocations() error {
-	items, err := a.config.Replica.List(revokedBucket, nil)
+	items, err := a.config.Replica.List(stepdb.RevokedBucket, nil)
 	if err != nil {
 		return fmt.Errorf("read which certificates are revoked: %w", err)
 	}
@@ -109,7 +108,7 @@ func (r *revocations) notify() {
 // revocationEnd returns the Unix time after which a revocation is not needed; 0:
 // never.
 func revocationEnd(value []byte) int64 {
-	if t := recordExpiry(revokedTable, value); !t.IsZero() {
+	if t := stepdb.Expiry(stepdb.RevokedBucket, value); !t.IsZero() {
 		return t.Unix()
 	}
 	return 0
@@ -179,7 +178,7 @@ func (a *Authority) FollowRevocations(ctx context.Context) error {
 		return nil
 	}
 	for {
-		revoked, crls := a.config.Replica.Changed(revokedBucket), a.config.Replica.Changed(crlBucket)
+		revoked, crls := a.config.Replica.Changed(stepdb.RevokedBucket), a.config.Replica.Changed(crlBucket)
 		if err := a.readRevocationState(); err != nil {
 			return err
 		}

@@ -12,13 +12,16 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // configWithReplica is testConfig for a member that follows its state.
 func configWithReplica(t testing.TB) Config {
 	t.Helper()
 	c := testConfig(t)
-	c.Replica = localReplica{replica{c.Ledger.(*memoryLedger)}}
+	c.Replica = c.Ledger.(*ledgertest.Memory).LocalReplica()
 	return c
 }
 
@@ -97,13 +100,13 @@ func TestRevocation_OfAMemberCertificateCausesARenewal(t *testing.T) {
 		if _, err := a.Revoke(t.Context(), RevokeRequest{Which: before.SerialNumber.String()}); err != nil {
 			t.Fatal(err)
 		}
-		c.Ledger.(*memoryLedger).fail(errLedger) // other members reject its certificate
+		c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err) // other members reject its certificate
 		pass(time.Second)
 		after := leafOf(a)
 		if after.Equal(before) || a.Revoked(after) || !a.Revoked(before) {
 			t.Error("the member still uses the revoked certificate")
 		}
-		c.Ledger.(*memoryLedger).fail(nil)
+		c.Ledger.(*ledgertest.Memory).Fail(nil)
 		pass(2 * maxRetry)
 		if known, err := a.FindIssued(t.Context(), after.SerialNumber.String()); err != nil || len(known) != 1 {
 			t.Errorf("the new one is not recorded: %v", err)
@@ -151,13 +154,13 @@ func TestRevocation_IsKnownThoughTheStateIsBehind(t *testing.T) {
 		if err := a.readRevocationState(); err != nil {
 			t.Fatal(err)
 		}
-		c.Replica = localReplica{replica{newLedger()}}
+		c.Replica = ledgertest.New().LocalReplica()
 		a = open(t, c)
 		follow(t, a)
 		if pass(time.Second); !a.Revoked(alice.Leaf) {
 			t.Error("the revocation was lost")
 		}
-		pass(time.Until(alice.Leaf.NotAfter) + 2*recordGrace)
+		pass(time.Until(alice.Leaf.NotAfter) + 2*stepdb.Grace)
 		if err := a.readRevocationState(); err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,10 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 func TestRevocation_IsStoredUntilAfterTheExpiry(t *testing.T) {
@@ -16,15 +20,15 @@ func TestRevocation_IsStoredUntilAfterTheExpiry(t *testing.T) {
 	if _, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil {
 		t.Fatal(err)
 	}
-	at := revokedBucket + "\x00" + alice.Leaf.SerialNumber.String()
-	if got, want := c.Ledger.(*memoryLedger).ends[at], alice.Leaf.NotAfter.Add(recordGrace); !got.Equal(want) {
+	at := stepdb.RevokedBucket + "\x00" + alice.Leaf.SerialNumber.String()
+	if got, want := c.Ledger.(*ledgertest.Memory).Ends[at], alice.Leaf.NotAfter.Add(stepdb.Grace); !got.Equal(want) {
 		t.Errorf("kept until %v, want %v", got, want)
 	}
 }
 
 func TestRevocation_RefusesBadRequests(t *testing.T) {
 	a := open(t, configWithReplica(t))
-	signed := signFor(t, a, Client, subject{name: "old"}, -time.Hour, -time.Second)
+	signed := signFor(t, a, Client, profile.Subject{Name: "old"}, -time.Hour, -time.Second)
 	for name, test := range map[string]struct {
 		RevokeRequest
 		want error

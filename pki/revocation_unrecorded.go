@@ -12,6 +12,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // findRevocable returns the certificates that a request selects. Listeners accept
@@ -26,7 +28,7 @@ func (a *Authority) findRevocable(ctx context.Context, r RevokeRequest) ([]Issue
 	}
 	serial := parseExactSerial(which)
 	if serial == nil {
-		return nil, fmt.Errorf("%w: %s is not a serial number: write it in decimal, or in hexadecimal after 0x or with colons", ErrCertificateUnknown, quoteName(which))
+		return nil, fmt.Errorf("%w: %s is not a serial number: write it in decimal, or in hexadecimal after 0x or with colons", ErrCertificateUnknown, profile.QuoteName(which))
 	}
 	recorded, _, err := a.recorded(ctx, serial)
 	if err != nil {
@@ -91,7 +93,7 @@ func (a *Authority) findSigned(ctx context.Context, der []byte) ([]IssuedCertifi
 		return nil, fmt.Errorf("%w: %w", ErrCertificateUnknown, err)
 	}
 	if a.verifySignature(leaf) != nil || slices.ContainsFunc(intermediatesOf(a.ca().generations), leaf.Equal) {
-		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s", ErrCertificateUnknown, leaf.SerialNumber, quoteName(leaf.Subject.CommonName))
+		return nil, fmt.Errorf("%w: the cluster's CA has not signed certificate %s of %s", ErrCertificateUnknown, leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName))
 	}
 	recorded, _, err := a.recorded(ctx, leaf.SerialNumber)
 	if err != nil {

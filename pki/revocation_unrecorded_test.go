@@ -8,6 +8,9 @@ import (
 	"errors"
 	"math/big"
 	"testing"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
@@ -34,7 +37,7 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 		if err := a.verify(leaf); RefusalReason(err) != ReasonRevoked {
 			t.Errorf("%d: %v", serial, err)
 		}
-		if end := c.Ledger.(*memoryLedger).ends[revokedBucket+"\x00"+leaf.SerialNumber.String()]; !end.IsZero() {
+		if end := c.Ledger.(*ledgertest.Memory).Ends[stepdb.RevokedBucket+"\x00"+leaf.SerialNumber.String()]; !end.IsZero() {
 			t.Errorf("%d: the revocation ends at %v", serial, end)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // A rotation replaces the generation that issues, which is an intermediate and
@@ -80,7 +81,7 @@ func (r *rotation) inProgress() error {
 		return nil
 	}
 	return fmt.Errorf("%w: it replaces the %s, began at %s and is at step %q; let it complete (cleatctl ca status), or abort it first (cleatctl ca rotate --abort)",
-		ErrRotationInProgress, r.Kind, formatTime(r.Begun), r.Step)
+		ErrRotationInProgress, r.Kind, profile.FormatTime(r.Begun), r.Step)
 }
 
 func newRotation(kind RotationKind, by string, until RotationStep) *rotation {

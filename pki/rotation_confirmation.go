@@ -11,12 +11,13 @@ import (
 	"fmt"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // confirmationsBucket has the last confirmation of each member, by its id in
 // hexadecimal. The leader of a rotation reads them.
 const (
-	confirmationsBucket = bucketPrefix + "ca-seen"
+	confirmationsBucket = ledger.Prefix + "ca-seen"
 	confirmationFormat  = 1
 )
 

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // dependentsInterval is how often the leader checks whether certificates still
@@ -32,7 +34,7 @@ func (a *Authority) RunRotation(ctx context.Context, members Members) error {
 	var schedule renewalSchedule
 	for loggedError := ""; ; {
 		changes := []<-chan struct{}{members.Changed()}
-		for _, bucket := range []string{caBucket, confirmationsBucket, tokensBucket, bucketPrefix + revokedTable} {
+		for _, bucket := range []string{ledger.CABucket, confirmationsBucket, tokensBucket, stepdb.RevokedBucket} {
 			changes = append(changes, a.config.Replica.Changed(bucket))
 		}
 		advanced, err := a.advanceRotation(ctx, &schedule, members.IDs())
@@ -117,8 +119,8 @@ func (a *Authority) takeNextStep(ctx context.Context, old caRecord) (bool, error
 // imported intermediate, does not delay the drop.
 func (a *Authority) publishFinalCRLs(ctx context.Context) {
 	var err error
-	for range maxAttempts {
-		if _, err = a.updateCRLs(ctx); !errors.Is(err, errConflict) {
+	for range ledger.MaxAttempts {
+		if _, err = a.updateCRLs(ctx); !errors.Is(err, ledger.ErrConflict) {
 			break
 		}
 	}

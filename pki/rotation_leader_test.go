@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func TestRotation_ChoosesTheNextMemberToRenew(t *testing.T) {
@@ -111,17 +113,17 @@ func TestRotation_ContinuesAfterACrashAnywhere(t *testing.T) {
 // rotateWithCrash returns true if the rotation ended before its n-th call.
 func rotateWithCrash(t *testing.T, n int, after bool) bool {
 	f := newFleet(t, 3)
-	ledger, old := f.configs[0].Ledger.(*memoryLedger), f.members[0].ca().root
+	l, old := f.configs[0].Ledger.(*ledgertest.Memory), f.members[0].ca().root
 	end := f.runAll(0)
 	pass(time.Second)
-	ledger.mu.Lock()
-	ledger.endsAt, ledger.failAfter = ledger.calls+n, after
-	ledger.mu.Unlock()
+	l.Lock()
+	l.EndsAt, l.FailAfter = l.Calls+n, after
+	l.Unlock()
 	err := f.members[1].Rotate(t.Context(), RotateRoot, "")
 	pass(time.Second)
 	end()
-	over := ledger.calls < ledger.endsAt
-	ledger.endsAt = 0
+	over := l.Calls < l.EndsAt
+	l.EndsAt = 0
 
 	for i, c := range f.configs {
 		c.Offline = true

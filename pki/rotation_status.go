@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // CAStatus is the CA and the progress of its rotation.
@@ -186,7 +188,7 @@ func (r *Rotation) Blockers() []string {
 			}
 		}
 		add("%s on the old generation, the last until %s: issue new ones for those names and wait, or invalidate them (cleatctl ca rotate --finish --force)",
-			countOf(n, "unexpired certificate"), formatTime(last))
+			countOf(n, "unexpired certificate"), profile.FormatTime(last))
 	}
 	return waits
 }
@@ -210,11 +212,11 @@ type DependentCertificates struct {
 // name. Members' certificates are not included, since members renew and confirm
 // theirs.
 func (a *Authority) dependentCertificates(ctx context.Context, g generation) ([]DependentCertificates, error) {
-	items, err := a.config.Ledger.List(ctx, bucketPrefix+certificatesTable, nil)
+	items, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the certificates: %w", err)
 	}
-	revocations, err := a.config.Ledger.List(ctx, bucketPrefix+revokedTable, nil)
+	revocations, err := a.config.Ledger.List(ctx, stepdb.RevokedBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the revocations: %w", err)
 	}

@@ -20,6 +20,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 // fleet is members that share a ledger; the first leads.
@@ -32,10 +34,10 @@ type fleet struct {
 func newFleet(t *testing.T, size int) *fleet {
 	t.Helper()
 	f := &fleet{t: t}
-	ledger := newLedger()
+	l := ledgertest.New()
 	for n := range size {
 		c := testConfig(t)
-		c.MemberID, c.Name, c.Ledger, c.Replica = uint64(n+1), fmt.Sprint("member", n+1), ledger, replica{ledger}
+		c.MemberID, c.Name, c.Ledger, c.Replica = uint64(n+1), fmt.Sprint("member", n+1), l, l.Replica()
 		if n > 0 {
 			key, err := os.ReadFile(filepath.Join(f.configs[0].Dir, clusterKeyFile))
 			if err != nil {
@@ -441,11 +443,11 @@ func TestRotation_WaitsForAnAdmittedMachine(t *testing.T) {
 // imported.
 func TestRotation_StopsRetryingAfterAConflict(t *testing.T) {
 	a := open(t, testConfig(t))
-	gone := Op{Bucket: caBucket, Key: []byte(importRequestKey), If: Equals, Old: []byte("as it was")}
+	gone := Op{Bucket: ledger.CABucket, Key: []byte(importRequestKey), If: Equals, Old: []byte("as it was")}
 	err := a.beginRotation(t.Context(), RotateRoot, "", func(old caRecord, key clusterKey) (generationRecord, error) {
 		return makeGeneration(t.Context(), a.config.ClusterID, old.nextNumber(), key)
 	}, gone)
-	if !errors.Is(err, errConflict) || a.ca().record.Rotation != nil {
+	if !errors.Is(err, ledger.ErrConflict) || a.ca().record.Rotation != nil {
 		t.Errorf("%v, want errChanged", err)
 	}
 }

@@ -18,6 +18,9 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // ACMEProvisioner is the name of the ACME provisioner in certificates and URL paths.
@@ -39,7 +42,7 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 	e.Authority, err = authority.NewEmbedded(
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
 			Provisioners: provisioner.List{a.acmeProvisioner(), renewableProfile{profileProvisioner{Client}}, renewableProfile{profileProvisioner{Server}}},
-			Backdate:     &provisioner.Duration{Duration: backdate},
+			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
 		}}),
 		authority.WithX509RootCerts(a.ca().roots...),
 		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
@@ -48,15 +51,15 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 		}),
 		authority.WithX509IntermediateCerts(intermediatesOf(a.ca().generations)...),
 		authority.WithX509Enforcers(enforcer(func(cert *x509.Certificate) error {
-			if err := checkKey(cert.PublicKey); err != nil {
+			if err := profile.CheckKey(cert.PublicKey); err != nil {
 				return err
 			}
 			if end := a.ca().intermediate.NotAfter; cert.NotAfter.After(end) {
-				return fmt.Errorf("%w: the CA itself expires at %s", ErrTTL, formatTime(end))
+				return fmt.Errorf("%w: the CA itself expires at %s", ErrTTL, profile.FormatTime(end))
 			}
 			return allowed(cert)
 		})),
-		authority.WithDatabase(stepDatabase{newDatabase(a.config.Ledger), a}),
+		authority.WithDatabase(stepDatabase{stepdb.New(a.config.Ledger), a}),
 		authority.WithQuietInit(),
 	)
 	if err != nil {
@@ -72,8 +75,8 @@ func (a *Authority) acmeProvisioner() *provisioner.ACME {
 	life := func(d time.Duration) *provisioner.Duration { return &provisioner.Duration{Duration: d} }
 	return &provisioner.ACME{
 		Type: "ACME", Name: ACMEProvisioner, Challenges: []provisioner.ACMEChallenge{provisioner.HTTP_01},
-		Claims:  &provisioner.Claims{MinTLSDur: life(minTTL), MaxTLSDur: life(a.config.ClientTTL), DefaultTLSDur: life(a.config.ClientTTL)},
-		Options: &provisioner.Options{X509: &provisioner.X509Options{Template: templates[Server]}},
+		Claims:  &provisioner.Claims{MinTLSDur: life(profile.MinTTL), MaxTLSDur: life(a.config.ClientTTL), DefaultTLSDur: life(a.config.ClientTTL)},
+		Options: &provisioner.Options{X509: &provisioner.X509Options{Template: profile.Templates[Server]}},
 	}
 }
 
@@ -93,20 +96,20 @@ func (renewableProfile) AuthorizeRenew(context.Context, *x509.Certificate) error
 // VerifyIssued, ErrPublicKey, ErrProfile, ErrTTL if the CA expires before the
 // certificate would, or the ledger's.
 func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key crypto.PublicKey) ([]*x509.Certificate, error) {
-	profile, err := e.pki.VerifyIssued(ctx, held)
+	p, err := e.pki.VerifyIssued(ctx, held)
 	if err != nil {
 		return nil, err
 	}
-	if profile == Peer {
+	if p == Peer {
 		return nil, fmt.Errorf("%w: members renew their certificates themselves", ErrProfile)
 	}
 	if key != nil {
-		if err := checkKey(key); err != nil {
+		if err := profile.CheckKey(key); err != nil {
 			return nil, err
 		}
 	}
-	if end := e.pki.ca().intermediate.NotAfter; time.Now().Add(held.NotAfter.Sub(held.NotBefore) - backdate).After(end) {
-		return nil, fmt.Errorf("%w: the CA itself expires at %s, before the new certificate would", ErrTTL, formatTime(end))
+	if end := e.pki.ca().intermediate.NotAfter; time.Now().Add(held.NotAfter.Sub(held.NotBefore) - profile.Backdate).After(end) {
+		return nil, fmt.Errorf("%w: the CA itself expires at %s, before the new certificate would", ErrTTL, profile.FormatTime(end))
 	}
 	chain, err := e.RenewContext(ctx, held, key)
 	if err != nil {
@@ -133,7 +136,7 @@ func (d stepDatabase) Revoke(r *db.RevokedCertificateInfo) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := context.WithTimeout(context.Background(), stepdb.Timeout)
 	defer cancel()
 	if err = d.pki.RevokeCertificate(ctx, leaf, r.ReasonCode, r.Reason, ACMEProvisioner); errors.Is(err, ErrAlreadyRevoked) {
 		return db.ErrAlreadyExists
@@ -149,7 +152,7 @@ func (e *StepAuthority) RecordOps(leaf *x509.Certificate) ([]Op, error) {
 		return nil, fmt.Errorf("record certificate %s: %w", leaf.SerialNumber, err)
 	}
 	var recorder opRecorder
-	err = newDatabase(&recorder).StoreCertificateChain(by, leaf)
+	err = stepdb.New(&recorder).StoreCertificateChain(by, leaf)
 	return recorder.ops, err
 }
 
@@ -163,7 +166,7 @@ func (a *Authority) auditIssued(ctx context.Context, act audit.Kind, leaf *x509.
 	if act == audit.Renew {
 		what = "certificate renewed"
 	}
-	e := certificateEvent(act, what, leaf)
+	e := profile.Event(act, what, leaf)
 	e.By, e.Detail = by, detail
 	a.metrics.issued.WithLabelValues(e.Profile).Inc()
 	a.Audit(ctx, e)
@@ -184,10 +187,10 @@ type profileProvisioner struct{ profile Profile }
 var _ provisioner.Interface = profileProvisioner{}
 
 // options returns what the authority needs to sign one certificate.
-func (p profileProvisioner) options(s subject, notBefore, notAfter time.Time) []provisioner.SignOption {
+func (p profileProvisioner) options(s profile.Subject, notBefore, notAfter time.Time) []provisioner.SignOption {
 	return []provisioner.SignOption{
 		p,
-		template{text: templates[p.profile], data: x509util.CreateTemplateData(s.name, s.sans)},
+		template{text: profile.Templates[p.profile], data: x509util.CreateTemplateData(s.Name, s.SANs)},
 		provisioner.CertificateModifierFunc(func(cert *x509.Certificate, _ provisioner.SignOptions) error {
 			cert.NotBefore, cert.NotAfter = notBefore, notAfter
 			return p.mark(cert)
@@ -256,4 +259,15 @@ func (p profileProvisioner) AuthorizeSSHRenew(context.Context, string) (*ssh.Cer
 
 func (p profileProvisioner) AuthorizeSSHRekey(context.Context, string) (*ssh.Certificate, []provisioner.SignOption, error) {
 	return nil, nil, p.refuse()
+}
+
+// opRecorder collects operations instead of committing them.
+type opRecorder struct {
+	ledger.Discard
+	ops []Op
+}
+
+func (n *opRecorder) Commit(_ context.Context, ops []Op) (bool, error) {
+	n.ops = append(n.ops, ops...)
+	return true, nil
 }

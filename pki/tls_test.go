@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority/provisioner"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // accept makes one handshake over loopback and returns both errors. The client waits
@@ -61,11 +63,11 @@ func clientConfig(a *Authority, pair *tls.Certificate) *tls.Config {
 }
 
 // signFor signs any certificate with a's CA without checks.
-func signFor(t testing.TB, a *Authority, p Profile, s subject, from, to time.Duration) *tls.Certificate {
+func signFor(t testing.TB, a *Authority, p Profile, s profile.Subject, from, to time.Duration) *tls.Certificate {
 	t.Helper()
 	key := newKey(t)
 	now := time.Now()
-	chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.name)), provisioner.SignOptions{},
+	chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{},
 		profileProvisioner{p}.options(s, now.Add(from), now.Add(to))...)
 	if err != nil {
 		t.Fatal(err)
@@ -103,8 +105,8 @@ func TestListeners_RefuseWithAReason(t *testing.T) {
 	strange := issue(t, stranger, Client, named("alice"))
 	c.ClusterID++
 	foreign := open(t, c) // another cluster with the same CA
-	bare, plain := subject{name: "alice"}, a.ownSubject()
-	plain.sans = plain.sans[:len(plain.sans)-1]
+	bare, plain := profile.Subject{Name: "alice"}, a.ownSubject()
+	plain.SANs = plain.SANs[:len(plain.SANs)-1]
 	mismatched := tls.Certificate{Certificate: alice.Certificate, PrivateKey: newKey(t)}
 	cases := []struct {
 		name     string
@@ -152,7 +154,7 @@ func TestRefusalReason_SurvivesWrapping(t *testing.T) {
 
 func TestRefusal_ShortensAndQuotesNames(t *testing.T) {
 	a := open(t, testConfig(t))
-	pair := signFor(t, open(t, testConfig(t)), Client, subject{name: "x\n" + strings.Repeat("y", 62)}, -time.Hour, time.Hour)
+	pair := signFor(t, open(t, testConfig(t)), Client, profile.Subject{Name: "x\n" + strings.Repeat("y", 62)}, -time.Hour, time.Hour)
 	serverErr, _ := accept(t, a.ClientListenerTLS(), clientConfig(a, pair))
 	if serverErr == nil || strings.Contains(serverErr.Error(), "\n") {
 		t.Errorf("got %q, want a refusal on one line", serverErr)

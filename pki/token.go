@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 const (
@@ -104,7 +105,7 @@ func newToken(root *x509.Certificate) Token {
 func rootDigest(root *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(root.Raw) }
 
 const (
-	tokensBucket = bucketPrefix + "tokens" // by token id
+	tokensBucket = ledger.Prefix + "tokens" // by token id
 	tokenFormat  = 1
 
 	// loginTokenFormat makes versions that know only join tokens refuse a login
@@ -197,7 +198,7 @@ func (a *Authority) CreateToken(ctx context.Context, i TokenRequest) (Token, Tok
 		return Token{}, TokenInfo{}, fmt.Errorf("record the token: %w", err)
 	}
 	if !done {
-		return Token{}, TokenInfo{}, fmt.Errorf("record the token: %w", errConflict) // impossible: two equal secrets of 256 bits
+		return Token{}, TokenInfo{}, fmt.Errorf("record the token: %w", ledger.ErrConflict) // impossible: two equal secrets of 256 bits
 	}
 	a.Audit(ctx, audit.Event{
 		Kind: audit.Invite, Message: "token created", By: record.By, Subject: record.Member, Token: t.ID()[:16], NotAfter: record.Expires,

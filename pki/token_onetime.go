@@ -20,6 +20,8 @@ import (
 	"go.step.sm/crypto/jose"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // A one-time token is a JWT as step-ca's clients use it. It is signed with a key
@@ -32,7 +34,7 @@ import (
 //	pki/used_ott:  sha256(jti), in hex  ->  time of use, RFC 3339
 
 const (
-	usedTokens = bucketPrefix + "used_ott"
+	usedTokens = ledger.Prefix + "used_ott"
 
 	// DefaultOneTimeTokenTTL is how long a one-time token is valid by default.
 	DefaultOneTimeTokenTTL = 15 * time.Minute
@@ -113,12 +115,12 @@ func (a *Authority) oneTimeClaims(o OneTimeTokenRequest, now time.Time) (oneTime
 	hosts := []string{o.Name}
 	switch o.Profile {
 	case Client:
-		if err := checkUserName(o.Name); err != nil {
+		if err := profile.CheckUserName(o.Name); err != nil {
 			return oneTimeClaims{}, err
 		}
 	case Server:
 		var err error
-		if hosts, err = checkHosts(append(hosts, o.Hosts...)); err != nil {
+		if hosts, err = profile.CheckHosts(append(hosts, o.Hosts...)); err != nil {
 			return oneTimeClaims{}, err
 		}
 	default:
@@ -156,11 +158,11 @@ func (a *Authority) verifyOneTimeToken(token, path string) (OneTimeToken, error)
 	if err != nil {
 		return OneTimeToken{}, fmt.Errorf("%w: it is not a JWT: %v", ErrTokenFormat, err)
 	}
-	profile, claims, err := a.verifyTokenSignature(parsed)
+	p, claims, err := a.verifyTokenSignature(parsed)
 	if err != nil {
 		return OneTimeToken{}, err
 	}
-	out := OneTimeToken{Profile: profile, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID}
+	out := OneTimeToken{Profile: p, Subject: claims.Subject, Hosts: claims.Hosts, id: claims.ID}
 	if claims.Expiry == nil || claims.ID == "" || claims.Subject == "" {
 		return out, fmt.Errorf("%w: it lacks exp, jti or sub", ErrTokenFormat)
 	}
@@ -176,11 +178,11 @@ func (a *Authority) verifyOneTimeToken(token, path string) (OneTimeToken, error)
 	out.expires = claims.Expiry.Time()
 	switch {
 	case now.After(out.expires):
-		return out, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, formatTime(out.expires), formatTime(now))
-	case claims.NotBefore != nil && claims.NotBefore.Time().After(now.Add(maxClockDifference)):
-		return out, fmt.Errorf("%w: the token is valid from %s, here it is %s", ErrClock, formatTime(claims.NotBefore.Time()), formatTime(now))
-	case out.expires.After(now.Add(maxTokenTTL + maxClockDifference)):
-		return out, fmt.Errorf("%w: it is valid until %s, longer than %v", ErrTokenFormat, formatTime(out.expires), maxTokenTTL)
+		return out, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(out.expires), profile.FormatTime(now))
+	case claims.NotBefore != nil && claims.NotBefore.Time().After(now.Add(profile.MaxClockDifference)):
+		return out, fmt.Errorf("%w: the token is valid from %s, here it is %s", ErrClock, profile.FormatTime(claims.NotBefore.Time()), profile.FormatTime(now))
+	case out.expires.After(now.Add(maxTokenTTL + profile.MaxClockDifference)):
+		return out, fmt.Errorf("%w: it is valid until %s, longer than %v", ErrTokenFormat, profile.FormatTime(out.expires), maxTokenTTL)
 	}
 	return out, nil
 }
@@ -214,8 +216,8 @@ func (a *Authority) verifyTokenSignature(token *jose.JSONWebToken) (Profile, one
 func (a *Authority) UseOneTimeToken(ctx context.Context, t OneTimeToken) error {
 	sum := sha256.Sum256([]byte(t.id))
 	done, err := a.config.Ledger.Commit(ctx, []Op{{
-		Bucket: usedTokens, Key: []byte(hex.EncodeToString(sum[:])), Value: []byte(formatTime(time.Now())),
-		If: Absent, Expires: t.expires.Add(maxClockDifference),
+		Bucket: usedTokens, Key: []byte(hex.EncodeToString(sum[:])), Value: []byte(profile.FormatTime(time.Now())),
+		If: Absent, Expires: t.expires.Add(profile.MaxClockDifference),
 	}})
 	if err != nil {
 		return fmt.Errorf("record the use of the token: %w", err)
@@ -292,21 +294,21 @@ func (i *issuer) deriveSecret(what string, size int) ([]byte, error) {
 }
 
 // permits checks that the request is the one for which the token was created.
-func (t OneTimeToken) permits(csr *x509.CertificateRequest, s subject) error {
+func (t OneTimeToken) permits(csr *x509.CertificateRequest, s profile.Subject) error {
 	if sum := sha256.Sum256(csr.Raw); t.Request != nil && !slices.Equal(t.Request, sum[:]) {
 		return fmt.Errorf("%w: the token is for another request", ErrCertificateRequest)
 	}
 	if t.Profile == Client {
-		if s.name != t.Subject {
-			return fmt.Errorf("%w: the token is for user %q, the request asks for %s", ErrName, t.Subject, quoteName(s.name))
+		if s.Name != t.Subject {
+			return fmt.Errorf("%w: the token is for user %q, the request asks for %s", ErrName, t.Subject, profile.QuoteName(s.Name))
 		}
 		return nil
 	}
-	want, err := checkHosts(t.Hosts)
+	want, err := profile.CheckHosts(t.Hosts)
 	if err != nil {
 		return err
 	}
-	requested := slices.Sorted(slices.Values(s.sans))
+	requested := slices.Sorted(slices.Values(s.SANs))
 	if slices.Sort(want); !slices.Equal(want, requested) {
 		return fmt.Errorf("%w: the token is for %q, the request asks for %q", ErrName, want, requested)
 	}
@@ -317,14 +319,14 @@ func (t OneTimeToken) permits(csr *x509.CertificateRequest, s subject) error {
 // match the token does not use it, so that the client can correct the request. The
 // error is ErrTokenUsed, or one of Issue's.
 func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509.CertificateRequest, ttl time.Duration) ([]*x509.Certificate, error) {
-	s, err := checkRequest(csr, t.Profile)
+	s, err := profile.CheckRequest(csr, t.Profile)
 	if err != nil {
 		return nil, err
 	}
 	if err := t.permits(csr, s); err != nil {
 		return nil, err
 	}
-	if ttl, err = checkTTL(ttl, a.config.ClientTTL); err != nil {
+	if ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL); err != nil {
 		return nil, err
 	}
 	if ttl > a.config.ClientTTL {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"go.step.sm/crypto/jose"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func newOneTimeToken(t testing.TB, a *Authority, o OneTimeTokenRequest) string {
@@ -59,13 +61,13 @@ func TestOneTimeToken_IsUsedOnceByConcurrentRequests(t *testing.T) {
 	if wins.Load() != 1 || losses.Load() != 23 {
 		t.Errorf("%d requests succeeded, %d got ErrTokenUsed", wins.Load(), losses.Load())
 	}
-	ledger := c.Ledger.(*memoryLedger)
-	for at, end := range ledger.ends {
+	l := c.Ledger.(*ledgertest.Memory)
+	for at, end := range l.Ends {
 		if strings.HasPrefix(at, usedTokens) && (end.IsZero() || end.After(time.Now().Add(time.Hour))) {
 			t.Errorf("the record of the use is kept until %v", end)
 		}
 	}
-	if n := ledger.count(t, usedTokens); n != 1 {
+	if n := l.Count(t, usedTokens); n != 1 {
 		t.Errorf("%d uses are recorded", n)
 	}
 }
@@ -133,7 +135,7 @@ func TestOneTimeToken_ForgeriesAreRefusedAndWriteNothing(t *testing.T) {
 		change(&out)
 		return out
 	}
-	before := c.Ledger.(*memoryLedger).calls
+	before := c.Ledger.(*ledgertest.Memory).Calls
 	for name, test := range map[string]struct {
 		token string
 		want  error
@@ -155,7 +157,7 @@ func TestOneTimeToken_ForgeriesAreRefusedAndWriteNothing(t *testing.T) {
 			t.Errorf("%s: got %+v, %v", name, out, err)
 		}
 	}
-	if after := c.Ledger.(*memoryLedger).calls; after != before {
+	if after := c.Ledger.(*ledgertest.Memory).Calls; after != before {
 		t.Errorf("checking tokens asked the ledger %d times", after-before)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // tokenRedemption is a request to use a token.
@@ -64,14 +66,12 @@ func (a *Authority) checkRedemption(r tokenRedemption, now time.Time) error {
 	if !a.ca().hasRoot(r.Token) {
 		return fmt.Errorf("%w: it was created for another cluster, or before the root was replaced", ErrTokenDigest)
 	}
-	if difference := r.Time.Sub(now); difference.Abs() > maxClockDifference {
+	if difference := r.Time.Sub(now); difference.Abs() > profile.MaxClockDifference {
 		return fmt.Errorf("%w: it is %s on the requesting machine, and %s here; set the clocks, then try again",
-			ErrClock, formatTime(r.Time), formatTime(now))
+			ErrClock, profile.FormatTime(r.Time), profile.FormatTime(now))
 	}
 	return nil
 }
-
-func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // redeem counts one use.
 func (r *tokenRecord) redeem(by tokenRedemption, now time.Time) (member uint64, err error) {
@@ -79,10 +79,10 @@ func (r *tokenRecord) redeem(by tokenRedemption, now time.Time) (member uint64, 
 		return 0, fmt.Errorf("%w: it is for %s", ErrTokenKind, r.purpose())
 	}
 	if !r.Revoked.IsZero() {
-		return 0, fmt.Errorf("%w at %s", ErrTokenRevoked, formatTime(r.Revoked))
+		return 0, fmt.Errorf("%w at %s", ErrTokenRevoked, profile.FormatTime(r.Revoked))
 	}
 	if !now.Before(r.Expires) {
-		return 0, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, formatTime(r.Expires), formatTime(now))
+		return 0, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
 	}
 	key := fmt.Sprintf("%x", sha256.Sum256(by.Key))
 	if at := slices.IndexFunc(r.Used, func(u tokenUse) bool { return u.Key == key }); at >= 0 {

@@ -10,6 +10,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 func TestTokenRedemption_CountsConcurrentUsesExactly(t *testing.T) {
@@ -50,12 +53,12 @@ func TestTokenRedemption_CountsConcurrentUsesExactly(t *testing.T) {
 
 func TestTokenRedemption_CountsARepeatedRequestOnce(t *testing.T) {
 	c := testConfig(t)
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	token := createToken(t, a, TokenRequest{})
-	ledger.failAt, ledger.failAfter = ledger.calls+2, true // the use is counted, but the machine gets an error
+	l.FailAt, l.FailAfter = l.Calls+2, true // the use is counted, but the machine gets an error
 	first := redemption(token, "key")
-	if _, _, err := a.redeemToken(t.Context(), first); !errors.Is(err, errLedger) {
+	if _, _, err := a.redeemToken(t.Context(), first); !errors.Is(err, ledgertest.Err) {
 		t.Fatalf("%v, want the ledger's error", err)
 	}
 	second := redemption(token, "key")
@@ -117,7 +120,7 @@ func TestTokenRedemption_RefusesWithAReason(t *testing.T) {
 			}
 		}
 		_, _, err := a.redeemToken(t.Context(), late)
-		if text := fmt.Sprint(err); !strings.Contains(text, formatTime(late.Time)) || !strings.Contains(text, formatTime(time.Now())) {
+		if text := fmt.Sprint(err); !strings.Contains(text, profile.FormatTime(late.Time)) || !strings.Contains(text, profile.FormatTime(time.Now())) {
 			t.Errorf("%v does not have both times", err)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/usertext"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func createToken(t testing.TB, a *Authority, i TokenRequest) Token {
@@ -113,16 +114,16 @@ func TestToken_RequestsThatNobodyCouldUseAreRefused(t *testing.T) {
 
 func TestToken_SecretIsNotInTheLedger(t *testing.T) {
 	c := testConfig(t)
-	ledger := c.Ledger.(*memoryLedger)
+	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
 	token := createToken(t, a, TokenRequest{Role: RoleLearner, TTL: time.Minute, Uses: 3, By: "root"})
 	secret := base64url.EncodeToString(token.secret[:])
-	for at, value := range ledger.values {
+	for at, value := range l.Values {
 		if text := at + string(value); strings.Contains(text, string(token.secret[:])) || strings.Contains(text, secret) {
 			t.Errorf("the secret is in %q", at)
 		}
 	}
-	end := ledger.ends[tokensBucket+"\x00"+token.ID()]
+	end := l.Ends[tokensBucket+"\x00"+token.ID()]
 	if d := time.Until(end) - time.Minute - tokenGrace; d.Abs() > 10*time.Second {
 		t.Errorf("the record is kept until %v, want a day after the token's end", end)
 	}
@@ -189,14 +190,14 @@ func TestToken_NeedsTheLedger(t *testing.T) {
 	token := createToken(t, a, TokenRequest{})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	c.Ledger.(*memoryLedger).fail(errLedger)
+	c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
 	_, _, inviteErr := a.CreateToken(ctx, TokenRequest{})
 	_, listErr := a.Tokens(ctx)
 	_, revokeErr := a.RevokeToken(ctx, token.ID())
 	_, checkErr := a.checkToken(ctx, redemption(token, "k"))
 	_, _, redeemErr := a.redeemToken(ctx, redemption(token, "k"))
 	for name, err := range map[string]error{"invite": inviteErr, "list": listErr, "revoke": revokeErr, "check": checkErr, "redeem": redeemErr} {
-		if !errors.Is(err, errLedger) {
+		if !errors.Is(err, ledgertest.Err) {
 			t.Errorf("%s: %v, want the ledger's error", name, err)
 		}
 	}

@@ -7,13 +7,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // The reasons of a refusal, which are also metric labels.
@@ -131,9 +129,9 @@ func (a *Authority) signedMember(c tls.ConnectionState) (leaf *x509.Certificate,
 // names, or zeros. It verifies nothing.
 func ClaimedMember(c tls.ConnectionState) (cluster, member uint64) {
 	if leaf, err := peerCertificate(c); err == nil {
-		cluster, member, _ = parseMember(leaf) // zeros
+		return profile.Member(leaf)
 	}
-	return cluster, member
+	return 0, 0
 }
 
 func peerCertificate(c tls.ConnectionState) (*x509.Certificate, error) {
@@ -199,15 +197,7 @@ func verificationReason(err error) string {
 }
 
 func refuseCertificate(leaf *x509.Certificate, reason, what string) error {
-	return &Refusal{reason, fmt.Sprintf("certificate %s of %s: %s", leaf.SerialNumber, quoteName(leaf.Subject.CommonName), what)}
-}
-
-// quoteName shortens a name that a stranger chose, and keeps it on one line.
-func quoteName(name string) string {
-	if len(name) > maxNameBytes {
-		name = name[:maxNameBytes]
-	}
-	return fmt.Sprintf("%q", name)
+	return &Refusal{reason, fmt.Sprintf("certificate %s of %s: %s", leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName), what)}
 }
 
 func clamp(t, from, to time.Time) time.Time {
@@ -234,28 +224,13 @@ func MemberOf(c tls.ConnectionState) (uint64, error) {
 	return id, nil
 }
 
-// memberURI is the URI that identifies a member in its certificate.
-func memberURI(cluster, member uint64) *url.URL {
-	return &url.URL{Scheme: "spiffe", Host: hexid.Padded(cluster), Path: "/member/" + hexid.Padded(member)}
-}
-
-// parseMemberURI accepts exactly the URIs that memberURI returns.
-func parseMemberURI(uri *url.URL) (cluster, member uint64, ok bool) {
-	id, _ := strings.CutPrefix(uri.Path, "/member/")
-	cluster, clusterErr := strconv.ParseUint(uri.Host, 16, 64)
-	member, memberErr := strconv.ParseUint(id, 16, 64)
-	ok = clusterErr == nil && memberErr == nil && member != 0 && memberURI(cluster, member).String() == uri.String()
-	return cluster, member, ok
-}
-
 // parseMember returns the member that the certificate names. It does not verify the
 // signature.
 func parseMember(leaf *x509.Certificate) (cluster, member uint64, err error) {
 	if len(leaf.URIs) == 0 {
 		return 0, 0, refuseCertificate(leaf, ReasonWrongUsage, "is not a member certificate")
 	}
-	cluster, member, ok := parseMemberURI(leaf.URIs[0])
-	if len(leaf.URIs) != 1 || !ok {
+	if cluster, member = profile.Member(leaf); member == 0 {
 		return 0, 0, refuseCertificate(leaf, ReasonBadCertificate, "does not name a member")
 	}
 	return cluster, member, nil

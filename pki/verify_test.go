@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // anotherMember opens another member of a's cluster, which has the cluster key.
@@ -61,7 +63,7 @@ func TestPeerTLS_ReachesOnlyTheIntendedMember(t *testing.T) {
 	green := open(t, c)
 	blue := anotherMember(t, green, 2)
 	alice := issue(t, green, Client, named("alice"))
-	web := signFor(t, green, Server, subject{name: "web", sans: []string{"localhost"}}, -time.Hour, time.Hour)
+	web := signFor(t, green, Server, profile.Subject{Name: "web", SANs: []string{"localhost"}}, -time.Hour, time.Hour)
 	expired := signFor(t, green, Peer, blue.ownSubject(), -time.Hour, -time.Minute)
 	c.ClusterID++
 	foreign := open(t, c)
@@ -106,39 +108,6 @@ func TestPeerTLS_RefusesARemovedMemberOnBothSides(t *testing.T) {
 		if RefusalReason(err) != ReasonRevoked {
 			t.Errorf("%s: reason %q (%v), want %q", where, RefusalReason(err), err, ReasonRevoked)
 		}
-	}
-}
-
-func TestMemberURI_MustMatchExactly(t *testing.T) {
-	for text, want := range map[string]bool{
-		"spiffe://00000000000c1ea7/member/0000000000000001":     true,
-		"spiffe://ffffffffffffffff/member/ffffffffffffffff":     true,
-		"spiffe://00000000000c1ea7/member/0000000000000000":     false,
-		"spiffe://00000000000c1ea7/member/1":                    false,
-		"spiffe://c1ea7/member/0000000000000001":                false,
-		"spiffe://00000000000C1EA7/member/0000000000000001":     false,
-		"spiffe://00000000000c1ea7/member/0000000000000001/":    false,
-		"spiffe://00000000000c1ea7/member/0000000000000001?a=b": false,
-		"spiffe://00000000000c1ea7/member/0000000000000001#a":   false,
-		"spiffe://a@00000000000c1ea7/member/0000000000000001":   false,
-		"spiffe://00000000000c1ea7:80/member/0000000000000001":  false,
-		"spiffe://00000000000c1ea7/members/0000000000000001":    false,
-		"spiffe://00000000000c1ea7/0000000000000001":            false,
-		"https://00000000000c1ea7/member/0000000000000001":      false,
-		"spiffe://00000000000c1ea7/%6dember/0000000000000001":   false,
-		"spiffe://00000000000c1ea7/member/-000000000000001":     false,
-	} {
-		uri, err := url.Parse(text)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, _, ok := parseMemberURI(uri); ok != want {
-			t.Errorf("%s names a member: %v, want %v", text, ok, want)
-		}
-	}
-	two := &x509.Certificate{SerialNumber: big.NewInt(7), URIs: []*url.URL{memberURI(1, 2), memberURI(1, 3)}}
-	if _, id, err := parseMember(two); RefusalReason(err) != ReasonBadCertificate {
-		t.Errorf("a certificate with two URIs is of member %d (%v)", id, err)
 	}
 }
 
@@ -206,5 +175,13 @@ func TestRemovalProtocol_AcceptsOnlyRemovedMembers(t *testing.T) {
 		if err := ask(shown); RefusalReason(err) == "" {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+func TestParseMember_RefusesTwoURIs(t *testing.T) {
+	uri := leafOf(open(t, testConfig(t))).URIs[0]
+	two := &x509.Certificate{SerialNumber: big.NewInt(7), URIs: []*url.URL{uri, uri}}
+	if _, id, err := parseMember(two); RefusalReason(err) != ReasonBadCertificate {
+		t.Errorf("a certificate with two URIs is of member %d (%v)", id, err)
 	}
 }

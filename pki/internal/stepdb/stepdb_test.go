@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package stepdb
 
 import (
 	"errors"
@@ -9,10 +9,12 @@ import (
 
 	"github.com/smallstep/certificates/db"
 	"github.com/smallstep/nosql/database"
+
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func TestStepDatabase_BehavesAsSmallstepExpects(t *testing.T) {
-	s := ledgerDatabase{newLedger()}
+	s := ledgerDatabase{ledgertest.New()}
 	table, key := []byte("t"), []byte("k")
 	if _, err := s.Get(table, key); !errors.Is(err, database.ErrNotFound) {
 		t.Errorf("a missing key: %v, want ErrNotFound", err)
@@ -50,7 +52,7 @@ func TestStepDatabase_BehavesAsSmallstepExpects(t *testing.T) {
 }
 
 func TestStepDatabase_TransactionsAreAtomic(t *testing.T) {
-	s := ledgerDatabase{newLedger()}
+	s := ledgerDatabase{ledgertest.New()}
 	table, nonce := []byte("nonces"), []byte("n")
 	consume := func() *database.Tx {
 		tx := new(database.Tx)
@@ -77,7 +79,7 @@ func TestStepDatabase_TransactionsAreAtomic(t *testing.T) {
 }
 
 func TestStepDatabase_RefusesTransactionsThatCannotBeAtomic(t *testing.T) {
-	s := ledgerDatabase{newLedger()}
+	s := ledgerDatabase{ledgertest.New()}
 	if err := s.Set([]byte("t"), []byte("k"), []byte("1")); err != nil {
 		t.Fatal(err)
 	}
@@ -92,8 +94,8 @@ func TestStepDatabase_RefusesTransactionsThatCannotBeAtomic(t *testing.T) {
 }
 
 func TestStepDatabase_ReturnsTheErrorsOfTheLedger(t *testing.T) {
-	l := newLedger()
-	l.fail(errLedger)
+	l := ledgertest.New()
+	l.Fail(ledgertest.Err)
 	s := ledgerDatabase{l}
 	tx := new(database.Tx)
 	tx.Set([]byte("t"), []byte("k"), nil)
@@ -104,15 +106,15 @@ func TestStepDatabase_ReturnsTheErrorsOfTheLedger(t *testing.T) {
 		"get": getErr, "list": listErr, "swap": swapErr, "update": s.Update(tx),
 		"set": s.Set([]byte("t"), nil, nil), "del": s.Del([]byte("t"), nil),
 	} {
-		if !errors.Is(err, errLedger) {
+		if !errors.Is(err, ledgertest.Err) {
 			t.Errorf("%s: %v, want the ledger's error", name, err)
 		}
 	}
 }
 
 func TestStepDatabase_WorksWithSmallstep(t *testing.T) {
-	l := newLedger()
-	database := newDatabase(l)
+	l := ledgertest.New()
+	database := New(l)
 	end := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 	if first, err := database.UseToken("id", "token"); err != nil || !first {
 		t.Errorf("a new token: %v, %v", first, err)
@@ -133,7 +135,7 @@ func TestStepDatabase_WorksWithSmallstep(t *testing.T) {
 	if revoked, err := database.IsRevoked("8"); err != nil || revoked {
 		t.Errorf("not revoked: %v, %v", revoked, err)
 	}
-	if got := l.ends[bucketPrefix+revokedTable+"\x007"]; !got.Equal(end.Add(recordGrace)) {
+	if got := l.Ends[RevokedBucket+"\x007"]; !got.Equal(end.Add(Grace)) {
 		t.Errorf("the revocation expires at %v, the certificate at %v", got, end)
 	}
 }

@@ -1,45 +1,58 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+// Package stepdb implements smallstep's database on the ledger, and names the buckets
+// in which smallstep records certificates and revocations.
+//
+// The invariant: a transaction is one commit, or it is refused. A certificate's
+// records expire [Grace] after the certificate.
+//
+// Package pki passes the database to smallstep; package revocation reads and writes
+// the same buckets directly.
+package stepdb
 
 import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/smallstep/certificates/db"
 	"github.com/smallstep/nosql/database"
+
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+)
+
+// The buckets, each by decimal serial number.
+const (
+	CertificatesBucket = ledger.Prefix + "x509_certs"      // DER
+	DataBucket         = ledger.Prefix + "x509_certs_data" // the provisioner
+	RevokedBucket      = ledger.Prefix + "revoked_x509_certs"
+
+	// MemberCertificatesBucket has a copy of each member's certificate, so that they are
+	// found without reading those of all clients. Older versions do not write it.
+	MemberCertificatesBucket = ledger.Prefix + "member-certs"
 )
 
 const (
-	// ledgerTimeout bounds one call to the ledger, since smallstep's database
-	// interface has no context.
-	ledgerTimeout = 10 * time.Second
-	// maxAttempts bounds the retries of an update whose data have changed since they
-	// were read.
-	maxAttempts = 10
-	// recordGrace is how long a certificate's record outlives the certificate, so
-	// that an administrator can find out why something stopped working.
-	recordGrace = 7 * 24 * time.Hour
-
-	bucketPrefix      = "pki/" // prefix of smallstep's tables in the ledger
-	certificatesTable = "x509_certs"
-	dataTable         = "x509_certs_data"
-	revokedTable      = "revoked_x509_certs"
+	// Timeout bounds one call to the ledger, since smallstep's database interface has
+	// no context.
+	Timeout = 10 * time.Second
+	// Grace is how long a certificate's record outlives the certificate, so that an
+	// administrator can find out why something stopped working.
+	Grace = 7 * 24 * time.Hour
 )
 
 // ledgerDatabase implements smallstep's database with the ledger. A table is a
 // bucket and need not be created. It is safe for concurrent use.
-type ledgerDatabase struct{ ledger Ledger }
+type ledgerDatabase struct{ ledger ledger.Ledger }
 
 var _ database.DB = ledgerDatabase{}
 
-// newDatabase returns the database in which smallstep's authority records
+// New returns the database in which smallstep's authority records
 // certificates.
-func newDatabase(l Ledger) *db.DB { return &db.DB{DB: ledgerDatabase{l}} }
+func New(l ledger.Ledger) *db.DB { return &db.DB{DB: ledgerDatabase{l}} }
 
 func (s ledgerDatabase) Open(string, ...database.Option) error { return nil }
 
@@ -68,14 +81,14 @@ func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
 func (s ledgerDatabase) Set(table, key, value []byte) error {
 	ctx, cancel := withLedgerTimeout()
 	defer cancel()
-	_, err := s.ledger.Commit(ctx, []Op{setOp(table, key, value)})
+	_, err := s.ledger.Commit(ctx, []ledger.Op{Set(bucket(table), key, value)})
 	return err
 }
 
 func (s ledgerDatabase) Del(table, key []byte) error {
 	ctx, cancel := withLedgerTimeout()
 	defer cancel()
-	_, err := s.ledger.Commit(ctx, []Op{{Bucket: bucket(table), Key: key}})
+	_, err := s.ledger.Commit(ctx, []ledger.Op{{Bucket: bucket(table), Key: key}})
 	return err
 }
 
@@ -95,15 +108,15 @@ func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
 func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool, error) {
 	ctx, cancel := withLedgerTimeout()
 	defer cancel()
-	op := Op{Bucket: bucket(table), Key: key}
+	op := ledger.Op{Bucket: bucket(table), Key: key}
 	if value != nil {
-		op = setOp(table, key, value)
+		op = Set(bucket(table), key, value)
 	}
-	op.If, op.Old = Equals, old
+	op.If, op.Old = ledger.Equals, old
 	if old == nil {
-		op.If = Absent
+		op.If = ledger.Absent
 	}
-	swapped, err := s.ledger.Commit(ctx, []Op{op})
+	swapped, err := s.ledger.Commit(ctx, []ledger.Op{op})
 	if err != nil || swapped {
 		return value, swapped, err
 	}
@@ -111,14 +124,12 @@ func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool,
 	return current, false, err
 }
 
-var errConflict = errors.New("pki: the ledger changed during an update: try again")
-
 // Update applies the transaction as one commit, and retries if a value that it has
 // read changes.
 func (s ledgerDatabase) Update(tx *database.Tx) error {
 	ctx, cancel := withLedgerTimeout()
 	defer cancel()
-	for range maxAttempts {
+	for range ledger.MaxAttempts {
 		ops, err := s.conditionalOps(ctx, tx)
 		if err != nil {
 			return err
@@ -127,19 +138,19 @@ func (s ledgerDatabase) Update(tx *database.Tx) error {
 			return err
 		}
 	}
-	return errConflict
+	return ledger.ErrConflict
 }
 
 // conditionalOps converts a transaction to conditional operations: a value that was
 // read is the condition of the write to the same key. smallstep uses transactions in
 // this way only (it reads a nonce and deletes it). Others are refused, since they
 // would not be atomic.
-func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]Op, error) {
+func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]ledger.Op, error) {
 	read := make(map[string][]byte)
-	var ops []Op
+	var ops []ledger.Op
 	for _, entry := range tx.Operations {
 		at := string(entry.Bucket) + "\x00" + string(entry.Key)
-		op := Op{Bucket: bucket(entry.Bucket), Key: entry.Key}
+		op := ledger.Op{Bucket: bucket(entry.Bucket), Key: entry.Key}
 		switch entry.Cmd {
 		case database.CreateTable:
 			continue
@@ -151,13 +162,13 @@ func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]
 			entry.Result, read[at] = value, value
 			continue
 		case database.Set:
-			op = setOp(entry.Bucket, entry.Key, entry.Value)
+			op = Set(op.Bucket, entry.Key, entry.Value)
 		case database.Delete:
 		default:
 			return nil, fmt.Errorf("%v in a transaction: %w", entry.Cmd, database.ErrOpNotSupported)
 		}
 		if value, was := read[at]; was {
-			op.If, op.Old = Equals, value
+			op.If, op.Old = ledger.Equals, value
 			delete(read, at)
 		}
 		ops = append(ops, op)
@@ -169,13 +180,13 @@ func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]
 }
 
 // expireTogether gives the data of a certificate the same expiry as the certificate.
-func expireTogether(ops []Op) []Op {
+func expireTogether(ops []ledger.Op) []ledger.Op {
 	for i := range ops {
-		if ops[i].Bucket != bucketPrefix+dataTable {
+		if ops[i].Bucket != DataBucket {
 			continue
 		}
 		for _, other := range ops {
-			if other.Bucket == bucketPrefix+certificatesTable && string(other.Key) == string(ops[i].Key) {
+			if other.Bucket == CertificatesBucket && string(other.Key) == string(ops[i].Key) {
 				ops[i].Expires = other.Expires
 			}
 		}
@@ -183,39 +194,59 @@ func expireTogether(ops []Op) []Op {
 	return ops
 }
 
-func setOp(table, key, value []byte) Op {
+// indexMemberCertificates adds the copies for MemberCertificatesBucket to a commit.
+func indexMemberCertificates(ops []ledger.Op) []ledger.Op {
+	for _, op := range ops {
+		if op.Bucket != CertificatesBucket {
+			continue
+		}
+		leaf, err := x509.ParseCertificate(op.Value)
+		if err != nil {
+			continue
+		}
+		if _, member := profile.Member(leaf); member != 0 {
+			ops = append(ops, ledger.Op{Bucket: MemberCertificatesBucket, Key: op.Key, Value: op.Value, Expires: op.Expires})
+		}
+	}
+	return ops
+}
+
+// Set returns the operation that stores a record with its expiry.
+func Set(bucket string, key, value []byte) ledger.Op {
 	if value == nil {
 		value = []byte{}
 	}
-	return Op{Bucket: bucket(table), Key: key, Value: value, Expires: recordExpiry(string(table), value)}
+	return ledger.Op{Bucket: bucket, Key: key, Value: value, Expires: Expiry(bucket, value)}
 }
 
-// recordExpiry returns when a record may be deleted; zero: never.
-func recordExpiry(table string, value []byte) time.Time {
-	switch table {
-	case certificatesTable:
+// Expiry returns when a record may be deleted; zero: never.
+func Expiry(bucket string, value []byte) time.Time {
+	switch bucket {
+	case CertificatesBucket:
 		if cert, err := x509.ParseCertificate(value); err == nil {
-			return cert.NotAfter.Add(recordGrace)
+			return cert.NotAfter.Add(Grace)
 		}
-	case revokedTable:
+	case RevokedBucket:
 		var revoked db.RevokedCertificateInfo
 		if json.Unmarshal(value, &revoked) == nil && !revoked.ExpiresAt.IsZero() {
-			return revoked.ExpiresAt.Add(recordGrace)
+			return revoked.ExpiresAt.Add(Grace)
 		}
 	}
 	return time.Time{}
 }
 
-func bucket(table []byte) string { return bucketPrefix + string(table) }
+func bucket(table []byte) string { return ledger.Prefix + string(table) }
 
 func withLedgerTimeout() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.Background(), ledgerTimeout)
+	return context.WithTimeout(context.Background(), Timeout)
 }
 
-// boundLedger cancels calls to a ledger when the context until ends, since
+// WithContext returns a ledger whose calls are canceled when ctx is done, since
 // smallstep's database interface has no context.
+func WithContext(ctx context.Context, l ledger.Ledger) ledger.Ledger { return boundLedger{l, ctx} }
+
 type boundLedger struct {
-	Ledger
+	ledger.Ledger
 	until context.Context
 }
 
@@ -231,30 +262,8 @@ func (l boundLedger) Get(ctx context.Context, bucket string, key []byte) ([]byte
 	return l.Ledger.Get(ctx, bucket, key)
 }
 
-func (l boundLedger) Commit(ctx context.Context, ops []Op) (bool, error) {
+func (l boundLedger) Commit(ctx context.Context, ops []ledger.Op) (bool, error) {
 	ctx, done := l.bound(ctx)
 	defer done()
 	return l.Ledger.Commit(ctx, ops)
-}
-
-// discardLedger is an empty ledger that discards writes.
-type discardLedger struct{}
-
-var _ Ledger = discardLedger{}
-
-func (discardLedger) Get(context.Context, string, []byte) ([]byte, error) { return nil, nil }
-
-func (discardLedger) List(context.Context, string, []byte) ([]Item, error) { return nil, nil }
-
-func (discardLedger) Commit(context.Context, []Op) (bool, error) { return true, nil }
-
-// opRecorder collects operations instead of committing them.
-type opRecorder struct {
-	discardLedger
-	ops []Op
-}
-
-func (n *opRecorder) Commit(_ context.Context, ops []Op) (bool, error) {
-	n.ops = append(n.ops, ops...)
-	return true, nil
 }
