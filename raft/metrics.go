@@ -18,6 +18,7 @@ type metrics struct {
 	proposalsFailed prometheus.Counter
 	readsFailed     prometheus.Counter
 	snapshots       prometheus.Counter
+	labels          prometheus.Counter // snapshots, under their deprecated name
 	hung            prometheus.Counter
 	evacuated       prometheus.Counter
 	delivered       prometheus.Counter // checkpoints to other members
@@ -40,7 +41,8 @@ func newMetrics(n *Node) *metrics {
 		leaderChanges:   counter("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen."),
 		proposalsFailed: counter("etcd_server_proposals_failed_total", "Proposals that ended with an error."),
 		readsFailed:     counter("etcd_server_read_indexes_failed_total", "Linearizable reads that found no leader, or none in time."),
-		snapshots:       counter("cleat_raft_labels_total", "Snapshots, each of which truncates the raft log."),
+		snapshots:       counter("cleat_raft_snapshots_total", "Snapshots taken, each of which truncates the raft log."),
+		labels:          counter("cleat_raft_labels_total", "Deprecated: use cleat_raft_snapshots_total."),
 
 		hung:      counter("cleat_raft_log_hung_total", "Raft log writes that took longer than the election timeout, so that another member could lead."),
 		evacuated: counter("cleat_raft_log_slow_total", "Leadership transfers to a member with a much faster disk."),
@@ -60,7 +62,7 @@ func newMetrics(n *Node) *metrics {
 		Buckets: prometheus.ExponentialBuckets(1, 2, 12),
 	})
 	m.all = append([]prometheus.Collector{
-		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots,
+		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots, m.labels,
 		m.delivered, m.installed, m.hung, m.evacuated, m.groups, m.batches,
 	}, n.gauges()...)
 	return m

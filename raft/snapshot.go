@@ -72,6 +72,7 @@ func (n *Node) takeSnapshot() {
 	switch {
 	case err == nil:
 		n.metrics.snapshots.Inc()
+		n.metrics.labels.Inc()
 	case errors.Is(err, hraft.ErrRaftShutdown), n.failed() != nil:
 	default:
 		n.config.Logger.Warn("raft: no snapshot taken", "err", err)
