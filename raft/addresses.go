@@ -33,8 +33,8 @@ func lastAddress(configured hraft.ServerAddress) string {
 }
 
 // holderOf returns the member that has an address in the configuration.
-func (n *Node) holderOf(address string) (hraft.Server, bool) {
-	for _, s := range n.servers() {
+func (m *membership) holderOf(address string) (hraft.Server, bool) {
+	for _, s := range m.servers() {
 		if string(s.Address) == address {
 			return s, true
 		}
@@ -45,23 +45,23 @@ func (n *Node) holderOf(address string) (hraft.Server, bool) {
 // freeAddress displaces another member from an address, if member accepts
 // connections there. Without that proof, a member with a wrong address in its
 // settings and the rightful holder would displace each other forever.
-func (n *Node) freeAddress(ctx context.Context, member uint64, address string) error {
-	holder, held := n.holderOf(address)
-	if !held || holder.ID == serverID(member) || n.config.Network == nil {
+func (m *membership) freeAddress(ctx context.Context, member uint64, address string) error {
+	holder, held := m.holderOf(address)
+	if !held || holder.ID == serverID(member) || m.config.Network == nil {
 		return nil
 	}
-	if _, err := n.requireLeadership(ctx); err != nil {
+	if _, err := m.requireLeadership(ctx); err != nil {
 		return err
 	}
-	conn, err := n.config.Network.Dial(ctx, member, address)
+	conn, err := m.config.Network.Dial(ctx, member, address)
 	if err != nil {
 		return fmt.Errorf("%w: %s has the address %s, and %s is not reachable there: %v", ErrWrongMember, holder.ID, address, serverID(member), err)
 	}
 	_ = conn.Close() // nothing was sent
-	if _, err := n.changeHere(ctx, displace, memberOf(holder.ID), address); err != nil {
+	if _, err := m.changeHere(ctx, displace, memberOf(holder.ID), address); err != nil {
 		return err
 	}
-	n.config.Logger.Info("raft: member has taken over the address of another one",
+	m.config.Logger.Info("raft: member has taken over the address of another one",
 		"member", serverID(member), "address", address, "displaced", holder.ID)
 	return nil
 }

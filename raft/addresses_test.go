@@ -56,8 +56,8 @@ func (c *cluster) awaitAddresses() {
 	eventually(c.t, func() error {
 		for _, at := range c.members {
 			for id, m := range c.members {
-				if s, _ := at.server(id); string(s.Address) != m.address() {
-					return fmt.Errorf("member %s has %q for member %d, which is at %s", at.id, s.Address, id, m.address())
+				if s, _ := at.server(id); string(s.Address) != m.discovery.address() {
+					return fmt.Errorf("member %s has %q for member %d, which is at %s", at.id, s.Address, id, m.discovery.address())
 				}
 			}
 		}
@@ -123,10 +123,10 @@ func TestAddresses_CopyDoesNotReplaceARunningMember(t *testing.T) {
 	c := steadyVoters(t)
 	for _, original := range c.members {
 		for _, m := range c.others(original.config.Member) {
-			if _, err := m.handleAnnouncement(timeout(t), original.config.Member, "copy"); !errors.Is(err, ErrWrongMember) {
+			if _, err := m.discovery.handleAnnouncement(timeout(t), original.config.Member, "copy"); !errors.Is(err, ErrWrongMember) {
 				t.Errorf("announced to %s: %v, want %v", m.id, err, ErrWrongMember)
 			}
-			if got := m.Members()[original.config.Member-1].Address; got != original.address() {
+			if got := m.Members()[original.config.Member-1].Address; got != original.discovery.address() {
 				t.Errorf("%s has %s for %s", m.id, got, original.id)
 			}
 		}
@@ -144,7 +144,7 @@ func TestAddresses_OfTheLeaderLastWhileItRespondsThere(t *testing.T) {
 		m.addresses.mu.Lock()
 		m.addresses.byMember = map[hraft.ServerID]announcedAddress{serverID(1): {address: announced, replaces: address(1)}} // heard long ago
 		m.addresses.mu.Unlock()
-		m.renewLeaderAddress()
+		m.discovery.renewLeaderAddress()
 		m.addresses.prune(m.servers(), time.Hour)
 		if got := m.Members()[0].Address; got != want {
 			t.Errorf("announced %s: the leader is at %s, want %s", announced, got, want)

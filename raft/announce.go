@@ -6,10 +6,21 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/raft/internal/codec"
 )
+
+// discovery lets members find each other at new addresses. It announces this member's
+// address, and searches for the others (search.go).
+type discovery struct {
+	*core
+	membership *membership
+
+	advertised      atomic.Pointer[string]                         // set by Advertise; nil: config.Address
+	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
+}
 
 // announceReply is the reply to a member that announces its address.
 type announceReply uint64
@@ -30,18 +41,18 @@ const announceTimeout = 4
 //
 // No reply proves a removal: a leader whose configuration lacks the caller may run
 // on an old copy of its directory.
-func (n *Node) announceUntilKnown() {
-	tick := time.NewTicker(n.config.ElectionTimeout)
+func (d *discovery) announceUntilKnown() {
+	tick := time.NewTicker(d.config.ElectionTimeout)
 	defer tick.Stop()
 	for {
-		n.renewLeaderAddress()
-		n.addresses.prune(n.servers(), announcementLifetime*n.config.ElectionTimeout)
-		if !n.addressKnown() {
-			n.announce()
+		d.renewLeaderAddress()
+		d.addresses.prune(d.servers(), announcementLifetime*d.config.ElectionTimeout)
+		if !d.addressKnown() {
+			d.announce()
 		}
 		select {
 		case <-tick.C:
-		case <-n.stopping:
+		case <-d.stopping:
 			return
 		}
 	}
@@ -50,58 +61,58 @@ func (n *Node) announceUntilKnown() {
 // renewLeaderAddress keeps the announced address of the leader from expiring while it
 // responds there. A leader of an older version does not repeat its announcement, even
 // if the configuration cannot take its address.
-func (n *Node) renewLeaderAddress() {
-	s, known := n.server(n.leader())
+func (d *discovery) renewLeaderAddress() {
+	s, known := d.server(d.leader())
 	if !known {
 		return
 	}
-	address := n.addresses.resolve(s.ID, s.Address)
+	address := d.addresses.resolve(s.ID, s.Address)
 	if address == lastAddress(s.Address) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(d.callCtx, d.config.ElectionTimeout)
 	defer cancel()
-	if _, err := n.callAt(ctx, memberOf(s.ID), address, callTerm, nil); err == nil {
-		n.addresses.note(s, address)
+	if _, err := d.callAt(ctx, memberOf(s.ID), address, callTerm, nil); err == nil {
+		d.addresses.note(s, address)
 	}
 }
 
 // Advertise sets the address at which other members reach this one. It is
 // announced in the background until the cluster knows it.
-func (n *Node) Advertise(address string) { n.advertised.Store(&address) }
+func (n *Node) Advertise(address string) { n.discovery.advertised.Store(&address) }
 
 // address returns the address at which other members reach this one.
-func (n *Node) address() string {
-	if advertised := n.advertised.Load(); advertised != nil {
+func (d *discovery) address() string {
+	if advertised := d.advertised.Load(); advertised != nil {
 		return *advertised
 	}
-	return n.config.Address
+	return d.config.Address
 }
 
-func (n *Node) addressKnown() bool {
-	s, ok := n.server(n.config.Member)
-	return ok && string(s.Address) == n.address() && n.leader() != 0
+func (d *discovery) addressKnown() bool {
+	s, ok := d.server(d.config.Member)
+	return ok && string(s.Address) == d.address() && d.leader() != 0
 }
 
-func (n *Node) announce() {
-	ctx, cancel := context.WithTimeout(n.callCtx, announceTimeout*n.config.ElectionTimeout)
+func (d *discovery) announce() {
+	ctx, cancel := context.WithTimeout(d.callCtx, announceTimeout*d.config.ElectionTimeout)
 	defer cancel()
-	if l, _ := n.leadership.current(); l.isReady() { // the leader changes the configuration itself
-		_, err := n.changeHere(ctx, setAddress, n.config.Member, n.address())
+	if l, _ := d.leadership.current(); l.isReady() { // the leader changes the configuration itself
+		_, err := d.membership.changeHere(ctx, setAddress, d.config.Member, d.address())
 		if err == nil {
 			return
 		}
-		n.config.Logger.Warn("raft: own address not set", "err", err)
+		d.config.Logger.Warn("raft: own address not set", "err", err)
 	}
-	n.announceToOthers(ctx)
+	d.announceToOthers(ctx)
 }
 
 // announceToOthers calls all other members at once.
-func (n *Node) announceToOthers(ctx context.Context) {
+func (d *discovery) announceToOthers(ctx context.Context) {
 	var calls sync.WaitGroup
-	for _, s := range n.servers() {
-		if s.ID != n.id {
-			calls.Go(func() { _, _ = n.callNumber(ctx, memberOf(s.ID), callAnnounce, []byte(n.address())) }) // it is repeated
+	for _, s := range d.servers() {
+		if s.ID != d.id {
+			calls.Go(func() { _, _ = d.callNumber(ctx, memberOf(s.ID), callAnnounce, []byte(d.address())) }) // it is repeated
 		}
 	}
 	calls.Wait()
@@ -109,43 +120,35 @@ func (n *Node) announceToOthers(ctx context.Context) {
 
 // handleAnnouncement notes a member's address, and changes the configuration if
 // this member leads.
-func (n *Node) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
-	if _, known := n.server(from); !known {
+func (d *discovery) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
+	if _, known := d.server(from); !known {
 		return codec.EncodeNumber(uint64(maybeNotMember)), nil
 	}
-	if !n.learnAddress(ctx, from, address) {
+	if !d.learnAddress(ctx, from, address) {
 		return nil, fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
 	}
-	if l, _ := n.leadership.current(); !l.isReady() {
+	if l, _ := d.leadership.current(); !l.isReady() {
 		return codec.EncodeNumber(uint64(addressNoted)), nil
 	}
-	_, err := n.changeHere(ctx, setAddress, from, address)
+	_, err := d.membership.changeHere(ctx, setAddress, from, address)
 	return codec.EncodeNumber(uint64(addressSet)), err
 }
 
 // learnAddress notes the address that a member of the configuration advertises. It
 // returns false if the member still runs elsewhere: a process on a copy of its
 // directory must not take its messages.
-func (n *Node) learnAddress(ctx context.Context, member uint64, address string) bool {
-	s, known := n.server(member)
+func (d *discovery) learnAddress(ctx context.Context, member uint64, address string) bool {
+	s, known := d.server(member)
 	if !known || address == "" {
 		return false
 	}
-	if present := n.addresses.resolve(s.ID, s.Address); present != address {
-		ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
+	if present := d.addresses.resolve(s.ID, s.Address); present != address {
+		ctx, cancel := context.WithTimeout(ctx, d.config.ElectionTimeout)
 		defer cancel()
-		if there, err := n.locate(ctx, member, present, nil); err == nil && there.address != address {
+		if there, err := d.locate(ctx, member, present, nil); err == nil && there.address != address {
 			return false
 		}
 	}
-	n.addresses.note(s, address)
+	d.addresses.note(s, address)
 	return true
-}
-
-// notifyRemoved calls Config.Removed, once.
-func (n *Node) notifyRemoved() {
-	n.removedOnce.Do(func() {
-		n.config.Logger.Info("raft: this member was removed from the cluster", "member", n.id)
-		n.work.Go(n.config.Removed)
-	})
 }

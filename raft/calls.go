@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"strings"
 
+	hraft "github.com/hashicorp/raft"
+
 	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
@@ -118,17 +120,17 @@ func decodeReply(reply []byte) ([]byte, error) {
 // call sends a request to another member. The error is ErrUnreachable if the
 // request certainly did not arrive, ErrUnknown if it may have been carried out,
 // and the member's own otherwise.
-func (n *Node) call(ctx context.Context, member uint64, kind byte, body []byte) ([]byte, error) {
-	s, ok := n.server(member)
+func (c *core) call(ctx context.Context, member uint64, kind byte, body []byte) ([]byte, error) {
+	s, ok := c.server(member)
 	if !ok {
 		return nil, fmt.Errorf("%w: %w: call %s", ErrUnreachable, ErrWrongMember, serverID(member))
 	}
-	return n.callAt(ctx, member, n.addresses.resolve(s.ID, s.Address), kind, body)
+	return c.callAt(ctx, member, c.addresses.resolve(s.ID, s.Address), kind, body)
 }
 
 // callAt is a call at a given address. Member 0 accepts any.
-func (n *Node) callAt(ctx context.Context, member uint64, address string, kind byte, body []byte) ([]byte, error) {
-	reply, err := n.config.Network.Call(ctx, member, address, append([]byte{messageVersion, kind}, body...))
+func (c *core) callAt(ctx context.Context, member uint64, address string, kind byte, body []byte) ([]byte, error) {
+	reply, err := c.config.Network.Call(ctx, member, address, append([]byte{messageVersion, kind}, body...))
 	switch {
 	case errors.Is(err, ErrUnreachable):
 		return nil, fmt.Errorf("raft: call member %s: %w", serverID(member), err)
@@ -139,8 +141,8 @@ func (n *Node) callAt(ctx context.Context, member uint64, address string, kind b
 }
 
 // callNumber is a call whose reply is one number.
-func (n *Node) callNumber(ctx context.Context, member uint64, kind byte, body []byte) (uint64, error) {
-	reply, err := n.call(ctx, member, kind, body)
+func (c *core) callNumber(ctx context.Context, member uint64, kind byte, body []byte) (uint64, error) {
+	reply, err := c.call(ctx, member, kind, body)
 	if err != nil {
 		return 0, err
 	}
@@ -149,6 +151,51 @@ func (n *Node) callNumber(ctx context.Context, member uint64, kind byte, body []
 		return 0, codec.ErrMessage
 	}
 	return number, nil
+}
+
+// callLeader calls the leader. After ErrNoLeader nothing was done, and the call
+// can be repeated.
+func (c *core) callLeader(ctx context.Context, kind byte, body []byte) (uint64, error) {
+	index, err := c.callNumber(ctx, c.leader(), kind, body)
+	if errors.Is(err, ErrUnreachable) {
+		return 0, fmt.Errorf("%w: %w", ErrNoLeader, err)
+	}
+	return index, err
+}
+
+// lastIndexes asks all voters for the last index of their logs. Voters that do
+// not answer are missing in the result.
+func (c *core) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
+	ctx, cancel := context.WithTimeout(ctx, 2*c.config.ElectionTimeout)
+	defer cancel()
+	type answer struct {
+		id   hraft.ServerID
+		last uint64
+		err  error
+	}
+	answers := make(chan answer)
+	asked := 0
+	for _, s := range c.servers() {
+		if s.Suffrage != hraft.Voter {
+			continue
+		}
+		asked++
+		go func() {
+			if s.ID == c.id {
+				answers <- answer{s.ID, c.raft.LastIndex(), nil}
+				return
+			}
+			last, err := c.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
+			answers <- answer{s.ID, last, err}
+		}()
+	}
+	found := map[hraft.ServerID]uint64{}
+	for range asked {
+		if a := <-answers; a.err == nil {
+			found[a.id] = a.last
+		}
+	}
+	return found
 }
 
 // HandleCall carries out a request that another member, from, has sent with
@@ -167,13 +214,6 @@ func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]b
 	return encodeReply(n.dispatch(ctx, from, request[1], request[2:])), nil
 }
 
-// untilStopped returns a context that ends when the node stops, too.
-func (n *Node) untilStopped(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	release := context.AfterFunc(n.callCtx, cancel)
-	return ctx, func() { release(); cancel() }
-}
-
 // dispatch returns the body and the error of the reply.
 func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte) ([]byte, error) {
 	if n.callCtx.Err() != nil {
@@ -187,11 +227,11 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	case callWriteLatency:
 		return codec.EncodeNumber(uint64(max(n.store.Log.MeanWriteLatency(), n.store.Log.WriteAge()))), nil
 	case callDigest:
-		return n.handleDigest(ctx, body)
+		return n.digests.handleDigest(ctx, body)
 	case callAnnounce:
-		return n.handleAnnouncement(ctx, from, string(body))
+		return n.discovery.handleAnnouncement(ctx, from, string(body))
 	case callLocate:
-		return n.handleLocate(ctx, body), nil
+		return n.discovery.handleLocate(ctx, body), nil
 	case callRequest:
 		return n.handleRequest(ctx, from, body)
 	}
@@ -202,11 +242,11 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	case callPropose:
 		return n.handleProposals(ctx, from, body)
 	case callReadIndex, callReadPoint:
-		return n.handleReadIndex(ctx, from, kind, body)
+		return n.reads.handleReadIndex(ctx, from, kind, body)
 	case callChange:
-		return n.handleChange(ctx, body)
+		return n.membership.handleChange(ctx, body)
 	case callTransfer:
-		return n.handleTransfer(ctx, body)
+		return n.membership.handleTransfer(ctx, body)
 	}
 	return nil, fmt.Errorf("raft: request of kind %d, which this version does not know", kind)
 }

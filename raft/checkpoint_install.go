@@ -18,57 +18,61 @@ import (
 // [Network].SendCheckpoint. The network has authenticated the sender, and
 // returns the error to it.
 func (n *Node) ReceiveCheckpoint(_ context.Context, from uint64, state io.Reader) error {
-	if !n.incomingCheckpoints.start() {
-		return n.stoppedError()
+	return n.snapshots.receiveCheckpoint(from, state)
+}
+
+func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
+	if !s.incomingCheckpoints.start() {
+		return s.stoppedError()
 	}
-	defer n.incomingCheckpoints.done()
+	defer s.incomingCheckpoints.done()
 	select {
-	case n.receiveSlot <- struct{}{}:
-		defer func() { <-n.receiveSlot }()
+	case s.receiveSlot <- struct{}{}:
+		defer func() { <-s.receiveSlot }()
 	default:
-		if abort := n.abortReceive.Load(); abort != nil && from == n.leader() {
+		if abort := s.abortReceive.Load(); abort != nil && from == s.leader() {
 			(*abort)() // its sender may be frozen; the leader tries again
 		}
-		return fmt.Errorf("raft: %s is receiving another checkpoint", n.id)
+		return fmt.Errorf("raft: %s is receiving another checkpoint", s.id)
 	}
-	if meta, _ := n.store.Installation.Started(); meta != nil {
-		return fmt.Errorf("raft: %s is installing another checkpoint", n.id)
+	if meta, _ := s.store.Installation.Started(); meta != nil {
+		return fmt.Errorf("raft: %s is installing another checkpoint", s.id)
 	}
-	if err := n.store.Installation.Discard(); err != nil {
+	if err := s.store.Installation.Discard(); err != nil {
 		return fmt.Errorf("raft: discard the previous checkpoint: %w", err)
 	}
 	start := time.Now()
-	state, abort := abortable(n.store.Log.LimitCheckpoint(state))
+	state, abort := abortable(s.store.Log.LimitCheckpoint(state))
 	defer abort()
-	n.abortReceive.Store(&abort)
-	p, err := n.machine.PrepareCheckpoint(state)
+	s.abortReceive.Store(&abort)
+	p, err := s.machine.PrepareCheckpoint(state)
 	if errors.Is(err, storage.ErrCheckpointTooLarge) {
-		n.store.Log.SetLacksSpace(true)
+		s.store.Log.SetLacksSpace(true)
 		return storage.ErrCheckpointTooLarge // the machine takes a stream that ends early for a corrupt one
 	}
 	if err != nil {
 		return fmt.Errorf("raft: prepare a checkpoint: %w", err)
 	}
-	n.store.Log.SetLacksSpace(false)
-	if err := n.checkSameHistory(from, p.Index()); err != nil {
-		n.fail(err)
+	s.store.Log.SetLacksSpace(false)
+	if err := s.checkSameHistory(from, p.Index()); err != nil {
+		s.fail(err)
 		return errors.Join(err, p.Close())
 	}
 	select {
-	case n.snapshotSlot <- struct{}{}:
-		n.store.Installation.Hold(p, func() { <-n.snapshotSlot })
-		n.config.Logger.Info("checkpoint received", "member", serverID(from), "index", p.Index(), "took", time.Since(start).Round(time.Millisecond))
+	case s.snapshotSlot <- struct{}{}:
+		s.store.Installation.Hold(p, func() { <-s.snapshotSlot })
+		s.config.Logger.Info("checkpoint received", "member", serverID(from), "index", p.Index(), "took", time.Since(start).Round(time.Millisecond))
 		return nil
-	case <-n.stopping:
-		return errors.Join(n.stoppedError(), p.Close())
+	case <-s.stopping:
+		return errors.Join(s.stoppedError(), p.Close())
 	}
 }
 
 // checkSameHistory refuses a checkpoint beyond the log of a sole voter. Its cluster commits
 // nothing without it, so one side runs on an old copy of a disk, and an installation would
 // replace writes that only this member has.
-func (n *Node) checkSameHistory(from, index uint64) error {
-	if last := n.raft.LastIndex(); storage.IsSoleVoter(n.servers(), n.id) && index > last {
+func (s *snapshotter) checkSameHistory(from, index uint64) error {
+	if last := s.raft.LastIndex(); storage.IsSoleVoter(s.servers(), s.id) && index > last {
 		return fmt.Errorf("%w: it is the only voter and its log ends at entry %d, but %s sends a checkpoint at entry %d",
 			ErrDiverged, last, serverID(from), index)
 	}

@@ -24,7 +24,7 @@ import (
 // on another way:
 //
 //	leader                                     member
-//	Node.openCheckpoint takes a checkpoint
+//	openCheckpoint takes a checkpoint
 //	Transport.InstallSnapshot: sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
 //	                                             current state (Installation.Hold)
 //	hraft's InstallSnapshot with the token ────► Transport.HandleInstallSnapshot passes it on,
@@ -46,30 +46,30 @@ var errDisputed = errors.New("raft: no checkpoint for another member while membe
 
 // openCheckpoint takes a checkpoint for another member. The log after it is
 // kept until the checkpoint is closed.
-func (n *Node) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
+func (s *snapshotter) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	// No majority need confirm the digest: the receiver may be part of every one.
-	_ = n.confirmDigest(n.callCtx, n.progress.applied.Load())
-	if !n.digests.covers(0) {
+	_ = s.digests.confirmDigest(s.callCtx, s.progress.applied.Load())
+	if !s.digests.covers(0) {
 		return nil, nil, errDisputed
 	}
-	n.store.Installation.Senders.Add(1)
-	defer n.store.Installation.Senders.Add(-1)
-	if err := n.store.Installation.Decline(storage.AnyIndex); err != nil { // of a former leader; it holds the slot
+	s.store.Installation.Senders.Add(1)
+	defer s.store.Installation.Senders.Add(-1)
+	if err := s.store.Installation.Decline(storage.AnyIndex); err != nil { // of a former leader; it holds the slot
 		return nil, nil, err
 	}
 	select {
-	case n.snapshotSlot <- struct{}{}:
-	case <-n.stopping:
-		return nil, nil, n.stoppedError()
+	case s.snapshotSlot <- struct{}{}:
+	case <-s.stopping:
+		return nil, nil, s.stoppedError()
 	}
-	defer func() { <-n.snapshotSlot }()
-	c, meta, err := n.applier.checkpoint()
+	defer func() { <-s.snapshotSlot }()
+	c, meta, err := s.applier.checkpoint()
 	if err != nil {
 		return nil, nil, err
 	}
 	meta.Size = transport.TokenSize
-	n.sendingCheckpoints.Add(1)
-	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, func() { n.sendingCheckpoints.Add(-1) }), nil
+	s.sendingCheckpoints.Add(1)
+	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, func() { s.sendingCheckpoints.Add(-1) }), nil
 }
 
 // checkpoint takes a checkpoint after the last applied entry.
@@ -88,12 +88,12 @@ func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 
 // sendCheckpoint sends a checkpoint to a member, which installs it when it gets
 // the token.
-func (n *Node) sendCheckpoint(id hraft.ServerID, address string, c *transport.OutgoingCheckpoint) error {
-	l, _ := n.leadership.current()
+func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *transport.OutgoingCheckpoint) error {
+	l, _ := s.leadership.current()
 	if l == nil {
-		return fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
+		return fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, s.id)
 	}
-	ctx, cancel := context.WithCancelCause(n.callCtx)
+	ctx, cancel := context.WithCancelCause(s.callCtx)
 	defer cancel(nil)
 	go func() {
 		select {
@@ -102,22 +102,22 @@ func (n *Node) sendCheckpoint(id hraft.ServerID, address string, c *transport.Ou
 		case <-ctx.Done():
 		}
 	}()
-	n.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
+	s.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
 	start := time.Now()
-	s := &stallWatch{checkpoint: c.State, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
-		yield: func(took time.Duration) { n.transport.YieldToWrites(ctx, took) }}
-	defer s.timer.Stop()
-	err := n.config.Network.SendCheckpoint(ctx, memberOf(id), address, s)
+	watch := &stallWatch{checkpoint: c.State, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
+		yield: func(took time.Duration) { s.transport.YieldToWrites(ctx, took) }}
+	defer watch.timer.Stop()
+	err := s.config.Network.SendCheckpoint(ctx, memberOf(id), address, watch)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
 			err = fmt.Errorf("%w: %w", cause, err)
 		}
-		n.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", s.bytes, "cause", err)
+		s.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", watch.bytes, "cause", err)
 		return err
 	}
-	n.metrics.delivered.Inc()
-	n.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.Index,
-		"bytes", s.bytes, "took", time.Since(start).Round(time.Millisecond))
+	s.metrics.delivered.Inc()
+	s.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.Index,
+		"bytes", watch.bytes, "took", time.Since(start).Round(time.Millisecond))
 	return nil
 }
 

@@ -52,7 +52,7 @@ func TestSnapshot_OfASoleVoterKeepsTheLogForALearner(t *testing.T) {
 	for i := range 3 {
 		one.write(t, fmt.Sprint(i, strings.Repeat("x", soleMemberTrailingBytes)))
 	}
-	one.takeSnapshot()
+	one.snapshots.takeSnapshot()
 	if snapshot, first := one.store.Snapshots.Newest(), one.Status().First; snapshot.Index == 0 || first != 1 {
 		t.Errorf("after the snapshot at %d the log begins at %d, want 1", snapshot.Index, first)
 	}
@@ -67,10 +67,10 @@ func TestCheckpoint_IsSentAlthoughAnotherArrivesMeanwhile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.snapshotSlot <- struct{}{}
+	m.snapshots.snapshotSlot <- struct{}{}
 	opened := make(chan error, 1)
 	go func() {
-		_, c, err := m.openCheckpoint()
+		_, c, err := m.snapshots.openCheckpoint()
 		if err == nil {
 			err = c.Close()
 		}
@@ -82,7 +82,7 @@ func TestCheckpoint_IsSentAlthoughAnotherArrivesMeanwhile(t *testing.T) {
 		}
 		return nil
 	})
-	m.store.Installation.Hold(late, func() { <-m.snapshotSlot })
+	m.store.Installation.Hold(late, func() { <-m.snapshots.snapshotSlot })
 	select {
 	case err := <-opened:
 		if err != nil {

@@ -39,6 +39,9 @@ const comparisonInterval = 10
 
 // digestChecks is what a member knows about its own digest.
 type digestChecks struct {
+	*core
+	fail func(error)
+
 	batches   *readBatches  // of callers that wait for a comparison at wanted
 	wanted    atomic.Uint64 // the highest index that a caller needed confirmed
 	confirmed atomic.Uint64 // the index up to which others have confirmed the digest
@@ -47,8 +50,8 @@ type digestChecks struct {
 }
 
 // covers reports whether the digest is confirmed up to an index, and not disputed.
-func (c *digestChecks) covers(index uint64) bool {
-	return c.confirmed.Load() >= max(index, c.disputed.Load())
+func (d *digestChecks) covers(index uint64) bool {
+	return d.confirmed.Load() >= max(index, d.disputed.Load())
 }
 
 // indexedDigest is a member's digest after the entry at index.
@@ -59,8 +62,8 @@ type indexedDigest struct {
 
 // digestAt returns this member's digest after an applied entry. The result has index 0
 // if that is no longer known.
-func (n *Node) digestAt(index uint64) indexedDigest {
-	digest, ok := n.config.DigestAt(index)
+func (d *digestChecks) digestAt(index uint64) indexedDigest {
+	digest, ok := d.config.DigestAt(index)
 	if !ok {
 		return indexedDigest{}
 	}
@@ -76,48 +79,48 @@ func decodeDigest(d *codec.Decoder) indexedDigest {
 }
 
 // confirmDigest returns once this member's digest is confirmed up to an applied entry.
-func (n *Node) confirmDigest(ctx context.Context, index uint64) error {
-	if n.digests.covers(index) || n.config.Network == nil {
+func (d *digestChecks) confirmDigest(ctx context.Context, index uint64) error {
+	if d.covers(index) || d.config.Network == nil {
 		return nil
 	}
-	raise(&n.digests.wanted, index)
-	_, err := n.awaitBatch(ctx, n.digests.batches.join())
+	raise(&d.wanted, index)
+	_, err := d.awaitBatch(ctx, d.batches.join())
 	return err
 }
 
 // checkLeaderDigest compares this member's digest with the one that came with a read
 // index, which is applied.
-func (n *Node) checkLeaderDigest(ctx context.Context, leaders indexedDigest) error {
-	if !n.digests.covers(leaders.index) && n.digestAt(leaders.index) == leaders {
-		raise(&n.digests.confirmed, leaders.index)
+func (d *digestChecks) checkLeaderDigest(ctx context.Context, leaders indexedDigest) error {
+	if !d.covers(leaders.index) && d.digestAt(leaders.index) == leaders {
+		raise(&d.confirmed, leaders.index)
 	}
-	return n.confirmDigest(ctx, leaders.index)
+	return d.confirmDigest(ctx, leaders.index)
 }
 
-func (n *Node) compareWanted() (readPoint, error) {
-	return readPoint{}, n.compareDigests(n.digests.wanted.Load())
+func (d *digestChecks) compareWanted() (readPoint, error) {
+	return readPoint{}, d.compareDigests(d.wanted.Load())
 }
 
 // compareDigests returns nil if a majority of the voters has this member's digest at
 // the applied entry atLeast, or at a later one. It stops the member if a majority has
 // another. The error is ErrNoLeader if the comparison should be repeated.
-func (n *Node) compareDigests(atLeast uint64) error {
-	if atLeast = max(atLeast, n.digests.disputed.Load()); n.digests.covers(atLeast) {
+func (d *digestChecks) compareDigests(atLeast uint64) error {
+	if atLeast = max(atLeast, d.disputed.Load()); d.covers(atLeast) {
 		return nil
 	}
-	applied := n.progress.applied.Load()
-	newest := n.digestAt(applied)
+	applied := d.progress.applied.Load()
+	newest := d.digestAt(applied)
 	if newest == (indexedDigest{index: applied}) {
-		raise(&n.digests.confirmed, applied)
+		raise(&d.confirmed, applied)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(d.callCtx, d.config.ElectionTimeout)
 	defer cancel()
-	voters, same, others := n.askDigests(ctx, atLeast, newest)
+	voters, same, others := d.askDigests(ctx, atLeast, newest)
 	differing, differsAt := 0, uint64(0)
 	for waiting := voters - same; waiting > 0 && max(same, differing) <= voters/2; waiting-- {
 		theirs := <-others
-		switch own := n.digestAt(theirs.index); {
+		switch own := d.digestAt(theirs.index); {
 		case theirs.index < atLeast || own.index < atLeast:
 		case own == theirs:
 			same++
@@ -128,37 +131,37 @@ func (n *Node) compareDigests(atLeast uint64) error {
 	}
 	switch {
 	case same > voters/2:
-		raise(&n.digests.confirmed, atLeast)
+		raise(&d.confirmed, atLeast)
 		return nil
 	case differing > voters/2:
-		n.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d", ErrDiverged, differing, voters, applied))
-		return n.stoppedError()
+		d.fail(fmt.Errorf("%w: %d of %d voters have applied other entries up to entry %d", ErrDiverged, differing, voters, applied))
+		return d.stoppedError()
 	case differing > 0:
-		raise(&n.digests.disputed, differsAt)
-		n.logDispute(differsAt, same, differing, voters)
+		raise(&d.disputed, differsAt)
+		d.logDispute(differsAt, same, differing, voters)
 	}
-	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ", ErrNoLeader, same, voters, n.id, differing)
+	return fmt.Errorf("%w: %d of %d voters confirm what %s has applied, and %d differ", ErrNoLeader, same, voters, d.id, differing)
 }
 
 // askDigests asks the other voters for a digest between atLeast and this member's newest.
 // It returns the number of voters, how many of them are this member, and a channel with
 // one result for each of the others: a zero value if it gave none.
-func (n *Node) askDigests(ctx context.Context, atLeast uint64, newest indexedDigest) (voters, self int, others <-chan indexedDigest) {
-	servers := n.servers()
+func (d *digestChecks) askDigests(ctx context.Context, atLeast uint64, newest indexedDigest) (voters, self int, others <-chan indexedDigest) {
+	servers := d.servers()
 	results := make(chan indexedDigest, len(servers))
 	for _, s := range servers {
 		if s.Suffrage != hraft.Voter {
 			continue
 		}
-		if voters++; s.ID == n.id {
+		if voters++; s.ID == d.id {
 			self++
 			continue
 		}
-		n.calls.Go(func() {
-			reply, err := n.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
+		d.calls.Go(func() {
+			reply, err := d.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
 			r := codec.Decoder{Rest: reply}
-			if d := decodeDigest(&r); err == nil && !r.Bad && d.index <= newest.index {
-				results <- d
+			if theirs := decodeDigest(&r); err == nil && !r.Bad && theirs.index <= newest.index {
+				results <- theirs
 				return
 			}
 			results <- indexedDigest{}
@@ -167,40 +170,40 @@ func (n *Node) askDigests(ctx context.Context, atLeast uint64, newest indexedDig
 	return voters, self, results
 }
 
-func (n *Node) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
+func (d *digestChecks) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
 	r := codec.Decoder{Rest: body}
 	atLeast, callers := r.Uvarint(), decodeDigest(&r)
 	if r.Bad {
 		return nil, codec.ErrMessage
 	}
-	if err := n.awaitApplied(ctx, atLeast); err != nil {
+	if err := d.awaitApplied(ctx, atLeast); err != nil {
 		return nil, err
 	}
-	own := n.digestAt(min(callers.index, n.progress.applied.Load()))
+	own := d.digestAt(min(callers.index, d.progress.applied.Load()))
 	if own.index == callers.index && own != callers {
-		raise(&n.digests.disputed, own.index)
+		raise(&d.disputed, own.index)
 	}
 	return appendDigest(nil, own), nil
 }
 
 // logDispute logs at most once a minute.
-func (n *Node) logDispute(index uint64, same, differing, voters int) {
-	now, last := time.Now().UnixNano(), n.digests.logged.Load()
-	if time.Duration(now-last) >= time.Minute && n.digests.logged.CompareAndSwap(last, now) {
-		n.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here; start the missing members, or stop the wrong one and restart the other",
+func (d *digestChecks) logDispute(index uint64, same, differing, voters int) {
+	now, last := time.Now().UnixNano(), d.logged.Load()
+	if time.Duration(now-last) >= time.Minute && d.logged.CompareAndSwap(last, now) {
+		d.config.Logger.Error("raft: members have applied different entries, and no majority decides; linearizable reads fail here; start the missing members, or stop the wrong one and restart the other",
 			"index", index, "same", same, "differing", differing, "voters", voters)
 	}
 }
 
 // compareRegularly finds a divergence at a member that serves no linearizable reads.
-func (n *Node) compareRegularly() {
-	ticker := time.NewTicker(comparisonInterval * n.config.ElectionTimeout)
+func (d *digestChecks) compareRegularly() {
+	ticker := time.NewTicker(comparisonInterval * d.config.ElectionTimeout)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
-			_ = n.compareDigests(n.progress.applied.Load()) // a divergence stops the member, and the rest is retried
-		case <-n.stopping:
+			_ = d.compareDigests(d.progress.applied.Load()) // a divergence stops the member, and the rest is retried
+		case <-d.stopping:
 			return
 		}
 	}

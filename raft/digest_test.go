@@ -111,14 +111,14 @@ func TestDigest_StopsNobodyWithoutAMajority(t *testing.T) {
 		t.Error("a member that differs from the leader served a read")
 	}
 	for _, m := range c.members {
-		if err := m.compareDigests(m.Status().Applied); !errors.Is(err, ErrNoLeader) || m.failed() != nil {
+		if err := m.digests.compareDigests(m.Status().Applied); !errors.Is(err, ErrNoLeader) || m.failed() != nil {
 			t.Errorf("member %s: %v; failed: %v", m.id, err, m.failed())
 		}
 	}
-	if err := c.members[1].confirmDigest(timeout(t), 0); !errors.Is(err, ErrNoLeader) {
+	if err := c.members[1].digests.confirmDigest(timeout(t), 0); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("the disputed leader would serve reads: %v", err)
 	}
-	if _, _, err := c.members[1].openCheckpoint(); !errors.Is(err, errDisputed) {
+	if _, _, err := c.members[1].snapshots.openCheckpoint(); !errors.Is(err, errDisputed) {
 		t.Errorf("a checkpoint of the disputed leader: %v, want %v", err, errDisputed)
 	}
 	c.start(2)
@@ -162,7 +162,7 @@ func TestDigest_IsComparedBeforeACheckpointIsSent(t *testing.T) {
 	c := newDivergingCluster(t, steady)
 	c.kill(3)
 	c.diverge(1)
-	if _, _, err := c.members[1].openCheckpoint(); !errors.Is(err, errDisputed) {
+	if _, _, err := c.members[1].snapshots.openCheckpoint(); !errors.Is(err, errDisputed) {
 		t.Errorf("a checkpoint of the diverged leader: %v, want %v", err, errDisputed)
 	}
 }

@@ -47,7 +47,7 @@ func usedDirectory(t *testing.T, kind string) string {
 	for i := range 10 {
 		m.write(t, fmt.Sprintf("line number %d", i))
 		if i == 4 {
-			m.takeSnapshot()
+			m.snapshots.takeSnapshot()
 		}
 	}
 	if err := m.state.Persist(0); err != nil {

@@ -68,7 +68,7 @@ func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 		l.kill(1)
 		leader = l.start(1, refused)
 	}
-	meta, checkpoint, err := leader.openCheckpoint()
+	meta, checkpoint, err := leader.snapshots.openCheckpoint()
 	if err != nil || meta.Index >= 20 {
 		t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
 	}

@@ -29,6 +29,7 @@ const (
 // refused, go back to their callers' goroutines, which look for the leader
 // again.
 type forwarder struct {
+	*core
 	wake  chan struct{} // holds one: forwardQueued may have a batch to send
 	large int           // as proposalQueue.large
 
@@ -52,8 +53,8 @@ type leaderRoute struct {
 	expiry *time.Timer // ends ctx; nil while the member leads
 }
 
-func newForwarder() *forwarder {
-	return &forwarder{wake: make(chan struct{}, 1), large: largeResults, sent: map[*sentBatch]bool{}}
+func newForwarder(c *core, large int) *forwarder {
+	return &forwarder{core: c, wake: make(chan struct{}, 1), large: large, sent: map[*sentBatch]bool{}}
 }
 
 func (f *forwarder) enqueue(p *proposal) error {
@@ -175,71 +176,71 @@ func (f *forwarder) close(reason error) {
 }
 
 // forward proposes a command through the leader.
-func (n *Node) forward(ctx context.Context, command []byte) outcome {
+func (f *forwarder) forward(ctx context.Context, command []byte) outcome {
 	p := &proposal{command: command, done: make(chan outcome, 1)}
-	if route := n.forwarder.idleRoute(n.leader()); route != nil {
-		return n.forwardAlone(ctx, route, p)
+	if route := f.idleRoute(f.leader()); route != nil {
+		return f.forwardAlone(ctx, route, p)
 	}
-	if err := n.forwarder.enqueue(p); err != nil {
+	if err := f.enqueue(p); err != nil {
 		return outcome{err: err}
 	}
 	select {
 	case out := <-p.done:
 		return out
 	case <-ctx.Done():
-		return n.forwarder.withdraw(p, ctx.Err())
+		return f.withdraw(p, ctx.Err())
 	}
 }
 
 var errLeadsItself = fmt.Errorf("%w: this member has become the leader", ErrNoLeader)
 
 // forwardQueued sends waiting proposals to the leader until the node stops.
-func (n *Node) forwardQueued() {
+func (f *forwarder) forwardQueued() {
 	for {
-		_, changed := n.leadership.current()
-		leader := n.leader()
-		n.forwarder.follow(leader, n.config.ElectionTimeout)
+		_, changed := f.leadership.current()
+		leader := f.leader()
+		f.follow(leader, f.config.ElectionTimeout)
 		switch leader {
 		case 0:
-		case n.config.Member:
-			n.forwarder.failQueued(errLeadsItself)
+		case f.config.Member:
+			f.failQueued(errLeadsItself)
 		default:
-			n.forwardTo(leader)
+			f.forwardTo(leader)
 		}
 		select {
-		case <-n.forwarder.wake:
+		case <-f.wake:
 		case <-changed:
-		case <-n.stopping:
-			n.forwarder.close(n.stoppedError())
+		case <-f.stopping:
+			f.close(f.stoppedError())
 			return
 		}
 	}
 }
 
-func (n *Node) forwardTo(leader uint64) {
+func (f *forwarder) forwardTo(leader uint64) {
 	open := func() *leaderRoute {
-		ctx, cancel := context.WithCancel(n.callCtx)
+		ctx, cancel := context.WithCancel(f.callCtx)
 		return &leaderRoute{leader: leader, ctx: ctx, cancel: cancel}
 	}
 	for {
-		batch, route := n.forwarder.nextBatch(leader, open)
+		batch, route := f.nextBatch(leader, open)
 		if batch == nil {
 			return
 		}
-		n.calls.Go(func() { n.forwardBatch(route.ctx, n.callCtx, route, batch) })
+		f.calls.Go(func() { f.forwardBatch(route.ctx, f.callCtx, route, batch) })
 	}
 }
 
 // forwardAlone sends a single proposal from its caller's goroutine, which saves three
 // hand-offs between goroutines. The call ends with the caller's context.
-func (n *Node) forwardAlone(caller context.Context, route *leaderRoute, p *proposal) outcome {
+func (f *forwarder) forwardAlone(caller context.Context, route *leaderRoute, p *proposal) outcome {
 	calling, endCall := context.WithCancel(route.ctx)
 	defer endCall()
 	defer context.AfterFunc(caller, endCall)()
-	waiting, endWait := context.WithCancel(n.callCtx)
+	waiting, endWait := context.WithCancel(f.callCtx)
 	defer endWait()
 	defer context.AfterFunc(caller, endWait)()
-	n.forwardBatch(calling, waiting, route, []*proposal{p})
+	f.forwardBatch(calling, waiting, route, []*proposal{p})
 	out := <-p.done
 	if caller.Err() != nil && errors.Is(out.err, ErrUnknown) {
 		out.err = fmt.Errorf("%w: %w", ErrUnknown, caller.Err())
@@ -249,15 +250,15 @@ func (n *Node) forwardAlone(caller context.Context, route *leaderRoute, p *propo
 
 // forwardBatch sends a batch, and answers each proposal once this member has
 // applied it, too. The contexts limit the call, and the wait after it.
-func (n *Node) forwardBatch(calling, waiting context.Context, route *leaderRoute, batch []*proposal) {
-	n.metrics.batches.Observe(float64(len(batch)))
+func (f *forwarder) forwardBatch(calling, waiting context.Context, route *leaderRoute, batch []*proposal) {
+	f.metrics.batches.Observe(float64(len(batch)))
 	body := encodeGroup(batch)
-	sent := n.forwarder.noteSent(body)
-	defer n.forwarder.forget(sent)
+	sent := f.noteSent(body)
+	defer f.forget(sent)
 	calling, cancel := context.WithTimeout(calling, batchTimeout)
-	reply, err := n.call(calling, route.leader, callPropose, acceptIndexes(body))
+	reply, err := f.call(calling, route.leader, callPropose, acceptIndexes(body))
 	cancel()
-	n.forwarder.callDone(route)
+	f.callDone(route)
 	var outs []outcome
 	if err == nil {
 		outs, err = decodeOutcomes(reply, len(batch))
@@ -273,20 +274,20 @@ func (n *Node) forwardBatch(calling, waiting context.Context, route *leaderRoute
 			p.done <- outcome{err: err}
 			continue
 		}
-		p.done <- n.awaitResult(waiting, outs[i], sent)
+		p.done <- f.awaitResult(waiting, outs[i], sent)
 	}
 }
 
 // awaitResult returns out once this member has applied the entry.
-func (n *Node) awaitResult(ctx context.Context, out outcome, sent *sentBatch) outcome {
+func (f *forwarder) awaitResult(ctx context.Context, out outcome, sent *sentBatch) outcome {
 	if out.err != nil {
 		return out
 	}
-	if err := n.awaitApplied(ctx, out.index); err != nil {
+	if err := f.awaitApplied(ctx, out.index); err != nil {
 		return outcome{err: fmt.Errorf("%w: %w", ErrUnknown, err)}
 	}
 	if out.large {
-		return n.forwarder.keptResult(sent, out)
+		return f.keptResult(sent, out)
 	}
 	return out
 }

@@ -171,31 +171,6 @@ func (n *Node) logLeaderChange(o hraft.Observation) {
 	n.config.Logger.Info("leader changed", "leader", string(l.LeaderID), "term", n.raft.CurrentTerm())
 }
 
-// awaitLeader returns this member's leadership once it is ready, or nil if
-// another member leads. It fails once the node is stopping: whoever repeats a
-// request would otherwise do so without a pause.
-func (n *Node) awaitLeader(ctx context.Context) (*leadership, error) {
-	for {
-		if err := n.checkRunning(); err != nil {
-			return nil, err
-		}
-		l, changed := n.leadership.current()
-		if l.isReady() {
-			return l, nil
-		}
-		if leader := n.leader(); n.config.Network != nil && leader != 0 && leader != n.config.Member {
-			return nil, nil
-		}
-		select {
-		case <-changed:
-		case <-n.stopping:
-			return nil, n.stoppedError()
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
-		}
-	}
-}
-
 // awaitOwnLeadership returns this member's leadership once it is ready.
 func (n *Node) awaitOwnLeadership(ctx context.Context) (*leadership, error) {
 	for {
@@ -211,48 +186,6 @@ func (n *Node) awaitOwnLeadership(ctx context.Context) (*leadership, error) {
 			return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 		}
 	}
-}
-
-// requireLeadership returns this member's leadership for a request that another
-// member has sent to it as the leader. It waits while the leadership is not
-// ready, but no longer than the others take to elect another leader.
-func (n *Node) requireLeadership(ctx context.Context) (*leadership, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
-	defer cancel()
-	for {
-		l, changed := n.leadership.current()
-		if l.isReady() {
-			return l, nil
-		}
-		if n.raft.State() != hraft.Leader {
-			return nil, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %s is not ready: %w", ErrNoLeader, n.id, ctx.Err())
-		}
-	}
-}
-
-// awaitRetry says whether a request that failed with err can be repeated
-// without being carried out twice. It waits a little first, because a lost
-// leader is not replaced at once.
-func (n *Node) awaitRetry(ctx context.Context, err error) bool {
-	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrUnknown) {
-		return false
-	}
-	_, changed := n.leadership.current()
-	pause := time.NewTimer(n.config.ElectionTimeout / 20)
-	defer pause.Stop()
-	select {
-	case <-changed:
-	case <-pause.C:
-	case <-n.stopping:
-	case <-ctx.Done():
-		return false
-	}
-	return true
 }
 
 // RunAsLeader calls fn with its term each time this member has become the

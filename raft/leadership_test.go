@@ -150,7 +150,7 @@ func TestLeadership_UnhandledElectionsDoNotBlockRaft(t *testing.T) {
 		defer m.leadership.mu.Unlock()
 		for range 20 {
 			term := m.Status().Term
-			if err := learner.transport.StartElection(m.id, hraft.ServerAddress(m.address())); err != nil {
+			if err := learner.transport.StartElection(m.id, hraft.ServerAddress(m.discovery.address())); err != nil {
 				t.Fatal(err)
 			}
 			eventually(t, func() error {

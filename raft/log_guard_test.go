@@ -134,7 +134,7 @@ func TestGuardedLog_MayCrashWhileASnapshotMeetsAnOverwrite(t *testing.T) {
 		m.state.mu.Lock()
 		m.state.onWrite = func() error { pause(); return nil }
 		m.state.mu.Unlock()
-		go func() { m.takeSnapshot(); close(snapshotted) }()
+		go func() { m.snapshots.takeSnapshot(); close(snapshotted) }()
 		<-persisting
 
 		l.overwrite(11)

@@ -32,7 +32,7 @@ func (n *Node) SetSpace(s Space) {
 	flushed := max(n.store.Snapshots.Newest().Index, n.applier.skipTo.Load())
 	n.store.Log.SetSpace(storage.Space(s), flushed)
 	if n.LacksSpace() && n.progress.applied.Load() > flushed {
-		n.requestSnapshot() // a flush replaces the estimate of its size by a measurement
+		n.snapshots.requestSnapshot() // a flush replaces the estimate of its size by a measurement
 	}
 }
 
@@ -47,8 +47,8 @@ func (n *Node) TrimLog(keep int64) {
 	if s := n.Status(); s.First >= s.Last || keep > 0 && n.store.Log.Bytes() <= keep { // one entry always stays
 		return
 	}
-	n.trimTo.Store(&keep)
-	n.requestSnapshot()
+	n.snapshots.trimTo.Store(&keep)
+	n.snapshots.requestSnapshot()
 }
 
 // soleMemberTrailingBytes is how much log a sole member keeps before a snapshot:
@@ -59,15 +59,15 @@ const soleMemberTrailingBytes = 1 << 20
 // nextTrailingBytes returns how much log the next snapshot keeps. While writes go on,
 // that is at least SnapshotBytes: a follower that lags by less needs no checkpoint, for
 // which it may have no space.
-func (n *Node) nextTrailingBytes() int64 {
-	keep := n.config.TrailingBytes
-	if n.isSoleVoter() && len(n.servers()) == 1 {
+func (s *snapshotter) nextTrailingBytes() int64 {
+	keep := s.config.TrailingBytes
+	if s.isSoleVoter() && len(s.servers()) == 1 {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
-	if s := n.store.Log.Space(); s.Measured {
-		keep = min(keep, max(s.Spare/2, n.config.SnapshotBytes))
+	if space := s.store.Log.Space(); space.Measured {
+		keep = min(keep, max(space.Spare/2, s.config.SnapshotBytes))
 	}
-	if trim := n.trimTo.Swap(nil); trim != nil {
+	if trim := s.trimTo.Swap(nil); trim != nil {
 		keep = min(keep, *trim)
 	}
 	return keep

@@ -168,7 +168,7 @@ func TestLog_ReplacesACorruptOldEntryByACheckpoint(t *testing.T) {
 			one.write(t, "old")
 			old := one.Status().Applied
 			one.write(t, "new")
-			one.takeSnapshot()
+			one.snapshots.takeSnapshot()
 			c.kill(1)
 			c.start(1, func(o *Config) {
 				o.faults.log = func(s logstore.Store) logstore.Store { return rottenLog{s, old, rot} }

@@ -4,7 +4,6 @@ package raft
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	hraft "github.com/hashicorp/raft"
@@ -38,155 +37,155 @@ func (n *Node) AddLearner(ctx context.Context, member uint64, address string) er
 	if member == 0 || address == "" {
 		return fmt.Errorf("%w: a learner needs an id and an address", ErrWrongMember)
 	}
-	return n.change(ctx, addLearner, member, address)
+	return n.membership.change(ctx, addLearner, member, address)
 }
 
 // Promote makes a learner a voter. ErrWrongMember: there is no such learner.
 // ErrLearnerNotReady: it does not answer, or lacks too much of the log.
 func (n *Node) Promote(ctx context.Context, member uint64) error {
-	return n.change(ctx, promote, member, "")
+	return n.membership.change(ctx, promote, member, "")
 }
 
 // Remove removes a member forever: its id must not be used again. A leader
 // transfers leadership first. ErrWrongMember: there is no such member.
 // ErrQuorumLoss: of the remaining voters no majority answers.
 func (n *Node) Remove(ctx context.Context, member uint64) error {
-	return n.change(ctx, remove, member, "")
+	return n.membership.change(ctx, remove, member, "")
 }
 
 // SetAddress changes a member's address. A running member announces its own.
 // A member that is reachable at the address displaces another one that has it.
 // ErrWrongMember: there is no such member, or the other one keeps the address.
 func (n *Node) SetAddress(ctx context.Context, member uint64, address string) error {
-	return n.change(ctx, setAddress, member, address)
+	return n.membership.change(ctx, setAddress, member, address)
 }
 
-func (n *Node) change(ctx context.Context, op changeKind, member uint64, address string) error {
+// membership changes the configuration, and transfers leadership (transfer.go). The leader
+// does one of these at a time.
+type membership struct {
+	*core
+	queue   *proposalQueue
+	applier *applier
+
+	changeSlot chan struct{} // holds one: a configuration change or a transfer is in progress
+}
+
+func (m *membership) change(ctx context.Context, op changeKind, member uint64, address string) error {
 	for {
-		l, err := n.awaitLeader(ctx)
+		l, err := m.awaitLeader(ctx)
 		if err != nil {
 			return err
 		}
 		var index uint64
 		if l != nil {
-			index, err = n.changeHere(ctx, op, member, address)
+			index, err = m.changeHere(ctx, op, member, address)
 		} else {
-			index, err = n.callLeader(ctx, callChange, codec.AppendText(codec.AppendUvarints(nil, uint64(op), member), address))
+			index, err = m.callLeader(ctx, callChange, codec.AppendText(codec.AppendUvarints(nil, uint64(op), member), address))
 		}
 		switch {
-		case err == nil && op == remove && member == n.config.Member:
+		case err == nil && op == remove && member == m.config.Member:
 			return nil // a removed member gets no more entries
 		case err == nil:
-			return n.awaitApplied(ctx, index)
+			return m.awaitApplied(ctx, index)
 		}
-		if !n.awaitRetry(ctx, err) {
+		if !m.awaitRetry(ctx, err) {
 			return err
 		}
 	}
 }
 
-// callLeader calls the leader. After ErrNoLeader nothing was done, and the call
-// can be repeated.
-func (n *Node) callLeader(ctx context.Context, kind byte, body []byte) (uint64, error) {
-	index, err := n.callNumber(ctx, n.leader(), kind, body)
-	if errors.Is(err, ErrUnreachable) {
-		return 0, fmt.Errorf("%w: %w", ErrNoLeader, err)
-	}
-	return index, err
-}
-
-func (n *Node) handleChange(ctx context.Context, body []byte) ([]byte, error) {
+func (m *membership) handleChange(ctx context.Context, body []byte) ([]byte, error) {
 	r := codec.Decoder{Rest: body}
 	op, member, address := changeKind(r.Uvarint()), r.Uvarint(), r.Text()
 	if r.Bad || len(r.Rest) != 0 {
 		return nil, codec.ErrMessage
 	}
-	index, err := n.changeHere(ctx, op, member, address)
+	index, err := m.changeHere(ctx, op, member, address)
 	return codec.EncodeNumber(index), err
 }
 
 // changeHere makes a change as the leader and returns the index of its entry.
-func (n *Node) changeHere(ctx context.Context, op changeKind, member uint64, address string) (uint64, error) {
+func (m *membership) changeHere(ctx context.Context, op changeKind, member uint64, address string) (uint64, error) {
 	if op == addLearner || op == setAddress {
-		if err := n.freeAddress(ctx, member, address); err != nil {
+		if err := m.freeAddress(ctx, member, address); err != nil {
 			return 0, err
 		}
 	}
-	if err := n.beginChange(ctx); err != nil {
+	if err := m.beginChange(ctx); err != nil {
 		return 0, err
 	}
-	f, index, err := n.submitChange(ctx, op, member, address)
+	f, index, err := m.submitChange(ctx, op, member, address)
 	if f == nil {
-		n.endChange()
+		m.endChange()
 		return index, err
 	}
-	return n.awaitChange(ctx, f)
+	return m.awaitChange(ctx, f)
 }
 
-func (n *Node) beginChange(ctx context.Context) error {
+func (m *membership) beginChange(ctx context.Context) error {
 	select {
-	case n.changeSlot <- struct{}{}:
+	case m.changeSlot <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
 }
 
-func (n *Node) endChange() { <-n.changeSlot }
+func (m *membership) endChange() { <-m.changeSlot }
 
 // submitChange checks a change and passes it to hraft. Without a future there
 // was nothing to change, or err says why it is refused.
-func (n *Node) submitChange(ctx context.Context, op changeKind, member uint64, address string) (f hraft.IndexFuture, index uint64, err error) {
-	if _, err := n.requireLeadership(ctx); err != nil {
+func (m *membership) submitChange(ctx context.Context, op changeKind, member uint64, address string) (f hraft.IndexFuture, index uint64, err error) {
+	if _, err := m.requireLeadership(ctx); err != nil {
 		return nil, 0, err
 	}
 	// Earlier changes have been applied: the leadership is ready, and changes
 	// are made one at a time. hraft refuses this one if there is a newer
 	// configuration.
-	after := n.applier.configurationIndex.Load()
+	after := m.applier.configurationIndex.Load()
 	id := serverID(member)
-	s, known := n.server(member)
+	s, known := m.server(member)
 	switch op {
 	case addLearner:
-		if err := n.checkNewMember(id, address, known); err != nil {
+		if err := m.checkNewMember(id, address, known); err != nil {
 			return nil, 0, err
 		}
-		return n.raft.AddNonvoter(id, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
+		return m.raft.AddNonvoter(id, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
 	case setAddress:
-		return n.changeAddress(ctx, s, known, address, after)
+		return m.changeAddress(ctx, s, known, address, after)
 	case displace:
 		if string(s.Address) != address { // it has moved meanwhile, or was removed
 			return nil, after, nil
 		}
-		return n.changeAddress(ctx, s, known, address+displacedMark+string(id), after)
+		return m.changeAddress(ctx, s, known, address+displacedMark+string(id), after)
 	}
 	if !known {
 		return nil, 0, fmt.Errorf("%w: %s is not in the cluster", ErrWrongMember, id)
 	}
 	switch op {
 	case promote:
-		if err := n.checkCaughtUp(ctx, s); err != nil {
+		if err := m.checkCaughtUp(ctx, s); err != nil {
 			return nil, 0, err
 		}
-		return n.raft.AddVoter(id, s.Address, after, enqueueTimeout(ctx)), 0, nil
+		return m.raft.AddVoter(id, s.Address, after, enqueueTimeout(ctx)), 0, nil
 	case remove:
-		if err := n.checkQuorumWithout(ctx, id); err != nil {
+		if err := m.checkQuorumWithout(ctx, id); err != nil {
 			return nil, 0, err
 		}
-		if id == n.id {
-			return nil, 0, n.handOverChange(ctx)
+		if id == m.id {
+			return nil, 0, m.handOverChange(ctx)
 		}
-		return n.raft.RemoveServer(id, after, enqueueTimeout(ctx)), 0, nil
+		return m.raft.RemoveServer(id, after, enqueueTimeout(ctx)), 0, nil
 	}
 	return nil, 0, fmt.Errorf("raft: change %d, which this version does not know", op)
 }
 
 // awaitChange waits for a change that was passed to hraft. The next change can
 // begin when hraft has answered, even if this caller has gone.
-func (n *Node) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint64, error) {
+func (m *membership) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint64, error) {
 	done := make(chan error, 1)
 	go func() { // nobody waits for it: hraft may never answer once it stops
-		defer n.endChange()
+		defer m.endChange()
 		done <- f.Error()
 	}()
 	select {
@@ -197,38 +196,38 @@ func (n *Node) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint64, er
 		return f.Index(), nil
 	case <-ctx.Done():
 		return 0, fmt.Errorf("%w: %w", ErrUnknown, ctx.Err())
-	case <-n.stopping:
-		return 0, fmt.Errorf("%w: %w", ErrUnknown, n.stoppedError())
+	case <-m.stopping:
+		return 0, fmt.Errorf("%w: %w", ErrUnknown, m.stoppedError())
 	}
 }
 
-func (n *Node) checkNewMember(id hraft.ServerID, address string, known bool) error {
+func (m *membership) checkNewMember(id hraft.ServerID, address string, known bool) error {
 	if known {
 		return fmt.Errorf("%w: %s is in the cluster already", ErrWrongMember, id)
 	}
-	return n.checkAddressUnused(address)
+	return m.checkAddressUnused(address)
 }
 
-func (n *Node) checkAddressUnused(address string) error {
-	if holder, held := n.holderOf(address); held {
+func (m *membership) checkAddressUnused(address string) error {
+	if holder, held := m.holderOf(address); held {
 		return fmt.Errorf("%w: %s has the address %s", ErrWrongMember, holder.ID, address)
 	}
 	return nil
 }
 
-func (n *Node) changeAddress(ctx context.Context, s hraft.Server, known bool, address string, after uint64) (hraft.IndexFuture, uint64, error) {
+func (m *membership) changeAddress(ctx context.Context, s hraft.Server, known bool, address string, after uint64) (hraft.IndexFuture, uint64, error) {
 	if !known || address == "" {
 		return nil, 0, fmt.Errorf("%w: no such member, or no address", ErrWrongMember)
 	}
 	if string(s.Address) == address {
 		return nil, after, nil
 	}
-	if err := n.checkAddressUnused(address); err != nil {
+	if err := m.checkAddressUnused(address); err != nil {
 		return nil, 0, err
 	}
-	add := n.raft.AddVoter
+	add := m.raft.AddVoter
 	if s.Suffrage != hraft.Voter {
-		add = n.raft.AddNonvoter
+		add = m.raft.AddNonvoter
 	}
 	return add(s.ID, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
 }
@@ -237,18 +236,18 @@ func (n *Node) changeAddress(ctx context.Context, s hraft.Server, known bool, ad
 // committed now, within two election timeouts. The next commit may need its vote,
 // and a number of entries says nothing about their size. A learner that is down,
 // far behind or in need of a checkpoint is refused without waiting.
-func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
+func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	if s.Suffrage == hraft.Voter {
 		return fmt.Errorf("%w: %s has a vote already", ErrWrongMember, s.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*m.config.ElectionTimeout)
 	defer cancel()
-	last, err := n.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
+	last, err := m.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
 	if err != nil {
 		return fmt.Errorf("%w: %s does not answer: %v", ErrLearnerNotReady, s.ID, err)
 	}
-	own := n.Status()
-	if last+promoteLag < own.Commit || last+1 < own.First || n.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
+	own := m.status()
+	if last+promoteLag < own.Commit || last+1 < own.First || m.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
 		return fmt.Errorf("%w: %s is at entry %d of %d", ErrLearnerNotReady, s.ID, last, own.Commit)
 	}
 	return nil
@@ -256,16 +255,16 @@ func (n *Node) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 
 // checkQuorumWithout returns nil if a majority of the other voters answers, and has
 // everything that is committed.
-func (n *Node) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
+func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
 	voters, self := 0, 0
 	var answering []hraft.ServerID // without this member
-	indexes := n.lastIndexes(ctx)
-	for _, s := range n.servers() {
+	indexes := m.lastIndexes(ctx)
+	for _, s := range m.servers() {
 		if s.Suffrage != hraft.Voter || s.ID == id {
 			continue
 		}
 		voters++
-		if _, ok := indexes[s.ID]; s.ID == n.id {
+		if _, ok := indexes[s.ID]; s.ID == m.id {
 			self++
 		} else if ok {
 			answering = append(answering, s.ID)
@@ -278,45 +277,10 @@ func (n *Node) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error 
 	if len(answering) < needed {
 		return fmt.Errorf("%w: without %s, %d of %d voters answer", ErrQuorumLoss, id, self+len(answering), voters)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*m.config.ElectionTimeout)
 	defer cancel()
-	if n.transport.AwaitReplicated(ctx, n.raft.CurrentTerm(), n.commitIndex(), needed, answering...) != nil {
+	if m.transport.AwaitReplicated(ctx, m.raft.CurrentTerm(), m.commitIndex(), needed, answering...) != nil {
 		return fmt.Errorf("%w: without %s, a majority needs a voter that is still catching up", ErrQuorumLoss, id)
 	}
 	return nil
-}
-
-// lastIndexes asks all voters for the last index of their logs. Voters that do
-// not answer are missing in the result.
-func (n *Node) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
-	ctx, cancel := context.WithTimeout(ctx, 2*n.config.ElectionTimeout)
-	defer cancel()
-	type answer struct {
-		id   hraft.ServerID
-		last uint64
-		err  error
-	}
-	answers := make(chan answer)
-	asked := 0
-	for _, s := range n.servers() {
-		if s.Suffrage != hraft.Voter {
-			continue
-		}
-		asked++
-		go func() {
-			if s.ID == n.id {
-				answers <- answer{s.ID, n.raft.LastIndex(), nil}
-				return
-			}
-			last, err := n.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
-			answers <- answer{s.ID, last, err}
-		}()
-	}
-	found := map[hraft.ServerID]uint64{}
-	for range asked {
-		if a := <-answers; a.err == nil {
-			found[a.id] = a.last
-		}
-	}
-	return found
 }

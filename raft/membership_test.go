@@ -119,8 +119,8 @@ func TestPromote_RefusesALearnerThatHasNotCaughtUp(t *testing.T) {
 		"it waits for a checkpoint": func(t *testing.T, c *cluster) func() {
 			truncateLog(t, c.members[1], 1)
 			two := c.start(2)
-			two.receiveSlot <- struct{}{}
-			return func() { <-two.receiveSlot }
+			two.snapshots.receiveSlot <- struct{}{}
+			return func() { <-two.snapshots.receiveSlot }
 		},
 		"it waits for entries": func(_ *testing.T, c *cluster) func() {
 			var gate sync.RWMutex

@@ -30,7 +30,7 @@ type metrics struct {
 	registerer prometheus.Registerer // nil until register succeeded
 }
 
-func newMetrics(n *Node) *metrics {
+func newMetrics(gauges []prometheus.Collector) *metrics {
 	m := &metrics{
 		fsync: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "etcd_disk_wal_fsync_duration_seconds",
@@ -64,7 +64,7 @@ func newMetrics(n *Node) *metrics {
 	m.all = append([]prometheus.Collector{
 		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots, m.labels,
 		m.delivered, m.installed, m.hung, m.evacuated, m.groups, m.batches,
-	}, n.gauges()...)
+	}, gauges...)
 	return m
 }
 

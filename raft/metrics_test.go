@@ -23,7 +23,7 @@ func TestMetrics_AreRegisteredUntilShutdown(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	m := open(t, dir, func(c *Config) { c.Registerer = registry })
 	m.write(t, "x")
-	m.takeSnapshot()
+	m.snapshots.takeSnapshot()
 	families, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)

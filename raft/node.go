@@ -3,7 +3,6 @@
 package raft
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -12,71 +11,39 @@ import (
 	hraft "github.com/hashicorp/raft"
 
 	"github.com/cleatd/cleat/raft/internal/storage"
-	"github.com/cleatd/cleat/raft/internal/transport"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // Node is one member of the raft cluster. All methods may be called
 // concurrently.
 type Node struct {
-	config  Config
-	id      hraft.ServerID // config.Member, as hraft knows it
-	machine Machine
-	metrics *metrics
+	*core
 
-	raft        *hraft.Raft
-	started     atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
-	store       *storage.Store
-	asyncWrites atomic.Bool // storage.Log.WriteAsync runs
-	applier     *applier
-	progress    *progress
-	replayTo    atomic.Uint64 // see replay.go; zero: nothing to replay
+	// Each part owns its state. newNode shows which others it uses.
+	queue      *proposalQueue
+	forwarder  *forwarder
+	applier    *applier
+	digests    *digestChecks
+	reads      *reader
+	membership *membership
+	discovery  *discovery
+	snapshots  *snapshotter
+	replay     *replay
 
-	queue         *proposalQueue
-	submitted     chan submission // to handleRefusals
-	leadership    *leadershipTracker
-	localReads    *readBatches
-	remoteReads   *readBatches // that ask another member, the leader
-	forwarder     *forwarder
-	lastConfirmer atomic.Uint64 // the member that last confirmed this one's leadership
-	isSoleVoter   func() bool   // soleVoter, or a test's function
-
-	digests digestChecks
-
-	transport          *transport.Transport // nil without a network
-	addresses          announcedAddresses
-	changeSlot         chan struct{} // holds one: a configuration change is in progress
-	removedOnce        sync.Once
-	advertised         atomic.Pointer[string] // set by Advertise; nil: config.Address
-	localProposals     inFlight               // calls of Propose, if there is a network
-	forwardedProposals inFlight               // calls of other members with their proposals
-	callCtx            context.Context        // of all calls to other members; ends with stopping
-	cancelCalls        context.CancelFunc
-
-	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
+	submitted          chan submission // to handleRefusals
+	localProposals     inFlight        // calls of Propose, if there is a network
+	forwardedProposals inFlight        // calls of other members with their proposals
 
 	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
-	snapshotDue   chan struct{}          // holds one: the log has grown by SnapshotBytes
-	trimTo        atomic.Pointer[int64]  // bytes that the next snapshot keeps; nil: no TrimLog is pending
 
-	snapshotSlot        chan struct{} // holds one: a snapshot is being taken, or must not be
-	sendingCheckpoints  atomic.Int32
-	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
-	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
-	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
-
-	opened       bool                  // Open has checked the files: from now on Config.Fatal gets failures
-	failure      atomic.Pointer[error] // why the member acknowledges nothing any more
-	stopping     chan struct{}         // closed by the first of fail and Shutdown
-	stopOnce     sync.Once
-	raftStopped  chan struct{} // closed by Shutdown when hraft has stopped
-	stopped      chan struct{} // closed by Shutdown when everything has
+	opened       bool                       // Open has checked the files: from now on Config.Fatal gets failures
+	started      atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
+	asyncWrites  atomic.Bool                // storage.Log.WriteAsync runs
+	raftStopped  chan struct{}              // closed by Shutdown when hraft has stopped
+	stopped      chan struct{}              // closed by Shutdown when everything has
 	shutdownOnce sync.Once
 	stopErr      error // what Shutdown returns; valid once stopped is closed
-
-	calls sync.WaitGroup // goroutines that call other members
-	work  sync.WaitGroup // the other goroutines that start began, except handleRefusals
 }
 
 // Open starts the member from Config.Dir. It refuses a directory with which the
@@ -100,7 +67,8 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 		}
 	}()
 	n.store, err = storage.Open(config.storageConfig(), machine.AppliedIndex(), storage.Hooks{
-		Fail: n.fail, Applied: n.progress.applied.Load, WritesAsync: n.writesAsync, Wrote: n.onLogWrite, OpenCheckpoint: n.openCheckpoint,
+		Fail: n.fail, Applied: n.progress.applied.Load, WritesAsync: n.writesAsync,
+		Wrote: n.snapshots.onLogWrite, OpenCheckpoint: n.snapshots.openCheckpoint,
 	})
 	if err != nil {
 		return nil, err
@@ -121,22 +89,27 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 
 func newNode(config Config, machine Machine) *Node {
 	n := &Node{
-		config: config, id: serverID(config.Member), machine: machine, progress: &progress{},
-		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), forwarder: newForwarder(),
-		leadership: newLeadershipTracker(), localReads: newReadBatches(), remoteReads: newReadBatches(),
-		leaderChanges: make(chan hraft.Observation, 16), changeSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
-		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1),
-		stopping: make(chan struct{}), raftStopped: make(chan struct{}), stopped: make(chan struct{}),
+		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), leaderChanges: make(chan hraft.Observation, 16),
+		raftStopped: make(chan struct{}), stopped: make(chan struct{}),
 	}
-	n.callCtx, n.cancelCalls = context.WithCancel(context.Background())
+	n.core = newCore(config, machine, newMetrics(n.gauges()))
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
-	n.forwarder.large = n.queue.large
-	n.digests.batches = newReadBatches()
-	n.isSoleVoter = n.soleVoter
-	if config.faults.soleVoter != nil {
-		n.isSoleVoter = config.faults.soleVoter
+	n.forwarder = newForwarder(n.core, n.queue.large)
+	n.applier = &applier{
+		machine: machine, queue: n.queue, progress: n.progress, install: n.install,
+		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved,
+		awaitSynced: func(first, last uint64) (uint64, error) { return n.store.Log.AwaitSynced(first, last) },
+		onResults:   n.forwarder.keepResults, unawaited: n.forwarder.unawaited, onCommit: n.broadcastCommit,
 	}
-	n.metrics = newMetrics(n)
+	n.digests = &digestChecks{core: n.core, fail: n.fail, batches: newReadBatches()}
+	n.reads = &reader{core: n.core, digests: n.digests, queue: n.queue, localReads: newReadBatches(), remoteReads: newReadBatches()}
+	n.membership = &membership{core: n.core, queue: n.queue, applier: n.applier, changeSlot: make(chan struct{}, 1)}
+	n.discovery = &discovery{core: n.core, membership: n.membership}
+	n.snapshots = &snapshotter{
+		core: n.core, applier: n.applier, digests: n.digests, fail: n.fail,
+		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
+	}
+	n.replay = &replay{core: n.core}
 	return n
 }
 
@@ -144,7 +117,7 @@ func (n *Node) openForService() error {
 	if err := n.store.FinishRecovery(n.machine.AppliedIndex()); err != nil {
 		return err
 	}
-	if err := n.beginReplay(); err != nil {
+	if err := n.replay.beginReplay(); err != nil {
 		return err
 	}
 	if wrap := n.config.WrapStores; wrap != nil {
@@ -156,11 +129,6 @@ func (n *Node) openForService() error {
 func (n *Node) openRaft() error {
 	applied := n.machine.AppliedIndex()
 	n.progress.applied.Store(applied)
-	n.applier = &applier{
-		machine: n.machine, queue: n.queue, progress: n.progress, install: n.install,
-		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved, awaitSynced: n.store.Log.AwaitSynced,
-		onResults: n.forwarder.keepResults, unawaited: n.forwarder.unawaited, onCommit: n.broadcastCommit,
-	}
 	n.applier.skipTo.Store(applied)
 	snapshots, err := n.store.Snapshots.Load()
 	if err != nil {
@@ -226,18 +194,18 @@ func (n *Node) start() {
 	n.work.Go(n.watchLeaderChanges)
 	go n.handleRefusals() // hraft may never answer it
 	n.work.Go(n.submitQueued)
-	n.work.Go(n.takeSnapshots)
-	n.calls.Go(func() { n.localReads.serve(n.stopping, n.confirmReadIndex) })
+	n.work.Go(n.snapshots.takeSnapshots)
+	n.calls.Go(func() { n.reads.localReads.serve(n.stopping, n.reads.confirmReadIndex) })
 	n.electSoleVoter()
 	if n.config.Network == nil {
 		return
 	}
-	n.calls.Go(func() { n.remoteReads.serve(n.stopping, n.remoteReadIndex) })
-	n.calls.Go(func() { n.digests.batches.serve(n.stopping, n.compareWanted) })
-	n.calls.Go(n.compareRegularly)
-	n.calls.Go(n.forwardQueued)
-	n.calls.Go(n.announceUntilKnown)
-	n.calls.Go(n.searchRegularly)
+	n.calls.Go(func() { n.reads.remoteReads.serve(n.stopping, n.reads.remoteReadIndex) })
+	n.calls.Go(func() { n.digests.batches.serve(n.stopping, n.digests.compareWanted) })
+	n.calls.Go(n.digests.compareRegularly)
+	n.calls.Go(n.forwarder.forwardQueued)
+	n.calls.Go(n.discovery.announceUntilKnown)
+	n.calls.Go(n.discovery.searchRegularly)
 	n.calls.Go(n.watchLogWrites)
 	n.calls.Go(func() {
 		<-n.stopping
@@ -287,14 +255,6 @@ func (n *Node) fail(err error) {
 	go n.config.Fatal(err)
 }
 
-// halt wakes everybody who waits for raft.
-func (n *Node) halt() {
-	n.stopOnce.Do(func() {
-		close(n.stopping)
-		n.cancelCalls()
-	})
-}
-
 // closeNetwork ends the communication with other members.
 func (n *Node) closeNetwork() error {
 	switch {
@@ -304,34 +264,4 @@ func (n *Node) closeNetwork() error {
 		return n.config.Network.Close()
 	}
 	return nil
-}
-
-func (n *Node) failed() error {
-	if err := n.failure.Load(); err != nil {
-		return *err
-	}
-	return nil
-}
-
-// checkRunning returns stoppedError if the member is stopping or has failed:
-// hraft may still call it the leader for a moment.
-func (n *Node) checkRunning() error {
-	select {
-	case <-n.stopping:
-		return n.stoppedError()
-	default:
-		return nil
-	}
-}
-
-// stoppedError is the answer to requests that come too late.
-func (n *Node) stoppedError() error {
-	switch err := n.failed(); {
-	case err == nil:
-		return ErrStopped
-	case errors.Is(err, ErrSalvaging):
-		return err
-	default:
-		return fmt.Errorf("%w: %w", ErrStopped, err)
-	}
 }

@@ -56,7 +56,7 @@ func (n *Node) proposeToLeader(ctx context.Context, command []byte) outcome {
 		if l != nil {
 			out = n.proposeHere(ctx, command, false)
 		} else {
-			out = n.forward(ctx, command)
+			out = n.forwarder.forward(ctx, command)
 		}
 		if !n.awaitRetry(ctx, out.err) {
 			return out

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -39,53 +40,13 @@ import (
 // It waits for a leader as long as ctx allows, and fails with ErrNoLeader or
 // ErrStopped.
 func (n *Node) AwaitReadIndex(ctx context.Context) error {
-	err := n.waitReadIndex(ctx)
+	err := n.reads.waitReadIndex(ctx)
 	if err != nil {
 		n.metrics.readsFailed.Inc()
 		return err
 	}
-	n.endReplay()
+	n.replay.endReplay()
 	return nil
-}
-
-func (n *Node) waitReadIndex(ctx context.Context) error {
-	for {
-		l, err := n.awaitLeader(ctx)
-		if err != nil {
-			return err
-		}
-		var at readPoint
-		if l != nil { // step 1 is done
-			at, err = n.readIndex(ctx, l) // steps 2 and 3
-		} else {
-			at, err = n.awaitBatch(ctx, n.remoteReads.join())
-		}
-		if err == nil {
-			err = n.awaitApplied(ctx, at.index) // step 4
-		}
-		if err == nil && l != nil {
-			err = n.confirmDigest(ctx, l.index)
-		} else if err == nil {
-			err = n.checkLeaderDigest(ctx, at.leaders)
-		}
-		if err == nil || !n.awaitRetry(ctx, err) {
-			return err
-		}
-	}
-}
-
-// readPoint is what a linearizable read waits for.
-type readPoint struct {
-	index   uint64
-	leaders indexedDigest // at index; zero if the leader has sent none
-}
-
-func (n *Node) readIndex(ctx context.Context, l *leadership) (readPoint, error) {
-	index := n.commitIndex()
-	if n.raft.State() == hraft.Leader && n.raft.CurrentTerm() == l.term && n.isSoleVoter() {
-		return readPoint{index: index}, nil
-	}
-	return n.awaitBatch(ctx, n.localReads.join())
 }
 
 // ConfirmLeadership returns nil if this member leads in term and no other
@@ -98,7 +59,7 @@ func (n *Node) ConfirmLeadership(ctx context.Context, term uint64) error {
 	}
 	l, _ := n.leadership.current()
 	if l.isReady() && l.term == term {
-		if _, err := n.readIndex(ctx, l); err != nil {
+		if _, err := n.reads.readIndex(ctx, l); err != nil {
 			return err
 		}
 		if held, _ := n.leadership.current(); held == l { // else a later term was confirmed
@@ -108,29 +69,55 @@ func (n *Node) ConfirmLeadership(ctx context.Context, term uint64) error {
 	return fmt.Errorf("%w: %s does not lead in term %d", ErrNoLeader, n.id, term)
 }
 
-func (n *Node) awaitBatch(ctx context.Context, r *readBatch) (readPoint, error) {
-	select {
-	case <-r.done:
-		return r.point, r.err
-	case <-n.stopping:
-		return readPoint{}, n.stoppedError()
-	case <-ctx.Done():
-		return readPoint{}, fmt.Errorf("raft: wait for the read index: %w", ctx.Err())
+// reader serves linearizable reads, of this member and of its followers.
+type reader struct {
+	*core
+	digests *digestChecks
+	queue   *proposalQueue
+
+	localReads    *readBatches
+	remoteReads   *readBatches  // that ask another member, the leader
+	lastConfirmer atomic.Uint64 // the member that last confirmed this one's leadership
+}
+
+func (r *reader) waitReadIndex(ctx context.Context) error {
+	for {
+		l, err := r.awaitLeader(ctx)
+		if err != nil {
+			return err
+		}
+		var at readPoint
+		if l != nil { // step 1 is done
+			at, err = r.readIndex(ctx, l) // steps 2 and 3
+		} else {
+			at, err = r.awaitBatch(ctx, r.remoteReads.join())
+		}
+		if err == nil {
+			err = r.awaitApplied(ctx, at.index) // step 4
+		}
+		if err == nil && l != nil {
+			err = r.digests.confirmDigest(ctx, l.index)
+		} else if err == nil {
+			err = r.digests.checkLeaderDigest(ctx, at.leaders)
+		}
+		if err == nil || !r.awaitRetry(ctx, err) {
+			return err
+		}
 	}
 }
 
-func (n *Node) awaitApplied(ctx context.Context, index uint64) error {
-	if n.progress.applied.Load() >= index {
-		return nil
+// readPoint is what a linearizable read waits for.
+type readPoint struct {
+	index   uint64
+	leaders indexedDigest // at index; zero if the leader has sent none
+}
+
+func (r *reader) readIndex(ctx context.Context, l *leadership) (readPoint, error) {
+	index := r.commitIndex()
+	if r.raft.State() == hraft.Leader && r.raft.CurrentTerm() == l.term && r.isSoleVoter() {
+		return readPoint{index: index}, nil
 	}
-	select {
-	case <-n.progress.await(index):
-		return nil
-	case <-n.stopping:
-		return n.stoppedError()
-	case <-ctx.Done():
-		return fmt.Errorf("raft: wait for entry %d: %w", index, ctx.Err())
-	}
+	return r.awaitBatch(ctx, r.localReads.join())
 }
 
 // confirmReadIndex notes the commit index and then confirms that this member
@@ -141,15 +128,15 @@ func (n *Node) awaitApplied(ctx context.Context, index uint64) error {
 // hraft's own VerifyLeader counts replies to heartbeats that were sent earlier:
 // a leader whose process was paused could read such a reply and take it for a
 // confirmation.
-func (n *Node) confirmReadIndex() (readPoint, error) {
-	l, _ := n.leadership.current()
+func (r *reader) confirmReadIndex() (readPoint, error) {
+	l, _ := r.leadership.current()
 	if !l.isReady() {
-		return readPoint{}, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, n.id)
+		return readPoint{}, fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, r.id)
 	}
-	index := n.commitIndex()
-	ctx, cancel := context.WithTimeout(n.callCtx, n.config.ElectionTimeout)
+	index := r.commitIndex()
+	ctx, cancel := context.WithTimeout(r.callCtx, r.config.ElectionTimeout)
 	defer cancel()
-	return readPoint{index: index}, n.confirmTerm(ctx, l.term)
+	return readPoint{index: index}, r.confirmTerm(ctx, l.term)
 }
 
 // hedgeDelay is how long confirmTerm waits for a voter before it asks the
@@ -159,13 +146,13 @@ const hedgeDelay = 5 * time.Millisecond
 // confirmTerm returns nil if a majority of the voters has been in term since
 // the call. It asks no more voters than needed, the last confirmer first, and
 // all others when one of them is slow or in another term.
-func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
-	voters, inTerm, others := n.countVoters(term, 0)
+func (r *reader) confirmTerm(ctx context.Context, term uint64) error {
+	voters, inTerm, others := r.countVoters(term, 0)
 	answers := make(chan uint64, len(others))
 	ask := func(members []uint64) {
 		for _, member := range members {
-			n.calls.Go(func() {
-				now, err := n.callNumber(ctx, member, callTerm, nil)
+			r.calls.Go(func() {
+				now, err := r.callNumber(ctx, member, callTerm, nil)
 				if err != nil || now != term {
 					member = 0
 				}
@@ -184,7 +171,7 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 			waiting--
 			if member != 0 {
 				inTerm++
-				n.lastConfirmer.Store(member)
+				r.lastConfirmer.Store(member)
 				continue
 			}
 		case <-hedge.C:
@@ -195,26 +182,26 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	if inTerm > voters/2 {
 		return nil
 	}
-	return fmt.Errorf("%w: %d of %d voters follow %s", ErrNoLeader, inTerm, voters, n.id)
+	return fmt.Errorf("%w: %d of %d voters follow %s", ErrNoLeader, inTerm, voters, r.id)
 }
 
 // countVoters counts the voters, and those known to be in term: this member if
 // it leads, and the caller of a request. The others are returned in the order
 // in which to ask them.
-func (n *Node) countVoters(term, caller uint64) (voters, inTerm int, others []uint64) {
-	for _, s := range n.servers() {
+func (r *reader) countVoters(term, caller uint64) (voters, inTerm int, others []uint64) {
+	for _, s := range r.servers() {
 		if s.Suffrage != hraft.Voter {
 			continue
 		}
 		voters++
 		switch member := memberOf(s.ID); {
-		case s.ID == n.id:
-			if n.raft.State() == hraft.Leader && n.raft.CurrentTerm() == term {
+		case s.ID == r.id:
+			if r.raft.State() == hraft.Leader && r.raft.CurrentTerm() == term {
 				inTerm++
 			}
 		case member == caller:
 			inTerm++
-		case member == n.lastConfirmer.Load():
+		case member == r.lastConfirmer.Load():
 			others = slices.Insert(others, 0, member)
 		default:
 			others = append(others, member)
@@ -227,71 +214,78 @@ func (n *Node) countVoters(term, caller uint64) (voters, inTerm int, others []ui
 // term, if the two are a majority. Then no other leader was elected before the
 // call, so this one knows everything that was acknowledged until then, and need
 // not ask anybody else.
-func (n *Node) readIndexFor(l *leadership, from uint64, body []byte) (index uint64, ok bool) {
+func (r *reader) readIndexFor(l *leadership, from uint64, body []byte) (index uint64, ok bool) {
 	term, rest, ok := codec.CutUvarint(body)
 	if !ok || len(rest) != 0 || term != l.term {
 		return 0, false
 	}
-	index = n.commitIndex()
-	voters, inTerm, _ := n.countVoters(term, from)
+	index = r.commitIndex()
+	voters, inTerm, _ := r.countVoters(term, from)
 	return index, inTerm > voters/2
 }
 
-func (n *Node) handleReadIndex(ctx context.Context, from uint64, kind byte, body []byte) ([]byte, error) {
-	l, err := n.requireLeadership(ctx)
+func (r *reader) handleReadIndex(ctx context.Context, from uint64, kind byte, body []byte) ([]byte, error) {
+	l, err := r.requireLeadership(ctx)
 	if err != nil {
 		return nil, err
 	}
-	index, ok := n.readIndexFor(l, from, body)
+	index, ok := r.readIndexFor(l, from, body)
 	if !ok {
-		at, err := n.readIndex(ctx, l)
+		at, err := r.readIndex(ctx, l)
 		if err == nil {
-			err = n.confirmDigest(ctx, l.index)
+			err = r.digests.confirmDigest(ctx, l.index)
 		}
 		if err != nil {
 			return nil, err
 		}
 		index = at.index
 	}
-	n.sendCommitTo(from)
+	r.sendCommitTo(from)
 	if kind == callReadIndex {
 		return codec.EncodeNumber(index), nil
 	}
-	if err := n.awaitApplied(ctx, index); err != nil {
+	if err := r.awaitApplied(ctx, index); err != nil {
 		return nil, err
 	}
-	own := n.digestAt(index)
+	own := r.digests.digestAt(index)
 	if own.index == 0 {
-		return nil, fmt.Errorf("%w: %s no longer knows its digest at entry %d", ErrNoLeader, n.id, index)
+		return nil, fmt.Errorf("%w: %s no longer knows its digest at entry %d", ErrNoLeader, r.id, index)
 	}
 	return appendDigest(nil, own), nil
 }
 
+// sendCommitTo sends the commit index to a follower that waits for it.
+func (r *reader) sendCommitTo(member uint64) {
+	if r.transport != nil && !r.queue.hasQueued() {
+		r.transport.SendCommitTo(serverID(member))
+	}
+}
+
 // remoteReadIndex asks the leader for the read index, and for its digest if this
 // member has one: only then does the leader know that call for certain.
-func (n *Node) remoteReadIndex() (readPoint, error) {
-	leader := n.leader()
-	if leader == 0 || leader == n.config.Member {
+func (r *reader) remoteReadIndex() (readPoint, error) {
+	leader := r.leader()
+	if leader == 0 || leader == r.config.Member {
 		return readPoint{}, fmt.Errorf("%w: no other member leads", ErrNoLeader)
 	}
 	kind := callReadIndex
-	if n.digestAt(n.machine.AppliedIndex()).digest != 0 {
+	if r.digests.digestAt(r.machine.AppliedIndex()).digest != 0 {
 		kind = callReadPoint
 	}
-	ctx, cancel := context.WithTimeout(n.callCtx, 2*n.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(r.callCtx, 2*r.config.ElectionTimeout)
 	defer cancel()
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
-	reply, err := n.call(ctx, leader, kind, codec.EncodeNumber(n.raft.CurrentTerm()))
+	reply, err := r.call(ctx, leader, kind, codec.EncodeNumber(r.raft.CurrentTerm()))
 	if err != nil {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	r := codec.Decoder{Rest: reply}
-	at := readPoint{index: r.Uvarint()}
+	d := codec.Decoder{Rest: reply}
+	at := readPoint{index: d.Uvarint()}
 	if kind == callReadPoint {
-		at.leaders = indexedDigest{at.index, uint32(r.Uvarint())}
+		at.leaders = indexedDigest{at.index, uint32(d.Uvarint())}
 	}
-	if r.Bad || len(r.Rest) != 0 {
+	if d.Bad || len(d.Rest) != 0 {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, codec.ErrMessage)
 	}
 	return at, nil

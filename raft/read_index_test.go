@@ -178,7 +178,7 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 		"an unknown member":       {9, codec.EncodeNumber(l.term), false},
 		"the leader itself":       {leader.config.Member, codec.EncodeNumber(l.term), false},
 	} {
-		index, ok := leader.readIndexFor(l, ask.from, ask.body)
+		index, ok := leader.reads.readIndexFor(l, ask.from, ask.body)
 		if ok != ask.want || ok && index < leader.Status().Applied {
 			t.Errorf("%s: index %d, %v; want %v and at least %d", name, index, ok, ask.want, leader.Status().Applied)
 		}
@@ -186,7 +186,7 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 	c.promote(4)
 	c.join(5)
 	c.promote(5)
-	if _, ok := leader.readIndexFor(l, voter, codec.EncodeNumber(l.term)); ok {
+	if _, ok := leader.reads.readIndexFor(l, voter, codec.EncodeNumber(l.term)); ok {
 		t.Error("two of five voters are taken for a majority")
 	}
 }
@@ -198,12 +198,12 @@ func TestConfirmTerm_AsksOthersWhenAVoterIsDown(t *testing.T) {
 	l, _ := leader.leadership.current()
 	for _, m := range c.others(leader.config.Member) {
 		away := m.config.Member
-		leader.lastConfirmer.Store(away) // so that it is asked first
+		leader.reads.lastConfirmer.Store(away) // so that it is asked first
 		c.isolate(away, c.ids(), true)
-		if err := leader.confirmTerm(timeout(t), l.term); err != nil {
+		if err := leader.reads.confirmTerm(timeout(t), l.term); err != nil {
 			t.Errorf("without member %d: %v", away, err)
 		}
-		if leader.lastConfirmer.Load() == away {
+		if leader.reads.lastConfirmer.Load() == away {
 			t.Error("the voter that did not answer is asked first again")
 		}
 		c.isolate(away, c.ids(), false)
@@ -215,16 +215,16 @@ func TestConfirmTerm_NeedsAMajority(t *testing.T) {
 	c := steadyVoters(t)
 	leader := c.leader()
 	l, _ := leader.leadership.current()
-	voters, agree, others := leader.countVoters(l.term, 0)
+	voters, agree, others := leader.reads.countVoters(l.term, 0)
 	if voters != 3 || agree != 1 || len(others) != 2 || slices.Contains(others, leader.config.Member) {
 		t.Fatalf("%d voters, %d agree, others %v", voters, agree, others)
 	}
-	if _, agree, _ := leader.countVoters(l.term+1, 0); agree != 0 && leader.raft.State() == hraft.Leader {
+	if _, agree, _ := leader.reads.countVoters(l.term+1, 0); agree != 0 && leader.raft.State() == hraft.Leader {
 		t.Error("it leads in another term")
 	}
 	c.isolate(leader.config.Member, c.ids(), true)
 	defer c.isolate(leader.config.Member, c.ids(), false)
-	if err := leader.confirmTerm(timeout(t), l.term); !errors.Is(err, ErrNoLeader) {
+	if err := leader.reads.confirmTerm(timeout(t), l.term); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("confirmed by nobody: %v", err)
 	}
 }
@@ -234,10 +234,10 @@ func TestConfirmTerm_RefusesAnOlderTerm(t *testing.T) {
 	leader := c.leader()
 	leader.sync(t)
 	l, _ := leader.leadership.current()
-	if err := leader.confirmTerm(timeout(t), l.term); err != nil {
+	if err := leader.reads.confirmTerm(timeout(t), l.term); err != nil {
 		t.Errorf("term %d not confirmed: %v", l.term, err)
 	}
-	if err := leader.confirmTerm(timeout(t), l.term-1); !errors.Is(err, ErrNoLeader) {
+	if err := leader.reads.confirmTerm(timeout(t), l.term-1); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("an older term confirmed: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"sync/atomic"
 
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
@@ -28,61 +29,67 @@ const stoppedFile = "stopped"
 
 func stoppedPath(c *Config) string { return filepath.Join(c.Dir, stoppedFile) }
 
+// replay tracks whether the machine has caught up with what this member served before.
+type replay struct {
+	*core
+	replayTo atomic.Uint64 // zero: nothing to replay
+}
+
 // beginReplay sets replayTo, unless the machine has all that was served.
-func (n *Node) beginReplay() error {
-	unapplied, note, err := n.lastUnapplied()
+func (r *replay) beginReplay() error {
+	unapplied, note, err := r.lastUnapplied()
 	if err != nil {
 		return storage.Damaged(err)
 	}
-	path := stoppedPath(&n.config)
-	stopped, err := n.config.Disk.ReadFile(path)
+	path := stoppedPath(&r.config)
+	stopped, err := r.config.Disk.ReadFile(path)
 	if err == nil {
-		err = n.config.Disk.Remove(path)
+		err = r.config.Disk.Remove(path)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raft: consume %s: %w", path, err)
 	}
 	if string(stopped) != note {
-		n.replayTo.Store(unapplied)
+		r.replayTo.Store(unapplied)
 	}
 	return nil
 }
 
 // replaying reports whether the machine may be behind what this member served
 // before it was started.
-func (n *Node) replaying() bool { return n.progress.applied.Load() < n.replayTo.Load() }
+func (r *replay) replaying() bool { return r.progress.applied.Load() < r.replayTo.Load() }
 
 // endReplay is called when this member has applied a read index.
-func (n *Node) endReplay() {
-	if n.replayTo.Load() != 0 { // every read comes here, and a load is cheaper than a store
-		n.replayTo.Store(0)
+func (r *replay) endReplay() {
+	if r.replayTo.Load() != 0 { // every read comes here, and a load is cheaper than a store
+		r.replayTo.Store(0)
 	}
 }
 
 // noteCleanStop writes stoppedFile if the next Open needs it. Nothing may be
 // applied any more.
-func (n *Node) noteCleanStop() error {
-	if n.replaying() || n.failed() != nil {
+func (r *replay) noteCleanStop() error {
+	if r.replaying() || r.failed() != nil {
 		return nil
 	}
-	unapplied, note, err := n.lastUnapplied()
+	unapplied, note, err := r.lastUnapplied()
 	if err != nil || unapplied == 0 {
 		return err
 	}
-	return n.config.Disk.WriteFile(stoppedPath(&n.config), []byte(note))
+	return r.config.Disk.WriteFile(stoppedPath(&r.config), []byte(note))
 }
 
 // lastUnapplied returns the index of the last entry with commands that the
 // machine lacks, or zero. The note is the content of stoppedFile for this
 // machine and log. It differs if the machine loses entries after the stop.
-func (n *Node) lastUnapplied() (index uint64, note string, err error) {
-	applied := n.machine.AppliedIndex()
-	last, err := n.store.Log.LastIndex()
+func (r *replay) lastUnapplied() (index uint64, note string, err error) {
+	applied := r.machine.AppliedIndex()
+	last, err := r.store.Log.LastIndex()
 	if err != nil {
-		return 0, "", fmt.Errorf("raft: read log %s: %w", n.store.Log.Path(), err)
+		return 0, "", fmt.Errorf("raft: read log %s: %w", r.store.Log.Path(), err)
 	}
 	for index := last; index > applied; index-- {
-		e, err := readEntry(n.store.Log, index)
+		e, err := readEntry(r.store.Log, index)
 		if err != nil {
 			return 0, "", err
 		}

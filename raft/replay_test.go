@@ -59,7 +59,7 @@ func TestReplay_IsNeededIfTheMachineLostEntriesAfterACleanStop(t *testing.T) {
 func TestReplay_EndsWithAReadIndexIfTheLogWasTruncated(t *testing.T) {
 	c := threeVoters(t)
 	m := c.members[3]
-	m.replayTo.Store(m.Status().Last + 1000)
+	m.replay.replayTo.Store(m.Status().Last + 1000)
 	if !m.Status().Replaying {
 		t.Fatal("the member is not replaying")
 	}

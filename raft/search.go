@@ -44,38 +44,38 @@ const locateAll = "\x01"
 // members. It is called for each search of this member or of its leader, possibly
 // concurrently.
 func (n *Node) SearchAt(addresses func(context.Context) []string) {
-	n.searchAddresses.Store(&addresses)
+	n.discovery.searchAddresses.Store(&addresses)
 }
 
-func (n *Node) furtherAddresses(ctx context.Context) []string {
-	if more := n.searchAddresses.Load(); more != nil {
+func (d *discovery) furtherAddresses(ctx context.Context) []string {
+	if more := d.searchAddresses.Load(); more != nil {
 		return (*more)(ctx)
 	}
 	return nil
 }
 
-func (n *Node) searchRegularly() {
-	tick := time.NewTicker(searchInterval * n.config.ElectionTimeout)
+func (d *discovery) searchRegularly() {
+	tick := time.NewTicker(searchInterval * d.config.ElectionTimeout)
 	defer tick.Stop()
 	for ticks := 1; ; ticks++ {
 		select {
 		case <-tick.C:
-		case <-n.stopping:
+		case <-d.stopping:
 			return
 		}
-		switch leader := n.leader(); {
-		case leader == 0 && len(n.servers()) > 1:
-			n.search(nil)
-		case leader == n.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(n.servers(), n.transport.IsUnreachable):
-			n.search([]byte(locateAll))
+		switch leader := d.leader(); {
+		case leader == 0 && len(d.servers()) > 1:
+			d.search(nil)
+		case leader == d.config.Member && ticks%leaderSearchFactor == 0 && slices.ContainsFunc(d.servers(), d.transport.IsUnreachable):
+			d.search([]byte(locateAll))
 		}
 	}
 }
 
 // search asks at all addresses at once, and at each of them once. The body is that of
 // callLocate.
-func (n *Node) search(body []byte) {
-	ctx, cancel := context.WithTimeout(n.callCtx, 2*announceTimeout*n.config.ElectionTimeout)
+func (d *discovery) search(body []byte) {
+	ctx, cancel := context.WithTimeout(d.callCtx, 2*announceTimeout*d.config.ElectionTimeout)
 	defer cancel()
 	var (
 		asked sync.Map
@@ -84,37 +84,37 @@ func (n *Node) search(body []byte) {
 	)
 	ask = func(addresses []string) {
 		for _, address := range addresses {
-			if _, done := asked.LoadOrStore(address, true); !done && address != n.address() {
-				calls.Go(func() { ask(n.searchAddress(ctx, address, body)) })
+			if _, done := asked.LoadOrStore(address, true); !done && address != d.address() {
+				calls.Go(func() { ask(d.searchAddress(ctx, address, body)) })
 			}
 		}
 	}
-	ask(n.knownAddresses())
-	ask(n.furtherAddresses(ctx))
+	ask(d.knownAddresses())
+	ask(d.furtherAddresses(ctx))
 	calls.Wait()
 }
 
 // knownAddresses returns the configured and the announced addresses of all members.
-func (n *Node) knownAddresses() []string {
+func (d *discovery) knownAddresses() []string {
 	var addresses []string
-	for _, s := range n.servers() {
-		addresses = append(addresses, lastAddress(s.Address), n.addresses.resolve(s.ID, s.Address))
+	for _, s := range d.servers() {
+		addresses = append(addresses, lastAddress(s.Address), d.addresses.resolve(s.ID, s.Address))
 	}
 	return addresses
 }
 
 // searchAddress exchanges addresses with the member at one, and returns those that it
 // knows of the others.
-func (n *Node) searchAddress(ctx context.Context, address string, body []byte) []string {
-	found, err := n.locate(ctx, 0, address, body)
+func (d *discovery) searchAddress(ctx context.Context, address string, body []byte) []string {
+	found, err := d.locate(ctx, 0, address, body)
 	switch {
-	case errors.Is(err, ErrUnreachable), found.member == n.config.Member:
+	case errors.Is(err, ErrUnreachable), found.member == d.config.Member:
 		return nil
 	case err == nil:
-		n.learnAddress(ctx, found.member, found.address)
+		d.learnAddress(ctx, found.member, found.address)
 	}
 	// An older version does not say who it is, but announces itself in turn.
-	_, _ = n.callAt(ctx, 0, address, callAnnounce, []byte(n.address()))
+	_, _ = d.callAt(ctx, 0, address, callAnnounce, []byte(d.address()))
 	return found.others
 }
 
@@ -126,20 +126,20 @@ type location struct {
 }
 
 // locate asks the member at an address who it is. Member 0 accepts any.
-func (n *Node) locate(ctx context.Context, member uint64, address string, body []byte) (location, error) {
-	reply, err := n.callAt(ctx, member, address, callLocate, body)
+func (d *discovery) locate(ctx context.Context, member uint64, address string, body []byte) (location, error) {
+	reply, err := d.callAt(ctx, member, address, callLocate, body)
 	if err != nil {
 		return location{}, err
 	}
 	return decodeLocation(reply)
 }
 
-func (n *Node) handleLocate(ctx context.Context, body []byte) []byte {
-	others := n.knownAddresses()
+func (d *discovery) handleLocate(ctx context.Context, body []byte) []byte {
+	others := d.knownAddresses()
 	if string(body) == locateAll {
-		others = append(others, n.furtherAddresses(ctx)...)
+		others = append(others, d.furtherAddresses(ctx)...)
 	}
-	return encodeLocation(location{n.config.Member, n.address(), others})
+	return encodeLocation(location{d.config.Member, d.address(), others})
 }
 
 func encodeLocation(l location) []byte {

@@ -50,7 +50,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if err := n.closeNetwork(); err != nil {
 		n.config.Logger.Warn("raft: network not closed", "err", err)
 	}
-	received := n.incomingCheckpoints.close()
+	received := n.snapshots.incomingCheckpoints.close()
 	if err := withTimeout(stopTimeout, func() error { <-received; return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
@@ -64,7 +64,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if err := withTimeout(stopTimeout, func() error { n.work.Wait(); return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
-	if err := n.noteCleanStop(); err != nil {
+	if err := n.replay.noteCleanStop(); err != nil {
 		n.config.Logger.Warn("raft: clean stop not recorded", "err", err)
 	}
 	n.metrics.unregister()

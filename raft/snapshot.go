@@ -4,42 +4,61 @@ package raft
 
 import (
 	"errors"
+	"sync/atomic"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
 )
 
+// snapshotter takes snapshots, and sends and receives checkpoints (checkpoint_send.go,
+// checkpoint_install.go). The three exclude each other through snapshotSlot.
+type snapshotter struct {
+	*core
+	applier *applier
+	digests *digestChecks
+	fail    func(error)
+
+	snapshotDue  chan struct{}         // holds one: the log has grown by SnapshotBytes
+	trimTo       atomic.Pointer[int64] // bytes that the next snapshot keeps; nil: no TrimLog is pending
+	snapshotSlot chan struct{}         // holds one: a snapshot is being taken, or must not be
+
+	sendingCheckpoints  atomic.Int32
+	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
+	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
+	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
+}
+
 // onLogWrite is called after each write to the log.
-func (n *Node) onLogWrite(took time.Duration, bytes int64) {
-	n.metrics.wrote(took, bytes)
-	if n.store.Log.BytesSinceSnapshot() >= n.config.SnapshotBytes {
-		n.requestSnapshot()
+func (s *snapshotter) onLogWrite(took time.Duration, bytes int64) {
+	s.metrics.wrote(took, bytes)
+	if s.store.Log.BytesSinceSnapshot() >= s.config.SnapshotBytes {
+		s.requestSnapshot()
 	}
 }
 
-func (n *Node) requestSnapshot() {
+func (s *snapshotter) requestSnapshot() {
 	select {
-	case n.snapshotDue <- struct{}{}:
+	case s.snapshotDue <- struct{}{}:
 	default:
 	}
 }
 
 // takeSnapshots takes a snapshot each time the log has grown by SnapshotBytes.
 // hraft's own trigger, which counts entries, is off.
-func (n *Node) takeSnapshots() {
+func (s *snapshotter) takeSnapshots() {
 	// hraft takes no snapshot before it has applied an entry since the start. A
 	// request before that would be lost, and a member that is restarted often
 	// would never truncate its log.
 	select {
-	case <-n.progress.await(n.applier.skipTo.Load() + 1):
-	case <-n.stopping:
+	case <-s.progress.await(s.applier.skipTo.Load() + 1):
+	case <-s.stopping:
 		return
 	}
 	for {
 		select {
-		case <-n.snapshotDue:
-			n.takeSnapshot()
-		case <-n.stopping:
+		case <-s.snapshotDue:
+			s.takeSnapshot()
+		case <-s.stopping:
 			return
 		}
 	}
@@ -51,30 +70,30 @@ func (n *Node) takeSnapshots() {
 //
 // It does nothing while a checkpoint is sent to another member, which will need
 // the log after it, or while this member installs one.
-func (n *Node) takeSnapshot() {
-	keep := n.nextTrailingBytes()
+func (s *snapshotter) takeSnapshot() {
+	keep := s.nextTrailingBytes()
 	select {
-	case n.snapshotSlot <- struct{}{}:
-		defer func() { <-n.snapshotSlot }()
+	case s.snapshotSlot <- struct{}{}:
+		defer func() { <-s.snapshotSlot }()
 	default:
 		return
 	}
-	if n.sendingCheckpoints.Load() > 0 {
+	if s.sendingCheckpoints.Load() > 0 {
 		return
 	}
-	n.store.Log.MarkSnapshot()
-	reload := n.raft.ReloadableConfig()
-	reload.TrailingLogs = n.store.Log.TrailingEntries(keep)
-	err := n.raft.ReloadConfig(reload)
+	s.store.Log.MarkSnapshot()
+	reload := s.raft.ReloadableConfig()
+	reload.TrailingLogs = s.store.Log.TrailingEntries(keep)
+	err := s.raft.ReloadConfig(reload)
 	if err == nil {
-		err = n.raft.Snapshot().Error()
+		err = s.raft.Snapshot().Error()
 	}
 	switch {
 	case err == nil:
-		n.metrics.snapshots.Inc()
-		n.metrics.labels.Inc()
-	case errors.Is(err, hraft.ErrRaftShutdown), n.failed() != nil:
+		s.metrics.snapshots.Inc()
+		s.metrics.labels.Inc()
+	case errors.Is(err, hraft.ErrRaftShutdown), s.failed() != nil:
 	default:
-		n.config.Logger.Warn("raft: no snapshot taken", "err", err)
+		s.config.Logger.Warn("raft: no snapshot taken", "err", err)
 	}
 }

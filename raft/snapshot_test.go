@@ -126,7 +126,7 @@ func TestSnapshot_KeepsAtLeastOneEntry(t *testing.T) {
 			m := open(t, dir, withLogStore(kind))
 			m.write(t, "small")
 			m.write(t, strings.Repeat("x", 2*soleMemberTrailingBytes))
-			m.takeSnapshot()
+			m.snapshots.takeSnapshot()
 			list, err := m.store.Snapshots.List()
 			if err != nil || len(list) != 1 || list[0].Index != m.Status().Last {
 				t.Fatalf("snapshots %v, %v: want entry %d", list, err, m.Status().Last)
@@ -153,7 +153,7 @@ func TestSnapshot_KeepsTrailingLogForOthersOnly(t *testing.T) {
 			for range 3 {
 				m.write(t, strings.Repeat("x", soleMemberTrailingBytes))
 			}
-			m.takeSnapshot()
+			m.snapshots.takeSnapshot()
 			if first := m.Status().First; (first > 1) != alone {
 				t.Errorf("the log begins at entry %d", first)
 			}
@@ -201,7 +201,7 @@ func TestSnapshot_KeepsTrailingBytesAfterARestart(t *testing.T) {
 			for range 64 {
 				m.write(t, strings.Repeat("x", 16<<10))
 			}
-			m.takeSnapshot()
+			m.snapshots.takeSnapshot()
 		}
 	}
 	m := open(t, dir, with)

@@ -3,7 +3,6 @@
 package raft
 
 import (
-	"slices"
 	"strconv"
 
 	hraft "github.com/hashicorp/raft"
@@ -25,13 +24,20 @@ type Status struct {
 
 // Status never waits.
 func (n *Node) Status() Status {
-	_, leader := n.raft.LeaderWithID()
+	s := n.status()
+	s.Replaying = n.replay.replaying()
+	return s
+}
+
+// status returns all but Replaying.
+func (c *core) status() Status {
+	_, leader := c.raft.LeaderWithID()
 	s := Status{
-		Member: n.config.Member, Leader: memberOf(leader), Term: n.raft.CurrentTerm(),
-		Commit: n.commitIndex(), Applied: n.progress.applied.Load(),
-		First: n.store.Log.CachedFirstIndex(), Last: n.raft.LastIndex(), Replaying: n.replaying(),
+		Member: c.config.Member, Leader: memberOf(leader), Term: c.raft.CurrentTerm(),
+		Commit: c.commitIndex(), Applied: c.progress.applied.Load(),
+		First: c.store.Log.CachedFirstIndex(), Last: c.raft.LastIndex(),
 	}
-	self, known := n.server(n.config.Member)
+	self, known := c.server(c.config.Member)
 	s.Learner = !known || self.Suffrage != hraft.Voter
 	return s
 }
@@ -60,53 +66,6 @@ func (n *Node) Members() []Member {
 func memberFrom(s hraft.Server) Member {
 	return Member{ID: memberOf(s.ID), Address: lastAddress(s.Address), Learner: s.Suffrage != hraft.Voter}
 }
-
-// configuration returns the newest one, which the caller must not change.
-func (n *Node) configuration() hraft.Configuration {
-	if checkpoint := n.store.Installation.Replacing(); checkpoint != nil {
-		return checkpoint.Configuration
-	}
-	return n.raft.GetConfiguration().Configuration()
-}
-
-// servers returns a copy of the newest configuration.
-func (n *Node) servers() []hraft.Server { return slices.Clone(n.configuration().Servers) }
-
-// server finds a member in the newest configuration.
-func (n *Node) server(member uint64) (hraft.Server, bool) {
-	id := serverID(member)
-	for _, s := range n.servers() {
-		if s.ID == id {
-			return s, true
-		}
-	}
-	return hraft.Server{}, false
-}
-
-// soleVoter says whether this member is the only voter. In raft the newest
-// configuration in the log counts, committed or not.
-func (n *Node) soleVoter() bool {
-	voters, self := 0, false
-	for _, s := range n.configuration().Servers {
-		if s.Suffrage != hraft.Voter {
-			continue
-		}
-		voters++
-		self = self || s.ID == n.id
-	}
-	return voters == 1 && self
-}
-
-// leader returns the leader that this member knows, or zero.
-func (n *Node) leader() uint64 {
-	_, id := n.raft.LeaderWithID()
-	return memberOf(id)
-}
-
-// commitIndex returns the newest committed index. hraft's own may include
-// entries that this member has not fsynced yet; whatever was acknowledged is
-// below both.
-func (n *Node) commitIndex() uint64 { return min(n.raft.CommitIndex(), n.store.Log.FirstUnsynced()-1) }
 
 // memberOf is the inverse of serverID; it returns zero for an empty id.
 func memberOf(id hraft.ServerID) uint64 {

@@ -30,46 +30,46 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 	case 0:
 		return fmt.Errorf("%w: one is being elected", ErrNoLeader)
 	case n.config.Member:
-		err = n.transferHere(ctx, to)
+		err = n.membership.transferHere(ctx, to)
 	default:
 		_, err = n.callLeader(ctx, callTransfer, codec.EncodeNumber(to))
 	}
 	if err != nil {
 		return err
 	}
-	return n.awaitSuccessor(ctx, term, from, to)
+	return n.membership.awaitSuccessor(ctx, term, from, to)
 }
 
-func (n *Node) handleTransfer(ctx context.Context, body []byte) ([]byte, error) {
+func (m *membership) handleTransfer(ctx context.Context, body []byte) ([]byte, error) {
 	to, rest, ok := codec.CutUvarint(body)
 	if !ok || len(rest) != 0 {
 		return nil, codec.ErrMessage
 	}
-	return codec.EncodeNumber(0), n.transferHere(ctx, to)
+	return codec.EncodeNumber(0), m.transferHere(ctx, to)
 }
 
-func (n *Node) transferHere(ctx context.Context, to uint64) error {
-	if err := n.beginChange(ctx); err != nil { // the successor could lack a change made now
+func (m *membership) transferHere(ctx context.Context, to uint64) error {
+	if err := m.beginChange(ctx); err != nil { // the successor could lack a change made now
 		return err
 	}
-	defer n.endChange()
-	if _, err := n.requireLeadership(ctx); err != nil {
+	defer m.endChange()
+	if _, err := m.requireLeadership(ctx); err != nil {
 		return err
 	}
-	if to == n.config.Member {
+	if to == m.config.Member {
 		return nil
 	}
-	return n.handOver(ctx, to)
+	return m.handOver(ctx, to)
 }
 
 // handOverChange transfers leadership so that the next leader can make a change
 // that this one cannot: its own removal. It returns ErrNoLeader, which makes
 // the caller repeat the change at that leader.
-func (n *Node) handOverChange(ctx context.Context) error {
-	if err := n.handOver(ctx, 0); err != nil {
+func (m *membership) handOverChange(ctx context.Context) error {
+	if err := m.handOver(ctx, 0); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: %s has transferred leadership", ErrNoLeader, n.id)
+	return fmt.Errorf("%w: %s has transferred leadership", ErrNoLeader, m.id)
 }
 
 // handOver transfers leadership to a voter, or to the best one if to is 0.
@@ -80,46 +80,46 @@ func (n *Node) handOverChange(ctx context.Context) error {
 // the successor catches up; the proposal queue pauses and is drained, because an
 // election loses the outcome of proposals in progress; the successor gets the
 // last entry, and then the message to start an election.
-func (n *Node) handOver(ctx context.Context, to uint64) error {
-	l, _ := n.leadership.current()
-	if l == nil || n.transport == nil {
-		return fmt.Errorf("%w: %s has nobody to transfer leadership to", ErrNoLeader, n.id)
+func (m *membership) handOver(ctx context.Context, to uint64) error {
+	l, _ := m.leadership.current()
+	if l == nil || m.transport == nil {
+		return fmt.Errorf("%w: %s has nobody to transfer leadership to", ErrNoLeader, m.id)
 	}
-	successor, err := n.successor(ctx, to)
+	successor, err := m.successor(ctx, to)
 	if err != nil {
 		return err
 	}
-	if err := n.catchUp(ctx, successor.ID); err != nil { // proposals continue meanwhile
+	if err := m.catchUp(ctx, successor.ID); err != nil { // proposals continue meanwhile
 		return err
 	}
-	idle := n.queue.pause()
+	idle := m.queue.pause()
 	defer func() {
-		n.queue.resume()
-		n.leadership.notify()
+		m.queue.resume()
+		m.leadership.notify()
 	}()
 	select {
 	case <-idle:
-	case <-n.stopping:
-		return n.stoppedError()
+	case <-m.stopping:
+		return m.stoppedError()
 	case <-ctx.Done():
 		return fmt.Errorf("%w: transfer: %w", ErrNoLeader, ctx.Err())
 	}
-	if err := n.catchUp(ctx, successor.ID); err != nil {
+	if err := m.catchUp(ctx, successor.ID); err != nil {
 		return err
 	}
-	term := n.raft.CurrentTerm()
-	if err := n.startElectionAt(ctx, l, successor); err != nil {
+	term := m.raft.CurrentTerm()
+	if err := m.startElectionAt(ctx, l, successor); err != nil {
 		return err
 	}
-	return n.awaitSuccessor(ctx, term, n.config.Member, 0)
+	return m.awaitSuccessor(ctx, term, m.config.Member, 0)
 }
 
 // catchUp waits until the successor has this leader's last entry, but no longer
 // than an election timeout.
-func (n *Node) catchUp(ctx context.Context, successor hraft.ServerID) error {
-	ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
+func (m *membership) catchUp(ctx context.Context, successor hraft.ServerID) error {
+	ctx, cancel := context.WithTimeout(ctx, m.config.ElectionTimeout)
 	defer cancel()
-	if err := n.transport.AwaitReplicated(ctx, n.raft.CurrentTerm(), n.raft.LastIndex(), 1, successor); err != nil {
+	if err := m.transport.AwaitReplicated(ctx, m.raft.CurrentTerm(), m.raft.LastIndex(), 1, successor); err != nil {
 		return fmt.Errorf("%w: transfer to %s: %w", ErrNoLeader, successor, err)
 	}
 	return nil
@@ -128,12 +128,12 @@ func (n *Node) catchUp(ctx context.Context, successor hraft.ServerID) error {
 // startElectionAt makes the successor a candidate, and returns when this member
 // has lost leadership l to it. If that takes longer than an election timeout, the
 // transfer has failed.
-func (n *Node) startElectionAt(ctx context.Context, l *leadership, successor hraft.Server) error {
-	ctx, cancel := context.WithTimeout(ctx, n.config.ElectionTimeout)
+func (m *membership) startElectionAt(ctx context.Context, l *leadership, successor hraft.Server) error {
+	ctx, cancel := context.WithTimeout(ctx, m.config.ElectionTimeout)
 	defer cancel()
 	failed := make(chan error, 1)
 	go func() { // nobody waits for it: it ends with the message's timeout, or the network
-		if err := n.transport.StartElection(successor.ID, successor.Address); err != nil {
+		if err := m.transport.StartElection(successor.ID, successor.Address); err != nil {
 			failed <- err
 		}
 	}()
@@ -142,8 +142,8 @@ func (n *Node) startElectionAt(ctx context.Context, l *leadership, successor hra
 		return nil
 	case err := <-failed:
 		return fmt.Errorf("%w: transfer to %s: %w", ErrNoLeader, successor.ID, err)
-	case <-n.stopping:
-		return n.stoppedError()
+	case <-m.stopping:
+		return m.stoppedError()
 	case <-ctx.Done():
 		return fmt.Errorf("%w: transfer to %s: it was not elected: %w", ErrNoLeader, successor.ID, ctx.Err())
 	}
@@ -151,12 +151,12 @@ func (n *Node) startElectionAt(ctx context.Context, l *leadership, successor hra
 
 // successor returns the voter with the longest log that answers, or the wanted
 // one.
-func (n *Node) successor(ctx context.Context, to uint64) (hraft.Server, error) {
+func (m *membership) successor(ctx context.Context, to uint64) (hraft.Server, error) {
 	var best hraft.Server
 	var longest uint64
-	indexes := n.lastIndexes(ctx)
-	for _, s := range n.servers() {
-		if s.Suffrage != hraft.Voter || s.ID == n.id || to != 0 && s.ID != serverID(to) {
+	indexes := m.lastIndexes(ctx)
+	for _, s := range m.servers() {
+		if s.Suffrage != hraft.Voter || s.ID == m.id || to != 0 && s.ID != serverID(to) {
 			continue
 		}
 		if last, ok := indexes[s.ID]; ok && (best.ID == "" || last > longest) {
@@ -171,11 +171,11 @@ func (n *Node) successor(ctx context.Context, to uint64) (hraft.Server, error) {
 
 // awaitSuccessor returns when this member knows another leader than from, which
 // led in term, or when from was elected again.
-func (n *Node) awaitSuccessor(ctx context.Context, term, from, want uint64) error {
+func (m *membership) awaitSuccessor(ctx context.Context, term, from, want uint64) error {
 	for {
-		_, changed := n.leadership.current()
-		now := n.raft.CurrentTerm() // read before the leader: a new term begins without one
-		leader := n.leader()
+		_, changed := m.leadership.current()
+		now := m.raft.CurrentTerm() // read before the leader: a new term begins without one
+		leader := m.leader()
 		switch {
 		case want != 0 && leader == want, want == 0 && leader != 0 && leader != from:
 			return nil
@@ -186,8 +186,8 @@ func (n *Node) awaitSuccessor(ctx context.Context, term, from, want uint64) erro
 		}
 		select {
 		case <-changed:
-		case <-n.stopping:
-			return n.stoppedError()
+		case <-m.stopping:
+			return m.stoppedError()
 		case <-ctx.Done():
 			return fmt.Errorf("%w: transfer: %w", ErrNoLeader, ctx.Err())
 		}
@@ -201,7 +201,7 @@ func (n *Node) StepDown(ctx context.Context) {
 	if l, _ := n.leadership.current(); n.config.Network == nil || n.failed() != nil || !l.isReady() || n.isSoleVoter() {
 		return
 	}
-	err := n.transferHere(ctx, 0)
+	err := n.membership.transferHere(ctx, 0)
 	if err != nil && !errors.Is(err, ErrStopped) {
 		n.config.Logger.Warn("raft: leadership not transferred", "err", err)
 	}

@@ -31,7 +31,7 @@ func (n *Node) openTransport() hraft.Transport {
 		Raft:            n.started.Load,
 		Resolve:         n.addresses.resolve,
 		LastApplied:     n.applier.lastApplied.Load,
-		SendCheckpoint:  n.sendCheckpoint,
+		SendCheckpoint:  n.snapshots.sendCheckpoint,
 		Fail:            n.fail,
 		Failed:          n.failed,
 	}
@@ -52,12 +52,5 @@ func (n *Node) broadcastCommit(committed storage.Position) {
 	if !n.queue.hasQueued() {
 		n.transport.BroadcastCommit(time.Now())
 		runtime.Gosched() // the message goes first: applying takes longer
-	}
-}
-
-// sendCommitTo sends the commit index to a follower that waits for it.
-func (n *Node) sendCommitTo(member uint64) {
-	if n.transport != nil && !n.queue.hasQueued() {
-		n.transport.SendCommitTo(serverID(member))
 	}
 }

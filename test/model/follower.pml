@@ -126,7 +126,7 @@ inline rewind(a) {
 	member[a].rewinding = 0
 }
 
-/* hraft's installSnapshot with Node.install, which refuses to set the machine back. */
+/* hraft's installSnapshot with Store.Install, which refuses to set the machine back. */
 inline install() {
 	d_step { member[to].unsynced = 0; apply(to) };
 	if

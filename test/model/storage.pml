@@ -105,7 +105,7 @@ inline resume(a) {
 	fi
 }
 
-/* A power loss, then Node.openFiles and hraft's NewRaft. */
+/* A power loss, then storage.Open and hraft's NewRaft. */
 inline restart(a) {
 	printf("%d crashes, and starts with its machine at entry %d\n", a, member[a].applied);
 	COUNT(crashes, Crashes);

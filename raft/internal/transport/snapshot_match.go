@@ -106,7 +106,7 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 }
 
 // checkReplaceable stops a sole voter that lacks a checkpoint's last entry, for the reason
-// that Node.checkSameHistory in package raft gives.
+// that checkSameHistory in package raft gives.
 func (t *Transport) checkReplaceable(checkpoint storage.Position) error {
 	r := t.raft()
 	if r == nil || !storage.IsSoleVoter(r.GetConfiguration().Configuration().Servers, t.self) {
