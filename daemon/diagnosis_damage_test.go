@@ -120,7 +120,7 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 		"the list of segments, its page": {"wal", "raft/wal/wal-meta.db", afterEach("wal-m"), ""},
 		"an entry in boltdb":             {"boltdb", "raft/log.db", afterEach(randomValue("44", 20)), "does not match its checksum"},
 		"the term":                       {"wal", "raft/stable.db", afterEach("Current"), ""},
-		"the label":                      {"wal", "raft/labels/*.label", byteAt(50), "damaged"},
+		"the label":                      {"wal", "raft/labels/*.label", byteAt(50), "corrupt"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := copyDataDir(t, made[c.log])

@@ -67,7 +67,7 @@ func (m *membership) freeAddress(ctx context.Context, member uint64, address str
 }
 
 // announcementLifetime is how many election timeouts an announced address is used. A
-// member repeats it as long as it is needed, so only that of an ended process expires.
+// member repeats it as long as it is needed, so only that of an exited process expires.
 const announcementLifetime = 20
 
 // announcedAddresses are the addresses of members that moved, until the

@@ -28,7 +28,7 @@ type announceReply uint64
 const (
 	addressNoted   announceReply = iota + 1 // by a member that does not lead
 	addressSet                              // by the leader, in the configuration
-	notMember                               // from older versions, which ended the caller; it is ignored
+	notMember                               // from older versions, which stopped the caller; it is ignored
 	maybeNotMember                          // the configuration here lacks the caller, and may be old
 )
 
@@ -118,7 +118,7 @@ func (d *discovery) announceToOthers(ctx context.Context) {
 	calls.Wait()
 }
 
-// handleAnnouncement notes a member's address, and changes the configuration if
+// handleAnnouncement records a member's address, and changes the configuration if
 // this member leads.
 func (d *discovery) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
 	if _, known := d.server(from); !known {
@@ -134,7 +134,7 @@ func (d *discovery) handleAnnouncement(ctx context.Context, from uint64, address
 	return codec.EncodeNumber(uint64(addressSet)), err
 }
 
-// learnAddress notes the address that a member of the configuration advertises. It
+// learnAddress records the address that a member of the configuration advertises. It
 // returns false if the member still runs elsewhere: a process on a copy of its
 // directory must not take its messages.
 func (d *discovery) learnAddress(ctx context.Context, member uint64, address string) bool {

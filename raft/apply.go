@@ -79,12 +79,12 @@ func (a *applier) locate(log *storage.Log, applied uint64) error {
 	return nil
 }
 
-// ApplyBatch applies committed entries and answers the proposals in them. Its
+// ApplyBatch applies committed entries and completes the proposals in them. Its
 // own result means nothing to hraft.
 //
 // A leader with a slow disk applies the entries that it has fsynced, and then waits for
 // the next ones. Otherwise committed entries would wait for later writes, and the
-// watchdog would end the member.
+// watchdog would kill the member.
 func (a *applier) ApplyBatch(logs []*hraft.Log) []any {
 	none := make([]any, len(logs))
 	for len(logs) > 0 {
@@ -119,7 +119,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		results = a.machine.Apply(a.entries)
 	}
 	if len(results) != len(a.commands) {
-		a.fail(fmt.Errorf("apply entries %d to %d: the machine answered %d of %d commands",
+		a.fail(fmt.Errorf("apply entries %d to %d: the state machine returned %d results for %d commands",
 			logs[0].Index, logs[len(logs)-1].Index, len(results), len(a.commands)))
 		return false
 	}
@@ -172,7 +172,7 @@ func (a *applier) decode(logs []*hraft.Log) error {
 	return nil
 }
 
-// setConfiguration notes a committed configuration. A new member also applies
+// setConfiguration records a committed configuration. A new member also applies
 // older ones, which do not contain it yet.
 func (a *applier) setConfiguration(c hraft.Configuration, index uint64) {
 	if index >= a.configurationIndex.Load() {

@@ -45,7 +45,7 @@ func TestApply_StopsTheMemberWhenTheMachineFails(t *testing.T) {
 	if _, err := m.Propose(timeout(t), []byte("x")); !errors.Is(err, ErrUnknown) {
 		t.Fatalf("propose: %v, want ErrUnknown", err)
 	}
-	if err := <-m.fatal; !strings.Contains(err.Error(), "answered 0 of 1") {
+	if err := <-m.fatal; !strings.Contains(err.Error(), "returned 0 results for 1") {
 		t.Errorf("Fatal got %v", err)
 	}
 }

@@ -164,16 +164,16 @@ func (c *core) callLeader(ctx context.Context, kind byte, body []byte) (uint64, 
 }
 
 // lastIndexes asks all voters for the last index of their logs. Voters that do
-// not answer are missing in the result.
+// not respond are missing from the result.
 func (c *core) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
 	ctx, cancel := context.WithTimeout(ctx, 2*c.config.ElectionTimeout)
 	defer cancel()
-	type answer struct {
+	type response struct {
 		id   hraft.ServerID
 		last uint64
 		err  error
 	}
-	answers := make(chan answer)
+	responses := make(chan response)
 	asked := 0
 	for _, s := range c.servers() {
 		if s.Suffrage != hraft.Voter {
@@ -182,16 +182,16 @@ func (c *core) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
 		asked++
 		go func() {
 			if s.ID == c.id {
-				answers <- answer{s.ID, c.raft.LastIndex(), nil}
+				responses <- response{s.ID, c.raft.LastIndex(), nil}
 				return
 			}
 			last, err := c.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
-			answers <- answer{s.ID, last, err}
+			responses <- response{s.ID, last, err}
 		}()
 	}
 	found := map[hraft.ServerID]uint64{}
 	for range asked {
-		if a := <-answers; a.err == nil {
+		if a := <-responses; a.err == nil {
 			found[a.id] = a.last
 		}
 	}
@@ -200,7 +200,7 @@ func (c *core) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
 
 // HandleCall carries out a request that another member, from, has sent with
 // [Network].Call. The network has authenticated it. The reply contains the
-// request's own error; HandleCall fails only if the message is damaged or of an
+// request's own error; HandleCall fails only if the message is corrupt or of an
 // unknown format.
 func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]byte, error) {
 	if len(request) < 2 {
@@ -252,7 +252,7 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 }
 
 // Request passes a request to Config.HandleRequest of a member, or of the
-// leader if member is 0, and returns its answer. Requests are not written to
+// leader if member is 0, and returns its response. Requests are not written to
 // the log. For the leader it waits as long as ctx allows.
 //
 // After ErrNoLeader and ErrUnreachable the request did not arrive, after
@@ -270,17 +270,17 @@ func (n *Node) Request(ctx context.Context, member uint64, request []byte) ([]by
 		if err != nil {
 			return nil, err
 		}
-		var answer []byte
+		var response []byte
 		if l != nil {
-			answer, err = n.serveRequest(ctx, n.config.Member, request)
+			response, err = n.serveRequest(ctx, n.config.Member, request)
 		} else {
-			answer, err = n.call(ctx, n.leader(), callRequest, append([]byte{1}, request...))
+			response, err = n.call(ctx, n.leader(), callRequest, append([]byte{1}, request...))
 		}
 		if errors.Is(err, ErrUnreachable) {
 			err = fmt.Errorf("%w: %w", ErrNoLeader, err)
 		}
 		if err == nil || !n.awaitRetry(ctx, err) {
-			return answer, err
+			return response, err
 		}
 	}
 }

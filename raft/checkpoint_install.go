@@ -82,7 +82,7 @@ func (s *snapshotter) checkSameHistory(from, index uint64) error {
 var errSuperseded = errors.New("the leader sends another checkpoint")
 
 // abortable returns a reader whose reads fail after abort, even one that waits. A read of
-// from may then still be in flight; the network ends it together with the call.
+// from may then still be in flight; the network cancels it together with the call.
 func abortable(from io.Reader) (_ io.Reader, abort func()) {
 	r, w := io.Pipe()
 	go func() {

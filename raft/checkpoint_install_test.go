@@ -286,7 +286,7 @@ func TestInstallation_NamesADamagedIntent(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(m.config.Dir, installingFile), []byte{1, 2, 3, 4, 5, 6, 7}, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantRefused(t, m.dir, logstore.WAL, installingFile, "damaged")
+	wantRefused(t, m.dir, logstore.WAL, installingFile, "corrupt")
 }
 
 // A founder runs on an image from the time when it was alone, and its cluster reaches it.

@@ -33,7 +33,7 @@ import (
 //	                                             applier.Restore installs the checkpoint and
 //	                                             writes the snapshot
 //	                                             hraft clears the log
-//	                                             the first entry after it ends the installation
+//	                                             the first entry after it completes the installation
 //
 // The token's index is that of the checkpoint, not of the leader's snapshot,
 // which is older.

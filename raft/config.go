@@ -69,7 +69,7 @@ type Config struct {
 	// If the cluster knows another address, the member announces this one.
 	Address string
 
-	// HandleRequest answers [Node.Request] of this and other members. The
+	// HandleRequest serves [Node.Request] of this and other members. The
 	// network has authenticated from, which may be a member that this one's
 	// configuration does not contain, or not yet. It may be called
 	// concurrently.

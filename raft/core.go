@@ -71,7 +71,7 @@ func (c *core) server(member uint64) (hraft.Server, bool) {
 	return hraft.Server{}, false
 }
 
-// soleVoter says whether this member is the only voter. In raft the newest
+// soleVoter reports whether this member is the only voter. In raft the newest
 // configuration in the log counts, committed or not.
 func (c *core) soleVoter() bool {
 	voters, self := 0, false
@@ -143,7 +143,7 @@ func (c *core) requireLeadership(ctx context.Context) (*leadership, error) {
 	}
 }
 
-// awaitRetry says whether a request that failed with err can be repeated
+// awaitRetry reports whether a request that failed with err can be repeated
 // without being carried out twice. It waits a little first, because a lost
 // leader is not replaced at once.
 func (c *core) awaitRetry(ctx context.Context, err error) bool {

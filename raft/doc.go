@@ -13,7 +13,7 @@
 //	                                    └ every SnapshotBytes: Machine.Persist → snapshot → truncate the log
 //
 // A member that does not lead forwards its waiting proposals to the leader in
-// one call, and answers them once it has applied them itself (forward.go).
+// one call, and completes them once it has applied them itself (forward.go).
 // Reads are linearizable at every member: the leader confirms that it still
 // leads, and the reader waits until its own machine has reached the read index
 // (read_index.go).
@@ -21,8 +21,8 @@
 //	Propose → forwarder → Network.Call → the leader's HandleCall → proposal queue → …
 //
 // Members join as learners and are promoted, moved and removed through the
-// leader (membership.go). A member announces its address when it has changed,
-// and learns from the reply if it was removed while it was away (announce.go).
+// leader (membership.go). A member announces its address when it has changed
+// (announce.go), and searches for members that have moved (search.go).
 // A leader transfers leadership before it stops, without losing a proposal
 // (transfer.go).
 //
@@ -40,6 +40,9 @@
 // stops the member, and an inconsistent directory is refused at start
 // (internal/storage); and messages and votes are corrected where hraft's would lose
 // time or data (internal/transport).
+//
+// A [Node] consists of parts that each own their state, such as reader, forwarder,
+// membership and snapshotter. They share only core, the view of the cluster.
 //
 // Its neighbours: package state is the Machine, package peer the Network, and
 // package daemon connects them.

@@ -29,18 +29,18 @@ var (
 	// ErrNotMember comes with ErrWrongMember if another member has refused a request
 	// because its configuration lacks this one. The request was not carried out.
 	ErrNotMember = errors.New("not a member of this cluster")
-	// ErrDamaged: a file of the directory is missing or damaged. Opening it
+	// ErrDamaged: a file of the directory is missing or corrupt. Opening it
 	// again gives the same error.
 	ErrDamaged = storage.ErrDamaged
 	// ErrDiverged: this member has applied entries that the other members have
 	// not. It must be replaced.
 	ErrDiverged = storage.ErrDiverged
-	// ErrFormat: a newer program has written the directory. Nothing is damaged.
+	// ErrFormat: a newer version has written the directory. Nothing is corrupt.
 	ErrFormat = storage.ErrFormat
 	// ErrLearnerNotReady: the learner lacks too much of the log to become a
 	// voter.
 	ErrLearnerNotReady = errors.New("raft: learner not ready")
-	// ErrQuorumLoss: too few of the remaining voters answer to form a quorum.
+	// ErrQuorumLoss: too few of the remaining voters respond to form a quorum.
 	ErrQuorumLoss = errors.New("raft: quorum would be lost")
 	// ErrUnreachable is the error of a Network whose request certainly did not
 	// arrive.

@@ -18,7 +18,7 @@ const (
 	// maxBatches limits the calls to the leader at one time. Meanwhile more
 	// commands gather for the next call.
 	maxBatches = 3
-	// batchTimeout limits one call to the leader. Callers whose context ends
+	// batchTimeout limits one call to the leader. Callers whose context is done
 	// earlier do not wait for it.
 	batchTimeout = 20 * time.Second
 )
@@ -36,12 +36,12 @@ type forwarder struct {
 	mu     sync.Mutex
 	queued []*proposal
 	route  *leaderRoute
-	sent   map[*sentBatch]bool // whose proposals are not all answered
+	sent   map[*sentBatch]bool // whose proposals are not all completed
 	closed error               // why new proposals are refused
 }
 
 // leaderRoute is the calls to one leader. After a change of the leader its
-// calls may still be answered for a while, and do not count against those to
+// calls may still get replies for a while, and do not count against those to
 // the next one.
 type leaderRoute struct {
 	leader uint64
@@ -50,7 +50,7 @@ type leaderRoute struct {
 
 	// Under forwarder.mu.
 	calls  int
-	expiry *time.Timer // ends ctx; nil while the member leads
+	expiry *time.Timer // cancels ctx; nil while the member leads
 }
 
 func newForwarder(c *core, large int) *forwarder {
@@ -75,7 +75,7 @@ func (f *forwarder) wakeUp() {
 	}
 }
 
-// withdraw returns the outcome for a caller whose context has ended.
+// withdraw returns the outcome for a caller whose context is done.
 func (f *forwarder) withdraw(p *proposal, cause error) outcome {
 	f.mu.Lock()
 	if i := slices.Index(f.queued, p); i >= 0 {
@@ -136,7 +136,7 @@ func (f *forwarder) callDone(route *leaderRoute) {
 	f.wakeUp()
 }
 
-// follow notes the current leader, or 0. Calls to a former leader end after
+// follow records the current leader, or 0. Calls to a former leader are canceled after
 // timeout. But a member that missed some heartbeats knows no leader for a moment:
 // if the same one leads on, its calls do, too.
 func (f *forwarder) follow(leader uint64, timeout time.Duration) {
@@ -151,13 +151,13 @@ func (f *forwarder) follow(leader uint64, timeout time.Duration) {
 		}
 	case r.expiry != nil:
 		if !r.expiry.Stop() {
-			f.route = nil // its context has ended
+			f.route = nil // its context is canceled
 		}
 		r.expiry = nil
 	}
 }
 
-// failQueued answers all waiting proposals.
+// failQueued fails all waiting proposals.
 func (f *forwarder) failQueued(reason error) {
 	f.mu.Lock()
 	queued := f.queued
@@ -232,7 +232,7 @@ func (f *forwarder) forwardTo(leader uint64) {
 }
 
 // forwardAlone sends a single proposal from its caller's goroutine, which saves three
-// hand-offs between goroutines. The call ends with the caller's context.
+// hand-offs between goroutines. The call is canceled with the caller's context.
 func (f *forwarder) forwardAlone(caller context.Context, route *leaderRoute, p *proposal) outcome {
 	calling, endCall := context.WithCancel(route.ctx)
 	defer endCall()
@@ -248,7 +248,7 @@ func (f *forwarder) forwardAlone(caller context.Context, route *leaderRoute, p *
 	return out
 }
 
-// forwardBatch sends a batch, and answers each proposal once this member has
+// forwardBatch sends a batch, and completes each proposal once this member has
 // applied it, too. The contexts limit the call, and the wait after it.
 func (f *forwarder) forwardBatch(calling, waiting context.Context, route *leaderRoute, batch []*proposal) {
 	f.metrics.batches.Observe(float64(len(batch)))

@@ -17,7 +17,7 @@ import (
 //
 // The follower may apply the entry before the reply arrives. Therefore it keeps
 // the large results of all commands that look like one of those that it has
-// forwarded, until those are answered.
+// forwarded, until those are completed.
 //
 // The machine may leave out the results of all other commands (Entry.Unawaited).
 // The follower then cannot tell whether the entry's results are large on the
@@ -43,7 +43,7 @@ func acceptIndexes(group []byte) []byte {
 	return marked
 }
 
-// acceptsIndexes says whether a group, which has been decoded, is marked.
+// acceptsIndexes reports whether a group, which has been decoded, is marked.
 func acceptsIndexes(group []byte) bool {
 	_, n := binary.Uvarint(group[1:])
 	return n > 1 && group[n] == 0

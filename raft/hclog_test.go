@@ -45,13 +45,13 @@ func TestHclog_LogsAnUnreachableMemberOnce(t *testing.T) {
 		})
 	}
 	c.isolate(3, []uint64{1, 2}, true)
-	wantLogged("member does not answer")
+	wantLogged("member does not respond")
 	for range 60 {
 		c.members[1].write(t, "x")
 	}
 	c.isolate(3, []uint64{1, 2}, false)
-	wantLogged("member answers again")
-	if n := log.count("member does not answer"); n != 1 {
+	wantLogged("member responds again")
+	if n := log.count("member does not respond"); n != 1 {
 		t.Errorf("logged %d times", n)
 	}
 	// hraft logs an error for each message that was lost when the link was cut,

@@ -23,7 +23,7 @@ type leadership struct {
 	lost  chan struct{} // closed when the period is over
 }
 
-// isReady says whether the leader has applied an entry of its own term.
+// isReady reports whether the leader has applied an entry of its own term.
 func (l *leadership) isReady() bool {
 	if l == nil {
 		return false
@@ -122,7 +122,7 @@ const barrierTimeout = 10
 //
 // A leader whose barrier is refused would keep the others from electing one that
 // can commit. So the barrier is proposed again for a while, and then the member
-// ends.
+// stops.
 func (n *Node) becomeLeader() {
 	l := n.leadership.begin()
 	for began := time.Now(); ; {
@@ -190,7 +190,7 @@ func (n *Node) awaitOwnLeadership(ctx context.Context) (*leadership, error) {
 
 // RunAsLeader calls fn with its term each time this member has become the
 // leader and has applied everything that was committed before. The context of
-// fn ends when leadership is lost, when the node stops, and with ctx. If fn
+// fn is canceled when leadership is lost, when the node stops, and with ctx. If fn
 // returns an error while the member leads, RunAsLeader returns it; after nil it
 // waits for the next leadership. Otherwise it returns ctx's error or
 // ErrStopped.

@@ -54,7 +54,7 @@ func (l *lifecycle) checkRunning() error {
 	}
 }
 
-// stoppedError is the answer to requests that come too late.
+// stoppedError is the error of requests that come too late.
 func (l *lifecycle) stoppedError() error {
 	switch err := l.failed(); {
 	case err == nil:
@@ -66,7 +66,7 @@ func (l *lifecycle) stoppedError() error {
 	}
 }
 
-// untilStopped returns a context that ends when the node stops, too.
+// untilStopped returns a context that is canceled when the node stops, too.
 func (l *lifecycle) untilStopped(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	release := context.AfterFunc(l.callCtx, cancel)

@@ -51,7 +51,7 @@ type Machine interface {
 	Checkpoint(index uint64) (Checkpoint, error)
 
 	// PrepareCheckpoint reads what a Checkpoint wrote, and changes nothing yet;
-	// entries are applied meanwhile. It fails if the data is damaged, older
+	// entries are applied meanwhile. It fails if the data is corrupt, older
 	// than the machine or made for another one, or if the disk is full.
 	PrepareCheckpoint(from io.Reader) (PreparedCheckpoint, error)
 }

@@ -41,14 +41,14 @@ func (n *Node) AddLearner(ctx context.Context, member uint64, address string) er
 }
 
 // Promote makes a learner a voter. ErrWrongMember: there is no such learner.
-// ErrLearnerNotReady: it does not answer, or lacks too much of the log.
+// ErrLearnerNotReady: it does not respond, or lacks too much of the log.
 func (n *Node) Promote(ctx context.Context, member uint64) error {
 	return n.membership.change(ctx, promote, member, "")
 }
 
 // Remove removes a member forever: its id must not be used again. A leader
 // transfers leadership first. ErrWrongMember: there is no such member.
-// ErrQuorumLoss: of the remaining voters no majority answers.
+// ErrQuorumLoss: no majority of the remaining voters responds.
 func (n *Node) Remove(ctx context.Context, member uint64) error {
 	return n.membership.change(ctx, remove, member, "")
 }
@@ -181,10 +181,10 @@ func (m *membership) submitChange(ctx context.Context, op changeKind, member uin
 }
 
 // awaitChange waits for a change that was passed to hraft. The next change can
-// begin when hraft has answered, even if this caller has gone.
+// begin when hraft has responded, even if this caller has gone.
 func (m *membership) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint64, error) {
 	done := make(chan error, 1)
-	go func() { // nobody waits for it: hraft may never answer once it stops
+	go func() { // nobody waits for it: hraft may never respond once it stops
 		defer m.endChange()
 		done <- f.Error()
 	}()
@@ -244,7 +244,7 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	defer cancel()
 	last, err := m.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
 	if err != nil {
-		return fmt.Errorf("%w: %s does not answer: %v", ErrLearnerNotReady, s.ID, err)
+		return fmt.Errorf("%w: %s does not respond: %v", ErrLearnerNotReady, s.ID, err)
 	}
 	own := m.status()
 	if last+promoteLag < own.Commit || last+1 < own.First || m.transport.AwaitReplicated(ctx, own.Term, own.Commit, 1, s.ID) != nil {
@@ -253,11 +253,11 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	return nil
 }
 
-// checkQuorumWithout returns nil if a majority of the other voters answers, and has
+// checkQuorumWithout returns nil if a majority of the other voters responds, and has
 // everything that is committed.
 func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
 	voters, self := 0, 0
-	var answering []hraft.ServerID // without this member
+	var responding []hraft.ServerID // without this member
 	indexes := m.lastIndexes(ctx)
 	for _, s := range m.servers() {
 		if s.Suffrage != hraft.Voter || s.ID == id {
@@ -267,19 +267,19 @@ func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) 
 		if _, ok := indexes[s.ID]; s.ID == m.id {
 			self++
 		} else if ok {
-			answering = append(answering, s.ID)
+			responding = append(responding, s.ID)
 		}
 	}
 	needed := voters/2 + 1 - self
 	if needed <= 0 {
 		return nil
 	}
-	if len(answering) < needed {
-		return fmt.Errorf("%w: without %s, %d of %d voters answer", ErrQuorumLoss, id, self+len(answering), voters)
+	if len(responding) < needed {
+		return fmt.Errorf("%w: without %s, %d of %d voters respond", ErrQuorumLoss, id, self+len(responding), voters)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*m.config.ElectionTimeout)
 	defer cancel()
-	if m.transport.AwaitReplicated(ctx, m.raft.CurrentTerm(), m.commitIndex(), needed, answering...) != nil {
+	if m.transport.AwaitReplicated(ctx, m.raft.CurrentTerm(), m.commitIndex(), needed, responding...) != nil {
 		return fmt.Errorf("%w: without %s, a majority needs a voter that is still catching up", ErrQuorumLoss, id)
 	}
 	return nil

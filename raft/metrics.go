@@ -39,7 +39,7 @@ func newMetrics(gauges []prometheus.Collector) *metrics {
 		}),
 		written:         counter("etcd_disk_wal_write_bytes_total", "Bytes written to the raft log."),
 		leaderChanges:   counter("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen."),
-		proposalsFailed: counter("etcd_server_proposals_failed_total", "Proposals that ended with an error."),
+		proposalsFailed: counter("etcd_server_proposals_failed_total", "Proposals that failed."),
 		readsFailed:     counter("etcd_server_read_indexes_failed_total", "Linearizable reads that found no leader, or none in time."),
 		snapshots:       counter("cleat_raft_snapshots_total", "Snapshots taken, each of which truncates the raft log."),
 		labels:          counter("cleat_raft_labels_total", "Deprecated: use cleat_raft_snapshots_total."),
@@ -80,7 +80,7 @@ func (n *Node) gauges() []prometheus.Collector {
 			func() float64 { return float64(n.commitIndex()) }),
 		gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.",
 			func() float64 { return float64(n.progress.applied.Load()) }),
-		gauge("etcd_server_proposals_pending", "Proposals that wait for an answer.",
+		gauge("etcd_server_proposals_pending", "Proposals in flight.",
 			func() float64 { return float64(n.queue.pending()) }),
 		gauge("cleat_raft_leader_uncommitted_seconds", "Time for which this member has led without committing an entry of its term; 0 otherwise.", func() float64 {
 			if l, _ := n.leadership.current(); l != nil && !l.isReady() {

@@ -15,7 +15,7 @@ import (
 // The Node closes its Network when it stops, and when Open fails.
 type Network interface {
 	// Dial opens a stream for raft's messages to a member. It fails if another
-	// member answers at the address; member 0 accepts any. A connection that is
+	// member listens at the address; member 0 accepts any. A connection that is
 	// an [ExpiringConn] is replaced in time.
 	Dial(ctx context.Context, member uint64, address string) (net.Conn, error)
 
@@ -31,10 +31,10 @@ type Network interface {
 
 	// SendCheckpoint passes a checkpoint to that member's
 	// [Node.ReceiveCheckpoint] and returns its error. It is aborted when ctx
-	// ends.
+	// is done.
 	SendCheckpoint(ctx context.Context, member uint64, address string, state io.WriterTo) error
 
-	// Close ends all communication. Replies that this member has sent still
+	// Close closes all connections. Replies that this member has sent still
 	// arrive.
 	Close() error
 }

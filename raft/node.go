@@ -47,7 +47,7 @@ type Node struct {
 }
 
 // Open starts the member from Config.Dir. It refuses a directory with which the
-// member would lose data, and names the file and the numbers: damage, the other
+// member would lose data, and names the file and the numbers: corruption, the other
 // kind of log store, a missing log or vote, and a machine that is older than
 // the snapshot or newer than the log.
 //
@@ -192,7 +192,7 @@ func (n *Node) start() {
 	n.asyncWrites.Store(true)
 	n.work.Go(n.watchLeadership)
 	n.work.Go(n.watchLeaderChanges)
-	go n.handleRefusals() // hraft may never answer it
+	go n.handleRefusals() // hraft may never complete its futures
 	n.work.Go(n.submitQueued)
 	n.work.Go(n.snapshots.takeSnapshots)
 	n.calls.Go(func() { n.reads.localReads.serve(n.stopping, n.reads.confirmReadIndex) })
@@ -232,13 +232,13 @@ func (n *Node) electSoleVoter() {
 	}
 }
 
-// writesAsync says whether this member leads others. A sole voter has nobody to
+// writesAsync reports whether this member leads others. A sole voter has nobody to
 // send to during a write.
 func (n *Node) writesAsync() bool {
 	return n.asyncWrites.Load() && n.raft.State() == hraft.Leader && !n.isSoleVoter()
 }
 
-// fail ends this member: it acknowledges nothing from now on. The first error
+// fail stops this member: it acknowledges nothing from now on. The first error
 // is the one that is reported.
 func (n *Node) fail(err error) {
 	if !n.failure.CompareAndSwap(nil, &err) {
@@ -255,7 +255,7 @@ func (n *Node) fail(err error) {
 	go n.config.Fatal(err)
 }
 
-// closeNetwork ends the communication with other members.
+// closeNetwork closes the connections to other members.
 func (n *Node) closeNetwork() error {
 	switch {
 	case n.transport != nil:

@@ -25,9 +25,9 @@ import (
 // written before the previous one is applied. If applying is slow,
 // maxSubmittedGroups pauses the queue.
 //
-// The apply goroutine answers the callers (complete). Of hraft's own answers
+// The apply goroutine returns the results (complete). Of hraft's own responses
 // only errors matter, and handleRefusals waits for them. The goroutine that
-// removes a group from submitted answers it, so each is answered once.
+// removes a group from submitted completes it, so each is completed once.
 const maxSubmittedGroups = 3
 
 // proposal is one command and its caller. done gets one outcome and has room
@@ -50,7 +50,7 @@ type outcome struct {
 type group struct {
 	proposals  []*proposal
 	data       []byte // of the entry; the address of its first byte identifies the entry when it is applied
-	index      uint64 // of the entry; set by the apply goroutine before it answers
+	index      uint64 // of the entry; set by the apply goroutine before it completes the group
 	committing bool   // under proposalQueue.mu: submitted, and not yet committed
 }
 
@@ -58,17 +58,17 @@ type group struct {
 // groups that are submitted.
 type proposalQueue struct {
 	wake    chan struct{} // holds one: nextGroup may have a group
-	drained chan struct{} // closed once closed is set and all proposals are answered
+	drained chan struct{} // closed once closed is set and all proposals are completed
 	large   int           // an entry's results are large above this
 
 	mu            sync.Mutex // protects everything below
 	queued        []*proposal
 	committing    bool          // a group is submitted, and not yet committed
-	submitted     []*group      // not answered yet, oldest first
+	submitted     []*group      // not completed yet, oldest first
 	closed        error         // why new proposals are refused, for good
 	drainedClosed bool          // drained is closed
 	paused        bool          // new proposals are refused until resume
-	idle          chan struct{} // if set, closed once all proposals are answered
+	idle          chan struct{} // if set, closed once all proposals are completed
 }
 
 func newProposalQueue() *proposalQueue {
@@ -113,7 +113,7 @@ func (q *proposalQueue) refusalLocked(barrier bool) error {
 }
 
 // pause refuses new proposals until resume. The channel is closed when all
-// earlier ones are answered.
+// earlier ones are completed.
 func (q *proposalQueue) pause() <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -163,7 +163,7 @@ func (q *proposalQueue) nextGroup() *group {
 	return q.newGroupLocked(first)
 }
 
-// withdraw returns the outcome for a caller whose context has ended.
+// withdraw returns the outcome for a caller whose context is done.
 func (q *proposalQueue) withdraw(p *proposal, cause error) outcome {
 	q.mu.Lock()
 	if i := slices.Index(q.queued, p); i >= 0 {
@@ -203,7 +203,7 @@ func (q *proposalQueue) committed(data []byte) *group {
 	return nil
 }
 
-// complete answers the proposals of an applied group with their results.
+// complete delivers the results of an applied group to its proposals.
 func (q *proposalQueue) complete(g *group, results [][]byte, term uint64) {
 	if !q.take(g) {
 		return
@@ -220,7 +220,7 @@ func (q *proposalQueue) complete(g *group, results [][]byte, term uint64) {
 	}
 }
 
-// fail answers the proposals of a group that hraft refused or lost.
+// fail fails the proposals of a group that hraft refused or lost.
 func (q *proposalQueue) fail(g *group, err error) {
 	if !q.take(g) {
 		return
@@ -230,7 +230,7 @@ func (q *proposalQueue) fail(g *group, err error) {
 	}
 }
 
-// take removes a group. Only the caller that gets true may answer its
+// take removes a group. Only the caller that gets true may complete its
 // proposals.
 func (q *proposalQueue) take(g *group) bool {
 	q.mu.Lock()
@@ -258,7 +258,7 @@ func (q *proposalQueue) close(reason error) {
 	q.checkDrainedLocked()
 }
 
-// abort refuses new proposals and answers all others: queued ones with reason,
+// abort refuses new proposals and fails all others: queued ones with reason,
 // and submitted ones with ErrUnknown and reason.
 func (q *proposalQueue) abort(reason error) {
 	q.close(reason)
@@ -275,14 +275,14 @@ func (q *proposalQueue) abort(reason error) {
 	}
 }
 
-// hasQueued says whether proposals wait for the next entry.
+// hasQueued reports whether proposals wait for the next entry.
 func (q *proposalQueue) hasQueued() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.queued) > 0
 }
 
-// pending counts the proposals that are not answered yet.
+// pending counts the proposals that are not completed yet.
 func (q *proposalQueue) pending() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -112,27 +112,27 @@ type submission struct {
 }
 
 const (
-	// refusalDelay is how late the answer to a refused proposal may come.
+	// refusalDelay is how late a refused proposal may fail.
 	refusalDelay = 10 * time.Millisecond
 	// maxUnchecked is more groups than are committed in that time.
 	maxUnchecked = 1024
 )
 
-// handleRefusals answers the proposals that hraft refused or lost. Futures
+// handleRefusals fails the proposals that hraft refused or lost. Futures
 // complete in the order of their submission, or at once. After a forced stop
-// hraft never completes some of them; Shutdown has answered their callers by
+// hraft never completes some of them; Shutdown has failed their proposals by
 // then, and does not wait for this goroutine.
 //
 // It looks at a few milliseconds' futures at once. If it woke up for each, it would run
-// before the goroutines that write a lone proposal and answer its caller.
+// before the goroutines that write a lone proposal and wake its caller.
 func (n *Node) handleRefusals() {
 	for {
 		select {
 		case s := <-n.submitted:
 			time.Sleep(refusalDelay) // see above
-			n.answerRefusal(s)
+			n.failIfRefused(s)
 			for range len(n.submitted) {
-				n.answerRefusal(<-n.submitted)
+				n.failIfRefused(<-n.submitted)
 			}
 		case <-n.raftStopped:
 			return
@@ -140,7 +140,7 @@ func (n *Node) handleRefusals() {
 	}
 }
 
-func (n *Node) answerRefusal(s submission) {
+func (n *Node) failIfRefused(s submission) {
 	if err := s.future.Error(); err != nil {
 		n.queue.fail(s.group, proposalError(err))
 	}
@@ -168,7 +168,7 @@ func (n *Node) submitQueued() {
 // of its own term.
 const groupVersion = 1
 
-var errGroup = errors.New("damaged group of commands")
+var errGroup = errors.New("corrupt group of commands")
 
 func encodeGroup(proposals []*proposal) []byte {
 	count, size := 0, 1+binary.MaxVarintLen64

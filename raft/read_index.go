@@ -21,7 +21,7 @@ import (
 //
 //  1. The leader has applied an entry of its own term. Before that its commit
 //     index may lack what its predecessor acknowledged.
-//  2. The leader notes its commit index as the read index: everything that was
+//  2. The leader records its commit index as the read index: everything that was
 //     acknowledged is at or below it.
 //  3. The leader confirms, after step 2, that it still leads. A deposed leader
 //     does not know newer commits. Concurrent readers share the calls to the
@@ -120,7 +120,7 @@ func (r *reader) readIndex(ctx context.Context, l *leadership) (readPoint, error
 	return r.awaitBatch(ctx, r.localReads.join())
 }
 
-// confirmReadIndex notes the commit index and then confirms that this member
+// confirmReadIndex records the commit index and then confirms that this member
 // led when it did.
 //
 // It asks the other voters for their terms: if a majority is still in the
@@ -140,7 +140,7 @@ func (r *reader) confirmReadIndex() (readPoint, error) {
 }
 
 // hedgeDelay is how long confirmTerm waits for a voter before it asks the
-// others, too. A healthy one answers many times faster.
+// others, too. A healthy one responds many times faster.
 const hedgeDelay = 5 * time.Millisecond
 
 // confirmTerm returns nil if a majority of the voters has been in term since
@@ -148,7 +148,7 @@ const hedgeDelay = 5 * time.Millisecond
 // all others when one of them is slow or in another term.
 func (r *reader) confirmTerm(ctx context.Context, term uint64) error {
 	voters, inTerm, others := r.countVoters(term, 0)
-	answers := make(chan uint64, len(others))
+	responses := make(chan uint64, len(others))
 	ask := func(members []uint64) {
 		for _, member := range members {
 			r.calls.Go(func() {
@@ -156,7 +156,7 @@ func (r *reader) confirmTerm(ctx context.Context, term uint64) error {
 				if err != nil || now != term {
 					member = 0
 				}
-				answers <- member
+				responses <- member
 			})
 		}
 	}
@@ -167,7 +167,7 @@ func (r *reader) confirmTerm(ctx context.Context, term uint64) error {
 	defer hedge.Stop()
 	for waiting := len(others); inTerm <= voters/2 && waiting > 0; {
 		select {
-		case member := <-answers:
+		case member := <-responses:
 			waiting--
 			if member != 0 {
 				inTerm++

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrSalvaging is the ErrStopped of a node with Config.Salvage. The text of an error
-// that wraps it says whether the machine has the whole log.
+// that wraps it reports whether the machine has the whole log.
 var ErrSalvaging error = salvagingError{}
 
 type salvagingError struct{}
@@ -44,5 +44,5 @@ func (n *Node) openForSalvage() error {
 	if err := n.openRaft(); err != nil {
 		return err
 	}
-	return n.raft.Shutdown().Error() // it still answers Status and Members
+	return n.raft.Shutdown().Error() // it still serves Status and Members
 }

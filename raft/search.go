@@ -20,7 +20,7 @@ import (
 //   - an address that one of those knows, because the only member that everybody
 //     finds may lack the entries to be elected.
 //
-// It notes the address of each member that responds, and announces its own there.
+// It records the address of each member that responds, and announces its own there.
 // Addresses that it reports for other members are only queried, never trusted.
 //
 // A majority may elect a leader before the only member with the new addresses has

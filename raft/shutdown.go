@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// stopTimeout limits each step of a stop after all proposals are answered. Only
+// stopTimeout limits each step of a stop after all proposals are completed. Only
 // a machine or a disk that hangs takes longer.
 const stopTimeout = 5 * time.Second
 
 // Shutdown stops the member in order. It transfers leadership, if another voter
 // can take over, and the waiting proposals follow it there. New requests fail
-// with ErrStopped. Submitted proposals are applied and answered as long as ctx
+// with ErrStopped. Submitted proposals are applied and completed as long as ctx
 // allows, and get ErrUnknown after that. Then hraft stops and the files are
 // closed. When Shutdown returns nil the machine is not called any more. A
 // second call waits for the first.
@@ -32,7 +32,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if n.config.Network != nil {
 		n.leaveGracefully(ctx)
 	}
-	// This also ends the functions that RunAsLeader runs: their further
+	// This also cancels the functions that RunAsLeader runs: their further
 	// proposals would only delay the others.
 	n.halt()
 	n.queue.close(ErrStopped)
@@ -40,13 +40,13 @@ func (n *Node) stop(ctx context.Context) error {
 	case <-n.queue.drained:
 	case <-ctx.Done():
 	}
-	// A stopped hraft answers nothing, so the remaining proposals are answered
+	// A stopped hraft completes no futures, so the remaining proposals fail
 	// before.
 	n.queue.abort(n.stoppedError())
 	if err := withTimeout(stopTimeout, func() error { n.calls.Wait(); return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
-	// hraft's messages to other members would only delay its end.
+	// hraft's messages to other members would only delay its shutdown.
 	if err := n.closeNetwork(); err != nil {
 		n.config.Logger.Warn("raft: network not closed", "err", err)
 	}
@@ -75,7 +75,7 @@ func (n *Node) stop(ctx context.Context) error {
 }
 
 // leaveGracefully accepts no more proposals, transfers leadership, and waits
-// until this member's own proposals are answered, here or by the next leader,
+// until this member's own proposals are completed, here or by the next leader,
 // and those that other members have forwarded.
 func (n *Node) leaveGracefully(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*n.config.ElectionTimeout)
@@ -92,7 +92,7 @@ func (n *Node) leaveGracefully(ctx context.Context) {
 }
 
 // withTimeout stops waiting for do after a while: a disk that hangs blocks
-// hraft's main loop, and the process must be able to end.
+// hraft's main loop, and the process must be able to exit.
 func withTimeout(timeout time.Duration, do func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- do() }()
@@ -104,7 +104,7 @@ func withTimeout(timeout time.Duration, do func() error) error {
 	}
 }
 
-// inFlight counts the calls that must end before a stop can continue. The zero
+// inFlight counts the calls that must return before a stop can continue. The zero
 // value is ready for use.
 type inFlight struct {
 	mu     sync.Mutex
@@ -113,7 +113,7 @@ type inFlight struct {
 	idle   chan struct{} // made by close; closed once no call is in flight
 }
 
-// start counts a call, which must end with done. It returns false after close.
+// start counts a call, which must call done. It returns false after close.
 func (c *inFlight) start() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -131,7 +131,7 @@ func (c *inFlight) done() {
 	c.checkIdleLocked()
 }
 
-// close refuses new calls. The channel is closed when all others have ended. It
+// close refuses new calls. The channel is closed when all others have returned. It
 // may be called once.
 func (c *inFlight) close() (idle <-chan struct{}) {
 	c.mu.Lock()

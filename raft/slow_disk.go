@@ -10,7 +10,7 @@ import (
 // How a slow disk affects leadership.
 //
 // A log write that hangs blocks hraft's main loop, in which a leader would
-// notice that its followers do not answer. Its heartbeats continue on other
+// notice that its followers do not respond. Its heartbeats continue on other
 // goroutines, so it would stay the leader and commit nothing. Therefore a
 // member sends nothing to the others while a write takes longer than the
 // election timeout, and they elect another leader.
@@ -76,7 +76,7 @@ func (n *Node) watchLogWrites() {
 	}
 }
 
-// diskSlow says whether this member leads and its disk delays the cluster.
+// diskSlow reports whether this member leads and its disk delays the cluster.
 func (n *Node) diskSlow() bool {
 	l, _ := n.leadership.current()
 	return l.isReady() && n.store.Log.MeanWriteLatency() > n.config.ElectionTimeout/slowFraction

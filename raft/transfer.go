@@ -14,7 +14,7 @@ import (
 
 // TransferLeadership makes a voter the leader; 0 chooses the one with the
 // longest log. Any member may be asked. It returns nil when this member knows
-// the new leader. No proposal is lost: earlier ones are answered first, and
+// the new leader. No proposal is lost: earlier ones are completed first, and
 // later ones wait for the next leader.
 //
 // ErrWrongMember: there is no such voter. ErrNoLeader: the leader did not
@@ -132,7 +132,7 @@ func (m *membership) startElectionAt(ctx context.Context, l *leadership, success
 	ctx, cancel := context.WithTimeout(ctx, m.config.ElectionTimeout)
 	defer cancel()
 	failed := make(chan error, 1)
-	go func() { // nobody waits for it: it ends with the message's timeout, or the network
+	go func() { // nobody waits for it: it returns at the message's timeout, or when the network closes
 		if err := m.transport.StartElection(successor.ID, successor.Address); err != nil {
 			failed <- err
 		}
@@ -149,7 +149,7 @@ func (m *membership) startElectionAt(ctx context.Context, l *leadership, success
 	}
 }
 
-// successor returns the voter with the longest log that answers, or the wanted
+// successor returns the voter with the longest log that responds, or the wanted
 // one.
 func (m *membership) successor(ctx context.Context, to uint64) (hraft.Server, error) {
 	var best hraft.Server
@@ -164,7 +164,7 @@ func (m *membership) successor(ctx context.Context, to uint64) (hraft.Server, er
 		}
 	}
 	if best.ID == "" {
-		return best, fmt.Errorf("%w: no voter to hand leadership to answers", ErrWrongMember)
+		return best, fmt.Errorf("%w: no voter that could take over leadership responds", ErrWrongMember)
 	}
 	return best, nil
 }

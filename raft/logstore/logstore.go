@@ -51,7 +51,7 @@ type Options struct {
 	Logger      hclog.Logger
 }
 
-// Open opens a log store. Its errors name the file that is damaged.
+// Open opens a log store. Its errors name the file that is corrupt.
 func Open(o Options) (Store, error) {
 	if o.Disk == nil {
 		o.Disk = new(OS)
@@ -96,12 +96,12 @@ func openError(path string, err error) error {
 }
 
 // CatchPanic returns a panic of do as an error, and so a read beyond the end of
-// a file that was cut short: this is how bbolt reports a damaged file.
+// a file that was cut short: this is how bbolt reports a corrupt file.
 func CatchPanic(do func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("damaged or unusable: %v", p)
+			err = fmt.Errorf("corrupt or unusable: %v", p)
 		}
 	}()
 	return do()

@@ -202,7 +202,7 @@ func (s segmentFiles) openTruncated(info types.SegmentInfo) (types.SegmentReader
 		return nil, s.named(info, err)
 	}
 	if last := w.LastIndex(); last < info.MaxIndex {
-		err := fmt.Errorf("damaged: ends at entry %d, not at %d", last, info.MaxIndex)
+		err := fmt.Errorf("corrupt: ends at entry %d, not at %d", last, info.MaxIndex)
 		return nil, errors.Join(s.named(info, err), w.Close())
 	}
 	return w, nil
@@ -236,7 +236,7 @@ func (s segmentFiles) isEmpty(name string) (bool, error) {
 	return isZero(header[:]), errors.Join(err, f.Close())
 }
 
-// sealed says whether raft-wal takes a segment for sealed, and which of its
+// sealed reports whether raft-wal takes a segment for sealed, and which of its
 // entries is the last that is whole.
 func (s segmentFiles) sealed(info types.SegmentInfo) (sealed bool, last uint64, err error) {
 	w, err := s.Filer.RecoverTail(info)

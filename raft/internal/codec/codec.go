@@ -11,7 +11,7 @@ import (
 )
 
 // ErrMessage is the error of a message that cannot be decoded.
-var ErrMessage = errors.New("raft: damaged message")
+var ErrMessage = errors.New("raft: corrupt message")
 
 // Decoder reads values from the front of Rest. When one is missing or malformed
 // it sets Bad, which the caller must check before it uses any of them.
@@ -20,6 +20,7 @@ type Decoder struct {
 	Bad  bool
 }
 
+// Uvarint reads an unsigned integer.
 func (d *Decoder) Uvarint() uint64 {
 	v, rest, ok := CutUvarint(d.Rest)
 	if !ok {
@@ -30,6 +31,7 @@ func (d *Decoder) Uvarint() uint64 {
 	return v
 }
 
+// Byte reads one byte.
 func (d *Decoder) Byte() byte {
 	if len(d.Rest) == 0 {
 		d.Bad = true
@@ -40,6 +42,7 @@ func (d *Decoder) Byte() byte {
 	return b
 }
 
+// Varint reads a signed integer.
 func (d *Decoder) Varint() int64 {
 	v, n := binary.Varint(d.Rest)
 	if n <= 0 {
@@ -50,6 +53,7 @@ func (d *Decoder) Varint() int64 {
 	return v
 }
 
+// Text reads a text, and copies it.
 func (d *Decoder) Text() string { return string(d.Bytes()) }
 
 // Bytes returns a part of the message, without a copy.
@@ -64,6 +68,7 @@ func (d *Decoder) Bytes() []byte {
 	return b
 }
 
+// AppendUvarints appends unsigned integers.
 func AppendUvarints(to []byte, values ...uint64) []byte {
 	for _, v := range values {
 		to = binary.AppendUvarint(to, v)
@@ -71,12 +76,15 @@ func AppendUvarints(to []byte, values ...uint64) []byte {
 	return to
 }
 
+// EncodeNumber returns a message of one unsigned integer.
 func EncodeNumber(v uint64) []byte { return binary.AppendUvarint(nil, v) }
 
+// AppendText appends a text after its length.
 func AppendText[T string | []byte](to []byte, text T) []byte {
 	return append(binary.AppendUvarint(to, uint64(len(text))), text...)
 }
 
+// CutUvarint splits an unsigned integer off the front of data.
 func CutUvarint(data []byte) (value uint64, rest []byte, ok bool) {
 	value, n := binary.Uvarint(data)
 	if n <= 0 {

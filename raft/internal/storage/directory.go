@@ -93,7 +93,7 @@ type storedState struct {
 
 // checkConsistency checks that log, vote, snapshot and machine fit together. It
 // also reads every entry after the snapshot, because hraft panics when it finds
-// a damaged one.
+// a corrupt one.
 func checkConsistency(c *Config, log *Log, stable *VoteStore, snapshots *SnapshotStore, applied uint64) error {
 	t := storedState{applied: applied, votePath: stable.path, installed: snapshots.installation.emptyLogExpected}
 	var err error

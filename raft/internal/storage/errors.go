@@ -14,7 +14,7 @@ import (
 // Package raft exports and documents these.
 var (
 	ErrWrongMember = errors.New("raft: wrong member")
-	ErrDamaged     = errors.New("raft: damaged directory")
+	ErrDamaged     = errors.New("raft: corrupt directory")
 	ErrDiverged    = errors.New("raft: this member has diverged from the cluster")
 	ErrFormat      = errors.New("raft: unknown format")
 	ErrRecovering  = errors.New("raft: unfinished recovery")

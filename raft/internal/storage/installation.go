@@ -74,7 +74,7 @@ func (i *Installation) Hold(p PreparedCheckpoint, release func()) {
 	}
 }
 
-// Start notes durably that the held checkpoint is being installed.
+// Start records durably that the held checkpoint is being installed.
 func (i *Installation) Start(meta *hraft.SnapshotMeta) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -135,7 +135,7 @@ func (i *Installation) discardLocked() error {
 	return err
 }
 
-// removeIntent notes that the installation did not take place.
+// removeIntent records that the installation did not take place.
 func (i *Installation) removeIntent() error {
 	if err := i.disk.Remove(i.intentPath); err != nil {
 		return fmt.Errorf("remove %s: %w", i.intentPath, err)
@@ -143,7 +143,7 @@ func (i *Installation) removeIntent() error {
 	return nil
 }
 
-// finish notes that the machine and the snapshot are durable.
+// finish records that the machine and the snapshot are durable.
 func (i *Installation) finish() error {
 	if err := i.disk.Rename(i.intentPath, i.donePath); err != nil {
 		return fmt.Errorf("rename %s: %w", i.intentPath, err)
@@ -151,7 +151,7 @@ func (i *Installation) finish() error {
 	return nil
 }
 
-// logEmptied notes that the log is about to be empty after a snapshot.
+// logEmptied records that the log is about to be empty after a snapshot.
 func (i *Installation) logEmptied(meta *hraft.SnapshotMeta) error {
 	if err := i.disk.WriteFile(i.donePath, encodeSnapshot(meta)); err != nil {
 		return fmt.Errorf("write %s: %w", i.donePath, err)

@@ -249,7 +249,7 @@ func (r *Log) verify(index uint64, l *hraft.Log, sum []byte) error {
 	case len(sum) > 0 && sum[0] > checksumVersion:
 		return FormatError(fmt.Sprintf("raft log %s: entry %d", logstore.FileOf(r.path, index), index), sum[0], checksumVersion)
 	case len(sum) != checksumLen, l.Index != index, binary.LittleEndian.Uint32(sum[1:]) != checksum(l):
-		return fmt.Errorf("raft log %s is damaged: entry %d does not match its checksum", logstore.FileOf(r.path, index), index)
+		return fmt.Errorf("raft log %s is corrupt: entry %d does not match its checksum", logstore.FileOf(r.path, index), index)
 	}
 	return nil
 }
@@ -295,7 +295,7 @@ func (r *Log) countTrailing(first, last uint64) {
 	for ; first <= last; first += step {
 		end := min(first+step-1, last)
 		var l hraft.Log
-		if logstore.CatchPanic(func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }) == nil { // a damaged sample does not matter
+		if logstore.CatchPanic(func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }) == nil { // a corrupt sample does not matter
 			r.sizes.addRange(first, end, int64(end-first+1)*(int64(len(l.Data))+entryOverhead))
 		}
 	}
@@ -310,7 +310,7 @@ func (r *Log) BytesSinceSnapshot() int64 {
 	return r.sizes.total - r.totalAtSnapshot
 }
 
-// MarkSnapshot notes that a snapshot begins.
+// MarkSnapshot records that a snapshot begins.
 func (r *Log) MarkSnapshot() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -23,7 +23,7 @@ func (f *firstIndex) reload(store hraft.LogStore) {
 	f.reloadLocked(store)
 }
 
-// afterWrite notes the first entry of a log that was empty.
+// afterWrite records the first entry of a log that was empty.
 func (f *firstIndex) afterWrite(store hraft.LogStore) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -53,7 +53,7 @@ func (s *entrySizes) bytesAfter(index uint64) int64 {
 	return s.total - s.marks[max(n-1, 0)].total
 }
 
-// fit says whether the log has entries, and all of them fit into maxBytes.
+// fit reports whether the log has entries, and all of them fit into maxBytes.
 func (s *entrySizes) fit(maxBytes int64) bool {
 	return len(s.marks) > 0 && s.total-s.marks[0].total <= maxBytes
 }

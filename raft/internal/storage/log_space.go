@@ -103,6 +103,7 @@ func (r *Log) CheckRoom(request *hraft.AppendEntriesRequest) error {
 	return nil
 }
 
+// ErrCheckpointTooLarge is the error of a checkpoint that does not fit on the disk.
 var ErrCheckpointTooLarge = errors.New("raft: the member's disk has no space for a checkpoint beside its data: delete keys and compact, or free space there")
 
 // LimitCheckpoint returns a reader that fails with ErrCheckpointTooLarge when the

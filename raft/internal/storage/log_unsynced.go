@@ -32,7 +32,7 @@ import (
 // Only a leader's commands are written this way. Configurations and hraft's
 // first entry of a term are written first, because hraft itself acts when they
 // are committed. A member that has lost leadership fsyncs everything before it
-// answers the next leader (Sync), which counts the entries that it has.
+// responds to the next leader (Sync), which counts the entries that it has.
 //
 // newestEntries also keeps the last written entries, because they are read
 // soon: a leader sends them, and a follower applies them.
@@ -94,7 +94,7 @@ func (e *newestEntries) unsyncedEntries() []*hraft.Log {
 	return slices.Clone(e.entries[first-e.entries[0].Index:])
 }
 
-// markSynced notes that the entries up to index are fsynced.
+// markSynced records that the entries up to index are fsynced.
 func (e *newestEntries) markSynced(index uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

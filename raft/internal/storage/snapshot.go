@@ -22,7 +22,7 @@ import (
 
 // SnapshotStore is hraft's snapshot store. The machine keeps the state on disk,
 // so a snapshot contains no data. It says that the machine is durable up to an
-// index, and what the configuration was there. On disk it is called a label.
+// index, and what the configuration was there. Its file has the suffix ".label".
 //
 // At start hraft never applies entries up to the snapshot's index. So a
 // snapshot is written only after Machine.Persist has returned for that index;
@@ -150,6 +150,7 @@ func (s *SnapshotStore) write(m *hraft.SnapshotMeta) error {
 	return nil
 }
 
+// NewSnapshotMeta returns the metadata of a snapshot. IDs sort by index.
 func NewSnapshotMeta(index, term uint64, configuration hraft.Configuration, configurationIndex uint64) *hraft.SnapshotMeta {
 	return &hraft.SnapshotMeta{
 		Version: 1,
@@ -225,12 +226,12 @@ func (s *SnapshotSink) Close() error {
 
 // A snapshot on disk. Integers are uvarints, and strings have their length
 // before them. Later versions keep the checksum, which tells a newer version from
-// a damaged one.
+// a corrupt one.
 //
 //	version 1 | index | term | configuration index | count × (suffrage | id | address) | crc32c, 4 bytes little endian
 const snapshotVersion = 1
 
-var errSnapshotDamaged = errors.New("damaged")
+var errSnapshotCorrupt = errors.New("corrupt")
 
 func encodeSnapshot(m *hraft.SnapshotMeta) []byte {
 	data := []byte{snapshotVersion}
@@ -250,7 +251,7 @@ func encodeSnapshot(m *hraft.SnapshotMeta) []byte {
 
 func decodeSnapshot(data []byte) (*hraft.SnapshotMeta, error) {
 	if len(data) < 5 || binary.LittleEndian.Uint32(data[len(data)-4:]) != crc32.Checksum(data[:len(data)-4], crcTable) {
-		return nil, fmt.Errorf("%w: checksum", errSnapshotDamaged)
+		return nil, fmt.Errorf("%w: checksum", errSnapshotCorrupt)
 	}
 	if data[0] > snapshotVersion {
 		return nil, FormatError("it", data[0], snapshotVersion)
@@ -268,7 +269,7 @@ func decodeSnapshot(data []byte) (*hraft.SnapshotMeta, error) {
 		}
 	}
 	if r.Bad || len(r.Rest) != 0 {
-		return nil, fmt.Errorf("%w: contents", errSnapshotDamaged)
+		return nil, fmt.Errorf("%w: contents", errSnapshotCorrupt)
 	}
 	return m, nil
 }

@@ -26,7 +26,7 @@ import (
 //
 // The first byte is the format's version behind a mark with which hraft's own
 // messages do not begin; those have streams of their own. hraft would encode
-// entries with msgpack, which took a tenth of the processor time that a lone
+// entries with msgpack, which took a tenth of the CPU time that a lone
 // write costs each member.
 const entriesMark = 0xe1
 

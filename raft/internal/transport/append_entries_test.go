@@ -94,7 +94,7 @@ func TestAppendEntries_LimitsTheirNumber(t *testing.T) {
 	for range maxEntries + 1 {
 		r.Entries = append(r.Entries, &hraft.Log{})
 	}
-	if _, err := decodeEntries(encodeEntries(nil, r)[4:]); !errors.Is(err, codec.ErrMessage) || !strings.Contains(err.Error(), "damaged") {
+	if _, err := decodeEntries(encodeEntries(nil, r)[4:]); !errors.Is(err, codec.ErrMessage) || !strings.Contains(err.Error(), "corrupt") {
 		t.Errorf("err %v", err)
 	}
 }

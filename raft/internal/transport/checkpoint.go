@@ -19,7 +19,7 @@ const (
 	TokenSize = 12
 	// maxCheckpointPause limits the pause after each part of a checkpoint. While
 	// others write, the leader pauses for as long as a part took: both members
-	// would otherwise keep processors and disks so busy that writes wait.
+	// would otherwise keep CPUs and disks so busy that writes wait.
 	maxCheckpointPause = 100 * time.Millisecond
 )
 

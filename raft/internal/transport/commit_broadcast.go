@@ -49,7 +49,7 @@ type follower struct {
 	heartbeatDue *time.Timer // of the last heartbeat; nil: there was none
 }
 
-// NoteCommitted notes an entry that is committed and that this member has fsynced.
+// NoteCommitted records an entry that is committed and that this member has fsynced.
 func (t *Transport) NoteCommitted(committed storage.Position) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
@@ -103,7 +103,7 @@ func (t *Transport) SendCommitTo(id hraft.ServerID) {
 	}
 }
 
-// FollowerWaits notes that callers at a follower wait for proposals, until done
+// FollowerWaits records that callers at a follower wait for proposals, until done
 // is called.
 func (t *Transport) FollowerWaits(id hraft.ServerID) (done func()) {
 	add := func(n int) {
@@ -115,7 +115,7 @@ func (t *Transport) FollowerWaits(id hraft.ServerID) (done func()) {
 	return func() { add(-1) }
 }
 
-// noteReplicated notes what a follower has after its reply to a message.
+// noteReplicated records what a follower has after its reply to a message.
 func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, accepted bool) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()
@@ -149,7 +149,7 @@ func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 	}
 }
 
-// noteSent notes entries that are on their way to a follower.
+// noteSent records entries that are on their way to a follower.
 func (t *Transport) noteSent(id hraft.ServerID, args *hraft.AppendEntriesRequest) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()

@@ -17,7 +17,7 @@
 //   - Heartbeats go through hraft's main loop. On its fast path a heartbeat
 //     that is delayed between two checks can set the term back after an
 //     election, and committed entries of that term could be lost. While the main
-//     loop is busy, the transport answers them (heartbeat.go).
+//     loop is busy, the transport responds to them (heartbeat.go).
 //   - A heartbeat fails at a member of a later term. hraft learns terms only from
 //     replication, which may be stuck in a checkpoint, and would keep leading.
 //   - Followers get the commit index without waiting for the next entries

@@ -8,12 +8,12 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-// How a follower answers heartbeats while its disk is slow.
+// How a follower responds to heartbeats while its disk is slow.
 //
-// hraft's main loop writes entries and answers heartbeats, one after the other.
+// hraft's main loop writes entries and responds to heartbeats, one after the other.
 // With followers whose writes take as long as the election timeout, the leader
-// would lose its lease, and terms would rise without end. So when the main loop
-// is busy, the transport answers a heartbeat itself. It changes nothing in hraft,
+// would lose its lease, and terms would rise indefinitely. So when the main loop
+// is busy, the transport responds to a heartbeat itself. It changes nothing in hraft,
 // and says only what hraft would say: this member still follows that leader in
 // that term.
 
@@ -21,7 +21,7 @@ import (
 // the election timeout.
 const heartbeatWaitFraction = 10
 
-// isHeartbeat says whether a message only tells that the leader is alive.
+// isHeartbeat reports whether a message only tells that the leader is alive.
 func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
 	return a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
@@ -51,10 +51,10 @@ func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
 	}
 }
 
-// answerHeartbeat returns nil if hraft must answer, because the sender is not the
+// respondToHeartbeat returns nil if hraft must respond, because the sender is not the
 // leader that this member follows. A vote is sent only after the term has
 // changed, so no leader is confirmed after this member has voted for another.
-func (t *Transport) answerHeartbeat(request *hraft.AppendEntriesRequest) *hraft.AppendEntriesResponse {
+func (t *Transport) respondToHeartbeat(request *hraft.AppendEntriesRequest) *hraft.AppendEntriesResponse {
 	follower := t.raft()
 	if follower == nil || follower.State() != hraft.Follower {
 		return nil

@@ -94,7 +94,7 @@ func TestHeartbeat_IsAnsweredForTheKnownLeaderOnly(t *testing.T) {
 			"a member beside a leader": {leader, third, term, false},
 		} {
 			request := &hraft.AppendEntriesRequest{RPCHeader: x.from.Header(), Term: x.term}
-			reply := x.at.answerHeartbeat(request)
+			reply := x.at.respondToHeartbeat(request)
 			if (reply != nil) != x.want || reply != nil && (!reply.Success || reply.Term != x.term) {
 				t.Errorf("%s: %+v, want an answer: %v", name, reply, x.want)
 			}

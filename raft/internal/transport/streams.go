@@ -23,7 +23,7 @@ import (
 type streams struct {
 	network Network
 	id      hraft.ServerID
-	serve   func(net.Conn) // serves a stream of entries until it ends
+	serve   func(net.Conn) // serves a stream of entries until it is closed
 
 	mu     sync.Mutex
 	open   map[net.Conn]struct{} // nil once closed
@@ -65,7 +65,7 @@ func (s *streams) Accept() (net.Conn, error) {
 }
 
 // incomingConn is a stream of hraft's messages, or one of entries if it begins
-// with entriesMark. Then hraft's first Read serves it until it ends.
+// with entriesMark. Then hraft's first Read serves it until it is closed.
 type incomingConn struct {
 	net.Conn
 	serve   func(net.Conn)
@@ -223,7 +223,7 @@ func (s *streams) release(target hraft.ServerAddress, idle *entryStream) {
 }
 
 // retryBroken repeats send while it fails because its stream was broken: an
-// idle stream may lead to a process that has ended since, and the member has
+// idle stream may lead to a process that has exited since, and the member has
 // been restarted. Otherwise a vote request or a leadership transfer would be
 // lost, which costs an election timeout. Receiving a message twice does no
 // harm.
@@ -238,7 +238,7 @@ func retryBroken(send func() error) error {
 	return err
 }
 
-// isBroken says whether the other end has closed the stream. A member that was
+// isBroken reports whether the other end has closed the stream. A member that was
 // never reached does not count.
 func isBroken(err error) bool {
 	for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE} {
@@ -293,7 +293,7 @@ const (
 	maxReplyBytes  = 1 << 16 // only an error's text varies in length
 )
 
-// serveEntries answers the requests on a stream of entries until it ends.
+// serveEntries serves the requests on a stream of entries until it is closed.
 func (t *Transport) serveEntries(c net.Conn) {
 	from, replies := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
 	var out []byte
@@ -304,7 +304,7 @@ func (t *Transport) serveEntries(c net.Conn) {
 		}
 		request, err := decodeEntries(message)
 		if err != nil {
-			t.log.Warn("raft: closed a stream with a damaged message", "cause", err)
+			t.log.Warn("raft: closed a stream with a corrupt message", "cause", err)
 			return
 		}
 		reply, err := t.HandleAppendEntries(request, replies)
@@ -352,7 +352,7 @@ func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, rep
 				return nil, net.ErrClosed
 			}
 		case <-busy:
-			if reply := t.answerHeartbeat(request); reply != nil {
+			if reply := t.respondToHeartbeat(request); reply != nil {
 				return reply, nil
 			}
 			busy = nil

@@ -86,7 +86,7 @@ type Transport struct {
 	lastApplied    func() *storage.Position
 	sendCheckpoint func(id hraft.ServerID, address string, c *OutgoingCheckpoint) error
 	currentTerm    func() uint64 // 0 until hraft is started
-	lastHeartbeat  atomic.Int64  // when the transport answered one itself, in Unix nanoseconds
+	lastHeartbeat  atomic.Int64  // when the transport last responded to one itself, in Unix nanoseconds
 
 	unreachableMu sync.Mutex
 	unreachable   map[hraft.ServerID]chan struct{} // closed when a message arrives again
@@ -228,6 +228,7 @@ func (t *Transport) Mute() {
 	}
 }
 
+// Unmute releases the delayed messages.
 func (t *Transport) Unmute() {
 	t.mutedMu.Lock()
 	defer t.mutedMu.Unlock()
@@ -250,7 +251,7 @@ func (t *Transport) awaitUnmuted() {
 	}
 }
 
-// noteReachable notes that a member has answered, or why a heartbeat did not reach it.
+// noteReachable records that a member has responded, or why a heartbeat did not reach it.
 func (t *Transport) noteReachable(id hraft.ServerID, cause error) {
 	t.unreachableMu.Lock()
 	defer t.unreachableMu.Unlock()
@@ -259,13 +260,13 @@ func (t *Transport) noteReachable(id hraft.ServerID, cause error) {
 	case cause == nil && known:
 		close(reachable)
 		delete(t.unreachable, id)
-		t.log.Info("member answers again", "member", string(id))
+		t.log.Info("member responds again", "member", string(id))
 	case cause != nil && !known:
 		t.unreachable[id] = make(chan struct{})
 		select {
 		case <-t.closed: // this member is stopping
 		default:
-			t.log.Warn("member does not answer", "member", string(id), "cause", cause)
+			t.log.Warn("member does not respond", "member", string(id), "cause", cause)
 		}
 	}
 }
@@ -278,7 +279,7 @@ func (t *Transport) IsUnreachable(s hraft.Server) bool {
 	return known
 }
 
-// awaitReachable waits until a member answers again.
+// awaitReachable waits until a member responds again.
 func (t *Transport) awaitReachable(id hraft.ServerID) {
 	t.unreachableMu.Lock()
 	reachable, known := t.unreachable[id]

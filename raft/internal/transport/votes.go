@@ -101,7 +101,7 @@ func acceptUnknownCandidate(voter *hraft.Raft, rpc hraft.RPC) {
 	}
 }
 
-// knownVoter says whether this member's configuration has a voter with the id,
+// knownVoter reports whether this member's configuration has a voter with the id,
 // and otherwise returns another voter.
 func knownVoter(member *hraft.Raft, id []byte) (known bool, other hraft.ServerID) {
 	for _, s := range member.GetConfiguration().Configuration().Servers {
