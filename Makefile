@@ -15,6 +15,9 @@ export PATH    := $(CURDIR)/.build/go/bin:$(PATH):$(CURDIR)/.build/debian/bin
 export GOFLAGS     := -buildvcs=false -trimpath -tags=$(TAGS)
 export CGO_ENABLED := 0
 
+# GO_TEST includes the integration tests, and fails if no test ran.
+GO_TEST := bash packaging/dev/named.sh -tags $(TAGS),integration
+
 # Only root can run the fault tests.
 FAULTY = $(if $(filter 0,$(shell id -u)),faulty)
 
@@ -96,8 +99,9 @@ formatted: toolchain
 .PHONY: check
 check: formatted ## gofmt, vet and staticcheck
 	go vet ./...
+	go vet -tags $(TAGS),integration ./...
 	cd test/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/ tool
-	.build/tools/staticcheck -tags $(TAGS) ./...
+	.build/tools/staticcheck -tags $(TAGS),integration ./...
 	cd internal/bench && go vet ./... && ../../.build/tools/staticcheck ./...
 	cd packaging/image && go vet ./... && ../../.build/tools/staticcheck ./...
 
@@ -118,29 +122,29 @@ lab: setup packages image ## install, start, upgrade, unplug and remove the pack
 .PHONY: faults
 faults: setup build faulty ## break members, disks, clocks and networks for longer than `make test` does, and measure how long writes stop
 	CHECK=1 sh packaging/dev/run-cluster.sh
-	@bash packaging/dev/named.sh ./test/crash -run Kill_ -kills 500
-	@bash packaging/dev/named.sh -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
-	@bash packaging/dev/named.sh -v ./test/faults -for 10m
+	@$(GO_TEST) ./test/crash -run Kill_ -kills 500
+	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
+	@$(GO_TEST) -v ./test/faults -for 10m
 
 .PHONY: fleet
 fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on real members
-	@bash packaging/dev/named.sh ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
+	@$(GO_TEST) ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 
 .PHONY: simulate
 simulate: toolchain ## search for FOR (15m) for a bug, in simulated clusters under faults
-	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run KeepsAllRules -seed 0 -for $(or $(FOR),15m)
+	@$(GO_TEST) -v -timeout 0 ./test/simulation -run KeepsAllRules -seed 0 -for $(or $(FOR),15m)
 
 .PHONY: reach
 reach: toolchain ## measure the statements that a search of FOR (15m) covers, into .build/simulation.cover
-	@bash packaging/dev/named.sh -v -timeout 0 ./test/simulation -run CoversTheCore -seed 0 -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
+	@$(GO_TEST) -v -timeout 0 ./test/simulation -run CoversTheCore -seed 0 -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
 
 .PHONY: mutants
 mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds, and how fast
-	@cd test/simulation && go test -timeout 0 -run Mutants_ -mutants '$(or $(MUTANTS),.)'
+	@cd test/simulation && go test -tags $(TAGS),integration -timeout 0 -run Mutants_ -mutants '$(or $(MUTANTS),.)'
 
 .PHONY: model
 model: setup ## check the Promela model of replication with spin, at its large bounds
-	@bash packaging/dev/named.sh -v ./test/model -large
+	@$(GO_TEST) -v ./test/model -large
 
 .PHONY: dapr
 dapr: build ## run Dapr's state conformance suite on cleat
@@ -153,18 +157,18 @@ vitess: build ## run Vitess' topology suite on cleat
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
 long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## long comparisons with etcd, fleet events, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
-	@bash packaging/dev/named.sh ./test/session -long-leases -all-forms -renewals 100
-	@bash packaging/dev/named.sh ./backup/s3 -run Bucket -minio
-	@bash packaging/dev/named.sh ./test/session -run Bucket -minio
-	@bash packaging/dev/named.sh ./test/compat -every-listener
-	@bash packaging/dev/named.sh ./test/compat -v -run Random -ops 1000000
-	@bash packaging/dev/named.sh -v ./api -run StopsReading -events 1000000
-	@bash packaging/dev/named.sh -v ./daemon -run ThousandsOfLeases -leases 100000
-	@bash packaging/dev/named.sh -v ./daemon -run CertificateRenewal_FailsNoRequest -lives 34
-	@bash packaging/dev/named.sh -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
-	@bash packaging/dev/named.sh -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
-	@bash packaging/dev/named.sh -v ./test/crash -run Join_ -keys 2500000 -value 2048
-	@bash packaging/dev/named.sh ./raft/internal/storage -run IsRefusedOrWhole -every-bit
+	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
+	@$(GO_TEST) ./backup/s3 -run Bucket -minio
+	@$(GO_TEST) ./test/session -run Bucket -minio
+	@$(GO_TEST) ./test/compat -every-listener
+	@$(GO_TEST) ./test/compat -v -run Random -ops 1000000
+	@$(GO_TEST) -v ./api -run StopsReading -events 1000000
+	@$(GO_TEST) -v ./daemon -run ThousandsOfLeases -leases 100000
+	@$(GO_TEST) -v ./daemon -run CertificateRenewal_FailsNoRequest -lives 34
+	@$(GO_TEST) -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
+	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
+	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048
+	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 	@sh packaging/dev/setup.sh podman
 	GOFLAGS='-buildvcs=false -trimpath' go test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
 	test/kubernetes/storage.sh

@@ -1,7 +1,7 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs go test, and fails if -run matches no test. Otherwise a target in the
+# Runs go test, and fails if no test ran. Otherwise a target in the
 # Makefile would silently stop running a test that was renamed.
 #   named.sh ARGUMENTS OF go test
 set -uo pipefail
@@ -9,7 +9,7 @@ mkdir -p .build
 output=.build/named.$$
 trap 'rm -f "$output"' EXIT
 go test -timeout 60m -count 1 "$@" 2>&1 | tee "$output" || exit 1
-if grep -q 'no tests to run' "$output"; then
-	echo "-run matches no test: go test $*" >&2
+if grep -q -e 'no tests to run' -e 'no test files' "$output"; then
+	echo "no test ran: go test $*" >&2
 	exit 1
 fi

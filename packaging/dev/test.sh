@@ -5,7 +5,11 @@
 #   test.sh TAGS
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit 1
-tags=$1
+# The tag is in GOFLAGS because go list needs it too: without it, go list omits the
+# packages that have only integration tests. It selects test files only, so nothing
+# is compiled again.
+tags=$1,integration
+export GOFLAGS="$GOFLAGS -tags=$tags"
 race=$(sh packaging/dev/setup.sh race)
 skipped=.build/skipped
 # Tests of the simulator that need flags; docs/internals/simulation.md has their commands.

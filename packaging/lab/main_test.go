@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package lab tests the packages on Debian machines that boot systemd: install,
 // start, reload, upgrade, power loss and removal, as administrators do them.
 //
@@ -22,7 +24,7 @@
 // Run one test as root with
 //
 //	make lab LAB='-run Upgrade'
-//	go test ./packaging/lab -v -run Upgrade -keep   # packages are built already
+//	go test -tags integration ./packaging/lab -v -run Upgrade -keep   # packages are built already
 //
 // A failure logs the units and the journal of its machines; -keep leaves them
 // running and prints how to enter them. Without root the tests are skipped. As

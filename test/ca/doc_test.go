@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package ca uses a cluster's CA with other vendors' clients: smallstep's step, and the
 // ACME clients lego and certbot. The cluster has three members, which answer in turn.
 //

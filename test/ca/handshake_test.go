@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package ca
 
 import (
@@ -37,7 +39,7 @@ const (
 // handshakes are repeated until there are enough puts. The clients are a process of the
 // lowest priority, because in practice they would run on other machines:
 //
-//	go test ./test/ca -run '^$' -bench Puts -benchtime 1x
+//	go test -tags integration ./test/ca -run '^$' -bench Puts -benchtime 1x
 func BenchmarkPuts_DuringHandshakes(b *testing.B) {
 	home := b.TempDir()
 	process := startMember(b, home, "m1")

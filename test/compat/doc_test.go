@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package compat runs the same requests against etcd and cleatd, as child
 // processes, and compares every response, or the code and text of every error.
 // Values that must differ between two servers are masked: cluster and member IDs,
@@ -16,7 +18,7 @@
 //
 // The programs come from make build and make peers. One test runs with
 //
-//	go test ./test/compat -run TestTxnNested
+//	go test -tags integration ./test/compat -run TestTxnNested
 package compat
 
 import "flag"

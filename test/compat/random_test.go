@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package compat
 
 import (
@@ -41,7 +43,7 @@ func TestRandomOperations(t *testing.T) {
 	if firstSeed == 0 {
 		firstSeed = uint64(time.Now().UnixNano())
 	}
-	t.Logf("go test ./test/compat -run %s -seed %d -ops %d", t.Name(), firstSeed, *ops)
+	t.Logf("go test -tags integration ./test/compat -run %s -seed %d -ops %d", t.Name(), firstSeed, *ops)
 	for run := range parallelRuns {
 		t.Run(fmt.Sprint("run ", run), func(t *testing.T) {
 			t.Parallel()
@@ -63,7 +65,7 @@ func TestRandomOperationsInACluster(t *testing.T) {
 	if firstSeed == 0 {
 		firstSeed = uint64(time.Now().UnixNano())
 	}
-	t.Logf("go test ./test/compat -run %s -seed %d -ops %d", t.Name(), firstSeed, *ops)
+	t.Logf("go test -tags integration ./test/compat -run %s -seed %d -ops %d", t.Name(), firstSeed, *ops)
 	cs := startTLSClusters(t, fastHashing...)
 	var at [][2]*server
 	for index := range clusterSize {

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package compat
 
 import (
@@ -27,7 +29,7 @@ func TestUndo_RestoresAnyRevisionOfAnyRange(t *testing.T) {
 	if first == 0 {
 		first = uint64(time.Now().UnixNano())
 	}
-	t.Logf("go test ./test/compat -run %s -seed %d", t.Name(), first)
+	t.Logf("go test -tags integration ./test/compat -run %s -seed %d", t.Name(), first)
 	for _, v := range undoVariants {
 		t.Run(v.name, func(t *testing.T) {
 			t.Parallel()

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package crash kills cleatd processes with SIGKILL under load and checks that
 // no acknowledged write is lost.
 //
@@ -20,7 +22,7 @@
 //
 // Run one test with
 //
-//	make build && go test ./test/crash -v -run Failover -failovers 20
+//	make build && go test -tags integration ./test/crash -v -run Failover -failovers 20
 //
 // A failure prints the seed for -seed, the log of the member and its data
 // directory, which is kept.

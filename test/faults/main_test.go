@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package faults injects faults into a cluster while clients use it, and checks
 // afterwards that every answer to a client was right.
 //
@@ -13,7 +15,7 @@
 //
 // Run it as root, with a schedule of its own or one that failed:
 //
-//	make build faulty && go test ./test/faults -v -for 1m -only 'kill,full disk' -seed 7
+//	make build faulty && go test -tags integration ./test/faults -v -for 1m -only 'kill,full disk' -seed 7
 //
 // A failure prints the seed, the broken rules with the requests and the nearby
 // history, and keeps the data directories. Without root the tests are skipped.

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package fleet runs random sequences of operator and fleet events on real cleatd
 // processes: reboots, restored disk images, lost volumes, clones, duplicate names,
 // removals, recoveries, restores and new addresses, with writes in between. Any
@@ -48,7 +50,7 @@
 //
 // # Running it
 //
-//	make build && go test ./test/fleet -v -seed 1 -sequences 20
+//	make build && go test -tags integration ./test/fleet -v -seed 1 -sequences 20
 //
 // A failure prints the seed, the events with their outcomes and the end of each log,
 // and keeps the directories. The seed repeats the events, not the timing of the

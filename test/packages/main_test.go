@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package packages checks the files of the deb and rpm packages in dist: contents,
 // programs, licences, units, manual pages and shell completion. packaging/lab
 // installs and upgrades the packages on booted machines.
 //
 // Build the packages first, then run one test:
 //
-//	make packages && go test ./test/packages -v -run Units
+//	make packages && go test -tags integration ./test/packages -v -run Units
 //
 // A missing package or program fails the test with the command that brings it.
 package packages

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package programs runs programs that need etcd against cleat, with the settings that
 // docs/start/applications.md gives for them. They come from Debian packages, which make setup
 // installs. Their tests need root, for a network of their own.

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package session runs the command-line clients as users do, with the built programs.
 // The scripts in testdata run with cleatctl, with etcdctl 3.7 and with Debian's
 // etcdctl 3.4, against cleatd over its socket and over mutual TLS. They also run
@@ -9,7 +11,7 @@
 //
 // The programs come from make build and make peers. One test runs with
 //
-//	go test ./test/session -run TestEtcdctl_SameOutputOfWatch
+//	go test -tags integration ./test/session -run TestEtcdctl_SameOutputOfWatch
 package session
 
 import (

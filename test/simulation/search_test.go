@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package simulation
 
 import (
@@ -151,6 +153,6 @@ func (o *outcome) headline() string {
 // explain returns what was violated, and the command that repeats it.
 func (o *outcome) explain() string {
 	v := o.Violations[0]
-	return fmt.Sprintf("seed %d, after %s: %s: %s\n%s\nfaults:\n  %s\nrepeat it with:\n  go test ./test/simulation -run Replay -seed %d -with '%s' -without '%s' -log /tmp/simulation.log",
+	return fmt.Sprintf("seed %d, after %s: %s: %s\n%s\nfaults:\n  %s\nrepeat it with:\n  go test -tags integration ./test/simulation -run Replay -seed %d -with '%s' -without '%s' -log /tmp/simulation.log",
 		o.Seed, o.Simulated, v.Rule, v.Text, o.Plan, strings.Join(o.Faults, "\n  "), o.Seed, *with, o.Without)
 }

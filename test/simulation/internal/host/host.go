@@ -69,7 +69,7 @@ var began time.Time
 // the same program, arguments and environment, and a directory whose path is as long.
 func Boot(seed uint64) error {
 	if kernel == nil {
-		return errors.New("host: built without the overlay; go test ./test/simulation builds the simulator")
+		return errors.New("host: built without the overlay; go test -tags integration ./test/simulation builds the simulator")
 	}
 	if files, err := os.ReadDir("."); err != nil || len(files) > 0 {
 		return errors.Join(errors.New("host: the working directory is not empty"), err)
