@@ -102,7 +102,6 @@ check: formatted ## gofmt, vet and staticcheck
 	go vet -tags $(TAGS),integration ./...
 	cd test/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/ tool
 	.build/tools/staticcheck -tags $(TAGS),integration ./...
-	cd internal/bench && go vet ./... && ../../.build/tools/staticcheck ./...
 	cd packaging/image && go vet ./... && ../../.build/tools/staticcheck ./...
 
 .PHONY: elsewhere
@@ -172,12 +171,12 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	@sh packaging/dev/setup.sh podman
 	GOFLAGS='-buildvcs=false -trimpath' go test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
 	test/kubernetes/storage.sh
-	go build -C internal/bench -o ../../.build/tools/bench .
+	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench -kubernetes -rounds 1 -out .build/bench/kubernetes
 
 .PHONY: bench
 bench: build peers ## measure cleat beside etcd, into docs/bench (docs/performance.md has the flags for BENCH)
-	go build -C internal/bench -o ../../.build/tools/bench .
+	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench $(BENCH)
 
 .PHONY: nfpm

@@ -50,7 +50,7 @@ END
 .build/tools/nfpm package -f "$out/systemd.yaml" -p rpm -t "$out/" >/dev/null
 
 sh packaging/dev/setup.sh podman
-go build -o .build/verdict ./internal/verdict
+go build -o .build/verdict ./tools/verdict
 code=0
 go test -tags "$tags,integration" -json -count 1 -vet=off -timeout 45m ./packaging/lab -session "$out/session" "$@" | .build/verdict "$skipped" || code=1
 if [ -s "$skipped" ]; then

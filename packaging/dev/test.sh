@@ -46,21 +46,19 @@ packages() {
 
 # The tests of the built programs, which the race detector cannot check.
 programs() {
-	local skipped=.build/skipped.programs code=0 module
+	local skipped=.build/skipped.programs code=0
 	: >$skipped
 	export CGO_ENABLED=0
 	# shellcheck disable=SC2046 # a list of words
 	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -v -e '/compat$' -e '/session$' -e '/crash$') || code=1
-	for module in internal/bench packaging/image; do
-		go test -C $module -vet=off ./... || code=1
-	done
+	go test -C packaging/image -vet=off ./... || code=1
 	return $code
 }
 
 mkdir -p .build
 : >"$skipped"
 trap 'sh packaging/dev/setup.sh missing' EXIT
-go build -o .build/verdict ./internal/verdict || exit 1
+go build -o .build/verdict ./tools/verdict || exit 1
 
 # Most tests of the programs wait, so that the packages are tested and checked at the
 # same time.

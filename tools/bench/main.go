@@ -15,8 +15,7 @@
 // affects all of them. Clients and servers share its cores: throughput depends
 // on the client's part of the work, CPU time per operation does not.
 //
-// Bench is a module of its own and imports no package of cleat: it knows cleatd
-// and etcd as programs only.
+// Bench imports no package of cleat: it knows cleatd and etcd as programs only.
 package main
 
 import (
