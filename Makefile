@@ -15,6 +15,8 @@ export PATH    := $(CURDIR)/.build/go/bin:$(PATH):$(CURDIR)/.build/debian/bin
 export GOFLAGS     := -buildvcs=false -trimpath -tags=$(TAGS)
 export CGO_ENABLED := 0
 
+# FOREIGN_GO builds the programs of other projects, to which TAGS do not apply.
+FOREIGN_GO := GOFLAGS='-buildvcs=false -trimpath' go
 # GO_TEST includes the integration tests, and fails if no test ran.
 GO_TEST := bash packaging/dev/named.sh -tags $(TAGS),integration
 
@@ -52,21 +54,17 @@ run-cluster: build ## start three members below ./run/cluster that join with one
 
 .PHONY: peers
 peers: toolchain ## build the real etcd, etcdctl and etcdutl that tests compare with
-	cd test/peers && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/peers/ tool
+	$(FOREIGN_GO) build -C test/peers -o ../../.build/peers/ tool
 	ln -sf server .build/peers/etcd
 	@sh packaging/dev/setup.sh etcd
 
-.PHONY: step
-step: toolchain ## build smallstep's step, which tests have ask for certificates
-	cd test/step && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/step/ tool
-
-.PHONY: coredns
-coredns: toolchain ## build CoreDNS, which answers with registered services in a test
-	cd test/dns && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/coredns/coredns .
+.PHONY: tools
+tools: toolchain ## build the step and CoreDNS that tests run
+	$(FOREIGN_GO) build -C test/tools -ldflags '-s -w' -o ../../.build/tools/ github.com/smallstep/cli/cmd/step ./coredns
 
 .PHONY: minio
-minio: toolchain ## build MinIO, a real S3 server (the first time 7 minutes of processor time)
-	cd test/s3 && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/minio/ tool
+minio: toolchain ## build MinIO, a real S3 server (the first time 7 minutes of CPU time)
+	$(FOREIGN_GO) build -C test/s3 -ldflags '-s -w' -o ../../.build/minio/ tool
 
 # The version is in the linker's flags, because clients such as helm ask for it.
 .PHONY: kube-apiserver
@@ -82,7 +80,7 @@ versions: toolchain ## build the previous version, and one with a newer data for
 
 .PHONY: helm
 helm: toolchain ## build the real helm, which renders and tests the chart
-	cd test/helm && GOFLAGS='-buildvcs=false -trimpath' go build -ldflags '-s -w' -o ../../.build/ tool
+	$(FOREIGN_GO) build -C test/tools -ldflags '-s -w' -o ../../.build/ helm.sh/helm/v4/cmd/helm
 
 .PHONY: chart
 chart: helm ## render packaging/kubernetes/cleat.yaml from the chart
@@ -92,17 +90,14 @@ chart: helm ## render packaging/kubernetes/cleat.yaml from the chart
 faulty: toolchain ## build the programs of the fault tests: with a clock that jumps, and with a rule broken
 	sh packaging/dev/faulty.sh '$(TAGS)'
 
-.PHONY: formatted
-formatted: toolchain
-	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$unformatted" || { echo "gofmt these: $$unformatted"; exit 1; }
-
 .PHONY: check
-check: formatted ## gofmt, vet and staticcheck
+check: toolchain ## gofmt, vet and staticcheck
+	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$unformatted" || { echo "gofmt these: $$unformatted"; exit 1; }
 	go vet ./...
 	go vet -tags $(TAGS),integration ./...
-	cd test/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/ tool
+	$(FOREIGN_GO) build -C test/tools -o ../../.build/tools/ honnef.co/go/tools/cmd/staticcheck
 	.build/tools/staticcheck -tags $(TAGS),integration ./...
-	cd packaging/image && go vet ./... && ../../.build/tools/staticcheck ./...
+	cd packaging/tools && go vet ./... && ../../.build/tools/staticcheck ./...
 
 .PHONY: elsewhere
 elsewhere: toolchain ## compile cleatctl for Windows and macOS
@@ -110,7 +105,7 @@ elsewhere: toolchain ## compile cleatctl for Windows and macOS
 	GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/cleatctl
 
 .PHONY: test
-test: setup build peers step coredns formatted packages versions $(FAULTY) ## everything that must pass, `make check` too
+test: setup build peers tools packages versions $(FAULTY) ## everything that must pass, `make check` too
 	@bash packaging/dev/test.sh '$(TAGS)'
 
 .PHONY: lab
@@ -147,11 +142,11 @@ model: setup ## check the Promela model of replication with spin, at its large b
 
 .PHONY: dapr
 dapr: build ## run Dapr's state conformance suite on cleat
-	GOFLAGS='-buildvcs=false -trimpath' go test -C test/dapr -timeout 10m -count 1 .
+	$(FOREIGN_GO) test -C test/dapr -timeout 10m -count 1 .
 
 .PHONY: vitess
 vitess: build ## run Vitess' topology suite on cleat
-	GOFLAGS='-buildvcs=false -trimpath' go test -C test/vitess -timeout 10m -count 1 .
+	$(FOREIGN_GO) test -C test/vitess -timeout 10m -count 1 .
 
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
@@ -169,7 +164,7 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048
 	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 	@sh packaging/dev/setup.sh podman
-	GOFLAGS='-buildvcs=false -trimpath' go test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
+	$(FOREIGN_GO) test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
 	test/kubernetes/storage.sh
 	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench -kubernetes -rounds 1 -out .build/bench/kubernetes
@@ -179,24 +174,20 @@ bench: build peers ## measure cleat beside etcd, into docs/bench (docs/performan
 	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench $(BENCH)
 
-.PHONY: nfpm
-nfpm: toolchain
-	cd packaging/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/nfpm github.com/goreleaser/nfpm/v2/cmd/nfpm
-
-.PHONY: sbom
-sbom: toolchain
-	cd packaging/tools && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/ ./sbom
+.PHONY: packaging-tools
+packaging-tools: toolchain
+	$(FOREIGN_GO) build -C packaging/tools -o ../../.build/tools/ tool ./...
 
 .PHONY: stage
-stage: build sbom
+stage: build packaging-tools
 	@sh packaging/stage.sh $(ARCHES)
 
 .PHONY: deb
-deb: stage nfpm ## build dist/*.deb for ARCHES (amd64 arm64)
+deb: stage ## build dist/*.deb for ARCHES (amd64 arm64)
 	@sh packaging/package.sh deb $(ARCHES)
 
 .PHONY: rpm
-rpm: stage nfpm ## build dist/*.rpm for ARCHES (amd64 arm64)
+rpm: stage ## build dist/*.rpm for ARCHES (amd64 arm64)
 	@sh packaging/package.sh rpm $(ARCHES)
 
 .PHONY: packages
@@ -205,15 +196,11 @@ packages: deb rpm
 	@sh packaging/dist.sh linux/$(ARCHES)
 
 .PHONY: image
-image: stage image-tool ## build dist/cleat_VERSION_image.tar, the container image for ARCHES
-	@sh packaging/image.sh $(ARCHES)
-
-.PHONY: image-tool
-image-tool: toolchain
-	cd packaging/image && GOFLAGS='-buildvcs=false -trimpath' go build -o ../../.build/tools/image .
+image: stage ## build dist/cleat_VERSION_image.tar, the container image for ARCHES
+	@sh packaging/package.sh image $(ARCHES)
 
 .PHONY: dist
-dist: sbom ## build dist/*.tar.gz and *.zip: cleatctl for Linux, macOS and Windows, with SHA256SUMS
+dist: packaging-tools ## build dist/*.tar.gz and *.zip: cleatctl for Linux, macOS and Windows, with SHA256SUMS
 	@sh packaging/dist.sh
 
 # URL and KEY are checked before anything is built.
@@ -224,20 +211,22 @@ repository: toolchain ## build dist/repository for apt and dnf: URL=https://pack
 	@sh packaging/repository.sh dist dist/repository
 
 .PHONY: reproducible
-reproducible: build nfpm sbom image-tool ## build packages and archives in two other places, and compare
+reproducible: build packaging-tools ## build packages and archives in two other places, and compare
 	@sh packaging/reproducible.sh $(ARCHES)
 
 .PHONY: lint-packages
 lint-packages: setup deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on the packages
 	@sh packaging/dev/lint.sh
 
+# Minimization gets one try, because with large seeds it takes nearly all of the time.
 .PHONY: fuzz
 fuzz: toolchain ## fuzz each decoder for FUZZTIME (10s)
-	@sh packaging/dev/fuzz.sh $(or $(FUZZTIME),10s)
-
-.PHONY: generate
-generate: toolchain ## make the generated sources anew (needs protoc)
-	go generate ./...
+	@for package in $$(go list ./...); do \
+		for target in $$(go test -list '^Fuzz' $$package | grep '^Fuzz'); do \
+			echo "$$package $$target"; \
+			go test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10s) -fuzzminimizetime 1x $$package || exit; \
+		done; \
+	done
 
 .PHONY: clean
 clean: ## remove what was built and run

@@ -1,8 +1,8 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Builds packages from the files that stage.sh has prepared.
-#   package.sh deb|rpm ARCH...
+# Builds packages, or the container image, from the files that stage.sh has prepared.
+#   package.sh deb|rpm|image ARCH...
 set -eu
 cd "$(dirname "$0")/.."
 kind=$1
@@ -11,6 +11,16 @@ top=$PWD
 VERSION=$(sh packaging/version.sh version)
 SOURCE_DATE_EPOCH=$(sh packaging/version.sh epoch)
 export VERSION SOURCE_DATE_EPOCH # the date of every file
+
+if [ "$kind" = image ]; then
+	rm -f dist/cleat_*_image.tar
+	for arch in "$@"; do
+		set -- "$@" "$arch=dist/stage/$arch"
+		shift
+	done
+	exec .build/tools/image -o "dist/cleat_${VERSION}_image.tar" -version "$VERSION" \
+		-commit "$(sh packaging/version.sh commit)" -epoch "$SOURCE_DATE_EPOCH" "$@"
+fi
 
 # nfpm_config prints nfpm.yaml with the manual pages and the docs added after their
 # comment.

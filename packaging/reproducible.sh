@@ -28,7 +28,7 @@ make_in() {
 		sh packaging/stage.sh "$@"
 		sh packaging/package.sh deb "$@"
 		sh packaging/package.sh rpm "$@"
-		sh packaging/image.sh "$@"
+		sh packaging/package.sh image "$@"
 		# shellcheck disable=SC2086 # a list of words
 		sh packaging/dist.sh ${TARGETS:-}
 		rm -rf dist/stage

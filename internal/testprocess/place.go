@@ -14,7 +14,7 @@ import (
 )
 
 // makeTarget builds the programs of a folder.
-var makeTarget = map[string]string{"bin": "build", ".build/peers": "peers", ".build/step": "step", ".build/coredns": "coredns", ".build/minio": "minio", ".build/kubernetes": "kube-apiserver"}
+var makeTarget = map[string]string{"bin": "build", ".build/peers": "peers", ".build/tools": "tools", ".build/minio": "minio", ".build/kubernetes": "kube-apiserver"}
 
 // Program returns the absolute path of a built program, which is given relative to
 // the module's root. The calling package is two folders below the root.

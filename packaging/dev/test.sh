@@ -51,7 +51,7 @@ programs() {
 	export CGO_ENABLED=0
 	# shellcheck disable=SC2046 # a list of words
 	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -v -e '/compat$' -e '/session$' -e '/crash$') || code=1
-	go test -C packaging/image -vet=off ./... || code=1
+	go test -C packaging/tools -vet=off ./... || code=1
 	return $code
 }
 

@@ -88,7 +88,7 @@ func (c *cluster) token(t testing.TB, p pki.Profile, name string) string {
 }
 
 func (c *cluster) step(t *testing.T) {
-	u := &stepUser{t, testprocess.Program(t, ".build/step/step"), t.TempDir()}
+	u := &stepUser{t, testprocess.Program(t, ".build/tools/step"), t.TempDir()}
 	root := sha256.Sum256(c.authority.Certificates()[0].Raw)
 	u.step("ca", "bootstrap", "--ca-url=https://"+c.addresses[0], "--fingerprint="+hex.EncodeToString(root[:]))
 	if text := u.step("ca", "health"); strings.TrimSpace(text) != "ok" {
@@ -147,7 +147,7 @@ func (c *cluster) stepCertificate(u *stepUser, name, token string, usage x509.Ex
 // checkStepCommand runs the command that cleatctl token step prints, as a new user.
 func (c *cluster) checkStepCommand(t *testing.T) {
 	t.Helper()
-	u := &stepUser{t, testprocess.Program(t, ".build/step/step"), t.TempDir()}
+	u := &stepUser{t, testprocess.Program(t, ".build/tools/step"), t.TempDir()}
 	line := strings.Fields(ctl(t, c.first, "token", "step", "--server=api.example.org,10.0.0.7"))
 	line[len(line)-2], line[len(line)-1] = u.file("crt"), u.file("key")
 	u.step(line[1:]...)

@@ -7,7 +7,7 @@
 //
 // ACME's http-01 connects to port 80, so for root the tests run in a network of their
 // own with their own /etc/hosts. Without root, the tests that need it are skipped. The
-// programs come from make build, make step and make setup.
+// programs come from make build, make tools and make setup.
 package ca
 
 import (

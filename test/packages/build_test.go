@@ -95,7 +95,7 @@ func TestBuild_NeedsOnlyGoAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	m := newBareMachine(t, ".")
 	// With the same version and the tools in place, Go has nothing to link again.
-	runCommand(t, "sh", "-c", `mkdir -p "$0/.build/tools" && cp ../../.build/tools/nfpm ../../.build/tools/sbom "$0/.build/tools/" || true`, m.checkout)
+	runCommand(t, "sh", "-c", `mkdir -p "$0/.build/tools" && cp ../../.build/tools/nfpm ../../.build/tools/sbom ../../.build/tools/image "$0/.build/tools/" || true`, m.checkout)
 	version, _ := runCommand(t, "sh", "../../packaging/version.sh", "version")
 	commit, _ := runCommand(t, "sh", "../../packaging/version.sh", "commit")
 

@@ -69,7 +69,7 @@ func TestCoreDNS_AnswersWithHealthyServices(t *testing.T) {
 	if err := os.WriteFile(config, fmt.Appendf(nil, corefile, m.endpoint, m.crt, m.key, m.ca), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/coredns/coredns"), "-conf", config))
+	testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/tools/coredns"), "-conf", config))
 	const name = "web.skydns.local."
 	awaitInstances(t, name)
 
