@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/api/internal/wire"
 )
 
 // gRPC holds memory for a call before its handler runs and after it has returned.
@@ -150,10 +152,10 @@ func (c *trackedCall) respond(response any) {
 	}
 	var size int
 	switch r := response.(type) {
-	case encodedMessage:
+	case wire.Message:
 		size = cap(r)
-	case encodedBuffers: // what follows the first buffer has a reservation
-		size = min(cap(r[0].ReadOnlyData()), maxCopiedBytes)
+	case wire.Buffers: // what follows the first buffer has a reservation
+		size = min(cap(r[0].ReadOnlyData()), wire.MaxCopiedBytes)
 	case proto.Message:
 		size = proto.Size(r)
 	}

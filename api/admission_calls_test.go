@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/api/recipe"
 )
 
@@ -185,7 +186,7 @@ func TestCalls_UnsentResponsesCount(t *testing.T) {
 	a := s.admission
 	table := &callTable{held: &holding{quota: &a.calls, from: &caller{usage: a.newUsage(&a.network, 1)}}}
 	for range 100 {
-		(&trackedCall{table: table}).respond(pooledBuffer(15_000, func(b []byte) []byte { return b }))
+		(&trackedCall{table: table}).respond(wire.Pooled(15_000, func(b []byte) []byte { return b }))
 	}
 	if (&trackedCall{table: table}).expect(callBytes) {
 		t.Error("small responses do not count")

@@ -11,11 +11,12 @@ import (
 
 	"google.golang.org/grpc/mem"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
 )
 
 // eventQuota limits the unsent responses of watches and observers that are above
-// maxCopiedBytes. gRPC keeps a response until the client reads it or cancels, even
+// wire.MaxCopiedBytes. gRPC keeps a response until the client reads it or cancels, even
 // if the server ends the stream, so a stream claims the memory before it encodes
 // one. While it waits for its claim, its events stay in the hub or the history.
 //
@@ -58,8 +59,7 @@ func (q *eventQuota) newClaim(from *caller, bytes int64) *claim {
 // claim reserves the memory of a response of that size, or queues for it. It
 // replaces an earlier claim, which may be nil. The caller releases the result.
 func (q *eventQuota) claim(from *caller, size int, earlier *claim) (_ *claim, granted bool) {
-	_, capacity := classOf(size)
-	c := q.newClaim(from, int64(capacity)*from.usage.copies)
+	c := q.newClaim(from, int64(wire.Capacity(size))*from.usage.copies)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	covered := earlier != nil && earlier.held && earlier.bytes >= c.bytes
@@ -98,7 +98,7 @@ func (c *claim) release() {
 
 // attach makes a response release the claim when gRPC has sent or dropped it. Then
 // the returned channel is closed.
-func (c *claim) attach(response encodedBuffers) (sent <-chan struct{}) {
+func (c *claim) attach(response wire.Buffers) (sent <-chan struct{}) {
 	whole, done := response[0], make(chan struct{})
 	data := whole.ReadOnlyData()
 	pool := newResponsePool(func() {

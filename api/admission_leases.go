@@ -47,7 +47,7 @@ func (s *Server) readList(ctx context.Context, c call, list func(reserve func(by
 		return nil, err
 	}
 	if reply.Revision = s.revision(); reserved == nil {
-		return s.encode.reply(reply), nil
+		return s.encode.Reply(reply), nil
 	}
-	return adjusted(reserved, s.encode.sharedReply(reply, reserved)), nil
+	return adjusted(reserved, s.encode.SharedReply(reply, reserved)), nil
 }

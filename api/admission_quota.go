@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/grpc/mem"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -223,7 +224,7 @@ type reservation struct {
 
 // adjust changes the reservation to the answer's real size, which is smaller if
 // the keys were read twice, and may be larger if they were sorted.
-func (r *reservation) adjust(p encodedBuffers) {
+func (r *reservation) adjust(p wire.Buffers) {
 	size := int64(0)
 	for _, b := range p {
 		if n := cap(b.ReadOnlyData()); !mem.IsBelowBufferPoolingThreshold(n) {
@@ -289,8 +290,16 @@ type sharedReservation struct{ *reservation }
 
 func (r sharedReservation) Put(b *[]byte) { r.sent(cap(*b)) }
 
+// pools returns the pools for the response's buffers. It may be called on nil.
+func (r *reservation) pools() wire.Pools {
+	if r == nil {
+		return wire.Pools{}
+	}
+	return wire.Pools{Owned: r, Shared: sharedReservation{r}}
+}
+
 // adjusted adjusts an answer's reservation, if it has one.
-func adjusted(r *reservation, p encodedBuffers) encodedBuffers {
+func adjusted(r *reservation, p wire.Buffers) wire.Buffers {
 	if r != nil {
 		r.adjust(p)
 	}

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"runtime"
 	"time"
+
+	"github.com/cleatd/cleat/api/internal/wire"
 )
 
 // read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
@@ -118,7 +120,7 @@ func (r *readAdmission) reserveLarge(bytes int64) error {
 
 // reserveAnswer reserves the memory of a small answer. The smallest need none.
 func (r *readAdmission) reserveAnswer(size int) bool {
-	if size <= maxCopiedBytes || r.reservation != nil {
+	if size <= wire.MaxCopiedBytes || r.reservation != nil {
 		return true
 	}
 	r.reservation = r.usage.reserveSmall(size)

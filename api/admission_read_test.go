@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/mem"
+
+	"github.com/cleatd/cleat/api/internal/wire"
 )
 
 // gRPC drops the answer of a canceled call without returning its buffers.
@@ -19,7 +21,7 @@ func TestReservation_IsReleasedWhenGRPCDropsTheAnswer(t *testing.T) {
 	}
 	sent, dropped := make([]byte, smallBytes), make([]byte, smallBytes)
 	pool := sharedReservation{reserved}
-	adjusted(reserved, encodedBuffers{mem.NewBuffer(&sent, pool), mem.NewBuffer(&dropped, pool)})[0].Free()
+	adjusted(reserved, wire.Buffers{mem.NewBuffer(&sent, pool), mem.NewBuffer(&dropped, pool)})[0].Free()
 	runtime.GC()
 	runtime.GC() // the freed buffer is in one of gRPC's pools
 	s.expectReleased(t)
@@ -35,7 +37,7 @@ func TestRead_WithoutMemoryYieldsItsSlot(t *testing.T) {
 		for range smallSteps + 1 {
 			err = step(1)
 		}
-		other = inBackground(func() (encodedBuffers, error) {
+		other = inBackground(func() (wire.Buffers, error) {
 			reserved, err := a.read(t.Context(), a.newUsage(&a.network, 1), func(step func(int) error) (int, error) { return 0, step(2 * smallBytes) })
 			return adjusted(reserved, nil), err
 		})

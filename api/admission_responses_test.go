@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -16,7 +17,7 @@ import (
 func TestWriteResponses_AreReleasedWhenGRPCDropsThem(t *testing.T) {
 	s := startServer(t, nil)
 	u := s.admission.newUsage(&s.admission.network, 1)
-	payload := make([]byte, 2*maxCopiedBytes)
+	payload := make([]byte, 2*wire.MaxCopiedBytes)
 	u.countResponse(payload).Put(&payload)
 	u.countResponse(payload)
 	testprocess.Eventually(t, "both responses are released once", func() error {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -62,11 +63,11 @@ func (w *writeAdmission) measureFromNow() {
 // writeReading is write for a command that reads what txn reads.
 func (s *Server) writeReading(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest, command []byte) (response any, err error) {
 	err = s.proposeReading(ctx, c, id, txn, command, func(reply state.Reply) {
-		if len(reply.Payload) <= maxCopiedBytes {
-			response = s.encode.reply(reply)
+		if len(reply.Payload) <= wire.MaxCopiedBytes {
+			response = s.encode.Reply(reply)
 			return
 		}
-		response = s.encode.sharedReply(reply, c.caller.usage.countResponse(reply.Payload))
+		response = s.encode.SharedReply(reply, c.caller.usage.countResponse(reply.Payload))
 	})
 	return response, err
 }
@@ -145,7 +146,7 @@ func (a *admission) admitWrite(ctx context.Context, u *connUsage, e state.Estima
 	ctx, cancel := context.WithTimeoutCause(ctx, a.readTimeout, errReadTimeout)
 	defer cancel()
 	var reserved int64
-	if e.ResponseBytes > maxCopiedBytes {
+	if e.ResponseBytes > wire.MaxCopiedBytes {
 		reserved = e.ResponseBytes * u.copies
 		if err := u.responses.reserve(ctx, reserved); err != nil {
 			return nil, a.refusal(err)

@@ -76,7 +76,7 @@ func (s *Server) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest
 		return nil, err
 	}
 	return &pb.AuthStatusResponse{
-		Header: s.encode.header(s.revision()), Enabled: rules.Enabled, AuthRevision: rules.Revision,
+		Header: s.encode.Header(s.revision()), Enabled: rules.Enabled, AuthRevision: rules.Revision,
 	}, nil
 }
 
@@ -116,7 +116,7 @@ func (s *Server) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) 
 	if !known {
 		return nil, auth.ErrUserNotFound
 	}
-	return &pb.AuthUserGetResponse{Header: s.encode.header(s.revision()), Roles: u.Roles}, nil
+	return &pb.AuthUserGetResponse{Header: s.encode.Header(s.revision()), Roles: u.Roles}, nil
 }
 
 func (s *Server) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest) (any, error) {
@@ -127,7 +127,7 @@ func (s *Server) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest
 	if err := s.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
-	return &pb.AuthUserListResponse{Header: s.encode.header(s.revision()), Users: rules.Users()}, nil
+	return &pb.AuthUserListResponse{Header: s.encode.Header(s.revision()), Users: rules.Users()}, nil
 }
 
 // roleGet answers administrators, and users about their own roles.
@@ -143,7 +143,7 @@ func (s *Server) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) 
 	if !known {
 		return nil, auth.ErrRoleNotFound
 	}
-	reply := &pb.AuthRoleGetResponse{Header: s.encode.header(s.revision())}
+	reply := &pb.AuthRoleGetResponse{Header: s.encode.Header(s.revision())}
 	for _, p := range role.Permissions {
 		reply.Perm = append(reply.Perm, &authpb.Permission{PermType: p.Type, Key: p.Key, RangeEnd: p.End})
 	}
@@ -158,5 +158,5 @@ func (s *Server) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest
 	if err := s.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
-	return &pb.AuthRoleListResponse{Header: s.encode.header(s.revision()), Roles: rules.Roles()}, nil
+	return &pb.AuthRoleListResponse{Header: s.encode.Header(s.revision()), Roles: rules.Roles()}, nil
 }

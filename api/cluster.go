@@ -51,7 +51,7 @@ func (s *Server) memberList(ctx context.Context, c call, r *pb.MemberListRequest
 	if _, err := s.requireUser(ctx, c.caller); err != nil {
 		return nil, err
 	}
-	return &pb.MemberListResponse{Header: s.encode.header(0), Members: s.config.Members.List()}, nil
+	return &pb.MemberListResponse{Header: s.encode.Header(0), Members: s.config.Members.List()}, nil
 }
 
 func (s *Server) memberAdd(ctx context.Context, c call, r *pb.MemberAddRequest) (any, error) {
@@ -65,7 +65,7 @@ func (s *Server) memberAdd(ctx context.Context, c call, r *pb.MemberAddRequest) 
 	if err != nil {
 		return nil, s.deadlines.waitError(ctx, err)
 	}
-	return &pb.MemberAddResponse{Header: s.encode.header(0), Member: added, Members: s.config.Members.List()}, nil
+	return &pb.MemberAddResponse{Header: s.encode.Header(0), Member: added, Members: s.config.Members.List()}, nil
 }
 
 func (s *Server) memberRemove(ctx context.Context, c call, r *pb.MemberRemoveRequest) (any, error) {
@@ -75,7 +75,7 @@ func (s *Server) memberRemove(ctx context.Context, c call, r *pb.MemberRemoveReq
 	if err := s.config.Members.Remove(s.deadlines.context(ctx, c.start), r.ID); err != nil {
 		return nil, s.deadlines.waitError(ctx, err)
 	}
-	return &pb.MemberRemoveResponse{Header: s.encode.header(0), Members: s.config.Members.List()}, nil
+	return &pb.MemberRemoveResponse{Header: s.encode.Header(0), Members: s.config.Members.List()}, nil
 }
 
 func (s *Server) memberUpdate(ctx context.Context, c call, r *pb.MemberUpdateRequest) (any, error) {
@@ -88,7 +88,7 @@ func (s *Server) memberUpdate(ctx context.Context, c call, r *pb.MemberUpdateReq
 	if err := s.config.Members.Update(s.deadlines.context(ctx, c.start), r.ID, r.PeerURLs); err != nil {
 		return nil, s.deadlines.waitError(ctx, err)
 	}
-	return &pb.MemberUpdateResponse{Header: s.encode.header(0), Members: s.config.Members.List()}, nil
+	return &pb.MemberUpdateResponse{Header: s.encode.Header(0), Members: s.config.Members.List()}, nil
 }
 
 func (s *Server) memberPromote(ctx context.Context, c call, r *pb.MemberPromoteRequest) (any, error) {
@@ -98,7 +98,7 @@ func (s *Server) memberPromote(ctx context.Context, c call, r *pb.MemberPromoteR
 	if err := s.config.Members.Promote(s.deadlines.context(ctx, c.start), r.ID); err != nil {
 		return nil, s.deadlines.leaderWaitError(ctx, err)
 	}
-	return &pb.MemberPromoteResponse{Header: s.encode.header(0), Members: s.config.Members.List()}, nil
+	return &pb.MemberPromoteResponse{Header: s.encode.Header(0), Members: s.config.Members.List()}, nil
 }
 
 // moveLeader is answered by the leader only.

@@ -102,7 +102,7 @@ func (s *Server) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.
 	if err := proto.Unmarshal(reply.Payload, response); err != nil {
 		return nil, fmt.Errorf("decode the transaction's response: %w", err)
 	}
-	response.Header = s.encode.header(reply.Revision)
+	response.Header = s.encode.Header(reply.Revision)
 	return response, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
@@ -147,7 +148,7 @@ func (s *Server) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (a
 	case len(first) == 0:
 		return nil, errNoLeader
 	}
-	response := &recipe.LeaderResponse{Header: s.encode.header(revision), Kv: first[0]}
+	response := &recipe.LeaderResponse{Header: s.encode.Header(revision), Kv: first[0]}
 	if !trackedCallOf(ctx).expect(proto.Size(response)) {
 		return nil, s.admission.shed.refuse(shedRequest, errTooManyRequests)
 	}
@@ -235,9 +236,9 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 	if err := o.server.checkPermit(o.permit); err != nil {
 		return err
 	}
-	response := &recipe.LeaderResponse{Header: o.server.encode.header(revision), Kv: leader}
+	response := &recipe.LeaderResponse{Header: o.server.encode.Header(revision), Kv: leader}
 	size := proto.Size(response)
-	if size <= maxCopiedBytes {
+	if size <= wire.MaxCopiedBytes {
 		o.claim.release()
 		return o.stream.send(response)
 	}
@@ -245,7 +246,7 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 	if o.claim, granted = o.server.admission.events.claim(o.stream.caller, size, o.claim); !granted {
 		return errClaimWaits
 	}
-	encoded := pooledBuffer(size, func(b []byte) []byte {
+	encoded := wire.Pooled(size, func(b []byte) []byte {
 		b, err = proto.MarshalOptions{}.MarshalAppend(b, response)
 		return b
 	})

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
@@ -158,7 +159,7 @@ func (s countedStream) RecvMsg(m any) error {
 	s.memory.streamed = nil
 	err := s.ClientStream.RecvMsg(m)
 	if message, ok := m.(proto.Message); ok && err == nil {
-		if size := int64(proto.Size(message)); size > maxCopiedBytes {
+		if size := int64(proto.Size(message)); size > wire.MaxCopiedBytes {
 			s.memory.streamed = s.from.usage.admission.events.force(s.from, (gatewayCopies-1)*size)
 		}
 	}
@@ -175,7 +176,7 @@ func (g *gateway) countResponse(ctx context.Context, response any) {
 	if !known || !ok {
 		return
 	}
-	if size := int64(proto.Size(message)); size > maxCopiedBytes {
+	if size := int64(proto.Size(message)); size > wire.MaxCopiedBytes {
 		memory.bytes.Add((gatewayCopies - 1) * size)
 		g.admission.large.used.Add((gatewayCopies - 1) * size)
 	}

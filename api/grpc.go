@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/internal/tlsconn"
 )
@@ -62,7 +63,7 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 		}),
 		grpc.ReadBufferSize(0), // see conn.Read
 		grpc.Creds(acceptedCredentials{s.admission}),
-		grpc.ForceServerCodecV2(codec{sent: s.metrics.sentBytes, received: s.metrics.receivedBytes}),
+		grpc.ForceServerCodecV2(wire.Codec{Sent: s.metrics.sentBytes, Received: s.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.MaxHeaderListSize(maxRequestHeaderBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),

@@ -194,7 +194,7 @@ func (s *Server) authenticate(ctx context.Context, c call, r *pb.AuthenticateReq
 			if err != nil {
 				return nil, err
 			}
-			return &pb.AuthenticateResponse{Header: s.encode.header(s.revision()), Token: token}, nil
+			return &pb.AuthenticateResponse{Header: s.encode.Header(s.revision()), Token: token}, nil
 		}
 		letters, digest := auth.NewToken()
 		c.start = time.Now()
@@ -209,7 +209,7 @@ func (s *Server) authenticate(ctx context.Context, c call, r *pb.AuthenticateReq
 		if err != nil {
 			return nil, err
 		}
-		return &pb.AuthenticateResponse{Header: s.encode.header(reply.Revision), Token: auth.TokenText(letters, index)}, nil
+		return &pb.AuthenticateResponse{Header: s.encode.Header(reply.Revision), Token: auth.TokenText(letters, index)}, nil
 	}
 }
 

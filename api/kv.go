@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
@@ -56,7 +57,7 @@ func (s *Server) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (any
 	if err != nil {
 		return nil, err
 	}
-	return adjusted(reserved, s.encode.rangeResponse(result, reserved)), nil
+	return adjusted(reserved, s.encode.Range(result, reserved.pools())), nil
 }
 
 // readOne is readMany for a single key, which is rarely large.
@@ -65,8 +66,8 @@ func (s *Server) readOne(ctx context.Context, c call, id state.Identity, r *pb.R
 	if err != nil {
 		return result, nil, err
 	}
-	size := recordsSize(result)
-	if size <= maxCopiedBytes {
+	size := wire.RecordsSize(result)
+	if size <= wire.MaxCopiedBytes {
 		return result, nil, nil
 	}
 	if reserved := c.caller.usage.reserveSmall(size); reserved != nil {
@@ -80,8 +81,8 @@ func (s *Server) readMany(ctx context.Context, c call, id state.Identity, r *pb.
 		if result, err = s.config.Machine.Range(id, r, step); err != nil {
 			return 0, err
 		}
-		size = recordsSize(result)
-		if result.Frames == nil && size > maxCopiedBytes {
+		size = wire.RecordsSize(result)
+		if result.Frames == nil && size > wire.MaxCopiedBytes {
 			err = step(size) // sorted records are copied
 		}
 		return size, err
@@ -100,7 +101,7 @@ func (s *Server) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb.R
 		defer reserved.adjust(nil)
 	}
 	for chunk, last := range result.Chunks() {
-		if err := stream.send(s.encode.rangeStreamResponse(chunk, last)); err != nil {
+		if err := stream.send(s.encode.RangeChunk(chunk, last)); err != nil {
 			return err
 		}
 	}
@@ -135,18 +136,18 @@ func (s *Server) rangeStream(stream *rpcStream) error {
 			return err
 		}
 		if previous != nil {
-			if err := stream.send(s.encode.rangeStreamResponse(*previous, false)); err != nil {
+			if err := stream.send(s.encode.RangeChunk(*previous, false)); err != nil {
 				return err
 			}
 		}
 		previous = &result
-		return admitted.beforeNext(recordsSize(result))
+		return admitted.beforeNext(wire.RecordsSize(result))
 	})
 	admitted.sending()
 	if err != nil || previous == nil {
 		return s.admission.refusal(err)
 	}
-	return stream.send(s.encode.rangeStreamResponse(*previous, true))
+	return stream.send(s.encode.RangeChunk(*previous, true))
 }
 
 func (s *Server) put(ctx context.Context, c call, r *pb.PutRequest) (_ any, err error) {
@@ -212,9 +213,9 @@ func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err 
 		return nil, err
 	}
 	if reserved == nil {
-		return s.encode.reply(reply), nil
+		return s.encode.Reply(reply), nil
 	}
-	return adjusted(reserved, s.encode.sharedReply(reply, reserved)), nil
+	return adjusted(reserved, s.encode.SharedReply(reply, reserved)), nil
 }
 
 func (s *Server) checkTxn(r *pb.TxnRequest) error {
@@ -243,7 +244,7 @@ func (s *Server) compact(ctx context.Context, c call, r *pb.CompactionRequest) (
 			return nil, err
 		}
 	}
-	return s.encode.reply(reply), nil
+	return s.encode.Reply(reply), nil
 }
 
 // waitFor waits for something that may take longer than consensus.
@@ -264,7 +265,7 @@ func (s *Server) write(ctx context.Context, c call, command []byte) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	return s.encode.reply(reply), nil
+	return s.encode.Reply(reply), nil
 }
 
 func (s *Server) propose(ctx context.Context, c call, command []byte) (state.Reply, error) {

@@ -116,7 +116,7 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 	if err != nil {
 		return nil, s.deadlines.leaderWaitError(ctx, err)
 	}
-	reply.Header = s.encode.header(s.revision())
+	reply.Header = s.encode.Header(s.revision())
 	return reply, nil
 }
 
@@ -199,7 +199,7 @@ func (s *Server) keepAlive(stream *rpcStream) error {
 		}
 		// The header is read before the renewal, so that its revision is never
 		// one at which the lease had already expired.
-		reply := &pb.LeaseKeepAliveResponse{Header: s.encode.header(s.revision()), ID: r.ID}
+		reply := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
 		if err := s.mayRenew(stream, r.ID); err != nil {
 			return err
 		}

@@ -71,7 +71,7 @@ func (s *Server) acquireLock(ctx context.Context, c call, r *recipe.LockRequest)
 		s.withdraw(ctx, c, own)
 		return nil, err
 	}
-	reply.Header = s.encode.header(revision)
+	reply.Header = s.encode.Header(revision)
 	return reply, nil
 }
 

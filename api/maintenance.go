@@ -56,7 +56,7 @@ func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, 
 	raft := s.config.Node.Status()
 	total, inUse := s.config.Machine.Store().Size()
 	reply := &pb.StatusResponse{
-		Header:           s.encode.header(s.revision()),
+		Header:           s.encode.Header(s.revision()),
 		Version:          version.Version,
 		StorageVersion:   storageVersion,
 		DbSize:           total,
@@ -123,7 +123,7 @@ func (s *Server) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, er
 	case !on && r.Action != pb.AlarmRequest_DEACTIVATE:
 		return nil, status.Errorf(codes.InvalidArgument, "cleat: alarms have no action %d", r.Action)
 	case r.Alarm == pb.AlarmType_NONE:
-		return &pb.AlarmResponse{Header: s.encode.header(s.revision())}, nil
+		return &pb.AlarmResponse{Header: s.encode.Header(s.revision())}, nil
 	case r.Alarm < 0 || r.Alarm > math.MaxUint8:
 		return nil, status.Errorf(codes.InvalidArgument, "cleat: there is no alarm %d", r.Alarm)
 	}
@@ -134,7 +134,7 @@ func (s *Server) listAlarms(ctx context.Context, c call, kind pb.AlarmType) (any
 	if err := s.sync(ctx, c.start); err != nil {
 		return nil, err
 	}
-	reply := &pb.AlarmResponse{Header: s.encode.header(s.revision())}
+	reply := &pb.AlarmResponse{Header: s.encode.Header(s.revision())}
 	for _, a := range s.alarms() {
 		if kind == pb.AlarmType_NONE || kind == a.Alarm {
 			reply.Alarms = append(reply.Alarms, a)
@@ -158,7 +158,7 @@ func (s *Server) hashKV(ctx context.Context, _ call, r *pb.HashKVRequest) (any, 
 		return nil, err
 	}
 	return &pb.HashKVResponse{
-		Header: s.encode.header(h.Revision), Hash: h.Hash,
+		Header: s.encode.Header(h.Revision), Hash: h.Hash,
 		CompactRevision: h.CompactRevision, HashRevision: h.HashRevision,
 	}, nil
 }
@@ -175,7 +175,7 @@ func (s *Server) hash(ctx context.Context, _ call, _ *pb.HashRequest) (any, erro
 		return nil, err
 	}
 	s.metrics.hashes.Observe(time.Since(start).Seconds())
-	return &pb.HashResponse{Header: s.encode.header(h.Revision), Hash: h.Hash}, nil
+	return &pb.HashResponse{Header: s.encode.Header(h.Revision), Hash: h.Hash}, nil
 }
 
 // downgrade returns the errors that etcd returns when it refuses. cleat has no
@@ -188,7 +188,7 @@ func (s *Server) downgrade(_ context.Context, _ call, r *pb.DowngradeRequest) (a
 		}
 		return nil, rpctypes.ErrGRPCInvalidDowngradeTargetVersion
 	case pb.DowngradeRequest_CANCEL:
-		return &pb.DowngradeResponse{Header: s.encode.header(s.revision()), Version: strings.TrimSuffix(ClusterVersion, ".0")}, nil
+		return &pb.DowngradeResponse{Header: s.encode.Header(s.revision()), Version: strings.TrimSuffix(ClusterVersion, ".0")}, nil
 	}
 	return nil, status.Error(codes.Unknown, "etcdserver: unknown method") // etcd's text
 }

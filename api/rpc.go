@@ -41,7 +41,7 @@ type sizedRequest[R any, P request[R]] struct {
 	refusal  error // the message is empty
 }
 
-func (a *sizedRequest[R, P]) prepare(encoded []byte) proto.Message {
+func (a *sizedRequest[R, P]) Prepare(encoded []byte) proto.Message {
 	a.bytes = len(encoded)
 	if string(encoded) == refusedRequest {
 		a.refusal = errTooManyRequests
@@ -61,7 +61,7 @@ func (a *sizedRequest[R, P]) release() {
 }
 
 // unary describes an RPC with one request and one response. The handler returns
-// a proto.Message, an [encodedMessage] or [encodedBuffers].
+// a proto.Message, an [wire.Message] or [wire.Buffers].
 func unary[R any, P request[R]](s *Server, service, name string, handle func(context.Context, call, P) (any, error)) grpc.MethodDesc {
 	m := s.metrics.method(service, name, "unary")
 	latency := s.metrics.durations(name)
@@ -196,7 +196,7 @@ type streamRequest struct {
 	bytes   int
 }
 
-func (r *streamRequest) prepare(encoded []byte) (m proto.Message) {
+func (r *streamRequest) Prepare(encoded []byte) (m proto.Message) {
 	m, r.message, r.bytes = r.message, nil, len(encoded)
 	return m
 }

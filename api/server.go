@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/health"
 
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/raft"
@@ -135,7 +136,7 @@ type Server struct {
 	log       *slog.Logger
 	metrics   *metrics
 	tokens    tokens
-	encode    responseEncoder
+	encode    wire.Encoder
 	deadlines *deadlines
 	admission *admission
 	streams   streams
@@ -181,7 +182,7 @@ func New(c Config) (*Server, error) {
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
 	s.handshakes.init(s.lifetime)
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
-	s.encode = newResponseEncoder(c.ClusterID, c.MemberID, newTermCache(func() uint64 { return c.Node.Status().Term }).current)
+	s.encode = wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term })
 	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
 	if c.EventBytes > 0 {
 		s.admission.events.resize(c.EventBytes)

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/mem"
 
+	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/watch"
 )
@@ -49,7 +50,7 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	if err != nil {
 		return w.send(&pb.WatchResponse{
-			Header: w.server.encode.header(revision), WatchId: invalidWatchID,
+			Header: w.server.encode.Header(revision), WatchId: invalidWatchID,
 			Created: true, Canceled: true, CancelReason: err.Error(),
 		})
 	}
@@ -63,7 +64,7 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	if created.progress {
 		w.startProgressTicker()
 	}
-	return w.send(&pb.WatchResponse{Header: w.server.encode.header(revision), WatchId: created.id, Created: true})
+	return w.send(&pb.WatchResponse{Header: w.server.encode.Header(revision), WatchId: created.id, Created: true})
 }
 
 func rangeOf(r *pb.WatchCreateRequest) kv.Range {
@@ -147,7 +148,7 @@ func (w *watchStream) cancel(id int64) error {
 		return nil
 	}
 	w.remove(cancelled)
-	return w.send(&pb.WatchResponse{Header: w.server.encode.header(w.server.revision()), WatchId: id, Canceled: true})
+	return w.send(&pb.WatchResponse{Header: w.server.encode.Header(w.server.revision()), WatchId: id, Canceled: true})
 }
 
 // checkPermits cancels the watchers that the current rules do not allow.
@@ -170,7 +171,7 @@ func (w *watchStream) cancelRevoked() error {
 		}
 		w.remove(target)
 		err := w.send(&pb.WatchResponse{
-			Header: w.server.encode.header(0), WatchId: target.id,
+			Header: w.server.encode.Header(0), WatchId: target.id,
 			Canceled: true, CancelReason: rpctypes.ErrGRPCPermissionDenied.Error(),
 		})
 		if err != nil {
@@ -196,7 +197,7 @@ func (w *watchStream) deliver() error {
 		return err
 	}
 	if d.Cursor == nil {
-		return w.send(w.server.encode.watchResponse(invalidWatchID, d.Revision, nil, false))
+		return w.send(w.server.encode.Watch(invalidWatchID, d.Revision, nil, false))
 	}
 	target := w.active[d.Cursor]
 	if target == nil {
@@ -217,13 +218,13 @@ func (w *watchStream) deliver() error {
 
 // take returns the next delivery with responses in place of its events. A batch has
 // no claim yet, so only a few streams at a time may have a large one.
-func (w *watchStream) take() (d watch.Delivery, responses []encodedBuffers, ready bool) {
+func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready bool) {
 	turns := w.server.admission.batchReads
 	select {
 	case turns <- struct{}{}:
 		defer func() { <-turns }()
 	default:
-		if !w.group.NextFits(maxCopiedBytes) {
+		if !w.group.NextFits(wire.MaxCopiedBytes) {
 			turns <- struct{}{} // no holder waits for a client
 			defer func() { <-turns }()
 		}
@@ -243,17 +244,17 @@ func (w *watchStream) take() (d watch.Delivery, responses []encodedBuffers, read
 // encodeBatch returns one response, or its fragments. It puts back the events that
 // there is no memory for, and those that previous values have pushed out: the limit
 // of a batch does not count them.
-func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []encodedBuffers, err error) {
+func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []wire.Buffers, err error) {
 	limit := w.server.limits.Load().MaxRequestBytes + grpcOverheadBytes
 	changes, n, err := target.selectEvents(b.Events, limit)
 	if err != nil || len(changes) == 0 {
 		return nil, err
 	}
-	size := maxWatchHeadBytes
+	size := wire.MaxWatchHeadBytes
 	for _, c := range changes {
-		size += c.size()
+		size += c.Size()
 	}
-	if size > maxCopiedBytes {
+	if size > wire.MaxCopiedBytes {
 		var granted bool
 		w.claimant = target
 		if w.claim, granted = w.server.admission.events.claim(w.stream.caller, size, w.claim); !granted {
@@ -268,11 +269,11 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []e
 	if !target.fragment {
 		limit = math.MaxInt
 	}
-	err = fragments(changes, limit, func(piece []watchEvent, more bool) error {
-		responses = append(responses, w.server.encode.watchResponse(target.id, b.Revision, piece, more))
+	err = wire.Fragments(changes, limit, func(piece []wire.Event, more bool) error {
+		responses = append(responses, w.server.encode.Watch(target.id, b.Revision, piece, more))
 		return nil
 	})
-	if size > maxCopiedBytes {
+	if size > wire.MaxCopiedBytes {
 		w.sent, w.claim = w.claim.attach(responses[len(responses)-1]), nil
 	}
 	return responses, err
@@ -281,8 +282,8 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []e
 // selectEvents returns the events that the watcher wants. It stops between two
 // revisions once they reach the size limit; n is the number of events it has
 // gone through.
-func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []watchEvent, n int, err error) {
-	out = make([]watchEvent, 0, len(events))
+func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Event, n int, err error) {
+	out = make([]wire.Event, 0, len(events))
 	size := 0
 	for i, e := range events {
 		if size >= limit && e.Revision != events[i-1].Revision {
@@ -291,13 +292,13 @@ func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []watchEve
 		if (e.Delete && w.noDelete) || (!e.Delete && w.noPut) {
 			continue
 		}
-		c := watchEvent{event: e.Event}
+		c := wire.Event{Event: e.Event}
 		if w.prevKV {
-			if c.prevKV, err = e.Previous(); err != nil {
+			if c.PrevKV, err = e.Previous(); err != nil {
 				return nil, 0, err
 			}
 		}
-		out, size = append(out, c), size+c.size()
+		out, size = append(out, c), size+c.Size()
 	}
 	return out, len(events), nil
 }
@@ -313,7 +314,7 @@ func (w *watchStream) end(target *watcher, reason error) error {
 	w.server.permits.remove(target.permit)
 	target.cursor = nil
 	return w.send(&pb.WatchResponse{
-		Header: w.server.encode.header(0), WatchId: target.id,
+		Header: w.server.encode.Header(0), WatchId: target.id,
 		Canceled: true, CompactRevision: compacted.Revision,
 	})
 }
@@ -327,7 +328,7 @@ func (w *watchStream) sendProgress() error {
 		}
 		revision, synced := target.cursor.Progress()
 		if target.idle && synced {
-			if err := w.send(w.server.encode.watchResponse(target.id, revision, nil, false)); err != nil {
+			if err := w.send(w.server.encode.Watch(target.id, revision, nil, false)); err != nil {
 				return err
 			}
 		}

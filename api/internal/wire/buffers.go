@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package wire
 
 import (
 	"math/bits"
@@ -19,7 +19,7 @@ const (
 	// 1 KiB to the garbage collector.
 	smallBuffer = 1152
 	// minPooled is the smallest size that gets a buffer from the pool: a client that
-	// does not read may have a thousand answers of that size waiting.
+	// does not read may have a thousand responses of that size waiting.
 	minPooled = smallBuffer / 4
 )
 
@@ -30,6 +30,12 @@ func classOf(size int) (class, capacity int) {
 	}
 	class = bits.Len(uint(size - 1))
 	return class, 1 << class
+}
+
+// Capacity returns how much memory [Pooled] takes at most for a size.
+func Capacity(size int) int {
+	_, capacity := classOf(size)
+	return capacity
 }
 
 func (p *bufferPool) Get(size int) *[]byte {

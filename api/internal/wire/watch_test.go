@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package wire
 
 import (
 	"math"
@@ -21,7 +21,7 @@ func TestWatchResponse_DecodesAsEtcds(t *testing.T) {
 	cases := []struct {
 		name     string
 		id       int64
-		changes  []watchEvent
+		changes  []Event
 		fragment bool
 		want     *pb.WatchResponse
 	}{
@@ -29,30 +29,30 @@ func TestWatchResponse_DecodesAsEtcds(t *testing.T) {
 		{"progress of all watchers", -1, nil, false, &pb.WatchResponse{WatchId: -1}},
 		{"greatest id", math.MaxInt64, nil, false, &pb.WatchResponse{WatchId: math.MaxInt64}},
 		{"events", 0,
-			[]watchEvent{{kv.Event{Record: record(t, put)}, record(t, before)}, {kv.Event{Delete: true, Record: record(t, deleted)}, nil}}, false,
+			[]Event{{kv.Event{Record: record(t, put)}, record(t, before)}, {kv.Event{Delete: true, Record: record(t, deleted)}, nil}}, false,
 			&pb.WatchResponse{Events: []*mvccpb.Event{{Kv: put, PrevKv: before}, {Type: mvccpb.Event_DELETE, Kv: deleted}}}},
-		{"fragment", 1, []watchEvent{{kv.Event{Record: record(t, put)}, nil}}, true,
+		{"fragment", 1, []Event{{kv.Event{Record: record(t, put)}, nil}}, true,
 			&pb.WatchResponse{WatchId: 1, Fragment: true, Events: []*mvccpb.Event{{Kv: put}}}},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			c.want.Header = h.header(9)
-			equal(t, decoded(t, h.watchResponse(c.id, 9, c.changes, c.fragment), new(pb.WatchResponse)), c.want)
+			c.want.Header = h.Header(9)
+			equal(t, decoded(t, h.Watch(c.id, 9, c.changes, c.fragment), new(pb.WatchResponse)), c.want)
 		})
 	}
 }
 
 func TestWatchResponse_FragmentsStayBelowTheLimit(t *testing.T) {
-	of := func(sizes ...int) []watchEvent {
-		var out []watchEvent
+	of := func(sizes ...int) []Event {
+		var out []Event
 		for _, size := range sizes {
-			out = append(out, watchEvent{event: kv.Event{Record: make(kv.Record, size)}})
+			out = append(out, Event{Event: kv.Event{Record: make(kv.Record, size)}})
 		}
 		return out
 	}
 	cases := []struct {
 		name    string
-		changes []watchEvent
+		changes []Event
 		want    []int
 	}{
 		{"one", of(10), []int{1}},
@@ -65,7 +65,7 @@ func TestWatchResponse_FragmentsStayBelowTheLimit(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var got []int
 			last := false
-			err := fragments(c.changes, 1000, func(piece []watchEvent, more bool) error {
+			err := Fragments(c.changes, 1000, func(piece []Event, more bool) error {
 				got, last = append(got, len(piece)), !more
 				return nil
 			})

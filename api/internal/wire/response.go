@@ -1,18 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package wire
 
 import (
 	"encoding/binary"
-	"fmt"
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -39,21 +36,22 @@ const (
 // numbers. It is below 128, so that the length takes one byte.
 const maxHeaderBytes = 2 + 4*(1+binary.MaxVarintLen64)
 
-// responseEncoder encodes responses around messages that state and kv return in
+// Encoder encodes responses around messages that state and kv return in
 // wire format, and makes the ResponseHeader that each of them starts with.
-type responseEncoder struct {
+type Encoder struct {
 	cluster, member uint64
 	ids             []byte // both in wire format
 	term            func() uint64
 }
 
-func newResponseEncoder(cluster, member uint64, term func() uint64) responseEncoder {
+// NewEncoder returns the encoder of a member. It caches the result of term briefly.
+func NewEncoder(cluster, member uint64, term func() uint64) Encoder {
 	fixed := appendVarintField(nil, tagHeaderCluster, cluster)
-	return responseEncoder{cluster, member, appendVarintField(fixed, tagHeaderMember, member), term}
+	return Encoder{cluster, member, appendVarintField(fixed, tagHeaderMember, member), newTermCache(term).current}
 }
 
 // appendHeader appends the header as field 1 of a response.
-func (e responseEncoder) appendHeader(b []byte, revision int64) []byte {
+func (e Encoder) appendHeader(b []byte, revision int64) []byte {
 	at := len(b)
 	b = append(b, tagHeader, 0)
 	b = append(b, e.ids...)
@@ -63,56 +61,63 @@ func (e responseEncoder) appendHeader(b []byte, revision int64) []byte {
 	return b
 }
 
-// header returns the header for responses that are not encoded here.
-func (e responseEncoder) header(revision int64) *pb.ResponseHeader {
+// Header returns the header for responses that are not encoded here.
+func (e Encoder) Header(revision int64) *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: e.cluster, MemberId: e.member, Revision: revision, RaftTerm: e.term()}
 }
 
-// reply encodes a response: the header, then state's reply.
-func (e responseEncoder) reply(r state.Reply) encodedMessage {
+// Reply encodes a response: the header, then state's reply.
+func (e Encoder) Reply(r state.Reply) Message {
 	b := make([]byte, 0, maxHeaderBytes+len(r.Payload))
 	return append(e.appendHeader(b, r.Revision), r.Payload...)
 }
 
-// sharedReply is reply without copying state's reply, whose memory is l.
-func (e responseEncoder) sharedReply(r state.Reply, reserved mem.BufferPool) encodedBuffers {
+// SharedReply is Reply without copying the payload, which goes to reserved once it is sent.
+func (e Encoder) SharedReply(r state.Reply, reserved mem.BufferPool) Buffers {
 	front := mem.SliceBuffer(e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision))
-	return encodedBuffers{front, mem.NewBuffer(&r.Payload, reserved)}
+	return Buffers{front, mem.NewBuffer(&r.Payload, reserved)}
 }
 
-// rangeResponse encodes a RangeResponse around records as the store returned
-// them. Their memory is l, unless it is nil.
-func (e responseEncoder) rangeResponse(r kv.Result, reserved *reservation) encodedBuffers {
+// Pools receive the buffers of a response once gRPC has sent them. The zero value is
+// for a response whose memory is not reserved.
+type Pools struct {
+	Owned  mem.BufferPool // for buffers that nothing else refers to
+	Shared mem.BufferPool // for those that must not be recycled
+}
+
+// Range encodes a RangeResponse around records as the store returned
+// them.
+func (e Encoder) Range(r kv.Result, reserved Pools) Buffers {
 	return rangeBuffers(e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision), r, reserved)
 }
 
-// rangeStreamResponse encodes one chunk of a RangeStream. Only the last chunk
+// RangeChunk encodes one chunk of a RangeStream. Only the last chunk
 // has the header and the totals.
-func (e responseEncoder) rangeStreamResponse(r kv.Result, last bool) encodedBuffers {
+func (e Encoder) RangeChunk(r kv.Result, last bool) Buffers {
 	var head []byte
 	if last {
 		head = e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision)
 	} else {
 		r.More, r.Count = false, 0
 	}
-	body := len(head) + recordsSize(r)
+	body := len(head) + RecordsSize(r)
 	front := append(make([]byte, 0, maxHeaderBytes+1+binary.MaxVarintLen64), tagStreamRange)
-	return rangeBuffers(append(binary.AppendUvarint(front, uint64(body)), head...), r, nil)
+	return rangeBuffers(append(binary.AppendUvarint(front, uint64(body)), head...), r, Pools{})
 }
 
-// maxCopiedBytes is the size up to which a response is copied into one buffer.
+// MaxCopiedBytes is the size up to which a response is copied into one buffer.
 // Larger ones are sent from the buffers that their records are in.
-const maxCopiedBytes = 16 << 10
+const MaxCopiedBytes = 16 << 10
 
 // rangeBuffers appends the records and totals to the front of a RangeResponse.
-func rangeBuffers(front []byte, r kv.Result, reserved *reservation) encodedBuffers {
+func rangeBuffers(front []byte, r kv.Result, reserved Pools) Buffers {
 	var pool mem.BufferPool = framePool{}
-	if reserved != nil {
-		pool = reserved
+	if reserved.Owned != nil {
+		pool = reserved.Owned
 	}
-	size := len(front) + recordsSize(r)
-	if size > maxCopiedBytes && r.Frames != nil {
-		p := make(encodedBuffers, 0, len(r.Frames)+2)
+	size := len(front) + RecordsSize(r)
+	if size > MaxCopiedBytes && r.Frames != nil {
+		p := make(Buffers, 0, len(r.Frames)+2)
 		p = append(p, mem.SliceBuffer(front))
 		for i := range r.Frames {
 			p = append(p, mem.NewBuffer(&r.Frames[i], pool))
@@ -122,21 +127,21 @@ func rangeBuffers(front []byte, r kv.Result, reserved *reservation) encodedBuffe
 		}
 		return p
 	}
-	if size > maxCopiedBytes && len(r.Records) == 1 { // the store's cache may share the record
+	if size > MaxCopiedBytes && len(r.Records) == 1 { // the store's cache may share the record
 		record := r.Records[0]
 		front = binary.AppendUvarint(append(front, tagRangeRecord), uint64(len(record)))
 		sent := mem.Buffer(mem.SliceBuffer(record))
-		if reserved != nil {
-			sent = mem.NewBuffer((*[]byte)(&record), sharedReservation{reserved})
+		if reserved.Shared != nil {
+			sent = mem.NewBuffer((*[]byte)(&record), reserved.Shared)
 		}
-		return encodedBuffers{mem.SliceBuffer(front), sent, mem.SliceBuffer(appendTotals(nil, r))}
+		return Buffers{mem.SliceBuffer(front), sent, mem.SliceBuffer(appendTotals(nil, r))}
 	}
 	fill := func(b []byte) []byte { return appendTotals(appendRecords(append(b, front...), r), r) }
-	if reserved != nil {
+	if reserved.Owned != nil {
 		b := fill(make([]byte, 0, size))
-		return encodedBuffers{mem.NewBuffer(&b, reserved)}
+		return Buffers{mem.NewBuffer(&b, reserved.Owned)}
 	}
-	return pooledBuffer(size, fill)
+	return Pooled(size, fill)
 }
 
 // framePool returns frames to the store after they were sent. Nothing else
@@ -146,16 +151,16 @@ type framePool struct{}
 func (framePool) Get(size int) *[]byte { b := make([]byte, size); return &b }
 func (framePool) Put(b *[]byte)        { kv.ReleaseFrame(b) }
 
-// pooledBuffer fills a buffer of at most size bytes, which returns to the pool
+// Pooled fills a buffer of at most size bytes, which returns to the pool
 // after sending.
-func pooledBuffer(size int, fill func([]byte) []byte) encodedBuffers {
+func Pooled(size int, fill func([]byte) []byte) Buffers {
 	b := buffers.Get(size)
 	*b = fill((*b)[:0])
-	return encodedBuffers{mem.NewBuffer(b, &buffers)}
+	return Buffers{mem.NewBuffer(b, &buffers)}
 }
 
-// recordsSize is the size of what appendRecords and appendTotals append.
-func recordsSize(r kv.Result) int {
+// RecordsSize is the size of what appendRecords and appendTotals append.
+func RecordsSize(r kv.Result) int {
 	size := varintFieldSize(uint64(r.Count))
 	if r.More {
 		size += 2
@@ -234,67 +239,3 @@ func (t *termCache) current() uint64 {
 	t.expires.Store(int64(now + termCacheTTL))
 	return v
 }
-
-// encodedMessage is a protobuf message in wire format. The codec takes
-// ownership of its bytes.
-type encodedMessage []byte
-
-// encodedBuffers is a protobuf message in wire format, in one or more buffers.
-// gRPC returns pooled buffers to their pool after sending them.
-type encodedBuffers mem.BufferSlice
-
-// codec is protobuf, and passes encoded messages through. Only our servers use
-// it; it is not registered, so clients in this process keep gRPC's codec.
-type codec struct {
-	sent, received prometheus.Counter
-}
-
-func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	var out mem.BufferSlice
-	switch v := v.(type) {
-	case encodedMessage:
-		out = mem.BufferSlice{mem.SliceBuffer(v)}
-	case encodedBuffers:
-		out = mem.BufferSlice(v)
-	case proto.Message:
-		b, err := proto.Marshal(v)
-		if err != nil {
-			return nil, fmt.Errorf("encode %T: %w", v, err)
-		}
-		out = mem.BufferSlice{mem.SliceBuffer(b)}
-	default:
-		return nil, fmt.Errorf("api: cannot encode a %T", v)
-	}
-	c.sent.Add(float64(out.Len()))
-	return out, nil
-}
-
-// sizedMessage is a message that sees its encoding first. It returns nil if it
-// refuses to be decoded.
-type sizedMessage interface {
-	prepare(encoded []byte) proto.Message
-}
-
-func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	c.received.Add(float64(data.Len()))
-	b := data.MaterializeToBuffer(&buffers)
-	defer b.Free()
-	switch v := v.(type) {
-	case sizedMessage:
-		if m := v.prepare(b.ReadOnlyData()); m != nil {
-			return decodeKnown.Unmarshal(b.ReadOnlyData(), m)
-		}
-		return nil
-	case proto.Message:
-		return decodeKnown.Unmarshal(b.ReadOnlyData(), v)
-	}
-	return fmt.Errorf("api: cannot decode a %T", v)
-}
-
-// decodeKnown drops the fields that this version does not know. Requests become
-// commands in the log, where a newer member would obey a field that this one
-// ignores, and their states would differ.
-var decodeKnown = proto.UnmarshalOptions{DiscardUnknown: true}
-
-// Name is the content subtype that clients request.
-func (codec) Name() string { return "proto" }

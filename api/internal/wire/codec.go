@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package wire
+
+import (
+	"fmt"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+)
+
+// Message is a protobuf message in wire format. The codec takes
+// ownership of its bytes.
+type Message []byte
+
+// Buffers is a protobuf message in wire format, in one or more buffers.
+// gRPC returns pooled buffers to their pool after sending them.
+type Buffers mem.BufferSlice
+
+// Codec is protobuf, and passes encoded messages through. Only our servers use
+// it; it is not registered, so clients in this process keep gRPC's codec.
+type Codec struct {
+	Sent, Received prometheus.Counter
+}
+
+func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
+	var out mem.BufferSlice
+	switch v := v.(type) {
+	case Message:
+		out = mem.BufferSlice{mem.SliceBuffer(v)}
+	case Buffers:
+		out = mem.BufferSlice(v)
+	case proto.Message:
+		b, err := proto.Marshal(v)
+		if err != nil {
+			return nil, fmt.Errorf("encode %T: %w", v, err)
+		}
+		out = mem.BufferSlice{mem.SliceBuffer(b)}
+	default:
+		return nil, fmt.Errorf("api: cannot encode a %T", v)
+	}
+	c.Sent.Add(float64(out.Len()))
+	return out, nil
+}
+
+// Request sees its encoding before it is decoded. Prepare returns the message to
+// decode into, or nil to refuse the request.
+type Request interface {
+	Prepare(encoded []byte) proto.Message
+}
+
+func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
+	c.Received.Add(float64(data.Len()))
+	b := data.MaterializeToBuffer(&buffers)
+	defer b.Free()
+	switch v := v.(type) {
+	case Request:
+		if m := v.Prepare(b.ReadOnlyData()); m != nil {
+			return decodeKnown.Unmarshal(b.ReadOnlyData(), m)
+		}
+		return nil
+	case proto.Message:
+		return decodeKnown.Unmarshal(b.ReadOnlyData(), v)
+	}
+	return fmt.Errorf("api: cannot decode a %T", v)
+}
+
+// decodeKnown drops the fields that this version does not know. Requests become
+// commands in the log, where a newer member would obey a field that this one
+// ignores, and their states would differ.
+var decodeKnown = proto.UnmarshalOptions{DiscardUnknown: true}
+
+// Name is the content subtype that clients request.
+func (Codec) Name() string { return "proto" }

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package wire
+
+import (
+	"encoding/binary"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/kv"
+)
+
+// Field tags of WatchResponse and mvccpb.Event, as in response.go.
+const (
+	tagWatchID       = 2<<3 | byte(protowire.VarintType)
+	tagWatchFragment = 7<<3 | byte(protowire.VarintType)
+	tagWatchEvent    = 11<<3 | byte(protowire.BytesType)
+
+	tagEventType   = 1<<3 | byte(protowire.VarintType)
+	tagEventRecord = 2<<3 | byte(protowire.BytesType)
+	tagEventPrev   = 3<<3 | byte(protowire.BytesType)
+
+	eventDelete = 1
+)
+
+// Event is an event as one watcher receives it.
+type Event struct {
+	Event  kv.Event
+	PrevKV kv.Record // nil if not requested or if there is none
+}
+
+// Size is the encoded size of the event field, with tag and length.
+func (c Event) Size() int { return 1 + protowire.SizeBytes(c.bodySize()) }
+
+func (c Event) bodySize() int {
+	size := 1 + protowire.SizeBytes(len(c.Event.Record))
+	if c.Event.Delete {
+		size += 2
+	}
+	if c.PrevKV != nil {
+		size += 1 + protowire.SizeBytes(len(c.PrevKV))
+	}
+	return size
+}
+
+func (c Event) append(b []byte) []byte {
+	b = binary.AppendUvarint(append(b, tagWatchEvent), uint64(c.bodySize()))
+	if c.Event.Delete {
+		b = append(b, tagEventType, eventDelete)
+	}
+	b = binary.AppendUvarint(append(b, tagEventRecord), uint64(len(c.Event.Record)))
+	b = append(b, c.Event.Record...)
+	if c.PrevKV != nil {
+		b = binary.AppendUvarint(append(b, tagEventPrev), uint64(len(c.PrevKV)))
+		b = append(b, c.PrevKV...)
+	}
+	return b
+}
+
+// MaxWatchHeadBytes is the largest size of what precedes the events in a
+// response: header, watch ID and fragment flag.
+const MaxWatchHeadBytes = maxHeaderBytes + 1 + binary.MaxVarintLen64 + 2
+
+// Watch encodes a watcher's events up to a revision. Without events it
+// is a progress notification.
+func (e Encoder) Watch(watch, revision int64, changes []Event, fragment bool) Buffers {
+	size := MaxWatchHeadBytes
+	for _, c := range changes {
+		size += c.Size()
+	}
+	return Pooled(size, func(b []byte) []byte {
+		b = appendVarintField(e.appendHeader(b, revision), tagWatchID, uint64(watch))
+		if fragment {
+			b = append(b, tagWatchFragment, 1)
+		}
+		for _, c := range changes {
+			b = c.append(b)
+		}
+		return b
+	})
+}
+
+// Fragments splits events into responses smaller than limit, but with at least
+// one event each, and calls send for each; more is false for the last.
+func Fragments(changes []Event, limit int, send func(piece []Event, more bool) error) error {
+	for {
+		size, n := MaxWatchHeadBytes, 0
+		for n < len(changes) {
+			size += changes[n].Size()
+			if n > 0 && size >= limit {
+				break
+			}
+			n++
+		}
+		if err := send(changes[:n], n < len(changes)); err != nil {
+			return err
+		}
+		if n == len(changes) {
+			return nil
+		}
+		changes = changes[n:]
+	}
+}
