@@ -5,17 +5,16 @@ package api
 import (
 	"context"
 	"errors"
-	"strconv"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
@@ -27,7 +26,7 @@ type userKey struct{}
 
 // withUser notes the user for the access log before a call runs: by its end the token may
 // have expired, or authentication may be off. The rules before the replay do not tell it.
-func (s *Server) withUser(ctx context.Context, from *caller) context.Context {
+func (s *Server) withUser(ctx context.Context, from *admission.Caller) context.Context {
 	if s.accessLog.Load() == nil || from == nil || s.replaying() {
 		return ctx
 	}
@@ -39,7 +38,7 @@ func (s *Server) withUser(ctx context.Context, from *caller) context.Context {
 }
 
 // recordAccess records a request with its result.
-func (s *Server) recordAccess(ctx context.Context, from *caller, start time.Time, call string, request any, err error) {
+func (s *Server) recordAccess(ctx context.Context, from *admission.Caller, start time.Time, call string, request any, err error) {
 	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
 		ctx = s.withUser(ctx, from)
 	}
@@ -50,7 +49,7 @@ func (s *Server) recordAccess(ctx context.Context, from *caller, start time.Time
 }
 
 // record adds the caller and the result to an access, and logs it.
-func (s *Server) record(ctx context.Context, from *caller, a *accesslog.Access, err error) {
+func (s *Server) record(ctx context.Context, from *admission.Caller, a *accesslog.Access, err error) {
 	l := s.accessLog.Load()
 	if l == nil || from == nil {
 		return
@@ -59,7 +58,7 @@ func (s *Server) record(ctx context.Context, from *caller, a *accesslog.Access, 
 	a.Result = code.String()
 	// A write that fails otherwise may have run.
 	a.Refused = err != nil && !a.Write || code == codes.PermissionDenied || code == codes.Unauthenticated || code == codes.InvalidArgument
-	a.Remote, a.UID = from.origin(ctx)
+	a.Remote, a.UID = from.Origin(ctx)
 	if user, noted := ctx.Value(userKey{}).(string); noted {
 		a.User = user
 	} else if id, err := s.identifyLocally(ctx, from); err == nil {
@@ -183,33 +182,4 @@ func addWrite(a *accesslog.Access, keys accesslog.Range, returnsPrevious bool) {
 	if returnsPrevious {
 		a.Reads = append(a.Reads, keys)
 	}
-}
-
-// The gateway's requests come over connections of its own. It tells in the metadata who
-// has sent them, after all that the client may have put there.
-const (
-	forwardedRemote = "cleat-forwarded-remote"
-	forwardedUID    = "cleat-forwarded-uid"
-)
-
-func withForwardedPeer(ctx context.Context, from *caller) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.remote, forwardedUID, strconv.FormatInt(from.uid, 10))
-}
-
-// origin returns the address or the user ID from which a request came.
-func (c *caller) origin(ctx context.Context) (remote string, uid int64) {
-	if !c.gateway {
-		return c.remote, c.uid
-	}
-	last := func(key string) string {
-		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
-			return values[len(values)-1]
-		}
-		return ""
-	}
-	uid, err := strconv.ParseInt(last(forwardedUID), 10, 64)
-	if err != nil {
-		uid = -1
-	}
-	return last(forwardedRemote), uid
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
@@ -73,11 +74,11 @@ func (s *Server) loggedStream(handle func(*rpcStream) error) func(*rpcStream) er
 
 // userName returns the user of a request, or that of its connection if its token is
 // invalid.
-func (s *Server) userName(ctx context.Context, from *caller) string {
+func (s *Server) userName(ctx context.Context, from *admission.Caller) string {
 	if id, err := s.identifyLocally(ctx, from); err == nil {
 		return id.Name
 	}
-	return from.identity.Name
+	return from.Identity.Name
 }
 
 // denialLimiter admits one refused request a second to the log, because anybody can
@@ -96,7 +97,7 @@ func (d *denialLimiter) allow(err error) bool {
 // maxSubjectBytes limits the part of a log line that the caller chooses.
 const maxSubjectBytes = 256
 
-func logAdministration(ctx context.Context, log *slog.Logger, from *caller, user, subject string, grant accesslog.Grant, result string) {
+func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Caller, user, subject string, grant accesslog.Grant, result string) {
 	method, _ := grpc.Method(ctx)
 	call, own := strings.CutPrefix(method, "/cleat.admin.v1.")
 	if !own {
@@ -109,7 +110,7 @@ func logAdministration(ctx context.Context, log *slog.Logger, from *caller, user
 		}
 	}
 	attrs = append(attrs, "user", user)
-	if remote, uid := from.origin(ctx); uid >= 0 {
+	if remote, uid := from.Origin(ctx); uid >= 0 {
 		attrs = append(attrs, "uid", uid)
 	} else {
 		attrs = append(attrs, "remote", remote)
@@ -214,7 +215,7 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
-	if from, refusal := callerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
-		logAdministration(ctx, r.log, from, from.identity.Name, "", accesslog.Grant{}, resultCode(err).String())
+	if from, refusal := admission.CallerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
+		logAdministration(ctx, r.log, from, from.Identity.Name, "", accesslog.Grant{}, resultCode(err).String())
 	}
 }

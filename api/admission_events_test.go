@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -19,6 +18,7 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/stats"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
@@ -47,10 +47,7 @@ func watchOn(t *testing.T, conn *grpc.ClientConn) *testWatch {
 func (s *testServer) awaitWaitingClaims(t *testing.T, least int) {
 	t.Helper()
 	eventually(t, func() error {
-		q := &s.admission.events
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		if len(q.waiting) < least {
+		if s.admission.Stats().WaitingClaims < least {
 			return errors.New("too few streams wait")
 		}
 		return nil
@@ -65,7 +62,7 @@ func TestWatchResponses_StalledStreamsDoNotDelayOthersOfTheirConnection(t *testi
 		watchOn(t, conn).create(watchOfList())
 	}
 	s.awaitWaitingClaims(t, 8)
-	s.admission.closeStalledWatchers(0)
+	s.admission.CloseStalledWatchers(0)
 	live := watchOn(t, conn)
 	live.create(key("k"))
 	s.put(t, "k", strings.Repeat("v", 100<<10))
@@ -81,13 +78,13 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 		watchOn(t, s.dialNarrow(t)).create(watchOfList())
 	}
 	s.awaitWaitingClaims(t, 1)
-	if used, limit := s.admission.events.used.Load(), s.admission.events.limit.Load(); used > limit {
+	if used, limit := s.admission.Stats().Events, s.admission.Limits().Events; used > limit {
 		t.Errorf("%d bytes are used, the limit is %d", used, limit)
 	}
-	if s.admission.closeStalledWatchers(time.Hour); s.shed(t, shedStalled) {
+	if s.admission.CloseStalledWatchers(time.Hour); s.shed(t, "stalled") {
 		t.Error("a connection was closed early")
 	}
-	if s.admission.closeStalledWatchers(0); !s.shed(t, shedStalled) {
+	if s.admission.CloseStalledWatchers(0); !s.shed(t, "stalled") {
 		t.Error("no connection was closed")
 	}
 }
@@ -95,7 +92,7 @@ func TestWatchResponses_StalledConnectionsAreClosedWhenOthersStarve(t *testing.T
 func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", "v")
-	s.admission.events.resize(0)
+	s.limit(func(l *admission.Limits) { l.Events = 0 })
 	w := s.watchStream(t)
 	w.create(watchOfList())
 	s.awaitWaitingClaims(t, 1)
@@ -107,7 +104,7 @@ func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 	w.want(1, "PUT k=v")
 	w.create(watchOfList())
 	s.awaitWaitingClaims(t, 1)
-	s.admission.events.resize(32 << 20)
+	s.limit(func(l *admission.Limits) { l.Events = 32 << 20 })
 	w.readList()
 	w.cancel()
 	s.awaitNothingOpen(t)
@@ -116,25 +113,28 @@ func TestWatchResponses_SmallOnesAndRequestsPassAFullQuota(t *testing.T) {
 // A progress request that is ahead of the events in the stream's queue must not make
 // the stream give up the memory that it has waited for.
 func TestWatchResponses_ProgressRequestKeepsTheClaim(t *testing.T) {
+	const size = 128 << 10 // of each claim; one fits while at most four others are granted
 	s := startSmall(t, 64<<20)
 	s.put(t, "k", strings.Repeat("v", 100<<10))
-	s.admission.events.resize(0)
+	take := func(user string) *admission.Claim {
+		c, _ := s.admission.Claim(s.admission.NetworkCaller(state.Identity{Name: user}, ""), size, nil)
+		return c
+	}
+	var others []*admission.Claim
+	for range 5 {
+		others = append(others, take("alice"))
+	}
+	s.limit(func(l *admission.Limits) { l.Events = 0 })
 	w := s.watchStream(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
 	s.awaitWaitingClaims(t, 1)
 	w.requestProgress()
 	w.create(key("other"))
-	grant := func(most int64) { // the limit stays 0, so nothing else gets memory
-		s.awaitWaitingClaims(t, 1)
-		q := &s.admission.events
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.waiting[0].bytes = most
-		q.grantLocked(q.waiting[0])
-		q.waiting = nil
-	}
-	grant(-1) // too little: the events go back, behind the request
-	grant(0)
+	// The claim of an empty quota is too small, so the events go back, behind the request.
+	s.limit(func(l *admission.Limits) { l.Events = 8 * size })
+	s.awaitWaitingClaims(t, 1)
+	take("bob") // gets the memory if the stream gives it up
+	others[0].Release()
 	if r := w.receive(); len(r.Events) != 1 {
 		t.Errorf("got %v, want the event", r)
 	}
@@ -162,70 +162,24 @@ func (b *receivedBytes) HandleRPC(_ context.Context, s stats.RPCStats) {
 	}
 }
 
-func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
-	a := startServer(t, nil).admission
-	claim := func(user string) bool {
-		_, granted := a.events.claim(&caller{identity: state.Identity{Name: user}, usage: a.newUsage(&a.network, 1)}, 2<<20, nil)
-		return granted
-	}
-	for claim("alice") {
-	}
-	if !claim("bob") {
-		t.Error("one user has left no room for another")
-	}
-}
-
-func TestCloseStalledWatchers_SparesReadersAndTheGateway(t *testing.T) {
-	a := startServer(t, nil).admission
-	connect := func(gateway bool) *conn {
-		c := &conn{Conn: new(fakeConn), caller: &caller{usage: a.newUsage(&a.network, 1), gateway: gateway}}
-		a.addConn(c)
-		for range 3 {
-			a.events.force(c.caller, 1<<30)
-		}
-		c.caller.usage.events.progress.Store(0)
-		return c
-	}
-	reader, gateway, stalled := connect(false), connect(true), connect(false)
-	if _, err := reader.Write([]byte{0}); err != nil {
-		t.Fatal(err)
-	}
-	a.events.claim(&caller{usage: a.newUsage(&a.network, 1)}, 1<<20, nil)
-	a.closeStalledWatchers(time.Hour)
-	for _, c := range []*conn{reader, gateway, stalled} {
-		if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {
-			t.Errorf("closed: %t; reader: %t, gateway: %t", closed, c == reader, c == gateway)
-		}
-	}
-}
-
-// fakeConn accepts every write.
-type fakeConn struct {
-	net.Conn
-	closed bool
-}
-
-func (c *fakeConn) Write(b []byte) (int, error) { return len(b), nil }
-func (c *fakeConn) Close() error                { c.closed = true; return nil }
-
 func TestObserve_LargeValuesWaitForMemory(t *testing.T) {
 	s := startServer(t, nil)
 	large := strings.Repeat("v", 100<<10)
 	s.put(t, "e/1", "0"+large)
-	s.admission.events.resize(0)
+	s.limit(func(l *admission.Limits) { l.Events = 0 })
 	leaders, err := recipe.NewElectionClient(s.dial(t)).Observe(t.Context(), &recipe.LeaderRequest{Name: []byte("e")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, values := range []string{"0", "123"} {
 		if values != "0" {
-			s.admission.events.resize(0)
+			s.limit(func(l *admission.Limits) { l.Events = 0 })
 			for _, v := range values {
 				s.put(t, "e/1", string(v)+large)
 			}
 		}
 		s.awaitWaitingClaims(t, 1)
-		s.admission.events.resize(32 << 20)
+		s.limit(func(l *admission.Limits) { l.Events = 32 << 20 })
 		for _, v := range values {
 			if r, err := leaders.Recv(); err != nil || string(r.Kv.Value) != string(v)+large {
 				t.Fatalf("got %.1s, %v, want %c", r.GetKv().GetValue(), err, v)
@@ -243,7 +197,7 @@ func TestWatchResponses_InTheGatewayCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, func() error {
-		if used := s.admission.events.used.Load(); used < (gatewayCopies-1)<<20 || s.admission.large.used.Load() != 0 {
+		if used := s.admission.Stats().Events; used < 4<<20 || s.admission.Stats().Large != 0 {
 			return fmt.Errorf("%d bytes are counted", used)
 		}
 		return nil

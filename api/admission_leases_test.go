@@ -9,14 +9,15 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/state"
 )
 
 func TestLeases_AreLimitedByMemory(t *testing.T) {
 	s := startServer(t, nil)
-	s.admission.maxLeases.Store(1)
-	user := call{caller: &caller{identity: state.Identity{Name: "app"}}}
-	if err := s.admitGrant(user.caller.identity); err != nil {
+	s.limit(func(l *admission.Limits) { l.Leases = 1 })
+	user := call{caller: &admission.Caller{Identity: state.Identity{Name: "app"}}}
+	if err := s.admission.AdmitLease(user.caller.Identity, 0); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // as the administrator
@@ -25,13 +26,14 @@ func TestLeases_AreLimitedByMemory(t *testing.T) {
 		}
 	}
 	_, err := s.leaseGrant(t.Context(), user, &pb.LeaseGrantRequest{TTL: 100})
-	wantStatus(t, "a user's grant", err, errTooManyLeases)
+	wantStatus(t, "a user's grant", err, admission.ErrTooManyLeases)
 }
 
 func TestLeases_ListsAreAdmittedAsReads(t *testing.T) {
 	s := startServer(t, nil)
 	conn, ctx := s.dial(t), t.Context()
 	leases := pb.NewLeaseClient(conn)
+	const unmeteredBytes = 512 << 10 // smaller reads reserve nothing
 	const many = 2 * unmeteredBytes / listedLeaseBytes
 	var grants [][]byte
 	for id := range int64(many) {
@@ -55,9 +57,9 @@ func TestLeases_ListsAreAdmittedAsReads(t *testing.T) {
 		t.Errorf("%d keys, TTL %d: %v", len(one.GetKeys()), one.GetGrantedTTL(), err)
 	}
 
-	s.admission.setMemory(2 * unmeteredBytes)
+	s.admission.SetLimits(admission.LimitsFor(2*unmeteredBytes, 1))
 	_, err = leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
-	wantStatus(t, "the leases", err, errTooLarge)
+	wantStatus(t, "the leases", err, admission.ErrTooLarge)
 	_, err = leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true})
-	wantStatus(t, "the keys of a lease", err, errTooLarge)
+	wantStatus(t, "the keys of a lease", err, admission.ErrTooLarge)
 }

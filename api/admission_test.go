@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // smallServer is a server with little memory, and 8 MiB of keys under list/.
@@ -55,18 +57,22 @@ func listAll() *pb.RangeRequest {
 func (s smallServer) expectReleased(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
-		f := s.admission
-		if a, b, c, d := f.large.used.Load(), f.small.used.Load(), f.streams.used.Load(), f.network.used.Load()+f.socket.used.Load(); a != 0 || b != 0 || c != 0 || d != 0 {
-			return fmt.Errorf("still reserved: large %d, small %d, streams %d, requests %d", a, b, c, d)
+		f := s.admission.Stats()
+		if f.Large != 0 || f.Small != 0 || f.Streams != 0 || f.Network+f.Socket != 0 || f.Responses != 0 {
+			return fmt.Errorf("still reserved: %+v", f)
 		}
-		if n := f.responses.used.Load(); n != 0 {
-			return fmt.Errorf("still reserved: responses to writes %d", n)
-		}
-		if free, all := f.slots.free, int(f.large.limit.Load()/f.maxReadBytes.Load()); free != all {
-			return fmt.Errorf("%d of %d slots are free", free, all)
+		if all := s.admission.Limits().Slots; f.FreeSlots != all {
+			return fmt.Errorf("%d of %d slots are free", f.FreeSlots, all)
 		}
 		return nil
 	})
+}
+
+// limit changes the limits of admission.
+func (s *testServer) limit(change func(*admission.Limits)) {
+	l := s.admission.Limits()
+	change(&l)
+	s.admission.SetLimits(l)
 }
 
 // shed reports whether something was shed for that reason.
@@ -120,8 +126,8 @@ func TestAdmission_LargeReadsStayWithinTheQuota(t *testing.T) {
 			case <-done:
 				return
 			default:
-				if used := s.admission.large.used.Load(); used > s.admission.large.limit.Load() {
-					t.Errorf("%d of %d bytes are reserved", used, s.admission.large.limit.Load())
+				if used := s.admission.Stats().Large; used > s.admission.Limits().Large {
+					t.Errorf("%d of %d bytes are reserved", used, s.admission.Limits().Large)
 					return
 				}
 			}
@@ -169,7 +175,7 @@ func TestAdmission_TooLargeAnswerIsRefusedWithAdvice(t *testing.T) {
 	if n, err := streamed(t, c); err != nil || n != listBytes {
 		t.Errorf("a stream: %d bytes of values, %v", n, err)
 	}
-	if !s.shed(t, shedLarge) || s.logged("reason="+shedLarge) != 1 {
+	if !s.shed(t, "answer_too_large") || s.logged("reason=answer_too_large") != 1 {
 		t.Error("the refusals were not counted, or not logged once")
 	}
 	s.expectReleased(t)
@@ -205,7 +211,7 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 			idle, other := s.dialNarrow(t), pb.NewKVClient(s.dial(t))
 			abandon := s.startUnread(t, idle, listAll())
 			eventually(t, func() error {
-				if s.admission.large.used.Load() < listBytes/2 {
+				if s.admission.Stats().Large < listBytes/2 {
 					return errors.New("the answer is not being sent yet")
 				}
 				return nil
@@ -219,7 +225,7 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 				defer more.Wait()
 				defer cancel()
 				eventually(t, func() error {
-					if s.admission.slots.waiting.Load() < 10 {
+					if s.admission.Stats().WaitingReads < 10 {
 						return errors.New("the other requests are not waiting yet")
 					}
 					return nil
@@ -252,7 +258,7 @@ func TestAdmission_ClientThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 // succeeds.
 func TestAdmission_ClosesStalledConnections(t *testing.T) {
 	s := startSmall(t, 48<<20)
-	s.admission.readTimeout = 200 * time.Millisecond
+	s.limit(func(l *admission.Limits) { l.ReadTimeout = 200 * time.Millisecond })
 	other := pb.NewKVClient(s.dial(t))
 	s.startUnread(t, s.dialNarrow(t), listAll())
 	eventually(t, func() error {
@@ -265,7 +271,7 @@ func TestAdmission_ClosesStalledConnections(t *testing.T) {
 		}
 		return err
 	})
-	if !s.shed(t, shedTimeout) || !s.shed(t, shedStalled) {
+	if !s.shed(t, "answers") || !s.shed(t, "stalled") {
 		t.Error("load shedding was not counted")
 	}
 	s.expectReleased(t)
@@ -278,7 +284,7 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	ctx, release := context.WithCancel(t.Context())
 	s.node.fail(nodeFaults{hold: func(context.Context) error { <-ctx.Done(); return nil }})
 	flood, other := pb.NewKVClient(s.dial(t)), pb.NewKVClient(s.dial(t))
-	most := int(s.admission.socket.limit.Load() / (requestCopies << 20)) // of 1 MiB each
+	most := int(s.admission.Limits().Socket / (2 << 20)) // of 1 MiB each, decoded and as a command
 	refused := make(chan error, 3*most)
 	var group sync.WaitGroup
 	for range 3 * most {
@@ -294,14 +300,14 @@ func TestAdmission_RefusesOnlyTheConnectionWithTooManyLargePuts(t *testing.T) {
 	}
 	group.Go(func() { put(t, other, "k", []byte("small")) })
 	eventually(t, func() error {
-		if s.admission.socket.used.Load() <= s.admission.socket.limit.Load()/2 {
+		if s.admission.Stats().Socket <= s.admission.Limits().Socket/2 {
 			return errors.New("fewer requests are running than the quota allows")
 		}
 		return nil
 	})
 	release()
 	group.Wait()
-	if !s.shed(t, shedRequest) {
+	if !s.shed(t, "requests") {
 		t.Error("the refusals were not counted")
 	}
 	s.expectReleased(t)
@@ -379,35 +385,5 @@ func TestAdmission_LargeReadsDoNotDelayWatchOnSameConnection(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// A smaller quota applies to new requests. Acquired slots stay valid.
-func TestAdmission_SlotsAndQuotasCanBeResized(t *testing.T) {
-	slots, conns := oneSlot(2)
-	slots.resize(2)
-	if !slots.tryAcquire(conns[0]) || !slots.tryAcquire(conns[1]) {
-		t.Fatal("there should be two free slots")
-	}
-	slots.resize(1)
-	slots.release()
-	if slots.tryAcquire(conns[0]) {
-		t.Error("acquired a second slot after shrinking to one")
-	}
-	slots.release()
-	if !slots.tryAcquire(conns[0]) {
-		t.Error("the slot is not free")
-	}
-	b := newQuota(10)
-	if !b.tryAcquire(8) {
-		t.Fatal("could not acquire 8 of 10")
-	}
-	b.resize(4)
-	if b.release(4); b.tryAcquire(1) {
-		t.Error("acquired beyond the smaller limit")
-	}
-	b.resize(5)
-	if !b.tryAcquire(1) {
-		t.Error("could not acquire up to the limit")
 	}
 }

@@ -148,7 +148,7 @@ func (s smallServer) gettingLarge(t *testing.T) *pb.TxnRequest {
 func (s smallServer) expectWaitingWrite(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
-		if n := s.admission.responses.waiting.Load(); n != 1 {
+		if n := s.admission.Stats().WaitingWrites; n != 1 {
 			return fmt.Errorf("%d writes wait for memory, want 1", n)
 		}
 		return nil

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
@@ -55,12 +56,12 @@ func (s *Server) newContender(ctx context.Context, c call, name []byte, lease in
 // require a leader when there has been none for a while. It fails if there is no
 // memory for the call.
 func (s *Server) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
-	held, err := s.admission.openCall(ctx, c.caller, proto.Size(r))
+	held, err := s.admission.OpenCall(ctx, c.caller, proto.Size(r))
 	if err != nil {
 		return nil, nil, err
 	}
 	ctx, end := s.streams.add(ctx, requiresLeader(ctx))
-	return ctx, func() { end(); held.close() }, nil
+	return ctx, func() { end(); held.Close() }, nil
 }
 
 // restarted returns the call with a new start time: it has waited for other
@@ -146,7 +147,7 @@ func (s *Server) awaitOwnership(ctx context.Context, c call, own contender) (rev
 	return revision, err
 }
 
-func (s *Server) awaitOlderKeys(ctx context.Context, from *caller, p *permit, own contender) (revision int64, err error) {
+func (s *Server) awaitOlderKeys(ctx context.Context, from *admission.Caller, p *permit, own contender) (revision int64, err error) {
 	nextOlder := &pb.RangeRequest{
 		Key: []byte(own.prefix), RangeEnd: prefixEnd(own.prefix), Limit: 1, MaxCreateRevision: own.createRevision - 1,
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND,

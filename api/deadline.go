@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -68,7 +69,7 @@ func (d *deadlines) waitError(ctx context.Context, err error) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case d.lifetime.Err() != nil:
-		return errStopping
+		return admission.ErrStopping
 	}
 	return rpctypes.ErrGRPCTimeout
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -101,7 +102,7 @@ func TestDeadlines_ErrorNamesTheExpiredWait(t *testing.T) {
 		t.Errorf("the client disconnected: got %v", got)
 	}
 	stop()
-	if got := p.waitError(t.Context(), context.Canceled); !errors.Is(got, errStopping) {
+	if got := p.waitError(t.Context(), context.Canceled); !errors.Is(got, admission.ErrStopping) {
 		t.Fatalf("stopping: got %v", got)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // Stop answers every connection that a listener has accepted. The kernel will
@@ -128,9 +130,9 @@ func (s *Server) stopGRPC(ctx context.Context, g *serverHandle) {
 }
 
 // handOffHTTP hands a connection to the HTTP server.
-func (s *Server) handOffHTTP(c *conn) {
+func (s *Server) handOffHTTP(c *admission.Conn) {
 	s.handshakes.pendingHTTP.Add(1)
-	c.onServed = sync.OnceFunc(s.handshakes.pendingHTTP.Done)
+	c.OnServed = sync.OnceFunc(s.handshakes.pendingHTTP.Done)
 	s.httpListener.Give(c)
 }
 
@@ -158,8 +160,8 @@ func (a *activeRequests) track(c net.Conn, state http.ConnState) {
 		a.idle = nil
 	}
 	a.mu.Unlock()
-	if accepted, ok := c.(*conn); ok && accepted.onServed != nil {
-		accepted.onServed()
+	if accepted, ok := c.(*admission.Conn); ok && accepted.OnServed != nil {
+		accepted.OnServed()
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/auth"
@@ -149,8 +150,8 @@ func (s *Server) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (a
 		return nil, errNoLeader
 	}
 	response := &recipe.LeaderResponse{Header: s.encode.Header(revision), Kv: first[0]}
-	if !trackedCallOf(ctx).expect(proto.Size(response)) {
-		return nil, s.admission.shed.refuse(shedRequest, errTooManyRequests)
+	if err := s.admission.ExpectResponse(ctx, proto.Size(response)); err != nil {
+		return nil, err
 	}
 	return response, nil
 }
@@ -165,7 +166,7 @@ func (s *Server) observe(stream *rpcStream) error {
 	name := string(r.Name) + "/"
 	return s.recipeError("Observe", s.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
 		o := &observer{server: s, stream: stream, permit: p, name: name}
-		defer func() { o.claim.release() }()
+		defer func() { o.claim.Release() }()
 		for {
 			// After a compaction it starts again: only the current leader matters.
 			if err := o.observeLeader(ctx); err != nil && !errors.Is(err, kv.ErrCompacted) {
@@ -182,7 +183,7 @@ type observer struct {
 	stream *rpcStream
 	permit *permit
 	name   string
-	claim  *claim // for the value that was dropped; nil: there is none
+	claim  *admission.Claim // for the value that was dropped; nil: there is none
 }
 
 var errClaimWaits = errors.New("api: the response waits for memory")
@@ -221,7 +222,7 @@ func (o *observer) sendLeader(ctx context.Context) (key []byte, next int64, err 
 	}
 	leaders, revision := response.Responses[0].GetResponseRange().Kvs, response.Header.Revision
 	if len(leaders) == 0 {
-		o.claim.release()
+		o.claim.Release()
 		first, err := o.server.awaitContender(ctx, o.name, revision)
 		if err != nil {
 			return nil, 0, err
@@ -239,11 +240,11 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 	response := &recipe.LeaderResponse{Header: o.server.encode.Header(revision), Kv: leader}
 	size := proto.Size(response)
 	if size <= wire.MaxCopiedBytes {
-		o.claim.release()
+		o.claim.Release()
 		return o.stream.send(response)
 	}
 	var granted bool
-	if o.claim, granted = o.server.admission.events.claim(o.stream.caller, size, o.claim); !granted {
+	if o.claim, granted = o.server.admission.Claim(o.stream.caller, size, o.claim); !granted {
 		return errClaimWaits
 	}
 	encoded := wire.Pooled(size, func(b []byte) []byte {
@@ -253,7 +254,7 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 	if err != nil {
 		return err
 	}
-	o.claim.attach(encoded)
+	o.claim.Attach(encoded)
 	o.claim = nil
 	return o.stream.send(encoded)
 }
@@ -261,7 +262,7 @@ func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
 func (o *observer) awaitClaim(ctx context.Context) error {
 	_ = o.stream.ss.SendHeader(nil) // clients may wait for it; fails if it was sent
 	select {
-	case <-o.claim.granted:
+	case <-o.claim.Granted():
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)

@@ -5,6 +5,7 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -20,11 +22,16 @@ import (
 	"github.com/cleatd/cleat/watch"
 )
 
-// errStopping is the cause of contexts that Stop cancels.
-var errStopping = errors.New("api: the server is stopping")
-
 // errLeaderLost ends streams of clients that require a leader.
 var errLeaderLost = errors.New("api: the cluster has had no leader for too long")
+
+var (
+	errReadLimit = status.Error(codes.ResourceExhausted, fmt.Sprintf(
+		"cleat: a write may read at most %d MiB in its compares, ranges and previous values, and a key counts at least 256 bytes; nothing was changed: "+
+			"read with Range or a read-only transaction, or split the request", state.MaxReadCost>>20))
+	errNoResponse = status.Error(codes.Internal, fmt.Sprintf(
+		"cleat: the write was executed, but its response was dropped because writes may read at most %d MiB: read the keys with Range", state.MaxReadCost>>20))
+)
 
 // clientErrors maps errors to what clients receive. The texts are etcd's, by
 // which its clients recognize them. Clients retry reads after Unavailable, so
@@ -74,7 +81,7 @@ var clientErrors = []struct{ cause, status error }{
 	{raft.ErrTooLarge, rpctypes.ErrGRPCRequestTooLarge},
 	{raft.ErrStopped, rpctypes.ErrGRPCStopped},
 	{raft.ErrNotMember, rpctypes.ErrGRPCStopped}, // the leader has just removed this member
-	{errStopping, rpctypes.ErrGRPCStopped},
+	{admission.ErrStopping, rpctypes.ErrGRPCStopped},
 	{errLeaderLost, rpctypes.ErrGRPCNoLeader},
 	{context.Canceled, rpctypes.ErrGRPCCanceled},
 	{context.DeadlineExceeded, rpctypes.ErrGRPCDeadlineExceeded},

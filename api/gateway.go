@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"sync"
-	"sync/atomic"
 
 	"github.com/gorilla/websocket"
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -22,7 +21,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/state"
 )
@@ -32,10 +31,10 @@ import (
 // the identity as a client's connection does. So an HTTP request has exactly
 // its caller's permissions, whatever its headers say.
 type gateway struct {
-	admission *admission
+	admission *admission.Controller
 	mux       *runtime.ServeMux
-	handOff   func(*conn)  // to the gRPC server
-	maxBytes  func() int64 // of a JSON request
+	handOff   func(*admission.Conn) // to the gRPC server
+	maxBytes  func() int64          // of a JSON request
 
 	// lifetime ends when close cuts off the remaining websockets.
 	lifetime    context.Context
@@ -53,10 +52,6 @@ type gatewayConn struct {
 	requests int // running HTTP requests; guarded by gateway.mu
 }
 
-// gatewayCopies is how often a response is in memory while it becomes JSON: as
-// it was read, as it was received and decoded, and as text.
-const gatewayCopies = 5
-
 // gatewayWindow is what the gateway buffers of a stream whose client does not read.
 const gatewayWindow = 64 << 10
 
@@ -65,7 +60,7 @@ const maxIdleConns = 64
 
 // newGateway returns a gateway that connects to the gRPC server through
 // handOff.
-func newGateway(handOff func(*conn), maxBytes func() int64, a *admission) (*gateway, error) {
+func newGateway(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Controller) (*gateway, error) {
 	g := &gateway{handOff: handOff, admission: a, maxBytes: maxBytes, conns: make(map[state.Identity]*gatewayConn)}
 	g.lifetime, g.endLifetime = context.WithCancel(context.Background())
 	// etcd's options: field names as in the .proto, zero values omitted, 64-bit
@@ -93,14 +88,14 @@ func newGateway(handOff func(*conn), maxBytes func() int64, a *admission) (*gate
 // writeGatewayError reports a body that there was no memory for as that, and not as
 // invalid JSON.
 func writeGatewayError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
-	if body := meteredBodyOf(r.Context()); body != nil {
-		err = cmp.Or(body.refused(), err)
+	if body := admission.BodyOf(r.Context()); body != nil {
+		err = cmp.Or(body.Refused(), err)
 	}
 	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
 }
 
 func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	from, err := httpCallerOf(r.Context())
+	from, err := admission.HTTPCallerOf(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
 		return
@@ -110,7 +105,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	defer g.release(from.identity, c)
+	defer g.release(from.Identity, c)
 	if websocket.IsWebSocketUpgrade(r) {
 		g.serveWebsocket(w, r, from)
 		return
@@ -120,7 +115,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // forward calls the gRPC method of an HTTP request. The caller's connection
 // must be acquired.
-func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *caller) {
+func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
 	switch r.URL.Path {
 	case "/v3/watch", "/v3/lease/keepalive":
 		// The client may still be sending when the response starts, so only the
@@ -129,56 +124,36 @@ func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *caller) 
 	default:
 		r.Body = http.MaxBytesReader(w, r.Body, g.maxBytes())
 	}
-	r, end := meterBody(r, from)
+	r, end := admission.MeterBody(r, from)
 	defer end()
-	memory := new(responseMemory)
-	defer func() {
-		g.admission.large.release(memory.bytes.Load())
-		memory.streamed.release()
-	}()
+	memory := admission.NewGatewayResponse(from)
+	defer memory.Release()
 	g.mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), responseMemoryKey{}, memory)))
-}
-
-// responseMemory is the memory of a gRPC response that is being converted to
-// JSON.
-type responseMemory struct {
-	bytes    atomic.Int64
-	streamed *claim // the current response of a stream; only the request's own goroutine uses it
 }
 
 // countedStream counts a large response like one of a watch, until the next one is
 // asked for: an HTTP client that does not read leaves it in the gateway.
 type countedStream struct {
 	grpc.ClientStream
-	memory *responseMemory
-	from   *caller
+	memory *admission.GatewayResponse
 }
 
 func (s countedStream) RecvMsg(m any) error {
-	s.memory.streamed.release()
-	s.memory.streamed = nil
+	s.memory.ReleaseStreamed()
 	err := s.ClientStream.RecvMsg(m)
 	if message, ok := m.(proto.Message); ok && err == nil {
-		if size := int64(proto.Size(message)); size > wire.MaxCopiedBytes {
-			s.memory.streamed = s.from.usage.admission.events.force(s.from, (gatewayCopies-1)*size)
-		}
+		s.memory.CountStreamed(proto.Size(message))
 	}
 	return err
 }
 
 type responseMemoryKey struct{}
 
-// countResponse reserves a response's memory until its HTTP request ends. The
-// memory is in use already, so this never waits, but other requests will.
-func (g *gateway) countResponse(ctx context.Context, response any) {
-	memory, known := ctx.Value(responseMemoryKey{}).(*responseMemory)
-	message, ok := response.(proto.Message)
-	if !known || !ok {
-		return
-	}
-	if size := int64(proto.Size(message)); size > wire.MaxCopiedBytes {
-		memory.bytes.Add((gatewayCopies - 1) * size)
-		g.admission.large.used.Add((gatewayCopies - 1) * size)
+// countResponse counts a response's memory until its HTTP request has finished.
+func countResponse(ctx context.Context, response any) {
+	memory, known := ctx.Value(responseMemoryKey{}).(*admission.GatewayResponse)
+	if message, ok := response.(proto.Message); known && ok {
+		memory.Count(proto.Size(message))
 	}
 }
 
@@ -196,39 +171,39 @@ func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 	return runtime.DecoderFunc(func(v any) error {
 		bounded.N = m.maxBytes() + 1 // one more than the limit of a request body, whose own error comes first
 		err := whole.Decode(v)
-		if body, metered := r.(*meteredBody); metered {
-			body.decoded()
+		if body, metered := r.(*admission.Body); metered {
+			body.Decoded()
 		}
 		return err
 	})
 }
 
 // acquire returns the caller's connection. It stays open until release.
-func (g *gateway) acquire(from *caller) (*gatewayConn, error) {
+func (g *gateway) acquire(from *admission.Caller) (*gatewayConn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
-		return nil, errStopping
+		return nil, admission.ErrStopping
 	}
-	if l := g.conns[from.identity]; l != nil {
+	if l := g.conns[from.Identity]; l != nil {
 		l.requests++
 		return l, nil
 	}
 	c, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			near, far := net.Pipe()
-			g.handOff(&conn{Conn: far, caller: &caller{identity: from.identity, usage: g.admission.newUsage(&g.admission.network, gatewayCopies), gateway: true}})
+			g.handOff(&admission.Conn{Conn: far, Caller: g.admission.GatewayCaller(from.Identity)})
 			return near, nil
 		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithStaticStreamWindowSize(gatewayWindow), grpc.WithStaticConnWindowSize(requestWindow),
+		grpc.WithStaticStreamWindowSize(gatewayWindow), grpc.WithStaticConnWindowSize(admission.RequestWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 	)
 	if err != nil {
 		return nil, err
 	}
 	l := &gatewayConn{c, 1}
-	g.conns[from.identity] = l
+	g.conns[from.Identity] = l
 	return l, nil
 }
 
@@ -282,7 +257,7 @@ func (g *gateway) Invoke(ctx context.Context, method string, request, reply any,
 	if err := c.Invoke(ctx, method, request, reply, opts...); err != nil {
 		return err
 	}
-	g.countResponse(ctx, reply)
+	countResponse(ctx, reply)
 	return nil
 }
 
@@ -292,24 +267,24 @@ func (g *gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method s
 		return nil, err
 	}
 	stream, err := c.NewStream(ctx, desc, method, opts...)
-	memory, known := ctx.Value(responseMemoryKey{}).(*responseMemory)
-	if from, _ := httpCallerOf(ctx); err == nil && known { // connOf has found the caller
-		stream = countedStream{stream, memory, from}
+	memory, known := ctx.Value(responseMemoryKey{}).(*admission.GatewayResponse)
+	if err == nil && known {
+		stream = countedStream{stream, memory}
 	}
 	return stream, err
 }
 
 // connOf returns the connection for a request, and the request's context there.
 func (g *gateway) connOf(ctx context.Context) (context.Context, *gatewayConn, error) {
-	from, err := httpCallerOf(ctx)
+	from, err := admission.HTTPCallerOf(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	c := g.conns[from.identity]
+	c := g.conns[from.Identity]
 	if c == nil {
-		return nil, nil, errStopping
+		return nil, nil, admission.ErrStopping
 	}
-	return withForwardedPeer(ctx, from), c, nil
+	return admission.WithForwardedPeer(ctx, from), c, nil
 }

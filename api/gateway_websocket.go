@@ -11,6 +11,8 @@ import (
 	"sync"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // A gateway request may come over a websocket: a browser needs one to watch,
@@ -32,9 +34,9 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *caller) {
+func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
 	if !g.beginWebsocket() {
-		http.Error(w, errStopping.Error(), http.StatusServiceUnavailable)
+		http.Error(w, admission.ErrStopping.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	defer g.websockets.Done()

@@ -20,8 +20,8 @@ import (
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/tap"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/internal/tlsconn"
@@ -48,26 +48,16 @@ const defaultStreamWorkers = 256
 // to the Unix socket.
 const socketStreamWorkers = 128
 
-// requestWindow is how much of a request, and of all requests of a connection, may
-// be on its way: one of the usual limit, and some room. With a fixed window gRPC does
-// not estimate the bandwidth, for which it would send a ping with each lone request.
-const requestWindow = 2 << 20
-
 // newGRPC returns a gRPC server with etcd's services and the history, which
 // accepts messages up to maxMessageBytes.
 func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grpc.Server {
-	kinds := make(map[string]callKind)
+	methods := make(admission.Methods)
+	options = append(options, s.admission.ServerOptions(methods)...)
 	g := grpc.NewServer(append(options,
-		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
-			return s.admission.trackCall(ctx, info, kinds[info.FullMethodName])
-		}),
-		grpc.ReadBufferSize(0), // see conn.Read
-		grpc.Creds(acceptedCredentials{s.admission}),
 		grpc.ForceServerCodecV2(wire.Codec{Sent: s.metrics.sentBytes, Received: s.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.MaxHeaderListSize(maxRequestHeaderBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		grpc.InitialWindowSize(requestWindow), grpc.InitialConnWindowSize(requestWindow),
 		// Clients multiplex all their watches and requests over one connection
 		// and rely on etcd having no limit. Streams beyond this one wait in the
 		// client.
@@ -85,7 +75,7 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 	for _, service := range []*grpc.ServiceDesc{s.kv(), s.watch(), s.lease(), s.cluster(), s.maintenance(), s.auth(), s.lock(), s.election(), s.history()} {
 		service.HandlerType = (*any)(nil)
 		g.RegisterService(service, nil)
-		addCallKinds(kinds, service)
+		methods.Add(service)
 	}
 	healthpb.RegisterHealthServer(g, s.health)
 	return g
@@ -111,11 +101,11 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	if err != nil {
 		return err
 	}
-	held, err := s.admission.openCall(ss.Context(), from, 0)
+	held, err := s.admission.OpenCall(ss.Context(), from, 0)
 	if err != nil {
 		return err
 	}
-	defer trackedCallOf(ss.Context()).closeAtEnd(held)
+	defer admission.CallOf(ss.Context()).CloseAtEnd(held)
 	ctx, end := s.streams.add(ss.Context(), false)
 	defer end()
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
@@ -128,20 +118,20 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	return clientError(s.log, info.FullMethod, err)
 }
 
-func authorizeIntercepted(ctx context.Context, rpc string) (*caller, error) {
-	caller, err := callerOf(ctx)
+func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Caller, error) {
+	from, err := admission.CallerOf(ctx)
 	if err != nil {
 		return nil, err
 	}
 	switch rpc {
 	case healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,
 		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName:
-		return caller, nil
+		return from, nil
 	}
-	if !caller.identity.Root {
+	if !from.Identity.Root {
 		return nil, status.Error(codes.PermissionDenied, "cleat: only the administrator may do this: use the Unix socket as root")
 	}
-	return caller, nil
+	return from, nil
 }
 
 // streamWithContext is a stream whose context the server can end.
@@ -240,7 +230,7 @@ func (h *serverHandle) isDraining() bool {
 }
 
 // handOff returns false if the connection must go to another server.
-func (h *serverHandle) handOff(c *conn) bool {
+func (h *serverHandle) handOff(c *admission.Conn) bool {
 	h.mu.Lock()
 	if h.draining {
 		closed := h.closed
@@ -252,7 +242,7 @@ func (h *serverHandle) handOff(c *conn) bool {
 	}
 	h.pending.Add(1)
 	h.mu.Unlock()
-	c.onServed = sync.OnceFunc(h.pending.Done)
+	c.OnServed = sync.OnceFunc(h.pending.Done)
 	h.listener.Give(c)
 	return true
 }
@@ -260,7 +250,7 @@ func (h *serverHandle) handOff(c *conn) bool {
 // currentServer is the gRPC server that gets new connections.
 type currentServer struct{ atomic.Pointer[serverHandle] }
 
-func (c *currentServer) handOff(accepted *conn) {
+func (c *currentServer) handOff(accepted *admission.Conn) {
 	for !c.Load().handOff(accepted) {
 	}
 }
@@ -270,9 +260,9 @@ func (c *currentServer) handOff(accepted *conn) {
 func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-			if from, err := httpCallerOf(r.Context()); err == nil {
+			if from, err := admission.HTTPCallerOf(r.Context()); err == nil {
 				var end func()
-				r, end = meterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
+				r, end = admission.MeterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
 				defer end()
 			}
 			current().ServeHTTP(w, r)

@@ -42,7 +42,7 @@ func TestHealthWatch_RequestStaysCounted(t *testing.T) {
 	if err == nil {
 		_, err = stream.Recv()
 	}
-	if _, unread := s.trackedCalls(); err != nil || unread < 1000 {
+	if _, unread := s.admission.TrackedCalls(); err != nil || unread < 1000 {
 		t.Errorf("%d bytes are counted: %v", unread, err)
 	}
 }

@@ -100,8 +100,8 @@ func (s *Server) changes(stream *rpcStream) error {
 	if err != nil {
 		return err
 	}
-	admitted := s.admission.newChunkedRead(stream)
-	defer admitted.end()
+	admitted := s.admission.ReadChunks(stream.ctx, stream.caller)
+	defer admitted.Close()
 	origins := s.config.Machine.Origins(time.Now())
 	reply := new(admin.ChangesResponse)
 	if reply.Oldest, reply.Newest, err = s.keptRevisions(origins); err != nil {
@@ -109,7 +109,7 @@ func (s *Server) changes(stream *rpcStream) error {
 	}
 	err = s.config.Machine.History(id, state.HistoryRequest{
 		Keys: kv.Range{Key: r.Key, End: r.RangeEnd}, Since: r.Since, Limit: r.Limit,
-		Check: func() error { return admitted.step(0) },
+		Check: func() error { return admitted.Step(0) },
 	}, func(events []kv.Event) error {
 		size := 0
 		for _, e := range events {
@@ -120,15 +120,15 @@ func (s *Server) changes(stream *rpcStream) error {
 			}
 			reply.Changes = append(reply.Changes, c)
 		}
-		admitted.sending()
+		admitted.Sending()
 		if err := stream.send(reply); err != nil {
 			return err
 		}
 		reply = new(admin.ChangesResponse)
-		return admitted.beforeNext(size)
+		return admitted.BeforeNext(size)
 	})
 	if err != nil {
-		return s.admission.refusal(err)
+		return s.admission.Refusal(err)
 	}
 	if reply.Oldest == nil {
 		return nil

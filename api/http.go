@@ -14,6 +14,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.etcd.io/etcd/api/v3/version"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // Clients decide by the reported version which features they may use, so these
@@ -43,7 +45,7 @@ func (s *Server) newHTTPServer() *http.Server {
 		Handler:           refuseUnauthorized(ownSite.Handler(dispatchGRPC(s.httpGRPC.Load, mux))),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
-		ConnContext:       withCaller,
+		ConnContext:       admission.WithCaller,
 		ConnState:         s.httpRequests.track,
 		ReadHeaderTimeout: handshakeTimeout,
 		MaxHeaderBytes:    maxRequestHeaderBytes,
@@ -74,7 +76,7 @@ func v3beta(gateway http.Handler) http.Handler {
 // for this.
 func refuseUnauthorized(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from, err := httpCallerOf(r.Context()); err != nil {
+		if from, err := admission.HTTPCallerOf(r.Context()); err != nil {
 			text := err.Error()
 			if from != nil {
 				text = errorMessage(err)
@@ -148,7 +150,7 @@ func serveVars(w http.ResponseWriter, r *http.Request) {
 
 func requireRoot(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from, err := httpCallerOf(r.Context()); err != nil || !from.identity.Root {
+		if from, err := admission.HTTPCallerOf(r.Context()); err != nil || !from.Identity.Root {
 			http.Error(w, "cleat: only the administrator may do this: use the Unix socket as root", http.StatusForbidden)
 			return
 		}

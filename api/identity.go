@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
@@ -33,7 +34,7 @@ type tokens interface {
 // grant rights that this member had already withdrawn, so it waits for the replay
 // as long as a write waits for a leader. It fails with auth.ErrToken, or with an
 // error of sync.
-func (s *Server) identify(ctx context.Context, from *caller) (state.Identity, error) {
+func (s *Server) identify(ctx context.Context, from *admission.Caller) (state.Identity, error) {
 	if s.replaying() && !isLocalAdmin(ctx, from) {
 		if err := s.sync(ctx, time.Now()); err != nil {
 			return state.Identity{}, err
@@ -43,8 +44,8 @@ func (s *Server) identify(ctx context.Context, from *caller) (state.Identity, er
 }
 
 // isLocalAdmin reports whether a request has all rights, whatever the rules are.
-func isLocalAdmin(ctx context.Context, from *caller) bool {
-	if !from.identity.Root {
+func isLocalAdmin(ctx context.Context, from *admission.Caller) bool {
+	if !from.Identity.Root {
 		return false
 	}
 	_, given := requestToken(ctx)
@@ -53,15 +54,15 @@ func isLocalAdmin(ctx context.Context, from *caller) bool {
 
 // identifyLocally is identify with rules that may be older than the replay. It
 // syncs only if the token is newer than this member's state.
-func (s *Server) identifyLocally(ctx context.Context, from *caller) (state.Identity, error) {
+func (s *Server) identifyLocally(ctx context.Context, from *admission.Caller) (state.Identity, error) {
 	rules := s.config.Machine.Rules()
 	if !rules.Enabled {
-		return from.identity, nil
+		return from.Identity, nil
 	}
 	if token, given := requestToken(ctx); given {
 		return s.tokenIdentity(ctx, token, rules)
 	}
-	id := from.identity
+	id := from.Identity
 	if !id.Root {
 		id.Revision = rules.Revision
 	}
@@ -70,7 +71,7 @@ func (s *Server) identifyLocally(ctx context.Context, from *caller) (state.Ident
 
 // requireUser is identify for requests that every user may send, but nobody
 // else.
-func (s *Server) requireUser(ctx context.Context, from *caller) (state.Identity, error) {
+func (s *Server) requireUser(ctx context.Context, from *admission.Caller) (state.Identity, error) {
 	id, err := s.identify(ctx, from)
 	if err != nil {
 		return id, err
@@ -79,7 +80,7 @@ func (s *Server) requireUser(ctx context.Context, from *caller) (state.Identity,
 }
 
 // identifyAdmin is identify for administrative requests.
-func (s *Server) identifyAdmin(ctx context.Context, from *caller) (state.Identity, error) {
+func (s *Server) identifyAdmin(ctx context.Context, from *admission.Caller) (state.Identity, error) {
 	id, err := s.identify(ctx, from)
 	if err != nil {
 		return id, err
@@ -103,7 +104,7 @@ func (s *Server) confirmAdmin(ctx context.Context, c call, waitError func(contex
 
 // awaitRules is awaitReplay for requests that need no quorum otherwise. They
 // fail early and with the reason, where identify would time out.
-func (s *Server) awaitRules(ctx context.Context, from *caller) error {
+func (s *Server) awaitRules(ctx context.Context, from *admission.Caller) error {
 	if isLocalAdmin(ctx, from) {
 		return nil
 	}

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
@@ -379,7 +380,7 @@ func (s *testServer) addUsers(b *testing.B, n int) {
 	b.Helper()
 	root := state.Identity{Root: true}
 	r := &pb.AuthUserAddRequest{Password: "word"}
-	if err := s.hashPassword(b.Context(), call{caller: &caller{identity: root}}, &r.Password, &r.HashedPassword); err != nil {
+	if err := s.hashPassword(b.Context(), call{caller: &admission.Caller{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
 		b.Fatal(err)
 	}
 	for i := range n {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -45,7 +46,7 @@ func (s *Server) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (any
 		return nil, err
 	}
 	var result kv.Result
-	var reserved *reservation
+	var reserved *admission.Reservation
 	err = s.traceStep(ctx, "read", func(context.Context) (err error) {
 		if len(r.RangeEnd) == 0 {
 			result, reserved, err = s.readOne(ctx, c, id, r)
@@ -57,11 +58,11 @@ func (s *Server) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (any
 	if err != nil {
 		return nil, err
 	}
-	return adjusted(reserved, s.encode.Range(result, reserved.pools())), nil
+	return reserved.Adjust(s.encode.Range(result, reserved.Pools())), nil
 }
 
 // readOne is readMany for a single key, which is rarely large.
-func (s *Server) readOne(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (kv.Result, *reservation, error) {
+func (s *Server) readOne(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (kv.Result, *admission.Reservation, error) {
 	result, err := s.config.Machine.Range(id, r, nil)
 	if err != nil {
 		return result, nil, err
@@ -70,14 +71,14 @@ func (s *Server) readOne(ctx context.Context, c call, id state.Identity, r *pb.R
 	if size <= wire.MaxCopiedBytes {
 		return result, nil, nil
 	}
-	if reserved := c.caller.usage.reserveSmall(size); reserved != nil {
+	if reserved := s.admission.ReserveSmall(c.caller, size); reserved != nil {
 		return result, reserved, nil
 	}
 	return s.readMany(ctx, c, id, r)
 }
 
-func (s *Server) readMany(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (result kv.Result, reserved *reservation, err error) {
-	reserved, err = s.admission.read(ctx, c.caller.usage, func(step func(int) error) (size int, err error) {
+func (s *Server) readMany(ctx context.Context, c call, id state.Identity, r *pb.RangeRequest) (result kv.Result, reserved *admission.Reservation, err error) {
+	reserved, err = s.admission.Read(ctx, c.caller, func(step func(int) error) (size int, err error) {
 		if result, err = s.config.Machine.Range(id, r, step); err != nil {
 			return 0, err
 		}
@@ -98,7 +99,7 @@ func (s *Server) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb.R
 		return err
 	}
 	if reserved != nil {
-		defer reserved.adjust(nil)
+		defer reserved.Adjust(nil)
 	}
 	for chunk, last := range result.Chunks() {
 		if err := stream.send(s.encode.RangeChunk(chunk, last)); err != nil {
@@ -126,12 +127,12 @@ func (s *Server) rangeStream(stream *rpcStream) error {
 	if r.CountOnly || r.SortTarget != pb.RangeRequest_KEY {
 		return s.rangeStreamAtOnce(stream, id, r)
 	}
-	admitted := s.admission.newChunkedRead(stream)
-	defer admitted.end()
+	admitted := s.admission.ReadChunks(stream.ctx, stream.caller)
+	defer admitted.Close()
 	// Only the end of the stream shows which chunk was the last.
 	var previous *kv.Result
-	err = s.config.Machine.Stream(id, r, admitted.step, func(result kv.Result) error {
-		admitted.sending()
+	err = s.config.Machine.Stream(id, r, admitted.Step, func(result kv.Result) error {
+		admitted.Sending()
 		if err := context.Cause(stream.ctx); err != nil {
 			return err
 		}
@@ -141,11 +142,11 @@ func (s *Server) rangeStream(stream *rpcStream) error {
 			}
 		}
 		previous = &result
-		return admitted.beforeNext(wire.RecordsSize(result))
+		return admitted.BeforeNext(wire.RecordsSize(result))
 	})
-	admitted.sending()
+	admitted.Sending()
 	if err != nil || previous == nil {
-		return s.admission.refusal(err)
+		return s.admission.Refusal(err)
 	}
 	return stream.send(s.encode.RangeChunk(*previous, true))
 }
@@ -205,7 +206,7 @@ func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err 
 		return s.writeReading(ctx, c, id, r, state.TxnCommand(id, r))
 	}
 	var reply state.Reply
-	reserved, err := s.admission.read(ctx, c.caller.usage, func(step func(int) error) (_ int, err error) {
+	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
 		reply, err = s.config.Machine.Txn(id, r, step)
 		return len(reply.Payload), err
 	})
@@ -215,7 +216,7 @@ func (s *Server) txn(ctx context.Context, c call, r *pb.TxnRequest) (_ any, err 
 	if reserved == nil {
 		return s.encode.Reply(reply), nil
 	}
-	return adjusted(reserved, s.encode.SharedReply(reply, reserved)), nil
+	return reserved.Adjust(s.encode.SharedReply(reply, reserved)), nil
 }
 
 func (s *Server) checkTxn(r *pb.TxnRequest) error {
@@ -255,7 +256,7 @@ func (s *Server) waitFor(ctx context.Context, done <-chan struct{}) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	case <-s.lifetime.Done():
-		return errStopping
+		return admission.ErrStopping
 	}
 }
 

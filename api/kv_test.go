@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/recipe"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -279,7 +280,7 @@ func TestCompact_OnlyPhysicalWaitsForDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	compact := func(ctx context.Context, r *pb.CompactionRequest) error {
-		_, err := s.compact(ctx, call{caller: &caller{}, start: time.Now()}, r)
+		_, err := s.compact(ctx, call{caller: &admission.Caller{}, start: time.Now()}, r)
 		return err
 	}
 

@@ -45,7 +45,7 @@ func (s *Server) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest
 	if err != nil {
 		return nil, err
 	}
-	if err := s.admitGrant(id); err != nil {
+	if err := s.admission.AdmitLease(id, s.config.Machine.Leases().Len()); err != nil {
 		return nil, err
 	}
 	for r.ID == 0 {
@@ -234,4 +234,27 @@ func (s *Server) countStreamFailure(stream *rpcStream, act, name string, err err
 		s.metrics.streamFailures.WithLabelValues(act, name).Inc()
 	}
 	return err
+}
+
+// listedLeaseBytes is the memory that sorting and encoding a list takes for each lease.
+const listedLeaseBytes = 192
+
+// readList admits a response that lists leases or their keys as a read. list calls
+// reserve before it takes memory, and returns the response without its header.
+func (s *Server) readList(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) (any, error) {
+	var reply state.Reply
+	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (int, error) {
+		response, err := list(step)
+		if err == nil {
+			reply.Payload, err = proto.Marshal(response)
+		}
+		return len(reply.Payload), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if reply.Revision = s.revision(); reserved == nil {
+		return s.encode.Reply(reply), nil
+	}
+	return reserved.Adjust(s.encode.SharedReply(reply, reserved)), nil
 }

@@ -13,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
@@ -127,14 +128,14 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 	grant := func(ttl int64, keys int) {
 		_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: ttl})
 		for i := 0; i < keys && err == nil; i++ {
-			_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: bytes.Repeat([]byte{byte(i)}, smallBytes/16), Lease: 7})
+			_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: bytes.Repeat([]byte{byte(i)}, (4<<20)/16), Lease: 7})
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	grant(100, 10)
-	s.admission.slots.resize(0)
+	s.limit(func(l *admission.Limits) { l.Slots = 0 })
 	replies := make(chan *pb.LeaseTimeToLiveResponse, 1)
 	go func() {
 		r, err := leases.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
@@ -144,7 +145,7 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 		replies <- r
 	}()
 	testprocess.Eventually(t, "the request waits", func() error {
-		if s.admission.slots.waiting.Load() == 0 {
+		if s.admission.Stats().WaitingReads == 0 {
 			return errors.New("it does not")
 		}
 		return nil
@@ -153,7 +154,7 @@ func TestLeaseTimeToLive_ListsTheKeysOfTheSameGrant(t *testing.T) {
 		t.Error(err)
 	}
 	grant(900, 1)
-	s.admission.slots.resize(1)
+	s.limit(func(l *admission.Limits) { l.Slots = 1 })
 	if r := <-replies; r.GetGrantedTTL() != 900 || len(r.GetKeys()) != 1 {
 		t.Errorf("%d keys with a granted TTL of %d, want both of the second grant", len(r.GetKeys()), r.GetGrantedTTL())
 	}

@@ -12,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -143,7 +144,7 @@ func samePermissions(a, b *auth.Rules, user string) bool {
 
 // permitFor returns a permit for a caller that may read a range now. The caller
 // must remove it.
-func (s *Server) permitFor(ctx context.Context, from *caller, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
+func (s *Server) permitFor(ctx context.Context, from *admission.Caller, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
 	id, err := s.identify(ctx, from)
 	if err != nil {
 		return nil, err
@@ -159,7 +160,7 @@ func (s *Server) permitFor(ctx context.Context, from *caller, reads kv.Range, wr
 
 // whilePermitted calls wait with a permit for the keys under a prefix. If that is
 // revoked, wait's context is canceled and the result is auth.ErrDenied.
-func (s *Server) whilePermitted(ctx context.Context, from *caller, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
+func (s *Server) whilePermitted(ctx context.Context, from *admission.Caller, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	p, err := s.permitFor(ctx, from, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })
@@ -184,7 +185,7 @@ func (s *Server) checkPermit(p *permit) error {
 
 // readPermitted runs a read-only transaction for the holder of a permit, whose
 // token may have expired.
-func (s *Server) readPermitted(ctx context.Context, from *caller, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (s *Server) readPermitted(ctx context.Context, from *admission.Caller, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
 		response, err := s.runTxnAs(ctx, call{caller: from}.restarted(), p.identity(s.config.Machine.Rules()), r)
 		if !errors.Is(err, auth.ErrOldRevision) {

@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -36,17 +38,18 @@ type sizedRequest[R any, P request[R]] struct {
 	bytes   int
 
 	// A transaction reserves memory before it is decoded.
-	txnUsage *connUsage // nil for other requests
-	reserved int64
-	refusal  error // the message is empty
+	admission *admission.Controller
+	txnFrom   *admission.Caller // nil for other requests
+	reserved  int64
+	refusal   error // the message is empty
 }
 
 func (a *sizedRequest[R, P]) Prepare(encoded []byte) proto.Message {
 	a.bytes = len(encoded)
-	if string(encoded) == refusedRequest {
-		a.refusal = errTooManyRequests
-	} else if a.txnUsage != nil {
-		a.reserved, a.refusal = a.txnUsage.admission.admitTxn(a.txnUsage, encoded)
+	if admission.IsRefused(encoded) {
+		a.refusal = rpctypes.ErrGRPCRequestTooManyRequests
+	} else if a.txnFrom != nil {
+		a.reserved, a.refusal = a.admission.AdmitTxn(a.txnFrom, encoded)
 	}
 	if a.refusal != nil {
 		return nil
@@ -56,7 +59,7 @@ func (a *sizedRequest[R, P]) Prepare(encoded []byte) proto.Message {
 
 func (a *sizedRequest[R, P]) release() {
 	if a.reserved > 0 {
-		a.txnUsage.requests.release(a.reserved)
+		a.admission.Release(a.txnFrom, a.reserved)
 	}
 }
 
@@ -74,7 +77,7 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 		defer received.release()
 		from, err := s.checkCall(ctx, &s.metrics.unaryClients)
 		if c.caller = from; isTxn && err == nil {
-			received.txnUsage = from.usage
+			received.admission, received.txnFrom = s.admission, from
 		} else if isTxn {
 			received.refusal = err
 		}
@@ -84,8 +87,8 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 		}
 		m.received.Inc()
 		ctx = s.withUser(ctx, from)
-		tracked := trackedCallOf(ctx)
-		tracked.received(received.bytes)
+		tracked := admission.CallOf(ctx)
+		tracked.Received(received.bytes)
 		var reply any
 		if err = cmp.Or(err, received.refusal); err == nil {
 			reply, err = s.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
@@ -103,7 +106,7 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 		}
 		m.done(0)
 		m.sent.Inc()
-		tracked.respond(reply)
+		tracked.Respond(reply)
 		return reply, nil
 	}
 	return grpc.MethodDesc{MethodName: name, Handler: serve}
@@ -112,17 +115,17 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 // admitRequest calls the handler if the listener's quota has room for the
 // request.
 func (s *Server) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
-	cost, err := s.admission.admit(c.caller.usage, bytes)
+	cost, err := s.admission.Admit(c.caller, bytes)
 	if err != nil {
 		return nil, err
 	}
-	defer c.caller.usage.requests.release(cost)
+	defer s.admission.Release(c.caller, cost)
 	return handle()
 }
 
 // call is one running request.
 type call struct {
-	caller *caller
+	caller *admission.Caller
 	start  time.Time
 }
 
@@ -151,20 +154,20 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 	if err != nil {
 		return err
 	}
-	var held *holding
+	var held *admission.Holding
 	if name == "LeaseKeepAlive" {
-		held, err = s.admission.openKeepAlive(ss.Context(), from)
+		held, err = s.admission.OpenKeepAlive(ss.Context(), from)
 	} else {
-		held, err = s.admission.openCall(ss.Context(), from, 0)
+		held, err = s.admission.OpenCall(ss.Context(), from, 0)
 	}
 	if err != nil {
 		return err
 	}
-	tracked := trackedCallOf(ss.Context())
-	defer tracked.closeAtEnd(held)
+	tracked := admission.CallOf(ss.Context())
+	defer tracked.CloseAtEnd(held)
 	ctx, end := s.streams.add(s.withUser(ss.Context(), from), requiresLeader(ss.Context()))
 	defer end()
-	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, tracked: tracked, body: meteredBodyOf(ctx), clientStreams: clientStreams}
+	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams}
 	err = handle(stream)
 	if s.accessLog.Load() != nil {
 		s.recordAccess(ctx, from, start, name, stream.first, err)
@@ -179,11 +182,11 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 type rpcStream struct {
 	ss      grpc.ServerStream
 	ctx     context.Context // ends with the stream, or with a cause if the server ends it
-	caller  *caller
+	caller  *admission.Caller
 	method  *rpcMetrics
-	held    *holding // closed when the stream has ended
-	tracked *trackedCall
-	body    *meteredBody // nil unless the stream came through net/http
+	held    *admission.Holding // closed when the stream has ended
+	tracked *admission.Call
+	body    *admission.Body // nil unless the stream came through net/http
 
 	clientStreams bool          // the client may send many requests
 	first         proto.Message // the request of a client that sends only one; nil before it
@@ -208,13 +211,13 @@ func (r *rpcStream) receive(m proto.Message) error {
 		return err
 	}
 	r.method.received.Inc()
-	r.tracked.received(r.receiving.bytes)
-	r.body.received(r.receiving.bytes)
+	r.tracked.Received(r.receiving.bytes)
+	r.body.Received(r.receiving.bytes)
 	if r.clientStreams {
 		return nil
 	}
 	r.first = m
-	return r.held.grow(int64(openRequestCopies * r.receiving.bytes))
+	return r.held.HoldRequest(r.receiving.bytes)
 }
 
 func (r *rpcStream) send(m any) error {
@@ -227,8 +230,8 @@ func (r *rpcStream) send(m any) error {
 
 // checkCall starts every call: it finds the caller and checks the request's
 // metadata.
-func (s *Server) checkCall(ctx context.Context, count *clientVersions) (*caller, error) {
-	from, err := callerOf(ctx)
+func (s *Server) checkCall(ctx context.Context, count *clientVersions) (*admission.Caller, error) {
+	from, err := admission.CallerOf(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -283,7 +286,7 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		cancel(errStopping)
+		cancel(admission.ErrStopping)
 		return ctx, func() {}
 	}
 	if s.open == nil {
@@ -306,7 +309,7 @@ func (s *streams) stop() {
 	defer s.mu.Unlock()
 	s.stopped = true
 	for _, o := range s.open {
-		o.cancel(errStopping)
+		o.cancel(admission.ErrStopping)
 	}
 }
 

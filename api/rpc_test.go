@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 func TestRPC_ChecksMetadata(t *testing.T) {
@@ -31,7 +33,7 @@ func TestRPC_ChecksMetadata(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	// gRPC's client refuses to send this.
-	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &caller{}})
+	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &admission.Caller{}})
 	ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, "\xff\xfe"))
 	if _, err := s.checkCall(ctx, &s.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
 		t.Errorf("got %v", err)

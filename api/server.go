@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/health"
 
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/internal/handoff"
@@ -132,18 +133,20 @@ const defaultMemory = 1 << 30
 // Server answers clients on any number of listeners. Its methods may be called
 // concurrently.
 type Server struct {
-	config    Config
-	log       *slog.Logger
-	metrics   *metrics
-	tokens    tokens
-	encode    wire.Encoder
-	deadlines *deadlines
-	admission *admission
-	streams   streams
-	permits   *permits
-	tlsConns  tlsConns
-	health    healthService
-	replayed  atomic.Bool // spares requests the node's status; see replaying
+	config     Config
+	log        *slog.Logger
+	metrics    *metrics
+	tokens     tokens
+	encode     wire.Encoder
+	deadlines  *deadlines
+	admission  *admission.Controller
+	cores      int
+	batchReads chan struct{} // has a token for each watch stream that prepares a batch
+	streams    streams
+	permits    *permits
+	tlsConns   tlsConns
+	health     healthService
+	replayed   atomic.Bool // spares requests the node's status; see replaying
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves
 	// the Unix socket and has the admin services too.
@@ -183,12 +186,13 @@ func New(c Config) (*Server, error) {
 	s.handshakes.init(s.lifetime)
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
 	s.encode = wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term })
-	s.admission = newAdmission(cmp.Or(c.MemoryBytes, defaultMemory), runtime.GOMAXPROCS(0), s.metrics, c.Logger)
+	s.cores = runtime.GOMAXPROCS(0)
+	s.batchReads = make(chan struct{}, 4*s.cores)
+	quotas := admission.LimitsFor(cmp.Or(c.MemoryBytes, defaultMemory), s.cores)
 	if c.EventBytes > 0 {
-		s.admission.events.resize(c.EventBytes)
+		quotas.Events = c.EventBytes
 	}
-	s.admission.maxMessageBytes.Store(int64(c.MaxRequestBytes + grpcOverheadBytes))
-	s.admission.registerMetrics(c.Registerer)
+	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	s.permits = newPermits(c.Machine.LastRulesChange)
 	s.httpListener = handoff.New("http")
 	s.limits.Store(&c.Limits)
@@ -277,8 +281,8 @@ func (s *Server) sweep() {
 		case <-tick.C:
 		}
 		s.permits.refresh()
-		s.admission.closeStalledWatchers(largeReadTimeout)
-		if waits++; !s.admission.waitsForMemory() {
+		s.admission.CloseStalledWatchers(s.admission.Limits().ReadTimeout)
+		if waits++; !s.admission.WaitsForMemory() {
 			waits = 0
 		} else if waits%sweepsPerCollection == 0 {
 			runtime.GC()
@@ -308,10 +312,10 @@ func (s *Server) SetLimits(l Limits) {
 	defer s.limitsMu.Unlock()
 	old := s.limits.Swap(&l)
 	if old.MemoryBytes != l.MemoryBytes {
-		s.admission.setMemory(cmp.Or(l.MemoryBytes, defaultMemory))
+		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
 	}
 	if l.MaxRequestBytes+grpcOverheadBytes > s.networkGRPC.Load().maxMessageBytes {
-		s.admission.maxMessageBytes.Store(int64(l.MaxRequestBytes + grpcOverheadBytes))
+		s.admission.SetMaxMessageBytes(l.MaxRequestBytes + grpcOverheadBytes)
 		s.replaceGRPC(&s.networkGRPC, s.newNetworkServer(l.MaxRequestBytes))
 		s.replaceGRPC(&s.socketGRPC, s.newSocketServer(l.MaxRequestBytes))
 		s.replaceHTTPGRPC(s.newGRPC(l.MaxRequestBytes + grpcOverheadBytes))

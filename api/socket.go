@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/state"
 )
@@ -25,7 +26,7 @@ func (s *Server) ServeSocket(l net.Listener) error {
 // have the same identity.
 func (s *Server) ServeTrusted(l net.Listener, identity state.Identity) error {
 	return s.serve(l, func(c net.Conn) {
-		s.acceptPlaintext(c, &caller{identity: identity, usage: s.admission.newUsage(&s.admission.socket, 1), uid: -1})
+		s.acceptPlaintext(c, s.admission.SocketCaller(identity, -1))
 	})
 }
 
@@ -38,15 +39,15 @@ func (s *Server) acceptSocket(c net.Conn) {
 		_ = c.Close()
 		return
 	}
-	if from.refusal != nil {
+	if from.Refusal() != nil {
 		s.metrics.socketRefused.Inc()
-		s.log.Warn("socket: caller refused", "err", from.refusal)
+		s.log.Warn("socket: caller refused", "err", from.Refusal())
 	}
 	s.acceptPlaintext(c, from)
 }
 
 // acceptPlaintext detects the protocol, and hands the connection to its server.
-func (s *Server) acceptPlaintext(c net.Conn, from *caller) {
+func (s *Server) acceptPlaintext(c net.Conn, from *admission.Caller) {
 	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
 	unhook := context.AfterFunc(s.handshakes.silent, func() { _ = c.Close() })
 	http2, replayed, err := accept.DetectHTTP2(c)
@@ -57,15 +58,15 @@ func (s *Server) acceptPlaintext(c net.Conn, from *caller) {
 	}
 	_ = c.SetReadDeadline(time.Time{}) // as above
 	if http2 {
-		s.socketGRPC.handOff(&conn{Conn: replayed, caller: from})
+		s.socketGRPC.handOff(&admission.Conn{Conn: replayed, Caller: from})
 		return
 	}
-	accepted := &conn{Conn: replayed, caller: from}
-	s.admission.addConn(accepted)
+	accepted := &admission.Conn{Conn: replayed, Caller: from}
+	s.admission.AddConn(accepted)
 	s.handOffHTTP(accepted)
 }
 
-func (s *Server) socketCaller(c net.Conn) (*caller, error) {
+func (s *Server) socketCaller(c net.Conn) (*admission.Caller, error) {
 	unixConn, ok := c.(*net.UnixConn)
 	if !ok {
 		return nil, fmt.Errorf("api: %T is not a Unix socket connection", c)
@@ -76,7 +77,7 @@ func (s *Server) socketCaller(c net.Conn) (*caller, error) {
 	}
 	identity, err := s.config.AuthorizeSocketUser(p.UID, p.GIDs)
 	if err != nil {
-		return &caller{usage: s.admission.newUsage(&s.admission.socket, 1), refusal: status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)}, nil
+		return s.admission.RefusedCaller(status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)), nil
 	}
-	return &caller{identity: identity, usage: s.admission.newUsage(&s.admission.socket, 1), uid: int64(p.UID)}, nil
+	return s.admission.SocketCaller(identity, int64(p.UID)), nil
 }

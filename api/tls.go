@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/state"
@@ -93,12 +94,8 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		return
 	}
 	certificate := handshake.PeerCertificates[0]
-	from := &caller{
-		identity: state.Identity{Name: certificate.Subject.CommonName},
-		usage:    s.admission.newUsage(&s.admission.network, 1),
-		remote:   raw.RemoteAddr().String(), uid: -1,
-	}
-	accepted := &conn{Conn: c, caller: from}
+	from := s.admission.NetworkCaller(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
+	accepted := &admission.Conn{Conn: c, Caller: from}
 	if !s.trackTLS(accepted, raw, certificate) {
 		s.refuseTLS(raw, errRevoked)
 		_ = accepted.Close()
@@ -108,7 +105,7 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		s.networkGRPC.handOff(accepted)
 		return
 	}
-	s.admission.addConn(accepted)
+	s.admission.AddConn(accepted)
 	s.handOffHTTP(accepted)
 }
 

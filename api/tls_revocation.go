@@ -7,13 +7,15 @@ import (
 	"net"
 	"sync"
 	"unique"
+
+	"github.com/cleatd/cleat/api/internal/admission"
 )
 
 // tlsConns are the open TLS connections by client certificate, so that they can
 // be closed when the certificate is revoked.
 type tlsConns struct {
 	mu  sync.Mutex
-	all map[*conn]tlsConn // under mu
+	all map[*admission.Conn]tlsConn // under mu
 }
 
 type tlsConn struct {
@@ -24,16 +26,16 @@ type tlsConn struct {
 // encodedCertificate is in DER, which takes a sixth of the memory of a parsed one.
 type encodedCertificate = unique.Handle[string]
 
-func (t *tlsConns) add(c *conn, added tlsConn) {
+func (t *tlsConns) add(c *admission.Conn, added tlsConn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.all == nil {
-		t.all = map[*conn]tlsConn{}
+		t.all = map[*admission.Conn]tlsConn{}
 	}
 	t.all[c] = added
 }
 
-func (t *tlsConns) remove(c *conn) {
+func (t *tlsConns) remove(c *admission.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.all, c)
@@ -61,11 +63,11 @@ var errRevoked = revokedError{}
 // trackTLS registers a connection. It returns false if the certificate was
 // revoked since it was checked: CloseRevoked may have run before the connection
 // was registered.
-func (s *Server) trackTLS(c *conn, raw net.Conn, certificate *x509.Certificate) bool {
+func (s *Server) trackTLS(c *admission.Conn, raw net.Conn, certificate *x509.Certificate) bool {
 	if s.config.CertificateRevoked == nil {
 		return true
 	}
-	c.onClose = func() { s.tlsConns.remove(c) }
+	c.OnClose = func() { s.tlsConns.remove(c) }
 	s.tlsConns.add(c, tlsConn{raw, unique.Make(string(certificate.Raw))})
 	return !s.config.CertificateRevoked(certificate)
 }

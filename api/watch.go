@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/watch"
 )
 
@@ -48,10 +49,10 @@ type watchStream struct {
 	watchers map[int64]*watcher         // by ID, until the client cancels them
 	active   map[*watch.Cursor]*watcher // watchers that can still have events
 	nextID   int64
-	slots    int             // the most watchers that the stream has had
-	claim    *claim          // for a batch that was put back; nil: there is none
-	claimant *watcher        // whose batch that is
-	sent     <-chan struct{} // closed when the last large response was sent; nil: it was
+	slots    int              // the most watchers that the stream has had
+	claim    *admission.Claim // for a batch that was put back; nil: there is none
+	claimant *watcher         // whose batch that is
+	sent     <-chan struct{}  // closed when the last large response was sent; nil: it was
 	// revoked holds a token when a watcher's permit was revoked; notify puts it
 	// there.
 	revoked chan struct{}
@@ -139,7 +140,7 @@ func (w *watchStream) ready() <-chan struct{} {
 	case w.sent != nil:
 		return nil
 	case w.claim != nil:
-		return w.claim.granted
+		return w.claim.Granted()
 	}
 	return w.group.Ready()
 }
@@ -174,7 +175,7 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 }
 
 func (w *watchStream) dropClaim() {
-	w.claim.release()
+	w.claim.Release()
 	w.claim = nil
 }
 

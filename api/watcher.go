@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/mem"
 
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/watch"
@@ -97,7 +98,7 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 	if id != 0 && w.watchers[id] != nil {
 		return nil, errDuplicateID
 	}
-	cost := int64(watcherBytes + 2*len(keys.Key) + len(keys.End)) // the hub's index copies the key
+	cost := int64(admission.WatcherBytes + 2*len(keys.Key) + len(keys.End)) // the hub's index copies the key
 	if err := w.reserveWatcher(cost); err != nil {
 		return nil, err
 	}
@@ -118,9 +119,9 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 
 func (w *watchStream) reserveWatcher(bytes int64) error {
 	if len(w.watchers) < w.slots {
-		return w.stream.held.grow(bytes)
+		return w.stream.held.Grow(bytes)
 	}
-	err := w.stream.held.grow(bytes + watcherSlotBytes)
+	err := w.stream.held.Grow(bytes + admission.WatcherSlotBytes)
 	if err == nil {
 		w.slots++
 	}
@@ -133,7 +134,7 @@ func (w *watchStream) remove(target *watcher) {
 		w.dropClaim()
 	}
 	delete(w.watchers, target.id)
-	w.stream.held.shrink(target.bytes)
+	w.stream.held.Shrink(target.bytes)
 	w.server.permits.remove(target.permit)
 	if target.cursor != nil {
 		delete(w.active, target.cursor)
@@ -219,7 +220,7 @@ func (w *watchStream) deliver() error {
 // take returns the next delivery with responses in place of its events. A batch has
 // no claim yet, so only a few streams at a time may have a large one.
 func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready bool) {
-	turns := w.server.admission.batchReads
+	turns := w.server.batchReads
 	select {
 	case turns <- struct{}{}:
 		defer func() { <-turns }()
@@ -257,7 +258,7 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 	if size > wire.MaxCopiedBytes {
 		var granted bool
 		w.claimant = target
-		if w.claim, granted = w.server.admission.events.claim(w.stream.caller, size, w.claim); !granted {
+		if w.claim, granted = w.server.admission.Claim(w.stream.caller, size, w.claim); !granted {
 			target.cursor.PutBack(b.Events)
 			return nil, nil
 		}
@@ -274,7 +275,7 @@ func (w *watchStream) encodeBatch(target *watcher, b watch.Batch) (responses []w
 		return nil
 	})
 	if size > wire.MaxCopiedBytes {
-		w.sent, w.claim = w.claim.attach(responses[len(responses)-1]), nil
+		w.sent, w.claim = w.claim.Attach(responses[len(responses)-1]), nil
 	}
 	return responses, err
 }

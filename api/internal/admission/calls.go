@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -40,18 +40,18 @@ type callTable struct {
 	sent   sentFrames   // only its writer uses it
 
 	mu       sync.Mutex // guards the fields below, and those of the calls
-	calls    map[uint32]*trackedCall
+	calls    map[uint32]*Call
 	bytes    int64    // of all calls
 	reserved int64    // the part of bytes that is in held
-	held     *holding // nil before the first call
+	held     *Holding // nil before the first call
 	unread   int64    // of all calls
 	backlog  connQuota
 	closed   bool
 }
 
-// trackedCall is the context of a call in a table. Its methods may be called on nil,
+// Call is the context of a call in a table. Its methods may be called on nil,
 // which stands for a call that came through net/http.
-type trackedCall struct {
+type Call struct {
 	context.Context
 	table *callTable
 	kind  callKind
@@ -61,7 +61,7 @@ type trackedCall struct {
 	announced int64 // the length of a large request, until it is received
 	expected  int64 // the size of the response, if expect was called
 	unread    int64
-	open      *holding // closed when the call ends; may be nil
+	open      *Holding // closed when the call ends; may be nil
 	ended     bool
 }
 
@@ -70,10 +70,14 @@ type callKind uint8
 const (
 	generatedCall callKind = iota // of a generated service, or of none
 	unaryCall
-	streamCall // its handler starts at once and calls openCall
+	streamCall // its handler starts at once and calls OpenCall
 )
 
-func addCallKinds(kinds map[string]callKind, service *grpc.ServiceDesc) {
+// Methods are the RPCs whose handlers report to their [Call], by full name.
+type Methods map[string]callKind
+
+// Add adds the RPCs of a service.
+func (kinds Methods) Add(service *grpc.ServiceDesc) {
 	for _, m := range service.Methods {
 		kinds["/"+service.ServiceName+"/"+m.MethodName] = unaryCall
 	}
@@ -84,17 +88,17 @@ func addCallKinds(kinds map[string]callKind, service *grpc.ServiceDesc) {
 
 // trackCall adds a call to its connection's table, or refuses it. gRPC calls it in
 // the connection's reader, right after the headers.
-func (a *admission) trackCall(ctx context.Context, info *tap.Info, kind callKind) (context.Context, error) {
-	from, _ := callerOf(ctx) // the handler reports a refusal
+func (a *Controller) trackCall(ctx context.Context, info *tap.Info, kind callKind) (context.Context, error) {
+	from, _ := CallerOf(ctx) // the handler reports a refusal
 	t := &from.usage.calls
-	c := &trackedCall{Context: ctx, table: t, kind: kind}
+	c := &Call{Context: ctx, table: t, kind: kind}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
-		return ctx, errStopping // nobody receives it
+		return ctx, ErrStopping // nobody receives it
 	}
 	if t.held == nil {
-		t.held, t.calls = &holding{quota: &a.calls, from: from}, make(map[uint32]*trackedCall)
+		t.held, t.calls = &Holding{quota: &a.calls, from: from}, make(map[uint32]*Call)
 	}
 	if kind != streamCall && !c.tryGrowLocked(int64(callBytes+metadataBytes(info.Header))) {
 		return ctx, a.shed.refuse(shedRequest, errTooManyRequests)
@@ -105,20 +109,21 @@ func (a *admission) trackCall(ctx context.Context, info *tap.Info, kind callKind
 
 type trackedCallKey struct{}
 
-func (c *trackedCall) Value(key any) any {
+func (c *Call) Value(key any) any {
 	if key == (trackedCallKey{}) {
 		return c
 	}
 	return c.Context.Value(key)
 }
 
-func trackedCallOf(ctx context.Context) *trackedCall {
-	c, _ := ctx.Value(trackedCallKey{}).(*trackedCall)
+// CallOf returns the call of a handler's context, or nil.
+func CallOf(ctx context.Context) *Call {
+	c, _ := ctx.Value(trackedCallKey{}).(*Call)
 	return c
 }
 
 // announceLocked reports whether there is room for a request of that length.
-func (c *trackedCall) announceLocked(length, maxMessageBytes int64) bool {
+func (c *Call) announceLocked(length, maxMessageBytes int64) bool {
 	if c.kind != unaryCall || c.announced > 0 || length <= maxUnannouncedBytes || length > maxMessageBytes {
 		return true // gRPC refuses one that is too long
 	}
@@ -129,8 +134,8 @@ func (c *trackedCall) announceLocked(length, maxMessageBytes int64) bool {
 	return true
 }
 
-// received records that the handler has taken a request of that size.
-func (c *trackedCall) received(bytes int) {
+// Received records that the handler has taken a request of that size.
+func (c *Call) Received(bytes int) {
 	if c == nil {
 		return
 	}
@@ -144,9 +149,9 @@ func (c *trackedCall) received(bytes int) {
 	c.announced = 0
 }
 
-// respond counts the response of a unary call, even if there is no room: then the
+// Respond counts the response of a unary call, even if there is no room: then the
 // connection's next calls are refused.
-func (c *trackedCall) respond(response any) {
+func (c *Call) Respond(response any) {
 	if c == nil {
 		return
 	}
@@ -166,8 +171,15 @@ func (c *trackedCall) respond(response any) {
 	}
 }
 
-// expect reserves the memory of a response that can still be refused.
-func (c *trackedCall) expect(bytes int) bool {
+// ExpectResponse reserves the memory of a response that can still be refused.
+func (a *Controller) ExpectResponse(ctx context.Context, bytes int) error {
+	if !CallOf(ctx).expect(bytes) {
+		return a.shed.refuse(shedRequest, errTooManyRequests)
+	}
+	return nil
+}
+
+func (c *Call) expect(bytes int) bool {
 	if c == nil {
 		return true
 	}
@@ -180,8 +192,8 @@ func (c *trackedCall) expect(bytes int) bool {
 	return true
 }
 
-// closeAtEnd closes a stream's holding once gRPC has nothing left of the stream.
-func (c *trackedCall) closeAtEnd(h *holding) {
+// CloseAtEnd closes a stream's holding once gRPC has nothing left of the stream.
+func (c *Call) CloseAtEnd(h *Holding) {
 	if c != nil {
 		c.table.mu.Lock()
 		defer c.table.mu.Unlock()
@@ -190,10 +202,10 @@ func (c *trackedCall) closeAtEnd(h *holding) {
 			return
 		}
 	}
-	h.close()
+	h.Close()
 }
 
-func (c *trackedCall) tryGrowLocked(n int64) bool {
+func (c *Call) tryGrowLocked(n int64) bool {
 	if c.growLocked(n) {
 		return true
 	}
@@ -203,13 +215,13 @@ func (c *trackedCall) tryGrowLocked(n int64) bool {
 
 // growLocked adds n bytes, which may be negative, and reports whether the table's
 // reservation covers all its calls.
-func (c *trackedCall) growLocked(n int64) bool {
+func (c *Call) growLocked(n int64) bool {
 	t := c.table
 	c.bytes += n
 	t.bytes += n
 	switch wanted := t.bytes / callStep * callStep; {
 	case wanted < t.reserved:
-		t.held.shrink(t.reserved - wanted)
+		t.held.Shrink(t.reserved - wanted)
 		t.reserved = wanted
 	case wanted > t.reserved:
 		if !t.held.tryGrow(wanted - t.reserved) {
@@ -220,7 +232,7 @@ func (c *trackedCall) growLocked(n int64) bool {
 	return true
 }
 
-func (c *trackedCall) addUnreadLocked(n int64) {
+func (c *Call) addUnreadLocked(n int64) {
 	t := c.table
 	grown := ((t.unread+n)/unreadStep - t.unread/unreadStep) * unreadStep
 	c.unread += n
@@ -249,7 +261,7 @@ func (t *callTable) endLocked(stream uint32) {
 	c.growLocked(-c.bytes)
 	c.addUnreadLocked(-c.unread)
 	if c.open != nil {
-		c.open.close()
+		c.open.Close()
 	}
 }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -102,11 +102,11 @@ func (w *writeResponses) add(bytes int64) {
 	}
 }
 
-// countResponse counts a write's response until gRPC returns it to the pool. gRPC
+// CountResponse counts a write's response until gRPC returns it to the pool. gRPC
 // drops the response of a canceled call without that, so it also ends when the pool
 // is garbage.
-func (u *connUsage) countResponse(payload []byte) mem.BufferPool {
-	bytes := cap(payload)
+func (a *Controller) CountResponse(from *Caller, payload []byte) mem.BufferPool {
+	u, bytes := from.usage, cap(payload)
 	u.addUnsent(bytes)
 	return newResponsePool(func() { u.addUnsent(-bytes) })
 }

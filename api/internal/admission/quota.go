@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -159,7 +159,7 @@ type connUsage struct {
 	events    connEvents
 	calls     callTable
 
-	admission *admission
+	admission *Controller
 	// copies is how often an answer is in memory on its way to the caller:
 	// once, but several times for the gateway, which decodes it and encodes it
 	// as JSON.
@@ -168,7 +168,7 @@ type connUsage struct {
 	// its limit again.
 	onRelease   func()
 	lastRelease atomic.Int64         // Unix time in nanoseconds
-	conn        atomic.Pointer[conn] // nil until gRPC accepts it
+	conn        atomic.Pointer[Conn] // nil until gRPC accepts it
 }
 
 // overLimit reports whether the connection has reserved more than its share
@@ -199,32 +199,36 @@ func (u *connUsage) stalled(d time.Duration) bool {
 }
 
 // reserveSmall returns nil if the small quota has too little left.
-func (u *connUsage) reserveSmall(bytes int) *reservation {
+func (u *connUsage) reserveSmall(bytes int) *Reservation {
 	n := int64(bytes) * u.copies
 	if !u.small.tryAcquire(n) {
 		return nil
 	}
-	return &reservation{usage: u, quota: &u.small, reserved: n}
+	return &Reservation{usage: u, quota: &u.small, reserved: n}
 }
 
-// reservation is the memory of one answer, from reading it until it is sent.
+// Reservation is the memory of one answer, from reading it until it is sent.
 // gRPC returns the answer's buffers to it one by one as it sends them, so it is
 // a mem.BufferPool. One goroutine reads the answer; from then on any goroutine
 // may return buffers. gRPC drops the answer of a canceled call without that, so
 // the rest is released when the reservation is garbage.
-type reservation struct {
+type Reservation struct {
 	usage    *connUsage
 	quota    *connQuota
-	reserved int64 // final once adjust was called
+	reserved int64 // final once Adjust was called
 	// unsent is the part not sent yet. The slot is held until it is zero.
-	unsent  *atomic.Int64   // set by adjust
+	unsent  *atomic.Int64   // set by Adjust
 	cleanup runtime.Cleanup // releases unsent
 	slot    *slot           // nil: none
 }
 
-// adjust changes the reservation to the answer's real size, which is smaller if
-// the keys were read twice, and may be larger if they were sorted.
-func (r *reservation) adjust(p wire.Buffers) {
+// Adjust changes the reservation to the answer's real size, which is smaller if
+// the keys were read twice, and may be larger if they were sorted. It returns p, and may
+// be called on nil.
+func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
+	if r == nil {
+		return p
+	}
 	size := int64(0)
 	for _, b := range p {
 		if n := cap(b.ReadOnlyData()); !mem.IsBelowBufferPoolingThreshold(n) {
@@ -241,17 +245,18 @@ func (r *reservation) adjust(p wire.Buffers) {
 	r.unsent = new(atomic.Int64)
 	if r.unsent.Store(size); size == 0 {
 		r.finish()
-		return
+		return p
 	}
 	quota, usage := r.quota, r.usage
 	r.cleanup = runtime.AddCleanup(r, func(unsent *atomic.Int64) {
 		quota.release(unsent.Load())
 		usage.released()
 	}, r.unsent)
+	return p
 }
 
 // finish is called when the whole answer was sent.
-func (r *reservation) finish() {
+func (r *Reservation) finish() {
 	r.cleanup.Stop()
 	if r.slot != nil {
 		r.slot.release()
@@ -259,22 +264,22 @@ func (r *reservation) finish() {
 }
 
 // cancel releases everything: no answer will be sent.
-func (r *reservation) cancel() {
+func (r *Reservation) cancel() {
 	r.quota.release(r.reserved)
 	r.usage.released()
 }
 
 // Get and Put implement mem.BufferPool. gRPC only calls Put.
-func (r *reservation) Get(size int) *[]byte { b := make([]byte, size); return &b }
+func (r *Reservation) Get(size int) *[]byte { b := make([]byte, size); return &b }
 
-func (r *reservation) Put(b *[]byte) {
+func (r *Reservation) Put(b *[]byte) {
 	n := cap(*b)
 	kv.ReleaseFrame(b)
 	r.sent(n)
 }
 
 // sent releases bytes of the answer that were sent.
-func (r *reservation) sent(bytes int) {
+func (r *Reservation) sent(bytes int) {
 	n := int64(bytes) * r.usage.copies
 	r.quota.release(n)
 	r.usage.released()
@@ -286,22 +291,14 @@ func (r *reservation) sent(bytes int) {
 
 // sharedReservation is a reservation for memory that the store's cache may
 // still use, so it is not recycled.
-type sharedReservation struct{ *reservation }
+type sharedReservation struct{ *Reservation }
 
 func (r sharedReservation) Put(b *[]byte) { r.sent(cap(*b)) }
 
-// pools returns the pools for the response's buffers. It may be called on nil.
-func (r *reservation) pools() wire.Pools {
+// Pools returns the pools for the response's buffers. It may be called on nil.
+func (r *Reservation) Pools() wire.Pools {
 	if r == nil {
 		return wire.Pools{}
 	}
 	return wire.Pools{Owned: r, Shared: sharedReservation{r}}
-}
-
-// adjusted adjusts an answer's reservation, if it has one.
-func adjusted(r *reservation, p wire.Buffers) wire.Buffers {
-	if r != nil {
-		r.adjust(p)
-	}
-	return p
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"fmt"
@@ -15,14 +15,14 @@ import (
 
 // gRPC drops the response of a canceled call without returning its buffer.
 func TestWriteResponses_AreReleasedWhenGRPCDropsThem(t *testing.T) {
-	s := startServer(t, nil)
-	u := s.admission.newUsage(&s.admission.network, 1)
+	a := newController()
+	from := a.user("alice")
 	payload := make([]byte, 2*wire.MaxCopiedBytes)
-	u.countResponse(payload).Put(&payload)
-	u.countResponse(payload)
+	a.CountResponse(from, payload).Put(&payload)
+	a.CountResponse(from, payload)
 	testprocess.Eventually(t, "both responses are released once", func() error {
 		runtime.GC()
-		if unsent := u.responses.unsent.Load(); unsent != 0 {
+		if unsent := from.usage.responses.unsent.Load(); unsent != 0 {
 			return fmt.Errorf("%d bytes are counted", unsent)
 		}
 		return nil
@@ -31,7 +31,11 @@ func TestWriteResponses_AreReleasedWhenGRPCDropsThem(t *testing.T) {
 
 // Otherwise the third contender on a connection would wait for the slots of lists.
 func TestUnmeasuredWeight_OfALockIsItsRecords(t *testing.T) {
-	lock := &pb.TxnRequest{Failure: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("lock/1")}), rangeOp(oldestKey("lock/"))}}
+	rangeOp := func(r *pb.RangeRequest) *pb.RequestOp {
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
+	}
+	oldest := &pb.RangeRequest{Key: []byte("lock/"), RangeEnd: []byte("lock0"), Limit: 1, SortTarget: pb.RangeRequest_CREATE}
+	lock := &pb.TxnRequest{Failure: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("lock/1")}), rangeOp(oldest)}}
 	list := &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})}}
 	if a, b := unmeasuredWeight(lock), unmeasuredWeight(list); a != 2 || b != manyRecords {
 		t.Errorf("weights %d and %d, want 2 and %d", a, b, manyRecords)

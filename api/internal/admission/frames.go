@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import "encoding/binary"
 
@@ -27,22 +27,8 @@ const (
 	refusedMessage = "\x00\x00\x00\x00\x01" + refusedRequest
 )
 
-// Read passes what gRPC reads to the table. gRPC must not read ahead, or the table
-// would not know which stream a new call is.
-func (c *conn) Read(b []byte) (int, error) {
-	if c.grpcReader == nil { // HTTP bodies are counted by meteredBody
-		return c.Conn.Read(b)
-	}
-	n, err := c.grpcReader.Read(b)
-	a, t := c.caller.usage.admission, &c.caller.usage.calls
-	t.scan(b[:n], a.maxMessageBytes.Load())
-	if t.backlog.held.Load() > 0 {
-		if excess := a.backlog.used.Load() - a.backlog.limit.Load(); excess > 0 {
-			a.closeLargest(excess, shedPartial, func(u *connUsage) int64 { return u.calls.backlog.held.Load() })
-		}
-	}
-	return n, err
-}
+// IsRefused reports whether an encoded request is the one that stands for a refused one.
+func IsRefused(encoded []byte) bool { return string(encoded) == refusedRequest }
 
 // frameScanner is the position in what a client sends.
 type frameScanner struct {
@@ -115,7 +101,7 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 	}
 	// Generated handlers may keep their requests, so these stay counted up to what flow
 	// control allows. Other streams may have that much in each of the scanner's batches.
-	most := requestWindow + maxMessageBytes
+	most := RequestWindow + maxMessageBytes
 	if c.kind == streamCall {
 		most *= 2
 	}

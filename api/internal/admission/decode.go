@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -21,19 +21,21 @@ const (
 	freeTxnParts = requestOverheadBytes / txnPartBytes
 )
 
-var errTooManyTxnParts = status.Error(codes.ResourceExhausted,
+// ErrTooManyTxnParts refuses a transaction that would not fit once it is decoded.
+var ErrTooManyTxnParts = status.Error(codes.ResourceExhausted,
 	"cleat: the transaction has too many compares and operations for this member's memory: split it, or raise memory-bytes")
 
-// admitTxn reserves the memory that decoding a transaction takes beyond its size,
+// AdmitTxn reserves the memory that decoding a transaction takes beyond its size,
 // and returns how much that is.
-func (a *admission) admitTxn(u *connUsage, encoded []byte) (int64, error) {
+func (a *Controller) AdmitTxn(from *Caller, encoded []byte) (int64, error) {
+	u := from.usage
 	parts := countTxnParts(encoded, 0)
 	if parts <= freeTxnParts {
 		return 0, nil
 	}
 	cost := int64(parts) * txnPartBytes
 	if cost > u.requests.shared.limit.Load()/2 {
-		return 0, a.shed.refuse(shedRequest, errTooManyTxnParts)
+		return 0, a.shed.refuse(shedRequest, ErrTooManyTxnParts)
 	}
 	return a.admitCost(u, cost)
 }
@@ -91,11 +93,11 @@ const (
 	freeBodyBytes = 4 << 10
 )
 
-// meteredBody is the body of an HTTP request. It reserves memory for the most bytes
+// Body is the body of an HTTP request. It reserves memory for the most bytes
 // that were read and not yet decoded at any time, because buffers do not shrink.
-type meteredBody struct {
+type Body struct {
 	io.ReadCloser
-	held *holding
+	held *Holding
 
 	mu       sync.Mutex      // guards the fields below
 	messages *messageScanner // nil unless the body is that of a gRPC call
@@ -106,34 +108,34 @@ type meteredBody struct {
 
 type meteredBodyKey struct{}
 
-// meterBody returns the request with a metered body. The caller calls end after
+// MeterBody returns the request with a metered body. The caller calls end after
 // the request.
-func meterBody(r *http.Request, from *caller) (_ *http.Request, end func()) {
-	body := &meteredBody{ReadCloser: r.Body, held: from.usage.admission.newHolding(from), most: freeBodyBytes}
+func MeterBody(r *http.Request, from *Caller) (_ *http.Request, end func()) {
+	body := &Body{ReadCloser: r.Body, held: from.usage.admission.newHolding(from), most: freeBodyBytes}
 	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
 	r.Body = body
-	return r, body.held.close
+	return r, body.held.Close
 }
 
-// meterGRPCBody is meterBody for a gRPC call.
-func meterGRPCBody(r *http.Request, from *caller) (_ *http.Request, end func()) {
-	r, end = meterBody(r, from)
-	meteredBodyOf(r.Context()).messages = new(messageScanner)
+// MeterGRPCBody is MeterBody for a gRPC call.
+func MeterGRPCBody(r *http.Request, from *Caller) (_ *http.Request, end func()) {
+	r, end = MeterBody(r, from)
+	BodyOf(r.Context()).messages = new(messageScanner)
 	return r, end
 }
 
-// meteredBodyOf returns nil if the request did not come through net/http.
-func meteredBodyOf(ctx context.Context) *meteredBody {
-	body, _ := ctx.Value(meteredBodyKey{}).(*meteredBody)
+// BodyOf returns nil if the request did not come through net/http.
+func BodyOf(ctx context.Context) *Body {
+	body, _ := ctx.Value(meteredBodyKey{}).(*Body)
 	return body
 }
 
-func (b *meteredBody) Read(p []byte) (int, error) {
+func (b *Body) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.pending += n; b.pending > b.most && b.refusal == nil {
-		b.refusal = b.held.grow(int64(bodyCopies * (b.pending - b.most)))
+		b.refusal = b.held.Grow(int64(bodyCopies * (b.pending - b.most)))
 		b.most = b.pending
 	}
 	if b.refusal != nil {
@@ -145,16 +147,16 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// decoded records that all bytes have left the buffer.
-func (b *meteredBody) decoded() {
+// Decoded records that all bytes have left the buffer.
+func (b *Body) Decoded() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.pending = 0
 }
 
-// received records that a gRPC request of that size has left the buffer. It may be
+// Received records that a gRPC request of that size has left the buffer. It may be
 // called on nil.
-func (b *meteredBody) received(bytes int) {
+func (b *Body) Received(bytes int) {
 	if b == nil || b.messages == nil {
 		return
 	}
@@ -163,8 +165,8 @@ func (b *meteredBody) received(bytes int) {
 	b.pending -= int(b.messages.take(bytes))
 }
 
-// refused returns the error with which Read has failed for lack of memory.
-func (b *meteredBody) refused() error {
+// Refused returns the error with which Read has failed for lack of memory.
+func (b *Body) Refused() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.refusal

@@ -78,11 +78,11 @@ func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure 
 		}
 	}
 	var cost int64
-	reserved, err := s.admission.read(ctx, c.caller.usage, func(step func(int) error) (_ int, err error) {
+	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
 		cost, err = measure(step)
 		return 0, err
 	})
-	adjusted(reserved, nil)
+	reserved.Adjust(nil)
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -11,12 +11,12 @@ import (
 	"github.com/cleatd/cleat/api/internal/wire"
 )
 
-// read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
+// Read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
 // returns the answer's size. do is called twice if the read turns out to be
-// large. The caller must adjust the returned reservation, if there is one, to
-// the final answer.
-func (a *admission) read(ctx context.Context, u *connUsage, do func(step func(int) error) (int, error)) (*reservation, error) {
-	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: u}
+// large. The caller must call Adjust of the reservation, which may be nil, with
+// the final response.
+func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
+	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: from.usage}
 	defer r.end()
 	size, err := do(r.step)
 	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveAnswer(size) {
@@ -26,7 +26,7 @@ func (a *admission) read(ctx context.Context, u *connUsage, do func(step func(in
 	}
 	if err != nil {
 		r.cancel()
-		return nil, a.refusal(err)
+		return nil, a.Refusal(err)
 	}
 	if r.slot != nil && r.reservation != nil {
 		r.reservation.slot = r.slot
@@ -36,9 +36,15 @@ func (a *admission) read(ctx context.Context, u *connUsage, do func(step func(in
 	return r.reservation, nil
 }
 
+// ReserveSmall reserves the memory of a response that was read without admission. It
+// returns nil if the small quota has too little left.
+func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
+	return from.usage.reserveSmall(bytes)
+}
+
 // readAdmission is the admission of one running read.
 type readAdmission struct {
-	admission *admission
+	admission *Controller
 	request   context.Context
 	ctx       context.Context // request, with a timeout once it has waited
 	usage     *connUsage
@@ -46,7 +52,7 @@ type readAdmission struct {
 
 	bytes, steps int
 	slot         *slot // nil: the read is small, or its answer holds the slot
-	reservation  *reservation
+	reservation  *Reservation
 }
 
 // step is called before the read goes on. It reserves memory for what was read.
@@ -58,7 +64,7 @@ func (r *readAdmission) step(bytes int) error {
 		if err := context.Cause(r.request); err != nil {
 			return err
 		}
-		if a := r.admission; r.bytes <= yieldBytes && a.slots.waiting.Load() > 0 && time.Since(r.slot.started) >= a.slotTurn {
+		if a := r.admission; r.bytes <= yieldBytes && a.slots.waiting.Load() > 0 && time.Since(r.slot.started) >= a.limits.Load().slotTurn {
 			return r.yieldSlot()
 		}
 		return r.reserveLarge(int64(bytes))
@@ -103,11 +109,11 @@ func (r *readAdmission) cancel() {
 // reserveLarge reserves more memory from the large quota, and waits for it.
 func (r *readAdmission) reserveLarge(bytes int64) error {
 	if r.reservation == nil {
-		r.reservation = &reservation{usage: r.usage, quota: &r.usage.large}
+		r.reservation = &Reservation{usage: r.usage, quota: &r.usage.large}
 	}
 	bytes *= r.usage.copies
-	if r.reservation.reserved+bytes > r.admission.maxReadBytes.Load() {
-		return errTooLarge
+	if r.reservation.reserved+bytes > r.admission.limits.Load().Read {
+		return ErrTooLarge
 	}
 	if !r.reservation.quota.tryAcquire(bytes) {
 		if err := r.reservation.quota.acquire(r.waitContext(), bytes); err != nil {
@@ -154,7 +160,7 @@ func (r *readAdmission) yieldSlot() error {
 // wait.
 func (r *readAdmission) waitContext() context.Context {
 	if r.stopWait == nil {
-		r.ctx, r.stopWait = context.WithTimeoutCause(r.ctx, r.admission.readTimeout, errReadTimeout)
+		r.ctx, r.stopWait = context.WithTimeoutCause(r.ctx, r.admission.limits.Load().ReadTimeout, errReadTimeout)
 	}
 	return r.ctx
 }
@@ -168,42 +174,45 @@ func (r *readAdmission) end() {
 	}
 }
 
-// chunkedRead is the admission of one RangeStream. It starts as a small read.
+// ChunkedRead is the admission of one RangeStream. It starts as a small read.
 // Once it is large, it reserves streamBytes for all its chunks and takes a slot
 // for each chunk.
-type chunkedRead struct {
-	admission *admission
-	stream    *rpcStream
+type ChunkedRead struct {
+	admission *Controller
+	ctx       context.Context // of the stream
+	usage     *connUsage
 	bytes     int
 	steps     int
 	large     bool
 	slot      *slot // nil: none
 }
 
-func (a *admission) newChunkedRead(stream *rpcStream) *chunkedRead {
-	return &chunkedRead{admission: a, stream: stream}
+// ReadChunks returns the admission of a stream's read. The caller closes it, and passes
+// the error of the read through [Controller.Refusal].
+func (a *Controller) ReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
+	return &ChunkedRead{admission: a, ctx: ctx, usage: from.usage}
 }
 
-// step is called while a chunk is read.
-func (r *chunkedRead) step(int) error {
+// Step is called while a chunk is read.
+func (r *ChunkedRead) Step(int) error {
 	r.steps++
 	if r.large {
 		runtime.Gosched() // lets waiting requests run
 	}
-	return context.Cause(r.stream.ctx)
+	return context.Cause(r.ctx)
 }
 
-// beforeNext is called with the size of the chunk that was read, before the
+// BeforeNext is called with the size of the chunk that was read, before the
 // next one is read.
-func (r *chunkedRead) beforeNext(bytes int) error {
+func (r *ChunkedRead) BeforeNext(bytes int) error {
 	r.bytes += bytes
 	if r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps {
 		return nil
 	}
 	r.releaseSlot()
-	ctx, cancel := context.WithTimeoutCause(r.stream.ctx, r.admission.readTimeout, errReadTimeout)
+	ctx, cancel := context.WithTimeoutCause(r.ctx, r.admission.limits.Load().ReadTimeout, errReadTimeout)
 	defer cancel()
-	u := r.stream.caller.usage
+	u := r.usage
 	u.released()
 	if !r.large {
 		if err := u.streams.acquire(ctx, streamBytes); err != nil {
@@ -218,24 +227,25 @@ func (r *chunkedRead) beforeNext(bytes int) error {
 	return nil
 }
 
-// sending is called when a chunk was read and the one before it will be sent.
-func (r *chunkedRead) sending() {
+// Sending is called when a chunk was read and the one before it will be sent.
+func (r *ChunkedRead) Sending() {
 	if r.slot != nil {
 		r.slot.releaseAfterSending()
 	}
 }
 
-func (r *chunkedRead) releaseSlot() {
+func (r *ChunkedRead) releaseSlot() {
 	if r.slot != nil {
 		r.slot.release()
 		r.slot = nil
 	}
 }
 
-func (r *chunkedRead) end() {
+// Close releases the slot and the memory.
+func (r *ChunkedRead) Close() {
 	r.releaseSlot()
 	if r.large {
-		r.stream.caller.usage.streams.release(streamBytes)
-		r.stream.caller.usage.released()
+		r.usage.streams.release(streamBytes)
+		r.usage.released()
 	}
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"context"
@@ -18,18 +18,20 @@ import (
 // their client likes, so nobody can wait for it: what does not fit is refused.
 const (
 	connBytes       = 32 << 10
-	maxConnBytes    = 1 << 20 // with the streams of openKeepAlive
+	maxConnBytes    = 1 << 20 // with the streams of OpenKeepAlive
 	openStreamBytes = 24 << 10
-	watcherBytes    = 896
-	// watcherSlotBytes is what a watcher leaves in the maps of its stream, which
+	// WatcherBytes is a watcher without its keys.
+	WatcherBytes = 896
+	// WatcherSlotBytes is what a watcher leaves in the maps of its stream, which
 	// never shrink.
-	watcherSlotBytes = 128
+	WatcherSlotBytes = 128
 	// openRequestCopies is how often the request of an open call may be in memory:
 	// a lock's name is also in its key, its range and its cursor.
 	openRequestCopies = 8
 )
 
-var errTooManyOpen = status.Error(codes.ResourceExhausted,
+// ErrTooManyOpen refuses a stream, a watcher or a waiting call.
+var ErrTooManyOpen = status.Error(codes.ResourceExhausted,
 	"cleat: too many watchers, streams and waiting calls for this member's memory: close some, use shorter keys, or raise memory-bytes")
 
 // fairQuota is a quota whose last quarter is kept for connections that hold little
@@ -56,30 +58,30 @@ func (q *fairQuota) heldBy(u *connUsage) int64 {
 	return q.byConn[u]
 }
 
-func (q *fairQuota) hasRoomLocked(from *caller, n int64) bool {
+func (q *fairQuota) hasRoomLocked(from *Caller, n int64) bool {
 	limit := q.limit.Load()
 	little, free := limit/64, limit-q.used-n
-	return free >= 0 && (free >= limit/8 || q.byUser[from.identity]+n <= little) && (free >= limit/4 || q.byConn[from.usage]+n <= little)
+	return free >= 0 && (free >= limit/8 || q.byUser[from.Identity]+n <= little) && (free >= limit/4 || q.byConn[from.usage]+n <= little)
 }
 
-func (q *fairQuota) addLocked(from *caller, n int64) {
+func (q *fairQuota) addLocked(from *Caller, n int64) {
 	if q.byUser == nil {
 		q.byUser, q.byConn = make(map[state.Identity]int64), make(map[*connUsage]int64)
 	}
 	q.used += n
-	if q.byUser[from.identity] += n; q.byUser[from.identity] == 0 {
-		delete(q.byUser, from.identity)
+	if q.byUser[from.Identity] += n; q.byUser[from.Identity] == 0 {
+		delete(q.byUser, from.Identity)
 	}
 	if q.byConn[from.usage] += n; q.byConn[from.usage] == 0 {
 		delete(q.byConn, from.usage)
 	}
 }
 
-// holding is the part of a fairQuota that one call or connection has. Its methods
+// Holding is the part of a fairQuota that one call or connection has. Its methods
 // may be called concurrently, and after close.
-type holding struct {
+type Holding struct {
 	quota *fairQuota
-	from  *caller
+	from  *Caller
 
 	bytes  int64 // under quota.mu
 	closed bool  // under quota.mu
@@ -87,9 +89,9 @@ type holding struct {
 
 // newHolding returns an empty holding of the quota for open calls. The caller
 // closes it.
-func (a *admission) newHolding(from *caller) *holding { return &holding{quota: &a.open, from: from} }
+func (a *Controller) newHolding(from *Caller) *Holding { return &Holding{quota: &a.open, from: from} }
 
-func (h *holding) tryGrow(n int64) bool {
+func (h *Holding) tryGrow(n int64) bool {
 	h.quota.mu.Lock()
 	defer h.quota.mu.Unlock()
 	if h.closed {
@@ -103,15 +105,16 @@ func (h *holding) tryGrow(n int64) bool {
 	return true
 }
 
-// grow fails with errTooManyOpen.
-func (h *holding) grow(n int64) error {
+// Grow reserves n more bytes, or fails with ErrTooManyOpen.
+func (h *Holding) Grow(n int64) error {
 	if !h.tryGrow(n) {
-		return h.from.usage.admission.shed.refuse(shedOpen, errTooManyOpen)
+		return h.from.usage.admission.shed.refuse(shedOpen, ErrTooManyOpen)
 	}
 	return nil
 }
 
-func (h *holding) shrink(n int64) {
+// Shrink releases n bytes.
+func (h *Holding) Shrink(n int64) {
 	h.quota.mu.Lock()
 	defer h.quota.mu.Unlock()
 	if !h.closed {
@@ -120,36 +123,40 @@ func (h *holding) shrink(n int64) {
 	}
 }
 
-func (h *holding) close() {
+// Close releases all bytes.
+func (h *Holding) Close() {
 	h.quota.mu.Lock()
 	defer h.quota.mu.Unlock()
 	h.quota.addLocked(h.from, -h.bytes)
 	h.bytes, h.closed = 0, true
 }
 
-// openCall reserves the memory of a stream or of a call that waits for other
+// OpenCall reserves the memory of a stream or of a call that waits for other
 // clients. The caller closes the holding.
-func (a *admission) openCall(ctx context.Context, from *caller, requestBytes int) (*holding, error) {
+func (a *Controller) OpenCall(ctx context.Context, from *Caller, requestBytes int) (*Holding, error) {
 	h := a.newHolding(from)
-	return h, h.grow(openCallBytes(ctx, from) + int64(openRequestCopies*requestBytes))
+	return h, h.Grow(openCallBytes(ctx, from) + int64(openRequestCopies*requestBytes))
 }
 
-// openKeepAlive is openCall for a stream that renews leases. Leases must not expire
+// HoldRequest reserves the memory of a request that stays with its open call.
+func (h *Holding) HoldRequest(bytes int) error { return h.Grow(int64(openRequestCopies * bytes)) }
+
+// OpenKeepAlive is OpenCall for a stream that renews leases. Leases must not expire
 // because watchers have used up the quota, so then a few streams count as a part of
 // their connection.
-func (a *admission) openKeepAlive(ctx context.Context, from *caller) (*holding, error) {
+func (a *Controller) OpenKeepAlive(ctx context.Context, from *Caller) (*Holding, error) {
 	bytes := openCallBytes(ctx, from)
 	if h := a.newHolding(from); h.tryGrow(bytes) {
 		return h, nil
 	}
-	h := &holding{quota: &a.connections, from: from}
+	h := &Holding{quota: &a.connections, from: from}
 	if h.quota.heldBy(from.usage) >= maxConnBytes {
-		return nil, a.shed.refuse(shedOpen, errTooManyOpen)
+		return nil, a.shed.refuse(shedOpen, ErrTooManyOpen)
 	}
-	return h, h.grow(bytes)
+	return h, h.Grow(bytes)
 }
 
-func openCallBytes(ctx context.Context, from *caller) int64 {
+func openCallBytes(ctx context.Context, from *Caller) int64 {
 	md, _ := metadata.FromIncomingContext(ctx)
 	bytes := int64(openStreamBytes + metadataBytes(md))
 	if from.gateway {
@@ -166,4 +173,20 @@ func metadataBytes(md metadata.MD) (bytes int) {
 		}
 	}
 	return bytes
+}
+
+// leaseBytes is the memory of a lease in the table and in the leader's keeper.
+const leaseBytes = 256
+
+// ErrTooManyLeases is the error of AdmitLease.
+var ErrTooManyLeases = status.Error(codes.ResourceExhausted,
+	"cleat: this member has no memory for more leases: revoke some, share one between keys, or raise memory-bytes")
+
+// AdmitLease refuses a grant beyond the limit, except the local administrator's.
+// Grants in flight can exceed it.
+func (a *Controller) AdmitLease(id state.Identity, existing int) error {
+	if id.Root || int64(existing) < a.limits.Load().Leases {
+		return nil
+	}
+	return a.shed.refuse(shedLeases, ErrTooManyLeases)
 }

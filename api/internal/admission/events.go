@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package admission
 
 import (
 	"cmp"
@@ -28,7 +28,7 @@ type eventQuota struct {
 
 	mu      sync.Mutex
 	byUser  map[state.Identity]int64
-	waiting []*claim // oldest first
+	waiting []*Claim // oldest first
 }
 
 // connEvents is one connection's part of the eventQuota. It changes under its lock.
@@ -42,23 +42,24 @@ type connEvents struct {
 	progress atomic.Int64
 }
 
-// claim is the memory of one response.
-type claim struct {
+// Claim is the memory of one response.
+type Claim struct {
 	quota   *eventQuota
-	from    *caller
+	from    *Caller
 	bytes   int64
 	granted chan struct{} // closed when the memory is reserved
 	held    bool          // under quota.mu
 }
 
 // newClaim counts at most an eighth of the quota, so that any revision fits.
-func (q *eventQuota) newClaim(from *caller, bytes int64) *claim {
-	return &claim{quota: q, from: from, bytes: min(bytes, q.limit.Load()/8), granted: make(chan struct{})}
+func (q *eventQuota) newClaim(from *Caller, bytes int64) *Claim {
+	return &Claim{quota: q, from: from, bytes: min(bytes, q.limit.Load()/8), granted: make(chan struct{})}
 }
 
-// claim reserves the memory of a response of that size, or queues for it. It
+// Claim reserves the memory of a response of that size, or queues for it. It
 // replaces an earlier claim, which may be nil. The caller releases the result.
-func (q *eventQuota) claim(from *caller, size int, earlier *claim) (_ *claim, granted bool) {
+func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, granted bool) {
+	q := &a.events
 	c := q.newClaim(from, int64(wire.Capacity(size))*from.usage.copies)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -76,7 +77,7 @@ func (q *eventQuota) claim(from *caller, size int, earlier *claim) (_ *claim, gr
 }
 
 // force counts memory that is in use already, even beyond the limit.
-func (q *eventQuota) force(from *caller, bytes int64) *claim {
+func (q *eventQuota) force(from *Caller, bytes int64) *Claim {
 	c := q.newClaim(from, bytes)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -84,9 +85,12 @@ func (q *eventQuota) force(from *caller, bytes int64) *claim {
 	return c
 }
 
-// release returns the memory, or leaves the queue. It may be called more than once,
+// Granted returns a channel that is closed when the memory is reserved.
+func (c *Claim) Granted() <-chan struct{} { return c.granted }
+
+// Release returns the memory, or leaves the queue. It may be called more than once,
 // and on nil.
-func (c *claim) release() {
+func (c *Claim) Release() {
 	if c == nil {
 		return
 	}
@@ -96,14 +100,14 @@ func (c *claim) release() {
 	c.quota.dispatchLocked()
 }
 
-// attach makes a response release the claim when gRPC has sent or dropped it. Then
+// Attach makes a response release the claim when gRPC has sent or dropped it. Then
 // the returned channel is closed.
-func (c *claim) attach(response wire.Buffers) (sent <-chan struct{}) {
+func (c *Claim) Attach(response wire.Buffers) (sent <-chan struct{}) {
 	whole, done := response[0], make(chan struct{})
 	data := whole.ReadOnlyData()
 	pool := newResponsePool(func() {
 		whole.Free()
-		c.release()
+		c.Release()
 		close(done)
 	})
 	if response[0] = mem.NewBuffer(&data, pool); mem.IsBelowBufferPoolingThreshold(cap(data)) {
@@ -131,16 +135,16 @@ func (q *eventQuota) closeConn(e *connEvents) {
 	e.closed = true
 }
 
-func (q *eventQuota) fitsLocked(c *claim) bool {
+func (q *eventQuota) fitsLocked(c *Claim) bool {
 	limit := q.limit.Load()
 	spare := limit - q.used.Load() - 3*min(c.bytes, limit/8) - c.from.usage.events.held.Load()/2
-	return spare > 0 && spare >= q.byUser[c.from.identity]/4
+	return spare > 0 && spare >= q.byUser[c.from.Identity]/4
 }
 
-func (q *eventQuota) grantLocked(c *claim) {
+func (q *eventQuota) grantLocked(c *Claim) {
 	e := &c.from.usage.events
 	if e.held.Load() == 0 {
-		e.user = c.from.identity
+		e.user = c.from.Identity
 		e.progress.Store(time.Now().UnixNano())
 	}
 	q.addLocked(e, c.bytes)
@@ -148,7 +152,7 @@ func (q *eventQuota) grantLocked(c *claim) {
 	close(c.granted)
 }
 
-func (q *eventQuota) removeLocked(c *claim) {
+func (q *eventQuota) removeLocked(c *Claim) {
 	if c.held {
 		c.held = false
 		q.addLocked(&c.from.usage.events, -c.bytes)
@@ -172,7 +176,7 @@ func (q *eventQuota) addLocked(e *connEvents, n int64) {
 }
 
 func (q *eventQuota) dispatchLocked() {
-	q.waiting = slices.DeleteFunc(q.waiting, func(c *claim) bool {
+	q.waiting = slices.DeleteFunc(q.waiting, func(c *Claim) bool {
 		if q.fitsLocked(c) {
 			q.grantLocked(c)
 		}
@@ -185,18 +189,18 @@ func (q *eventQuota) dispatchLocked() {
 func (q *eventQuota) starves() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return slices.ContainsFunc(q.waiting, func(c *claim) bool { return c.from.gateway || c.from.usage.events.held.Load() == 0 })
+	return slices.ContainsFunc(q.waiting, func(c *Claim) bool { return c.from.gateway || c.from.usage.events.held.Load() == 0 })
 }
 
-// closeStalledWatchers is the last resort when others starve. It closes connections
+// CloseStalledWatchers is the last resort when others starve. It closes connections
 // that hold memory and have not accepted a byte for that long. For the gateway, these
 // are the HTTP connections.
-func (a *admission) closeStalledWatchers(timeout time.Duration) {
+func (a *Controller) CloseStalledWatchers(timeout time.Duration) {
 	if !a.events.starves() {
 		return
 	}
 	a.closeLargest(a.events.used.Load()-a.events.limit.Load()/2, shedStalled, func(u *connUsage) int64 {
-		if u.conn.Load().caller.gateway || time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
+		if u.conn.Load().Caller.gateway || time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
 			return 0
 		}
 		return u.events.held.Load()
@@ -204,7 +208,7 @@ func (a *admission) closeStalledWatchers(timeout time.Duration) {
 }
 
 // closeLargest closes the connections that hold the most, until they add up to excess.
-func (a *admission) closeLargest(excess int64, reason string, holds func(*connUsage) int64) {
+func (a *Controller) closeLargest(excess int64, reason string, holds func(*connUsage) int64) {
 	type holder struct {
 		usage *connUsage
 		bytes int64

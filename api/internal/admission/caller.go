@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"context"
+	"net"
+	"strconv"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/state"
+)
+
+// Caller is who opened a connection. The listener that accepted it decides this
+// before it reads a request. A caller is immutable.
+type Caller struct {
+	Identity state.Identity
+	// refusal is the response to every request of this caller. The listener
+	// accepts a refused caller so that the refusal arrives in the protocol that
+	// the caller speaks.
+	refusal error
+	usage   *connUsage
+
+	// For the access log: the address on the network, and the user ID of the process at
+	// the Unix socket, else -1. Requests over a connection of the gateway have their own.
+	remote  string
+	uid     int64
+	gateway bool
+}
+
+// NetworkCaller returns the caller of a new TLS connection.
+func (a *Controller) NetworkCaller(id state.Identity, remote string) *Caller {
+	return &Caller{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1}
+}
+
+// SocketCaller returns the caller of a new connection to the Unix socket. uid is -1
+// for a caller in this process.
+func (a *Controller) SocketCaller(id state.Identity, uid int64) *Caller {
+	return &Caller{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid}
+}
+
+// RefusedCaller returns a caller at the Unix socket whose requests all fail with refusal.
+func (a *Controller) RefusedCaller(refusal error) *Caller {
+	return &Caller{usage: a.newUsage(&a.socket, 1), refusal: refusal}
+}
+
+// GatewayCaller returns the caller of a new connection over which the gateway sends
+// the HTTP requests of one identity.
+func (a *Controller) GatewayCaller(id state.Identity) *Caller {
+	return &Caller{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
+}
+
+// Refusal returns the error with which all requests of this caller fail, or nil.
+func (c *Caller) Refusal() error { return c.refusal }
+
+// AuthType makes a caller gRPC's AuthInfo of a connection.
+func (*Caller) AuthType() string { return "cleat" }
+
+var errNoCaller = status.Error(codes.Unauthenticated, "cleat: this connection has no caller")
+
+// CallerOf returns who sent the request of this context, or the refusal.
+func CallerOf(ctx context.Context) (*Caller, error) {
+	if p, known := peer.FromContext(ctx); known {
+		if from, known := p.AuthInfo.(*Caller); known {
+			return from, from.refusal
+		}
+	}
+	return HTTPCallerOf(ctx) // a gRPC request that came through net/http
+}
+
+type callerKey struct{}
+
+// WithCaller is the HTTP server's ConnContext hook: it puts a connection's
+// caller in the context of its requests.
+func WithCaller(ctx context.Context, c net.Conn) context.Context {
+	if admitted, ok := c.(*Conn); ok {
+		return context.WithValue(ctx, callerKey{}, admitted.Caller)
+	}
+	return ctx
+}
+
+// HTTPCallerOf is CallerOf for requests that came through net/http.
+func HTTPCallerOf(ctx context.Context) (*Caller, error) {
+	from, known := ctx.Value(callerKey{}).(*Caller)
+	if !known {
+		return nil, errNoCaller
+	}
+	return from, from.refusal
+}
+
+// The gateway's requests come over connections of its own. It tells in the metadata who
+// has sent them, after all that the client may have put there.
+const (
+	forwardedRemote = "cleat-forwarded-remote"
+	forwardedUID    = "cleat-forwarded-uid"
+)
+
+// WithForwardedPeer adds the origin of an HTTP request to its gRPC call.
+func WithForwardedPeer(ctx context.Context, from *Caller) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.remote, forwardedUID, strconv.FormatInt(from.uid, 10))
+}
+
+// Origin returns the address or the user ID from which a request came.
+func (c *Caller) Origin(ctx context.Context) (remote string, uid int64) {
+	if !c.gateway {
+		return c.remote, c.uid
+	}
+	last := func(key string) string {
+		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
+			return values[len(values)-1]
+		}
+		return ""
+	}
+	uid, err := strconv.ParseInt(last(forwardedUID), 10, 64)
+	if err != nil {
+		uid = -1
+	}
+	return last(forwardedRemote), uid
+}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"runtime"
+	"testing"
+
+	"google.golang.org/grpc/mem"
+
+	"github.com/cleatd/cleat/api/internal/wire"
+)
+
+// gRPC drops the answer of a canceled call without returning its buffers.
+func TestReservation_IsReleasedWhenGRPCDropsTheAnswer(t *testing.T) {
+	a := newController()
+	reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (int, error) { return 0, step(2 * smallBytes) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	sent, dropped := make([]byte, smallBytes), make([]byte, smallBytes)
+	pool := sharedReservation{reserved}
+	reserved.Adjust(wire.Buffers{mem.NewBuffer(&sent, pool), mem.NewBuffer(&dropped, pool)})[0].Free()
+	runtime.GC()
+	runtime.GC() // the freed buffer is in one of gRPC's pools
+	a.expectReleased(t)
+}
+
+// Compares and counts of large ranges take long and need no memory, so no quota ends them.
+func TestRead_WithoutMemoryYieldsItsSlot(t *testing.T) {
+	a := newController()
+	a.change(func(l *Limits) { l.slotTurn = 0 })
+	other := make(chan error, 1)
+	reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (_ int, err error) {
+		for range smallSteps + 1 {
+			err = step(1)
+		}
+		go func() {
+			reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (int, error) { return 0, step(2 * smallBytes) })
+			reserved.Adjust(nil)
+			other <- err
+		}()
+		for err == nil && len(other) == 0 {
+			err = step(0)
+		}
+		return 0, err
+	})
+	reserved.Adjust(nil)
+	if err != nil {
+		t.Errorf("the long read: %v", err)
+	}
+	if err := <-other; err != nil {
+		t.Errorf("the other read: %v", err)
+	}
+	a.expectReleased(t)
+}
