@@ -90,7 +90,7 @@ func (s *Server) Stop(ctx context.Context) {
 	var stopping sync.WaitGroup
 	stopping.Go(func() {
 		stopHTTP(ctx, s.httpServer)
-		s.gateway.close(ctx)
+		s.gateway.Close(ctx)
 	})
 	stopping.Go(func() { stopHTTP(ctx, s.metricsListener.http) })
 	for _, g := range servers {

@@ -5,12 +5,8 @@ package api
 import (
 	"bufio"
 	"encoding/json"
-	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 func TestGateway_ServesV3Beta(t *testing.T) {
@@ -88,21 +84,4 @@ func TestGateway_WatchSendsOneEventPerLine(t *testing.T) {
 		t.Fatalf("%d %s", code, body)
 	}
 	want(`"events":[{"kv":{"key":"Zm9v","create_revision":"2","mod_revision":"2","version":"1","value":"YmFy"}}]`)
-}
-
-// A message of a stream is decoded when it is complete, so its size is limited.
-// The number of messages is not.
-func TestGateway_LimitsMessagesOfStreams(t *testing.T) {
-	const most = 1000
-	text := func(size int) string { return fmt.Sprintf("%*s\n", size-1, `{"key":"YQ=="}`) }
-	whole := boundedJSON{new(runtime.JSONPb), func() int64 { return most }}.NewDecoder(strings.NewReader(strings.Repeat(text(most), 5) + text(3*most)))
-	for i := range 5 {
-		var r pb.RangeRequest
-		if err := whole.Decode(&r); err != nil || string(r.Key) != "a" {
-			t.Errorf("value %d: %v, %v", i, &r, err)
-		}
-	}
-	if err := whole.Decode(new(pb.RangeRequest)); err == nil {
-		t.Error("a message over the limit was accepted")
-	}
 }

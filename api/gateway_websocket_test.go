@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -105,30 +104,17 @@ func TestWebsocket_KeepsTheCaller(t *testing.T) {
 		}
 		sendText(t, conn, `{"create_request":{"key":"Zm9v"}}`)
 		expectMessage(t, conn, `"created":true`)
-		if got := s.gatewayUsers(); !slices.Equal(got, []state.Identity{c.who}) {
+		if got := s.gateway.Requests(); len(got) != 1 || got[c.who] == 0 {
 			t.Errorf("the gateway's identities are %+v, want %+v", got, c.who)
 		}
 		_ = conn.Close()
 		eventually(t, func() error {
-			if got := s.gatewayUsers(); len(got) != 0 {
+			if got := s.gateway.Requests(); len(got) != 0 {
 				return fmt.Errorf("the gateway still has requests of %+v", got)
 			}
 			return nil
 		})
 	}
-}
-
-// gatewayUsers returns the identities that the gateway has running requests
-// for.
-func (s *testServer) gatewayUsers() (users []state.Identity) {
-	s.gateway.mu.Lock()
-	defer s.gateway.mu.Unlock()
-	for identity, c := range s.gateway.conns {
-		if c.requests > 0 {
-			users = append(users, identity)
-		}
-	}
-	return users
 }
 
 func TestWebsocket_RefusesUnauthorizedCallersAndOtherOrigins(t *testing.T) {
@@ -159,7 +145,7 @@ func TestWebsocket_RefusesUnauthorizedCallersAndOtherOrigins(t *testing.T) {
 func TestWebsocket_TooLargeMessageEndsIt(t *testing.T) {
 	s := startServer(t, nil)
 	conn := s.dialWebsocket(t, "/v3/watch")
-	sendText(t, conn, fmt.Sprintf(`{"create_request":{"key":%q}}`, strings.Repeat("A", int(s.gateway.maxBytes()))))
+	sendText(t, conn, fmt.Sprintf(`{"create_request":{"key":%q}}`, strings.Repeat("A", int(s.maxJSONBytes()))))
 	if _, message, err := conn.ReadMessage(); !websocket.IsCloseError(err, websocket.CloseMessageTooBig) {
 		t.Errorf("got %.100q, %v", message, err)
 	}

@@ -63,12 +63,12 @@ func plainProtocols() *http.Protocols {
 }
 
 // v3beta serves the gateway under its path of etcd 3.3, as etcd still does.
-func v3beta(gateway http.Handler) http.Handler {
+func v3beta(v3 http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		now := r.Clone(r.Context())
 		now.URL.Path = "/v3/" + strings.TrimPrefix(r.URL.Path, "/v3beta/")
 		now.URL.RawPath = ""
-		gateway.ServeHTTP(w, now)
+		v3.ServeHTTP(w, now)
 	})
 }
 

@@ -23,6 +23,7 @@ import (
 
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/gateway"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/internal/handoff"
@@ -155,7 +156,7 @@ type Server struct {
 	httpServer              *http.Server
 	httpListener            *handoff.Listener
 	metricsListener         metricsListener
-	gateway                 *gateway
+	gateway                 *gateway.Gateway
 	startOnce               sync.Once
 	group                   sync.WaitGroup // listeners, servers and goroutines that requests leave running
 	handshakes              handshakes
@@ -205,7 +206,7 @@ func New(c Config) (*Server, error) {
 	s.socketGRPC.Store(s.newSocketServer(c.MaxRequestBytes))
 	s.httpGRPC.Store(s.newGRPC(c.MaxRequestBytes + grpcOverheadBytes))
 	var err error
-	if s.gateway, err = newGateway(s.networkGRPC.handOff, s.maxJSONBytes, s.admission); err != nil {
+	if s.gateway, err = gateway.New(s.networkGRPC.handOff, s.maxJSONBytes, s.admission); err != nil {
 		return nil, fmt.Errorf("create the JSON gateway: %w", err)
 	}
 	s.httpServer = s.newHTTPServer()

@@ -63,8 +63,8 @@ func TestTLS_ClosesConnectionsOfRevokedCertificate(t *testing.T) {
 		if n := trackedConns(s); n != 1 {
 			return fmt.Errorf("%d connections are tracked, want 1", n)
 		}
-		if n := gatewayRequests(s); n != 0 {
-			return fmt.Errorf("%d gateway requests are running", n)
+		if running := s.gateway.Requests(); len(running) != 0 {
+			return fmt.Errorf("gateway requests are running: %v", running)
 		}
 		return nil
 	})

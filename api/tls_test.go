@@ -225,17 +225,6 @@ func trackedConns(s *testServer) int {
 	return len(s.tlsConns.all)
 }
 
-// gatewayRequests returns the number of running HTTP requests.
-func gatewayRequests(s *testServer) int {
-	s.gateway.mu.Lock()
-	defer s.gateway.mu.Unlock()
-	n := 0
-	for _, l := range s.gateway.conns {
-		n += l.requests
-	}
-	return n
-}
-
 // watchOver starts a watch over TLS, and returns when it was created.
 func watchOver(t *testing.T, address string, config *tls.Config) pb.Watch_WatchClient {
 	t.Helper()

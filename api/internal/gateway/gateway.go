@@ -1,6 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+// Package gateway serves etcd's JSON API over HTTP and websockets, by calling the gRPC
+// server over in-process connections.
+//
+// The invariant: each identity has its own connection, which carries the identity as
+// a client's connection does. So an HTTP request has exactly its caller's permissions,
+// whatever its headers say.
+//
+// Neighbours: listener puts the caller in the request's context and accepts the
+// in-process connections; admission counts request bodies and responses.
+package gateway
 
 import (
 	"cmp"
@@ -26,42 +35,39 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// gateway answers JSON requests over HTTP by calling the gRPC server over
-// in-process connections. Each identity has its own connection, which carries
-// the identity as a client's connection does. So an HTTP request has exactly
-// its caller's permissions, whatever its headers say.
-type gateway struct {
+// Gateway is an [http.Handler]. Its methods may be called concurrently.
+type Gateway struct {
 	admission *admission.Controller
 	mux       *runtime.ServeMux
 	handOff   func(*admission.Conn) // to the gRPC server
 	maxBytes  func() int64          // of a JSON request
 
-	// lifetime ends when close cuts off the remaining websockets.
+	// lifetime ends when Close cuts off the remaining websockets.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
 	websockets  sync.WaitGroup // running websockets; added to under mu, until closed
 
 	mu     sync.Mutex // guards conns and closed
-	conns  map[state.Identity]*gatewayConn
+	conns  map[state.Identity]*identityConn
 	closed bool
 }
 
-// gatewayConn is the connection of one identity.
-type gatewayConn struct {
+// identityConn is the connection of one identity.
+type identityConn struct {
 	*grpc.ClientConn
-	requests int // running HTTP requests; guarded by gateway.mu
+	requests int // running HTTP requests; guarded by Gateway.mu
 }
 
-// gatewayWindow is what the gateway buffers of a stream whose client does not read.
-const gatewayWindow = 64 << 10
+// streamWindow is what the gateway buffers of a stream whose client does not read.
+const streamWindow = 64 << 10
 
 // maxIdleConns is how many connections without requests are kept.
 const maxIdleConns = 64
 
-// newGateway returns a gateway that connects to the gRPC server through
-// handOff.
-func newGateway(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Controller) (*gateway, error) {
-	g := &gateway{handOff: handOff, admission: a, maxBytes: maxBytes, conns: make(map[state.Identity]*gatewayConn)}
+// New returns a gateway that connects to the gRPC server through
+// handOff. maxBytes returns the current limit of a JSON request.
+func New(handOff func(*admission.Conn), maxBytes func() int64, a *admission.Controller) (*Gateway, error) {
+	g := &Gateway{handOff: handOff, admission: a, maxBytes: maxBytes, conns: make(map[state.Identity]*identityConn)}
 	g.lifetime, g.endLifetime = context.WithCancel(context.Background())
 	// etcd's options: field names as in the .proto, zero values omitted, 64-bit
 	// numbers as strings, unknown fields ignored.
@@ -70,7 +76,7 @@ func newGateway(handOff func(*admission.Conn), maxBytes func() int64, a *admissi
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}, g.maxBytes},
-	}), runtime.WithErrorHandler(writeGatewayError))
+	}), runtime.WithErrorHandler(writeError))
 	ctx := context.Background() // only passed on by the registrations
 	err := errors.Join(
 		gw.RegisterKVHandlerClient(ctx, g.mux, pb.NewKVClient(g)),
@@ -85,16 +91,17 @@ func newGateway(handOff func(*admission.Conn), maxBytes func() int64, a *admissi
 	return g, err
 }
 
-// writeGatewayError reports a body that there was no memory for as that, and not as
+// writeError reports a body that there was no memory for as that, and not as
 // invalid JSON.
-func writeGatewayError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
+func writeError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 	if body := admission.BodyOf(r.Context()); body != nil {
 		err = cmp.Or(body.Refused(), err)
 	}
 	runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
 }
 
-func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP serves the paths below /v3/.
+func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	from, err := admission.HTTPCallerOf(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
@@ -115,7 +122,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // forward calls the gRPC method of an HTTP request. The caller's connection
 // must be acquired.
-func (g *gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
+func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
 	switch r.URL.Path {
 	case "/v3/watch", "/v3/lease/keepalive":
 		// The client may still be sending when the response starts, so only the
@@ -179,7 +186,7 @@ func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 }
 
 // acquire returns the caller's connection. It stays open until release.
-func (g *gateway) acquire(from *admission.Caller) (*gatewayConn, error) {
+func (g *Gateway) acquire(from *admission.Caller) (*identityConn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
@@ -196,18 +203,18 @@ func (g *gateway) acquire(from *admission.Caller) (*gatewayConn, error) {
 			return near, nil
 		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithStaticStreamWindowSize(gatewayWindow), grpc.WithStaticConnWindowSize(admission.RequestWindow),
+		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(admission.RequestWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 	)
 	if err != nil {
 		return nil, err
 	}
-	l := &gatewayConn{c, 1}
+	l := &identityConn{c, 1}
 	g.conns[from.Identity] = l
 	return l, nil
 }
 
-func (g *gateway) release(id state.Identity, c *gatewayConn) {
+func (g *Gateway) release(id state.Identity, c *identityConn) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	c.requests--
@@ -217,9 +224,22 @@ func (g *gateway) release(id state.Identity, c *gatewayConn) {
 	}
 }
 
-// close waits for the websockets to end, cuts off those that are left when ctx
+// Requests returns the number of running HTTP requests of each identity that has any.
+func (g *Gateway) Requests() map[state.Identity]int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	running := make(map[state.Identity]int)
+	for id, c := range g.conns {
+		if c.requests > 0 {
+			running[id] = c.requests
+		}
+	}
+	return running
+}
+
+// Close waits for the websockets to end, cuts off those that are left when ctx
 // ends, and closes the connections. All other HTTP requests must have ended.
-func (g *gateway) close(ctx context.Context) {
+func (g *Gateway) Close(ctx context.Context) {
 	g.mu.Lock()
 	g.closed = true
 	g.mu.Unlock()
@@ -238,7 +258,7 @@ func (g *gateway) close(ctx context.Context) {
 }
 
 // closeConns closes the connections, which cancels the calls on them.
-func (g *gateway) closeConns() {
+func (g *Gateway) closeConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, c := range g.conns {
@@ -249,7 +269,7 @@ func (g *gateway) closeConns() {
 
 // Invoke and NewStream implement grpc.ClientConnInterface for the generated
 // clients. Each call uses its caller's connection.
-func (g *gateway) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
+func (g *Gateway) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
 	ctx, c, err := g.connOf(ctx)
 	if err != nil {
 		return err
@@ -261,7 +281,7 @@ func (g *gateway) Invoke(ctx context.Context, method string, request, reply any,
 	return nil
 }
 
-func (g *gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (g *Gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	ctx, c, err := g.connOf(ctx)
 	if err != nil {
 		return nil, err
@@ -275,7 +295,7 @@ func (g *gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method s
 }
 
 // connOf returns the connection for a request, and the request's context there.
-func (g *gateway) connOf(ctx context.Context) (context.Context, *gatewayConn, error) {
+func (g *Gateway) connOf(ctx context.Context) (context.Context, *identityConn, error) {
 	from, err := admission.HTTPCallerOf(ctx)
 	if err != nil {
 		return nil, nil, err

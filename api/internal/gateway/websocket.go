@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package gateway
 
 import (
 	"bytes"
@@ -34,7 +34,7 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
+func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
 	if !g.beginWebsocket() {
 		http.Error(w, admission.ErrStopping.Error(), http.StatusServiceUnavailable)
 		return
@@ -80,9 +80,9 @@ func offeredToken(offered string) string {
 	return "Bearer " + strings.Trim(token, " ")
 }
 
-// beginWebsocket returns false once close was called. Otherwise close waits for
+// beginWebsocket returns false once Close was called. Otherwise Close waits for
 // websockets.Done.
-func (g *gateway) beginWebsocket() bool {
+func (g *Gateway) beginWebsocket() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
