@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/api/recipe"
 )
 
@@ -102,7 +103,7 @@ func TestOpenCalls_LeasesAreRenewedWhenTheQuotaIsUsedUp(t *testing.T) {
 
 func TestHeaders_AreLimited(t *testing.T) {
 	s := startServer(t, nil)
-	if err := putKey(withToken(t.Context(), strings.Repeat("x", maxRequestHeaderBytes)), s.dial(t), "k"); status.Code(err) == codes.OK {
+	if err := putKey(withToken(t.Context(), strings.Repeat("x", listener.MaxHeaderBytes)), s.dial(t), "k"); status.Code(err) == codes.OK {
 		t.Error("a request with too much metadata was executed")
 	}
 }

@@ -122,7 +122,7 @@ func TestDrain_WaitsForRunningWrite(t *testing.T) {
 		close(stopped)
 	}()
 	eventually(t, func() error {
-		if !s.stopping() {
+		if !s.listeners.Closed() {
 			return fmt.Errorf("not stopping yet")
 		}
 		return nil
@@ -226,8 +226,8 @@ func TestDrain_AnswersAcceptedConnections(t *testing.T) {
 		for _, network := range []string{"unix", "tcp"} {
 			t.Run(name+" at "+network, func(t *testing.T) {
 				s := startServer(t, nil)
-				s.handshakes.silentTimeout = stopTimeout
-				s.handshakes.timeout = stopTimeout
+				s.silentTimeout = stopTimeout
+				s.handshakeTimeout = stopTimeout
 				inner, err := net.Listen(network, map[string]string{"unix": t.TempDir() + "/s", "tcp": "127.0.0.1:0"}[network])
 				if err != nil {
 					t.Fatal(err)
@@ -243,7 +243,7 @@ func TestDrain_AnswersAcceptedConnections(t *testing.T) {
 				after := map[string]string{"unix": next.socket, "tcp": startTLS(t, next, ca.serverConfig(t))}[network]
 				stopped := make(chan struct{})
 				comeIn := func(ctx context.Context, _ string) (net.Conn, error) {
-					if s.stopping() {
+					if s.listeners.Closed() {
 						return net.Dial(network, after)
 					}
 					c, err := net.Dial(network, inner.Addr().String())
@@ -261,7 +261,7 @@ func TestDrain_AnswersAcceptedConnections(t *testing.T) {
 						s.Stop(context.Background())
 					}()
 					eventually(t, func() error {
-						if !s.stopping() {
+						if !s.listeners.Closed() {
 							return errors.New("not stopping yet")
 						}
 						return nil

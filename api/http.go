@@ -6,16 +6,17 @@ import (
 	"encoding/json"
 	"expvar"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/pprof"
 	"strings"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.etcd.io/etcd/api/v3/version"
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/listener"
 )
 
 // Clients decide by the reported version which features they may use, so these
@@ -26,9 +27,8 @@ const (
 	storageVersion = "3.7.0"
 )
 
-// newHTTPServer returns the HTTP server of all listeners. It detects HTTP/2 by
-// the preface, since the listener has removed TLS.
-func (s *Server) newHTTPServer() *http.Server {
+// newHandler returns the HTTP handler of the Unix socket and the TLS listeners.
+func (s *Server) newHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/v3/", s.gateway)
 	mux.Handle("/v3beta/", v3beta(s.gateway))
@@ -39,27 +39,25 @@ func (s *Server) newHTTPServer() *http.Server {
 	}
 	s.addProbes(mux)
 	s.addDebug(mux)
-	// Browsers present the user's certificate to requests from any website.
-	ownSite := http.NewCrossOriginProtection()
-	return &http.Server{
-		Handler:           refuseUnauthorized(ownSite.Handler(dispatchGRPC(s.httpGRPC.Load, mux))),
-		Protocols:         plainProtocols(),
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
-		ConnContext:       admission.WithCaller,
-		ConnState:         s.httpRequests.track,
-		ReadHeaderTimeout: handshakeTimeout,
-		MaxHeaderBytes:    maxRequestHeaderBytes,
-		IdleTimeout:       2 * time.Minute,
-		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // errors of clients
-	}
+	return mux
 }
 
-// plainProtocols are HTTP/1.1 and HTTP/2 without TLS, detected by the preface.
-func plainProtocols() *http.Protocols {
-	p := new(http.Protocols)
-	p.SetHTTP1(true)
-	p.SetUnencryptedHTTP2(true)
-	return p
+// maxScrapes limits the concurrent requests for /metrics at the metrics listener.
+// Further ones get 503.
+const maxScrapes = 4
+
+// newMetricsServer returns the server of the metrics listeners, which has only health
+// checks and metrics.
+func (s *Server) newMetricsServer() *listener.Metrics {
+	g := grpc.NewServer(grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(4<<10), grpc.StreamInterceptor(s.interceptHealthStream))
+	healthpb.RegisterHealthServer(g, s.health)
+	mux := http.NewServeMux()
+	mux.HandleFunc("/health", s.serveHealth)
+	s.addProbes(mux)
+	if s.config.Gatherer != nil {
+		mux.Handle("/metrics", promhttp.HandlerFor(s.config.Gatherer, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes}))
+	}
+	return listener.NewMetrics(g, mux, s.log)
 }
 
 // v3beta serves the gateway under its path of etcd 3.3, as etcd still does.
@@ -69,22 +67,6 @@ func v3beta(v3 http.Handler) http.Handler {
 		now.URL.Path = "/v3/" + strings.TrimPrefix(r.URL.Path, "/v3beta/")
 		now.URL.RawPath = ""
 		v3.ServeHTTP(w, now)
-	})
-}
-
-// refuseUnauthorized returns their refusal to callers who were accepted only
-// for this.
-func refuseUnauthorized(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from, err := admission.HTTPCallerOf(r.Context()); err != nil {
-			text := err.Error()
-			if from != nil {
-				text = errorMessage(err)
-			}
-			http.Error(w, text, http.StatusForbidden)
-			return
-		}
-		next.ServeHTTP(w, r)
 	})
 }
 

@@ -24,8 +24,6 @@ type metrics struct {
 	streamFailures              *prometheus.CounterVec
 	sentBytes                   prometheus.Counter
 	receivedBytes               prometheus.Counter
-	tlsRefused                  *prometheus.CounterVec
-	socketRefused               prometheus.Counter
 	health                      healthMetrics
 	unaryClients, streamClients clientVersions
 }
@@ -39,10 +37,8 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		msgSent:        counters("grpc_server_msg_sent_total", "Messages sent.", rpc...),
 		clientRequests: counters("etcd_server_client_requests_total", "Requests, by the client's API version.", "type", "client_api_version"),
 		streamFailures: counters("etcd_network_server_stream_failures_total", "Streams that broke.", "Type", "API"),
-		tlsRefused:     counters("cleat_tls_refused_total", "Connections refused by the TLS listeners, by reason.", "reason"),
 		sentBytes:      counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages sent to gRPC clients."),
 		receivedBytes:  counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages received from gRPC clients."),
-		socketRefused:  counter("cleat_socket_refused_total", "Connections refused at the Unix socket."),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "etcd_server_request_duration_seconds", Help: "Time to answer a request, by its type.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 14),
@@ -59,7 +55,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	m.streamClients = clientVersions{counters: m.clientRequests, kind: "stream"}
 	if r != nil {
 		r.MustRegister(m.started, m.handled, m.msgReceived, m.msgSent, m.duration, m.clientRequests, m.streamFailures,
-			m.sentBytes, m.receivedBytes, m.tlsRefused, m.socketRefused, m.snapshots, m.hashes)
+			m.sentBytes, m.receivedBytes, m.snapshots, m.hashes)
 		m.health.register(r)
 	}
 	return m

@@ -87,7 +87,7 @@ func TestReflection_DescribesAllServices(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, offered := s.networkGRPC.Load().GetServiceInfo()[reflectionpb.ServerReflection_ServiceDesc.ServiceName]; offered {
+	if _, offered := s.networkGRPC.Servers()[0].GetServiceInfo()[reflectionpb.ServerReflection_ServiceDesc.ServiceName]; offered {
 		t.Error("the network listener offers reflection too")
 	}
 }

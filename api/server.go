@@ -5,12 +5,12 @@ package api
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -24,9 +24,9 @@ import (
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/gateway"
+	"github.com/cleatd/cleat/api/internal/listener"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
-	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
@@ -145,22 +145,20 @@ type Server struct {
 	batchReads chan struct{} // has a token for each watch stream that prepares a batch
 	streams    streams
 	permits    *permits
-	tlsConns   tlsConns
 	health     healthService
 	replayed   atomic.Bool // spares requests the node's status; see replaying
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves
 	// the Unix socket and has the admin services too.
-	networkGRPC, socketGRPC currentServer
-	httpGRPC                atomic.Pointer[grpc.Server] // serves gRPC requests that come through net/http
-	httpServer              *http.Server
-	httpListener            *handoff.Listener
-	metricsListener         metricsListener
+	networkGRPC, socketGRPC *listener.GRPC
+	http                    *listener.HTTP
+	metricsHTTP             *listener.Metrics
 	gateway                 *gateway.Gateway
+	listeners               *listener.Group
 	startOnce               sync.Once
-	group                   sync.WaitGroup // listeners, servers and goroutines that requests leave running
-	handshakes              handshakes
-	httpRequests            activeRequests
+	group                   sync.WaitGroup // background tasks, and goroutines that requests leave running
+
+	silentTimeout, handshakeTimeout time.Duration // of Stop; fields, so that tests can allow more
 
 	lifetime    context.Context // ends when Stop stops waiting for requests
 	endLifetime context.CancelFunc
@@ -168,13 +166,9 @@ type Server struct {
 	accessLog atomic.Pointer[accesslog.Log] // nil: requests are not recorded
 	rootOnly  atomic.Bool                   // see RestrictAdministration
 
-	limits   atomic.Pointer[Limits] // written by New and SetLimits
-	limitsMu sync.Mutex             // serializes SetLimits
-
-	mu        sync.Mutex      // guards the fields below
-	listeners []net.Listener  // open listeners
-	draining  []*serverHandle // replaced gRPC servers that still have connections
-	stopped   bool
+	limits          atomic.Pointer[Limits] // written by New and SetLimits
+	limitsMu        sync.Mutex             // serializes SetLimits
+	maxMessageBytes int                    // of the current gRPC servers; under limitsMu
 }
 
 // New returns a server without listeners.
@@ -184,7 +178,7 @@ func New(c Config) (*Server, error) {
 	}
 	s := &Server{config: c, log: c.Logger, metrics: newMetrics(c.Registerer), tokens: c.Machine.Tokens(), health: healthService{health.NewServer()}}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
-	s.handshakes.init(s.lifetime)
+	s.silentTimeout, s.handshakeTimeout = silentDrainTimeout, handshakeDrainTimeout
 	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
 	s.encode = wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term })
 	s.cores = runtime.GOMAXPROCS(0)
@@ -195,50 +189,82 @@ func New(c Config) (*Server, error) {
 	}
 	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
 	s.permits = newPermits(c.Machine.LastRulesChange)
-	s.httpListener = handoff.New("http")
 	s.limits.Store(&c.Limits)
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",
 		}, func() float64 { return float64(c.Machine.Rules().Revision) }))
 	}
-	s.networkGRPC.Store(s.newNetworkServer(c.MaxRequestBytes))
-	s.socketGRPC.Store(s.newSocketServer(c.MaxRequestBytes))
-	s.httpGRPC.Store(s.newGRPC(c.MaxRequestBytes + grpcOverheadBytes))
+	s.maxMessageBytes = c.MaxRequestBytes + grpcOverheadBytes
+	s.networkGRPC = listener.NewGRPC("grpc", s.newNetworkServer(s.maxMessageBytes), c.Logger)
+	s.socketGRPC = listener.NewGRPC("grpc on the socket", s.newSocketServer(s.maxMessageBytes), c.Logger)
 	var err error
-	if s.gateway, err = gateway.New(s.networkGRPC.handOff, s.maxJSONBytes, s.admission); err != nil {
+	if s.gateway, err = gateway.New(s.networkGRPC.HandOff, s.maxJSONBytes, s.admission); err != nil {
 		return nil, fmt.Errorf("create the JSON gateway: %w", err)
 	}
-	s.httpServer = s.newHTTPServer()
-	s.metricsListener = s.newMetricsListener()
+	s.http = listener.NewHTTP(s.newGRPC(s.maxMessageBytes), s.newHandler(), c.Logger)
+	s.metricsHTTP = s.newMetricsServer()
+	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
+		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
+		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, OnRefusedConnection: c.OnRefusedConnection,
+		Logger: c.Logger, Registerer: c.Registerer,
+	})
 	return s, nil
 }
 
 // revision returns the store's current revision.
 func (s *Server) revision() int64 { return s.config.Machine.Store().Revision() }
 
+// ServeTLS serves a TCP listener over TLS until Stop, and closes it. A
+// connection without a client certificate is refused, whatever the TLS
+// configuration says. ServeTLS returns nil after Stop, otherwise why the
+// listener can no longer be used.
+func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
+	s.start()
+	return s.listeners.ServeTLS(l, config)
+}
+
+// ServeSocket serves a Unix socket in plaintext until Stop, and closes it. It
+// returns nil after Stop, otherwise why the socket can no longer be used.
+func (s *Server) ServeSocket(l net.Listener) error {
+	s.start()
+	return s.listeners.ServeSocket(l)
+}
+
+// ServeTrusted is ServeSocket for a listener in this process. All its callers
+// have the same identity.
+func (s *Server) ServeTrusted(l net.Listener, identity state.Identity) error {
+	s.start()
+	return s.listeners.ServeTrusted(l, identity)
+}
+
+// ServeMetrics serves /health, /livez, /readyz, /metrics and gRPC's health
+// service on a listener until Stop, and closes it. It uses neither TLS nor
+// authentication. ServeMetrics returns nil after Stop, otherwise why the
+// listener can no longer be used.
+func (s *Server) ServeMetrics(l net.Listener) error {
+	s.start()
+	return s.listeners.ServeMetrics(l)
+}
+
+// CloseRevoked closes the TLS connections whose certificates were revoked, with
+// their requests and streams. Call it whenever Config.CertificateRevoked
+// changes its answer for a certificate; new connections are refused by the
+// handshake.
+func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
+	s.listeners.CloseRevoked(revoked)
+}
+
 // start starts the gRPC and HTTP servers that the listeners hand connections
 // to.
 func (s *Server) start() {
 	s.startOnce.Do(func() {
-		s.serveGRPC(s.networkGRPC.Load())
-		s.serveGRPC(s.socketGRPC.Load())
-		s.stopAfterHTTP(s.httpGRPC.Load())
-		s.stopAfterHTTP(s.metricsListener.grpc)
-		s.group.Go(func() { s.logServeError("http", s.httpServer.Serve(s.httpListener)) })
+		s.networkGRPC.Start()
+		s.socketGRPC.Start()
+		s.http.Start()
 		s.group.Go(s.watchLeader)
 		s.group.Go(s.sweep)
 	})
-}
-
-// logServeError logs a server that stopped before Stop was called.
-func (s *Server) logServeError(server string, err error) {
-	s.mu.Lock()
-	stopped := s.stopped
-	s.mu.Unlock()
-	if !stopped {
-		s.log.Error("server ended unexpectedly", "server", server, "err", err)
-	}
 }
 
 // leaderCheckInterval is how often the server checks for a leader. Three failed
@@ -291,19 +317,6 @@ func (s *Server) sweep() {
 	}
 }
 
-// addListener registers a listener so that Stop can close it. It returns false
-// after Stop.
-func (s *Server) addListener(l net.Listener) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.stopped {
-		return false
-	}
-	s.handshakes.acceptLoops.Add(1)
-	s.listeners = append(s.listeners, l)
-	return true
-}
-
 // SetLimits applies new limits, to running requests too. gRPC cannot change the
 // message size of a running server, so a larger one starts new gRPC servers.
 // The old ones send GOAWAY, which moves clients to the new ones, and end when
@@ -315,11 +328,13 @@ func (s *Server) SetLimits(l Limits) {
 	if old.MemoryBytes != l.MemoryBytes {
 		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
 	}
-	if l.MaxRequestBytes+grpcOverheadBytes > s.networkGRPC.Load().maxMessageBytes {
-		s.admission.SetMaxMessageBytes(l.MaxRequestBytes + grpcOverheadBytes)
-		s.replaceGRPC(&s.networkGRPC, s.newNetworkServer(l.MaxRequestBytes))
-		s.replaceGRPC(&s.socketGRPC, s.newSocketServer(l.MaxRequestBytes))
-		s.replaceHTTPGRPC(s.newGRPC(l.MaxRequestBytes + grpcOverheadBytes))
+	if n := l.MaxRequestBytes + grpcOverheadBytes; n > s.maxMessageBytes {
+		s.maxMessageBytes = n
+		s.admission.SetMaxMessageBytes(n)
+		s.start()
+		s.networkGRPC.Replace(s.newNetworkServer(n))
+		s.socketGRPC.Replace(s.newSocketServer(n))
+		s.http.ReplaceGRPC(s.newGRPC(n))
 	}
 }
 

@@ -354,10 +354,10 @@ func TestServer_LimitsChangeUnderOpenConnections(t *testing.T) {
 	l := *s.limits.Load()
 	for _, size := range []int{2560 << 10, 3072 << 10, 3584 << 10} { // each size needs another server
 		l.MaxRequestBytes = size + 1<<10
-		before := s.socketGRPC.Load()
+		before := s.socketGRPC.Servers()[0]
 		s.SetLimits(l)
-		if s.socketGRPC.Load() == before {
-			t.Fatalf("the server for messages of %d bytes was not replaced", before.maxMessageBytes)
+		if s.socketGRPC.Servers()[0] == before {
+			t.Fatalf("the server was not replaced for messages of %d bytes", size)
 		}
 		got := put(size)
 		for got == codes.ResourceExhausted && ctx.Err() == nil {
@@ -381,15 +381,7 @@ func TestServer_LimitsChangeUnderOpenConnections(t *testing.T) {
 	if _, err := pb.NewKVClient(conn).Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{op, op}}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("two operations with a limit of one: %v", err)
 	}
-	if left := len(s.drainingServers()); left == 0 {
+	if left := len(s.socketGRPC.Servers()) - 1; left == 0 {
 		t.Error("the running watch's server ended")
 	}
-}
-
-// drainingServers returns the replaced gRPC servers that still have
-// connections.
-func (s *Server) drainingServers() []*serverHandle {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.draining
 }

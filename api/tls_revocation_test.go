@@ -40,7 +40,7 @@ func TestTLS_ClosesConnectionsOfRevokedCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer followed.Body.Close()
-	if n := trackedConns(s); n != 3 {
+	if n := s.listeners.TLSConns(); n != 3 {
 		t.Errorf("%d connections are tracked, want 3", n)
 	}
 
@@ -60,7 +60,7 @@ func TestTLS_ClosesConnectionsOfRevokedCertificate(t *testing.T) {
 		t.Errorf("another's watch: %v, %v", r, err)
 	}
 	eventually(t, func() error {
-		if n := trackedConns(s); n != 1 {
+		if n := s.listeners.TLSConns(); n != 1 {
 			return fmt.Errorf("%d connections are tracked, want 1", n)
 		}
 		if running := s.gateway.Requests(); len(running) != 0 {
@@ -91,11 +91,11 @@ func TestTLS_RefusesCertificateRevokedDuringHandshake(t *testing.T) {
 	if got := <-refusals; got != "revoked tls: the client certificate was revoked" {
 		t.Errorf("refused with %q", got)
 	}
-	if n := count(t, s.metrics.tlsRefused.WithLabelValues("revoked")); n != 1 || s.logged("connection refused") != 0 {
+	if n := s.refusedTLS(t, "revoked"); n != 1 || s.logged("connection refused") != 0 {
 		t.Errorf("counted %v, logged %d times besides OnRefusedConnection", n, s.logged("connection refused"))
 	}
 	eventually(t, func() error {
-		if n := trackedConns(s); n != 0 {
+		if n := s.listeners.TLSConns(); n != 0 {
 			return fmt.Errorf("%d connections are tracked", n)
 		}
 		return nil

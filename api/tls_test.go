@@ -157,7 +157,7 @@ func TestTLS_RefusalsAreCountedAndLoggedOnce(t *testing.T) {
 				t.Fatal("the client was accepted")
 			}
 			eventually(t, func() error {
-				counted := count(t, s.metrics.tlsRefused.WithLabelValues(c.reason))
+				counted := s.refusedTLS(t, c.reason)
 				lines := s.logged("reason=" + c.reason + " remote=127.0.0.1:")
 				if counted != 1 || lines != 1 {
 					return fmt.Errorf("counted %v, logged %d times, want once each; log:\n%s", counted, lines, s.logs.String())
@@ -187,7 +187,7 @@ func TestTLS_RefusalHasTheConfigurationsReason(t *testing.T) {
 		t.Fatal("a revoked client was accepted")
 	}
 	eventually(t, func() error {
-		if n := count(t, s.metrics.tlsRefused.WithLabelValues("revoked")); n != 1 {
+		if n := s.refusedTLS(t, "revoked"); n != 1 {
 			return fmt.Errorf("counted %v", n)
 		}
 		return nil
@@ -211,18 +211,11 @@ func TestTLS_RequiresClientCertificate(t *testing.T) {
 		t.Fatalf("answered with %s", reply.Status)
 	}
 	eventually(t, func() error {
-		if n := count(t, s.metrics.tlsRefused.WithLabelValues("no_certificate")); n != 1 {
+		if n := s.refusedTLS(t, "no_certificate"); n != 1 {
 			return fmt.Errorf("counted %v", n)
 		}
 		return nil
 	})
-}
-
-// trackedConns returns the number of open TLS connections.
-func trackedConns(s *testServer) int {
-	s.tlsConns.mu.Lock()
-	defer s.tlsConns.mu.Unlock()
-	return len(s.tlsConns.all)
 }
 
 // watchOver starts a watch over TLS, and returns when it was created.
@@ -247,4 +240,21 @@ func watchOver(t *testing.T, address string, config *tls.Config) pb.Watch_WatchC
 		t.Fatalf("%v, %v", r, err)
 	}
 	return w
+}
+
+// refusedTLS returns the number of connections that were refused for a reason.
+func (s *testServer) refusedTLS(t *testing.T, reason string) float64 {
+	t.Helper()
+	families, err := s.config.Gatherer.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range families {
+		for _, m := range f.Metric {
+			if f.GetName() == "cleat_tls_refused_total" && m.Label[0].GetValue() == reason {
+				return m.Counter.GetValue()
+			}
+		}
+	}
+	return 0
 }

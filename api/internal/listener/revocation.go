@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package listener
 
 import (
 	"crypto/x509"
@@ -63,21 +63,18 @@ var errRevoked = revokedError{}
 // trackTLS registers a connection. It returns false if the certificate was
 // revoked since it was checked: CloseRevoked may have run before the connection
 // was registered.
-func (s *Server) trackTLS(c *admission.Conn, raw net.Conn, certificate *x509.Certificate) bool {
-	if s.config.CertificateRevoked == nil {
+func (g *Group) trackTLS(c *admission.Conn, raw net.Conn, certificate *x509.Certificate) bool {
+	if g.config.CertificateRevoked == nil {
 		return true
 	}
-	c.OnClose = func() { s.tlsConns.remove(c) }
-	s.tlsConns.add(c, tlsConn{raw, unique.Make(string(certificate.Raw))})
-	return !s.config.CertificateRevoked(certificate)
+	c.OnClose = func() { g.tlsConns.remove(c) }
+	g.tlsConns.add(c, tlsConn{raw, unique.Make(string(certificate.Raw))})
+	return !g.config.CertificateRevoked(certificate)
 }
 
-// CloseRevoked closes the TLS connections whose certificates were revoked, with
-// their requests and streams. Call it whenever Config.CertificateRevoked
-// changes its answer for a certificate; new connections are refused by the
-// handshake.
-func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
-	for encoded, conns := range s.tlsConns.byCertificate() {
+// CloseRevoked closes the TLS connections whose certificates were revoked.
+func (g *Group) CloseRevoked(revoked func(*x509.Certificate) bool) {
+	for encoded, conns := range g.tlsConns.byCertificate() {
 		certificate, err := x509.ParseCertificate([]byte(encoded.Value())) // as the handshake did
 		if err == nil && !revoked(certificate) {
 			continue
@@ -86,4 +83,11 @@ func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 			_ = raw.Close() // without a TLS close_notify, which could wait for a client that hangs
 		}
 	}
+}
+
+// TLSConns returns the number of open connections that CloseRevoked checks.
+func (g *Group) TLSConns() int {
+	g.tlsConns.mu.Lock()
+	defer g.tlsConns.mu.Unlock()
+	return len(g.tlsConns.all)
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package api
+package listener
 
 import (
 	"context"
@@ -37,13 +37,11 @@ type helloConn struct {
 	offersHTTP1 bool // written during the handshake
 }
 
-// ServeTLS serves a TCP listener over TLS until Stop, and closes it. A
-// connection without a client certificate is refused, whatever the TLS
-// configuration says. ServeTLS returns nil after Stop, otherwise why the
-// listener can no longer be used.
-func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
+// ServeTLS serves a TCP listener until Close, and then returns nil. A connection
+// without a client certificate is refused, whatever the TLS configuration says.
+func (g *Group) ServeTLS(l net.Listener, config *tls.Config) error {
 	config = withALPN(config)
-	return s.serve(l, func(c net.Conn) { s.acceptTLS(c, config) })
+	return g.serve(l, func(c net.Conn) { g.acceptTLS(c, config) })
 }
 
 // withALPN returns a copy of the configuration that negotiates our protocols
@@ -77,10 +75,10 @@ func withALPN(config *tls.Config) *tls.Config {
 	return config
 }
 
-func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
-	ctx, cancel := context.WithTimeout(s.handshakes.all, handshakeTimeout)
+func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
+	ctx, cancel := context.WithTimeout(g.all, handshakeTimeout)
 	defer cancel()
-	under, err := s.awaitFirstBytes(raw)
+	under, err := g.awaitFirstBytes(raw)
 	c := tlsconn.Server(under, config)
 	if err == nil {
 		err = c.HandshakeContext(ctx)
@@ -90,31 +88,31 @@ func (s *Server) acceptTLS(raw net.Conn, config *tls.Config) {
 		err = errNoCertificate
 	}
 	if err != nil {
-		s.refuseTLS(raw, err)
+		g.refuseTLS(raw, err)
 		return
 	}
 	certificate := handshake.PeerCertificates[0]
-	from := s.admission.NetworkCaller(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
+	from := g.config.Admission.NetworkCaller(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
 	accepted := &admission.Conn{Conn: c, Caller: from}
-	if !s.trackTLS(accepted, raw, certificate) {
-		s.refuseTLS(raw, errRevoked)
+	if !g.trackTLS(accepted, raw, certificate) {
+		g.refuseTLS(raw, errRevoked)
 		_ = accepted.Close()
 		return
 	}
 	if handshake.NegotiatedProtocol == "h2" && !under.offersHTTP1 {
-		s.networkGRPC.handOff(accepted)
+		g.config.NetworkGRPC.HandOff(accepted)
 		return
 	}
-	s.admission.AddConn(accepted)
-	s.handOffHTTP(accepted)
+	g.config.Admission.AddConn(accepted)
+	g.config.HTTP.handOff(accepted)
 }
 
-// awaitFirstBytes waits until the client sends something: Stop waits longer for
+// awaitFirstBytes waits until the client sends something: Drain waits longer for
 // a handshake that has begun. The returned connection replays the bytes it
 // read.
-func (s *Server) awaitFirstBytes(c net.Conn) (*helloConn, error) {
+func (g *Group) awaitFirstBytes(c net.Conn) (*helloConn, error) {
 	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
-	unhook := context.AfterFunc(s.handshakes.silent, func() { _ = c.Close() })
+	unhook := context.AfterFunc(g.silent, func() { _ = c.Close() })
 	var head [5]byte // the header of a TLS record
 	n, err := c.Read(head[:])
 	unhook()
@@ -125,17 +123,17 @@ func (s *Server) awaitFirstBytes(c net.Conn) (*helloConn, error) {
 // refuseTLS counts and logs a failed handshake, once. A TLS 1.3 client without
 // a valid certificate has finished its own side by then and sees the refusal
 // only when it reads, so this log line is where to look.
-func (s *Server) refuseTLS(raw net.Conn, err error) {
+func (g *Group) refuseTLS(raw net.Conn, err error) {
 	defer raw.Close()
-	if s.handshakes.all.Err() != nil || s.handshakes.silent.Err() != nil && errors.Is(err, net.ErrClosed) {
-		return // Stop closed it
+	if g.all.Err() != nil || g.silent.Err() != nil && errors.Is(err, net.ErrClosed) {
+		return // Drain closed it
 	}
 	reason := refusalReason(err)
-	s.metrics.tlsRefused.WithLabelValues(reason).Inc()
-	if remote := raw.RemoteAddr().String(); s.config.OnRefusedConnection != nil {
-		s.config.OnRefusedConnection(reason, remote, err)
+	g.tlsRefused.WithLabelValues(reason).Inc()
+	if remote := raw.RemoteAddr().String(); g.config.OnRefusedConnection != nil {
+		g.config.OnRefusedConnection(reason, remote, err)
 	} else {
-		s.log.Warn("tls: connection refused", "reason", reason, "remote", remote, "err", err)
+		g.config.Logger.Warn("tls: connection refused", "reason", reason, "remote", remote, "err", err)
 	}
 	if reason == "plaintext" {
 		_, _ = io.WriteString(raw, plaintextResponse) // helps users of curl

@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package listener
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/state"
+)
+
+// Config configures a [Group]. All fields are required unless their comment says
+// otherwise.
+type Config struct {
+	NetworkGRPC, SocketGRPC *GRPC
+	HTTP                    *HTTP
+	Metrics                 *Metrics
+	Admission               *admission.Controller
+
+	// These three are as in api.Config. The last two may be nil.
+	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)
+	CertificateRevoked  func(*x509.Certificate) bool
+	OnRefusedConnection func(reason, remote string, err error)
+
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer // nil: metrics are not registered
+}
+
+// Group is a server's listeners, with the connections that they have accepted and no
+// server has taken over yet. Its methods may be called concurrently.
+type Group struct {
+	config        Config
+	lifetime      context.Context
+	tlsConns      tlsConns
+	tlsRefused    *prometheus.CounterVec
+	socketRefused prometheus.Counter
+
+	acceptLoops sync.WaitGroup // added to under mu, until closed
+	handshakes  sync.WaitGroup // added to by an accept loop
+
+	// Drain cancels silent for connections that have sent nothing, and all for every handshake.
+	silent, all             context.Context
+	cancelSilent, cancelAll context.CancelFunc
+
+	mu        sync.Mutex // guards the fields below
+	listeners []net.Listener
+	closed    bool
+}
+
+// NewGroup returns a group without listeners. Handshakes are canceled with lifetime at
+// the latest.
+func NewGroup(lifetime context.Context, c Config) *Group {
+	g := &Group{
+		config: c, lifetime: lifetime,
+		tlsRefused: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "cleat_tls_refused_total", Help: "Connections refused by the TLS listeners, by reason.",
+		}, []string{"reason"}),
+		socketRefused: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "cleat_socket_refused_total", Help: "Connections refused at the Unix socket.",
+		}),
+	}
+	g.all, g.cancelAll = context.WithCancel(lifetime)
+	g.silent, g.cancelSilent = context.WithCancel(g.all)
+	if c.Registerer != nil {
+		c.Registerer.MustRegister(g.tlsRefused, g.socketRefused)
+	}
+	return g
+}
+
+// serve accepts connections and does each handshake in its own goroutine, so
+// that a slow client delays nobody.
+func (g *Group) serve(l net.Listener, admit func(net.Conn)) error {
+	if !g.addListener(l) {
+		_ = l.Close() // it has accepted nothing yet
+		return nil
+	}
+	defer g.acceptLoops.Done()
+	defer l.Close()
+	slots := make(chan struct{}, maxHandshakes)
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			if g.Closed() {
+				return nil
+			}
+			if !accept.Temporary(err) {
+				return fmt.Errorf("accept at %s: %w", l.Addr(), err)
+			}
+			g.config.Logger.Warn("accept failed", "address", l.Addr().String(), "err", err)
+			g.pause(acceptRetryDelay)
+			continue
+		}
+		slots <- struct{}{}
+		g.handshakes.Go(func() {
+			defer func() { <-slots }()
+			admit(c)
+		})
+	}
+}
+
+const (
+	// maxHandshakes limits the handshakes that one listener runs at once.
+	// Further connections wait in the kernel's queue.
+	maxHandshakes = 512
+	// handshakeTimeout also limits the time until the first bytes arrive.
+	handshakeTimeout = 10 * time.Second
+	// acceptRetryDelay keeps a process without free file descriptors from
+	// spinning.
+	acceptRetryDelay = 50 * time.Millisecond
+)
+
+func (g *Group) pause(d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-g.lifetime.Done():
+	}
+}
+
+// addListener registers a listener so that Close can close it. It returns false
+// after Close.
+func (g *Group) addListener(l net.Listener) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed {
+		return false
+	}
+	g.acceptLoops.Add(1)
+	g.listeners = append(g.listeners, l)
+	return true
+}
+
+// Close closes the listeners, and any that are passed to the group later.
+func (g *Group) Close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
+	for _, l := range g.listeners {
+		_ = l.Close() // an inherited listener may be closed already
+	}
+}
+
+// Closed reports whether Close was called.
+func (g *Group) Closed() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.closed
+}
+
+// Drain is called after Close, and returns when no handshake is running. It closes
+// connections that have sent nothing after silentTimeout, and the others after timeout
+// or when ctx is done.
+func (g *Group) Drain(ctx context.Context, silentTimeout, timeout time.Duration) {
+	silent, all := time.AfterFunc(silentTimeout, g.cancelSilent), time.AfterFunc(timeout, g.cancelAll)
+	defer silent.Stop()
+	defer all.Stop()
+	defer context.AfterFunc(ctx, g.cancelAll)()
+	g.acceptLoops.Wait()
+	g.handshakes.Wait()
+}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package listener
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/state"
+)
+
+// ServeSocket serves a Unix socket until Close, and then returns nil.
+func (g *Group) ServeSocket(l net.Listener) error {
+	return g.serve(l, g.acceptSocket)
+}
+
+// ServeTrusted is ServeSocket for a listener in this process. All its callers
+// have the same identity.
+func (g *Group) ServeTrusted(l net.Listener, identity state.Identity) error {
+	return g.serve(l, func(c net.Conn) {
+		g.acceptPlaintext(c, g.config.Admission.SocketCaller(identity, -1))
+	})
+}
+
+// acceptSocket asks the kernel who is calling. A refused caller is accepted too,
+// so that the refusal arrives in the protocol that it speaks.
+func (g *Group) acceptSocket(c net.Conn) {
+	from, err := g.socketCaller(c)
+	if err != nil {
+		g.config.Logger.Warn("socket: no peer credentials", "err", err)
+		_ = c.Close()
+		return
+	}
+	if from.Refusal() != nil {
+		g.socketRefused.Inc()
+		g.config.Logger.Warn("socket: caller refused", "err", from.Refusal())
+	}
+	g.acceptPlaintext(c, from)
+}
+
+// acceptPlaintext detects the protocol, and hands the connection to its server.
+func (g *Group) acceptPlaintext(c net.Conn, from *admission.Caller) {
+	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
+	unhook := context.AfterFunc(g.silent, func() { _ = c.Close() })
+	http2, replayed, err := accept.DetectHTTP2(c)
+	unhook()
+	if err != nil {
+		_ = c.Close() // the client sent nothing
+		return
+	}
+	_ = c.SetReadDeadline(time.Time{}) // as above
+	if http2 {
+		g.config.SocketGRPC.HandOff(&admission.Conn{Conn: replayed, Caller: from})
+		return
+	}
+	accepted := &admission.Conn{Conn: replayed, Caller: from}
+	g.config.Admission.AddConn(accepted)
+	g.config.HTTP.handOff(accepted)
+}
+
+func (g *Group) socketCaller(c net.Conn) (*admission.Caller, error) {
+	unixConn, ok := c.(*net.UnixConn)
+	if !ok {
+		return nil, fmt.Errorf("api: %T is not a Unix socket connection", c)
+	}
+	p, err := accept.PeerOf(unixConn)
+	if err != nil {
+		return nil, err
+	}
+	identity, err := g.config.AuthorizeSocketUser(p.UID, p.GIDs)
+	if err != nil {
+		return g.config.Admission.RefusedCaller(status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)), nil
+	}
+	return g.config.Admission.SocketCaller(identity, int64(p.UID)), nil
+}
