@@ -3,7 +3,6 @@
 package daemon
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -15,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/unraced"
 )
@@ -25,7 +25,7 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.ListenClient, o.Config.ListenPeer = "[::]:0", "0.0.0.0:0"
 	m := startMember(t, o)
-	for listener, urls := range map[string][]string{"client": m.d.clientURLs(), "peer": m.d.peerURLs()} {
+	for listener, urls := range map[string][]string{"client": m.d.listeners.ClientURLs(), "peer": m.d.listeners.PeerURLs()} {
 		if len(urls) != 1 {
 			t.Fatalf("the %s listener is advertised as %q", listener, urls)
 		}
@@ -33,8 +33,8 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ip := net.ParseIP(u.Hostname()); ip == nil || ip.IsUnspecified() || u.Hostname() != hostAddress() {
-			t.Errorf("the %s listener is advertised as %s, and this machine is %s", listener, u.Host, hostAddress())
+		if ip := net.ParseIP(u.Hostname()); ip == nil || ip.IsUnspecified() || u.Hostname() != listen.HostAddress() {
+			t.Errorf("the %s listener is advertised as %s, and this machine is %s", listener, u.Host, listen.HostAddress())
 		}
 		c, err := net.Dial("tcp", u.Host)
 		if err != nil {
@@ -43,36 +43,9 @@ func TestAdvertisedAddress_OfAWildcardListener(t *testing.T) {
 		}
 		_ = c.Close()
 	}
-	leaf := shown(t, m.d.clientURLs()[0])
-	if err := leaf.VerifyHostname(hostAddress()); err != nil {
+	leaf := shown(t, m.d.listeners.ClientURLs()[0])
+	if err := leaf.VerifyHostname(listen.HostAddress()); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestResolveAll_ExpandsNames(t *testing.T) {
-	lookup := func(_ context.Context, host string) ([]string, error) {
-		if host == "all" {
-			return []string{"127.0.0.2", "::1"}, nil
-		}
-		return nil, errors.New("no such host")
-	}
-	got := resolveAll(t.Context(), []string{"all:1", "unknown:2"}, lookup)
-	if want := []string{"127.0.0.2:1", "[::1]:1", "unknown:2"}; !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
-	}
-}
-
-func TestAddressInRoute_ParsesTheKernelsTable(t *testing.T) {
-	for line, want := range map[string]string{
-		"Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask": "",
-		"eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0":     "10.0.0.1",
-		"eth1\t0002A8C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0":     "192.168.2.1",
-		"lo\t0000007F\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0":       "",
-		"": "",
-	} {
-		if got := addressInRoute(line); got != want {
-			t.Errorf("%q is %q, want %q", line, got, want)
-		}
 	}
 }
 
@@ -98,9 +71,9 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	unraced.Skip(t, "a harmless data race in hraft")
 	members := leaderFirst(t)
 	moved := members[1]
-	proxy := forward(t, moved.d.peerAddress())
+	proxy := forward(t, moved.d.listeners.PeerAddress())
 	urls := []string{"https://" + proxy.Addr().String()}
-	if _, err := members[2].client.MemberUpdate(testContext(t), moved.d.dir.memberID(), urls); err != nil {
+	if _, err := members[2].client.MemberUpdate(testContext(t), moved.d.dir.MemberID(), urls); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 {
@@ -147,7 +120,7 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 	if o.err != nil || len(o.changed) == 0 || o.pending != nil {
 		t.Fatalf("%+v", o)
 	}
-	urls := []string{"https://" + two.d.peerAddress()}
+	urls := []string{"https://" + two.d.listeners.PeerAddress()}
 	if !strings.HasPrefix(urls[0], "https://localhost:") {
 		t.Errorf("it is at %v", urls)
 	}
@@ -156,7 +129,7 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 			return fmt.Errorf("the other knows %+v, want %v", m, urls)
 		}
 		for _, m := range one.d.node.Members() {
-			if m.ID == two.d.dir.memberID() && "https://"+m.Address != urls[0] {
+			if m.ID == two.d.dir.MemberID() && "https://"+m.Address != urls[0] {
 				return fmt.Errorf("raft has the address %s", m.Address)
 			}
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -30,7 +31,7 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 		Node:      d.node,
 		LogEnd:    d.node.LogEnd,
 		Store:     d.store,
-		Listeners: d.listenAddresses,
+		Listeners: d.listeners.Status,
 		Disk:      d.diskStatus,
 		Quota:     func() int64 { return max(d.config().QuotaBytes, 0) },
 		Source:    d.machine.Source,
@@ -54,26 +55,10 @@ func (d *Daemon) newAdminServer() *adminserver.Server {
 			s.Kept, s.OtherClusters, s.Superseded = d.keptData(), d.others.list(), d.superseded
 			s.Incarnation, s.Backups = d.incarnations.id(), d.backupSchedule()
 		},
-		PeerAddress: d.peerAddress, LoginAddress: d.loginAddress,
-		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(),
-		Name: d.config().Name, Version: d.version, DataDir: d.dir.path, Logger: d.log,
+		PeerAddress: d.listeners.PeerAddress, LoginAddress: d.listeners.LoginAddress,
+		ClusterID: d.dir.ClusterID(), MemberID: d.dir.MemberID(),
+		Name: d.config().Name, Version: d.version, DataDir: d.dir.Path(), Logger: d.log,
 	})
-}
-
-// listenAddresses returns the addresses of the open listeners, with the actual
-// ports.
-func (d *Daemon) listenAddresses() *admin.Doors {
-	open := &admin.Doors{
-		Socket: d.listeners.socket[0].Addr().String(),
-		Client: d.listeners.client()[0].Addr().String(),
-	}
-	for _, l := range d.listeners.peer() {
-		open.Peer = l.Addr().String()
-	}
-	for _, l := range d.listeners.ca() {
-		open.Ca = l.Addr().String()
-	}
-	return open
 }
 
 func (d *Daemon) diskStatus() *admin.Space {
@@ -109,7 +94,7 @@ func (d *Daemon) alarms() []*admin.Alarm {
 	}
 	short := d.disks.blocking()
 	if !d.disk.Enough() {
-		short = append([]uint64{d.dir.memberID()}, short...)
+		short = append([]uint64{d.dir.MemberID()}, short...)
 	}
 	for _, id := range short {
 		full := &admin.Alarm{Type: pb.AlarmType_NOSPACE.String(), Member: id}
@@ -141,10 +126,10 @@ func (d *Daemon) memberStatuses(ctx context.Context, metrics []string) []*admin.
 		record, _ := d.machine.Member(m.ID) // zero if the member has just been removed
 		s := &admin.MemberStatus{Id: m.ID, Name: m.Name, Learner: m.IsLearner, LearnerForGood: record.Learner}
 		all = append(all, s)
-		at, listed := findMember(servers, m.ID)
+		at, listed := cluster.FindMember(servers, m.ID)
 		s.Address = at.Address
 		switch {
-		case m.ID == d.dir.memberID():
+		case m.ID == d.dir.MemberID():
 		case !listed:
 			s.Announced, s.Unreached = true, "it was added but has not joined yet"
 		case d.peers == nil:
@@ -171,7 +156,7 @@ func (d *Daemon) knownMembers() []*pb.Member {
 			continue
 		}
 		m := &pb.Member{ID: s.ID, IsLearner: s.Learner}
-		if s.ID == d.dir.memberID() {
+		if s.ID == d.dir.MemberID() {
 			m.Name = d.config().Name
 		}
 		members = append(members, m)

@@ -127,7 +127,7 @@ func TestAudit_SameOnEveryMember(t *testing.T) {
 	want := []string{"issue at one", "invite at one", "join at one", "join at one", "issue at two", "revoke at two", "refuse at one"}
 	names := map[uint64]string{}
 	for _, m := range members {
-		names[m.d.dir.memberID()] = m.d.config().Name
+		names[m.d.dir.MemberID()] = m.d.config().Name
 	}
 	for _, m := range members {
 		m.awaitStatus(func(*admin.StatusResponse) error {

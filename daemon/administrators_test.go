@@ -16,7 +16,7 @@ func TestAdministrators_FollowReloads(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.Administrators = settings.RootAdministrator
 	r := beginReloading(t, o)
-	alice, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + r.d.listenAddresses().Client}, TLS: r.issue(), Logger: zap.NewNop()})
+	alice, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + r.d.listeners.Status().Client}, TLS: r.issue(), Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}

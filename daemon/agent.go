@@ -7,13 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -24,26 +25,21 @@ import (
 // startAgent is start for an agent.
 func (d *Daemon) startAgent(run context.Context) error {
 	return d.runSteps([]step{
-		{"open the agent's listeners", func() error { return d.listeners.open(agentAddresses(d.config())) }},
+		{"open the agent's listeners", func() error { return d.listeners.Apply(listen.AgentAddresses(d.config())) }},
 		{"open the agent", d.openAgent},
 		{"serve requests", func() error { return d.serveAgent(run) }},
 	})
-}
-
-func agentAddresses(c *settings.Config) networkAddresses {
-	_, address := c.AgentAddress()
-	return networkAddresses{metrics: c.ListenMetrics, agent: address}
 }
 
 func (d *Daemon) openAgent() (err error) {
 	service := newAgentAdmin(d)
 	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
 	d.agent, err = agent.Open(agent.Options{
-		Dir: d.dir.agentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
+		Dir: d.dir.AgentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
 		Register: func(r grpc.ServiceRegistrar) { service.register(r) }, CacheBytes: d.steps.AgentCacheBytes,
 	})
 	if errors.Is(err, agent.ErrState) {
-		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, d.dir.path)
+		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, d.dir.Path())
 	}
 	return err
 }
@@ -60,22 +56,22 @@ func (d *Daemon) serveAgent(run context.Context) error {
 	}
 	d.openSocketToAll()
 	a := d.agent
-	for _, l := range d.listeners.socket {
-		d.supervise(run, "listener "+listenerSocket, func(context.Context) error { return a.ServeSocket(l.borrow()) })
+	for _, l := range d.listeners.Sockets() {
+		d.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range d.listeners.agent() {
+	for _, l := range d.listeners.Named(listen.Agent) {
 		d.serveLoopback(run, l)
 	}
-	for _, l := range d.listeners.metrics() {
+	for _, l := range d.listeners.Named(listen.Metrics) {
 		d.serveMetrics(run, l)
 	}
-	if held := slices.Concat(d.listeners.client(), d.listeners.peer(), d.listeners.ca()); len(held) > 0 {
+	if held := slices.Concat(d.listeners.Named(listen.Client), d.listeners.Named(listen.Peer), d.listeners.Named(listen.CA)); len(held) > 0 {
 		d.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
 	d.supervise(run, "listeners opened by a reload", d.serveOpened)
-	d.supervise(run, "status", d.reportStatus)
-	attrs := []any{"role", "agent", "socket", d.listeners.socket[0].Addr()}
-	for _, l := range d.listeners.agent() {
+	d.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, d.log, d.statusText) })
+	attrs := []any{"role", "agent", "socket", d.listeners.SocketPath()}
+	for _, l := range d.listeners.Named(listen.Agent) {
 		attrs = append(attrs, "agent", l.Addr())
 	}
 	d.log.Info("ready", attrs...)
@@ -87,9 +83,9 @@ func (d *Daemon) unknownAgentUser(user string) error {
 }
 
 // serveLoopback serves programs over TCP, as the user that listen-agent names.
-func (d *Daemon) serveLoopback(run context.Context, l *reusableListener) {
+func (d *Daemon) serveLoopback(run context.Context, l *listen.Listener) {
 	a := d.agent
-	d.supervise(run, "listener "+listenerAgent, func(context.Context) error { return a.ServeLoopback(l.borrow()) })
+	d.supervise(run, "listener "+listen.Agent, func(context.Context) error { return a.ServeLoopback(l.Borrow()) })
 }
 
 const (
@@ -100,28 +96,17 @@ const (
 // openSocketToAll lets every user of the machine connect, because an agent serves those
 // that its rules name. A member's socket is open to its group only.
 func (d *Daemon) openSocketToAll() {
-	if err := d.setSocketMode(agentSocketMode); err != nil {
+	if err := d.listeners.SetSocketMode(agentSocketMode); err != nil {
 		d.log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
 	}
 }
 
-func (d *Daemon) setSocketMode(mode fs.FileMode) error {
-	var errs []error
-	for _, l := range d.listeners.socket {
-		path := l.Addr().String()
-		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != mode {
-			errs = append(errs, os.Chmod(path, mode))
-		}
-	}
-	return errors.Join(errs...)
-}
-
 // leaveAgent prepares the restart as a member.
 func (d *Daemon) leaveAgent() error {
-	if err := d.setSocketMode(memberSocketMode); err != nil {
+	if err := d.listeners.SetSocketMode(memberSocketMode); err != nil {
 		d.log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
 	}
-	return d.dir.open(d.config().RaftLog)
+	return d.dir.Reopen(d.config().RaftLog)
 }
 
 // agentStatusText is the line that systemctl status shows.
@@ -174,27 +159,27 @@ func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
 		o.err = d.unknownAgentUser(user)
 		return o
 	}
-	moves, err := d.listeners.openMoved(agentAddresses(&next))
+	moves, err := d.listeners.OpenMoved(listen.AgentAddresses(&next))
 	if err != nil {
 		o.err = err
 		return o
 	}
-	d.listeners.commitMoves(moves)
-	replaced := d.active.Swap(&activeConfig{Config: next, replaced: make(chan struct{})})
+	d.listeners.CommitMoves(moves)
+	announce := d.settings.Replace(next)
 	d.level.Set(next.LogLevel)
 	if old.MemoryBytes != next.MemoryBytes {
 		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
 		d.agent.SetMemory(d.memoryBytes)
 	}
 	for _, m := range moves {
-		for _, l := range m.opened {
-			d.opened <- openedListener{m.name, l}
+		for _, l := range m.Opened {
+			d.opened <- openedListener{m.Name, l}
 		}
-		for _, l := range m.closing {
-			l.retire() // the new one is open
+		for _, l := range m.Closing {
+			l.Retire() // the new one is open
 		}
 	}
 	d.agent.Recheck() // listen-agent may name another user
-	close(replaced.replaced)
+	announce()
 	return o
 }

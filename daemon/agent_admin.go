@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 )
 
 // agentAdmin is the part of the admin API that an agent has. The rest names the members
@@ -68,11 +69,11 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	now := s.d.agent.Status()
 	reply := &admin.StatusResponse{
 		Version: s.d.version, Name: s.d.config().Name, ClusterId: parseID(now.Cluster),
-		Doors: &admin.Doors{Socket: s.d.listeners.socket[0].Addr().String()}, Started: timestamppb.New(s.started),
-		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.d.dir.path},
+		Doors: &admin.Doors{Socket: s.d.listeners.SocketPath()}, Started: timestamppb.New(s.started),
+		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.d.dir.Path()},
 		Agent:   new(admin.Agent), Kept: s.d.keptData(),
 	}
-	for _, l := range s.d.listeners.agent() {
+	for _, l := range s.d.listeners.Named(listen.Agent) {
 		reply.Doors.Agent = l.Addr().String()
 	}
 	for _, r := range now.Rules {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -17,6 +16,8 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -30,20 +31,20 @@ func (d *Daemon) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*
 	if r.Who != "" || r.Namespace != "" {
 		return nil, status.Error(codes.FailedPrecondition, "this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
 	}
-	if d.dir.changesOwner() {
+	if d.dir.ChangesOwner() {
 		return nil, errJoining
 	}
 	if err := d.checkMayLeaveCluster(ctx, r.Discard); err != nil {
 		return nil, err
 	}
 	next := d.replaceMember(d.isUnused(ctx))
-	if err := agent.Create(ctx, d.dir.agentPath(), r.Address, r.Token); err != nil {
+	if err := agent.Create(ctx, d.dir.AgentPath(), r.Address, r.Token); err != nil {
 		d.failIfReplaced("becoming an agent", err)
 		return nil, loginError(err)
 	}
 	d.log.Info("logged in as an agent", "by", r.Address)
 	d.requestRestart(restart{"becoming an agent", next})
-	return agentLogin(d.dir.agentPath())
+	return agentLogin(d.dir.AgentPath())
 }
 
 var errJoining = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
@@ -81,22 +82,22 @@ func loginError(err error) error {
 }
 
 func hasAgentToken() bool {
-	path, _ := credential(agentTokenCredential) // logInFromCredential has reported an error
+	path, _ := credential.Path(credential.AgentToken) // logInFromCredential has reported an error
 	return path != ""
 }
 
 // logInFromCredential makes a new or unused machine an agent if systemd passes a token for that.
 // It retries until a member answers.
 func (d *Daemon) logInFromCredential(ctx context.Context) error {
-	path, err := credential(agentTokenCredential)
-	if err != nil || path == "" || !d.dir.isNew() && !d.dir.unused {
+	path, err := credential.Path(credential.AgentToken)
+	if err != nil || path == "" || !d.dir.IsNew() && !d.dir.Unused() {
 		return err
 	}
 	token, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("%w: credential %s: %v", ErrConfig, agentTokenCredential, err)
+		return fmt.Errorf("%w: credential %s: %v", ErrConfig, credential.AgentToken, err)
 	}
-	addresses, err := joinAddresses(d.config())
+	addresses, err := credential.JoinAddresses(d.config())
 	if err == nil && len(addresses) == 0 {
 		err = fmt.Errorf("%w: %s needs the setting join, or the credential join, with HOST:2381 of a member", ErrConfig, path)
 	}
@@ -112,8 +113,8 @@ func (d *Daemon) logInAtOneOf(ctx context.Context, token string, addresses []str
 	return askOneOf(addresses, func(address string) error {
 		attempt, cancel := context.WithTimeout(ctx, admissionTimeout)
 		defer cancel()
-		switch err := agent.Create(attempt, d.dir.agentPath(), address, strings.TrimSpace(token)); {
-		case isDiskFailure(err):
+		switch err := agent.Create(attempt, d.dir.AgentPath(), address, strings.TrimSpace(token)); {
+		case datadir.IsDiskFailure(err):
 			return err
 		case err != nil:
 			return loginError(err)
@@ -129,17 +130,16 @@ func (d *Daemon) logOut() (*admin.LogOutAgentResponse, error) {
 		return nil, errJoining
 	}
 	defer d.joinLock.Unlock()
-	if path, err := credential(agentTokenCredential); err != nil || path != "" {
+	if path, err := credential.Path(credential.AgentToken); err != nil || path != "" {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"cleatd would log in again with the credential %s: remove it (/etc/credstore/%s%s) and restart cleatd first", agentTokenCredential, credentialPrefix, agentTokenCredential)
+			"cleatd would log in again with the credential %s: remove it (/etc/credstore/%s%s) and restart cleatd first", credential.AgentToken, credential.Prefix, credential.AgentToken)
 	}
 	reply := new(admin.LogOutAgentResponse)
 	for _, u := range d.agent.Status().Users {
 		reply.Users = append(reply.Users, u.Name)
 	}
 	d.requestRestart(restart{"logging out", func() error {
-		gone := filepath.Join(d.dir.path, agentDir+".new") // which a login removes, too
-		if err := errors.Join(os.RemoveAll(gone), os.Rename(d.dir.agentPath(), gone), os.RemoveAll(gone)); err != nil {
+		if err := d.dir.RemoveAgent(); err != nil {
 			return err
 		}
 		return d.leaveAgent()

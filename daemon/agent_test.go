@@ -123,10 +123,10 @@ func TestAgent_FinishesAnInterruptedLogin(t *testing.T) {
 	if err := left.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(left.d.dir.path, "LOCK")); err != nil {
+	if err := os.Remove(filepath.Join(left.d.dir.Path(), "LOCK")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(o.Config.DataDir, os.DirFS(left.d.dir.path)); err != nil {
+	if err := os.CopyFS(o.Config.DataDir, os.DirFS(left.d.dir.Path())); err != nil {
 		t.Fatal(err)
 	}
 	two = startMember(t, o)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/backup"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 )
 
 // snapshot writes a snapshot in etcd's format to a temporary file without a
@@ -43,13 +44,13 @@ func (d *Daemon) takeSnapshot(ctx context.Context) (_ *pacedSnapshot, revision i
 	revision = view.Revision()
 	pace := &pacer{ctx: ctx, resumed: time.Now()}
 	saved, err := backup.Save(backup.Source{
-		View: view, Term: d.node.Status().Term, Dir: d.dir.path, Free: d.freeAboveReserve, Pause: pace.pause,
+		View: view, Term: d.node.Status().Term, Dir: d.dir.Path(), Free: d.freeAboveReserve, Pause: pace.pause,
 	})
 	if err = errors.Join(err, view.Close()); err != nil && saved != nil {
 		err = errors.Join(err, saved.Close())
 	}
 	switch {
-	case errors.Is(err, backup.ErrNoSpace), isDiskFull(err):
+	case errors.Is(err, backup.ErrNoSpace), datadir.IsDiskFull(err):
 		return nil, 0, status.Errorf(codes.FailedPrecondition, "cleat: %v: free disk space, or save the snapshot from another member", err)
 	case err != nil:
 		return nil, 0, err
@@ -133,6 +134,6 @@ func (s *pacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
 // freeAboveReserve returns the disk space that a snapshot may use without
 // stopping writes.
 func (d *Daemon) freeAboveReserve() (int64, error) {
-	free, total, err := diskSpace(d.dir.path)
+	free, total, err := diskSpace(d.dir.Path())
 	return free + d.disk.ballast.size() - reserveBytes(d.config().ReserveBytes, total), err
 }

@@ -13,7 +13,7 @@ import (
 func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	_, total, err := diskSpace(m.d.dir.path)
+	_, total, err := diskSpace(m.d.dir.Path())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -166,7 +167,7 @@ func (d *Daemon) runBackups(ctx context.Context) error {
 	metrics := newBackupMetrics(d.registry)
 	d.backupMetrics.Store(&metrics)
 	names := []string{"backup-to", "backup-every", "backup-keep", "backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-ca-file"}
-	return d.runWithSettings(ctx, names, func(ctx context.Context, c *settings.Config) error {
+	return d.settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
 		d.backupFailure.Store(nil)
 		if c.BackupTo == "" {
 			metrics.last.Set(0)
@@ -176,7 +177,7 @@ func (d *Daemon) runBackups(ctx context.Context) error {
 		var store archive.MarkingStore
 		b := &backups{
 			to: c.BackupTo, poll: folderPoll, every: c.BackupEvery, metrics: metrics, failed: d.noteBackupFailure, log: d.log,
-			leading: func() bool { return d.node.Status().Leader == d.dir.memberID() },
+			leading: func() bool { return d.node.Status().Leader == d.dir.MemberID() },
 			list: func(ctx context.Context) ([]archive.Backup, error) {
 				if store == nil { // the file of certificates may come later
 					var err error
@@ -215,7 +216,7 @@ func (d *Daemon) noteBackupFailure(err error) {
 }
 
 func (d *Daemon) backupStore(c *settings.Config) (archive.MarkingStore, error) {
-	return openBackups(c, c.BackupTo, d.dir.clusterID())
+	return openBackups(c, c.BackupTo, d.dir.ClusterID())
 }
 
 // openBackups returns the backups of a cluster, or of any if it is 0, in a folder or a
@@ -236,7 +237,7 @@ func openBackups(c *settings.Config, from string, cluster uint64) (archive.Marki
 }
 
 func openBucket(c *settings.Config, at s3.Location, cluster uint64) (*s3.Bucket, error) {
-	keys, err := s3Keys()
+	keys, err := credential.S3Keys()
 	if err != nil {
 		return nil, err
 	}
@@ -362,11 +363,11 @@ func (d *Daemon) fetchBackup(ctx context.Context, b archive.Backup, done *atomic
 		return nil, err
 	}
 	pace := &pacer{ctx: ctx, resumed: time.Now()}
-	return store.Open(ctx, b, d.dir.path, func() error {
+	return store.Open(ctx, b, d.dir.Path(), func() error {
 		done.Add(archive.BlockSize)
 		free, err := d.freeAboveReserve()
 		if err == nil && free < 0 {
-			err = fmt.Errorf("%w: the backup does not fit into %s", backup.ErrNoSpace, d.dir.path)
+			err = fmt.Errorf("%w: the backup does not fit into %s", backup.ErrNoSpace, d.dir.Path())
 		}
 		return errors.Join(err, pace.rest())
 	})

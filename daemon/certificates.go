@@ -5,13 +5,14 @@ package daemon
 import (
 	"context"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/ca"
@@ -58,7 +59,7 @@ func (d *Daemon) openCertificates(ctx context.Context) error {
 	return d.openPKI(ctx, false)
 }
 
-func (d *Daemon) pkiDir() string { return filepath.Join(d.dir.path, "pki") }
+func (d *Daemon) pkiDir() string { return filepath.Join(d.dir.Path(), "pki") }
 
 // hasCertificates reports whether an earlier start has created or loaded the CA.
 func (d *Daemon) hasCertificates() bool {
@@ -67,16 +68,16 @@ func (d *Daemon) hasCertificates() bool {
 }
 
 func (d *Daemon) openPKI(ctx context.Context, offline bool) error {
-	key, err := credential(keyCredential)
+	key, err := credential.Path(credential.ClusterKey)
 	if err != nil {
 		return err
 	}
 	d.pki, err = pki.Open(ctx, pki.Config{
 		Dir:       d.pkiDir(),
-		ClusterID: d.dir.clusterID(),
-		MemberID:  d.dir.memberID(),
+		ClusterID: d.dir.ClusterID(),
+		MemberID:  d.dir.MemberID(),
 		Name:      d.config().Name,
-		Hosts:     d.config().CertificateHosts(d.advertisedHost(d.config())),
+		Hosts:     d.config().CertificateHosts(d.listeners.CertificateHost(d.config(), d.advertisedWith(d.config()))),
 		MemberTTL: d.config().CertTTL,
 		Offline:   offline,
 		Removed:   d.machine.Removed,
@@ -89,15 +90,10 @@ func (d *Daemon) openPKI(ctx context.Context, offline bool) error {
 		Replica: localLedger{d.machine},
 		Logger:  d.log, Registerer: d.registry,
 	})
-	if isAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
+	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
 		return fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	return err
-}
-
-// isAny reports whether err is one of the sentinels.
-func isAny(err error, sentinels ...error) bool {
-	return slices.ContainsFunc(sentinels, func(s error) bool { return errors.Is(err, s) })
 }
 
 func (d *Daemon) openCA() (err error) {
@@ -109,8 +105,8 @@ func (d *Daemon) openCA() (err error) {
 	return err
 }
 
-func (d *Daemon) serveCA(run context.Context, l *reusableListener) {
-	d.supervise(run, "listener "+listenerCA, func(ctx context.Context) error { return d.ca.Serve(ctx, l.borrow()) })
+func (d *Daemon) serveCA(run context.Context, l *listen.Listener) {
+	d.supervise(run, "listener "+listen.CA, func(ctx context.Context) error { return d.ca.Serve(ctx, l.Borrow()) })
 }
 
 // newLoginHandler serves the login and the certificate renewal of remote users.
@@ -127,15 +123,6 @@ func (d *Daemon) clientEndpoints() []string {
 		}
 	}
 	return urls
-}
-
-// loginAddress returns the advertised address of the CA listener, "" without
-// one.
-func (d *Daemon) loginAddress() string {
-	for _, l := range d.listeners.ca() {
-		return d.advertisedAddress(l)
-	}
-	return ""
 }
 
 // superviseRevocation starts the tasks that enforce and publish revocations.

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 )
 
 // watchingClient is a client over TLS with an open watch, and another one
@@ -36,7 +37,7 @@ type watchingClient struct {
 // connectWatching opens both watches and waits until they have started.
 func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 	m.t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.clientURLs(), TLS: files, DialTimeout: testTimeout, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.listeners.ClientURLs(), TLS: files, DialTimeout: testTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -47,7 +48,7 @@ func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 	}
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: files.Clone(), DisableKeepAlives: true}}
 	g.watchCtx = testContext(m.t)
-	ask, err := http.NewRequestWithContext(g.watchCtx, http.MethodPost, m.d.clientURLs()[0]+"/v3/watch", strings.NewReader(`{"create_request":{"key":"dw=="}}`))
+	ask, err := http.NewRequestWithContext(g.watchCtx, http.MethodPost, m.d.listeners.ClientURLs()[0]+"/v3/watch", strings.NewReader(`{"create_request":{"key":"dw=="}}`))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -69,7 +70,7 @@ func (m *testMember) connectWatching(files *tls.Config) *watchingClient {
 func (m *testMember) checkRefusedAsRevoked(files *tls.Config) {
 	m.t.Helper()
 	before := m.refusedAsRevoked()
-	conn, err := tls.Dial("tcp", m.d.listeners.client()[0].Addr().String(), files)
+	conn, err := tls.Dial("tcp", m.d.listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err == nil {
 		_ = conn.SetReadDeadline(time.Now().Add(testTimeout))
 		_, err = conn.Read(make([]byte, 1)) // in TLS 1.3 the client learns of its refusal here
@@ -194,7 +195,7 @@ func (m *testMember) checkCRL(serial string) {
 	roots.AppendCertsFromPEM(m.d.pki.Bundle())
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	for _, path := range []string{"/crl", "/1.0/crl?pem"} {
-		reply, err := web.Get("https://" + m.d.listenAddresses().Ca + path)
+		reply, err := web.Get("https://" + m.d.listeners.Status().Ca + path)
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -241,7 +242,7 @@ func TestRevocation_SurvivesRestartAndCheckpoint(t *testing.T) {
 	three.checkRefusedAsRevoked(alice)
 	three.checkRefusedAsRevoked(bob)
 
-	first.Config.ListenPeer = one.d.listeners.peer()[0].Addr().String()
+	first.Config.ListenPeer = one.d.listeners.Named(listen.Peer)[0].Addr().String()
 	if err := one.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -284,7 +285,7 @@ func TestRevocation_OfAnAbsentMember(t *testing.T) {
 	}
 	three := members[2]
 	serial := three.serial()
-	o.Config.ListenPeer = three.d.listeners.peer()[0].Addr().String()
+	o.Config.ListenPeer = three.d.listeners.Named(listen.Peer)[0].Addr().String()
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -304,13 +305,13 @@ func TestRevocation_OfARemovedMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	removed, other := members[2], members[0]
 	files := removed.d.pki.PeerDialTLS(0)
-	conn, err := tls.Dial("tcp", other.d.listeners.client()[0].Addr().String(), files)
+	conn, err := tls.Dial("tcp", other.d.listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	serial := removed.serial()
-	if _, err := other.client.MemberRemove(testContext(t), removed.d.dir.memberID()); err != nil {
+	if _, err := other.client.MemberRemove(testContext(t), removed.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(testTimeout))
@@ -333,7 +334,7 @@ type caConn struct {
 
 func (m *testMember) connectCA(files *tls.Config) caConn {
 	m.t.Helper()
-	c, err := tls.Dial("tcp", m.d.listenAddresses().Ca, files)
+	c, err := tls.Dial("tcp", m.d.listeners.Status().Ca, files)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -82,7 +82,7 @@ func (m *testMember) checkConnect(client *tls.Config, root *x509.CertPool) error
 	config := client.Clone()
 	config.RootCAs = root
 	calls := http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
-	r, err := calls.Get("https://" + m.d.listenAddresses().Client + "/version")
+	r, err := calls.Get("https://" + m.d.listeners.Status().Client + "/version")
 	if err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (c caClients) connectAll(members []*testMember) error {
 func awaitLeaderOf(members []*testMember) (now, other *testMember) {
 	members[0].awaitStatus(func(s *admin.StatusResponse) error {
 		for n, l := range members {
-			if l.d.dir.memberID() == s.Raft.Leader {
+			if l.d.dir.MemberID() == s.Raft.Leader {
 				now, other = l, members[(n+1)%len(members)]
 				return nil
 			}
@@ -135,7 +135,7 @@ func awaitLeaderOf(members []*testMember) (now, other *testMember) {
 func moveLeader(t *testing.T, members []*testMember) {
 	t.Helper()
 	now, next := awaitLeaderOf(members)
-	if _, err := now.client.MoveLeader(testContext(t), next.d.dir.memberID()); err != nil {
+	if _, err := now.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -246,7 +246,7 @@ func (c caClients) checkRefused(t *testing.T, members []*testMember, before map[
 // currentOptions returns the member's settings with its current addresses.
 func (m *testMember) currentOptions() Options {
 	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, stopTimeout: testTimeout}
-	addresses := m.d.listenAddresses()
+	addresses := m.d.listeners.Status()
 	o.Config.ListenPeer, o.Config.ListenClient = addresses.Peer, addresses.Client
 	return o
 }
@@ -286,7 +286,7 @@ func TestCARotation_SurvivesRestartsAtEveryStep(t *testing.T) {
 		}
 		four := startMember(t, advertisedOptions(t, "four"))
 		invitation := invited
-		invitation.Address = members[0].d.peerAddress()
+		invitation.Address = members[0].d.listeners.PeerAddress()
 		four.join(invitation)
 		four.awaitVoter()
 		members = append(members, four)
@@ -304,7 +304,7 @@ func TestCARotation_SurvivesRestartsAtEveryStep(t *testing.T) {
 		t.Error(err)
 	}
 	late := startMember(t, advertisedOptions(t, "late"))
-	_, err := late.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invited.Token, Address: members[0].d.peerAddress()})
+	_, err := late.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invited.Token, Address: members[0].d.listeners.PeerAddress()})
 	if err == nil || !strings.Contains(err.Error(), "the token is not for this cluster") {
 		t.Errorf("a token of before the rotation, after it: %v", err)
 	}

@@ -27,6 +27,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -49,20 +51,20 @@ func (m *testMember) health(address string) error {
 
 func TestCAListener_OpenedMovedAndClosedByReload(t *testing.T) {
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	if r.d.listeners.ca() != nil || r.d.listenAddresses().Ca != "" {
+	if r.d.listeners.Named(listen.CA) != nil || r.d.listeners.Status().Ca != "" {
 		t.Fatal("a member without an advertised address has a CA listener")
 	}
 	for _, listen := range []string{"127.0.0.1:0", "localhost:0"} {
 		if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = listen }); o.err != nil || len(o.changed) != 1 || o.pending != nil {
 			t.Fatalf("%+v", o)
 		}
-		if err := r.health(r.d.listenAddresses().Ca); err != nil {
+		if err := r.health(r.d.listeners.Status().Ca); err != nil {
 			t.Errorf("at %s: %v", listen, err)
 		}
 	}
-	last := r.d.listenAddresses().Ca
-	if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = "" }); o.err != nil || r.d.listenAddresses().Ca != "" {
-		t.Errorf("%+v, the listener is at %q", o, r.d.listenAddresses().Ca)
+	last := r.d.listeners.Status().Ca
+	if o := r.reloadWith(func(c *settings.Config) { c.ListenCA = "" }); o.err != nil || r.d.listeners.Status().Ca != "" {
+		t.Errorf("%+v, the listener is at %q", o, r.d.listeners.Status().Ca)
 	}
 	if err := r.until(func() error {
 		if r.health(last) == nil {
@@ -78,7 +80,7 @@ func TestCAListener_ServesWithoutAdvertise(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.ListenCA = "127.0.0.1:0"
 	r := beginReloading(t, o)
-	if err := r.health(r.d.listeners.ca()[0].Addr().String()); err != nil {
+	if err := r.health(r.d.listeners.Named(listen.CA)[0].Addr().String()); err != nil {
 		t.Error(err)
 	}
 	if !strings.Contains(r.said.String(), " ca=127.0.0.1:") {
@@ -122,7 +124,7 @@ func TestClusterKey_RotatedOnEveryMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, err := members[1].adminClient().RotateClusterKey(testContext(t), &admin.RotateClusterKeyRequest{PatienceSeconds: 3})
-	if err != nil || r.Old != before.ClusterKey.Id || r.New == r.Old || !slices.Equal(r.Missing, []uint64{stopped.dir.memberID()}) {
+	if err != nil || r.Old != before.ClusterKey.Id || r.New == r.Old || !slices.Equal(r.Missing, []uint64{stopped.dir.MemberID()}) {
 		t.Fatal(r, err)
 	}
 	if _, err := members[0].adminClient().RotateClusterKey(testContext(t), &admin.RotateClusterKeyRequest{PatienceSeconds: 1}); status.Code(err) != codes.FailedPrecondition {
@@ -149,7 +151,7 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	removed := members[2]
 	removed.d.faults.ignoreRemoval = true
 	ask := func() error {
-		at, listed := findMember(removed.d.node.Members(), members[0].d.dir.memberID())
+		at, listed := cluster.FindMember(removed.d.node.Members(), members[0].d.dir.MemberID())
 		if !listed {
 			t.Fatal("the member does not know the others")
 		}
@@ -159,7 +161,7 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	if err := ask(); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a member that has no key to seal it with: %v", err)
 	}
-	if _, err := members[0].client.MemberRemove(testContext(t), removed.d.dir.memberID()); err != nil {
+	if _, err := members[0].client.MemberRemove(testContext(t), removed.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	if err := ask(); err == nil || status.Code(err) == codes.FailedPrecondition {
@@ -183,7 +185,7 @@ func TestClusterKey_MissingOneLocksTheCA(t *testing.T) {
 	if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
 		t.Fatal(err)
 	}
-	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.clientURLs(), TLS: alice, DialTimeout: testTimeout, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.listeners.ClientURLs(), TLS: alice, DialTimeout: testTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +223,7 @@ func TestClusterKey_MissingOneLocksTheCA(t *testing.T) {
 // identity.
 func TestClusterKey_MissingWithTheCertificate(t *testing.T) {
 	members := startThree(t)
-	lost, o, id := members[2], members[2].currentOptions(), members[2].d.dir.memberID()
+	lost, o, id := members[2], members[2].currentOptions(), members[2].d.dir.MemberID()
 	files := filepath.Dir(lost.keyFile())
 	if err := errors.Join(lost.shutdown(), os.Remove(filepath.Join(files, "cluster.key")), os.Remove(filepath.Join(files, "member.pem"))); err != nil {
 		t.Fatal(err)
@@ -264,7 +266,7 @@ func checkClientAccess(t *testing.T, m *testMember, alice *tls.Config, want bool
 	t.Helper()
 	config := alice.Clone()
 	config.InsecureSkipVerify, config.NextProtos = !want, []string{"http/1.1"}
-	conn, err := tls.Dial("tcp", m.d.listeners.client()[0].Addr().String(), config)
+	conn, err := tls.Dial("tcp", m.d.listeners.Named(listen.Client)[0].Addr().String(), config)
 	if err == nil {
 		_ = conn.SetDeadline(time.Now().Add(testTimeout)) // in TLS 1.3 a refusal arrives with the first read
 		_, err = conn.Write([]byte("GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"))

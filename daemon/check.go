@@ -3,14 +3,12 @@
 package daemon
 
 import (
-	"encoding/json"
 	"errors"
 	"io/fs"
-	"os"
-	"path/filepath"
 
-	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -32,42 +30,32 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	_, err = auth.ParseTokenSetting(c.TokenSetting())
 	add("auth-token", err)
 	add("", CheckEtcdVariables(&c, environ))
-	m, err := readMember(c.DataDir)
-	isAgent, _ := agent.Exists(filepath.Join(c.DataDir, agentDir)) // if it is unreadable, so is member.json
+	dir, err := datadir.Inspect(c.DataDir)
 	switch {
-	case isAgent:
+	case dir.IsAgent():
 	case errors.Is(err, fs.ErrNotExist): // the first start, which may join a cluster
 		add("", checkJoin(&c))
-		add("", checkForeignFiles(&c))
+		add("", datadir.CheckForeignFiles(&c))
 	case err != nil:
 		add("data-dir", err)
 	default:
-		d := dataDir{path: c.DataDir, member: m}
-		add("", d.checkRaftLog(c.RaftLog))
+		add("", dir.CheckRaftLog(c.RaftLog))
 	}
 	return c, found.ErrorOrNil()
 }
 
 // checkJoin returns why a new member cannot join as the settings say.
 func checkJoin(c *settings.Config) error {
-	_, err := clusterToken(c)
-	if err != nil && !errors.Is(err, errNoClusterToken) {
+	_, err := credential.ClusterToken(c)
+	if err != nil && !errors.Is(err, credential.ErrNoClusterToken) {
 		return err
 	}
-	addresses, joinErr := joinAddresses(c)
+	addresses, joinErr := credential.JoinAddresses(c)
 	if joinErr != nil || len(addresses) == 0 || err == nil && c.TokenFile == "" {
 		return joinErr
 	}
-	_, err = joinToken(c, addresses)
+	_, err = credential.JoinToken(c, addresses)
 	return err
-}
-
-func readMember(dir string) (m memberFile, err error) {
-	raw, err := os.ReadFile(filepath.Join(dir, "member.json"))
-	if err != nil {
-		return m, err
-	}
-	return m, json.Unmarshal(raw, &m)
 }
 
 // trimErrConfig returns the text of an error without the prefix of ErrConfig.

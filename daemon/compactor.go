@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
@@ -109,7 +110,7 @@ func (c *compactor) compactAt(ctx context.Context, revision int64) bool {
 // runCompactor compacts according to the settings. When they change, it starts
 // afresh, because the recorded revisions may not reach back far enough.
 func (d *Daemon) runCompactor(ctx context.Context) error {
-	return d.runWithSettings(ctx, []string{"auto-compaction-mode", "auto-compaction-retention"}, func(ctx context.Context, c *settings.Config) error {
+	return d.settings.Run(ctx, []string{"auto-compaction-mode", "auto-compaction-retention"}, func(ctx context.Context, c *settings.Config) error {
 		return d.newCompactor(c).Run(ctx)
 	})
 }
@@ -118,12 +119,12 @@ func (d *Daemon) newCompactor(c *settings.Config) *compactor {
 	retention, revisions := c.Retention()
 	return &compactor{
 		retention: retention, revisions: revisions, revision: d.store.Revision, log: d.log,
-		leading: func() bool { return d.node.Status().Leader == d.dir.memberID() && d.machine.Source() == 0 },
+		leading: func() bool { return d.node.Status().Leader == d.dir.MemberID() && d.machine.Source() == 0 },
 		compact: func(ctx context.Context, revision int64) error {
 			ctx, cancel := context.WithTimeout(ctx, d.config().RequestTimeout())
 			defer cancel()
-			command := state.CompactCommand(rootIdentity, &pb.CompactionRequest{Revision: revision})
-			_, err := committed(d.node.Propose(ctx, command))
+			command := state.CompactCommand(cluster.Root, &pb.CompactionRequest{Revision: revision})
+			_, err := cluster.Committed(d.node.Propose(ctx, command))
 			return err
 		},
 	}

@@ -15,7 +15,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -100,7 +102,7 @@ type historyHash struct {
 
 // checkCorruption compares the members' data while this member leads.
 func (d *Daemon) checkCorruption(ctx context.Context) error {
-	return d.runWithSettings(ctx, []string{"hash-interval"}, d.checkCorruptionPeriodically)
+	return d.settings.Run(ctx, []string{"hash-interval"}, d.checkCorruptionPeriodically)
 }
 
 func (d *Daemon) checkCorruptionPeriodically(ctx context.Context, c *settings.Config) error {
@@ -207,7 +209,7 @@ func (c *comparison) skip(ctx context.Context, failed map[uint64]error) {
 		}
 		c.incomplete = true
 		if ctx.Err() == nil && !errors.Is(err, raft.ErrUnreachable) {
-			c.log.Info("member skipped in the corruption check", "member", hexID(id), "cause", err)
+			c.log.Info("member skipped in the corruption check", "member", hexid.Padded(id), "cause", err)
 		}
 	}
 }
@@ -222,9 +224,9 @@ func (d *Daemon) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[ui
 		if id == 0 {
 			message = "data corruption: the members' data differs, and no reliable majority decides; writes are refused until you disarm the CORRUPT alarm"
 		}
-		d.log.Error(message, "member", hexID(id), "hashes", formatHashes(hashes))
-		if _, err := committed(d.node.Propose(ctx, state.AlarmCommand(rootIdentity, alarm, true))); err != nil && ctx.Err() == nil {
-			d.log.Error("cannot raise the CORRUPT alarm; retrying at the next check", "member", hexID(id), "cause", err)
+		d.log.Error(message, "member", hexid.Padded(id), "hashes", formatHashes(hashes))
+		if _, err := cluster.Committed(d.node.Propose(ctx, state.AlarmCommand(cluster.Root, alarm, true))); err != nil && ctx.Err() == nil {
+			d.log.Error("cannot raise the CORRUPT alarm; retrying at the next check", "member", hexid.Padded(id), "cause", err)
 		}
 	}
 }
@@ -232,7 +234,7 @@ func (d *Daemon) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[ui
 func formatHashes(hashes map[uint64]historyHash) []string {
 	var out []string
 	for _, id := range slices.Sorted(maps.Keys(hashes)) {
-		out = append(out, fmt.Sprintf("%s=%08x", hexID(id), hashes[id].hash))
+		out = append(out, fmt.Sprintf("%s=%08x", hexid.Padded(id), hashes[id].hash))
 	}
 	return out
 }
@@ -240,7 +242,7 @@ func formatHashes(hashes map[uint64]historyHash) []string {
 func hexIDs(ids []uint64) []string {
 	var out []string
 	for _, id := range ids {
-		out = append(out, hexID(id))
+		out = append(out, hexid.Padded(id))
 	}
 	return out
 }

@@ -24,7 +24,7 @@ func (c *comparison) compareHistories(ctx context.Context) {
 			return c.hashHistory(ctx, member, revision)
 		})
 		for member, hash := range hashes {
-			if own, known := hashes[c.dir.memberID()]; !known || hash.compacted != own.compacted {
+			if own, known := hashes[c.dir.MemberID()]; !known || hash.compacted != own.compacted {
 				failed[member] = kv.ErrCompacted
 			}
 		}

@@ -55,7 +55,7 @@ func (c *comparison) compareSlices(ctx context.Context, cost int64) {
 		var known bool
 		c.confirm(ctx, func() map[uint64]historyHash {
 			responses := c.hashSlice(ctx, slice, min(time.Since(began), maxSliceRetryTime))
-			own, known = responses[c.dir.memberID()]
+			own, known = responses[c.dir.MemberID()]
 			hashes := make(map[uint64]historyHash)
 			for member, r := range responses {
 				hashes[member] = historyHash{hash: r.hash}

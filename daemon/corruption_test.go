@@ -60,7 +60,7 @@ func startThreeComparing(t *testing.T) []*testMember {
 
 func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	members := startThreeComparing(t)
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.memberID() })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })
 	odd := members[at].d
 	members[at].diverge(members[(at+1)%3], "new")
 	var err error
@@ -71,8 +71,8 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 		t.Fatalf("writes go on: %v", err)
 	}
 	alarms, err := members[(at+1)%3].client.AlarmList(testContext(t))
-	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.dir.memberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
-		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.dir.memberID())
+	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].MemberID != odd.dir.MemberID() || alarms.Alarms[0].Alarm != pb.AlarmType_CORRUPT {
+		t.Errorf("alarms %v, %v; member %x differs", alarms, err, odd.dir.MemberID())
 	}
 }
 
@@ -80,7 +80,7 @@ func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
-	corrupt, receiver, intact := leader.d.dir.memberID(), members[1].d.dir.memberID(), members[2].d.dir.memberID()
+	corrupt, receiver, intact := leader.d.dir.MemberID(), members[1].d.dir.MemberID(), members[2].d.dir.MemberID()
 	for _, received := range []uint32{1, 2} {
 		leader.newComparison().confirm(testContext(t), func() map[uint64]historyHash {
 			return map[uint64]historyHash{corrupt: {hash: 2}, receiver: {hash: received}, intact: {hash: 1}}
@@ -117,7 +117,7 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.memberID() })
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.MemberID() })
 		if at < 0 || members[at].d.machine.Format() < sliceFormat {
 			return errors.New("there is none")
 		}
@@ -157,7 +157,7 @@ func (m *testMember) diverge(leader *testMember, key string) {
 	if _, err := leader.client.Txn(testContext(m.t)).If(missing).Then(clientv3.OpPut(key, "for all")).Commit(); err != nil {
 		m.t.Fatal(err)
 	}
-	id := startMember(m.t, o).d.dir.memberID()
+	id := startMember(m.t, o).d.dir.MemberID()
 	testprocess.Eventually(m.t, "the leader reaches the member", func() error {
 		_, err := leader.d.requestHash(testContext(m.t), id, appendSlice([]byte(slicePrefix), kv.Slice{Compacted: leader.d.store.Revision()}))
 		return err
@@ -223,7 +223,7 @@ func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
 // This is the check of a cluster in which older versions may run.
 func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
 	members := startThreeUnchecked(t)
-	for _, want := range [][]uint64{nil, {members[1].d.dir.memberID()}} {
+	for _, want := range [][]uint64{nil, {members[1].d.dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(members[0], "k")
 		}

@@ -21,14 +21,22 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/internal/memory"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/probe"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -76,7 +84,7 @@ type faults struct {
 
 // Daemon is one running member, or the agent of a machine without a member.
 type Daemon struct {
-	active        atomic.Pointer[activeConfig]
+	settings      *live.Settings
 	loadConfig    func() (settings.Config, error)
 	level         *slog.LevelVar
 	log           *slog.Logger
@@ -86,36 +94,35 @@ type Daemon struct {
 	faults        faults
 	probe         probe.Probe // nil outside the simulator
 	steps         probe.Steps
-	startProgress startProgress
+	startProgress systemd.StartProgress
 	goMemLimit    int64  // GOMEMLIMIT
 	memoryBytes   int64  // limit of this member; used only by Open and Run
-	superseded    string // the text of supersededNote; the member then connects to no other
+	superseded    string // the text of datadir.SupersededNote; the member then connects to no other
 	salvagingLog  bool   // set while openRaftForSalvage runs; nothing else applies entries then
 
-	registry       *prometheus.Registry
-	dir            *dataDir
-	disk           *diskReserve
-	disks          *clusterDisks
-	quota          *quota
-	listeners      *listeners
-	store          *kv.Store
-	machine        *state.Machine
-	node           *raft.Node
-	hub            *watch.Hub
-	keeper         *lease.Keeper
-	peers          *peer.Transport // nil: no peer listener
-	incarnations   *incarnations
-	others         *otherClusters
-	pki            *pki.Authority
-	corruption     *corruptionMetrics
-	adminServer    *adminserver.Server
-	server         *api.Server
-	accessLog      *accesslog.Log // nil: none
-	ca             *ca.Server
-	passwords      *auth.Passwords
-	tracerProvider *sdktrace.TracerProvider // nil: tracing is disabled
-	sampler        sampler
-	agent          *agent.Agent // nil: this is a member
+	registry     *prometheus.Registry
+	dir          *datadir.Dir
+	disk         *diskReserve
+	disks        *clusterDisks
+	quota        *quota
+	listeners    *listen.Set
+	store        *kv.Store
+	machine      *state.Machine
+	node         *raft.Node
+	hub          *watch.Hub
+	keeper       *lease.Keeper
+	peers        *peer.Transport // nil: no peer listener
+	incarnations *incarnations
+	others       *otherClusters
+	pki          *pki.Authority
+	corruption   *corruptionMetrics
+	adminServer  *adminserver.Server
+	server       *api.Server
+	accessLog    *accesslog.Log // nil: none
+	ca           *ca.Server
+	passwords    *auth.Passwords
+	tracing      *tracing.Provider
+	agent        *agent.Agent // nil: this is a member
 
 	fatal        chan error      // the first error that stops the member
 	joinLock     sync.Mutex      // held while this machine joins another cluster or logs in
@@ -145,7 +152,7 @@ type Daemon struct {
 func Open(ctx context.Context, o Options) (*Daemon, error) {
 	d := newDaemon(o)
 	signal.Notify(d.sighup, syscall.SIGHUP) // now, because an unhandled SIGHUP ends the process
-	endReport := d.startProgress.report(o.Logger, false)
+	endReport := d.startProgress.Report(o.Logger, false)
 	err := d.runSteps([]step{
 		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
 		{"open the Unix socket", d.openListeners},  // early: clients wait instead of being refused
@@ -166,7 +173,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 
 func newDaemon(o Options) *Daemon {
 	d := &Daemon{
-		loadConfig: o.Reload, level: o.Level, log: o.Logger, version: o.Version,
+		settings: live.New(o.Config), loadConfig: o.Reload, level: o.Level, log: o.Logger, version: o.Version,
 		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout), faults: o.faults, probe: o.Probe, steps: o.Steps,
 		stopTasks: func() {},
 		fatal:     make(chan error, 1), restarts: make(chan restart, 1), snapshotSlot: make(chan struct{}, 1),
@@ -177,19 +184,11 @@ func newDaemon(o Options) *Daemon {
 		d.newestFormat = cmp.Or(o.Probe.NewestFormat(), d.newestFormat)
 	}
 	d.afterRemoval, d.endRemovals = context.WithCancel(context.Background())
-	d.active.Store(&activeConfig{Config: o.Config, replaced: make(chan struct{})})
 	return d
 }
 
-// activeConfig is an immutable configuration. A reload stores the next one, then
-// closes replaced.
-type activeConfig struct {
-	settings.Config
-	replaced chan struct{}
-}
-
 // config returns the active settings, which the caller must not change.
-func (d *Daemon) config() *settings.Config { return &d.active.Load().Config }
+func (d *Daemon) config() *settings.Config { return d.settings.Config() }
 
 type step struct {
 	name string
@@ -198,9 +197,9 @@ type step struct {
 
 func (d *Daemon) runSteps(steps []step) error {
 	for _, s := range steps {
-		d.startProgress.step.Store(&s.name)
+		d.startProgress.SetStep(s.name)
 		if err := s.do(); err != nil {
-			return d.adviseOnFullDisk(fmt.Errorf("%s: %w", s.name, d.adviseOnContent(err)))
+			return d.advisor().OnFullDisk(fmt.Errorf("%s: %w", s.name, d.advisor().OnContent(err)))
 		}
 	}
 	return nil
@@ -213,8 +212,8 @@ func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 	d.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	run, stop := context.WithCancel(context.WithoutCancel(ctx))
 	d.stopTasks = stop
-	d.supervise(run, "unused memory", returnMemory)
-	if d.dir.isAgent {
+	d.supervise(run, "unused memory", memory.ReturnUnused)
+	if d.dir.IsAgent() {
 		return d.startAgent(run)
 	}
 	d.corruption, d.others = newCorruptionMetrics(d.registry), new(otherClusters)
@@ -247,40 +246,40 @@ func (d *Daemon) start(ctx context.Context, mayServe func() error) error {
 }
 
 func (d *Daemon) openDataDir() error {
-	err := checkForeignFiles(d.config())
+	err := datadir.CheckForeignFiles(d.config())
 	if err != nil {
 		return err
 	}
-	if d.dir, err = openDir(d.config().DataDir, d.config().RaftLog); err != nil {
+	if d.dir, err = datadir.Open(d.config().DataDir, d.config().RaftLog); err != nil {
 		return err
 	}
-	if d.disk, err = openDiskReserve(d.dir.path, d.config().ReserveBytes, d.faults.diskSpace, d.log); err != nil {
+	if d.disk, err = openDiskReserve(d.dir.Path(), d.config().ReserveBytes, d.faults.diskSpace, d.log); err != nil {
 		return err
 	}
-	if d.dir.created {
-		d.log.Info("data directory created", "path", d.dir.path,
-			"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
+	if d.dir.Created() {
+		d.log.Info("data directory created", "path", d.dir.Path(),
+			"cluster", hexid.Padded(d.dir.ClusterID()), "member", hexid.Padded(d.dir.MemberID()))
 	}
 	return nil
 }
 
 // checkDataDir reads the notes that decide how the member starts.
 func (d *Daemon) checkDataDir() (err error) {
-	if err := d.dir.checkLogPresent(); err != nil {
+	if err := d.dir.CheckLogPresent(); err != nil {
 		return fmt.Errorf("%w: %w", raft.ErrDamaged, err)
 	}
-	d.superseded, _, err = d.dir.readNote(supersededNote)
+	d.superseded, _, err = d.dir.ReadNote(datadir.SupersededNote)
 	return err
 }
 
 func (d *Daemon) openState() error {
 	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
 	o := kv.Options{
-		Dir: filepath.Join(d.dir.path, "state"), FS: d.faults.state, Space: d.initialStoreSpace(),
-		CacheBytes: cacheBytes(d.memoryBytes), RecordCacheBytes: recordCacheBytes(d.memoryBytes),
+		Dir: filepath.Join(d.dir.Path(), "state"), FS: d.faults.state, Space: d.initialStoreSpace(),
+		CacheBytes: memory.CacheBytes(d.memoryBytes), RecordCacheBytes: memory.RecordCacheBytes(d.memoryBytes),
 		Logger: d.log, Registerer: d.registry, Fatal: d.fail,
 	}
-	if _, total, err := diskSpace(d.dir.path); err == nil {
+	if _, total, err := diskSpace(d.dir.Path()); err == nil {
 		o.TableBytes = tableBytes(total)
 	}
 	if d.faults.kv != nil {
@@ -291,10 +290,10 @@ func (d *Daemon) openState() error {
 	}
 	var err error
 	if d.store, err = kv.Open(o); err != nil {
-		return d.adviseOnDataDir(err)
+		return d.advisor().OnDataDir(err)
 	}
 	if err := state.CheckFormat(d.store, d.newestFormat); err != nil {
-		return d.adviseOnDataDir(err)
+		return d.advisor().OnDataDir(err)
 	}
 	d.quota = newQuota(d.config().QuotaBytes, func() int64 { total, _ := d.store.Size(); return total }, d.log)
 	leases, err := lease.Load(state.LeaseReader(d.store), d.registry)
@@ -305,7 +304,7 @@ func (d *Daemon) openState() error {
 	d.machine = state.New(state.Config{
 		Store: d.store, Leases: leases, Tokens: tokens, MaxFormat: d.newestFormat, Logger: d.log, Fatal: d.failMachine,
 	})
-	d.startProgress.machine.Store(d.machine)
+	d.startProgress.Follow(d.machine)
 	d.keeper = lease.NewKeeper(leases, lease.KeeperOptions{
 		ConfirmLeadership: d.confirmLeadership, Expire: d.proposeExpiry, Checkpoint: d.proposeCheckpoint, Logger: d.log, Registerer: d.registry,
 		CheckpointInterval: d.steps.LeaseCheckpoint,
@@ -318,10 +317,10 @@ func (d *Daemon) checkCluster() error {
 	if err != nil {
 		return err
 	}
-	if cluster != 0 && cluster != d.dir.clusterID() {
+	if cluster != 0 && cluster != d.dir.ClusterID() {
 		return fmt.Errorf("%w: data directory %s: member.json names cluster %s, the state belongs to cluster %s: "+
 			"if cleatd recover was interrupted, run it again",
-			ErrConfig, d.dir.path, hexID(d.dir.clusterID()), hexID(cluster))
+			ErrConfig, d.dir.Path(), hexid.Padded(d.dir.ClusterID()), hexid.Padded(cluster))
 	}
 	return nil
 }
@@ -330,7 +329,7 @@ func (d *Daemon) checkCluster() error {
 func (d *Daemon) startTasks(run context.Context) error {
 	d.hub = watch.NewHub(d.store, watch.Options{Logger: d.log, Registerer: d.registry, PendingBytes: d.steps.PendingBytes})
 	d.supervise(run, "watch", d.hub.Run)
-	d.supervise(run, "status", d.reportStatus)
+	d.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, d.log, d.statusText) })
 	if d.store.Salvaging() || d.superseded != "" {
 		return nil
 	}
@@ -382,7 +381,7 @@ func (d *Daemon) formCluster(ctx context.Context) error {
 	if cluster, err := d.machine.Cluster(); err != nil || cluster != 0 {
 		return err
 	}
-	if _, err := committed(d.node.Propose(ctx, state.FormCommand(d.dir.clusterID()))); err != nil {
+	if _, err := cluster.Committed(d.node.Propose(ctx, state.FormCommand(d.dir.ClusterID()))); err != nil {
 		return err
 	}
 	return d.register(ctx)
@@ -392,6 +391,71 @@ func (d *Daemon) formCluster(ctx context.Context) error {
 // one has joined.
 func (d *Daemon) hasPeers() bool {
 	members := d.node.Members()
-	other := slices.ContainsFunc(members, func(m raft.Member) bool { return m.ID != d.dir.memberID() }) // this one may be removed
-	return other || len(members) == 0 && d.dir.member.Joined != nil
+	other := slices.ContainsFunc(members, func(m raft.Member) bool { return m.ID != d.dir.MemberID() }) // this one may be removed
+	return other || len(members) == 0 && d.dir.Joined() != nil
+}
+
+// withApplyTimeout returns a context that ends when nothing has been applied for
+// startTimeout. A fixed timeout would fail the start of a member with a long log
+// or a large entry.
+func (d *Daemon) withApplyTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		applied := func() [2]uint64 { return [2]uint64{d.machine.AppliedIndex(), d.machine.ApplySteps()} }
+		for last := applied(); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(startTimeout):
+			}
+			now := applied()
+			if now == last {
+				cancel(fmt.Errorf("no entry was applied for %v: %w", startTimeout, context.DeadlineExceeded))
+			}
+			last = now
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
+}
+
+// memoryLimit returns how much memory the process may use, and tells the garbage collector.
+func (d *Daemon) memoryLimit(setting int64) int64 {
+	setGoLimit := debug.SetMemoryLimit
+	if d.probe != nil { // all simulated machines share one runtime
+		setGoLimit = func(int64) int64 { return d.goMemLimit }
+	}
+	return memory.Limit(setting, d.goMemLimit, setGoLimit, d.log)
+}
+
+func (d *Daemon) openListeners() (err error) {
+	d.listeners, err = listen.Open(d.config().Socket, func() string { return d.advertisedWith(d.config()) })
+	return err
+}
+
+func (d *Daemon) openNetworkListeners() error {
+	return d.listeners.Apply(listen.MemberAddresses(d.config(), d.advertisedWith(d.config())))
+}
+
+// advertisedWith returns the host at which others reach this member, "" if none is known.
+func (d *Daemon) advertisedWith(c *settings.Config) string {
+	return cmp.Or(c.Advertise, d.dir.Advertise())
+}
+
+// advisor explains errors with what is known at this moment.
+func (d *Daemon) advisor() diagnosis.Advisor {
+	return diagnosis.Advisor{Path: d.config().DataDir, Dir: d.dir, Standing: d.standing}
+}
+
+func (d *Daemon) standing() diagnosis.Standing {
+	switch {
+	case d.node != nil && d.hasPeers():
+		return diagnosis.InCluster
+	case d.node != nil, d.listeners != nil && d.listeners.PeerAddress() == "" && d.dir.Joined() == nil:
+		return diagnosis.Alone
+	}
+	return diagnosis.Unknown
 }

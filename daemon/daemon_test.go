@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -26,6 +27,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
@@ -368,7 +370,7 @@ func TestCluster_SurvivesRestarts(t *testing.T) {
 	options := make([]Options, len(members))
 	for i, m := range members {
 		options[i] = Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log}
-		options[i].Config.ListenPeer = m.d.listeners.peer()[0].Addr().String() // where the others look
+		options[i].Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	}
 	members[0].shutdown()
 	if _, err := members[1].client.Put(testContext(t), "k", "2"); err != nil {
@@ -423,4 +425,23 @@ func forwardWith(t *testing.T, to string, other func(number int, from, back net.
 		}
 	}()
 	return l
+}
+
+func mkdir(t *testing.T, path string) {
+	t.Helper()
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func write(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
 }

@@ -16,6 +16,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
 )
@@ -52,7 +54,7 @@ func (m *testMember) awaitSnapshot() {
 	m.t.Helper()
 	late := time.After(testTimeout)
 	for {
-		labels, err := filepath.Glob(filepath.Join(m.d.dir.path, "raft", "labels", "*.label"))
+		labels, err := filepath.Glob(filepath.Join(m.d.dir.Path(), "raft", "labels", "*.label"))
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -248,7 +250,7 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 
 func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
 	m := startThree(t)[0]
-	remove := "cleatctl member remove " + hexID(m.d.dir.memberID())
+	remove := "cleatctl member remove " + hexid.Padded(m.d.dir.MemberID())
 	m.d.fail(kv.ErrDamaged)
 	if err := m.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), remove) || strings.Contains(err.Error(), "restore") {
 		t.Errorf("the member exited with %v", err)
@@ -259,7 +261,10 @@ func TestDamage_MemberOfAClusterIsToldToJoinAgain(t *testing.T) {
 func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	want := m.d.dir.member
+	identity := func(d *datadir.Dir) string {
+		return fmt.Sprint(d.ClusterID(), d.MemberID(), d.Joined(), d.Advertise(), d.CheckRaftLog(o.Config.RaftLog))
+	}
+	want := identity(m.d.dir)
 	if err := m.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -279,8 +284,7 @@ func TestDamage_MemberFileIsRefusedOrUnchangedAfterAFlippedBit(t *testing.T) {
 			}
 			continue
 		}
-		got := d.dir.member
-		got.Cluster, got.Member = hexID(d.dir.clusterID()), hexID(d.dir.memberID())
+		got := identity(d.dir)
 		if err := d.Close(); err != nil || got != want {
 			t.Errorf("%s: started as %+v, %v", flipped, got, err)
 		}

@@ -15,6 +15,10 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )
@@ -32,12 +36,12 @@ import (
 // joinOrFound joins the cluster of the members at the addresses, or founds it if this
 // one is the founder. With an empty founder it agrees to no new cluster.
 func (d *Daemon) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
-	if err := d.listeners.open(networkAddresses{peer: d.config().PeerAddress(d.config().Advertise)}); err != nil {
+	if err := d.listeners.Apply(listen.Addresses{Peer: d.config().PeerAddress(d.config().Advertise)}); err != nil {
 		return err
 	}
 	var listeners []net.Listener
-	for _, l := range d.listeners.peer() {
-		listeners = append(listeners, l.borrow())
+	for _, l := range d.listeners.Named(listen.Peer) {
+		listeners = append(listeners, l.Borrow())
 	}
 	stop, err := adminserver.ServeNewcomer(t, founder, listeners...)
 	if err != nil {
@@ -50,8 +54,8 @@ func (d *Daemon) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 // discover asks all members once. The error is Unavailable if this member has to ask
 // again.
 func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
-	own, name := d.peerAddress(), d.config().Name
-	refusedName, _, err := d.dir.readNote(namesakeNote)
+	own, name := d.listeners.PeerAddress(), d.config().Name
+	refusedName, _, err := d.dir.ReadNote(datadir.NamesakeNote)
 	if err != nil {
 		return err
 	}
@@ -69,13 +73,13 @@ func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if err == nil {
 			err = d.joinOneOf(ctx, *token, []string{address})
 		}
-		if err == nil || isDiskFailure(err) {
+		if err == nil || datadir.IsDiskFailure(err) {
 			return err
 		}
 		if status.Code(err) == codes.AlreadyExists {
-			return cmp.Or(d.dir.writeNote(namesakeNote, name), err)
+			return cmp.Or(d.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		if own == founder && d.dir.unused && status.Code(err) != codes.Unavailable {
+		if own == founder && d.dir.Unused() && status.Code(err) != codes.Unavailable {
 			continue // it has founded its cluster already, and leaves it only for one that answers
 		}
 		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
@@ -85,7 +89,7 @@ func (d *Daemon) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		return status.Error(codes.Unavailable, errors.Join(problems...).Error())
 	case founder == "":
 		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
-			"run cleatd recover --force-new-cluster; to give the data up, empty %s", d.dir.pathExceptKept())
+			"run cleatd recover --force-new-cluster; to give the data up, empty %s", d.dir.PathExceptKept())
 	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
 	}
@@ -120,11 +124,11 @@ const lostAfter = 30
 // removeLost removes a member that no longer runs. A namesake is a machine that has seen
 // the member run, and so is another one.
 func (d *Daemon) removeLost(ctx context.Context, m state.Member, namesake bool) error {
-	address, _ := peerHost(m.PeerURLs) // none if another member has displaced it
-	if s, listed := findMember(d.node.Members(), m.ID); listed && address != "" {
+	address, _ := cluster.PeerHost(m.PeerURLs) // none if another member has displaced it
+	if s, listed := cluster.FindMember(d.node.Members(), m.ID); listed && address != "" {
 		address = s.Address // it may have announced a new one
 	}
-	running := m.ID == d.dir.memberID()
+	running := m.ID == d.dir.MemberID()
 	if !running && address != "" {
 		conn, err := d.peers.Dial(ctx, m.ID, address)
 		if running = err == nil; running {
@@ -132,19 +136,19 @@ func (d *Daemon) removeLost(ctx context.Context, m state.Member, namesake bool) 
 		}
 	}
 	if running {
-		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: choose another with --name", hexID(m.ID), address, m.Name)
+		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: choose another with --name", hexid.Padded(m.ID), address, m.Name)
 	}
 	if namesake {
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
-			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexID(m.ID), m.Name)
+			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
 	if wait := lostAfter*d.config().ElectionTimeout - d.incarnations.silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
-			hexID(m.ID), m.Name, wait.Round(time.Second))
+			hexid.Padded(m.ID), m.Name, wait.Round(time.Second))
 	}
-	d.log.Warn("removing a member that a new machine with its name replaces", "member", hexID(m.ID), "name", m.Name)
+	d.log.Warn("removing a member that a new machine with its name replaces", "member", hexid.Padded(m.ID), "name", m.Name)
 	if err := (memberService{d}).Remove(ctx, m.ID); err != nil {
-		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v", hexID(m.ID), err)
+		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v", hexid.Padded(m.ID), err)
 	}
 	return nil
 }

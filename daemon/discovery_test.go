@@ -120,7 +120,7 @@ func TestDiscovery_FoundsOneClusterOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	founder := members[0]
-	id := founder.d.dir.memberID()
+	id := founder.d.dir.MemberID()
 	if err := founder.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func TestDiscovery_RemovedMemberJoinsAgainIfSet(t *testing.T) {
 		m.awaitVoter()
 	}
 	leaver := members[0] // the founder: it must not found another cluster
-	id := leaver.d.dir.memberID()
+	id := leaver.d.dir.MemberID()
 	if _, err := members[1].client.MemberRemove(testContext(t), id); err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
-	lost := members[2].d.dir.memberID()
+	lost := members[2].d.dir.MemberID()
 	must(t, members[2].shutdown(), os.RemoveAll(options[2].Config.DataDir), members[1].shutdown())
 	options[1].Config.ListenPeer, options[2].Config.ListenPeer = options[2].Config.ListenPeer, options[1].Config.ListenPeer
 	startMember(t, options[1])

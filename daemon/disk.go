@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -46,7 +47,7 @@ func openDiskReserve(path string, reserve int64, statfs func(string) (int64, int
 	if statfs == nil {
 		statfs = diskSpace
 	}
-	r := &diskReserve{path: path, statfs: statfs, ballast: ballast(filepath.Join(path, ballastFile)), log: log}
+	r := &diskReserve{path: path, statfs: statfs, ballast: ballast(filepath.Join(path, datadir.BallastFile)), log: log}
 	r.reserve.Store(reserve)
 	r.enough.Store(true)
 	s, err := r.measure()

@@ -15,11 +15,8 @@ import (
 // program that is still writing takes whatever is released.
 type ballast string
 
-const (
-	ballastFile = "raft/ballast"
-	// maxBallast holds a flush and a Pebble compaction in each half.
-	maxBallast = 128 << 20
-)
+// maxBallast holds a flush and a Pebble compaction in each half.
+const maxBallast = 128 << 20
 
 // ballastBytes returns the full size of the ballast for a reserve.
 func ballastBytes(reserve int64) int64 { return min(reserve/2, maxBallast) &^ (1<<16 - 1) }

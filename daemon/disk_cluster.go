@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -155,7 +156,7 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 	case !blocked && len(blocking) > 0:
 		var ids []string
 		for _, id := range blocking {
-			ids = append(ids, hexID(id))
+			ids = append(ids, hexid.Padded(id))
 		}
 		log.Warn("the voters with disk space are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", ids)
 	case blocked && len(blocking) == 0:
@@ -189,7 +190,7 @@ func (d *Daemon) watchDisks(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		self, members := d.dir.memberID(), d.node.Members()
+		self, members := d.dir.MemberID(), d.node.Members()
 		leading := d.node.Status().Leader == self
 		d.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(d.disk.Enough(), d.node.LacksSpace())}))
 		due := time.Since(polled) >= d.steps.DiskPoll
@@ -248,16 +249,16 @@ func (d *Daemon) handOverWhenShort(ctx context.Context) error {
 		if d.disk.Enough() || time.Since(tried) < handOverInterval {
 			return nil
 		}
-		to := d.disks.judge(d.dir.memberID(), d.node.Members()).successor
+		to := d.disks.judge(d.dir.MemberID(), d.node.Members()).successor
 		if to == 0 {
 			return nil
 		}
 		tried = time.Now()
-		d.log.Info("free disk space is below reserve-bytes: transferring leadership", "member", hexID(to))
+		d.log.Info("free disk space is below reserve-bytes: transferring leadership", "member", hexid.Padded(to))
 		transfer, cancel := context.WithTimeout(ctx, handOverInterval)
 		defer cancel()
 		if err := d.node.TransferLeadership(transfer, to); err != nil && ctx.Err() == nil {
-			d.log.Warn("cannot transfer leadership; retrying", "member", hexID(to), "cause", err)
+			d.log.Warn("cannot transfer leadership; retrying", "member", hexid.Padded(to), "cause", err)
 		}
 		return nil
 	})

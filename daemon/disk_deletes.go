@@ -145,7 +145,7 @@ func (d *Daemon) refreshDeleteQuota() {
 	if err != nil {
 		return // watchDisks reports it
 	}
-	room, voters := d.disks.quorumRoom(d.dir.memberID(), own, d.node.Members())
+	room, voters := d.disks.quorumRoom(d.dir.MemberID(), own, d.node.Members())
 	margin := own.forStore().Margin
 	room = max(room-2*margin, 0) // for the log, small deletes and their compactions
 	if size, _ := d.store.Size(); size < room/worstDeleteFactor {

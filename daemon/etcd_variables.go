@@ -5,7 +5,8 @@ package daemon
 import (
 	"fmt"
 
-	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 )
@@ -18,13 +19,11 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 	if variable == "" {
 		return nil
 	}
-	if addresses, err := joinAddresses(c); err != nil || len(addresses) > 0 {
+	if addresses, err := credential.JoinAddresses(c); err != nil || len(addresses) > 0 {
 		return nil // the join reports the error
 	}
-	dir := dataDir{path: c.DataDir}
-	dir.member, _ = readMember(c.DataDir) // the start reports a file that cannot be read
-	dir.isAgent, _ = agent.Exists(dir.agentPath())
-	if !dir.isNew() || dir.joinPending() {
+	dir, _ := datadir.Inspect(c.DataDir) // the start reports a file that cannot be read
+	if !dir.IsNew() || dir.JoinPending() {
 		return nil
 	}
 	reason := "says that this machine belongs to a cluster"

@@ -20,7 +20,7 @@ import (
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (d *Daemon) registerAdmin(r grpc.ServiceRegistrar) {
 	d.adminServer.Register(r)
-	f := &adminserver.Follower{Machine: d.machine, Propose: d.node.Propose, Dir: d.dir.path, Free: d.freeAboveReserve}
+	f := &adminserver.Follower{Machine: d.machine, Propose: d.node.Propose, Dir: d.dir.Path(), Free: d.freeAboveReserve}
 	f.Register(r)
 	d.backupService().Register(r)
 }

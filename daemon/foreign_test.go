@@ -39,27 +39,3 @@ func TestForeignFiles_RefusedWithoutAMember(t *testing.T) {
 		})
 	}
 }
-
-func TestForeignFiles_AcceptedInANewDirectory(t *testing.T) {
-	c := testOptions(t, t.TempDir()).Config
-	c.TokenFile = filepath.Join(c.DataDir, "token")
-	c.AuthToken = "jwt,sign-method=HS256,priv-key=" + filepath.Join(c.DataDir, "keys", "jwt")
-	mkdir(t, c.DataDir)
-	for _, name := range []string{"LOCK", "removed", "member.json.tmp", "member.json.new", "restoring.new", ".bash_history", "cleatd.toml", "token"} {
-		write(t, filepath.Join(c.DataDir, name), "")
-	}
-	for _, name := range []string{"lost+found", "joining", "keys", ".config"} {
-		mkdir(t, filepath.Join(c.DataDir, name))
-	}
-	if err := checkForeignFiles(&c); err != nil {
-		t.Error(err)
-	}
-	write(t, filepath.Join(c.DataDir, "foreign"), "")
-	if err := checkForeignFiles(&c); err == nil {
-		t.Error("a foreign file was accepted")
-	}
-	write(t, filepath.Join(c.DataDir, "member.json"), "")
-	if err := checkForeignFiles(&c); err != nil {
-		t.Errorf("beside a member: %v", err)
-	}
-}

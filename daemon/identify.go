@@ -14,6 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
 )
@@ -28,7 +31,7 @@ func (d *Daemon) identify(ctx context.Context) error {
 	if d.peers == nil {
 		return nil
 	}
-	d.incarnations.confirm(d.dir.memberID(), d.node.Members())
+	d.incarnations.confirm(d.dir.MemberID(), d.node.Members())
 	// Members of older versions that this one cannot reach never tell anything.
 	defer time.AfterFunc(startTimeout, d.incarnations.allowVotes).Stop()
 	tick := time.NewTicker(identifyInterval)
@@ -51,7 +54,7 @@ func (d *Daemon) identifyToAll(ctx context.Context) {
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, m := range d.node.Members() {
-		if m.ID != d.dir.memberID() && !d.incarnations.calledWithin(m.ID, identifyInterval) {
+		if m.ID != d.dir.MemberID() && !d.incarnations.calledWithin(m.ID, identifyInterval) {
 			calls.Go(func() { d.identifyTo(ctx, m) })
 		}
 	}
@@ -83,7 +86,7 @@ func (s peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*ad
 	s.incarnations.noteCall(id)
 	if !s.knowsMember(id) {
 		select {
-		case s.incarnations.strangers <- &admin.OtherCluster{Address: r.Caller.Address, ClusterId: s.dir.clusterID(), MemberId: id, Relation: copiedMember}:
+		case s.incarnations.strangers <- &admin.OtherCluster{Address: r.Caller.Address, ClusterId: s.dir.ClusterID(), MemberId: id, Relation: copiedMember}:
 		default: // it calls again
 		}
 	}
@@ -94,12 +97,12 @@ func (s peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*ad
 // those that it knows of this member.
 func (d *Daemon) learnIncarnations(from uint64, its *admin.Incarnation, own []*admin.Incarnation) {
 	members := d.node.Members()
-	if m, listed := findMember(members, from); !listed || m.Learner {
+	if m, listed := cluster.FindMember(members, from); !listed || m.Learner {
 		its.Term, its.Applied = 0, 0 // a learner may forget: nobody counts on its entries
 	}
 	if d.incarnations.remember(from, its) {
 		d.log.Warn("a second process of a member, or one with outdated data, was started and has ended",
-			"member", hexID(from), "name", d.memberName(from), "address", its.Address, "reason", its.Refused)
+			"member", hexid.Padded(from), "name", d.memberName(from), "address", its.Address, "reason", its.Refused)
 	}
 	reason, older := d.incarnations.judge(own, d.node.Status())
 	if reason != "" {
@@ -132,7 +135,7 @@ func (d *Daemon) checkStrangers(ctx context.Context) error {
 		}
 		if d.others.noteCaller(s, maxProbeInterval) {
 			d.log.Error("a member calls that has this cluster's ID, but was never in it: one side runs on old copies of the disks",
-				"member", hexID(s.MemberId), "address", s.Address)
+				"member", hexid.Padded(s.MemberId), "address", s.Address)
 		}
 		if !d.hasOtherVoters() {
 			d.endIncarnation(outdated, nil)
@@ -142,26 +145,26 @@ func (d *Daemon) checkStrangers(ctx context.Context) error {
 }
 
 func (d *Daemon) hasOtherVoters() bool {
-	return slices.ContainsFunc(d.node.Members(), func(m raft.Member) bool { return !m.Learner && m.ID != d.dir.memberID() })
+	return slices.ContainsFunc(d.node.Members(), func(m raft.Member) bool { return !m.Learner && m.ID != d.dir.MemberID() })
 }
 
 // endIncarnation stops this member, and makes its next starts fail. Older is the
 // incarnation that is the reason, if one is known.
 func (d *Daemon) endIncarnation(reason string, older *admin.Incarnation) {
-	id := hexID(d.dir.memberID())
+	id := hexid.Padded(d.dir.MemberID())
 	if reason == outdated && older != nil && d.answersAt(older.Address) {
 		reason = duplicate
 	}
 	why := fmt.Sprintf("data directory %[1]s lacks entries that member %[2]s has confirmed, because it was restored from a backup or a snapshot, or is an old copy: "+
-		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", d.dir.path, id)
+		"remove the member unless it runs elsewhere (cleatctl member remove %[2]s), then move the directory away and join with a new token", d.dir.Path(), id)
 	if older == nil {
-		why += fmt.Sprintf("; if it has the right data after all, stop the member that the log names, and delete %s", filepath.Join(d.dir.path, outdatedNote))
+		why += fmt.Sprintf("; if it has the right data after all, stop the member that the log names, and delete %s", filepath.Join(d.dir.Path(), datadir.OutdatedNote))
 	}
 	if reason == duplicate {
 		why = fmt.Sprintf("member %s already runs, at %s since %s, so data directory %s is a copy: empty it and join with a new token",
-			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.pathExceptKept())
+			id, older.Address, time.Unix(0, older.Started).Format(time.RFC3339), d.dir.PathExceptKept())
 	}
-	if err := d.dir.writeNote(outdatedNote, why); err != nil {
+	if err := d.dir.WriteNote(datadir.OutdatedNote, why); err != nil {
 		d.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)
 	}
 	d.incarnations.refuse(reason)
@@ -173,6 +176,6 @@ func (d *Daemon) answersAt(address string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), identifyInterval)
 	defer cancel()
 	own, reply := d.incarnations.describe(d.node.Status()), new(admin.IdentifyResponse)
-	err := d.peers.Invoke(ctx, d.dir.memberID(), address, admin.Peer_Identify_FullMethodName, &admin.IdentifyRequest{Caller: own}, reply)
+	err := d.peers.Invoke(ctx, d.dir.MemberID(), address, admin.Peer_Identify_FullMethodName, &admin.IdentifyRequest{Caller: own}, reply)
 	return err == nil && reply.Called.GetId() != own.Id
 }

@@ -11,12 +11,14 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // restartOptions are those of a member that starts again at the same addresses.
 func (m *testMember) restartOptions() Options {
 	o := Options{Config: *m.d.config(), Logger: m.d.log, Level: m.d.level, stopTimeout: testTimeout}
-	o.Config.ListenPeer = m.d.listeners.peer()[0].Addr().String()
+	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String()
 	return o
 }
 
@@ -34,7 +36,7 @@ func (m *testMember) awaitKnown(to ...*testMember) {
 	own := m.d.incarnations.describe(m.d.node.Status())
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		for _, other := range to {
-			known := other.d.incarnations.of(m.d.dir.memberID())
+			known := other.d.incarnations.of(m.d.dir.MemberID())
 			if !slices.ContainsFunc(known, func(k *admin.Incarnation) bool { return k.Id == own.Id && k.Applied >= own.Applied }) {
 				return fmt.Errorf("%s knows %v", other.d.config().Name, known)
 			}
@@ -75,7 +77,7 @@ func expectRefusal(t *testing.T, o Options, want string) {
 func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	members := startThree(t)
 	original, others := members[2], members[:2]
-	id, again := original.d.dir.memberID(), original.restartOptions()
+	id, again := original.d.dir.MemberID(), original.restartOptions()
 	if err := original.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +85,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	copyData(t, again.Config.DataDir, twin.Config.DataDir)
 	original = startMember(t, again)
 	original.awaitKnown(others...)
-	expectRefusal(t, twin, "already runs, at "+original.d.peerAddress())
+	expectRefusal(t, twin, "already runs, at "+original.d.listeners.PeerAddress())
 	for _, m := range others {
 		m.awaitRefused(id, duplicate)
 		if n := m.metric("cleat_refused_starts"); n != 1 {
@@ -102,7 +104,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 
 func TestIdentify_RestoredMemberEnds(t *testing.T) {
 	one, two, three := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two")), startMember(t, advertisedOptions(t, "three"))
-	id, again, saved := one.d.dir.memberID(), one.restartOptions(), shortDir(t)
+	id, again, saved := one.d.dir.MemberID(), one.restartOptions(), shortDir(t)
 	restart := func() {
 		t.Helper()
 		if err := one.shutdown(); err != nil {
@@ -130,7 +132,7 @@ func TestIdentify_RestoredMemberEnds(t *testing.T) {
 	for _, name := range []string{"alone", "joined"} {
 		old := again
 		old.Config.DataDir = saved + "/" + name
-		expectRefusal(t, old, "lacks entries that member "+hexID(id)+" has confirmed")
+		expectRefusal(t, old, "lacks entries that member "+hexid.Padded(id)+" has confirmed")
 	}
 	two.awaitRefused(id, outdated)
 	three.awaitRefused(id, outdated)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -70,7 +71,7 @@ const (
 func newIncarnations(address string) *incarnations {
 	return &incarnations{
 		mayVote: make(chan struct{}), strangers: make(chan *admin.OtherCluster, 1),
-		own:   &admin.Incarnation{Id: newID(), Address: address},
+		own:   &admin.Incarnation{Id: cluster.NewID(), Address: address},
 		clock: time.Now().UnixNano(),
 		known: map[uint64][]*admin.Incarnation{}, informed: map[uint64]bool{}, calls: map[uint64]time.Time{},
 		heard: map[uint64]time.Time{}, opened: time.Now(),

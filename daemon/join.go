@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -18,7 +17,11 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -40,7 +43,7 @@ func (d *Daemon) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 	if err != nil {
 		return nil, err
 	}
-	if d.dir.changesOwner() {
+	if d.dir.ChangesOwner() {
 		return nil, errJoining
 	}
 	next := d.leaveAgent
@@ -62,7 +65,7 @@ func (d *Daemon) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 // failIfReplaced stops the member if a join or a login has failed after its last rename.
 // The next start finishes it, and would move later writes aside.
 func (d *Daemon) failIfReplaced(action string, err error) {
-	if d.dir.changesOwner() {
+	if d.dir.ChangesOwner() {
 		d.fail(fmt.Errorf("%s: %w", action, err))
 	}
 }
@@ -72,12 +75,12 @@ func (d *Daemon) failIfReplaced(action string, err error) {
 func (d *Daemon) checkMayLeaveCluster(ctx context.Context, discard bool) error {
 	leaderless := d.node.Status().Leader == 0 // no leader could remove this member
 	if d.hasPeers() && !(leaderless && discard) {
-		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexID(d.dir.memberID()))
+		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexid.Padded(d.dir.MemberID()))
 		if leaderless {
 			next += "; if that cluster is permanently lost, run the command again with --discard"
 		}
 		return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s: %s",
-			hexID(d.dir.memberID()), hexID(d.dir.clusterID()), next)
+			hexid.Padded(d.dir.MemberID()), hexid.Padded(d.dir.ClusterID()), next)
 	}
 	if discard {
 		return nil
@@ -100,14 +103,15 @@ func parseToken(text string) (pki.Token, error) {
 // requestAdmission asks the member at address for admission to its cluster, and
 // stores the new identity durably. Errors are gRPC statuses that say what to do.
 func (d *Daemon) requestAdmission(ctx context.Context, token pki.Token, address, advertise string) (pki.Admission, error) {
-	if err := os.MkdirAll(d.dir.joinPath(""), 0o700); err != nil {
-		return pki.Admission{}, err
-	}
-	j, err := pki.Join(d.dir.joinPath("pki"), token)
+	pkiDir, err := d.dir.BeginJoin()
 	if err != nil {
 		return pki.Admission{}, err
 	}
-	if j.Credential, err = credential(keyCredential); err != nil {
+	j, err := pki.Join(pkiDir, token)
+	if err != nil {
+		return pki.Admission{}, err
+	}
+	if j.Credential, err = credential.Path(credential.ClusterKey); err != nil {
 		return pki.Admission{}, err
 	}
 	conn, err := adminserver.DialMember(ctx, address, j)
@@ -137,16 +141,14 @@ func (d *Daemon) requestAdmission(ctx context.Context, token pki.Token, address,
 		return pki.Admission{}, err
 	}
 	learner := m.Role == pki.RoleLearner
-	if err := d.dir.writeJoinedMember(memberFile{
-		Format: dirFormat, Cluster: hexID(m.ClusterID), Member: hexID(m.MemberID), RaftLog: d.config().RaftLog,
-		Joined: &joinRecord{Address: address, Learner: learner}, Advertise: advertise,
-	}); err != nil {
+	joined := datadir.JoinRecord{Address: address, Learner: learner}
+	if err := d.dir.WriteJoinedMember(m.ClusterID, m.MemberID, d.config().RaftLog, advertise, joined); err != nil {
 		return pki.Admission{}, err
 	}
 	if err := j.Accept(m); err != nil {
 		return pki.Admission{}, err
 	}
-	d.log.Info("admitted to the cluster", "cluster", hexID(m.ClusterID), "member", hexID(m.MemberID), "learner", learner, "by", address)
+	d.log.Info("admitted to the cluster", "cluster", hexid.Padded(m.ClusterID), "member", hexid.Padded(m.MemberID), "learner", learner, "by", address)
 	return m, nil
 }
 
@@ -181,18 +183,18 @@ func (d *Daemon) admit(ctx context.Context, conn *tls.Conn, j *pki.JoinAttempt, 
 // requestMembership has the cluster add this member after its admission. For a
 // member of long standing it does nothing.
 func (d *Daemon) requestMembership(ctx context.Context) error {
-	j := d.dir.member.Joined
+	j := d.dir.Joined()
 	if j == nil || d.peers == nil {
 		return nil
 	}
 	pause := 50 * time.Millisecond
 	for failures := 0; !d.inMemberList(); {
-		others, _ := joinAddresses(d.config()) // the member that admitted this one may be gone
-		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == d.peerAddress() && a != j.Address })
+		others, _ := credential.JoinAddresses(d.config()) // the member that admitted this one may be gone
+		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == d.listeners.PeerAddress() && a != j.Address })
 		address := others[failures%len(others)]
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
 		err := d.peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
-			Name: d.config().Name, PeerUrls: d.peerURLs(), ClientUrls: d.clientURLs(), Format: d.newestFormat, Learner: j.Learner,
+			Name: d.config().Name, PeerUrls: d.listeners.PeerURLs(), ClientUrls: d.listeners.ClientURLs(), Format: d.newestFormat, Learner: j.Learner,
 		}, new(admin.ArriveResponse))
 		cancel()
 		switch status.Code(err) {
@@ -216,6 +218,6 @@ func (d *Daemon) requestMembership(ctx context.Context) error {
 
 // inMemberList reports whether raft's configuration contains this member.
 func (d *Daemon) inMemberList() bool {
-	_, listed := findMember(d.node.Members(), d.dir.memberID())
+	_, listed := cluster.FindMember(d.node.Members(), d.dir.MemberID())
 	return listed
 }

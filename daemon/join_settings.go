@@ -16,7 +16,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -29,37 +33,37 @@ import (
 // joinAtStart joins a cluster if the member is new or was removed. It refuses a member
 // that may not run.
 func (d *Daemon) joinAtStart(ctx context.Context) error {
-	r, err := d.dir.readRemoval()
+	r, err := d.dir.ReadRemoval()
 	switch {
 	case err != nil:
 		return err
-	case r != nil && (r.Recovering || raft.IsRecovering(filepath.Join(d.dir.path, "raft"))): // older versions do not set Recovering
-		return d.adviseToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
+	case r != nil && (r.Recovering || raft.IsRecovering(filepath.Join(d.dir.Path(), "raft"))): // older versions do not set Recovering
+		return d.advisor().ToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
 	case r != nil:
 		return d.rejoin(ctx, r)
-	case d.dir.isNew():
+	case d.dir.IsNew():
 		return d.joinFromSettings(ctx)
 	}
-	return d.dir.checkOutdated()
+	return d.dir.CheckOutdated()
 }
 
 // joinFromSettings joins the cluster that the settings name, if any. It retries until
 // the cluster admits or refuses the machine.
 func (d *Daemon) joinFromSettings(ctx context.Context) error {
-	addresses, err := joinAddresses(d.config())
+	addresses, err := credential.JoinAddresses(d.config())
 	if err != nil || len(addresses) == 0 {
 		return err
 	}
 	if d.config().TokenFile == "" {
-		t, err := clusterToken(d.config())
+		t, err := credential.ClusterToken(d.config())
 		if err == nil {
 			return d.joinOrFound(ctx, t, addresses, addresses[0])
 		}
-		if !errors.Is(err, errNoClusterToken) {
+		if !errors.Is(err, credential.ErrNoClusterToken) {
 			return err
 		}
 	}
-	token, err := joinToken(d.config(), addresses)
+	token, err := credential.JoinToken(d.config(), addresses)
 	if err != nil {
 		return err
 	}
@@ -68,26 +72,26 @@ func (d *Daemon) joinFromSettings(ctx context.Context) error {
 
 // rejoin makes a removed member a new one, if the settings say so. It also asks the
 // members that it knew, and never founds a cluster.
-func (d *Daemon) rejoin(ctx context.Context, r *removal) error {
+func (d *Daemon) rejoin(ctx context.Context, r *datadir.Removal) error {
 	if d.config().OnRemoval != settings.RejoinOnRemoval {
-		return d.dir.removedError()
+		return d.dir.RemovedError()
 	}
 	var t pki.ClusterToken
-	addresses, err := joinAddresses(d.config())
+	addresses, err := credential.JoinAddresses(d.config())
 	if err == nil {
-		t, err = clusterToken(d.config())
+		t, err = credential.ClusterToken(d.config())
 	}
 	if err == nil && len(addresses) == 0 {
 		err = errors.New("join names no member")
 	}
 	if err != nil {
-		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", d.dir.removedError(), settings.RejoinOnRemoval, err)
+		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", d.dir.RemovedError(), settings.RejoinOnRemoval, err)
 	}
 	if err := d.checkRoomForCopy(); err != nil {
 		return err
 	}
 	d.log.Warn("the cluster has removed this member: joining again as a new one",
-		"cluster", hexID(d.dir.clusterID()), "member", hexID(d.dir.memberID()))
+		"cluster", hexid.Padded(d.dir.ClusterID()), "member", hexid.Padded(d.dir.MemberID()))
 	known := slices.DeleteFunc(r.Addresses, func(a string) bool { return slices.Contains(addresses, a) })
 	return d.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
 }
@@ -96,12 +100,12 @@ func (d *Daemon) rejoin(ctx context.Context, r *removal) error {
 // until the new member has caught up.
 func (d *Daemon) checkRoomForCopy() error {
 	u, err := d.disk.measure()
-	free, need := u.free, treeBytes(filepath.Join(d.dir.path, "state"))+treeBytes(filepath.Join(d.dir.path, "raft")) // with the ballast, as a margin
+	free, need := u.free, d.dir.DataBytes() // with the ballast, as a margin
 	if err != nil || free >= need {
 		return nil
 	}
 	return fmt.Errorf("%w: member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
-		"enlarge the disk, or if the cluster is healthy, empty %s", ErrConfig, hexID(d.dir.memberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), d.dir.pathExceptKept())
+		"enlarge the disk, or if the cluster is healthy, empty %s", ErrConfig, hexid.Padded(d.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), d.dir.PathExceptKept())
 }
 
 // errJoinInstead ends the start of a member that joins another cluster instead.
@@ -110,7 +114,7 @@ var errJoinInstead = errors.New("this member has never stored anything, and join
 // startOrJoin starts the member. One that ran before it got the setting join, and has
 // stored nothing, joins like a new one.
 func (d *Daemon) startOrJoin(ctx context.Context) error {
-	hasRun := !d.dir.isNew()
+	hasRun := !d.dir.IsNew()
 	err := d.start(ctx, func() error {
 		if hasRun && d.canJoinOthers() && d.isUnused(ctx) {
 			return errJoinInstead
@@ -124,13 +128,13 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 	if err := d.shutdownToRestart(ctx, "joining a cluster"); err != nil {
 		return err
 	}
-	d.dir.unused = true
+	d.dir.SetUnused(true)
 	next := step{"join a cluster", func() error { return d.joinFromSettings(ctx) }}
 	if hasAgentToken() {
 		next = step{"log in as an agent", func() error { return d.logInFromCredential(ctx) }}
 	}
 	err = d.runSteps([]step{next})
-	if d.dir.unused = false; err != nil {
+	if d.dir.SetUnused(false); err != nil {
 		return err
 	}
 	return d.start(ctx, nil)
@@ -138,23 +142,23 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 
 // canJoinOthers reports whether the settings have a token and another member.
 func (d *Daemon) canJoinOthers() bool {
-	addresses, _ := joinAddresses(d.config()) // a member that has run starts without them
-	if d.dir.member.Joined != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != d.peerAddress() }) {
+	addresses, _ := credential.JoinAddresses(d.config()) // a member that has run starts without them
+	if d.dir.Joined() != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != d.listeners.PeerAddress() }) {
 		return false
 	}
 	if hasAgentToken() {
 		return true
 	}
-	if _, err := clusterToken(d.config()); err == nil && d.config().TokenFile == "" {
+	if _, err := credential.ClusterToken(d.config()); err == nil && d.config().TokenFile == "" {
 		return true
 	}
-	_, err := joinToken(d.config(), addresses)
-	return err == nil && !slices.Contains(addresses, d.peerAddress())
+	_, err := credential.JoinToken(d.config(), addresses)
+	return err == nil && !slices.Contains(addresses, d.listeners.PeerAddress())
 }
 
 // repeatJoin repeats an attempt to join while its error is Unavailable.
 func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
-	defer d.startProgress.waiting.Store(nil)
+	defer d.startProgress.SetWaiting("")
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()
 	members := strings.Join(addresses, ",")
@@ -162,16 +166,16 @@ func (d *Daemon) repeatJoin(ctx context.Context, addresses []string, attempt fun
 		err := attempt(ctx)
 		switch {
 		case err == nil:
-			return d.dir.open(d.config().RaftLog)
-		case isDiskFailure(err): // the next start finishes or repeats the attempt
-			return d.adviseOnBrokenDisk(err)
+			return d.dir.Reopen(d.config().RaftLog)
+		case datadir.IsDiskFailure(err): // the next start finishes or repeats the attempt
+			return d.advisor().OnBrokenDisk(err)
 		case !rpcerror.Unserved(err):
 			return fmt.Errorf("%w: join %s: %s", ErrConfig, members, status.Convert(err).Message())
 		case !logged:
 			d.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
 		}
-		waiting := oneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
-		d.startProgress.waiting.Store(&waiting)
+		waiting := diagnosis.OneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
+		d.startProgress.SetWaiting(waiting)
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

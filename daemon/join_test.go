@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -43,7 +44,7 @@ func TestJoin_FromSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	two.shutdown()
-	for _, dir := range []string{"raft", "state", startedNote} { // as after a crash before the first entry arrived
+	for _, dir := range []string{"raft", "state", datadir.StartedNote} { // as after a crash before the first entry arrived
 		if err := os.RemoveAll(filepath.Join(o.Config.DataDir, dir)); err != nil {
 			t.Fatal(err)
 		}
@@ -69,7 +70,7 @@ func TestJoin_FromCredentials(t *testing.T) {
 	}
 	two := startMember(t, o)
 	two.awaitVoter()
-	if m := one.list()["two"]; m == nil || m.id != two.d.dir.memberID() {
+	if m := one.list()["two"]; m == nil || m.id != two.d.dir.MemberID() {
 		t.Errorf("it joined as %+v", m)
 	}
 }

@@ -15,10 +15,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 )
 
-// What happens to the data of a former member of this machine (dir_kept.go):
+// What happens to the data of a former member of this machine (package datadir):
 //
 //	it never stored anything                       deleted at once
 //	it followed this cluster until its removal     deleted when this member has caught up
@@ -57,7 +59,7 @@ func (d *Daemon) isUnused(ctx context.Context) bool {
 	if !d.stateIsEmpty() || len(d.machine.Members()) > 1 || d.machine.Source() != 0 || d.existingData(ctx) != "" {
 		return false
 	}
-	others, err := d.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != d.dir.memberID() })
+	others, err := d.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != d.dir.MemberID() })
 	if err != nil || len(others) > 0 {
 		return false
 	}
@@ -75,23 +77,23 @@ func (d *Daemon) stateIsEmpty() bool {
 // an agent. Clients may write until the restart, so it looks at the state again.
 func (d *Daemon) replaceMember(unused bool) func() error {
 	return func() error {
-		d.dir.unused = unused && d.stateIsEmpty()
-		return d.dir.open(d.config().RaftLog)
+		d.dir.SetUnused(unused && d.stateIsEmpty())
+		return d.dir.Reopen(d.config().RaftLog)
 	}
 }
 
 // deleteReplaced deletes the kept directories whose data this member has received from
 // its cluster.
 func (d *Daemon) deleteReplaced(ctx context.Context) error {
-	if err := d.dir.finishDeletions(); err != nil {
+	if err := d.dir.FinishDeletions(); err != nil {
 		d.log.Warn("cannot finish deleting kept data", "cause", err)
 	}
-	for _, name := range d.dir.keptNames() {
-		path := d.dir.keptPath(name)
-		member, receipt := d.dir.keptReceipt(name)
+	for _, name := range d.dir.KeptNames() {
+		path := d.dir.KeptPath(name)
+		member, receipt := d.dir.KeptReceipt(name)
 		if receipt == nil || !d.awaitCaughtUp(ctx) || !d.hasReceipt(member, receipt) {
 			d.log.Warn("the data of a former member is kept", "path", path)
-		} else if err := d.dir.deleteKept(name); err != nil {
+		} else if err := d.dir.DeleteKept(name); err != nil {
 			d.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
 		} else {
 			d.log.Info("this member has caught up: the data of the member that it replaces is deleted", "path", path)
@@ -108,7 +110,7 @@ const receiptBucket = "members/receipts"
 // storeReceipt returns nil if it fails: the removed member then keeps its data.
 func (d *Daemon) storeReceipt(ctx context.Context, member uint64) []byte {
 	receipt := []byte(rand.Text())
-	if _, err := (ledger{d}).Commit(ctx, []pki.Op{{Bucket: receiptBucket, Key: []byte(hexID(member)), Value: receipt}}); err != nil {
+	if _, err := (ledger{d}).Commit(ctx, []pki.Op{{Bucket: receiptBucket, Key: []byte(hexid.Padded(member)), Value: receipt}}); err != nil {
 		return nil
 	}
 	return receipt
@@ -116,7 +118,7 @@ func (d *Daemon) storeReceipt(ctx context.Context, member uint64) []byte {
 
 // receiptOf returns the receipt that this member's state has, or nil.
 func (d *Daemon) receiptOf(member uint64) []byte {
-	receipt, _ := d.machine.LedgerGet(time.Now(), receiptBucket, []byte(hexID(member))) // nil keeps the data
+	receipt, _ := d.machine.LedgerGet(time.Now(), receiptBucket, []byte(hexid.Padded(member))) // nil keeps the data
 	return receipt
 }
 
@@ -129,7 +131,7 @@ func (d *Daemon) hasReceipt(member uint64, receipt []byte) bool {
 // It returns false if ctx ends first.
 func (d *Daemon) awaitCaughtUp(ctx context.Context) bool {
 	for {
-		m, listed := findMember(d.node.Members(), d.dir.memberID())
+		m, listed := cluster.FindMember(d.node.Members(), d.dir.MemberID())
 		record, _ := d.machine.Member(m.ID)
 		if listed && (!m.Learner || record.Learner) && d.node.AwaitReadIndex(ctx) == nil {
 			return true
@@ -145,10 +147,10 @@ func (d *Daemon) awaitCaughtUp(ctx context.Context) bool {
 // keptData describes the kept directories for the status.
 func (d *Daemon) keptData() []*admin.KeptData {
 	var all []*admin.KeptData
-	for _, name := range d.dir.keptNames() {
-		kept := &admin.KeptData{Name: name, Path: d.dir.keptPath(name), Bytes: d.dir.keptBytes(name)}
-		if member, receipt := d.dir.keptReceipt(name); receipt != nil {
-			_, registered := d.machine.Member(d.dir.memberID())
+	for _, name := range d.dir.KeptNames() {
+		kept := &admin.KeptData{Name: name, Path: d.dir.KeptPath(name), Bytes: d.dir.KeptBytes(name)}
+		if member, receipt := d.dir.KeptReceipt(name); receipt != nil {
+			_, registered := d.machine.Member(d.dir.MemberID())
 			kept.Temporary = !registered || d.hasReceipt(member, receipt)
 		}
 		all = append(all, kept)
@@ -158,12 +160,12 @@ func (d *Daemon) keptData() []*admin.KeptData {
 
 // deleteKept deletes a kept directory for an administrator.
 func (d *Daemon) deleteKept(name string) error {
-	if !slices.Contains(d.dir.keptNames(), name) {
+	if !slices.Contains(d.dir.KeptNames(), name) {
 		return status.Errorf(codes.NotFound, "this machine keeps no data with the name %q; cleatctl status shows what it keeps", name)
 	}
-	if err := d.dir.deleteKept(name); err != nil {
+	if err := d.dir.DeleteKept(name); err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
-	d.log.Info("the data of a former member is deleted on request", "path", d.dir.keptPath(name))
+	d.log.Info("the data of a former member is deleted on request", "path", d.dir.KeptPath(name))
 	return nil
 }

@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
@@ -84,7 +86,7 @@ func stopAll(members []*testMember) {
 // remove removes a member and waits until it has ended.
 func (m *testMember) remove(other *testMember) {
 	m.t.Helper()
-	m.removeID(other.d.dir.memberID())
+	m.removeID(other.d.dir.MemberID())
 	if err := other.awaitExit(); !errors.Is(err, ErrConfig) {
 		m.t.Fatalf("the removed member ended with %v", err)
 	}
@@ -155,7 +157,7 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 	following.has("k")
 
 	// Nothing proves that a member that was away has no other history.
-	away := members[2].d.dir.memberID()
+	away := members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	_, err := members[0].client.MemberRemove(testContext(t), away)
 	must(t, err, members[0].shutdown(), following.shutdown()) // or the leader still sends it entries
@@ -209,15 +211,15 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two", "three", "four", "five"))
 	testprocess.Eventually(t, "the last one leads", func() error {
-		return memberService{members[4].d}.MoveLeader(testContext(t), members[4].d.dir.memberID())
+		return memberService{members[4].d}.MoveLeader(testContext(t), members[4].d.dir.MemberID())
 	})
 	var leaving errgroup.Group
 	for _, m := range members[1:] {
 		ctx := testContext(t)
 		leaving.Go(func() error {
 			for {
-				err := memberService{m.d}.Remove(ctx, m.d.dir.memberID())
-				if ctx.Err() != nil || !isAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
+				err := memberService{m.d}.Remove(ctx, m.d.dir.MemberID())
+				if ctx.Err() != nil || !diagnosis.IsAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
 					return err
 				}
 			}
@@ -258,40 +260,6 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 	startMember(t, options[0]).has("k")
 }
 
-// Each prefix of the renames is what a crash can leave.
-func TestDataDir_MoveAsideContinuesAfterACrash(t *testing.T) {
-	t.Parallel()
-	parts := []string{"state", "raft", "pki", "member.json"}
-	for done := range len(parts) + 1 {
-		path := t.TempDir()
-		old := mustOpenDir(t, path)
-		for _, dir := range []string{"state", "raft", "pki", "joining/pki", movingDir} {
-			mkdir(t, filepath.Join(path, dir))
-		}
-		for _, dir := range parts[:3] {
-			write(t, filepath.Join(path, dir, "old"), "")
-		}
-		write(t, old.joinPath("pki/new"), "")
-		must(t, old.writeJoinedMember(memberFile{Format: 1, Cluster: "1", Member: "2", RaftLog: "wal"}), old.Close())
-		for _, part := range parts[:done] {
-			must(t, os.Rename(filepath.Join(path, part), filepath.Join(path, movingDir, part)))
-		}
-		d := mustOpenDir(t, path)
-		names := d.keptNames()
-		if d.memberID() != 2 || len(names) != 1 || !exists(filepath.Join(path, "pki/new")) || exists(filepath.Join(path, "state")) {
-			t.Fatalf("after %d renames: member %v keeps %v", done, d.member, names)
-		}
-		for _, file := range []string{"state/old", "raft/old", "pki/old"} {
-			if !exists(d.keptPath(names[0] + "/" + file)) {
-				t.Errorf("after %d renames: %s is lost", done, file)
-			}
-		}
-		if kept := mustOpenDir(t, d.keptPath(names[0])); kept.member != old.member {
-			t.Errorf("after %d renames: %v is kept", done, kept.member)
-		}
-	}
-}
-
 // Its state was never flushed, so nothing else shows what the member had.
 func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 	t.Parallel()
@@ -301,7 +269,7 @@ func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 		_ = m.shutdown() // the last members cannot transfer leadership
 		lost := []string{"raft", "state"}
 		if i == 0 {
-			lost = append(lost, startedNote) // a founder of an older version
+			lost = append(lost, datadir.StartedNote) // a founder of an older version
 		}
 		for _, name := range lost {
 			must(t, os.RemoveAll(filepath.Join(o.Config.DataDir, name)))

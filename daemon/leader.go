@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -33,9 +34,9 @@ func (d *Daemon) raiseFormat(ctx context.Context) error {
 		changed := d.machine.MembersChanged()
 		var retry <-chan time.Time
 		if next := d.commonFormat(); next > d.machine.Format() {
-			_, err := committed(d.node.Propose(ctx, state.FormatCommand(next)))
+			_, err := cluster.Committed(d.node.Propose(ctx, state.FormatCommand(next)))
 			switch {
-			case err == nil && d.dir.created: // no older version has ever run here
+			case err == nil && d.dir.Created(): // no older version has ever run here
 			case err == nil:
 				d.log.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
 			case ctx.Err() == nil:
@@ -102,7 +103,7 @@ func (d *Daemon) collect(ctx context.Context, now time.Time) error {
 		if err != nil || !due {
 			return err
 		}
-		if _, err := committed(d.node.Propose(ctx, state.LedgerExpireCommand(now, collectBatch))); err != nil {
+		if _, err := cluster.Committed(d.node.Propose(ctx, state.LedgerExpireCommand(now, collectBatch))); err != nil {
 			return err
 		}
 	}

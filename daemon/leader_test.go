@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
@@ -40,7 +41,7 @@ func (m *testMember) createACMEOrder() {
 		m.t.Fatal(err)
 	}
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
-	c := &acme.Client{Key: key, HTTPClient: web, DirectoryURL: "https://" + m.d.listenAddresses().Ca + "/acme/acme/directory"}
+	c := &acme.Client{Key: key, HTTPClient: web, DirectoryURL: "https://" + m.d.listeners.Status().Ca + "/acme/acme/directory"}
 	if _, err := c.Register(testContext(m.t), new(acme.Account), acme.AcceptTOS); err != nil {
 		m.t.Fatal(err)
 	}
@@ -283,7 +284,7 @@ func TestLeaseExpiry_ThousandsOfLeases(t *testing.T) {
 func (m *testMember) restartWithFormat(newest uint32) *testMember {
 	m.t.Helper()
 	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, newestFormat: newest}
-	o.Config.ListenPeer = m.d.listeners.peer()[0].Addr().String() // where the others look
+	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	if err := m.shutdown(); err != nil {
 		m.t.Fatal(err)
 	}
@@ -363,7 +364,7 @@ func TestLeaseKeepAlive_AcrossLeaderChange(t *testing.T) {
 		}
 	}
 	keep()
-	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.memberID()); err != nil {
+	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	keep()
@@ -409,7 +410,7 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 		return []lease.Ref{l.Ref()}
 	}
 	refs, term := leases(), old.d.node.Status().Term
-	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.memberID()); err != nil {
+	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	if err := old.d.proposeExpiry(testContext(t), term, refs); err != nil {

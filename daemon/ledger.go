@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
 )
@@ -52,7 +53,7 @@ func (l ledger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
 			If: ledgerConditions[op.If], Old: op.Old,
 		}
 	}
-	return committed(l.node.Propose(ctx, state.LedgerCommand(time.Now(), plain)))
+	return cluster.Committed(l.node.Propose(ctx, state.LedgerCommand(time.Now(), plain)))
 }
 
 // localLedger gives the CA this member's copy of the ledger, for every handshake

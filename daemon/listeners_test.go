@@ -7,12 +7,11 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -22,16 +21,16 @@ import (
 func TestListeners_MoveToAnOverlappingAddress(t *testing.T) {
 	o := advertisedOptions(t, "one")
 	r := beginReloading(t, o)
-	_, port, err := net.SplitHostPort(r.d.listeners.client()[0].Addr().String())
+	_, port, err := net.SplitHostPort(r.d.listeners.Named(listen.Client)[0].Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, to := range []string{"0.0.0.0:" + port, "127.0.0.1:" + port, "127.0.0.1:0"} {
-		old := r.d.listeners.client()[0].Addr().String()
+		old := r.d.listeners.Named(listen.Client)[0].Addr().String()
 		if o := r.reloadWith(func(c *settings.Config) { c.ListenClient = to }); o.err != nil || len(o.changed) != 1 {
 			t.Fatalf("to %s: %+v", to, o)
 		}
-		now := r.d.listeners.client()[0].Addr().String()
+		now := r.d.listeners.Named(listen.Client)[0].Addr().String()
 		c, err := net.Dial("tcp", now)
 		if err != nil {
 			t.Fatalf("after %s there is no listener at %s: %v", old, now, err)
@@ -57,7 +56,7 @@ func TestListeners_MoveToAnOverlappingAddress(t *testing.T) {
 
 func TestMetricsListener_OpenedMovedAndClosedByReload(t *testing.T) {
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	if r.d.listeners.metrics() != nil {
+	if r.d.listeners.Named(listen.Metrics) != nil {
 		t.Fatal("there is a metrics listener by default")
 	}
 	health := func(address string) error {
@@ -77,15 +76,15 @@ func TestMetricsListener_OpenedMovedAndClosedByReload(t *testing.T) {
 		if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = c.listen }); o.err != nil || len(o.changed) != 1 || o.pending != nil {
 			t.Fatalf("%+v", o)
 		}
-		at := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.metrics()[0].Addr().String()))
+		at := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.Named(listen.Metrics)[0].Addr().String()))
 		if err := r.until(func() error {
 			return errors.Join(health(at), want(strings.Count(r.said.String(), warning), c.warnings))
 		}); err != nil {
 			t.Errorf("at %s: %v", c.listen, err)
 		}
 	}
-	last := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.metrics()[0].Addr().String()))
-	if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = "" }); o.err != nil || r.d.listeners.metrics() != nil {
+	last := net.JoinHostPort("127.0.0.1", portOf(t, r.d.listeners.Named(listen.Metrics)[0].Addr().String()))
+	if o := r.reloadWith(func(s *settings.Config) { s.ListenMetrics = "" }); o.err != nil || r.d.listeners.Named(listen.Metrics) != nil {
 		t.Errorf("%+v", o)
 	}
 	if health(last) == nil {
@@ -103,33 +102,4 @@ func portOf(t *testing.T, address string) string {
 		t.Fatal(err)
 	}
 	return port
-}
-
-func TestListenUnix_ReplacesOnlyStaleSockets(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "run", "cleat.sock")
-	live, err := listenUnix(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := listenUnix(path); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "another process answers") {
-		t.Errorf("a live socket: %v", err)
-	}
-	info, err := os.Stat(path)
-	if err != nil || info.Mode().Perm() != 0o660 {
-		t.Errorf("mode %v, %v", info.Mode(), err)
-	}
-	// A killed daemon closes its listener without unlinking the file.
-	live.(interface{ SetUnlinkOnClose(bool) }).SetUnlinkOnClose(false)
-	if err := live.Close(); err != nil {
-		t.Fatal(err)
-	}
-	again, err := listenUnix(path)
-	if err != nil {
-		t.Fatalf("a dead socket: %v", err)
-	}
-	_ = again.Close()
-	write(t, filepath.Join(filepath.Dir(path), "file"), "precious")
-	if _, err := listenUnix(filepath.Join(filepath.Dir(path), "file")); !errors.Is(err, ErrConfig) {
-		t.Errorf("a file in the way: %v", err)
-	}
 }

@@ -18,6 +18,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -38,7 +40,7 @@ const defaultPeerURL = "https://localhost:2380"
 
 // unknownPeerURL is listed for a member whose address another one has taken over. The
 // name never resolves (RFC 6761).
-func unknownPeerURL(id uint64) string { return "https://" + hexID(id) + ".invalid:2380" }
+func unknownPeerURL(id uint64) string { return "https://" + hexid.Padded(id) + ".invalid:2380" }
 
 // List returns the members as this member knows them.
 func (m memberService) List() []*pb.Member {
@@ -52,7 +54,7 @@ func (m memberService) List() []*pb.Member {
 		learner, known := learners[record.ID]
 		switch {
 		case len(record.PeerURLs) > 0:
-		case len(records) == 1 || m.peers == nil && record.ID == m.dir.memberID():
+		case len(records) == 1 || m.peers == nil && record.ID == m.dir.MemberID():
 			record.PeerURLs = []string{defaultPeerURL}
 		default:
 			record.PeerURLs = []string{unknownPeerURL(record.ID)}
@@ -67,14 +69,14 @@ func (m memberService) List() []*pb.Member {
 
 // Add registers a member that has not started yet.
 func (m memberService) Add(ctx context.Context, peerURLs []string, learner bool) (*pb.Member, error) {
-	if _, err := peerHost(peerURLs); err != nil {
+	if _, err := cluster.PeerHost(peerURLs); err != nil {
 		return nil, err
 	}
 	if err := m.node.AwaitReadIndex(ctx); err != nil {
 		return nil, err
 	}
-	record := state.Member{ID: newID(), PeerURLs: peerURLs, Learner: learner, Unstarted: true}
-	if err := m.propose(ctx, state.MemberAddCommand(rootIdentity, record)); err != nil {
+	record := state.Member{ID: cluster.NewID(), PeerURLs: peerURLs, Learner: learner, Unstarted: true}
+	if err := m.propose(ctx, state.MemberAddCommand(cluster.Root, record)); err != nil {
 		return nil, err
 	}
 	return &pb.Member{ID: record.ID, PeerURLs: peerURLs, IsLearner: learner}, nil
@@ -82,7 +84,7 @@ func (m memberService) Add(ctx context.Context, peerURLs []string, learner bool)
 
 // propose changes the member registry and translates errors into etcd's.
 func (m memberService) propose(ctx context.Context, command []byte) error {
-	_, err := committed(m.node.Propose(ctx, command))
+	_, err := cluster.Committed(m.node.Propose(ctx, command))
 	switch {
 	case errors.Is(err, state.ErrPeerURL):
 		return rpctypes.ErrGRPCPeerURLExist
@@ -110,7 +112,7 @@ func (m memberService) Remove(ctx context.Context, id uint64) error {
 	defer context.AfterFunc(m.afterRemoval, cancel)()
 	err := m.requestRemoval(ctx, id)
 	switch {
-	case id == m.dir.memberID() && m.wasRemoved.Load():
+	case id == m.dir.MemberID() && m.wasRemoved.Load():
 		return nil // the leader's answer cannot reach it any more
 	case errors.Is(err, raft.ErrWrongMember): // this member, or the one that it asked, has just been removed
 		return fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
@@ -124,16 +126,16 @@ func (m memberService) requestRemoval(ctx context.Context, id uint64) error {
 	}
 	_, known := m.machine.Member(id)
 	servers := m.node.Members()
-	at, listed := findMember(servers, id)
+	at, listed := cluster.FindMember(servers, id)
 	switch {
 	case !known && !listed:
 		return rpctypes.ErrGRPCMemberNotFound
 	case !listed: // it has not joined yet
-		return m.propose(ctx, state.MemberRemoveCommand(rootIdentity, id))
+		return m.propose(ctx, state.MemberRemoveCommand(cluster.Root, id))
 	case len(servers) == 1:
 		return errOnlyVoter
 	}
-	if id == m.node.Status().Leader && id != m.dir.memberID() { // a leader of an older version would not
+	if id == m.node.Status().Leader && id != m.dir.MemberID() { // a leader of an older version would not
 		err := m.node.TransferLeadership(ctx, 0)
 		if errors.Is(err, raft.ErrWrongMember) || errors.Is(err, raft.ErrLearnerNotReady) {
 			return rpctypes.ErrGRPCUnhealthy // no other member can lead
@@ -147,15 +149,6 @@ func (m memberService) requestRemoval(ctx context.Context, id uint64) error {
 		return err
 	}
 	return removalError(answer)
-}
-
-func findMember(servers []raft.Member, id uint64) (raft.Member, bool) {
-	for _, s := range servers {
-		if s.ID == id {
-			return s, true
-		}
-	}
-	return raft.Member{}, false
 }
 
 // The answers of the leader to a request for a removal.
@@ -188,10 +181,10 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	id, address := binary.BigEndian.Uint64(request), string(request[8:])
 	d.removalLock.Lock()
 	defer d.removalLock.Unlock()
-	if d.node.Status().Leader != d.dir.memberID() {
+	if d.node.Status().Leader != d.dir.MemberID() {
 		return nil, raft.ErrNoLeader // the caller asks the next leader
 	}
-	if id == d.dir.memberID() {
+	if id == d.dir.MemberID() {
 		return d.handOverOwnRemoval(ctx)
 	}
 	if err := d.markLeaving(ctx, id, true); err != nil {
@@ -218,13 +211,13 @@ func (d *Daemon) answerRemove(ctx context.Context, request []byte) ([]byte, erro
 	err = d.peers.Invoke(attempt, id, address, admin.Peer_Dismiss_FullMethodName, &admin.DismissRequest{Receipt: receipt}, new(admin.DismissResponse))
 	end()
 	if err != nil {
-		d.log.Info("cannot inform the removed member", "member", hexID(id), "cause", err)
+		d.log.Info("cannot inform the removed member", "member", hexid.Padded(id), "cause", err)
 	}
-	if _, err := committed(d.node.Propose(ctx, state.MemberRemoveCommand(rootIdentity, id))); err != nil {
+	if _, err := cluster.Committed(d.node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, id))); err != nil {
 		return nil, err
 	}
 	if err := d.pki.RevokeMember(ctx, id); err != nil {
-		d.log.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexID(id), "cause", err)
+		d.log.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexid.Padded(id), "cause", err)
 	}
 	return []byte{removalDone}, nil
 }
@@ -242,7 +235,7 @@ func (d *Daemon) handOverOwnRemoval(ctx context.Context) ([]byte, error) {
 // markLeaving records that a member's removal has begun, or that it was refused.
 // Members without a record need no mark.
 func (d *Daemon) markLeaving(ctx context.Context, id uint64, leaving bool) error {
-	_, err := committed(d.node.Propose(ctx, state.MemberLeaveCommand(rootIdentity, id, leaving)))
+	_, err := cluster.Committed(d.node.Propose(ctx, state.MemberLeaveCommand(cluster.Root, id, leaving)))
 	if errors.Is(err, state.ErrMemberNotFound) || errors.Is(err, state.ErrMemberRemoved) {
 		return nil
 	}
@@ -253,7 +246,7 @@ func (d *Daemon) markLeaving(ctx context.Context, id uint64, leaving bool) error
 // its settings change; Update is for a member whose registered address is wrong.
 // It takes the address from another member only if this one is reachable there.
 func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string) error {
-	address, err := peerHost(peerURLs)
+	address, err := cluster.PeerHost(peerURLs)
 	if err != nil {
 		return err
 	}
@@ -265,21 +258,21 @@ func (m memberService) Update(ctx context.Context, id uint64, peerURLs []string)
 		return rpctypes.ErrGRPCMemberNotFound
 	}
 	held := slices.ContainsFunc(m.machine.Members(), func(other state.Member) bool {
-		at, _ := peerHost(other.PeerURLs) // the registry compares URLs, and raft their addresses
+		at, _ := cluster.PeerHost(other.PeerURLs) // the registry compares URLs, and raft their addresses
 		return other.ID != id && at == address
 	})
 	if held && !m.reachableAt(ctx, id, address) {
 		return rpctypes.ErrGRPCPeerURLExist
 	}
 	record.PeerURLs = peerURLs
-	err = m.propose(ctx, state.MemberSetCommand(rootIdentity, record))
+	err = m.propose(ctx, state.MemberSetCommand(cluster.Root, record))
 	if errors.Is(err, rpctypes.ErrGRPCPeerURLExist) && m.reachableAt(ctx, id, address) {
 		err = m.propose(ctx, m.claimCommand(record))
 	}
 	if err != nil {
 		return err
 	}
-	if _, listed := findMember(m.node.Members(), id); !listed {
+	if _, listed := cluster.FindMember(m.node.Members(), id); !listed {
 		return nil
 	}
 	err = m.node.SetAddress(ctx, id, address)
@@ -318,7 +311,7 @@ func (m memberService) Promote(ctx context.Context, id uint64) error {
 		return err
 	}
 	_, known := m.machine.Member(id)
-	s, listed := findMember(m.node.Members(), id)
+	s, listed := cluster.FindMember(m.node.Members(), id)
 	switch {
 	case !known:
 		return rpctypes.ErrGRPCMemberNotFound
@@ -335,17 +328,17 @@ func (m memberService) Promote(ctx context.Context, id uint64) error {
 	case err != nil:
 		return err
 	}
-	return m.propose(ctx, state.MemberPromoteCommand(rootIdentity, id))
+	return m.propose(ctx, state.MemberPromoteCommand(cluster.Root, id))
 }
 
 // MoveLeader transfers leadership to a voter.
 func (m memberService) MoveLeader(ctx context.Context, to uint64) error {
-	if s, listed := findMember(m.node.Members(), to); !listed || s.Learner {
+	if s, listed := cluster.FindMember(m.node.Members(), to); !listed || s.Learner {
 		return rpctypes.ErrGRPCBadLeaderTransferee
 	}
 	err := m.node.TransferLeadership(ctx, to)
 	if namesWrongMember(err) {
-		return status.Errorf(codes.FailedPrecondition, "cleat: member %s cannot become the leader, because it does not respond", hexID(to))
+		return status.Errorf(codes.FailedPrecondition, "cleat: member %s cannot become the leader, because it does not respond", hexid.Padded(to))
 	}
 	return err
 }

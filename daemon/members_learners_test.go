@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -45,7 +46,7 @@ func limitedLearners(t *testing.T) Options {
 func TestLearner_OnlyOnePermanentInOlderFormats(t *testing.T) {
 	one, two := startMember(t, limitedLearners(t)), startMember(t, advertisedOptions(t, "two"))
 	invitation := one.invite(&admin.InviteRequest{Learner: true, Uses: 3})
-	learner := hexID(two.join(invitation))
+	learner := hexid.Padded(two.join(invitation))
 
 	three := startMember(t, advertisedOptions(t, "three"))
 	_, err := three.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address})
@@ -82,7 +83,7 @@ func TestLearner_OneOfTwoConcurrentJoinsInOlderFormats(t *testing.T) {
 		}
 	}
 	anew := func(m *testMember) {
-		m.d.restarts <- restart{"joining", func() error { return m.d.dir.open(m.d.config().RaftLog) }}
+		m.d.restarts <- restart{"joining", func() error { return m.d.dir.Reopen(m.d.config().RaftLog) }}
 	}
 	anew(both[0])
 	one.awaitStatus(func(*admin.StatusResponse) error {

@@ -29,6 +29,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -67,7 +70,7 @@ func TestMemberList_SameOnEveryMember(t *testing.T) {
 		for _, other := range members {
 			name := other.d.config().Name
 			m := got[name]
-			if m == nil || m.learner || m.id != first[name].id || !slices.Equal(m.urls, other.d.clientURLs()) || !slices.Equal(m.peer, other.d.peerURLs()) {
+			if m == nil || m.learner || m.id != first[name].id || !slices.Equal(m.urls, other.d.listeners.ClientURLs()) || !slices.Equal(m.peer, other.d.listeners.PeerURLs()) {
 				t.Errorf("%s sees %s as %+v", l.d.config().Name, name, m)
 			}
 		}
@@ -84,7 +87,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 		"remove an unknown member": {func() error { _, err := c.MemberRemove(testContext(t), 7); return err }, rpctypes.ErrMemberNotFound},
 		"remove the last member":   {func() error { _, err := c.MemberRemove(testContext(t), one.list()["one"].id); return err }, rpctypes.ErrMemberNotEnoughStarted},
 		"promote a voter":          {func() error { _, err := c.MemberPromote(testContext(t), one.list()["one"].id); return err }, rpctypes.ErrMemberNotLearner},
-		"a taken URL":              {func() error { _, err := c.MemberAdd(testContext(t), one.d.peerURLs()); return err }, rpctypes.ErrPeerURLExist},
+		"a taken URL":              {func() error { _, err := c.MemberAdd(testContext(t), one.d.listeners.PeerURLs()); return err }, rpctypes.ErrPeerURLExist},
 		"update an unknown member": {func() error { _, err := c.MemberUpdate(testContext(t), 7, []string{"https://x:1"}); return err }, rpctypes.ErrMemberNotFound},
 	} {
 		if err := call.do(); !errors.Is(err, call.want) {
@@ -96,7 +99,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 	if err != nil || !added.Member.IsLearner || len(added.Members) != 2 {
 		t.Fatalf("add: %v, %v", added, err)
 	}
-	if _, err := c.MemberUpdate(testContext(t), added.Member.ID, two.d.peerURLs()); err != nil {
+	if _, err := c.MemberUpdate(testContext(t), added.Member.ID, two.d.listeners.PeerURLs()); err != nil {
 		t.Errorf("update: %v", err)
 	}
 	if _, err := c.MemberPromote(testContext(t), added.Member.ID); !errors.Is(err, rpctypes.ErrMemberLearnerNotReady) {
@@ -143,7 +146,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 
 func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 	members := startThree(t)
-	id := func(m *testMember) uint64 { return m.d.dir.memberID() }
+	id := func(m *testMember) uint64 { return m.d.dir.MemberID() }
 	leader := members[0].d.node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return id(m) == leader })
 	old, next, third := members[at], members[(at+1)%3], members[(at+2)%3]
@@ -178,7 +181,7 @@ func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 	members := startThree(t)
 	removed, left := members[2], members[0]
-	id := removed.d.dir.memberID()
+	id := removed.d.dir.MemberID()
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -205,15 +208,15 @@ func TestMemberRemoval_IsNotUndoneByAnArrival(t *testing.T) {
 		defer m.d.removalLock.Unlock()
 	}
 	removed, left := members[2].d, members[0].d
-	ctx, id := testContext(t), removed.dir.memberID()
+	ctx, id := testContext(t), removed.dir.MemberID()
 	must(t, left.markLeaving(ctx, id, true))
 	must(t, left.node.Remove(ctx, id))
-	request := &admin.ArriveRequest{Name: removed.config().Name, PeerUrls: removed.peerURLs(), ClientUrls: removed.clientURLs(), Format: removed.newestFormat}
-	err := removed.peers.Invoke(ctx, 0, left.peerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
+	request := &admin.ArriveRequest{Name: removed.config().Name, PeerUrls: removed.listeners.PeerURLs(), ClientUrls: removed.listeners.ClientURLs(), Format: removed.newestFormat}
+	err := removed.peers.Invoke(ctx, 0, left.listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
 	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is being removed") {
 		t.Errorf("the arrival returns %v; want Unavailable, because of the removal", err)
 	}
-	if _, listed := findMember(left.node.Members(), id); listed {
+	if _, listed := cluster.FindMember(left.node.Members(), id); listed {
 		t.Errorf("member %x is in the configuration again", id)
 	}
 }
@@ -223,7 +226,7 @@ func TestMemberRemoval_OfItselfIsCompleted(t *testing.T) {
 	log := new(logBuffer)
 	members := startThreeWith(t, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	for _, leaver := range members[1:] {
-		if _, err := leaver.client.MemberRemove(testContext(t), leaver.d.dir.memberID()); err != nil {
+		if _, err := leaver.client.MemberRemove(testContext(t), leaver.d.dir.MemberID()); err != nil {
 			t.Fatal(err)
 		}
 		if err := leaver.awaitExit(); !errors.Is(err, ErrConfig) {
@@ -244,7 +247,7 @@ func TestMemberRemoval_RefusedForTheQuorum(t *testing.T) {
 	if err := down.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	id := members[1].d.dir.memberID()
+	id := members[1].d.dir.MemberID()
 	if _, err := members[0].client.MemberRemove(testContext(t), id); !errors.Is(err, rpctypes.ErrUnhealthy) {
 		t.Errorf("a removal after which one of two votes: %v", err)
 	}
@@ -280,7 +283,7 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 	one, two := startMember(t, o), startMember(t, advertisedOptions(t, "two"))
 	id := two.join(one.invite(&admin.InviteRequest{Learner: true}))
 	options := Options{Config: *two.d.config(), Level: two.d.level, Logger: two.d.log}
-	options.Config.ListenPeer = two.d.listeners.peer()[0].Addr().String()
+	options.Config.ListenPeer = two.d.listeners.Named(listen.Peer)[0].Addr().String()
 	if err := two.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -321,7 +324,7 @@ func leaderFirst(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThree(t)
 	leader := members[0].d.node.Status().Leader
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.dir.memberID() == leader })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.dir.MemberID() == leader })
 	members[0], members[at] = members[at], members[0]
 	return members
 }
@@ -377,7 +380,7 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 			members := leaderFirst(t)
 			known := members[1]
 			c, err := clientv3.New(clientv3.Config{
-				Endpoints: known.d.clientURLs(), TLS: known.issue(), AutoSyncInterval: every,
+				Endpoints: known.d.listeners.ClientURLs(), TLS: known.issue(), AutoSyncInterval: every,
 				DialTimeout: testTimeout, Logger: zap.NewNop(),
 			})
 			if err != nil {
@@ -391,8 +394,8 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 			}
 			known.awaitStatus(func(*admin.StatusResponse) error {
 				for _, m := range members {
-					if !slices.Contains(c.Endpoints(), m.d.clientURLs()[0]) {
-						return fmt.Errorf("it knows %v, not %v", c.Endpoints(), m.d.clientURLs())
+					if !slices.Contains(c.Endpoints(), m.d.listeners.ClientURLs()[0]) {
+						return fmt.Errorf("it knows %v, not %v", c.Endpoints(), m.d.listeners.ClientURLs())
 					}
 				}
 				return nil
@@ -415,7 +418,7 @@ func TestMemberList_ClientFindsOtherMembers(t *testing.T) {
 func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 	members := startThree(t)
 	dead := members[2]
-	id := dead.d.dir.memberID()
+	id := dead.d.dir.MemberID()
 	if err := dead.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -427,7 +430,7 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 	fresh.awaitVoter()
 	for _, l := range []*testMember{members[0], members[1], fresh} {
 		list := l.list()
-		if m := list["three"]; len(list) != 3 || m == nil || m.id == id || m.id != fresh.d.dir.memberID() {
+		if m := list["three"]; len(list) != 3 || m == nil || m.id == id || m.id != fresh.d.dir.MemberID() {
 			t.Errorf("%s knows %v", l.d.config().Name, list)
 		}
 	}
@@ -441,11 +444,11 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 
 func TestMoveLeader_NamesAMemberThatIsDown(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	down := members[2].d.dir.memberID()
+	down := members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	members[0].awaitWrite()
 	err := memberService{members[0].d}.MoveLeader(testContext(t), down)
-	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), hexID(down)) {
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), hexid.Padded(down)) {
 		t.Errorf("got %v; want FailedPrecondition with the member's ID", err)
 	}
 }

@@ -24,7 +24,7 @@ func TestMemberUpdate_DisplacedMemberHoldsNoAddress(t *testing.T) {
 	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
 	id := four.join(one.invite(&admin.InviteRequest{Learner: true}))
 	awaitRegistered(t, one, four)
-	urls := four.d.peerURLs()
+	urls := four.d.listeners.PeerURLs()
 	stopForMove(t, four)
 	if _, err := one.client.MemberUpdate(testContext(t), id, urls); err != nil {
 		t.Errorf("update to its own URL: %v", err)
@@ -68,7 +68,7 @@ func TestMembers_RemovedMeanwhileIsNotFound(t *testing.T) {
 		id := learner.join(members[0].invite(&admin.InviteRequest{Learner: true}))
 		awaitRegistered(t, members[0], members[1], members[2], learner)
 		must(t, learner.shutdown())
-		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.memberID() })]
+		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })]
 		remove := func() {
 			if _, err := members[0].client.MemberRemove(testContext(t), id); err != nil {
 				t.Error(err)

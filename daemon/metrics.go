@@ -7,7 +7,6 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"syscall"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // memberMetrics collects the metrics of the member as a whole, with etcd's names
@@ -62,26 +62,26 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	send := func(d *prometheus.Desc, value float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
-	own := etcdID(m.dir.memberID())
+	own := hexid.Short(m.dir.MemberID())
 	send(descID, 1, own)
 	send(descVersion, 1, version.Version)
 	send(descCluster, 1, version.Cluster(api.ClusterVersion))
 	send(descGo, 1, runtime.Version())
 	send(descBuild, 1, m.version)
 	for _, a := range m.machine.Alarms() {
-		send(descAlarm, 1, etcdID(a.Member), a.Type.String())
+		send(descAlarm, 1, hexid.Short(a.Member), a.Type.String())
 	}
 	if raised, _ := m.ownNoSpaceAlarm(); !raised && !m.disk.Enough() {
 		send(descAlarm, 1, own, pb.AlarmType_NOSPACE.String())
 	}
 	for _, other := range m.node.Members() {
-		if other.ID != m.dir.memberID() {
-			send(descKnown, 1, own, etcdID(other.ID))
+		if other.ID != m.dir.MemberID() {
+			send(descKnown, 1, own, hexid.Short(other.ID))
 		}
 	}
 	refused := map[[2]string]int{{own, duplicate}: 0, {own, outdated}: 0}
 	for _, r := range m.incarnations.recentlyRefused() {
-		refused[[2]string{etcdID(r.Member), r.Reason}]++
+		refused[[2]string{hexid.Short(r.Member), r.Reason}]++
 	}
 	for labels, count := range refused {
 		send(descRefused, float64(count), labels[:]...)
@@ -109,9 +109,6 @@ func (m memberMetrics) files(send func(*prometheus.Desc, float64, ...string)) {
 		send(descFDLimit, float64(limit.Cur))
 	}
 }
-
-// etcdID formats a member ID as etcd does, without leading zeros.
-func etcdID(id uint64) string { return strconv.FormatUint(id, 16) }
 
 func (d *Daemon) registerMetrics() error {
 	if err := d.registry.Register(memberMetrics{d}); err != nil {

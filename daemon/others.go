@@ -14,6 +14,9 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -105,13 +108,13 @@ func (o *otherClusters) list() []*admin.OtherCluster {
 
 // watchOtherClusters probes the addresses where another cluster would matter.
 func (d *Daemon) watchOtherClusters(ctx context.Context) error {
-	recovered, err := d.dir.readRecovery()
+	recovered, err := d.dir.ReadRecovery()
 	if err != nil {
 		return err
 	}
 	p := &prober{Daemon: d, former: recovered.Addresses, seen: map[string]bool{}}
 	for pause := probeInterval; ; pause = min(2*pause, maxProbeInterval) {
-		config := d.active.Load()
+		config := d.settings.Current()
 		addresses, silent := p.addresses(ctx)
 		d.others.retain(addresses)
 		var probes sync.WaitGroup
@@ -125,7 +128,7 @@ func (d *Daemon) watchOtherClusters(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-config.replaced:
+		case <-config.Replaced():
 		case <-time.After(pause):
 		}
 	}
@@ -146,7 +149,7 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 	addresses = map[string]string{}
 	members := p.node.Members()
 	answers := func(m raft.Member) bool {
-		return m.ID == p.dir.memberID() || p.incarnations.heardWithin(m.ID, 2*identifyInterval)
+		return m.ID == p.dir.MemberID() || p.incarnations.heardWithin(m.ID, 2*identifyInterval)
 	}
 	for _, m := range members {
 		p.seen[m.Address], silent = true, silent || !answers(m)
@@ -161,11 +164,11 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 	for _, address := range earlier {
 		addresses[address] = formerMember
 	}
-	join, _ := joinAddresses(p.config()) // a member that has run needs none
+	join, _ := credential.JoinAddresses(p.config()) // a member that has run needs none
 	join = slices.DeleteFunc(slices.Clone(join), func(address string) bool {
 		return slices.ContainsFunc(members, func(m raft.Member) bool { return m.Address == address })
 	})
-	for _, address := range resolveAll(ctx, join, net.DefaultResolver.LookupHost) {
+	for _, address := range listen.ResolveAll(ctx, join, net.DefaultResolver.LookupHost) {
 		addresses[address] = inJoin
 	}
 	for _, m := range members {
@@ -175,7 +178,7 @@ func (p *prober) addresses(ctx context.Context) (addresses map[string]string, si
 	}
 	maps.DeleteFunc(addresses, func(address, _ string) bool {
 		host, _, err := net.SplitHostPort(address)
-		return err != nil || address == p.peerAddress() || strings.HasSuffix(host, ".invalid") // that of a displaced member
+		return err != nil || address == p.listeners.PeerAddress() || strings.HasSuffix(host, ".invalid") // that of a displaced member
 	})
 	return addresses, silent
 }
@@ -187,9 +190,9 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 	cluster, member, _ := adminserver.Probe(attempt, address) // zeros if nobody answers
 	isMember := slices.Contains(p.memberIDs(), member)
 	switch {
-	case cluster == p.dir.clusterID() && p.servesAsCopy(attempt, member, address):
+	case cluster == p.dir.ClusterID() && p.servesAsCopy(attempt, member, address):
 		relation = copiedMember
-	case cluster == 0, cluster == p.dir.clusterID():
+	case cluster == 0, cluster == p.dir.ClusterID():
 		relation = ""
 	case isMember, p.machine.Removed(member):
 		relation = formerMember
@@ -201,7 +204,7 @@ func (p *prober) probe(ctx context.Context, address, relation string) {
 		return
 	}
 	if p.others.set(address, &admin.OtherCluster{Address: address, ClusterId: cluster, MemberId: member, Relation: relation}) {
-		p.log.Error("a second cluster runs where this one is expected; see cleatctl status", "address", address, "cluster", hexID(cluster))
+		p.log.Error("a second cluster runs where this one is expected; see cleatctl status", "address", address, "cluster", hexid.Padded(cluster))
 	}
 	if relation == formerMember && isMember && p.wasRecovered(ctx, member, address) {
 		p.yielding.Do(func() { p.yieldToRecovery(cluster, member, address) })

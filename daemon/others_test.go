@@ -18,6 +18,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -113,7 +115,7 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
-	if err := startMember(t, image).d.checkAdmitted(testContext(t), members[1].d.dir.memberID()); err == nil {
+	if err := startMember(t, image).d.checkAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
@@ -124,7 +126,7 @@ func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
 	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two"))
 	members[0].remove(members[1])
-	p, removed := &prober{Daemon: members[0].d}, members[1].d.dir.memberID()
+	p, removed := &prober{Daemon: members[0].d}, members[1].d.dir.MemberID()
 	testprocess.Eventually(t, "the removal is applied", func() error { return want(p.machine.Removed(removed), true) })
 	synctest.Test(t, func(t *testing.T) {
 		isCopy := func() bool { return p.servesAsCopy(t.Context(), removed, "two:2380") }
@@ -166,7 +168,7 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 	recovered.awaitFinding(doctor.Warning, "told to refuse writes")
 	for _, m := range old {
 		// A member without a leader names the recovery too, before it has yielded.
-		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexID(recovered.d.dir.clusterID())+", so this cluster accepts no more writes")
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.dir.ClusterID())+", so this cluster accepts no more writes")
 	}
 	must(t, recovered.put("new", 10), recovered.shutdown(), old[0].shutdown(), old[1].shutdown())
 
@@ -182,7 +184,7 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 
 	// The administrator chooses the old cluster, as the status says.
 	for i, m := range old {
-		must(t, m.shutdown(), os.Remove(filepath.Join(options[1+i].Config.DataDir, supersededNote)))
+		must(t, m.shutdown(), os.Remove(filepath.Join(options[1+i].Config.DataDir, datadir.SupersededNote)))
 	}
 	must(t, startTogether(t, options[1:])[0].put("later", 10))
 }

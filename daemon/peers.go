@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +17,11 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
@@ -30,18 +34,18 @@ func (d *Daemon) openPeers() {
 		return
 	}
 	join := adminserver.NewJoinServer(d.pki, d.checkAdmission, adminserver.Discovery{
-		Token: func() (pki.ClusterToken, error) { return clusterToken(d.config()) }, Check: d.checkDiscovery,
+		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(d.config()) }, Check: d.checkDiscovery,
 	}, d.log)
-	listeners := make([]net.Listener, 0, len(d.listeners.peer()))
-	for _, l := range d.listeners.peer() {
-		listeners = append(listeners, l.borrow())
+	listeners := make([]net.Listener, 0, len(d.listeners.Named(listen.Peer)))
+	for _, l := range d.listeners.Named(listen.Peer) {
+		listeners = append(listeners, l.Borrow())
 	}
 	d.peers.Start(d.pki, peer.Services{
 		HandleCall:          d.node.HandleCall,
 		HandleCheckpoint:    d.node.ReceiveCheckpoint,
 		RegisterMember:      func(r grpc.ServiceRegistrar) { admin.RegisterPeerServer(r, peerServer{Daemon: d}) },
 		RegisterJoin:        join.Register,
-		OnRefusedConnection: d.auditRefused(listenerPeer),
+		OnRefusedConnection: d.auditRefused(listen.Peer),
 		OnRemoved:           func() { d.onRemoved(nil) },
 		Supersedes:          d.supersedes,
 	}, listeners...)
@@ -61,7 +65,7 @@ func (d *Daemon) checkAdmission(ctx context.Context, r *admin.AdmitRequest, info
 		// not received the answer and retries.
 		if m.Name == r.Name && m.ID != info.Member && !slices.Contains(info.Joined, m.ID) {
 			return status.Errorf(codes.AlreadyExists,
-				"member %[2]s already has the name %[1]q: choose another with --name, or remove that member first", r.Name, hexID(m.ID))
+				"member %[2]s already has the name %[1]q: choose another with --name, or remove that member first", r.Name, hexid.Padded(m.ID))
 		}
 	}
 	limited := info.Role == pki.RoleLearner && d.machine.Format() < state.LearnersFormat
@@ -77,7 +81,7 @@ func (d *Daemon) otherLearners(id uint64) []string {
 	var found []string
 	for _, m := range d.machine.Members() {
 		if m.Learner && m.ID != id {
-			found = append(found, hexID(m.ID))
+			found = append(found, hexid.Padded(m.ID))
 		}
 	}
 	return found
@@ -102,7 +106,7 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	if err != nil {
 		return nil, err
 	}
-	address, err := peerHost(r.PeerUrls)
+	address, err := cluster.PeerHost(r.PeerUrls)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +114,7 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 		return nil, status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	}
 	if s.machine.Removed(id) {
-		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: empty its data directory, and join with a new token", hexID(id))
+		return nil, status.Errorf(codes.PermissionDenied, "member %s was removed from the cluster: empty its data directory, and join with a new token", hexid.Padded(id))
 	}
 	if err := s.checkAdmitted(ctx, id); err != nil {
 		return nil, err
@@ -121,29 +125,29 @@ func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.
 	conn, err := s.peers.Dial(ctx, id, address)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"cannot connect to member %s at %s: %v; correct its advertise setting, or open the port in the firewall", hexID(id), address, err)
+			"cannot connect to member %s at %s: %v; correct its advertise setting, or open the port in the firewall", hexid.Padded(id), address, err)
 	}
 	_ = conn.Close() // nothing was sent
 	m := state.Member{ID: id, Name: r.Name, PeerURLs: r.PeerUrls, ClientURLs: r.ClientUrls, Learner: r.Learner, Format: r.Format}
-	_, err = committed(s.node.Propose(ctx, s.claimCommand(m)))
+	_, err = cluster.Committed(s.node.Propose(ctx, s.claimCommand(m)))
 	switch {
 	case errors.Is(err, state.ErrTooManyLearners):
 		return nil, errTooManyLearners(codes.ResourceExhausted, s.otherLearners(id))
 	case err != nil:
-		return nil, status.Errorf(codes.FailedPrecondition, "member %s: %v", hexID(id), err)
+		return nil, status.Errorf(codes.FailedPrecondition, "member %s: %v", hexid.Padded(id), err)
 	}
 	// A member may change its address before it knows any member but this one.
 	update := s.node.AddLearner
-	current, listed := findMember(s.node.Members(), id)
+	current, listed := cluster.FindMember(s.node.Members(), id)
 	if listed {
 		update = s.node.SetAddress
 	} else if record, known := s.machine.Member(id); !known || record.Leaving {
 		// A member that restarts during its removal does not find itself in its configuration.
-		return nil, status.Errorf(codes.Unavailable, "member %s is being removed from the cluster", hexID(id))
+		return nil, status.Errorf(codes.Unavailable, "member %s is being removed from the cluster", hexid.Padded(id))
 	}
 	if !listed || current.Address != address {
 		if err := update(ctx, id, address); err != nil {
-			return nil, status.Errorf(codes.Unavailable, "cannot add member %s: %v", hexID(id), err)
+			return nil, status.Errorf(codes.Unavailable, "cannot add member %s: %v", hexid.Padded(id), err)
 		}
 	}
 	return s.listMembers(), nil
@@ -160,7 +164,7 @@ func (d *Daemon) checkAdmitted(ctx context.Context, id uint64) error {
 	case err != nil:
 		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
 	case len(issued) == 0:
-		return status.Errorf(codes.FailedPrecondition, "this cluster has no record of admitting member %s: it runs on old copies of its disks, or the admission has expired", hexID(id))
+		return status.Errorf(codes.FailedPrecondition, "this cluster has no record of admitting member %s: it runs on old copies of its disks, or the admission has expired", hexid.Padded(id))
 	}
 	return nil
 }
@@ -189,23 +193,11 @@ func (d *Daemon) listMembers() *admin.ArriveResponse {
 	return reply
 }
 
-// peerHost returns host and port of a member's first peer URL.
-func peerHost(urls []string) (string, error) {
-	if len(urls) == 0 {
-		return "", status.Error(codes.InvalidArgument, "a member needs a peer URL, such as https://HOST:2380")
-	}
-	u, err := url.Parse(urls[0])
-	if err != nil || u.Scheme != "https" || u.Port() == "" {
-		return "", status.Errorf(codes.InvalidArgument, "%q is not a peer URL; use https://HOST:2380", urls[0])
-	}
-	return u.Host, nil
-}
-
 // otherAddresses returns the peer addresses of the members except this one.
 func (d *Daemon) otherAddresses() []string {
 	var addresses []string
 	for _, m := range d.machine.Members() {
-		if address, err := peerHost(m.PeerURLs); err == nil && m.ID != d.dir.memberID() {
+		if address, err := cluster.PeerHost(m.PeerURLs); err == nil && m.ID != d.dir.MemberID() {
 			addresses = append(addresses, address)
 		}
 	}
@@ -221,9 +213,9 @@ func (d *Daemon) onRemoved(receipt []byte) {
 	}
 	if !d.wasRemoved.Swap(true) {
 		if receipt == nil {
-			receipt = d.receiptOf(d.dir.memberID())
+			receipt = d.receiptOf(d.dir.MemberID())
 		}
-		if err := d.dir.noteRemoval(removal{Addresses: d.otherAddresses(), Receipt: receipt}); err != nil {
+		if err := d.dir.NoteRemoval(datadir.Removal{Addresses: d.otherAddresses(), Receipt: receipt}); err != nil {
 			d.log.Warn("cannot record that this member was removed; it asks the others again at the next start", "cause", err)
 		}
 	}
@@ -234,7 +226,7 @@ func (d *Daemon) stopAfterRemoval() {
 	defer time.AfterFunc(2*d.config().ElectionTimeout, d.endRemovals).Stop() // no leader answers them any more
 	d.removalCalls.Lock()
 	defer d.removalCalls.Unlock()
-	d.fail(d.dir.removedError())
+	d.fail(d.dir.RemovedError())
 }
 
 // clusterKeyTimeout bounds the request for a cluster key to one member.
@@ -256,7 +248,7 @@ func (d *Daemon) fetchKey(ctx context.Context, r pki.ClusterKeyRequest) ([]byte,
 	}
 	var refused []error
 	for _, m := range d.node.Members() {
-		if m.ID == d.dir.memberID() {
+		if m.ID == d.dir.MemberID() {
 			continue
 		}
 		reply := new(admin.ClusterKeyResponse)
@@ -266,7 +258,7 @@ func (d *Daemon) fetchKey(ctx context.Context, r pki.ClusterKeyRequest) ([]byte,
 		if err == nil {
 			return reply.Sealed, nil
 		}
-		refused = append(refused, fmt.Errorf("member %s: %s", hexID(m.ID), status.Convert(err).Message()))
+		refused = append(refused, fmt.Errorf("member %s: %s", hexid.Padded(m.ID), status.Convert(err).Message()))
 	}
 	if len(refused) == 0 {
 		return nil, errors.New("there is no other member")
@@ -282,11 +274,11 @@ func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) 
 		return nil, err
 	}
 	if err := s.node.AwaitReadIndex(ctx); err != nil {
-		return nil, status.Errorf(codes.Unavailable, "cannot check whether member %s may have the cluster key: %v", hexID(id), err)
+		return nil, status.Errorf(codes.Unavailable, "cannot check whether member %s may have the cluster key: %v", hexid.Padded(id), err)
 	}
-	if _, listed := findMember(s.node.Members(), id); !listed || s.machine.Removed(id) {
-		s.log.Warn("cluster key requested by a non-member", "member", hexID(id))
-		return nil, status.Errorf(codes.PermissionDenied, "%s is not a member of the cluster", hexID(id))
+	if _, listed := cluster.FindMember(s.node.Members(), id); !listed || s.machine.Removed(id) {
+		s.log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))
+		return nil, status.Errorf(codes.PermissionDenied, "%s is not a member of the cluster", hexid.Padded(id))
 	}
 	sealed, err := s.pki.ShareClusterKey(ctx, id, pki.ClusterKeyRequest{Want: r.Want, Have: r.Have})
 	if err != nil {
@@ -298,4 +290,14 @@ func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) 
 // Status returns this member's status to another member.
 func (s peerServer) Status(_ context.Context, r *admin.StatusRequest) (*admin.StatusResponse, error) {
 	return s.adminServer.OwnStatus(r.Metrics)
+}
+
+// searchAddresses returns where this member or its leader looks for missing members:
+// at the present addresses in join.
+func (d *Daemon) searchAddresses(ctx context.Context) []string {
+	addresses, err := credential.JoinAddresses(d.config())
+	if err != nil {
+		d.log.Debug("cannot search for the other members at the join addresses", "cause", err)
+	}
+	return listen.ResolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
 }

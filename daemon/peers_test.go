@@ -25,7 +25,7 @@ import (
 
 // connect opens an unused connection between two members.
 func (m *testMember) connect(to *testMember) (net.Conn, error) {
-	return m.d.peers.Dial(testContext(m.t), to.d.dir.memberID(), to.d.peerAddress())
+	return m.d.peers.Dial(testContext(m.t), to.d.dir.MemberID(), to.d.listeners.PeerAddress())
 }
 
 // A removed member may not know of its removal, or ignore it. The others close
@@ -51,7 +51,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 	}
 
 	began := time.Now()
-	if _, err := others[0].client.MemberRemove(testContext(t), target.d.dir.memberID()); err != nil {
+	if _, err := others[0].client.MemberRemove(testContext(t), target.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
 	removed := time.Since(began)
@@ -71,7 +71,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 				t.Errorf("%s accepts its connection: %d bytes, %v", other.d.config().Name, n, err)
 			}
 		}
-		_, err := target.d.peers.Call(testContext(t), other.d.dir.memberID(), other.d.peerAddress(), nil)
+		_, err := target.d.peers.Call(testContext(t), other.d.dir.MemberID(), other.d.listeners.PeerAddress(), nil)
 		if !errors.Is(err, raft.ErrUnreachable) {
 			t.Errorf("%s accepts its call: %v", other.d.config().Name, err)
 		}
@@ -127,9 +127,9 @@ func TestPeerListener_AcceptsOnlyItsProtocols(t *testing.T) {
 		"another protocol":                   {[]string{"http/1.1"}, tls.VersionTLS13, "reset|EOF"},
 		"raft's messages in another version": {[]string{"cleat-raft/0"}, tls.VersionTLS13, "no application protocol"},
 	} {
-		config := two.d.pki.PeerDialTLS(one.d.dir.memberID())
+		config := two.d.pki.PeerDialTLS(one.d.dir.MemberID())
 		config.NextProtos, config.MinVersion, config.MaxVersion = c.protocols, tls.VersionTLS12, c.newest
-		switch err := dialTLS(t, one.d.peerAddress(), config); {
+		switch err := dialTLS(t, one.d.listeners.PeerAddress(), config); {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
 		case c.want != "" && (err == nil || !regexp.MustCompile(c.want).MatchString(err.Error())):
@@ -161,7 +161,7 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 	members := startThree(t)
 	removed, other := members[2], members[0]
 	o := Options{Config: *removed.d.config(), Logger: removed.d.log, Level: removed.d.level, stopTimeout: testTimeout}
-	id := removed.d.dir.memberID()
+	id := removed.d.dir.MemberID()
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -185,8 +185,8 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	last, removed := members[0], members[1]
-	last.removeID(members[2].d.dir.memberID())
-	last.removeID(removed.d.dir.memberID())
+	last.removeID(members[2].d.dir.MemberID())
+	last.removeID(removed.d.dir.MemberID())
 	o := removed.restartOptions() // the leader usually still delivers the last entry, but need not
 	must(t, removed.shutdown())
 	if err := startMember(t, o).awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "was removed from cluster") {
@@ -198,11 +198,11 @@ func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 // removal. Clients try another member only after Unavailable.
 func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
-	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.memberID() })
+	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })
 	target, other := members[follower], members[(follower+1)%len(members)]
 	client := pb.NewKVClient(target.grpcConn())
 	must(t, target.put("k", 1))
-	must(t, other.d.node.Remove(testContext(t), target.d.dir.memberID()))
+	must(t, other.d.node.Remove(testContext(t), target.d.dir.MemberID()))
 	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a write at the removed member: %v; want Unavailable", err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -147,7 +148,7 @@ func (d *Daemon) watchQuota(ctx context.Context) error {
 // whether the member may disarm it.
 func (d *Daemon) ownNoSpaceAlarm() (raised, transient bool) {
 	for _, a := range d.machine.Alarms() {
-		if a.Type == pb.AlarmType_NOSPACE && a.Member == d.dir.memberID() {
+		if a.Type == pb.AlarmType_NOSPACE && a.Member == d.dir.MemberID() {
 			return true, a.Transient
 		}
 	}
@@ -159,8 +160,8 @@ func (d *Daemon) ownNoSpaceAlarm() (raised, transient bool) {
 func (d *Daemon) setNoSpaceAlarm(ctx context.Context, on bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	alarm := state.Alarm{Type: pb.AlarmType_NOSPACE, Member: d.dir.memberID(), Transient: true}
-	if _, err := committed(d.node.Propose(ctx, state.AlarmCommand(rootIdentity, alarm, on))); err != nil {
+	alarm := state.Alarm{Type: pb.AlarmType_NOSPACE, Member: d.dir.MemberID(), Transient: true}
+	if _, err := cluster.Committed(d.node.Propose(ctx, state.AlarmCommand(cluster.Root, alarm, on))); err != nil {
 		d.log.Debug("cannot change the NOSPACE alarm; retrying", "on", on, "cause", err)
 		return
 	}

@@ -99,7 +99,7 @@ func TestQuota_AlarmStopsWritesOnAllMembers(t *testing.T) {
 		}
 	}
 	alarms, err := two.client.AlarmList(testContext(t))
-	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].Alarm != pb.AlarmType_NOSPACE || alarms.Alarms[0].MemberID != one.d.dir.memberID() {
+	if err != nil || len(alarms.Alarms) != 1 || alarms.Alarms[0].Alarm != pb.AlarmType_NOSPACE || alarms.Alarms[0].MemberID != one.d.dir.MemberID() {
 		t.Fatalf("after %d puts: %v, %v", n, alarms, err)
 	}
 	if s, err := one.client.Status(testContext(t), "unix://"+one.d.config().Socket); err != nil || s.DbSizeQuota != 8<<20 || s.DbSize < 7<<20 || len(s.Errors) != 1 {
@@ -117,7 +117,7 @@ func TestQuota_AlarmStopsWritesOnAllMembers(t *testing.T) {
 		t.Errorf("%v, %v", alarms, err)
 	}
 
-	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: one.d.dir.memberID()}
+	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: one.d.dir.MemberID()}
 	if _, err := pb.NewMaintenanceClient(two.client.ActiveConnection()).Alarm(testContext(t), raise); err != nil {
 		t.Fatal(err)
 	}

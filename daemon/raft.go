@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/peer"
@@ -22,10 +24,10 @@ import (
 
 func (d *Daemon) openRaft() error {
 	c := raft.Config{
-		Dir:             filepath.Join(d.dir.path, "raft"),
-		Member:          d.dir.memberID(),
+		Dir:             filepath.Join(d.dir.Path(), "raft"),
+		Member:          d.dir.MemberID(),
 		LogStore:        d.config().RaftLog,
-		Bootstrap:       d.machine.AppliedIndex() == 0 && d.dir.member.Joined == nil,
+		Bootstrap:       d.machine.AppliedIndex() == 0 && d.dir.Joined() == nil,
 		ElectionTimeout: d.config().ElectionTimeout,
 		HandleRequest:   d.answerRequest,
 		DigestAt:        d.machine.DigestAt,
@@ -34,9 +36,9 @@ func (d *Daemon) openRaft() error {
 		Registerer:      d.registry,
 		Fatal:           func(err error) { d.fail(d.noteDivergence(err)) },
 	}
-	d.incarnations = newIncarnations(d.peerAddress())
+	d.incarnations = newIncarnations(d.listeners.PeerAddress())
 	c.MayVote = d.incarnations.mayVote
-	if address := d.peerAddress(); address != "" && !d.store.Salvaging() && d.superseded == "" {
+	if address := d.listeners.PeerAddress(); address != "" && !d.store.Salvaging() && d.superseded == "" {
 		d.peers = peer.New(d.log, d.registry)
 		c.Network, c.Address = d.peers, address
 	}
@@ -53,18 +55,18 @@ func (d *Daemon) openRaft() error {
 		d.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return d.adviseToFinishRecovery(err, "remove this member there, move the directory away and join again")
+		return d.advisor().ToFinishRecovery(err, "remove this member there, move the directory away and join again")
 	}
 	if err != nil {
-		return d.adviseOnDataDir(err)
+		return d.advisor().OnDataDir(err)
 	}
 	d.incarnations.startAt(d.node.Status())
 	// The log syncs its files but not their directory. Without that, a power loss
 	// could remove a file with acknowledged entries.
-	if err := d.dir.syncLogDir(); err != nil {
+	if err := d.dir.SyncLogDir(); err != nil {
 		return err
 	}
-	if err := d.dir.noteStart(); err != nil && !isDiskFull(err) {
+	if err := d.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}
 	return d.checkSuperseded()
@@ -79,11 +81,11 @@ func (d *Daemon) noteDivergence(err error) error {
 	}
 	// The note names no path, because it is copied with the directory.
 	err = fmt.Errorf("%w; keep a copy of its data directory, run `cleatctl member remove %x` on another member, and join again with an empty one; "+
-		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, d.dir.memberID(), outdatedNote)
-	if failed := d.dir.writeNote(outdatedNote, err.Error()); failed != nil {
+		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, d.dir.MemberID(), datadir.OutdatedNote)
+	if failed := d.dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
 		d.log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
 	}
-	return fmt.Errorf("%w: data directory %s: %w", ErrConfig, d.dir.path, err)
+	return fmt.Errorf("%w: data directory %s: %w", ErrConfig, d.dir.Path(), err)
 }
 
 // The first byte of a request between members that does not go through the log.
@@ -176,24 +178,11 @@ func (d *Daemon) proposeExpiry(ctx context.Context, term uint64, refs []lease.Re
 	if len(refs) == 0 {
 		return postponed
 	}
-	_, err := committed(d.node.Propose(ctx, state.ExpireCommand(term, refs)))
+	_, err := cluster.Committed(d.node.Propose(ctx, state.ExpireCommand(term, refs)))
 	return errors.Join(err, postponed)
 }
 
 func (d *Daemon) proposeCheckpoint(ctx context.Context, term uint64, remaining map[lease.Ref]int64) error {
-	_, err := committed(d.node.Propose(ctx, state.CheckpointCommand(term, remaining)))
+	_, err := cluster.Committed(d.node.Propose(ctx, state.CheckpointCommand(term, remaining)))
 	return err
-}
-
-// committed reads the result of a command that returns no data. It returns false
-// if a condition of a ledger command did not hold.
-func committed(result []byte, err error) (bool, error) {
-	if err != nil {
-		return false, err
-	}
-	_, err = state.ParseResult(result)
-	if errors.Is(err, state.ErrConflict) {
-		return false, nil
-	}
-	return err == nil, err
 }

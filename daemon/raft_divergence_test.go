@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -23,7 +24,7 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 		}
 		return nil
 	})
-	ghost := state.PutCommand(rootIdentity, &pb.PutRequest{Key: []byte("k"), Value: []byte("never committed")})
+	ghost := state.PutCommand(cluster.Root, &pb.PutRequest{Key: []byte("k"), Value: []byte("never committed")})
 	for applied := false; !applied; { // the cluster's own entries may take the index
 		results := odd.d.machine.Apply([]state.Entry{{Index: odd.d.machine.AppliedIndex() + 1, Commands: [][]byte{ghost}}})
 		applied = results[0] != nil

@@ -177,7 +177,7 @@ func TestLearner_ServesAllRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, options := range [][]clientv3.OpOption{nil, {clientv3.WithSerializable()}} { // the linearizable get waits until the member has applied the put
-		if r, err := c.Get(testContext(t), "k", options...); err != nil || len(r.Kvs) != 1 || r.Header.MemberId != two.d.dir.memberID() || r.Header.RaftTerm == 0 {
+		if r, err := c.Get(testContext(t), "k", options...); err != nil || len(r.Kvs) != 1 || r.Header.MemberId != two.d.dir.MemberID() || r.Header.RaftTerm == 0 {
 			t.Errorf("get with %d options: %v, %v", len(options), r, err)
 		}
 	}
@@ -198,7 +198,7 @@ func TestLearner_ServesAllRequests(t *testing.T) {
 	if r, err := txn.Commit(); err != nil || !r.Succeeded {
 		t.Errorf("txn: %v, %v", r, err)
 	}
-	if r, err := c.Status(testContext(t), c.Endpoints()[0]); err != nil || !r.IsLearner || r.Leader != one.d.dir.memberID() || len(r.Errors) != 0 {
+	if r, err := c.Status(testContext(t), c.Endpoints()[0]); err != nil || !r.IsLearner || r.Leader != one.d.dir.MemberID() || len(r.Errors) != 0 {
 		t.Errorf("status: %v, %v", r, err)
 	}
 }
@@ -244,7 +244,7 @@ func TestNoLeader_RequestsEndInTime(t *testing.T) {
 // deadline. The member must end it with etcd's error.
 func (m *testMember) answersWithoutALeader(lease clientv3.LeaseID) {
 	m.t.Helper()
-	conn, id := m.grpcConn(), m.d.dir.memberID()
+	conn, id := m.grpcConn(), m.d.dir.MemberID()
 	kv, leases, members := pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn)
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}
 	closed := "https://" + testprocess.ClosedAddress(m.t) // of a member that is added once there is a leader
@@ -350,7 +350,7 @@ func TestRaftLog_DirectorySyncedBeforeAcknowledgement(t *testing.T) {
 		t.Error("the log's directory was not synced")
 	}
 	data, log := watchDir(t, o.Config.DataDir), watchDir(t, filepath.Join(o.Config.DataDir, "raft"))
-	if err := m.d.dir.syncLogDir(); err != nil {
+	if err := m.d.dir.SyncLogDir(); err != nil {
 		t.Fatal(err)
 	}
 	for _, seen := range []func() (bool, bool){data, log} {

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -19,8 +18,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
-	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -49,11 +50,11 @@ func Recover(o Options) (r RecoverResult, err error) {
 		return r, err
 	}
 	defer func() { err = errors.Join(err, d.dir.Close()) }()
-	if d.dir.isAgent {
-		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, d.dir.path)
+	if d.dir.IsAgent() {
+		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, d.dir.Path())
 	}
-	if !raft.HasFiles(filepath.Join(d.dir.path, "raft")) {
-		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, d.dir.path)
+	if !raft.HasFiles(filepath.Join(d.dir.Path(), "raft")) {
+		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, d.dir.Path())
 	}
 	var recovered RecoverResult
 	err = d.unlessFatal(func() (err error) {
@@ -61,7 +62,7 @@ func Recover(o Options) (r RecoverResult, err error) {
 		return err
 	})
 	if err != nil {
-		return r, d.adviseToRepeat(err)
+		return r, d.advisor().ToRepeat(err)
 	}
 	return recovered, nil
 }
@@ -69,18 +70,12 @@ func Recover(o Options) (r RecoverResult, err error) {
 // ReadLogEnd returns the end of a stopped member's log, by which the member to
 // recover is chosen. It leaves the member as it is.
 func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
-	dir := &dataDir{path: o.Config.DataDir}
-	if _, err := os.Stat(filepath.Join(dir.path, "member.json")); err != nil {
-		return raft.LogEnd{}, err
-	}
-	if dir.lock, err = lockFile(filepath.Join(dir.path, "LOCK")); err != nil {
+	dir, err := datadir.OpenAsIs(o.Config.DataDir, o.Config.RaftLog)
+	if err != nil {
 		return raft.LogEnd{}, err
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
-	if err := dir.load(o.Config.RaftLog); err != nil {
-		return raft.LogEnd{}, err
-	}
-	return raft.ReadLogEnd(raft.Config{Dir: filepath.Join(dir.path, "raft"), Member: dir.memberID(), LogStore: o.Config.RaftLog, Logger: o.Logger})
+	return raft.ReadLogEnd(raft.Config{Dir: filepath.Join(dir.Path(), "raft"), Member: dir.MemberID(), LogStore: o.Config.RaftLog, Logger: o.Logger})
 }
 
 // recoverDir recovers the member while only its data directory is open.
@@ -93,11 +88,11 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 		err = errors.Join(err, d.store.Close())
 		d.store = nil
 	}()
-	r.Member = d.dir.memberID()
+	r.Member = d.dir.MemberID()
 	if r.Cluster, err = d.machine.Cluster(); err != nil {
 		return r, err
 	}
-	if r.Cluster == d.dir.clusterID() || r.Cluster == 0 {
+	if r.Cluster == d.dir.ClusterID() || r.Cluster == 0 {
 		err = d.forceNewCluster(&r)
 	} else { // an interrupted recovery has come this far
 		err = raft.FinishRecovery(d.recoveryConfig(), replica.Machine{Machine: d.machine})
@@ -106,21 +101,21 @@ func (d *Daemon) recoverDir() (r RecoverResult, err error) {
 		return r, err
 	}
 	r.Revision = d.store.Revision()
-	if err := d.dir.setCluster(r.Cluster); err != nil {
+	if err := d.dir.SetCluster(r.Cluster); err != nil {
 		return r, err
 	}
 	d.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
-		"cluster", hexID(r.Cluster), "member", hexID(r.Member), "revision", r.Revision, "removed", len(r.Removed))
+		"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member), "revision", r.Revision, "removed", len(r.Removed))
 	return r, nil
 }
 
 func (d *Daemon) forceNewCluster(r *RecoverResult) error {
-	if err := d.dir.suspendRemoval(); err != nil {
+	if err := d.dir.SuspendRemoval(); err != nil {
 		return err
 	}
-	r.Cluster = newID()
+	r.Cluster = cluster.NewID()
 	recorder := &memberRecorder{
-		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.noteRecovery,
+		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.NoteRecovery,
 	}
 	done, err := raft.Recover(d.recoveryConfig(), recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
@@ -134,15 +129,7 @@ func (d *Daemon) forceNewCluster(r *RecoverResult) error {
 }
 
 func (d *Daemon) recoveryConfig() raft.Config {
-	return raft.Config{Dir: filepath.Join(d.dir.path, "raft"), Member: d.dir.memberID(), LogStore: d.config().RaftLog, Logger: d.log}
-}
-
-// adviseToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
-// before one of the two steps.
-func (d *Daemon) adviseToFinishRecovery(err error, instead string) error {
-	return fmt.Errorf("%w: data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
-		"if the old cluster has its majority again, instead %s",
-		ErrConfig, d.dir.path, err, instead)
+	return raft.Config{Dir: filepath.Join(d.dir.Path(), "raft"), Member: d.dir.MemberID(), LogStore: d.config().RaftLog, Logger: d.log}
 }
 
 // memberRecorder notes the members just before a recovery's command removes them.
@@ -168,21 +155,6 @@ func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
 	return r.Machine.Apply(entries)
 }
 
-// setCluster changes the cluster ID in member.json.
-func (d *dataDir) setCluster(cluster uint64) error {
-	m := d.member
-	m.Cluster, m.Joined = hexID(cluster), nil
-	raw, err := json.MarshalIndent(m, "", "\t")
-	if err != nil {
-		return err
-	}
-	if err := durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n')); err != nil {
-		return err
-	}
-	d.member = m
-	return nil
-}
-
 // recoverRunning recovers a running member that has lost its quorum. When it
 // returns, the member restarts as a new cluster.
 func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
@@ -196,7 +168,7 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 	s := d.node.Status()
 	if commits {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexID(s.Leader))
+			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexid.Padded(s.Leader))
 	}
 	end, err := d.node.LogEnd()
 	if err != nil {
@@ -213,11 +185,11 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 		return nil, status.FromContextError(err).Err()
 	}
 	reply := &admin.RecoverResponse{
-		MemberId: d.dir.memberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
+		MemberId: d.dir.MemberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
 		LastTerm: end.Term, LastIndex: end.Index,
 	}
 	for _, m := range d.knownMembers() {
-		if m.ID != d.dir.memberID() {
+		if m.ID != d.dir.MemberID() {
 			record, _ := d.machine.Member(m.ID) // zero if only the log knows the member
 			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: record.Learner})
 		}
@@ -241,9 +213,9 @@ func (d *Daemon) recoverBeforeRestart() error {
 	if err == nil {
 		return nil
 	}
-	err = d.adviseOnContent(cmp.Or(d.takeFatal(), err)) // raft does not know why the machine failed
+	err = d.advisor().OnContent(cmp.Or(d.takeFatal(), err)) // raft does not know why the machine failed
 	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
-		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.path)
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.Path())
 	}
 	return err
 }
@@ -260,7 +232,7 @@ func (d *Daemon) canCommit(ctx context.Context) (bool, error) {
 	defer cancel()
 	before := d.node.Status().Commit
 	for {
-		_, err := d.node.Propose(probe, state.FormCommand(d.dir.clusterID()))
+		_, err := d.node.Propose(probe, state.FormCommand(d.dir.ClusterID()))
 		switch {
 		case err == nil, d.node.Status().Commit > before: // this member may be slow to apply
 			return true, nil
@@ -293,7 +265,7 @@ func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
 	return status.Errorf(codes.FailedPrecondition,
 		"member %s (%s) has a newer log, up to term %d, index %d; this member's ends at term %d, index %d: "+
 			"recover that member, or stop it to recover this one and lose the difference",
-		best.Name, hexID(best.Id), newest.Term, newest.Index, own.Term, own.Index)
+		best.Name, hexid.Padded(best.Id), newest.Term, newest.Index, own.Term, own.Index)
 }
 
 // checkUnreportedLogs is checkNewestLog for reachable members whose status lacks
@@ -320,7 +292,23 @@ func checkUnreportedLogs(ctx context.Context, own raft.LogEnd, members []*admin.
 			"member %s (%s) may have a newer log (%s); this member's ends at term %d, index %d: "+
 				"upgrade that member, so that cleatctl status shows where its log ends, and recover the newest; "+
 				"or stop it to recover this one and lose the difference",
-			m.Name, hexID(m.Id), known, own.Term, own.Index)
+			m.Name, hexid.Padded(m.Id), known, own.Term, own.Index)
 	}
 	return nil
+}
+
+// unlessFatal runs act and returns its error, or the first fatal error. It does
+// not wait for act after a fatal error, because Pebble does not return from one.
+func (d *Daemon) unlessFatal(act func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- act() }()
+	select {
+	case err := <-done:
+		if err == nil {
+			return nil
+		}
+		return cmp.Or(d.takeFatal(), err)
+	case err := <-d.fatal:
+		return err
+	}
 }

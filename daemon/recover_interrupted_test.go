@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -102,7 +103,7 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
 	o := options[1]
-	obstacle := filepath.Join(o.Config.DataDir, recoveredNote)
+	obstacle := filepath.Join(o.Config.DataDir, datadir.RecoveredNote)
 	must(t, os.Mkdir(obstacle, 0o700))
 	if _, err := Recover(o); err == nil || !exists(filepath.Join(o.Config.DataDir, "raft", "recovering")) {
 		t.Fatalf("the recovery was not interrupted: %v", err)
@@ -111,7 +112,7 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 	d, err := Open(testContext(t), o)
 	if err == nil {
 		t.Errorf("it runs as member %x of cluster %x, and the old one is %x; kept: %v",
-			d.dir.memberID(), d.dir.clusterID(), members[0].d.dir.clusterID(), d.dir.keptNames())
+			d.dir.MemberID(), d.dir.ClusterID(), members[0].d.dir.ClusterID(), d.dir.KeptNames())
 		must(t, d.Close())
 	} else if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") {
 		t.Errorf("open: %v", err)

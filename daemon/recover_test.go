@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/raft/logstore"
@@ -53,7 +54,7 @@ func (m *testMember) goesOn(before uint64) {
 func TestRecover_RunningMember(t *testing.T) {
 	members := startThree(t)
 	one, two, three := members[0], members[1], members[2]
-	cluster := three.d.dir.clusterID()
+	cluster := three.d.dir.ClusterID()
 	if _, err := one.client.Put(testContext(t), "k", "v"); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +102,7 @@ func TestRecover_RunningMember(t *testing.T) {
 func TestRecover_StoppedMember(t *testing.T) {
 	members := startThree(t)
 	o := Options{Config: *members[2].d.config(), Level: members[2].d.level, Logger: members[2].d.log}
-	cluster := members[2].d.dir.clusterID()
+	cluster := members[2].d.dir.ClusterID()
 	l, err := members[0].client.Grant(testContext(t), 1000)
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +141,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if err != nil || again.Cluster != r.Cluster || len(again.Removed) != 0 {
 		t.Errorf("recover again: %+v, %v", again, err)
 	}
-	var m memberFile
+	var m struct{ Joined *datadir.JoinRecord }
 	if raw, err := os.ReadFile(file); err != nil || json.Unmarshal(raw, &m) != nil || m.Joined != nil {
 		t.Errorf("member.json %+v, %v", m, err)
 	}
@@ -182,7 +183,7 @@ func TestRecover_DiskFault(t *testing.T) {
 func TestRecover_UnfinishedRecoveryRefusesTheStart(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	cluster := m.d.dir.clusterID()
+	cluster := m.d.dir.ClusterID()
 	if err := errors.Join(m.put("k", 100), m.shutdown()); err != nil {
 		t.Fatal(err)
 	}
@@ -205,15 +206,15 @@ func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
-	address, dir, o := two.d.peerAddress(), one.d.dir, one.restartOptions()
+	address, dir, o := two.d.listeners.PeerAddress(), one.d.dir, one.restartOptions()
 	err := errors.Join(one.put("k", 10), two.shutdown(), one.shutdown(),
-		dir.writeNote(recoveredNote, `{"was_removed":true}`), // by an earlier recovery
-		os.RemoveAll(filepath.Join(dir.path, "state")))       // only the log names the members
+		dir.WriteNote(datadir.RecoveredNote, `{"was_removed":true}`), // by an earlier recovery
+		os.RemoveAll(filepath.Join(dir.Path(), "state")))             // only the log names the members
 	if err != nil {
 		t.Fatal(err)
 	}
 	// Once the state is flushed, the next step fails.
-	obstacle := filepath.Join(dir.path, "raft", "installed")
+	obstacle := filepath.Join(dir.Path(), "raft", "installed")
 	o.faults.state = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if strings.HasSuffix(op.Path, ".sst") {
 			return os.MkdirAll(obstacle, 0o700)
@@ -230,7 +231,7 @@ func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
 	if _, err := Recover(o); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := dir.readRecovery(); err != nil || r.WasRemoved || !slices.Contains(r.Addresses, address) {
+	if r, err := dir.ReadRecovery(); err != nil || r.WasRemoved || !slices.Contains(r.Addresses, address) {
 		t.Errorf("the note is %+v, want the address %s of a cluster that must stop: %v", r, address, err)
 	}
 }
@@ -248,7 +249,7 @@ func copyOptions(t *testing.T, o Options) Options {
 // Both members have crashed, so their revisions say nothing about their logs.
 func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	members := startThree(t)
-	cluster := members[0].d.dir.clusterID()
+	cluster := members[0].d.dir.ClusterID()
 	fourth := startMember(t, advertisedOptions(t, "four")) // two of four are no quorum
 	fourth.join(members[0].invite(&admin.InviteRequest{}))
 	fourth.awaitVoter()
@@ -263,7 +264,7 @@ func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	}
 
 	// The fourth has never flushed its store, so only its log names the others.
-	if err := os.RemoveAll(filepath.Join(fourth.d.dir.path, "state")); err != nil {
+	if err := os.RemoveAll(filepath.Join(fourth.d.dir.Path(), "state")); err != nil {
 		t.Fatal(err)
 	}
 	one, fourth := startMember(t, members[0].restartOptions()), startMember(t, fourth.restartOptions())
@@ -356,7 +357,7 @@ func TestRecover_LeaderThatCannotCommit(t *testing.T) {
 	leader.stopTimeout = defaultStopTimeout                                                // its restart waits that long for the uncommitted entry
 	leader.Config.ElectionTimeout, o.Config.ElectionTimeout = 3*time.Second, 3*time.Second // it keeps leading on a busy machine
 	one, two := startMember(t, leader), startMember(t, o)
-	cluster := one.d.dir.clusterID()
+	cluster := one.d.dir.ClusterID()
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
 	if err := one.put("k", 10); err != nil {

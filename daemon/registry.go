@@ -9,6 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -17,43 +20,41 @@ import (
 // and format. Each member updates its own record; the leader promotes learners
 // and deletes the records of removed members.
 
-var rootIdentity = state.Identity{Root: true, Name: "root"}
-
 // ownRecord returns this member's record as it should be.
 func (d *Daemon) ownRecord() state.Member {
-	return state.Member{ID: d.dir.memberID(), Name: d.config().Name, PeerURLs: d.peerURLs(), ClientURLs: d.clientURLs(), Format: d.newestFormat}
+	return state.Member{ID: d.dir.MemberID(), Name: d.config().Name, PeerURLs: d.listeners.PeerURLs(), ClientURLs: d.listeners.ClientURLs(), Format: d.newestFormat}
 }
 
 // registeredWith reports whether this member's record is up to date, and has the
 // given peer URLs.
 func (d *Daemon) registeredWith(peerURLs []string) bool {
-	record, known := d.machine.Member(d.dir.memberID())
+	record, known := d.machine.Member(d.dir.MemberID())
 	self := d.ownRecord()
 	return known && !record.Unstarted && record.Name == self.Name && record.Format == self.Format &&
 		slices.Equal(record.PeerURLs, peerURLs) && slices.Equal(record.ClientURLs, self.ClientURLs)
 }
 
 // registered reports whether this member's record is up to date.
-func (d *Daemon) registered() bool { return d.registeredWith(d.peerURLs()) }
+func (d *Daemon) registered() bool { return d.registeredWith(d.listeners.PeerURLs()) }
 
 // register writes this member's record. It displaces another member from its address
 // once the leader has found this one there.
 func (d *Daemon) register(ctx context.Context) error {
 	self := d.ownRecord()
-	_, taken := committed(d.node.Propose(ctx, state.MemberSetCommand(rootIdentity, self)))
+	_, taken := cluster.Committed(d.node.Propose(ctx, state.MemberSetCommand(cluster.Root, self)))
 	if !errors.Is(taken, state.ErrPeerURL) {
 		return taken
 	}
-	if err := d.node.SetAddress(ctx, self.ID, d.peerAddress()); err != nil {
+	if err := d.node.SetAddress(ctx, self.ID, d.listeners.PeerAddress()); err != nil {
 		return err
 	}
 	if d.machine.Format() >= state.ClaimFormat || d.registeredWith(nil) {
-		_, err := committed(d.node.Propose(ctx, d.claimCommand(self)))
+		_, err := cluster.Committed(d.node.Propose(ctx, d.claimCommand(self)))
 		return err
 	}
 	// Giving up the old URLs resolves a swap, and lets the cluster raise its format.
 	self.PeerURLs = nil
-	_, err := committed(d.node.Propose(ctx, state.MemberSetCommand(rootIdentity, self)))
+	_, err := cluster.Committed(d.node.Propose(ctx, state.MemberSetCommand(cluster.Root, self)))
 	return cmp.Or(err, taken)
 }
 
@@ -61,9 +62,9 @@ func (d *Daemon) register(ctx context.Context) error {
 // at its peer URL. In older formats, it cannot displace another member.
 func (d *Daemon) claimCommand(m state.Member) []byte {
 	if d.machine.Format() < state.ClaimFormat {
-		return state.MemberSetCommand(rootIdentity, m)
+		return state.MemberSetCommand(cluster.Root, m)
 	}
-	return state.MemberClaimCommand(rootIdentity, m)
+	return state.MemberClaimCommand(cluster.Root, m)
 }
 
 // keepRegistered updates this member's record after a start, after a reload, and when
@@ -73,7 +74,7 @@ func (d *Daemon) keepRegistered(ctx context.Context) error {
 	pause := time.NewTicker(time.Second)
 	defer pause.Stop()
 	for logged := false; ; {
-		config := d.active.Load()
+		config := d.settings.Current()
 		attempt, cancel := context.WithTimeout(ctx, startTimeout)
 		err := d.node.AwaitReadIndex(attempt)
 		if err == nil && d.inMemberList() && !d.registered() {
@@ -101,10 +102,10 @@ func (d *Daemon) keepRegistered(ctx context.Context) error {
 // awaitStaleRecord returns true after a reload. It returns false when ctx ends, when
 // this member was displaced, and when a copy of it has overwritten its record. Peer
 // URLs from MemberUpdate stay: they may be where this member will run next.
-func (d *Daemon) awaitStaleRecord(ctx context.Context, config *activeConfig) (reloaded bool) {
+func (d *Daemon) awaitStaleRecord(ctx context.Context, config *live.Version) (reloaded bool) {
 	for {
 		changed := d.machine.MembersChanged()
-		record, known := d.machine.Member(d.dir.memberID())
+		record, known := d.machine.Member(d.dir.MemberID())
 		updated := len(record.PeerURLs) > 0 && d.registeredWith(record.PeerURLs)
 		if known && !updated && !d.registered() {
 			return false
@@ -112,7 +113,7 @@ func (d *Daemon) awaitStaleRecord(ctx context.Context, config *activeConfig) (re
 		select {
 		case <-ctx.Done():
 			return false
-		case <-config.replaced:
+		case <-config.Replaced():
 			return true
 		case <-changed:
 		}
@@ -166,9 +167,9 @@ func (d *Daemon) promoteLearners(ctx context.Context) (done bool) {
 		err := d.node.Promote(ctx, m.ID)
 		switch {
 		case err == nil:
-			d.log.Info("learner promoted to voter", "member", hexID(m.ID), "name", record.Name)
+			d.log.Info("learner promoted to voter", "member", hexid.Padded(m.ID), "name", record.Name)
 		case !errors.Is(err, raft.ErrLearnerNotReady) && ctx.Err() == nil:
-			d.log.Warn("cannot promote a learner; retrying", "member", hexID(m.ID), "cause", err)
+			d.log.Warn("cannot promote a learner; retrying", "member", hexid.Padded(m.ID), "cause", err)
 		}
 	}
 	return done
@@ -188,11 +189,11 @@ func (d *Daemon) finishRemovals(ctx context.Context) (done bool) {
 			continue
 		}
 		done = false
-		if _, listed := findMember(servers, record.ID); listed {
+		if _, listed := cluster.FindMember(servers, record.ID); listed {
 			continue
 		}
-		if _, err := committed(d.node.Propose(ctx, state.MemberRemoveCommand(rootIdentity, record.ID))); err != nil && ctx.Err() == nil {
-			d.log.Warn("cannot delete the record of a removed member; retrying", "member", hexID(record.ID), "cause", err)
+		if _, err := cluster.Committed(d.node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, record.ID))); err != nil && ctx.Err() == nil {
+			d.log.Warn("cannot delete the record of a removed member; retrying", "member", hexid.Padded(record.ID), "cause", err)
 		}
 	}
 	return done
@@ -202,15 +203,15 @@ func (d *Daemon) finishRemovals(ctx context.Context) (done bool) {
 // good. A member's arrival can overlap with its removal, and add it again.
 func (d *Daemon) evictRemoved(ctx context.Context) {
 	for _, m := range d.node.Members() {
-		if m.ID == d.dir.memberID() || !d.machine.Removed(m.ID) {
+		if m.ID == d.dir.MemberID() || !d.machine.Removed(m.ID) {
 			continue
 		}
 		err := d.node.Remove(ctx, m.ID)
 		switch {
 		case err == nil:
-			d.log.Info("removed member evicted from raft's configuration", "member", hexID(m.ID))
+			d.log.Info("removed member evicted from raft's configuration", "member", hexid.Padded(m.ID))
 		case !errors.Is(err, raft.ErrQuorumLoss) && ctx.Err() == nil:
-			d.log.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexID(m.ID), "cause", err)
+			d.log.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexid.Padded(m.ID), "cause", err)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
@@ -57,8 +58,8 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 			for _, m := range members {
 				own := m.d.ownRecord()
 				record, _ := at.d.machine.Member(own.ID)
-				s, _ := findMember(at.d.node.Members(), own.ID)
-				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.peerAddress() {
+				s, _ := cluster.FindMember(at.d.node.Members(), own.ID)
+				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.listeners.PeerAddress() {
 					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.config().Name, record, s.Address, own)
 				}
 			}
@@ -104,7 +105,7 @@ func TestRegistry_AllMembersRotateAddresses(t *testing.T) {
 func TestRegistry_AllAddressesChange(t *testing.T) {
 	o := stopForMove(t, startMovable(t, state.Format)...)
 	stranger := startMember(t, advertisedOptions(t, "stranger"))
-	join := []string{stranger.d.peerAddress()}
+	join := []string{stranger.d.listeners.PeerAddress()}
 	for i := range o {
 		o[i].Config.ListenPeer = testprocess.FreeAddress(t, 24_000)
 		join = append(join, o[i].Config.ListenPeer)
@@ -122,7 +123,7 @@ func TestRegistry_AllAddressesChange(t *testing.T) {
 
 func TestRegistry_NewMemberDisplacesOneThatIsDown(t *testing.T) {
 	members := startMovable(t, state.Format)
-	one, id := members[0], members[2].d.dir.memberID()
+	one, id := members[0], members[2].d.dir.MemberID()
 	down := stopForMove(t, members[2])[0]
 	one.awaitWrite()
 	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
@@ -146,7 +147,7 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 	members := startMovable(t, state.Format)
 	one, four := members[0], startMember(t, advertisedOptions(t, "four"))
 	id := four.join(one.invite(&admin.InviteRequest{Learner: true}))
-	urls := members[2].d.peerURLs()
+	urls := members[2].d.listeners.PeerURLs()
 	o := stopForMove(t, four, members[2])
 	one.awaitWrite()
 	if _, err := one.client.MemberUpdate(testContext(t), id, urls); !errors.Is(err, rpctypes.ErrPeerURLExist) {
@@ -171,7 +172,7 @@ func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.d.machine.Format(), state.Format) })
 	record := m.d.ownRecord()
 	record.PeerURLs, record.ClientURLs = []string{"https://127.0.0.1:1"}, []string{"https://127.0.0.1:2"}
-	if _, err := committed(m.d.node.Propose(testContext(t), state.MemberSetCommand(rootIdentity, record))); err != nil {
+	if _, err := cluster.Committed(m.d.node.Propose(testContext(t), state.MemberSetCommand(cluster.Root, record))); err != nil {
 		t.Fatal(err)
 	}
 	awaitRegistered(t, m)
@@ -179,20 +180,20 @@ func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 
 func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	one, id := members[0], members[2].d.dir.memberID()
+	one, id := members[0], members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
-	_, err := committed(one.d.node.Propose(testContext(t), state.MemberRemoveCommand(rootIdentity, id)))
+	_, err := cluster.Committed(one.d.node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
 	must(t, err)
 	one.awaitStatus(func(*admin.StatusResponse) error { return want(slices.Contains(one.d.memberIDs(), id), false) })
 }
 
 func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
 	members := startThreeWith(t, func(*Options) {})
-	one, id := members[0], members[2].d.dir.memberID()
+	one, id := members[0], members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
-	taken := []string{"HTTPS://" + members[1].d.peerAddress()}
+	taken := []string{"HTTPS://" + members[1].d.listeners.PeerAddress()}
 	if _, err := one.client.MemberUpdate(testContext(t), id, taken); !errors.Is(err, rpctypes.ErrPeerURLExist) {
 		t.Errorf("got %v, want %v", err, rpctypes.ErrPeerURLExist)
 	}

@@ -5,14 +5,15 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -36,10 +37,10 @@ type reloadResult struct {
 // reload applies a changed configuration, and reports the result to the log, to
 // systemd and to the caller.
 func (d *Daemon) reload() reloadResult {
-	notifyReloading(d.log, "reloading")
+	systemd.Reloading(d.log, "reloading")
 	r := d.reloadSettings()
 	if r.err != nil {
-		text := oneLine(r.err)
+		text := diagnosis.OneLine(r.err)
 		d.reloadError.Store(&text)
 		d.log.Error("configuration reload failed; the previous configuration stays active", "cause", text)
 	} else {
@@ -52,7 +53,7 @@ func (d *Daemon) reload() reloadResult {
 		}
 		d.log.Info("configuration reloaded", "log_level", d.config().LogLevel, "changed", len(r.changed), "pending", len(r.pending))
 	}
-	notifySystemd(d.log, ready(d.statusText()))
+	systemd.Ready(d.log, d.statusText())
 	return r
 }
 
@@ -74,20 +75,20 @@ func (d *Daemon) reloadSettings() (o reloadResult) {
 		return o
 	}
 	advertised := d.advertisedWith(&next)
-	moves, err := d.listeners.openMoved(networkAddressesOf(&next, advertised))
+	moves, err := d.listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
 	if err != nil {
 		o.err = err
 		return o
 	}
 	accesses, err := d.openAccessLog(&next)
 	if err != nil {
-		abortMoves(moves)
+		listen.AbortMoves(moves)
 		o.err = err
 		return o
 	}
-	install, err := d.pki.PrepareReload(next.CertificateHosts(d.advertisedHost(&next)), next.CertTTL)
+	install, err := d.pki.PrepareReload(next.CertificateHosts(d.listeners.CertificateHost(&next, advertised)), next.CertTTL)
 	if err != nil {
-		abortMoves(moves)
+		listen.AbortMoves(moves)
 		accesses.Close()
 		o.err = fmt.Errorf("certificates: %w", err)
 		return o
@@ -103,8 +104,8 @@ func (d *Daemon) checkFixedSettings(next *settings.Config) error {
 	if _, err := auth.ParseTokenSetting(next.TokenSetting()); err != nil {
 		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
 	}
-	if next.DataDir == d.dir.path {
-		return d.dir.checkRaftLog(next.RaftLog)
+	if next.DataDir == d.dir.Path() {
+		return d.dir.CheckRaftLog(next.RaftLog)
 	}
 	return nil
 }
@@ -136,15 +137,16 @@ func (d *Daemon) separatePending(next settings.Config) (now settings.Config, cha
 }
 
 // applyConfig makes a configuration active. It cannot fail.
-func (d *Daemon) applyConfig(next settings.Config, moves []listenerMove) {
-	d.listeners.commitMoves(moves)
-	old := d.active.Swap(&activeConfig{Config: next, replaced: make(chan struct{})})
+func (d *Daemon) applyConfig(next settings.Config, moves []listen.Move) {
+	d.listeners.CommitMoves(moves)
+	old := d.config()
+	announce := d.settings.Replace(next)
 	d.level.Set(next.LogLevel)
 	d.disk.reserve.Store(next.ReserveBytes)
 	d.quota.setLimit(next.QuotaBytes)
 	d.machine.Tokens().SetTTL(next.TokenTTL())
 	d.passwords.SetCost(int(next.BcryptCost))
-	d.sampler.set(next.TracingRate)
+	d.tracing.SetRate(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
 		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
 	}
@@ -152,24 +154,24 @@ func (d *Daemon) applyConfig(next settings.Config, moves []listenerMove) {
 	d.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
 	d.ca.SetPolicy(next.ACMEPolicy())
 	for _, m := range moves {
-		for _, l := range m.opened {
-			d.serveListener(m.name, l)
-			d.log.Info("listener moved", "listener", m.name, "address", l.Addr())
+		for _, l := range m.Opened {
+			d.serveListener(m.Name, l)
+			d.log.Info("listener moved", "listener", m.Name, "address", l.Addr())
 		}
-		for _, l := range m.closing {
-			l.retire() // the new one is open
+		for _, l := range m.Closing {
+			l.Retire() // the new one is open
 		}
 	}
-	if address := d.peerAddress(); address != "" && d.peers != nil {
+	if address := d.listeners.PeerAddress(); address != "" && d.peers != nil {
 		d.node.Advertise(address)
 	}
-	close(old.replaced) // last: it announces all of the above
+	announce() // last: it covers all of the above
 }
 
 // serveListener starts to serve a new listener.
-func (d *Daemon) serveListener(name string, l *reusableListener) {
-	if name == listenerPeer {
-		d.peers.AddListener(l.borrow())
+func (d *Daemon) serveListener(name string, l *listen.Listener) {
+	if name == listen.Peer {
+		d.peers.AddListener(l.Borrow())
 		return
 	}
 	d.opened <- openedListener{name, l}
@@ -185,7 +187,7 @@ func (d *Daemon) requestReload(ctx context.Context) (*admin.ReloadResponse, erro
 	}
 	r := <-reply
 	if r.err != nil {
-		return nil, status.Error(codes.FailedPrecondition, oneLine(r.err))
+		return nil, status.Error(codes.FailedPrecondition, diagnosis.OneLine(r.err))
 	}
 	return &admin.ReloadResponse{Changed: adminSettings(r.changed), Waiting: adminSettings(r.pending)}, nil
 }
@@ -195,50 +197,4 @@ func adminSettings(changes []settingChange) (out []*admin.Setting) {
 		out = append(out, &admin.Setting{Name: c.name, Old: c.old, New: c.new})
 	}
 	return out
-}
-
-// runWithSettings runs a task, and runs it again when a reload changes one of
-// the named settings. It ends with ctx or when the task fails. A task that
-// returns nil has nothing to do until the next change.
-func (d *Daemon) runWithSettings(ctx context.Context, names []string, task func(context.Context, *settings.Config) error) error {
-	for ctx.Err() == nil {
-		c := d.active.Load()
-		taskCtx, cancel := context.WithCancel(ctx)
-		var waiting sync.WaitGroup
-		waiting.Go(func() {
-			defer cancel()
-			d.awaitSettingChange(taskCtx, c, names)
-		})
-		err := task(taskCtx, &c.Config)
-		if err == nil {
-			<-taskCtx.Done()
-		}
-		cancel()
-		waiting.Wait()
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// awaitSettingChange returns when one of the named settings has changed, or ctx
-// ends.
-func (d *Daemon) awaitSettingChange(ctx context.Context, old *activeConfig, names []string) {
-	for now := old; equalSettings(names, &old.Config, &now.Config); now = d.active.Load() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-now.replaced:
-		}
-	}
-}
-
-func equalSettings(names []string, a, b *settings.Config) bool {
-	for _, s := range settings.All() {
-		if slices.Contains(names, s.Name) && !s.Equal(a, b) {
-			return false
-		}
-	}
-	return true
 }

@@ -24,6 +24,8 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -91,7 +93,7 @@ var effects = map[string]struct {
 		return want(strings.Join(r.d.searchAddresses(r.t.Context()), ","), "127.0.0.1:1")
 	}},
 	"cluster-token-file": {"/none", func(r *reloadableMember) error {
-		_, err := clusterToken(r.d.config()) // each machine that asks is checked with it
+		_, err := credential.ClusterToken(r.d.config()) // each machine that asks is checked with it
 		return wantError(err, ErrConfig)
 	}},
 	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
@@ -121,7 +123,7 @@ var effects = map[string]struct {
 	}},
 	"memory-bytes": {"268435456", func(r *reloadableMember) error { return want(debug.SetMemoryLimit(-1), 268435456) }},
 	"distributed-tracing-sampling-rate": {"7", func(r *reloadableMember) error {
-		return want(r.d.sampler.Description(), "TraceIDRatioBased{7e-06}")
+		return want(r.d.tracing.String(), "TraceIDRatioBased{7e-06}")
 	}},
 	"auto-compaction-mode":      {"revision", func(r *reloadableMember) error { return want(r.d.newCompactor(r.d.config()).revisions, 1000000) }},
 	"auto-compaction-retention": {"2h", func(r *reloadableMember) error { return want(r.d.newCompactor(r.d.config()).retention, 2*time.Hour) }},
@@ -284,7 +286,7 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 					}
 				}()
 			}
-			listener, errorsBefore := r.d.listeners.client()[0], strings.Count(r.said.String(), "level=ERROR")
+			listener, errorsBefore := r.d.listeners.Named(listen.Client)[0], strings.Count(r.said.String(), "level=ERROR")
 			o := r.reloadWith(func(now *settings.Config) {
 				now.MaxTxnOps, now.LogLevel = 1, slog.LevelError // valid changes
 				if c.change != nil {
@@ -295,7 +297,7 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 			if o.err == nil || !strings.Contains(o.err.Error(), c.want) {
 				t.Errorf("got %v, want %q", o.err, c.want)
 			}
-			if now := *r.d.config(); !reflect.DeepEqual(now, good) || r.d.level.Level() != slog.LevelInfo || r.d.listeners.client()[0] != listener {
+			if now := *r.d.config(); !reflect.DeepEqual(now, good) || r.d.level.Level() != slog.LevelInfo || r.d.listeners.Named(listen.Client)[0] != listener {
 				t.Errorf("something has changed: %+v", now)
 			}
 			if n := strings.Count(r.said.String(), "level=ERROR") - errorsBefore; n != 1 {
@@ -415,7 +417,7 @@ func TestReload_FirstPeerListenerNeedsARestart(t *testing.T) {
 	if o.err != nil || o.changed != nil || len(o.pending) != 1 || o.pending[0] != (settingChange{"advertise", "", "localhost"}) {
 		t.Errorf("%+v", o)
 	}
-	if r.d.config().Advertise != "" || r.d.listeners.peer() != nil {
+	if r.d.config().Advertise != "" || r.d.listeners.Named(listen.Peer) != nil {
 		t.Error("it has already taken effect")
 	}
 }
@@ -428,7 +430,7 @@ func TestRunWithSettings_RestartsTheTask(t *testing.T) {
 	began := make(chan time.Duration)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- r.d.runWithSettings(ctx, []string{"hash-interval"}, func(ctx context.Context, c *settings.Config) error {
+		ended <- r.d.settings.Run(ctx, []string{"hash-interval"}, func(ctx context.Context, c *settings.Config) error {
 			began <- c.HashInterval
 			if c.HashInterval == 0 {
 				return nil // the task has nothing to do

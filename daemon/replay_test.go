@@ -199,7 +199,7 @@ func TestBackups_NeverFollowANewerOneWithoutAQuorum(t *testing.T) {
 	folder := t.TempDir()
 	members := startThreeWith(t, func(o *Options) { o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly" })
 	m := members[0]
-	newer := filepath.Join(folder, archive.Backup{Cluster: m.d.dir.clusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
+	newer := filepath.Join(folder, archive.Backup{Cluster: m.d.dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1000}.Name())
 	if err := errors.Join(os.WriteFile(newer, nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("with a quorum: %v", err)
 	}
@@ -225,7 +225,7 @@ func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
 	o := members[0].restartOptions()
 	o.Config.BackupTo, o.Config.BackupKeep = folder, "1 hourly"
 	m := startMember(t, o)
-	older := archive.Backup{Cluster: m.d.dir.clusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
+	older := archive.Backup{Cluster: m.d.dir.ClusterID(), Time: time.Now().Add(-time.Minute), Revision: 1}
 	if err := errors.Join(os.WriteFile(filepath.Join(folder, older.Name()), nil, 0o600), m.backUpNow()); err != nil {
 		t.Fatalf("at a higher revision: %v", err)
 	}

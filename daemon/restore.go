@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -15,8 +14,8 @@ import (
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
-	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -88,8 +87,8 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
 	}
 	d := newDaemon(o)
-	if err := d.openEmptyDir(); err != nil {
-		return done, d.adviseToRepeat(err)
+	if d.dir, err = datadir.OpenEmpty(o.Config.DataDir, o.Config.RaftLog); err != nil {
+		return done, d.advisor().ToRepeat(err)
 	}
 	defer func() { err = errors.Join(err, d.dir.Close()) }()
 	revision := int64(0)
@@ -97,14 +96,14 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 		if revision, err = d.restore(snapshot.Reader, found, r); err != nil {
 			return err
 		}
-		return d.dir.finishRestore()
+		return d.dir.FinishRestore()
 	})
 	if err != nil {
-		return done, d.adviseToRepeat(err)
+		return done, d.advisor().ToRepeat(err)
 	}
 	return RestoreResult{
 		File: r.File, DatedLater: r.datedLater,
-		Cluster: d.dir.clusterID(), Member: d.dir.memberID(), Revision: revision,
+		Cluster: d.dir.ClusterID(), Member: d.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		CAKept: r.ClusterKey != nil, CertificateHolders: trust.Holders(),
 	}, nil
@@ -154,83 +153,11 @@ func (d *Daemon) restore(snapshot *file.Reader, found backup.Contents, r Restore
 			return 0, err
 		}
 	}
-	_, err = raft.Recover(d.recoveryConfig(), replica.Machine{Machine: d.machine}, state.FormCommand(d.dir.clusterID()))
+	_, err = raft.Recover(d.recoveryConfig(), replica.Machine{Machine: d.machine}, state.FormCommand(d.dir.ClusterID()))
 	if err != nil {
 		return 0, err
 	}
-	return revision, d.dir.syncLogDir()
-}
-
-// restoringFile exists from the first write of a restore until member.json does.
-// A member does not start while it exists alone.
-const restoringFile = "restoring"
-
-// openEmptyDir locks a directory that is empty or has an interrupted restore.
-func (d *Daemon) openEmptyDir() error {
-	path := d.config().DataDir
-	if err := makeDir(path); err != nil {
-		return dataDirError(err)
-	}
-	lock, err := lockFile(filepath.Join(path, "LOCK"))
-	if err != nil {
-		return err
-	}
-	d.dir = &dataDir{path: path, lock: lock, created: true}
-	d.dir.member = memberFile{Format: dirFormat, Cluster: hexID(newID()), Member: hexID(newID()), RaftLog: d.config().RaftLog}
-	if err := d.dir.beginRestore(); err != nil {
-		return errors.Join(err, lock.Close())
-	}
-	return nil
-}
-
-func (d *dataDir) beginRestore() error {
-	if d.unfinishedRestore() {
-		for _, part := range []string{"state", "raft", "pki"} {
-			if err := os.RemoveAll(filepath.Join(d.path, part)); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	if err := d.checkEmpty(); err != nil {
-		return err
-	}
-	return durable.WriteFile(filepath.Join(d.path, restoringFile), nil)
-}
-
-// checkEmpty refuses a directory that has anything but an interrupted restore.
-func (d *dataDir) checkEmpty() error {
-	if d.unfinishedRestore() {
-		return nil
-	}
-	entries, err := os.ReadDir(d.path)
-	if err != nil {
-		return err
-	}
-	for _, e := range entries {
-		switch name := e.Name(); name {
-		case "LOCK", "lost+found", restoringFile + ".new", restoringFile + ".tmp": // temporary files of an interrupted restore
-		default:
-			return fmt.Errorf("%w: data-dir: %s is not empty, it has %s: a restore creates a new cluster and needs an empty directory",
-				ErrConfig, d.path, name)
-		}
-	}
-	return nil
-}
-
-// unfinishedRestore reports whether the directory has an interrupted restore.
-func (d *dataDir) unfinishedRestore() bool {
-	_, begun := os.Stat(filepath.Join(d.path, restoringFile))
-	_, ended := os.Stat(filepath.Join(d.path, "member.json"))
-	return begun == nil && errors.Is(ended, os.ErrNotExist)
-}
-
-// finishRestore makes the directory startable.
-func (d *dataDir) finishRestore() error {
-	if err := d.writeMember(); err != nil {
-		return err
-	}
-	return durable.Remove(filepath.Join(d.path, restoringFile))
+	return revision, d.dir.SyncLogDir()
 }
 
 // checkCA reads what the snapshot has of the CA, and checks that the cluster key

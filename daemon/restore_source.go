@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -52,7 +53,7 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrConfig, err)
 	}
-	if err := errors.Join(makeDir(c.DataDir), (&dataDir{path: c.DataDir}).checkEmpty()); err != nil {
+	if err := datadir.EnsureEmpty(c.DataDir); err != nil {
 		return nil, err // before it takes an hour
 	}
 	folder, name := at.SplitFile()

@@ -166,7 +166,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := o.Config.DataDir
-	if err := errors.Join(os.Remove(filepath.Join(dir, "member.json")), os.WriteFile(filepath.Join(dir, restoringFile), nil, 0o600)); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(dir, "member.json")), os.WriteFile(filepath.Join(dir, "restoring"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) {
@@ -180,7 +180,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 		t.Errorf("%v, was %v", h, want)
 	}
 	early := testOptions(t, shortDir(t)) // interrupted before the first file had its name
-	if err := errors.Join(os.Mkdir(early.Config.DataDir, 0o700), os.WriteFile(filepath.Join(early.Config.DataDir, restoringFile+".new"), nil, 0o600)); err != nil {
+	if err := errors.Join(os.Mkdir(early.Config.DataDir, 0o700), os.WriteFile(filepath.Join(early.Config.DataDir, "restoring.new"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Restore(early, RestoreOptions{File: good}); err != nil {

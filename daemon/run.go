@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os/signal"
 
+	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -16,8 +17,8 @@ import (
 // cluster or is recovered restarts within Run, with the same listeners.
 func (d *Daemon) Run(ctx context.Context) error {
 	for {
-		notifySystemd(d.log, ready(d.statusText()))
-		stopWatchdog := d.startWatchdog()
+		systemd.Ready(d.log, d.statusText())
+		stopWatchdog := systemd.StartWatchdog(d.log, d.applyProgress, d.fail)
 		next, err := d.awaitEnd(ctx)
 		stopWatchdog()
 		if next.prepare != nil {
@@ -37,8 +38,8 @@ type restart struct {
 }
 
 func (d *Daemon) restart(ctx context.Context, next restart) error {
-	notifyReloading(d.log, next.reason)
-	defer d.startProgress.report(d.log, true)()
+	systemd.Reloading(d.log, next.reason)
+	defer d.startProgress.Report(d.log, true)()
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, next.reason); err != nil {
@@ -59,7 +60,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 // exit. The error does not wrap ErrConfig, because another process can continue.
 func (d *Daemon) shutdownToRestart(ctx context.Context, reason string) error {
 	if err := d.shutdown(ctx); err != nil {
-		return d.adviseOnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
+		return d.advisor().OnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
 	}
 	return nil
 }
@@ -72,7 +73,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 			d.log.Info("stopping", "reason", context.Cause(ctx))
 			return restart{}, nil
 		case err := <-d.fatal:
-			return restart{}, d.adviseOnDisk(d.adviseOnContent(err))
+			return restart{}, d.advisor().OnDisk(d.advisor().OnContent(err))
 		case next := <-d.restarts:
 			return next, nil
 		case <-d.sighup:
@@ -162,8 +163,11 @@ func (d *Daemon) shutdown(ctx context.Context) error {
 	if d.agent != nil {
 		d.agent.Close(ctx)
 	}
-	d.closeTracing(ctx) // after the last request
-	d.stopTasks()       // before the node, because leader tasks may still propose
+	if d.tracing != nil {
+		d.tracing.Close(ctx, d.stopTimeout/4) // after the last request
+		d.tracing = nil
+	}
+	d.stopTasks() // before the node, because leader tasks may still propose
 	d.tasks.Wait()
 	if d.node != nil {
 		errs = append(errs, d.node.Shutdown(ctx))

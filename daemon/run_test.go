@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -55,9 +56,9 @@ func TestRestart_UnusedMemberExitsIfTheStoreStaysOpen(t *testing.T) {
 	o := advertisedOptions(t, "two")
 	o.Config.Join, o.Config.TokenFile = []string{invitation.Address}, filepath.Join(t.TempDir(), "token")
 	write(t, o.Config.TokenFile, invitation.Token)
-	dir, err := openDir(o.Config.DataDir, o.Config.RaftLog)
+	dir, err := datadir.Open(o.Config.DataDir, o.Config.RaftLog)
 	must(t, err)
-	must(t, os.Mkdir(filepath.Join(dir.path, "state"), 0o700), dir.Close()) // as after a failed first start
+	must(t, os.Mkdir(filepath.Join(dir.Path(), "state"), 0o700), dir.Close()) // as after a failed first start
 	var broken atomic.Bool
 	o.faults.state = failingManifest(&broken)
 	o.faults.raft = func(*raft.Config) { broken.Store(true) } // the store is open by then

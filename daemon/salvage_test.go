@@ -105,7 +105,7 @@ func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	if err := d.dir.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.adviseToRepeat(<-d.fatal); !errors.Is(err, kv.ErrCorruptFile) || strings.Contains(err.Error(), kv.CorruptFile) {
+	if err := d.advisor().ToRepeat(<-d.fatal); !errors.Is(err, kv.ErrCorruptFile) || strings.Contains(err.Error(), kv.CorruptFile) {
 		t.Errorf("the recovery failed with %v, want no advice about a missing file", err)
 	}
 	startMember(t, o).checkSalvaged("behind its log", "early", "late")

@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/user"
-	"slices"
-	"strconv"
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/state"
 )
 
 // serve starts the servers on the Unix socket and on the network listeners.
@@ -26,18 +24,18 @@ func (d *Daemon) serve(run context.Context) error {
 	d.passwords = auth.NewPasswords(int(d.config().BcryptCost))
 	d.server, err = api.New(api.Config{
 		Node: d.node, Machine: d.machine, Hub: d.hub, LeaseKeeper: leaseKeeper{d.keeper, d.machine},
-		ClusterID: d.dir.clusterID(), MemberID: d.dir.memberID(), Version: d.version,
+		ClusterID: d.dir.ClusterID(), MemberID: d.dir.MemberID(), Version: d.version,
 		Members: memberService{d}, ForwardToLeader: d.forwardLeaseRequest,
 		Passwords: d.passwords, JWT: tokens, Limits: d.limits(), EventBytes: d.steps.EventBytes,
 		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(), StreamWorkers: d.steps.StreamWorkers,
 		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
-		AuthorizeSocketUser: authorizeSocketUser(d.listeners.socket[0].Addr().String(), os.Getuid()),
+		AuthorizeSocketUser: listen.AuthorizeSocketUser(d.listeners.SocketPath(), os.Getuid()),
 		PartialStatus:       d.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(d.log, d.registerAdmin),
-		Tracer:              d.tracer(),
+		Tracer:              d.tracing.Tracer(),
 		Logger:              d.log, Registerer: d.registry, Gatherer: d.registry,
 		Snapshot:           d.snapshot,
-		CertificateRevoked: d.pki.Revoked, OnRefusedConnection: d.auditRefused(listenerClient),
+		CertificateRevoked: d.pki.Revoked, OnRefusedConnection: d.auditRefused(listen.Client),
 	})
 	if err != nil {
 		return err
@@ -48,20 +46,20 @@ func (d *Daemon) serve(run context.Context) error {
 	}
 	d.replaceAccessLog(accesses)
 	d.server.RestrictAdministration(d.config().Administrators == settings.RootAdministrator)
-	for _, l := range d.listeners.socket {
-		d.supervise(run, "listener "+listenerSocket, func(context.Context) error { return d.server.ServeSocket(l.borrow()) })
+	for _, l := range d.listeners.Sockets() {
+		d.supervise(run, "listener "+listen.Socket, func(context.Context) error { return d.server.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range d.listeners.client() {
+	for _, l := range d.listeners.Named(listen.Client) {
 		d.serveClients(run, l)
 	}
-	for _, l := range d.listeners.metrics() {
+	for _, l := range d.listeners.Named(listen.Metrics) {
 		d.serveMetrics(run, l)
 	}
 	if err := d.openCA(); err != nil {
 		return err
 	}
 	d.superviseRevocation(run)
-	for _, l := range d.listeners.ca() {
+	for _, l := range d.listeners.Named(listen.CA) {
 		d.serveCA(run, l)
 	}
 	d.supervise(run, "listeners opened by a reload", d.serveOpened)
@@ -70,15 +68,15 @@ func (d *Daemon) serve(run context.Context) error {
 		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.RunRotation(ctx, caMembers{d}) })
 	})
 	attrs := []any{"name", d.config().Name}
-	for _, l := range []struct{ name, address string }{{"peer", d.listenAddresses().Peer}, {"ca", d.listenAddresses().Ca}} {
+	for _, l := range []struct{ name, address string }{{"peer", d.listeners.Status().Peer}, {"ca", d.listeners.Status().Ca}} {
 		if l.address != "" {
 			attrs = append(attrs, l.name, l.address)
 		}
 	}
-	for _, l := range d.listeners.metrics() {
+	for _, l := range d.listeners.Named(listen.Metrics) {
 		attrs = append(attrs, "metrics", l.Addr())
 	}
-	d.log.Info("ready", append(attrs, "socket", d.listeners.socket[0].Addr(), "client", d.listeners.client()[0].Addr())...)
+	d.log.Info("ready", append(attrs, "socket", d.listeners.SocketPath(), "client", d.listeners.Named(listen.Client)[0].Addr())...)
 	return nil
 }
 
@@ -92,9 +90,9 @@ func (d *Daemon) limits() api.Limits {
 	}
 }
 
-func (d *Daemon) serveClients(run context.Context, l *reusableListener) {
-	d.supervise(run, "listener "+listenerClient, func(context.Context) error {
-		if err := d.server.ServeTLS(l.borrow(), d.pki.ClientListenerTLS()); !l.retired.Load() {
+func (d *Daemon) serveClients(run context.Context, l *listen.Listener) {
+	d.supervise(run, "listener "+listen.Client, func(context.Context) error {
+		if err := d.server.ServeTLS(l.Borrow(), d.pki.ClientListenerTLS()); !l.Retired() {
 			return err
 		}
 		return nil
@@ -103,17 +101,17 @@ func (d *Daemon) serveClients(run context.Context, l *reusableListener) {
 
 // serveMetrics serves a metrics listener. It warns if other machines can reach
 // it, because clients need no certificate.
-func (d *Daemon) serveMetrics(run context.Context, l *reusableListener) {
+func (d *Daemon) serveMetrics(run context.Context, l *listen.Listener) {
 	if a, ok := l.Addr().(*net.TCPAddr); !ok || !a.IP.IsLoopback() {
 		d.log.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
 			"address", l.Addr())
 	}
-	d.supervise(run, "listener "+listenerMetrics, func(context.Context) error {
+	d.supervise(run, "listener "+listen.Metrics, func(context.Context) error {
 		serve := d.server.ServeMetrics
 		if d.agent != nil {
 			serve = d.agent.ServeMetrics
 		}
-		if err := serve(l.borrow()); !l.retired.Load() {
+		if err := serve(l.Borrow()); !l.Retired() {
 			return err
 		}
 		return nil
@@ -123,7 +121,7 @@ func (d *Daemon) serveMetrics(run context.Context, l *reusableListener) {
 // openedListener is a listener that a reload has opened.
 type openedListener struct {
 	name     string
-	listener *reusableListener
+	listener *listen.Listener
 }
 
 // serveOpened serves the listeners that reloads open.
@@ -134,11 +132,11 @@ func (d *Daemon) serveOpened(ctx context.Context) error {
 			return nil
 		case o := <-d.opened:
 			switch o.name {
-			case listenerCA:
+			case listen.CA:
 				d.serveCA(ctx, o.listener)
-			case listenerMetrics:
+			case listen.Metrics:
 				d.serveMetrics(ctx, o.listener)
-			case listenerAgent:
+			case listen.Agent:
 				d.serveLoopback(ctx, o.listener)
 			default:
 				d.serveClients(ctx, o.listener)
@@ -147,31 +145,7 @@ func (d *Daemon) serveOpened(ctx context.Context) error {
 	}
 }
 
-// authorizeSocketUser returns the function that decides who may use the Unix
-// socket: root, the daemon's own user, and members of the socket's group. All
-// of them act as root of the cluster.
-func authorizeSocketUser(path string, own int) func(uid uint32, gids []uint32) (state.Identity, error) {
-	return func(uid uint32, gids []uint32) (state.Identity, error) {
-		root := state.Identity{Root: true, Name: "root"}
-		if uid == 0 || uid == uint32(own) {
-			return root, nil
-		}
-		gid, err := socketGID(path)
-		if err != nil {
-			return state.Identity{}, fmt.Errorf("cannot read the socket's group: %w", err)
-		}
-		if slices.Contains(gids, gid) {
-			return root, nil
-		}
-		return state.Identity{}, fmt.Errorf("uid %d is neither root nor in group %s: run as root, or join the group and log in again",
-			uid, groupName(gid))
-	}
-}
-
-func groupName(gid uint32) string {
-	id := strconv.FormatUint(uint64(gid), 10)
-	if g, err := user.LookupGroupId(id); err == nil {
-		return g.Name
-	}
-	return id
+func (d *Daemon) openTracing(ctx context.Context) (err error) {
+	d.tracing, err = tracing.Open(ctx, d.config(), d.version, d.dir.MemberID(), d.log)
+	return err
 }

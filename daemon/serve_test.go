@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,8 +12,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-
-	"github.com/cleatd/cleat/state"
 )
 
 // createUsers creates root and alice, with their names as passwords, and enables
@@ -40,7 +37,7 @@ func (m *testMember) logIn(name string, members ...*testMember) *clientv3.Client
 	m.t.Helper()
 	var endpoints []string
 	for _, member := range members {
-		endpoints = append(endpoints, member.d.clientURLs()...)
+		endpoints = append(endpoints, member.d.listeners.ClientURLs()...)
 	}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, TLS: m.issue(), Username: name, Password: name, DialTimeout: testTimeout, Logger: zap.NewNop(),
@@ -122,58 +119,5 @@ func TestAuthToken_InvalidSettingFailsTheStart(t *testing.T) {
 	o.Config.AuthToken = "jwt,sign-method=HS256,priv-key=" + filepath.Join(o.Config.DataDir, "none")
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !errors.Is(err, os.ErrNotExist) || !strings.Contains(err.Error(), "auth-token") {
 		t.Errorf("opened with %v", err)
-	}
-}
-
-func TestAuthorizeSocketUser_RootOwnerAndGroup(t *testing.T) {
-	const daemon, stranger = 1200, 1300
-	path := filepath.Join(t.TempDir(), "socket")
-	if err := os.WriteFile(path, nil, 0o660); err != nil {
-		t.Fatal(err)
-	}
-	group := uint32(os.Getegid())
-	if os.Geteuid() == 0 {
-		group = 1201
-		if err := os.Chown(path, -1, int(group)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	refusal := fmt.Sprintf("uid %d is neither root nor in group %s: run as root, or join the group and log in again", stranger, groupName(group))
-	for name, c := range map[string]struct {
-		uid     uint32
-		gids    []uint32
-		refusal string
-	}{
-		"root":                              {uid: 0, gids: []uint32{0}},
-		"the daemon's own user":             {uid: daemon, gids: []uint32{group + 1}},
-		"a member by the primary group":     {uid: stranger, gids: []uint32{group}},
-		"a member by a supplementary group": {uid: stranger, gids: []uint32{group + 1, group + 2, group}},
-		"a stranger with other groups":      {uid: stranger, gids: []uint32{group + 1, group + 2}, refusal: refusal},
-		"a stranger without groups":         {uid: stranger, refusal: refusal},
-	} {
-		t.Run(name, func(t *testing.T) {
-			identity, err := authorizeSocketUser(path, daemon)(c.uid, c.gids)
-			if c.refusal == "" {
-				if want := (state.Identity{Root: true, Name: "root"}); err != nil || identity != want {
-					t.Errorf("got %+v, %v; want the administrator", identity, err)
-				}
-				return
-			}
-			if err == nil || err.Error() != c.refusal || identity != (state.Identity{}) {
-				t.Errorf("got %+v, %v; want no identity and %q", identity, err, c.refusal)
-			}
-		})
-	}
-}
-
-func TestAuthorizeSocketUser_MissingSocket(t *testing.T) {
-	users := authorizeSocketUser(filepath.Join(t.TempDir(), "gone"), 1200)
-	for _, uid := range []uint32{0, 1200} {
-		if _, err := users(uid, nil); err != nil {
-			t.Errorf("uid %d: %v", uid, err)
-		}
-	}
-	if identity, err := users(1300, []uint32{0}); err == nil || !strings.Contains(err.Error(), "cannot read the socket's group") {
-		t.Errorf("a stranger: got %+v, %v", identity, err)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // If a member of this cluster was recovered, this cluster was declared lost. Each member
@@ -42,9 +44,9 @@ func (d *Daemon) yieldToRecovery(cluster, member uint64, address string) {
 	why := fmt.Sprintf("member %s at %s was recovered as cluster %s, so this cluster accepts no more writes; "+
 		"it may have writes that the new one lacks, and keeps them. To join the new cluster, run cleatctl invite there, and its command here with --discard. "+
 		"To go on with this cluster instead, stop cleatd at %[2]s; then on each member delete %[4]s and restart cleatd",
-		d.memberName(member), address, hexID(cluster), filepath.Join(d.dir.path, supersededNote))
+		d.memberName(member), address, hexid.Padded(cluster), filepath.Join(d.dir.Path(), datadir.SupersededNote))
 	d.log.Error(why)
-	if err := d.dir.writeNote(supersededNote, why); err != nil {
+	if err := d.dir.WriteNote(datadir.SupersededNote, why); err != nil {
 		d.fail(fmt.Errorf("%w: %s: %w", ErrConfig, why, err))
 		return
 	}
@@ -60,17 +62,17 @@ func (d *Daemon) checkSuperseded() error {
 		d.log.Error(d.superseded)
 		return nil
 	}
-	return fmt.Errorf("%w: %s. This member is the only voter and does not start: move %s away before it joins", ErrConfig, d.superseded, d.dir.path)
+	return fmt.Errorf("%w: %s. This member is the only voter and does not start: move %s away before it joins", ErrConfig, d.superseded, d.dir.Path())
 }
 
 // supersedes decides whether a member from before the recovery must stop, and notes it.
 func (d *Daemon) supersedes(cluster, member uint64, remote string) bool {
-	if r, err := d.dir.readRecovery(); err != nil || r.WasRemoved {
+	if r, err := d.dir.ReadRecovery(); err != nil || r.WasRemoved {
 		return false
 	}
 	host, _, _ := net.SplitHostPort(remote) // the port is not that of its listener
 	d.log.Warn("a member from before the recovery has returned and is told to refuse writes; it may have some that this cluster lacks",
-		"member", hexID(member), "host", host, "cluster", hexID(cluster))
+		"member", hexid.Padded(member), "host", host, "cluster", hexid.Padded(cluster))
 	d.others.noteCaller(&admin.OtherCluster{Address: host, ClusterId: cluster, MemberId: member, Relation: stoppedMember}, keepRefused)
 	return true
 }

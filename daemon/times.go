@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -25,7 +26,7 @@ func (d *Daemon) recordTimes(ctx context.Context, term uint64) error {
 		if err := d.store.Wait(ctx, last+1); err != nil {
 			return nil
 		}
-		_, err = committed(d.node.Propose(ctx, state.TimeCommand(term, time.Now())))
+		_, err = cluster.Committed(d.node.Propose(ctx, state.TimeCommand(term, time.Now())))
 		if err != nil && ctx.Err() == nil {
 			d.log.Warn("cannot record the time of changes; retrying", "cause", err)
 		}

@@ -52,8 +52,8 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 		if got := members[1].awaitTimed(); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("members differ:\n%v\n%v", got, want)
 		}
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.memberID() })
-		if err := members[at].d.node.TransferLeadership(testContext(t), members[(at+1)%3].d.dir.memberID()); err != nil {
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.MemberID() })
+		if err := members[at].d.node.TransferLeadership(testContext(t), members[(at+1)%3].d.dir.MemberID()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -119,17 +119,3 @@ func TestTracing_ContinuesTheCallersTrace(t *testing.T) {
 		t.Errorf("spans %q of %s, want %q", got, c.who, want)
 	}
 }
-
-func TestTracingResource_NamedByTheEnvironment(t *testing.T) {
-	d := &Daemon{dir: &dataDir{member: memberFile{Member: "1"}}}
-	for environment, want := range map[string]string{"": "cleat", "store": "store"} {
-		t.Setenv("OTEL_SERVICE_NAME", environment)
-		r, err := d.tracingResource()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if name, _ := r.Set().Value("service.name"); name.AsString() != want || r.Len() != 3 {
-			t.Errorf("OTEL_SERVICE_NAME=%s: %v, want %s", environment, r, want)
-		}
-	}
-}

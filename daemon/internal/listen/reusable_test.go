@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package listen
 
 import (
 	"errors"
@@ -12,14 +12,15 @@ import (
 func TestReusableListener_QueuesConnections(t *testing.T) {
 	for _, network := range []string{"tcp", "unix"} {
 		t.Run(network, func(t *testing.T) {
-			inner, err := net.Listen(network, map[string]string{"tcp": "127.0.0.1:0", "unix": shortDir(t) + "/s"}[network])
+			t.Chdir(t.TempDir()) // its path may be too long for a socket
+			inner, err := net.Listen(network, map[string]string{"tcp": "127.0.0.1:0", "unix": "s"}[network])
 			if err != nil {
 				t.Fatal(err)
 			}
 			listener := reusable(inner)
 			defer listener.Close()
 			for range 3 {
-				first := listener.borrow()
+				first := listener.Borrow()
 				ended := make(chan error, 1)
 				go func() {
 					c, err := first.Accept()
@@ -41,7 +42,7 @@ func TestReusableListener_QueuesConnections(t *testing.T) {
 				if _, err := caller.Write([]byte("hello")); err != nil {
 					t.Fatal(err)
 				}
-				next := listener.borrow()
+				next := listener.Borrow()
 				c, err := next.Accept()
 				if err != nil {
 					t.Fatal(err)
@@ -63,8 +64,8 @@ func TestReusableListener_Retired(t *testing.T) {
 		t.Fatal(err)
 	}
 	listener := reusable(inner)
-	borrowed := listener.borrow()
-	listener.retire()
+	borrowed := listener.Borrow()
+	listener.Retire()
 	if _, err := borrowed.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("connected, with %v", err)
 	}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package datadir
 
 import (
 	"fmt"
@@ -13,27 +13,27 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// checkForeignFiles refuses a data directory without a member that holds files of
+// CheckForeignFiles refuses a data directory without a member that holds files of
 // another program. A new cluster among them would hide a wrong data-dir, above all
 // one with etcd's data. Errors wrap ErrConfig.
-func checkForeignFiles(c *settings.Config) error {
+func CheckForeignFiles(c *settings.Config) error {
 	if _, err := os.Lstat(filepath.Join(c.DataDir, "member.json")); err == nil {
 		return nil // a member may have any neighbours
 	}
 	entries, err := os.ReadDir(c.DataDir)
 	if err != nil {
-		return nil // it does not exist yet, or openDir reports why it cannot be used
+		return nil // it does not exist yet, or Open reports why it cannot be used
 	}
 	for _, dir := range []string{"snap", "wal"} {
 		if _, err := os.Stat(filepath.Join(c.DataDir, "member", dir)); err == nil {
 			return fmt.Errorf("%w: data directory %s holds etcd's data: choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
-				ErrConfig, c.DataDir)
+				settings.ErrConfig, c.DataDir)
 		}
 	}
 	for _, e := range entries {
 		if isForeign(c, e) {
 			return fmt.Errorf("%w: data directory %s has no member but holds %s: choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
-				ErrConfig, c.DataDir, e.Name())
+				settings.ErrConfig, c.DataDir, e.Name())
 		}
 	}
 	return nil

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package listen
 
 import (
 	"errors"
@@ -10,39 +10,43 @@ import (
 	"time"
 )
 
-// reusableListener is a listener that several servers use one after the other.
-// While a member restarts within Run, new connections wait in the kernel's
+// Listener is a listener that several servers use one after the other.
+// While a member restarts within the process, new connections wait in the kernel's
 // queue.
-type reusableListener struct {
+type Listener struct {
 	net.Listener
-	retired atomic.Bool // closed by retire: its server must not report an error
+	retired atomic.Bool
 }
 
-func reusable(l net.Listener) *reusableListener { return &reusableListener{Listener: l} }
+func reusable(l net.Listener) *Listener { return &Listener{Listener: l} }
 
-// retire closes the listener for good. Accepted connections are still served.
-func (l *reusableListener) retire() {
+// Retired reports whether Retire has closed the listener. Its server must then report no
+// error.
+func (l *Listener) Retired() bool { return l.retired.Load() }
+
+// Retire closes the listener for good. Accepted connections are still served.
+func (l *Listener) Retire() {
 	l.retired.Store(true)
 	_ = l.Listener.Close() // a listener has nothing to lose
 }
 
-// borrow returns a listener for one server. Closing it does not close the
+// Borrow returns a listener for one server. Closing it does not close the
 // underlying one. Only one may be in use at a time.
-func (l *reusableListener) borrow() net.Listener {
+func (l *Listener) Borrow() net.Listener {
 	l.setAcceptDeadline(time.Time{})
-	return &borrowedListener{reusableListener: l, closed: make(chan struct{})}
+	return &borrowedListener{Listener: l, closed: make(chan struct{})}
 }
 
 // setAcceptDeadline makes Accept return at a point in time; zero means never.
 // Only listeners of tests lack deadlines.
-func (l *reusableListener) setAcceptDeadline(until time.Time) {
+func (l *Listener) setAcceptDeadline(until time.Time) {
 	if d, ok := l.Listener.(interface{ SetDeadline(time.Time) error }); ok {
 		_ = d.SetDeadline(until) // fails only on a closed listener
 	}
 }
 
 type borrowedListener struct {
-	*reusableListener
+	*Listener
 	closed chan struct{}
 	once   sync.Once
 }
@@ -55,12 +59,12 @@ func (l *borrowedListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	default:
 	}
-	c, err := l.reusableListener.Accept()
+	c, err := l.Listener.Accept()
 	if err == nil {
 		return c, nil
 	}
 	select {
-	case <-l.closed: // Close has ended Accept
+	case <-l.closed: // Close has interrupted Accept
 		return nil, net.ErrClosed
 	default:
 	}
@@ -70,7 +74,7 @@ func (l *borrowedListener) Accept() (net.Conn, error) {
 	return nil, err
 }
 
-// Close ends Accept. New connections wait for the next server.
+// Close interrupts Accept. New connections wait for the next server.
 func (l *borrowedListener) Close() error {
 	l.once.Do(func() {
 		close(l.closed)

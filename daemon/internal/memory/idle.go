@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package memory
 
 import (
 	"context"
@@ -57,8 +57,8 @@ func freeUnusedMemory() {
 	debug.FreeOSMemory()
 }
 
-// returnMemory gives unused memory back while this process is idle.
-func returnMemory(ctx context.Context) error {
+// ReturnUnused gives unused memory back while this process is idle.
+func ReturnUnused(ctx context.Context) error {
 	tick := time.NewTicker(idleMemoryInterval)
 	defer tick.Stop()
 	for last := readHeapUse(); ; {

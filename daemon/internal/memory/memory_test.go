@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package memory
 
 import (
 	"log/slog"
@@ -9,8 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
 
 func TestMemoryLimit_Precedence(t *testing.T) {
@@ -31,12 +29,12 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 		files                map[string]string
 		want, limit          int64
 	}{
-		"the setting overrides everything":       {7, 5, group, 7, 7},
-		"GOMEMLIMIT overrides the control group": {0, 5, group, 5, 5},
-		"a control group around the process's":   {0, math.MaxInt64, group, 900, 900},
-		"the lower limit of MemoryHigh=":         {0, math.MaxInt64, high, 450, 450},
-		"half of the machine":                    {0, math.MaxInt64, machine, 4 << 10, math.MaxInt64},
-		"no limit is known":                      {0, math.MaxInt64, nil, 0, math.MaxInt64},
+		"the setting overrides everything": {7, 5, group, 7, 7},
+		"GOMEMLIMIT overrides the cgroup":  {0, 5, group, 5, 5},
+		"a cgroup around the process's":    {0, math.MaxInt64, group, 900, 900},
+		"the lower limit of MemoryHigh=":   {0, math.MaxInt64, high, 450, 450},
+		"half of the machine":              {0, math.MaxInt64, machine, 4 << 10, math.MaxInt64},
+		"no limit is known":                {0, math.MaxInt64, nil, 0, math.MaxInt64},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root, limit := t.TempDir(), c.environment
@@ -63,34 +61,9 @@ func TestMemoryLimit_Precedence(t *testing.T) {
 	}
 }
 
-func TestDisableCoreDumps_UnlessRequested(t *testing.T) {
-	dumpable := func() int {
-		t.Helper()
-		n, err := unix.PrctlRetInt(unix.PR_GET_DUMPABLE, 0, 0, 0, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return n
-	}
-	before := dumpable()
-	t.Cleanup(func() {
-		if err := unix.Prctl(unix.PR_SET_DUMPABLE, uintptr(before), 0, 0, 0); err != nil {
-			t.Error(err)
-		}
-	})
-	t.Setenv("GOTRACEBACK", "crash")
-	if err := DisableCoreDumps(); err != nil || dumpable() != before {
-		t.Fatalf("asked for a core: %d (%v)", dumpable(), err)
-	}
-	t.Setenv("GOTRACEBACK", "single")
-	if err := DisableCoreDumps(); err != nil || dumpable() != 0 {
-		t.Errorf("it is still %d (%v)", dumpable(), err)
-	}
-}
-
 func TestMemoryLimit_CacheIsAPartOfIt(t *testing.T) {
 	for memory, want := range map[int64]int64{256 << 20: 96 << 20, 1 << 30: 96 << 20, 4 << 30: 128 << 20, 64 << 30: 1 << 30} {
-		if got := cacheBytes(memory); got != want {
+		if got := CacheBytes(memory); got != want {
 			t.Errorf("with %d MiB of memory the cache has %d MiB, want %d", memory>>20, got>>20, want>>20)
 		}
 	}

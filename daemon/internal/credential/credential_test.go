@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package credential
 
 import (
 	"errors"
@@ -37,8 +37,8 @@ func TestJoinAddress_FromCredential(t *testing.T) {
 			}
 		}
 		t.Setenv("CREDENTIALS_DIRECTORY", dir)
-		got, err := joinAddresses(&c.settings)
-		if strings.Join(got, " ") != c.want || c.err == "" && err != nil || c.err != "" && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.err)) {
+		got, err := JoinAddresses(&c.settings)
+		if strings.Join(got, " ") != c.want || c.err == "" && err != nil || c.err != "" && (!errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
@@ -59,20 +59,20 @@ func TestS3Keys_FromTheCredentialElseTheEnvironment(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "environment")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "the-secret")
 	t.Setenv("AWS_SESSION_TOKEN", "")
-	if got, err := s3Keys(); err != nil || got != keysOf("environment") {
+	if got, err := S3Keys(); err != nil || got != keysOf("environment") {
 		t.Errorf("without a credential: %v", err)
 	}
 	path := filepath.Join(dir, "s3-keys")
 	if err := os.WriteFile(path, []byte("AWS_ACCESS_KEY_ID=file\nAWS_SECRET_ACCESS_KEY=the-secret\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := s3Keys(); err != nil || got != keysOf("file") {
+	if got, err := S3Keys(); err != nil || got != keysOf("file") {
 		t.Errorf("with a credential: %v", err)
 	}
 	if err := os.WriteFile(path, []byte("the-secret"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s3Keys(); err == nil || !strings.Contains(err.Error(), "credential s3-keys: line 1 is not NAME=VALUE") || strings.Contains(err.Error(), "the-secret") {
+	if _, err := S3Keys(); err == nil || !strings.Contains(err.Error(), "credential s3-keys: line 1 is not NAME=VALUE") || strings.Contains(err.Error(), "the-secret") {
 		t.Errorf("with a broken credential: %v", err)
 	}
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package datadir
 
 import (
 	"encoding/json"
@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // A machine that joins a cluster stores its new identity beside the old one:
@@ -20,16 +21,25 @@ import (
 // the files to their places, at once or at the next start.
 const joiningDir = "joining"
 
-// joinRecord tells how a member joined its cluster.
-type joinRecord struct {
+// JoinRecord tells how a member joined its cluster.
+type JoinRecord struct {
 	Address string `json:"address"` // of the member that admitted it
 	Learner bool   `json:"learner,omitempty"`
 }
 
-func (d *dataDir) joinPath(name string) string { return filepath.Join(d.path, joiningDir, name) }
+func (d *Dir) joinPath(name string) string { return filepath.Join(d.path, joiningDir, name) }
 
-// writeJoinedMember prepares member.json for the time after the join.
-func (d *dataDir) writeJoinedMember(m memberFile) error {
+// BeginJoin returns the folder for the certificates of a join.
+func (d *Dir) BeginJoin() (pkiDir string, err error) {
+	return d.joinPath("pki"), os.MkdirAll(d.joinPath(""), 0o700)
+}
+
+// WriteJoinedMember prepares member.json for the time after the join.
+func (d *Dir) WriteJoinedMember(clusterID, memberID uint64, raftLog, advertise string, joined JoinRecord) error {
+	m := memberFile{
+		Format: dirFormat, Cluster: hexid.Padded(clusterID), Member: hexid.Padded(memberID), RaftLog: raftLog,
+		Joined: &joined, Advertise: advertise,
+	}
 	raw, err := json.MarshalIndent(m, "", "\t")
 	if err != nil {
 		return err
@@ -37,8 +47,8 @@ func (d *dataDir) writeJoinedMember(m memberFile) error {
 	return durable.WriteFile(d.joinPath("member.json"), append(raw, '\n'))
 }
 
-// joinPending reports whether a join is durable but not finished.
-func (d *dataDir) joinPending() bool {
+// JoinPending reports whether a join is durable but not finished.
+func (d *Dir) JoinPending() bool {
 	for _, name := range []string{"member.json", "pki"} {
 		if _, err := os.Stat(d.joinPath(name)); err != nil {
 			return false
@@ -49,15 +59,15 @@ func (d *dataDir) joinPending() bool {
 
 // finishJoin replaces the old member by the one that has joined, and moves the
 // old data aside. It can be interrupted anywhere: the next call continues.
-func (d *dataDir) finishJoin() error {
-	if !d.joinPending() {
+func (d *Dir) finishJoin() error {
+	if !d.JoinPending() {
 		return d.removeJoinLeftovers()
 	}
 	if err := d.moveAside(); err != nil {
 		return err
 	}
 	// joining/pki is copied, not moved: until member.json has moved, both must exist
-	// for joinPending.
+	// for JoinPending.
 	for _, name := range []string{"pki", agentDir} {
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
 			return err
@@ -78,7 +88,7 @@ func (d *dataDir) finishJoin() error {
 // removeJoinLeftovers deletes what a finished join has left. It keeps the
 // private key of an interrupted one, by which the cluster recognizes the
 // machine.
-func (d *dataDir) removeJoinLeftovers() error {
+func (d *Dir) removeJoinLeftovers() error {
 	if _, err := os.Stat(d.joinPath("pki")); err != nil {
 		return nil
 	}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package datadir
 
 import (
 	"errors"
@@ -25,6 +25,9 @@ const (
 	deletingSuffix = ".deleting" // of a directory in keptDir that is no longer complete
 )
 
+// BallastFile holds reserved disk space; see package disk. It is never kept.
+const BallastFile = "raft/ballast"
+
 func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)
@@ -32,8 +35,8 @@ func exists(path string) bool {
 
 // moveAside moves the member to keptDir. It can be interrupted anywhere: member.json goes
 // last, so the next call continues before that, and finishMoveAside after it.
-func (d *dataDir) moveAside() error {
-	if err := ballast(filepath.Join(d.path, ballastFile)).shrink(0); err != nil {
+func (d *Dir) moveAside() error {
+	if err := os.Remove(filepath.Join(d.path, BallastFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	parts := slices.Concat([]string{"state", "raft"}, notes)
@@ -55,7 +58,7 @@ func (d *dataDir) moveAside() error {
 }
 
 // finishMoveAside gives a complete movingDir its name, or deletes it if it has no data.
-func (d *dataDir) finishMoveAside() error {
+func (d *Dir) finishMoveAside() error {
 	moving, unused := filepath.Join(d.path, movingDir), d.unused
 	if !exists(moving) || exists(filepath.Join(d.path, "member.json")) {
 		return nil
@@ -64,46 +67,52 @@ func (d *dataDir) finishMoveAside() error {
 	if !exists(filepath.Join(moving, "state")) && !exists(filepath.Join(moving, "raft")) {
 		return errors.Join(os.RemoveAll(moving), durable.SyncDir(d.path))
 	}
-	if err := makeDir(d.keptPath("")); err != nil {
+	if err := makeDir(d.KeptPath("")); err != nil {
 		return err
 	}
 	now := time.Now().UTC().Format("20060102T150405Z")
 	name := now
-	for n := 2; exists(d.keptPath(name)) || exists(d.keptPath(name+deletingSuffix)); n++ {
+	for n := 2; exists(d.KeptPath(name)) || exists(d.KeptPath(name+deletingSuffix)); n++ {
 		name = fmt.Sprintf("%s-%d", now, n)
 	}
 	if err := d.move(movingDir, filepath.Join(keptDir, name)); err != nil || !unused {
 		return err
 	}
-	return d.deleteKept(name)
+	return d.DeleteKept(name)
 }
 
 // move renames durably between two folders of the data directory.
-func (d *dataDir) move(from, to string) error {
+func (d *Dir) move(from, to string) error {
 	if err := durable.Rename(filepath.Join(d.path, from), filepath.Join(d.path, to)); err != nil {
 		return err
 	}
 	return durable.SyncDir(d.path)
 }
 
-func (d *dataDir) keptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
+// KeptPath returns the path of a directory of KeptNames, or with "" that of their parent.
+func (d *Dir) KeptPath(name string) string { return filepath.Join(d.path, keptDir, name) }
 
-// pathExceptKept names the directory in advice to empty it.
-func (d *dataDir) pathExceptKept() string {
-	if len(d.keptNames()) > 0 {
+// PathExceptKept names the directory in advice to empty it.
+func (d *Dir) PathExceptKept() string {
+	if len(d.KeptNames()) > 0 {
 		return d.path + ", except " + keptDir + "/,"
 	}
 	return d.path
 }
 
-// keptBytes measures a kept directory once, because members poll each other's status.
-func (d *dataDir) keptBytes(name string) int64 {
+// KeptBytes measures a kept directory once, because members poll each other's status.
+func (d *Dir) KeptBytes(name string) int64 {
 	bytes, known := d.keptSizes.Load(name)
 	if !known {
-		bytes = treeBytes(d.keptPath(name))
+		bytes = treeBytes(d.KeptPath(name))
 		d.keptSizes.Store(name, bytes)
 	}
 	return bytes.(int64)
+}
+
+// DataBytes estimates the size of the store and the log, the ballast included.
+func (d *Dir) DataBytes() int64 {
+	return treeBytes(filepath.Join(d.path, "state")) + treeBytes(filepath.Join(d.path, "raft"))
 }
 
 // treeBytes estimates the size of the files below path.
@@ -120,9 +129,9 @@ func treeBytes(path string) (bytes int64) {
 	return bytes
 }
 
-// keptNames returns the complete directories in keptDir.
-func (d *dataDir) keptNames() []string {
-	entries, _ := os.ReadDir(d.keptPath("")) // usually it does not exist
+// KeptNames returns the complete directories in keptDir.
+func (d *Dir) KeptNames() []string {
+	entries, _ := os.ReadDir(d.KeptPath("")) // usually it does not exist
 	var names []string
 	for _, e := range entries {
 		if e.IsDir() && !strings.HasSuffix(e.Name(), deletingSuffix) {
@@ -132,9 +141,9 @@ func (d *dataDir) keptNames() []string {
 	return names
 }
 
-// deleteKept deletes a directory of keptNames, unless a process uses it.
-func (d *dataDir) deleteKept(name string) error {
-	path := d.keptPath(name)
+// DeleteKept deletes a directory of KeptNames, unless a process uses it.
+func (d *Dir) DeleteKept(name string) error {
+	path := d.KeptPath(name)
 	if exists(filepath.Join(path, "LOCK")) { // otherwise nobody has opened it, and the disk may be full
 		lock, err := lockFile(filepath.Join(path, "LOCK"))
 		if err != nil {
@@ -145,33 +154,33 @@ func (d *dataDir) deleteKept(name string) error {
 	if err := durable.Rename(path, path+deletingSuffix); err != nil {
 		return err
 	}
-	return d.finishDeletions()
+	return d.FinishDeletions()
 }
 
-// finishDeletions deletes what deleteKept has renamed.
-func (d *dataDir) finishDeletions() error {
-	entries, _ := os.ReadDir(d.keptPath("")) // usually it does not exist
+// FinishDeletions deletes what DeleteKept has renamed.
+func (d *Dir) FinishDeletions() error {
+	entries, _ := os.ReadDir(d.KeptPath("")) // usually it does not exist
 	for _, e := range entries {
 		if !strings.HasSuffix(e.Name(), deletingSuffix) {
 			continue
 		}
-		if err := os.RemoveAll(d.keptPath(e.Name())); err != nil {
+		if err := os.RemoveAll(d.KeptPath(e.Name())); err != nil {
 			return err
 		}
 	}
-	_ = os.Remove(d.keptPath("")) // only if it is empty
+	_ = os.Remove(d.KeptPath("")) // only if it is empty
 	return nil
 }
 
-// keptReceipt returns the member of a kept directory and the receipt of its removal, if
+// KeptReceipt returns the member of a kept directory and the receipt of its removal, if
 // it was removed from the cluster that this directory belongs to.
-func (d *dataDir) keptReceipt(name string) (member uint64, receipt []byte) {
-	kept := &dataDir{path: d.keptPath(name)}
+func (d *Dir) KeptReceipt(name string) (member uint64, receipt []byte) {
+	kept := &Dir{path: d.KeptPath(name)}
 	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
 		return 0, nil
 	}
-	if r, _ := kept.readRemoval(); r != nil { // without it the directory stays
-		return kept.memberID(), r.Receipt
+	if r, _ := kept.ReadRemoval(); r != nil { // without it the directory stays
+		return kept.MemberID(), r.Receipt
 	}
 	return 0, nil
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package systemd
 
 import (
 	"context"
@@ -73,35 +73,6 @@ func TestWatchdog_NotifiedOnlyWhileEntriesAreApplied(t *testing.T) {
 	}
 	if !strings.Contains(logged.String(), "watchdog notification withheld") {
 		t.Errorf("the log does not say so: %s", logged.String())
-	}
-}
-
-// cleatctl shows the last status that systemd has received.
-func TestStart_FailureIsTheLastStatus(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "notify")
-	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer systemd.Close()
-	t.Setenv("NOTIFY_SOCKET", path)
-	o := testOptions(t, "/dev/null")
-	for range 50 { // the start fails while its first report is being sent
-		if _, err := Open(t.Context(), o); err == nil {
-			t.Fatal("the member has started in /dev/null")
-		}
-		last := ""
-		for !strings.Contains(last, "STOPPING=1") {
-			buf := make([]byte, 1000)
-			n, err := systemd.Read(buf)
-			if err != nil {
-				t.Fatal(err)
-			}
-			last = string(buf[:n])
-		}
-		if n := drain(t, systemd); n != 0 || !strings.Contains(last, "/dev/null") {
-			t.Fatalf("%d more after %q", n, last)
-		}
 	}
 }
 

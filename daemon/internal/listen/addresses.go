@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package daemon
+package listen
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"net"
@@ -14,74 +13,57 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// advertised returns the host at which others reach this member, "" if none is
-// known.
-func (d *Daemon) advertised() string { return d.advertisedWith(d.config()) }
+// ClientURLs returns the client URLs for the member list.
+func (ls *Set) ClientURLs() []string { return ls.advertisedURLs(ls.Named(Client)) }
 
-func (d *Daemon) advertisedWith(c *settings.Config) string {
-	return cmp.Or(c.Advertise, d.dir.member.Advertise)
-}
+// PeerURLs returns the peer URLs for the member list.
+func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(ls.Named(Peer)) }
 
-// clientURLs returns the client URLs for the member list.
-func (d *Daemon) clientURLs() []string { return d.advertisedURLs(d.listeners.client()) }
-
-// peerURLs returns the peer URLs for the member list.
-func (d *Daemon) peerURLs() []string { return d.advertisedURLs(d.listeners.peer()) }
-
-func (d *Daemon) advertisedURLs(listeners []*reusableListener) []string {
+func (ls *Set) advertisedURLs(listeners []*Listener) []string {
 	var urls []string
 	for _, l := range listeners {
-		if address := d.advertisedAddress(l); address != "" {
+		if address := ls.advertisedAddress(l); address != "" {
 			urls = append(urls, "https://"+address)
 		}
 	}
 	return urls
 }
 
-// peerAddress returns the address at which other members reach this one, ""
+// PeerAddress returns the address at which other members reach this one, ""
 // without a peer listener.
-func (d *Daemon) peerAddress() string {
-	for _, l := range d.listeners.peer() {
-		return d.advertisedAddress(l)
+func (ls *Set) PeerAddress() string {
+	for _, l := range ls.Named(Peer) {
+		return ls.advertisedAddress(l)
 	}
 	return ""
 }
 
 // advertisedAddress returns the host and port at which others reach a listener.
-func (d *Daemon) advertisedAddress(l net.Listener) string {
+func (ls *Set) advertisedAddress(l net.Listener) string {
 	host, port, err := net.SplitHostPort(l.Addr().String())
 	if err != nil {
 		return "" // not a TCP address
 	}
-	switch advertised := d.advertised(); {
+	switch advertised := ls.advertised(); {
 	case advertised != "":
 		host = advertised
 	case isWildcard(l.Addr().String()):
-		host = hostAddress()
+		host = HostAddress()
 	}
 	return net.JoinHostPort(settings.TrimBrackets(host), port)
-}
-
-// searchAddresses returns where this member or its leader looks for missing members:
-// at the present addresses in join.
-func (d *Daemon) searchAddresses(ctx context.Context) []string {
-	addresses, err := joinAddresses(d.config())
-	if err != nil {
-		d.log.Debug("cannot search for the other members at the join addresses", "cause", err)
-	}
-	return resolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
 }
 
 // lookupTimeout bounds how long a name delays the search at other addresses.
 const lookupTimeout = 2 * time.Second
 
-// resolveAll replaces each host name by all of its IP addresses, because one name may
+// ResolveAll replaces each host name by all of its IP addresses, because one name may
 // stand for several members, and a dial reaches only the first. A name that cannot be
 // resolved in time stays.
-func resolveAll(ctx context.Context, addresses []string, lookup func(context.Context, string) ([]string, error)) []string {
+func ResolveAll(ctx context.Context, addresses []string, lookup func(context.Context, string) ([]string, error)) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	resolved := make([][]string, len(addresses))
@@ -102,19 +84,19 @@ func resolveAll(ctx context.Context, addresses []string, lookup func(context.Con
 	return slices.Concat(resolved...)
 }
 
-// advertisedHost returns the host for this member's certificate: the advertised
+// CertificateHost returns the host for this member's certificate: the advertised
 // one, else the machine's address if a listener is open on all addresses, else
 // none.
-func (d *Daemon) advertisedHost(c *settings.Config) string {
-	if advertised := d.advertisedWith(c); advertised != "" {
+func (ls *Set) CertificateHost(c *settings.Config, advertised string) string {
+	if advertised != "" {
 		return advertised
 	}
 	addresses := []string{c.ClientAddress(""), c.PeerAddress(""), c.CAAddress("")}
-	for _, l := range slices.Concat(d.listeners.client(), d.listeners.peer(), d.listeners.ca()) {
+	for _, l := range slices.Concat(ls.Named(Client), ls.Named(Peer), ls.Named(CA)) {
 		addresses = append(addresses, l.Addr().String())
 	}
 	if slices.ContainsFunc(addresses, isWildcard) {
-		return hostAddress()
+		return HostAddress()
 	}
 	return ""
 }
@@ -127,9 +109,9 @@ func isWildcard(address string) bool {
 	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
 }
 
-// hostAddress returns the source address of the default route, else of a network
+// HostAddress returns the source address of the default route, else of a network
 // that the machine is in, else loopback.
-func hostAddress() string {
+func HostAddress() string {
 	// Addresses for documentation, which are never in use (RFC 5737, RFC 3849).
 	for _, remote := range []string{"192.0.2.1", "2001:db8::1"} {
 		if host := sourceAddressTo(remote); host != "" {
@@ -178,4 +160,29 @@ func sourceAddressTo(host string) string {
 		return ""
 	}
 	return own
+}
+
+// LoginAddress returns the advertised address of the CA listener, "" without
+// one.
+func (ls *Set) LoginAddress() string {
+	for _, l := range ls.Named(CA) {
+		return ls.advertisedAddress(l)
+	}
+	return ""
+}
+
+// Status returns the addresses of the open listeners, with the actual
+// ports.
+func (ls *Set) Status() *admin.Doors {
+	open := &admin.Doors{
+		Socket: ls.SocketPath(),
+		Client: ls.Named(Client)[0].Addr().String(),
+	}
+	for _, l := range ls.Named(Peer) {
+		open.Peer = l.Addr().String()
+	}
+	for _, l := range ls.Named(CA) {
+		open.Ca = l.Addr().String()
+	}
+	return open
 }

@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package credential reads secrets and join addresses from the files that the settings
+// name, or from systemd's credentials. It caches nothing, so a changed file needs no
+// restart. Packages join, membership and backups use what it reads.
+package credential
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"unicode"
+
+	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/usertext"
+	"github.com/cleatd/cleat/pki"
+)
+
+// The credentials that systemd may pass. Each may also have the prefix
+// Prefix, as system credentials do that a unit imports. The settings
+// join, token-file and cluster-token-file take precedence.
+const (
+	joinCredential         = "join"          // HOST:PORT of the members to join
+	tokenCredential        = "join-token"    // the token for the join
+	clusterTokenCredential = "cluster-token" // the token that all members share
+	AgentToken             = "agent-token"   // the token with which the machine becomes an agent
+	s3Credential           = "s3-keys"       // the keys for the backups in a bucket
+	ClusterKey             = "cluster.key"   // replaces pki/cluster.key
+	Prefix                 = "cleatd."
+)
+
+// Path returns the path of a credential, "" if there is none.
+func Path(name string) (string, error) {
+	dir := os.Getenv("CREDENTIALS_DIRECTORY")
+	if dir == "" {
+		return "", nil
+	}
+	for _, file := range []string{name, Prefix + name} {
+		path := filepath.Join(dir, file)
+		_, err := os.Stat(path)
+		if err == nil {
+			return path, nil
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			return "", fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, name, err)
+		}
+	}
+	return "", nil
+}
+
+// JoinAddresses returns the members to join at the first start, from the settings
+// or a credential; none if this member joins no other.
+func JoinAddresses(c *settings.Config) ([]string, error) {
+	if len(c.Join) > 0 {
+		return c.Join, nil
+	}
+	path, err := Path(joinCredential)
+	if path == "" || err != nil {
+		return nil, err
+	}
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, joinCredential, err)
+	}
+	addresses := strings.FieldsFunc(string(usertext.Decode(raw)), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	for _, address := range addresses {
+		if err := settings.CheckJoin(address); err != nil {
+			return nil, fmt.Errorf("%w: %s: %v", settings.ErrConfig, path, err)
+		}
+	}
+	if len(addresses) == 0 {
+		return nil, fmt.Errorf("%w: %s: it is empty; write HOST:PORT of a member to join", settings.ErrConfig, path)
+	}
+	return addresses, nil
+}
+
+// ErrNoClusterToken means that this member shares no token with others.
+var ErrNoClusterToken = fmt.Errorf("%w: this member has none: set cluster-token-file on all members", pki.ErrClusterToken)
+
+// ClusterToken reads the token that all members share from the file or the credential.
+// The file is read each time, so that a new token needs no restart.
+func ClusterToken(c *settings.Config) (pki.ClusterToken, error) {
+	path := c.ClusterTokenFile
+	if path == "" {
+		var err error
+		if path, err = Path(clusterTokenCredential); err != nil {
+			return pki.ClusterToken{}, err
+		}
+	}
+	if path == "" {
+		return pki.ClusterToken{}, ErrNoClusterToken
+	}
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return pki.ClusterToken{}, fmt.Errorf("%w: cluster-token-file: %v", settings.ErrConfig, err)
+	}
+	token, err := pki.ParseClusterToken(string(raw))
+	if err != nil {
+		return token, fmt.Errorf("%w: %s: %w", settings.ErrConfig, path, err)
+	}
+	return token, nil
+}
+
+// S3Keys reads the keys from the credential, else from the environment. There is no other
+// source: an SDK would also ask the metadata address of a cloud.
+func S3Keys() (s3.Keys, error) {
+	path, err := Path(s3Credential)
+	if err != nil {
+		return s3.Keys{}, err
+	}
+	if path == "" {
+		return s3.ReadKeys(os.Getenv)
+	}
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return s3.Keys{}, fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, s3Credential, err)
+	}
+	keys, err := s3.ParseKeys(raw)
+	if err != nil {
+		return keys, fmt.Errorf("credential %s: %w", s3Credential, err)
+	}
+	return keys, nil
+}
+
+// JoinToken reads the join token from the file or the credential.
+func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
+	path := c.TokenFile
+	if path == "" {
+		var err error
+		if path, err = Path(tokenCredential); err != nil {
+			return pki.Token{}, err
+		}
+		if dir := os.Getenv("CREDENTIALS_DIRECTORY"); path == "" && dir != "" {
+			path = filepath.Join(dir, tokenCredential) // for the error below
+		}
+	}
+	if path == "" {
+		return pki.Token{}, fmt.Errorf("%w: join = %q needs cluster-token-file, token-file, or the systemd credential %s", settings.ErrConfig, strings.Join(addresses, ","), tokenCredential)
+	}
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return pki.Token{}, fmt.Errorf("%w: token-file: %v", settings.ErrConfig, err)
+	}
+	token, err := pki.ParseToken(strings.TrimSpace(string(raw)))
+	if err != nil {
+		return token, fmt.Errorf("%w: %s: %v", settings.ErrConfig, path, err)
+	}
+	return token, nil
+}

@@ -1,0 +1,340 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package datadir owns the layout of the data directory, and decides whether data is
+// kept, moved aside or deleted.
+//
+//	LOCK         locked (flock) while a process uses the directory
+//	member.json  format, cluster ID, member ID, log store; written once
+//	state/       keys, leases, ledger (Pebble)
+//	raft/        log, term and vote, snapshots
+//	pki/         this member's key and certificate, the cluster key (0700)
+//	joining/     the new identity while the member joins a cluster, see joiningDir
+//	kept/        the directories of former members, see keptDir
+//	removed, ... facts about the member, see notes
+//	agent/       an agent's certificates; there is no member then, see package agent
+//	restoring    exists while cleatd restore runs, see restoringFile
+//
+// Every change can be interrupted at any point: the next [Open] finishes it, or finds the
+// directory as it was before. The order of the renames and syncs ensures that.
+//
+// Packages kv, raft, pki and agent own the contents of their folders.
+package datadir
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
+)
+
+// dirFormat is the version of the layout.
+const dirFormat = 1
+
+// Dir is a data directory that this process has locked. Reopen, SetUnused and SetCluster
+// must not run concurrently with other methods.
+type Dir struct {
+	path    string
+	lock    *os.File
+	member  memberFile
+	created bool // by this start
+	isAgent bool // the machine has an agent in place of a member
+	unused  bool // the member has stopped and never stored anything, so moveAside keeps nothing
+
+	keptSizes sync.Map // bytes by name
+}
+
+// memberFile is the content of member.json. IDs are hexadecimal, as in all
+// output.
+type memberFile struct {
+	Format  int    `json:"format"`
+	Cluster string `json:"cluster_id"`
+	Member  string `json:"member_id"`
+	RaftLog string `json:"raft_log"`
+
+	Joined    *JoinRecord `json:"joined,omitempty"`    // missing: this member created the cluster
+	Advertise string      `json:"advertise,omitempty"` // used if the settings have none
+}
+
+// Path returns the path of the directory.
+func (d *Dir) Path() string { return d.path }
+
+// ClusterID returns the ID of the member's cluster. An agent has none.
+func (d *Dir) ClusterID() uint64 { return mustHex(d.member.Cluster) }
+
+// MemberID returns the ID of the member. An agent has none.
+func (d *Dir) MemberID() uint64 { return mustHex(d.member.Member) }
+
+// Joined tells how the member joined. It is nil if the member created its cluster.
+func (d *Dir) Joined() *JoinRecord { return d.member.Joined }
+
+// Advertise returns the host with which the member joined, or "".
+func (d *Dir) Advertise() string { return d.member.Advertise }
+
+// Created reports whether this process created the member.
+func (d *Dir) Created() bool { return d.created }
+
+// IsAgent reports whether the machine has an agent in place of a member.
+func (d *Dir) IsAgent() bool { return d.isAgent }
+
+// SetUnused declares whether the member has stopped without ever storing anything. If
+// so, the next change of owner deletes its data instead of keeping it.
+func (d *Dir) SetUnused(unused bool) { d.unused = unused }
+
+// Unused reports what SetUnused has declared. A change of owner resets it.
+func (d *Dir) Unused() bool { return d.unused }
+
+// mustHex parses an ID that load has checked.
+func mustHex(s string) uint64 {
+	v, err := strconv.ParseUint(s, 16, 64)
+	if err != nil {
+		panic(fmt.Sprintf("daemon: unchecked id %q", s))
+	}
+	return v
+}
+
+// Open locks the data directory, and creates it if necessary. Errors wrap
+// ErrConfig if the directory does not match the settings.
+func Open(path, raftLog string) (*Dir, error) {
+	if err := makeDir(path); err != nil {
+		return nil, dataDirError(err)
+	}
+	lock, err := lockFile(filepath.Join(path, "LOCK"))
+	if err != nil {
+		return nil, err
+	}
+	d := &Dir{path: path, lock: lock}
+	if err := d.Reopen(raftLog); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return d, nil
+}
+
+// OpenAsIs locks the directory of a stopped member. Unlike Open, it finishes no join.
+func OpenAsIs(path, raftLog string) (*Dir, error) {
+	if _, err := os.Stat(filepath.Join(path, "member.json")); err != nil {
+		return nil, err
+	}
+	lock, err := lockFile(filepath.Join(path, "LOCK"))
+	if err != nil {
+		return nil, err
+	}
+	d := &Dir{path: path, lock: lock}
+	if err := d.load(raftLog); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return d, nil
+}
+
+// Inspect reads a directory without locking or changing it, for IsAgent, IsNew,
+// JoinPending and CheckRaftLog. The error is that of member.json; the directory is
+// returned even then.
+func Inspect(path string) (*Dir, error) {
+	d := &Dir{path: path}
+	d.isAgent, _ = agent.Exists(d.AgentPath()) // if it is unreadable, so is member.json
+	raw, err := os.ReadFile(filepath.Join(path, "member.json"))
+	if err != nil {
+		return d, err
+	}
+	return d, json.Unmarshal(raw, &d.member)
+}
+
+// Reopen finishes an interrupted join or login, and reads member.json unless the machine
+// is an agent.
+func (d *Dir) Reopen(raftLog string) error {
+	if err := d.finishMoveAside(); err != nil {
+		return fmt.Errorf("move the former member's data aside: %w", err)
+	}
+	if err := d.finishJoin(); err != nil {
+		return fmt.Errorf("finish the join: %w", err)
+	}
+	d.member = memberFile{}
+	var err error
+	if d.isAgent, err = agent.Exists(d.AgentPath()); err != nil {
+		return dataDirError(err)
+	}
+	if d.isAgent {
+		return errors.Join(d.moveAside(), os.RemoveAll(d.joinPath("")))
+	}
+	return d.load(raftLog)
+}
+
+// agentDir has the identity of an agent. When it gets its name, it replaces the
+// machine's member; see package agent.
+const agentDir = "agent"
+
+// AgentPath returns the folder of package agent.
+func (d *Dir) AgentPath() string { return filepath.Join(d.path, agentDir) }
+
+// ChangesOwner reports whether the next start belongs to another member or agent.
+func (d *Dir) ChangesOwner() bool {
+	loggedIn, err := agent.Exists(d.AgentPath())
+	return d.JoinPending() || loggedIn && !d.isAgent || err != nil
+}
+
+// RemoveAgent deletes the identity of the agent, which has stopped.
+func (d *Dir) RemoveAgent() error {
+	gone := filepath.Join(d.path, agentDir+".new") // which a login removes, too
+	return errors.Join(os.RemoveAll(gone), os.Rename(d.AgentPath(), gone), os.RemoveAll(gone))
+}
+
+// makeDir creates a directory and its missing parents durably.
+func makeDir(path string) error {
+	var parents []string // that get a new entry
+	for at := path; at != filepath.Dir(at); at = filepath.Dir(at) {
+		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		parents = append(parents, filepath.Dir(at))
+	}
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return err
+	}
+	for _, parent := range parents {
+		if err := durable.SyncDir(parent); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func lockFile(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, dataDirError(err)
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		pid, _ := os.ReadFile(path) // only for the message
+		_ = f.Close()
+		return nil, fmt.Errorf("%w: data directory %s is in use by another process (pid %s): stop it, or choose another data-dir",
+			settings.ErrConfig, filepath.Dir(path), strings.TrimSpace(string(pid)))
+	}
+	if err := f.Truncate(0); err == nil {
+		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0) // only for the message above
+	}
+	return f, nil
+}
+
+func (d *Dir) load(raftLog string) error {
+	if !exists(filepath.Join(d.path, "member.json")) {
+		return d.create(raftLog)
+	}
+	if err := d.readMember(); err != nil {
+		return err
+	}
+	if path := filepath.Join(d.path, restoringFile); exists(path) { // with it, a later restore could delete the data
+		if err := durable.Remove(path); err != nil {
+			return err
+		}
+	}
+	return d.CheckRaftLog(raftLog)
+}
+
+// readMember reads and checks member.json.
+func (d *Dir) readMember() error {
+	path := filepath.Join(d.path, "member.json")
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return dataDirError(err)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&d.member); err != nil && d.member.Format <= dirFormat { // a newer format may have more fields
+		return fmt.Errorf("%w: %s is damaged: %v", settings.ErrConfig, path, err)
+	}
+	m := d.member
+	if m.Format > dirFormat {
+		return fmt.Errorf("%w: data directory %s has format %d, but this cleatd supports only %d: install a newer cleatd",
+			settings.ErrConfig, d.path, m.Format, dirFormat)
+	}
+	for _, id := range []string{m.Cluster, m.Member} {
+		if v, err := strconv.ParseUint(id, 16, 64); err != nil || v == 0 {
+			return fmt.Errorf("%w: %s is damaged: %q is not an ID", settings.ErrConfig, path, id)
+		}
+	}
+	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
+		return fmt.Errorf("%w: %s is damaged: format %d, raft log %q", settings.ErrConfig, path, m.Format, m.RaftLog)
+	}
+	return nil
+}
+
+// CheckRaftLog refuses a raft-log setting that differs from the one of the first
+// start.
+func (d *Dir) CheckRaftLog(raftLog string) error {
+	if d.member.RaftLog != raftLog {
+		return fmt.Errorf("%w: raft-log: data directory %s was created with raft-log = %q, but the setting is %q: change the setting back",
+			settings.ErrConfig, d.path, d.member.RaftLog, raftLog)
+	}
+	return nil
+}
+
+// create writes member.json into an empty directory. It refuses a directory with
+// data but without member.json, which would be lost.
+func (d *Dir) create(raftLog string) error {
+	if d.unfinishedRestore() {
+		return fmt.Errorf("%w: data directory %s: cleatd restore was interrupted: run it again, or empty the directory",
+			settings.ErrConfig, d.path)
+	}
+	for _, part := range []string{"state", "raft", "pki"} {
+		if _, err := os.Stat(filepath.Join(d.path, part)); err == nil {
+			return fmt.Errorf("%w: data directory %s has %s/ but no member.json: restore that file, or choose an empty data-dir",
+				settings.ErrConfig, d.path, part)
+		}
+	}
+	d.created = true
+	d.member = memberFile{Format: dirFormat, Cluster: hexid.Padded(cluster.NewID()), Member: hexid.Padded(cluster.NewID()), RaftLog: raftLog}
+	return d.writeMember()
+}
+
+func (d *Dir) writeMember() error {
+	raw, err := json.MarshalIndent(d.member, "", "\t")
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n'))
+}
+
+// SetCluster changes the cluster ID in member.json.
+func (d *Dir) SetCluster(cluster uint64) error {
+	m := d.member
+	m.Cluster, m.Joined = hexid.Padded(cluster), nil
+	raw, err := json.MarshalIndent(m, "", "\t")
+	if err != nil {
+		return err
+	}
+	if err := durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n')); err != nil {
+		return err
+	}
+	d.member = m
+	return nil
+}
+
+// SyncLogDir makes the names of the log's files durable.
+func (d *Dir) SyncLogDir() error {
+	return errors.Join(durable.SyncDir(filepath.Join(d.path, "raft")), durable.SyncDir(d.path))
+}
+
+// Close unlocks the directory.
+func (d *Dir) Close() error { return d.lock.Close() }
+
+// IsNew reports whether the directory has never belonged to a running member.
+func (d *Dir) IsNew() bool {
+	for _, part := range []string{"state", "raft", "pki"} {
+		if _, err := os.Stat(filepath.Join(d.path, part)); !errors.Is(err, fs.ErrNotExist) {
+			return false
+		}
+	}
+	return d.member.Joined == nil && !d.isAgent
+}

@@ -1,0 +1,187 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package datadir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// A note is a file with a fact about the member. Its first line has the cluster and the
+// member ID, so a recovery or a join invalidates it. That of RecoveredNote has no cluster.
+const (
+	StartedNote    = "started"    // it has had a raft log
+	RemovedNote    = "removed"    // the cluster has removed it; see Removal
+	OutdatedNote   = "outdated"   // it has newer data elsewhere, or has diverged; the text says why
+	SupersededNote = "superseded" // another member was recovered without it; the text says which
+	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
+	NamesakeNote   = "namesake"   // a running member had its name, which is the text
+)
+
+var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, RecoveredNote, NamesakeNote}
+
+func (d *Dir) noteHeading(name string) string {
+	if name == RecoveredNote {
+		return d.member.Member + "\n"
+	}
+	return d.member.Cluster + " " + d.member.Member + "\n"
+}
+
+// WriteNote stores a note about this member durably.
+func (d *Dir) WriteNote(name, text string) error {
+	if text != "" {
+		text += "\n"
+	}
+	return durable.WriteFile(filepath.Join(d.path, name), []byte(d.noteHeading(name)+text))
+}
+
+// ReadNote returns the text of a note, if there is one about this member.
+func (d *Dir) ReadNote(name string) (text string, found bool, err error) {
+	raw, err := os.ReadFile(filepath.Join(d.path, name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", false, dataDirError(err)
+	}
+	if text, found = strings.CutPrefix(string(raw), d.noteHeading(name)); !found {
+		return "", false, nil
+	}
+	return strings.TrimSpace(text), true, nil
+}
+
+// Removal is the text of RemovedNote, in JSON. Older versions wrote none.
+type Removal struct {
+	Addresses []string `json:"addresses,omitempty"` // of the other members
+
+	// Receipt is set if the member followed the leader until its removal. A cluster
+	// that has the same receipt has the member's whole history; see package membership.
+	Receipt []byte `json:"receipt,omitempty"`
+
+	// Recovering is set once a recovery has begun: this may be the last copy, so the
+	// member does not rejoin. The recovery's last step, SetCluster, invalidates the note.
+	Recovering bool `json:"recovering,omitempty"`
+}
+
+// NoteRemoval records that the cluster has removed this member.
+func (d *Dir) NoteRemoval(r Removal) error {
+	text, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return d.WriteNote(RemovedNote, string(text))
+}
+
+// ReadRemoval returns nil if the cluster has not removed this member.
+func (d *Dir) ReadRemoval() (*Removal, error) {
+	text, found, err := d.ReadNote(RemovedNote)
+	if !found {
+		return nil, err
+	}
+	var r Removal
+	if json.Unmarshal([]byte(text), &r) != nil {
+		return new(Removal), nil
+	}
+	return &r, nil
+}
+
+// SuspendRemoval sets Recovering if the cluster has removed this member.
+func (d *Dir) SuspendRemoval() error {
+	r, err := d.ReadRemoval()
+	if r == nil || r.Recovering {
+		return err
+	}
+	r.Recovering = true
+	return d.NoteRemoval(*r)
+}
+
+// RemovedError returns the error with which a removed member exits.
+func (d *Dir) RemovedError() error {
+	return fmt.Errorf("%w: member %s was removed from cluster %s; to join again, empty %s and use a new token",
+		settings.ErrConfig, hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()), d.PathExceptKept())
+}
+
+// Recovery is the text of RecoveredNote, in JSON.
+type Recovery struct {
+	Addresses []string `json:"addresses,omitempty"` // of all members before any recovery
+
+	// WasRemoved is set if the member had left its cluster before. That cluster
+	// was not declared lost, and need not stop.
+	WasRemoved bool `json:"was_removed,omitempty"`
+}
+
+// ReadRecovery returns the zero value if the member was never recovered.
+func (d *Dir) ReadRecovery() (r Recovery, err error) {
+	text, _, err := d.ReadNote(RecoveredNote)
+	if json.Unmarshal([]byte(text), &r) != nil {
+		return Recovery{}, err
+	}
+	return r, nil
+}
+
+// NoteRecovery adds the addresses of the members that a recovery replaces.
+func (d *Dir) NoteRecovery(members []state.Member) error {
+	r, err := d.ReadRecovery()
+	if err != nil || len(members) == 0 {
+		return err
+	}
+	for _, m := range members {
+		if address, err := cluster.PeerHost(m.PeerURLs); err == nil && !slices.Contains(r.Addresses, address) {
+			r.Addresses = append(r.Addresses, address)
+		}
+		if m.ID != d.MemberID() { // otherwise the recovery is a repetition
+			if _, r.WasRemoved, err = d.ReadNote(RemovedNote); err != nil {
+				return err
+			}
+		}
+	}
+	text, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return d.WriteNote(RecoveredNote, string(text))
+}
+
+// CheckOutdated refuses to start with data that has an OutdatedNote.
+func (d *Dir) CheckOutdated() error {
+	why, found, err := d.ReadNote(OutdatedNote)
+	if !found {
+		return err
+	}
+	return fmt.Errorf("%w: %s", settings.ErrConfig, why)
+}
+
+// CheckLogPresent refuses a member that has lost its raft log. A founder would begin its
+// cluster a second time, and any other member would vote again in past terms.
+func (d *Dir) CheckLogPresent() error {
+	if raft.HasFiles(filepath.Join(d.path, "raft")) {
+		return nil // raft checks them
+	}
+	_, started, err := d.ReadNote(StartedNote)
+	if err != nil {
+		return err
+	}
+	// Older versions wrote no note. A founder gets its certificates after its log.
+	if _, err := os.Stat(filepath.Join(d.path, "pki", "ca.json")); started || err == nil && d.member.Joined == nil {
+		return fmt.Errorf("the log %s is missing, but the member has had one", filepath.Join(d.path, "raft"))
+	}
+	return nil
+}
+
+// NoteStart records that the member has a raft log.
+func (d *Dir) NoteStart() error {
+	if _, found, err := d.ReadNote(StartedNote); found || err != nil {
+		return err
+	}
+	return d.WriteNote(StartedNote, "")
+}

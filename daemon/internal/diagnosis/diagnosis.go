@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package diagnosis adds advice to the errors with which cleatd exits.
+//
+// It also decides the exit code: an error wraps settings.ErrConfig only if no restart can
+// succeed, because systemd then gives up. Packages daemon and join pass it the errors of
+// kv, raft and datadir.
+package diagnosis
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// Advisor knows the circumstances of an error.
+type Advisor struct {
+	Path     string          // of the data directory
+	Dir      *datadir.Dir    // nil until it is open
+	Standing func() Standing // nil: Unknown
+}
+
+// Standing tells whether a member has others from which it can get its data again.
+type Standing int
+
+// The values of Standing.
+const (
+	Unknown Standing = iota
+	Alone
+	InCluster
+)
+
+// OnDisk adds advice to a disk error of the running member. Such a member
+// stops instead of running on without durable writes; everything acknowledged is
+// in the log.
+func (a Advisor) OnDisk(err error) error {
+	if errors.Is(err, settings.ErrConfig) {
+		return err
+	}
+	return a.OnFullDisk(a.OnBrokenDisk(err))
+}
+
+// OnBrokenDisk adds advice to a disk error other than that of a full disk.
+func (a Advisor) OnBrokenDisk(err error) error {
+	if errno := syscall.Errno(0); datadir.IsDiskFull(err) || !errors.As(err, &errno) {
+		return err
+	}
+	return fmt.Errorf("%w; repair the disk of %s (see dmesg) and restart cleatd: no acknowledged write is lost",
+		err, a.Path)
+}
+
+// OnDataDir adds advice to errors of a data directory with which no start
+// can succeed. They wrap ErrConfig, so that systemd does not restart the member.
+func (a Advisor) OnDataDir(err error) error {
+	switch {
+	case errors.Is(err, settings.ErrConfig):
+		return err
+	case errors.Is(err, raft.ErrWrongMember):
+		return fmt.Errorf("%w: data directory %s: member.json names another member than the raft log: %w", settings.ErrConfig, a.Path, err)
+	case IsAny(err, kv.ErrDamaged, raft.ErrDamaged):
+		return fmt.Errorf("%w: data directory %s: %w; %s", settings.ErrConfig, a.Path, err, a.recoverySteps(err))
+	}
+	return a.OnFormat(err)
+}
+
+// recoverySteps tells how to replace a corrupt data directory. It gives the steps for
+// both cases if the member cannot know whether there are others.
+func (a Advisor) recoverySteps(cause error) string {
+	rejoin := fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and join again with the printed command",
+		hexid.Padded(a.Dir.MemberID()))
+	restore := "restore the newest snapshot or backup with cleatd restore (man cleatd-restore)"
+	standing := Unknown
+	if a.Standing != nil {
+		standing = a.Standing()
+	}
+	var steps string
+	switch standing {
+	case InCluster:
+		steps = rejoin
+	case Alone:
+		steps = restore
+	default:
+		steps = "in a cluster, " + rejoin + "; for a single member, " + restore
+	}
+	return fmt.Sprintf("if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
+		a.salvageSteps(cause), steps)
+}
+
+// salvageSteps tells how to save what a corrupt data directory still has.
+func (a Advisor) salvageSteps(cause error) string {
+	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/operate/corruption.md`
+	note := filepath.Join(a.Path, "state", kv.CorruptFile)
+	if _, err := os.Stat(note); err != nil || !errors.Is(cause, kv.ErrCorruptFile) {
+		return guide
+	}
+	return fmt.Sprintf("rename %s to %s and start cleatd to save what is readable (%s)",
+		note, filepath.Join(filepath.Dir(note), kv.SalvageFile), guide)
+}
+
+// OnContent is OnDataDir for an error of any origin, in which
+// raft.ErrWrongMember need not be about the directory.
+func (a Advisor) OnContent(err error) error {
+	if IsAny(err, kv.ErrDamaged, raft.ErrDamaged) {
+		return a.OnDataDir(err)
+	}
+	return a.OnFormat(err)
+}
+
+// OnFormat adds advice to the error of a member that is older than its
+// data or its cluster. No start can succeed with this version.
+func (a Advisor) OnFormat(err error) error {
+	if errors.Is(err, settings.ErrConfig) || !IsAny(err, kv.ErrFormat, raft.ErrFormat, state.ErrFormat, lease.ErrFormat) {
+		return err
+	}
+	return fmt.Errorf("%w: data directory %s: %w: install a newer cleatd", settings.ErrConfig, a.Path, err)
+}
+
+// OnFullDisk adds advice to the error of a full disk.
+func (a Advisor) OnFullDisk(err error) error {
+	if !datadir.IsDiskFull(err) {
+		return err
+	}
+	if a.Dir != nil && len(a.Dir.KeptNames()) > 0 {
+		err = fmt.Errorf("%w; %s has the data of former members, which can be moved to another disk", err, a.Dir.KeptPath(""))
+	}
+	return fmt.Errorf("%w; free space on the disk of %s and restart cleatd: no acknowledged write is lost",
+		err, a.Path)
+}
+
+// ToRepeat adds advice to a disk error of a command that can be repeated.
+func (a Advisor) ToRepeat(err error) error {
+	var errno syscall.Errno
+	switch {
+	case errors.Is(err, settings.ErrConfig):
+		return err
+	case errors.Is(err, kv.ErrCorruptFile):
+		return a.OnDataDir(err)
+	case datadir.IsDiskFull(err):
+		return fmt.Errorf("%w; free space on the disk of %s and run the same command again", err, a.Path)
+	case errors.As(err, &errno):
+		return fmt.Errorf("%w; repair the disk of %s (see dmesg) and run the same command again", err, a.Path)
+	}
+	return err
+}
+
+// OneLine returns the text of an error as one line, for logs and status lines.
+// A script with the line ends of Windows adds \r to its last argument.
+func OneLine(err error) string {
+	return strings.NewReplacer("\n", "; ", "\r", `\r`).Replace(err.Error())
+}
+
+// ToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
+// before one of the two steps.
+func (a Advisor) ToFinishRecovery(err error, instead string) error {
+	return fmt.Errorf("%w: data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
+		"if the old cluster has its majority again, instead %s",
+		settings.ErrConfig, a.Path, err, instead)
+}
+
+// IsAny reports whether err is one of the sentinels.
+func IsAny(err error, sentinels ...error) bool {
+	return slices.ContainsFunc(sentinels, func(s error) bool { return errors.Is(err, s) })
+}

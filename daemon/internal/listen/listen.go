@@ -1,0 +1,258 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package listen owns the listening sockets of the process, and knows the addresses at
+// which others reach them.
+//
+// The sockets outlive the servers: a server only borrows one. So no client is refused
+// while a member restarts within the process or a reload moves a listener. Packages api,
+// peer, pki/ca and agent accept the connections.
+package listen
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+
+	"github.com/coreos/go-systemd/v22/activation"
+	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/daemon/settings"
+)
+
+// The names of the listeners in FileDescriptorName= of systemd socket units.
+const (
+	Socket = "socket"
+	Client = "client"
+	Peer   = "peer"
+	CA     = "ca"
+
+	Metrics = "metrics" // never inherited
+	Agent   = "agent"   // likewise
+
+	// listenersNet names the client, the peer and the CA listener, in this order.
+	// It lets one unit hold them all, because a unit has one name for its sockets.
+	listenersNet = "net"
+)
+
+// Set is the listeners of a process, inherited from systemd or opened here.
+type Set struct {
+	socket     []*Listener
+	advertised func() string // see Open
+
+	mu        sync.Mutex // guards the fields below
+	network   map[string][]*Listener
+	addresses map[string]string // of network listeners that were not inherited
+}
+
+// Sockets returns the listeners of the Unix socket. There is at least one.
+func (ls *Set) Sockets() []*Listener { return ls.socket }
+
+// SocketPath returns the path of the Unix socket.
+func (ls *Set) SocketPath() string { return ls.socket[0].Addr().String() }
+
+// Named returns the network listeners with a name, such as Client.
+func (ls *Set) Named(name string) []*Listener {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return ls.network[name]
+}
+
+// Open takes the sockets that systemd has passed, and opens the Unix
+// socket if it is not among them. advertised returns the host at which others reach
+// this machine, "" if none is known. Errors wrap ErrConfig.
+func Open(socket string, advertised func() string) (*Set, error) {
+	inherited, err := activation.ListenersWithNames()
+	if err != nil {
+		return nil, fmt.Errorf("%w: inherited sockets: %v", settings.ErrConfig, err)
+	}
+	d := &Set{advertised: advertised, network: map[string][]*Listener{}, addresses: map[string]string{}}
+	if err := nameNetworkSockets(inherited); err != nil {
+		return nil, err
+	}
+	for name, listeners := range inherited {
+		if !slices.Contains([]string{Socket, Client, Peer, CA}, name) {
+			d.Close()
+			return nil, fmt.Errorf("%w: inherited socket %q (%d of them): FileDescriptorName= must be %s, %s, %s, %s or %s",
+				settings.ErrConfig, name, len(listeners), Socket, Client, Peer, CA, listenersNet)
+		}
+		for _, l := range listeners {
+			d.network[name] = append(d.network[name], reusable(l))
+		}
+	}
+	d.socket = d.network[Socket]
+	delete(d.network, Socket)
+	if d.socket == nil {
+		l, err := listenUnix(socket)
+		if err != nil {
+			d.Close()
+			return nil, err
+		}
+		d.socket = []*Listener{reusable(l)}
+	}
+	return d, nil
+}
+
+// nameNetworkSockets replaces the name listenersNet by those of the single
+// listeners.
+func nameNetworkSockets(inherited map[string][]net.Listener) error {
+	listeners := inherited[listenersNet]
+	if len(listeners) > 3 {
+		return fmt.Errorf("%w: %d inherited sockets are called %q, but it stands for the client, the peer and the CA listener, in this order; "+
+			"put others into a unit with FileDescriptorName=%s, %s or %s", settings.ErrConfig, len(listeners), listenersNet, Client, Peer, CA)
+	}
+	delete(inherited, listenersNet)
+	for i, name := range []string{Client, Peer, CA}[:len(listeners)] {
+		inherited[name] = append(inherited[name], listeners[i])
+	}
+	return nil
+}
+
+// Close closes all listeners.
+func (ls *Set) Close() {
+	for _, l := range slices.Concat(ls.socket, ls.network[Socket], ls.Named(Client), ls.Named(Peer), ls.Named(CA), ls.Named(Metrics), ls.Named(Agent)) {
+		_ = l.Close() // a listener has nothing to lose
+	}
+}
+
+// A reload can change the addresses of the network listeners. The new listener
+// opens before the old one closes, so clients are never refused, and existing
+// connections stay.
+
+// Addresses are the addresses to listen on; empty ones are closed.
+type Addresses struct{ Client, Peer, CA, Metrics, Agent string }
+
+// MemberAddresses returns the addresses of a member.
+func MemberAddresses(c *settings.Config, advertise string) Addresses {
+	return Addresses{Client: c.ClientAddress(advertise), Peer: c.PeerAddress(advertise), CA: c.CAAddress(advertise), Metrics: c.ListenMetrics}
+}
+
+// Move is a change of a listener's address, with the new and the old
+// listener.
+type Move struct {
+	Name            string
+	Opened, Closing []*Listener
+	address         string
+}
+
+// OpenMoved opens the network listeners whose address has changed. Listeners
+// inherited from systemd keep theirs. Errors wrap ErrConfig; then no listener
+// was opened.
+func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	defer func() {
+		if err != nil {
+			AbortMoves(moves)
+		}
+	}()
+	for _, m := range []Move{
+		{Name: Client, address: at.Client}, {Name: Peer, address: at.Peer},
+		{Name: CA, address: at.CA}, {Name: Metrics, address: at.Metrics},
+		{Name: Agent, address: at.Agent},
+	} {
+		m.Closing = ls.network[m.Name]
+		was, here := ls.addresses[m.Name]
+		if here && was == m.address || !here && m.Closing != nil || !here && m.address == "" {
+			continue
+		}
+		if m.address != "" {
+			l, err := listenOverlapping(m.address, m.Closing)
+			if err != nil {
+				return moves, fmt.Errorf("%w: listen-%s: %v", settings.ErrConfig, m.Name, err)
+			}
+			m.Opened = []*Listener{reusable(l)}
+		}
+		moves = append(moves, m)
+	}
+	return moves, nil
+}
+
+// CommitMoves replaces the old listeners by the new ones. The caller closes the
+// old ones.
+func (ls *Set) CommitMoves(moves []Move) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for _, m := range moves {
+		ls.network[m.Name], ls.addresses[m.Name] = m.Opened, m.address
+		if m.address == "" {
+			delete(ls.network, m.Name)
+			delete(ls.addresses, m.Name)
+		}
+	}
+}
+
+// Apply opens or moves the listeners while no server uses them.
+func (ls *Set) Apply(at Addresses) error {
+	moves, err := ls.OpenMoved(at)
+	if err != nil {
+		return err
+	}
+	ls.CommitMoves(moves)
+	for _, m := range moves {
+		for _, l := range m.Closing {
+			_ = l.Close() // a listener has nothing to lose
+		}
+	}
+	return nil
+}
+
+// AbortMoves closes the listeners that OpenMoved has opened.
+func AbortMoves(moves []Move) {
+	for _, m := range moves {
+		for _, l := range m.Opened {
+			_ = l.Close() // it has accepted no connection
+		}
+	}
+}
+
+// listenOverlapping opens a listener whose address overlaps with one of ours
+// that is about to close, such as the same port on all addresses. Both need
+// SO_REUSEPORT for that moment only, so that no other process can share the port
+// later.
+func listenOverlapping(address string, ours []*Listener) (net.Listener, error) {
+	l, err := net.Listen("tcp", address)
+	if !errors.Is(err, unix.EADDRINUSE) || len(ours) == 0 {
+		return l, err
+	}
+	for _, o := range ours {
+		setReusePort(o.Listener, true)
+		defer setReusePort(o.Listener, false)
+	}
+	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error { return setReusePortOn(c, true) }}
+	if l, err = config.Listen(context.Background(), "tcp", address); err == nil {
+		setReusePort(l, false)
+	}
+	return l, err
+}
+
+// setReusePort sets or clears SO_REUSEPORT. If it fails, the next listen fails
+// too and reports it.
+func setReusePort(l net.Listener, on bool) {
+	c, ok := l.(syscall.Conn)
+	if !ok {
+		return
+	}
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = setReusePortOn(raw, on)
+	}
+}
+
+func setReusePortOn(c syscall.RawConn, on bool) error {
+	value := 0
+	if on {
+		value = 1
+	}
+	var set error
+	err := c.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, value) })
+	return errors.Join(err, set)
+}
+
+// AgentAddresses returns the addresses of an agent.
+func AgentAddresses(c *settings.Config) Addresses {
+	_, address := c.AgentAddress()
+	return Addresses{Metrics: c.ListenMetrics, Agent: address}
+}

@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package systemd tells the service manager how the process is doing: readiness, status,
+// the progress of a start, watchdog notifications and log records. Outside a unit it only
+// logs to a writer.
+//
+// It reports progress only when there is some, so that systemd restarts a process that
+// hangs. Package listen takes over the sockets of socket units, and package credential
+// reads the unit's credentials.
+package systemd
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	sd "github.com/coreos/go-systemd/v22/daemon"
+	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/state"
+)
+
+// notify sends a state to systemd. Outside a systemd service it does
+// nothing.
+func notify(log *slog.Logger, state string) {
+	if _, err := sd.SdNotify(false, state); err != nil {
+		log.Warn("cannot notify systemd", "state", state, "cause", err)
+	}
+}
+
+// Ready reports that the process serves requests, with the line for systemctl status.
+func Ready(log *slog.Logger, line string) { notify(log, sd.SdNotifyReady+"\nSTATUS="+line) }
+
+// Stopping reports a stop and its reason.
+func Stopping(log *slog.Logger, reason string) { notify(log, sd.SdNotifyStopping+"\nSTATUS="+reason) }
+
+// Reloading reports a reload or a restart. Units of Type=notify-reload
+// need the monotonic time with it.
+func Reloading(log *slog.Logger, reason string) {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
+		log.Warn("cannot read the monotonic clock", "cause", err)
+		return
+	}
+	notify(log, fmt.Sprintf("%s\nMONOTONIC_USEC=%d\nSTATUS=%s", sd.SdNotifyReloading, now.Nano()/1000, reason))
+}
+
+// StartWatchdog sends watchdog notifications until stop is called. The first one
+// arms systemd's watchdog, so nobody may send one before READY=1: a start may take
+// longer than WatchdogSec.
+func StartWatchdog(log *slog.Logger, progress func() replica.Progress, fail func(error)) (stop func()) {
+	run, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := watchdog(run, log, progress); err != nil {
+			fail(err)
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// watchdogChecks is how often within WatchdogSec the member is checked. With
+// more than two, a short pause does not delay a notification too long.
+const watchdogChecks = 4
+
+// watchdog sends watchdog notifications while committed entries are being
+// applied, so that systemd restarts a member that hangs. It returns at once if
+// the unit has no watchdog.
+func watchdog(ctx context.Context, log *slog.Logger, progress func() replica.Progress) error {
+	interval, err := sd.SdWatchdogEnabled(false)
+	if err != nil {
+		return fmt.Errorf("watchdog: %w", err)
+	}
+	if interval == 0 {
+		return nil
+	}
+	tick := time.NewTicker(interval / watchdogChecks)
+	defer tick.Stop()
+	var last replica.Progress
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+			now := progress()
+			if now.Stuck(last) {
+				log.Error("committed entries are not being applied: watchdog notification withheld",
+					"committed", now.Committed, "applied", now.Applied)
+				continue
+			}
+			last = now
+			notify(log, sd.SdNotifyWatchdog)
+		}
+	}
+}
+
+// StartProgress tells how far a start or a restart is. It is safe for concurrent use.
+type StartProgress struct {
+	step    atomic.Pointer[string]        // the current step
+	waiting atomic.Pointer[string]        // what the start waits for; nil or empty: nothing
+	machine atomic.Pointer[state.Machine] // applies entries; nil: the store is not open
+}
+
+// While a start makes progress, every progressInterval extends its timeout at
+// systemd to timeoutExtension from then.
+const (
+	progressInterval = 5 * time.Second
+	timeoutExtension = 30 * time.Second
+)
+
+// SetStep names the step that the start has reached.
+func (p *StartProgress) SetStep(name string) { p.step.Store(&name) }
+
+// SetWaiting tells what the start waits for; "" means nothing.
+func (p *StartProgress) SetWaiting(reason string) { p.waiting.Store(&reason) }
+
+// Follow counts the entries that machine applies as progress.
+func (p *StartProgress) Follow(machine *state.Machine) { p.machine.Store(machine) }
+
+// Report extends systemd's timeout while the start makes progress: it reaches
+// the next step, applies entries, or waits for another member. A start that
+// hangs runs into the timeout. In a restart the watchdog is armed and gets its
+// notifications from here. The caller must call end.
+func (p *StartProgress) Report(log *slog.Logger, restart bool) (end func()) {
+	every, message := progressInterval, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\n", timeoutExtension.Microseconds())
+	if interval, err := sd.SdWatchdogEnabled(false); restart && err == nil && interval > 0 { // StartWatchdog reports the error
+		every, message = min(every, interval/watchdogChecks), message+sd.SdNotifyWatchdog+"\n"
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { p.run(ctx, log, every, message) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// startState is what a start is doing at one moment.
+type startState struct {
+	text    string // for systemctl status
+	steps   uint64 // rises within an entry that is being applied
+	waiting bool   // for another member, which counts as progress
+}
+
+func (p *StartProgress) run(ctx context.Context, log *slog.Logger, every time.Duration, message string) {
+	tick := time.NewTicker(every)
+	defer tick.Stop()
+	for last := (startState{}); ; {
+		now := p.state()
+		if now.waiting || now != last {
+			notify(log, message+"STATUS=starting: "+now.text)
+		}
+		last = now
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+func (p *StartProgress) state() (now startState) {
+	if waiting := p.waiting.Load(); waiting != nil && *waiting != "" {
+		return startState{text: *waiting, waiting: true}
+	}
+	if step := p.step.Load(); step != nil {
+		now.text = *step
+	}
+	if machine := p.machine.Load(); machine != nil {
+		now.text += fmt.Sprintf(", %d entries applied", machine.AppliedIndex())
+		now.steps = machine.ApplySteps()
+	}
+	return now
+}
+
+// statusInterval is how often the status line is updated.
+const statusInterval = time.Second
+
+// ReportStatus keeps the line current that systemctl status shows.
+func ReportStatus(ctx context.Context, log *slog.Logger, line func() string) error {
+	tick := time.NewTicker(statusInterval)
+	defer tick.Stop()
+	for reported := ""; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		if now := line(); now != reported {
+			notify(log, "STATUS="+now)
+			reported = now
+		}
+	}
+}
