@@ -55,7 +55,6 @@ func (c *eventCache) reset(next int64) {
 func (s *Store) resetEvents(next int64) {
 	s.events.reset(next)
 	s.rangeCounts.reset()
-	s.rangeCache.reset()
 }
 
 // append adds the events of a batch whose newest revision is last.
@@ -127,12 +126,6 @@ func (c *eventCache) countDelta(r Range, from, to int64) (keys int64, ok bool) {
 		return true
 	})
 	return keys, ok
-}
-
-// unchanged reports whether the cache has all revisions between two, and none
-// changes a key of r.
-func (c *eventCache) unchanged(r Range, from, to int64) bool {
-	return c.visit(r, from, to, func(Event) bool { return false })
 }
 
 // visit calls fn with the events of r in [from, to]. It returns false if fn does,

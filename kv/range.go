@@ -253,23 +253,11 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 	if len(r.End) == 0 && o.newestOnly() {
 		return s.rangeNewest(r.Key)
 	}
-	query, cacheable := rangeQueryOf(r, o)
 	for {
 		rev := s.Revision()
 		main, err := o.readRevision(rev, s.Compacted())
 		if err != nil {
 			return Result{Revision: rev}, err
-		}
-		var answer rangeAnswer
-		readBefore := false
-		if cacheable {
-			answer, readBefore = s.rangeCache.find(query, main)
-		}
-		if answer.frames != nil {
-			if o.Reserve != nil {
-				err = o.Reserve(framesSize(answer.frames))
-			}
-			return Result{Count: answer.count, More: answer.more, Revision: rev, Frames: slices.Clone(answer.frames)}, err
 		}
 		c := newCollector(o)
 		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly) {
@@ -282,11 +270,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
-		result := c.result(rev)
-		if cacheable {
-			s.rangeCache.add(query, main, result, c.taken, readBefore)
-		}
-		return result, nil
+		return c.result(rev), nil
 	}
 }
 

@@ -38,7 +38,7 @@ type Options struct {
 	Dir string
 	FS  vfs.FS // nil: the operating system's
 
-	CacheBytes           int64 // size of the block cache; that of ranges may grow to a sixth of it; zero: 96 MiB
+	CacheBytes           int64 // size of the block cache; zero: 96 MiB
 	MemtableBytes        int64 // zero: 32 MiB
 	TableBytes           int64 // limits tables, and with them the space that a Pebble compaction needs; zero: 64 MiB
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
@@ -82,7 +82,6 @@ type Store struct {
 	events      *eventCache
 	recordCache *recordCache
 	rangeCounts *rangeCountCache
-	rangeCache  *rangeCache
 	batchReader *batchReader
 	throttle    throttle
 	filters     bloomFilters
@@ -165,7 +164,6 @@ func Open(o Options) (*Store, error) {
 	}
 	s.events = newEventCache(o.EventCacheBytes, s.revision.Load()+1)
 	s.rangeCounts = newRangeCountCache(s.events)
-	s.rangeCache = newRangeCache(s.events, cmp.Or(o.CacheBytes, defaultCacheBytes)/rangeCacheShare)
 	s.metrics = newMetrics(o.Registerer, s)
 	s.batchReader.running.Go(s.batchReader.run)
 	var left []*compaction
