@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/accept"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -89,7 +90,8 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 		case <-time.After(c.delay):
 		}
 	}
-	for pause := minRedial; ; pause = min(2*pause, maxRedial) {
+	delay := backoff.Delay{Min: minRedial, Max: maxRedial}
+	for {
 		conn, err := dialMember(ctx, c.endpoint, config, t)
 		if err == nil {
 			return conn, nil
@@ -97,8 +99,9 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 		if report != nil && ctx.Err() == nil {
 			report(err)
 		}
+		pause := delay.Next()
 		if refusedCertificate(err) {
-			pause = refusedRedial
+			pause, delay.Min = refusedRedial, maxRedial
 		}
 		select {
 		case <-ctx.Done():

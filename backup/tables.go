@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
@@ -87,12 +87,12 @@ func writeMembership(w *file.Writer, membership state.Membership) {
 		alarms[string(raw)] = nil
 	}
 	for _, m := range membership.Members {
-		members[strconv.FormatUint(m.ID, 16)] = encodeJSON(member{
+		members[hexid.Short(m.ID)] = encodeJSON(member{
 			ID: m.ID, PeerURLs: m.PeerURLs, Learner: m.Learner, Name: m.Name, ClientURLs: m.ClientURLs,
 		})
 	}
 	for _, id := range membership.Removed {
-		removed[strconv.FormatUint(id, 16)] = []byte("removed")
+		removed[hexid.Short(id)] = []byte("removed")
 	}
 	putAll(w, file.Alarm, alarms)
 	putAll(w, file.Members, members)

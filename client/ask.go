@@ -12,6 +12,8 @@ import (
 	"io"
 	"net/http"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const maxAnswerBytes = 1 << 20
@@ -91,18 +93,15 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 // retry repeats a request until it succeeds, fails permanently, or ctx ends. The
 // member recognizes a repeated request by its key.
 func retry(ctx context.Context, ask func() (caResponse, error)) (caResponse, error) {
-	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 2*time.Second) {
+	delay := backoff.Delay{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+	for {
 		a, err := ask()
 		var refused *Refused
 		if err == nil || errors.As(err, &refused) && refused.permanent() || errors.Is(err, ErrCluster) {
 			return a, err
 		}
-		timer := time.NewTimer(delay)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
+		if delay.Wait(ctx) != nil {
 			return a, err
-		case <-timer.C:
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -139,6 +140,7 @@ type Renewer struct {
 }
 
 type failedRenewal struct {
+	delays  backoff.Delay
 	serial  string // of the certificate; a new certificate resets the delay
 	delay   time.Duration
 	retryAt time.Time
@@ -185,10 +187,9 @@ func (r *Renewer) record(b *Bundle, err error) {
 	_, life := b.lifetime(leaf)
 	f := r.failed[b.dir]
 	if serial := leaf.SerialNumber.String(); f.serial != serial {
-		f = failedRenewal{serial: serial, delay: max(min(firstRetry, life/100), minRetry)}
-	} else {
-		f.delay = min(2*f.delay, maxRetry, max(life/10, f.delay))
+		f = failedRenewal{serial: serial, delays: backoff.Delay{Min: max(min(firstRetry, life/100), minRetry), Max: min(maxRetry, life/10)}}
 	}
+	f.delay = f.delays.Next()
 	f.retryAt = time.Now().Add(f.delay/2 + rand.N(f.delay))
 	if errors.Is(err, ErrExpired) {
 		f.retryAt = time.Now().Add(maxRetry)

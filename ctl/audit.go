@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 func auditCommand() *cli.Command {
@@ -130,7 +131,7 @@ func (s *session) printEvents(events []*admin.AuditEvent, act string) error {
 
 func eventOf(e *admin.AuditEvent) event {
 	out := event{
-		Time: e.GetTime().AsTime(), Member: fmt.Sprintf("%x", e.GetMember()), Act: e.GetAct(), What: e.GetWhat(), By: e.GetBy(),
+		Time: e.GetTime().AsTime(), Member: hexid.Short(e.GetMember()), Act: e.GetAct(), What: e.GetWhat(), By: e.GetBy(),
 		Name: e.GetName(), Profile: e.GetProfile(), Serial: e.GetSerial(), Token: e.GetToken(), Door: e.GetDoor(),
 		Remote: e.GetRemote(), Reason: e.GetReason(), Detail: e.GetDetail(), Count: e.GetCount(),
 	}
@@ -138,7 +139,7 @@ func eventOf(e *admin.AuditEvent) event {
 		out.NotAfter = e.GetNotAfter().AsTime()
 	}
 	if e.GetSubject() != 0 {
-		out.Subject = fmt.Sprintf("%x", e.GetSubject())
+		out.Subject = hexid.Short(e.GetSubject())
 	}
 	return out
 }

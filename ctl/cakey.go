@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/export"
 )
 
@@ -293,7 +294,7 @@ type keyResult struct {
 func hexIDs(ids []uint64) []string {
 	out := make([]string, len(ids))
 	for i, id := range ids {
-		out[i] = fmt.Sprintf("%x", id)
+		out[i] = hexid.Short(id)
 	}
 	return out
 }

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -105,7 +106,7 @@ func certificateOf(i *admin.IssuedCertificate) certificate {
 		NotBefore: i.GetNotBefore().AsTime(), NotAfter: i.GetNotAfter().AsTime(),
 	}
 	if i.GetMember() != 0 {
-		out.Member = fmt.Sprintf("%x", i.GetMember())
+		out.Member = hexid.Short(i.GetMember())
 	}
 	if r := i.GetRevoked(); r != nil {
 		out.Revoked, out.RevokedReason = r.GetTime().AsTime(), r.GetReason()

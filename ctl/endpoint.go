@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 func endpointCommand() *cli.Command {
@@ -341,7 +342,7 @@ func (m memberStatus) row() []string {
 	}
 	return []string{
 		m.Endpoint,
-		fmt.Sprintf("%x", r.GetHeader().GetMemberId()),
+		hexid.Short(r.GetHeader().GetMemberId()),
 		r.GetVersion(),
 		r.GetStorageVersion(),
 		humanize.Bytes(uint64(r.GetDbSize())),

@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 func memberCommand() *cli.Command {
@@ -320,7 +322,7 @@ func memberRow(m *pb.Member) []string {
 		status = "unstarted"
 	}
 	return []string{
-		fmt.Sprintf("%x", m.GetID()), status, m.GetName(),
+		hexid.Short(m.GetID()), status, m.GetName(),
 		strings.Join(m.GetPeerURLs(), ","), strings.Join(m.GetClientURLs(), ","), fmt.Sprint(m.GetIsLearner()),
 	}
 }
@@ -368,7 +370,7 @@ type (
 func (m memberReply) hexadecimal() hexMembership {
 	out := hexMembership{
 		Header: &hexHeader{
-			ClusterID: fmt.Sprintf("%x", m.header.GetClusterId()), MemberID: fmt.Sprintf("%x", m.header.GetMemberId()),
+			ClusterID: hexid.Short(m.header.GetClusterId()), MemberID: hexid.Short(m.header.GetMemberId()),
 			Revision: m.header.GetRevision(), RaftTerm: m.header.GetRaftTerm(),
 		},
 		Members: []*hexMember{},
@@ -384,7 +386,7 @@ func (m memberReply) hexadecimal() hexMembership {
 
 func inHex(m *pb.Member) *hexMember {
 	return &hexMember{
-		ID: fmt.Sprintf("%x", m.GetID()), Name: m.GetName(),
+		ID: hexid.Short(m.GetID()), Name: m.GetName(),
 		PeerURLs: m.GetPeerURLs(), ClientURLs: m.GetClientURLs(), IsLearner: m.GetIsLearner(),
 	}
 }

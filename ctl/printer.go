@@ -16,6 +16,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // The forms of etcdctl's -w.
@@ -176,7 +178,7 @@ func (p *printer) record(prefix string, r *mvccpb.KeyValue) {
 // lease formats a lease ID for the fields format.
 func (p *printer) lease(id int64) string {
 	if p.hex {
-		return fmt.Sprintf("%016x", uint64(id))
+		return hexid.Padded(uint64(id))
 	}
 	return fmt.Sprint(id)
 }

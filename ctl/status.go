@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/ctl/layout"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 func statusCommand() *cli.Command {
@@ -142,7 +143,7 @@ func (p *printer) memberTable(s *admin.StatusResponse, width int) {
 		rows[0] = append(rows[0], "LOG ENDS AT")
 	}
 	for _, m := range s.GetMembers() {
-		row := []string{cmp.Or(m.GetName(), m.GetAddress()), fmt.Sprintf("%x", m.GetId()), cluster.Role(s, m)}
+		row := []string{cmp.Or(m.GetName(), m.GetAddress()), hexid.Short(m.GetId()), cluster.Role(s, m)}
 		if own := m.GetStatus(); own == nil {
 			row = append(row, "NO", "?", "?", "?", "?")
 		} else {

@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 func tokenCommand() *cli.Command {
@@ -84,14 +85,14 @@ func tokenRow(t *admin.Token, now time.Time) []string {
 	}
 	reserved := ""
 	if t.GetMember() != 0 {
-		reserved = fmt.Sprintf("%x", t.GetMember())
+		reserved = hexid.Short(t.GetMember())
 	}
 	if t.GetClient() != "" {
 		role, reserved = "client", t.GetClient()
 	}
 	var joined []string
 	for _, id := range t.GetJoined() {
-		joined = append(joined, fmt.Sprintf("%x", id))
+		joined = append(joined, hexid.Short(id))
 	}
 	return []string{
 		shortID(t.GetId()), tokenState(t, now), role, fmt.Sprint(t.GetUsesLeft()),

@@ -7,10 +7,13 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// compactionScheduler starts as many of Pebble's compactions as Pebble allows. Pebble's
-// own scheduler asks ten times a second whether one waits, also in an idle store.
+// compactionScheduler starts as many of Pebble's compactions as Pebble allows, but none
+// while Pebble opens or the disk lacks space for one. Pebble's own scheduler cannot be
+// paused, nor wrapped: it has no exported constructor except for tests.
 //
 // A compaction waits only while as many run as are allowed, which is at least one. So
 // the end of each one starts the next. Pebble may allow more meanwhile, because it falls
@@ -29,8 +32,8 @@ type compactionScheduler struct {
 	check   *time.Timer   // runs startWaiting
 	idle    chan struct{} // closed when no compaction runs or may start; nil while nobody waits
 
-	backoff     time.Duration // of the last pause
-	pausedUntil time.Time
+	pauses      backoff.Delay
+	pausedUntil time.Time // zero unless there was a pause since the last resume
 }
 
 const (
@@ -43,6 +46,7 @@ func (s *compactionScheduler) Register(_ int, db pebble.DBForCompaction) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.db = db
+	s.pauses = backoff.Delay{Min: idleCompactionCheckInterval, Max: maxCompactionBackoff}
 	s.check = time.AfterFunc(idleCompactionCheckInterval, s.startWaiting)
 }
 
@@ -92,9 +96,9 @@ func (s *compactionScheduler) mayStartLocked() bool {
 func (s *compactionScheduler) pause() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.backoff = min(max(2*s.backoff, idleCompactionCheckInterval), maxCompactionBackoff)
-	s.pausedUntil = time.Now().Add(s.backoff)
-	return s.backoff
+	pause := s.pauses.Next()
+	s.pausedUntil = time.Now().Add(pause)
+	return pause
 }
 
 func (s *compactionScheduler) paused() bool {
@@ -107,8 +111,9 @@ func (s *compactionScheduler) paused() bool {
 func (s *compactionScheduler) resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.backoff > 0 && !s.closed {
-		s.backoff, s.pausedUntil = 0, time.Time{}
+	if !s.pausedUntil.IsZero() && !s.closed {
+		s.pauses.Reset()
+		s.pausedUntil = time.Time{}
 		s.check.Reset(0)
 	}
 }

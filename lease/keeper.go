@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -92,7 +94,7 @@ func (k *Keeper) Run(ctx context.Context, term uint64) error {
 	defer k.end(s)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	backOff := minBackOff
+	delay := backoff.Delay{Min: minBackOff, Max: maxBackOff}
 	for ctx.Err() == nil {
 		expired, checkpoints, idle := k.takeDue(s)
 		err := errors.Join(k.expire(ctx, s, expired), k.checkpoint(ctx, s, checkpoints))
@@ -100,12 +102,12 @@ func (k *Keeper) Run(ctx context.Context, term uint64) error {
 		case ctx.Err() != nil:
 			continue
 		case err != nil:
-			k.log.Warn("lease expiry or checkpoint failed, will retry", "after", backOff, "err", err)
-			timer.Reset(backOff)
-			backOff = min(2*backOff, maxBackOff)
+			after := delay.Next()
+			k.log.Warn("lease expiry or checkpoint failed, will retry", "after", after, "err", err)
+			timer.Reset(after)
 			wait(ctx, timer.C, nil)
 		default:
-			backOff = minBackOff
+			delay.Reset()
 			timer.Reset(idle)
 			wait(ctx, timer.C, s.changes.wake)
 		}

@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // maxQueuedWatchRequests is how many requests are received ahead of the sender.
@@ -50,7 +52,7 @@ type watchStream struct {
 	wantsProgress bool              // the program has made a request that the hub does not know of
 	askedProgress bool              // the hub owes a response
 	retryProgress <-chan time.Time  // delays the next request after a response that did not hold; may be nil
-	progressDelay time.Duration     // the last such delay; 0 after a response that held
+	progressDelay backoff.Delay     // is reset by a response that holds
 }
 
 // watcher is one watch of a program. Only the handler of its stream uses it.
@@ -89,7 +91,8 @@ func (p *Proxy) serveWatch(down *call) error {
 	leader := metadata.ValueFromIncomingContext(down.Context(), rpctypes.MetadataRequireLeaderKey)
 	h := p.hub(len(leader) > 0 && leader[0] == rpctypes.MetadataHasLeader)
 	w := &watchStream{
-		proxy: p, hub: h, inbox: h.join(), down: down, ctx: ctx,
+		progressDelay: retryDelay(),
+		proxy:         p, hub: h, inbox: h.join(), down: down, ctx: ctx,
 		watchers: map[int64]*watcher{}, active: map[*watcher]bool{}, history: make(chan historyEvent),
 		historySlots: make(chan struct{}, maxHistoryStreams),
 	}
@@ -363,12 +366,11 @@ func (w *watchStream) answerProgress(r *watchResponse) error {
 	defer w.askProgress()
 	for target := range w.active {
 		if level, err := w.advance(target, r.revision); err != nil || !level {
-			w.progressDelay = min(max(2*w.progressDelay, minRetryDelay), maxRetryDelay)
-			w.wantsProgress, w.retryProgress = true, time.After(w.progressDelay)
+			w.wantsProgress, w.retryProgress = true, time.After(w.progressDelay.Next())
 			return err
 		}
 	}
-	w.progressDelay = 0
+	w.progressDelay.Reset()
 	for target := range w.active {
 		target.next = r.revision + 1
 	}

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // progressInterval is how often a hub asks the member up to which revision its
@@ -205,7 +207,7 @@ func (h *hub) receiveProgress(r *watchResponse) {
 
 // retry decides what becomes of a broken watch.
 type retry struct {
-	delay      time.Duration
+	delay      backoff.Delay
 	leaderless time.Time // of the first refusal for lack of a leader; zero if there is one
 }
 
@@ -217,9 +219,11 @@ const (
 	leaderGrace = 3 * time.Second
 )
 
-func newRetry() *retry { return &retry{delay: minRetryDelay} }
+func retryDelay() backoff.Delay { return backoff.Delay{Min: minRetryDelay, Max: maxRetryDelay} }
 
-func (r *retry) succeeded() { *r = retry{delay: minRetryDelay} }
+func newRetry() *retry { return &retry{delay: retryDelay()} }
+
+func (r *retry) succeeded() { *r = *newRetry() }
 
 // failed returns the error for the client, or nil if another attempt may succeed.
 func (r *retry) failed(err error) error {
@@ -246,11 +250,11 @@ func (r *retry) failed(err error) error {
 
 // wait waits before the next attempt, longer each time.
 func (r *retry) wait(ctx context.Context) {
-	timer := time.NewTimer(r.delay/2 + rand.N(r.delay))
+	delay := r.delay.Next()
+	timer := time.NewTimer(delay/2 + rand.N(delay))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	r.delay = min(2*r.delay, maxRetryDelay)
 }

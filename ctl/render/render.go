@@ -28,6 +28,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/shell"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -119,8 +120,9 @@ const pollInterval = 30 * time.Second
 func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 	w := newWatcher(r.Store)
 	defer w.close()
-	delay := firstRetry
+	delays := backoff.Delay{Min: firstRetry}
 	for ctx.Err() == nil {
+		delay := delays.Next()
 		done := r.render(ctx, s)
 		rendered()
 		done.run(ctx, s)
@@ -140,13 +142,13 @@ func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 		switch {
 		case w.failed.Load():
 			sleep(ctx, delay)
-			delay = min(2*delay, lastReadRetry)
+			delays.Max = lastReadRetry
 		case done.revision == 0:
-			delay = min(2*delay, lastReadRetry)
+			delays.Max = lastReadRetry
 		case len(done.failures) > 0:
-			delay = min(2*delay, lastRetry)
+			delays.Max = lastRetry
 		default:
-			delay = firstRetry
+			delays.Reset()
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/layout"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // The gRPC methods of each kind of request.
@@ -108,9 +109,9 @@ func NewSample(s *admin.StatusResponse) (Sample, error) {
 
 // Since returns the statistics for the time since an earlier sample.
 func (s Sample) Since(before Sample) Report {
-	r := Report{Time: s.status.GetTime().AsTime(), Cluster: fmt.Sprintf("%x", s.status.GetClusterId()), Outage: s.Outage}
+	r := Report{Time: s.status.GetTime().AsTime(), Cluster: hexid.Short(s.status.GetClusterId()), Outage: s.Outage}
 	for _, m := range s.status.GetMembers() {
-		stats := MemberStats{Name: m.GetName(), ID: fmt.Sprintf("%x", m.GetId()), Role: cluster.Role(s.status, m), Unreached: m.GetUnreached()}
+		stats := MemberStats{Name: m.GetName(), ID: hexid.Short(m.GetId()), Role: cluster.Role(s.status, m), Unreached: m.GetUnreached()}
 		if own := m.GetStatus(); own != nil {
 			now := s.metrics[m.GetId()]
 			was, known := before.metrics[m.GetId()]
