@@ -152,7 +152,7 @@ func (i *identity) newGateway() *httputil.ReverseProxy {
 		},
 		FlushInterval: -1, // watches are streams
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-			http.Error(w, "cleat: no answer from a member: "+err.Error(), http.StatusBadGateway)
+			http.Error(w, "cleat: no response from a member: "+err.Error(), http.StatusBadGateway)
 		},
 		ErrorLog: slog.NewLogLogger(i.agent.log.Handler(), slog.LevelDebug),
 	}

@@ -21,7 +21,7 @@ func newMetrics(r prometheus.Registerer) metrics {
 	return metrics{
 		refused: f.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_agent_refused_total",
-			Help: "Connections of programs that may not use the agent.",
+			Help: "Connections of applications that may not use the agent.",
 		}),
 		dials: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "cleat_agent_connections_total",
@@ -29,7 +29,7 @@ func newMetrics(r prometheus.Registerer) metrics {
 		}, []string{"user"}),
 		cached: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "cleat_agent_cached_reads_total",
-			Help: "Serializable reads that the agent has answered without a member, by user of the cluster.",
+			Help: "Serializable reads that the agent has served without a member, by user of the cluster.",
 		}, []string{"user"}),
 		expiry: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "cleat_agent_certificate_expiry_timestamp_seconds",

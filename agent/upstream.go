@@ -229,7 +229,7 @@ func (u *upstream) refused(l *link) error {
 func (u *upstream) unreachable(l *link) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	why := "no answer yet"
+	why := "no response yet"
 	if l.failure != nil {
 		why = l.failure.Error()
 	}

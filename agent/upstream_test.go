@@ -360,7 +360,7 @@ func TestUpstream_SaysWhyThereIsNoMember(t *testing.T) {
 	for name, at := range map[string]struct{ endpoint, want string }{
 		"nobody listens":  {"https://" + testprocess.ClosedAddress(t), "connection refused"},
 		"another cluster": {other.startMember("0000000000000001").endpoint, "not a member of this cluster"},
-		"it hangs":        {hangingEndpoint(t), "no answer yet"},
+		"it hangs":        {hangingEndpoint(t), "no response yet"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -74,7 +74,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	defer response.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))
 	if err != nil {
-		return caResponse{}, fmt.Errorf("read the answer of %s: %w", address, err)
+		return caResponse{}, fmt.Errorf("read the response of %s: %w", address, err)
 	}
 	var a caResponse
 	parsed := json.Unmarshal(text, &a)
@@ -85,7 +85,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 		return caResponse{}, &Refused{Address: address, Code: response.StatusCode, Reason: a.Error}
 	}
 	if parsed != nil {
-		return caResponse{}, fmt.Errorf("read the answer of %s: %w", address, parsed)
+		return caResponse{}, fmt.Errorf("read the response of %s: %w", address, parsed)
 	}
 	return a, nil
 }

@@ -111,21 +111,21 @@ func newKey() (*ecdsa.PrivateKey, []byte, error) {
 func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trusted *x509.CertPool) error {
 	chain, err := pemtext.Certificates([]byte(got.Chain))
 	if err != nil {
-		return fmt.Errorf("%w: the certificate in the answer: %w", ErrCluster, err)
+		return fmt.Errorf("%w: the certificate in the response: %w", ErrCluster, err)
 	}
 	roots, err := pemtext.Certificates([]byte(got.Roots))
 	if err != nil {
-		return fmt.Errorf("%w: the roots in the answer: %w", ErrCluster, err)
+		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
 	if !key.PublicKey.Equal(chain[0].PublicKey) {
-		return fmt.Errorf("%w: the certificate in the answer is for another key", ErrCluster)
+		return fmt.Errorf("%w: the certificate in the response is for another key", ErrCluster)
 	}
 	_, err = chain[0].Verify(x509.VerifyOptions{
 		Roots: trusted, Intermediates: newPool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		CurrentTime: chain[0].NotAfter, // this clock may be a little behind the one that issued it
 	})
 	if err != nil {
-		return fmt.Errorf("%w: the certificate in the answer: %w", ErrCluster, err)
+		return fmt.Errorf("%w: the certificate in the response: %w", ErrCluster, err)
 	}
 	a.Serial, a.Issued = chain[0].SerialNumber.String(), time.Now().UTC()
 	text, err := encodeIdentity(key, chain)

@@ -36,7 +36,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	}
 	roots, err := pemtext.Certificates([]byte(got.Roots))
 	if err != nil {
-		return fmt.Errorf("%w: the roots in the answer: %w", ErrCluster, err)
+		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
 	after := encodeCertificates(roots)
 	if now, err := os.ReadFile(path); err != nil || bytes.Equal(after, before) || !bytes.Equal(now, before) {

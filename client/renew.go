@@ -64,7 +64,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	}
 	roots, err := pemtext.Certificates([]byte(got.Roots)) // from a member that the old roots verified
 	if err != nil {
-		return fmt.Errorf("%w: the roots in the answer: %w", ErrCluster, err)
+		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
 	return b.save(about, got, key, newPool(roots...))
 }

@@ -68,7 +68,7 @@ func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("this machine has logged in, but its agent does not answer yet: check with cleatctl status (%v)", err)
+			return fmt.Errorf("this machine has logged in, but its agent does not respond yet: check with cleatctl status (%v)", err)
 		case <-poll.C:
 		}
 	}
@@ -120,7 +120,7 @@ func agentCommand() *cli.Command {
 		Name:  "agent",
 		Usage: "Manage who may use this machine's agent",
 		Description: `"cleatctl login --agent" makes a machine an agent and gives access, "cleatctl logout
---agent" ends the role, and "cleatctl status" shows its connections.
+--agent" gives up the role, and "cleatctl status" shows its connections.
 
 Example:
   cleatctl agent list`,
@@ -133,7 +133,7 @@ func agentListCommand() *cli.Command {
 		Name:  "list",
 		Usage: "List who of this machine acts as which user of the cluster",
 		Description: `The simple format lists the user or @GROUP of this machine, the user of the cluster and
-the prefix of the keys that it reaches. A program's user counts first, then its groups in the order of the list.
+the prefix of the keys that it reaches. An application's user counts first, then its groups in the order of the list.
 
 Example:
   cleatctl agent list -w table`,
@@ -161,7 +161,7 @@ func agentList(c *cli.Context) error {
 		for _, a := range now.GetAgent().GetAccess() {
 			rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
 		}
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json: form,
 			simple: func(p *printer) {
 				for _, row := range rows[1:] {
@@ -175,7 +175,7 @@ func agentList(c *cli.Context) error {
 
 func agentRemoveCommand() *cli.Command {
 	return &cli.Command{
-		Name: "remove", Usage: "End the access of a user or group of this machine", ArgsUsage: "USER|@GROUP",
+		Name: "remove", Usage: "Revoke the access of a user or group of this machine", ArgsUsage: "USER|@GROUP",
 		Description: `Deletes the certificate and key too, if nobody else of this machine uses them. The
 access of root ends with "cleatctl logout --agent".
 

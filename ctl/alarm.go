@@ -67,8 +67,8 @@ func alarms(c *cli.Context, act string, ask func(context.Context, *session) (*cl
 	})
 }
 
-func alarmAnswer(r *pb.AlarmResponse) answer {
-	return answer{
+func alarmAnswer(r *pb.AlarmResponse) printable {
+	return printable{
 		json:    r,
 		message: r,
 		simple: func(p *printer) {

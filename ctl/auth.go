@@ -107,7 +107,7 @@ func authStatus(c *cli.Context) error {
 			return err
 		}
 		r := (*pb.AuthStatusResponse)(reply)
-		return s.out.print(answer{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
 			p.linef("Authentication Status: %t", r.GetEnabled())
 			p.linef("AuthRevision: %d", r.GetAuthRevision())
 		}})
@@ -122,7 +122,7 @@ type headerMessage interface {
 
 // printHeaderOnly prints such a reply; the simple form is one line.
 func (s *session) printHeaderOnly(r headerMessage, format string, args ...any) error {
-	return s.out.print(answer{
+	return s.out.print(printable{
 		json: r, message: r,
 		simple: func(p *printer) { p.linef(format, args...) },
 		fields: func(p *printer) { p.header(r.GetHeader()) },

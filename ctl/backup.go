@@ -94,7 +94,7 @@ func backupList(c *cli.Context) error {
 		for _, each := range reply.GetBackups() {
 			folder.Backups = append(folder.Backups, newSavedBackup(each))
 		}
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json: folder,
 			simple: func(p *printer) {
 				for _, each := range folder.Backups {
@@ -158,7 +158,7 @@ func (s *session) receiveBackup(steps grpc.ServerStreamingClient[admin.BackupPro
 	for {
 		step, err := steps.Recv()
 		if errors.Is(err, io.EOF) {
-			return nil, errors.New("the member ended before the backup was complete: try again")
+			return nil, errors.New("the member closed the stream before the backup was complete: try again")
 		}
 		if err != nil {
 			return nil, err

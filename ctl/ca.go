@@ -58,7 +58,7 @@ func (s *session) showCA(r *admin.CAStatusResponse) error {
 	if err != nil {
 		return err
 	}
-	return s.out.print(answer{json: form, simple: func(p *printer) {
+	return s.out.print(printable{json: form, simple: func(p *printer) {
 		for _, c := range r.GetRoots() {
 			p.certificate("root", c)
 		}
@@ -150,7 +150,7 @@ func caRotateCommand() *cli.Command {
 this command shows its progress. Clients that trust only the old root or only the new
 one can connect at any time.
 
-The rotation ends when all members have new certificates and no other certificate
+The rotation finishes when all members have new certificates and no other certificate
 depends on the old CA. "--finish --force" ends it earlier and makes the dependent
 certificates invalid. Existing join tokens stay valid until the end. --abort returns
 to the old CA.
@@ -355,5 +355,5 @@ func printRequest(ctx context.Context, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.out.print(answer{json: form, simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
+	return s.out.print(printable{json: form, simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
 }

@@ -137,7 +137,7 @@ func signingRequest(name string) (request, keyPEM []byte, err error) {
 
 // clientURLs returns where clients reach the members, this one first. The member list
 // has the advertised addresses, which are in the certificates; a listener's own address
-// may be 0.0.0.0. It returns none if the member does not answer, since the certificate
+// may be 0.0.0.0. It returns none if the member does not respond, since the certificate
 // is written and valid.
 func (s *session) clientURLs(ctx context.Context) []string {
 	reply, err := s.MemberList(ctx, clientv3.WithSerializable())

@@ -135,7 +135,7 @@ func (s *session) printCertificates(found []*admin.IssuedCertificate) error {
 		shown = append(shown, certificateOf(i))
 	}
 	now := time.Now()
-	return s.out.print(answer{
+	return s.out.print(printable{
 		json: struct {
 			Certificates []certificate `json:"certificates"`
 		}{shown},
@@ -223,7 +223,7 @@ func (s *session) printUnrecorded(leaf *x509.Certificate, i *admin.IssuedCertifi
 	}
 	d := certificateDetails{certificate: certificateOf(i), Usages: []string{}}
 	d.State = d.state(time.Now())
-	return s.out.print(answer{json: d, simple: func(p *printer) {
+	return s.out.print(printable{json: d, simple: func(p *printer) {
 		p.linef("serial: %s", d.Serial)
 		p.linef("state: %s", d.State)
 	}})
@@ -300,7 +300,7 @@ func usagesOf(leaf *x509.Certificate) []string {
 
 func (s *session) printDetails(leaf *x509.Certificate, known *admin.IssuedCertificate) error {
 	d := detailsOf(leaf, known)
-	return s.out.print(answer{json: d, simple: func(p *printer) {
+	return s.out.print(printable{json: d, simple: func(p *printer) {
 		for _, line := range [][2]string{
 			{"serial", d.Serial + " (hex " + leaf.SerialNumber.Text(16) + ")"}, {"name", d.Name}, {"profile", d.Profile}, {"member", d.Member},
 			{"not before", d.NotBefore.UTC().Format(time.RFC3339)}, {"not after", d.NotAfter.UTC().Format(time.RFC3339)}, {"state", d.State},

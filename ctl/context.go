@@ -164,7 +164,7 @@ func contextList(c *cli.Context) error {
 	for i, name := range names {
 		rows[i] = readContext(name)
 	}
-	return out.print(answer{
+	return out.print(printable{
 		json: rows,
 		simple: func(p *printer) {
 			for _, row := range rows {
@@ -243,7 +243,7 @@ func contextShow(c *cli.Context) error {
 		return explainContext(name, err)
 	}
 	row := readContext(name)
-	return out.print(answer{json: row, simple: func(p *printer) {
+	return out.print(printable{json: row, simple: func(p *printer) {
 		p.linef("context:    %s", row.Name)
 		p.linef("current:    %t", row.Current)
 		p.linef("user:       %s", row.User)

@@ -15,7 +15,7 @@ func defragCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "defrag",
 		Usage: "Defragment the storage of etcd members (cleat members need none)",
-		Description: `For scripts written for etcd. A cleat member has nothing to defragment and answers
+		Description: `For scripts written for etcd. A cleat member has nothing to defragment and responds
 immediately. An etcd member serves no requests while it defragments, so members are
 defragmented one at a time.
 

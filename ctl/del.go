@@ -90,8 +90,8 @@ func delOp(c *cli.Context) (clientv3.Op, error) {
 	return clientv3.OpDelete(key, options...), nil
 }
 
-func delAnswer(r *pb.DeleteRangeResponse) answer {
-	return answer{
+func delAnswer(r *pb.DeleteRangeResponse) printable {
+	return printable{
 		json:    r,
 		message: r,
 		simple: func(p *printer) {

@@ -53,7 +53,7 @@ func runDoctor(c *cli.Context) error {
 		return err
 	}
 	findings := doctor.Examine(c.Context, doctorSubject(c))
-	if err := out.print(answer{
+	if err := out.print(printable{
 		json: struct {
 			Findings doctor.Findings `json:"findings"`
 		}{findings},

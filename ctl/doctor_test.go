@@ -22,10 +22,10 @@ func TestDoctor_WorksWhileTheMemberIsDown(t *testing.T) {
 	if err := json.Unmarshal([]byte(stdout), &output); err != nil || code != exitFailed || !strings.HasPrefix(stderr, "cleatctl: ") {
 		t.Fatalf("exit code %d, %v: %q, %q", code, err, stdout, stderr)
 	}
-	if findings := fmt.Sprint(output.Findings); !strings.Contains(findings, "the member does not answer: the socket /nonexistent does not exist") || !strings.Contains(findings, "cleatd, which checks the settings, was not found") {
+	if findings := fmt.Sprint(output.Findings); !strings.Contains(findings, "the member does not respond: the socket /nonexistent does not exist") || !strings.Contains(findings, "cleatd, which checks the settings, was not found") {
 		t.Error(findings)
 	}
-	if _, stdout, _ := cleatctl(t, "doctor", "--socket", "/nonexistent"); !strings.Contains(stdout, "\nfault    member         the member does not answer: ") {
+	if _, stdout, _ := cleatctl(t, "doctor", "--socket", "/nonexistent"); !strings.Contains(stdout, "\nfault    member         the member does not respond: ") {
 		t.Error(stdout)
 	}
 }

@@ -225,8 +225,8 @@ func (s *session) alarms(ctx context.Context) string {
 // activeAlarms begins etcdctl's text for an endpoint with alarms.
 const activeAlarms = "Active Alarm(s): "
 
-func healthAnswer(all []health) answer {
-	return answer{
+func healthAnswer(all []health) printable {
+	return printable{
 		json: all,
 		simple: func(p *printer) {
 			for _, each := range all {
@@ -306,8 +306,8 @@ func (p memberEndpoint) status(ctx context.Context, c *cli.Context) (*pb.StatusR
 	return p.indirect.status((*pb.StatusResponse)(reply))
 }
 
-func statusAnswer(all []memberStatus) answer {
-	return answer{
+func statusAnswer(all []memberStatus) printable {
+	return printable{
 		json: all,
 		simple: func(p *printer) {
 			for _, each := range all {
@@ -422,8 +422,8 @@ func endpointHashKV(c *cli.Context) error {
 	return errors.Join(out.print(hashAnswer(all)), failed)
 }
 
-func hashAnswer(all []memberHash) answer {
-	return answer{
+func hashAnswer(all []memberHash) printable {
+	return printable{
 		json: all,
 		simple: func(p *printer) {
 			for _, each := range all {

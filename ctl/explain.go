@@ -93,7 +93,7 @@ func (d dialer) explainUnreachable(c *cli.Context, err error) error {
 		if err := tryConnect(c.Context, d.socket); err != nil {
 			return explainSocket(d.socket, err)
 		}
-		return fmt.Errorf("the member accepts connections on %s but does not answer: see journalctl -u cleatd", d.socket)
+		return fmt.Errorf("the member accepts connections on %s but does not respond: see journalctl -u cleatd", d.socket)
 	}
 	var all []error
 	for _, endpoint := range d.endpoints {
@@ -115,7 +115,7 @@ func (d dialer) probeEndpoint(c *cli.Context, endpoint string, otherwise error) 
 		return errors.New("a cleat member requires --cacert, --cert and --key; cleatctl cert issue NAME on a member writes these files")
 	}
 	if !d.usesTLS(endpoint) {
-		return errors.New("no answer without TLS: a cleat member requires --cacert, --cert and --key; cleatctl cert issue NAME on a member writes these files")
+		return errors.New("no response without TLS: a cleat member requires --cacert, --cert and --key; cleatctl cert issue NAME on a member writes these files")
 	}
 	config, err := d.tlsConfig()
 	if err != nil {

@@ -108,7 +108,7 @@ func TestTLS_HandshakeErrorsSayWhatToDo(t *testing.T) {
 			[]string{"--endpoints=https://" + address, "--cacert=" + other.ca, "--cert=" + good.cert, "--key=" + good.key}},
 		{"an address that is not in the certificate", "use a name or address from the member's certificate",
 			[]string{"--endpoints=" + noAddressServer, "--cacert=" + noAddress.ca, "--cert=" + noAddress.cert, "--key=" + noAddress.key}},
-		{"plain text", "no answer without TLS",
+		{"plain text", "no response without TLS",
 			[]string{"--endpoints=http://" + address}},
 		{"TLS without any file", "connect to https://" + address + ": a cleat member requires --cacert, --cert and --key",
 			[]string{"--endpoints=https://" + address}},

@@ -45,7 +45,7 @@ func globalFlags() []cli.Flag {
 		&cli.DurationFlag{Name: "dial-timeout", Value: 2 * time.Second, Usage: "Give up connecting after `DURATION`; for the Unix socket the default is 30s"},
 		&cli.DurationFlag{Name: "command-timeout", Value: 5 * time.Second, Usage: "Give up short-running commands after `DURATION`"},
 		&cli.DurationFlag{Name: "keepalive-time", Value: 2 * time.Second, Usage: "Ping the member every `DURATION`"},
-		&cli.DurationFlag{Name: "keepalive-timeout", Value: 6 * time.Second, Usage: "Reconnect if a ping is not answered within `DURATION`"},
+		&cli.DurationFlag{Name: "keepalive-timeout", Value: 6 * time.Second, Usage: "Reconnect if a ping gets no response within `DURATION`"},
 		&cli.IntFlag{Name: "max-request-bytes", DefaultText: "2 MiB", Usage: "Send requests of at most `N` bytes"},
 		&cli.IntFlag{Name: "max-recv-bytes", DefaultText: "no limit", Usage: "Accept responses of at most `N` bytes"},
 		&cli.StringFlag{Name: "write-out", Aliases: []string{"w"}, Value: "simple", Usage: "Output `FORMAT`: simple, fields, json, table or protobuf"},

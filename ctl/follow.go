@@ -26,7 +26,7 @@ func followCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `Fills this machine's cluster, which must be empty, with everything that the other
 cluster has, and repeats each change with the same revision: keys, leases, users and
-roles. Until it takes over, this cluster answers reads and watches, and refuses writes.
+roles. Until it takes over, this cluster serves reads and watches, and refuses writes.
 
 The command runs until it is stopped, and the next one goes on where it stopped. Once a
 minute it compares the hashes of both clusters. --cacert, --cert, --key and --user are
@@ -34,7 +34,7 @@ for the other cluster, where the user needs the root role; this one is reached t
 the Unix socket.
 
 With --take-over it waits until no change is missing, compares the hash, lets this
-cluster accept writes, and ends. Stop the clients of the other cluster before, or use
+cluster accept writes, and exits. Stop the clients of the other cluster before, or use
 --fence, which is lifted again if the take-over fails. If the other cluster is lost, use
 --force instead of --from.
 

@@ -234,8 +234,8 @@ func revisionBounds(c *cli.Context) ([]clientv3.OpOption, error) {
 	return options, nil
 }
 
-func getAnswer(r *pb.RangeResponse) answer {
-	return answer{
+func getAnswer(r *pb.RangeResponse) printable {
+	return printable{
 		json:    r,
 		message: r,
 		simple: func(p *printer) {

@@ -60,7 +60,7 @@ func invite(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := s.out.print(answer{
+		if err := s.out.print(printable{
 			json:   form,
 			simple: func(p *printer) { p.linef("cleatctl join --token %s %s", made.GetToken(), made.GetAddress()) },
 		}); err != nil {

@@ -117,7 +117,7 @@ func (s *session) printCaughtUp(r *admin.JoinResponse, caughtUp, votes bool) err
 			return fmt.Errorf("write as JSON: %w", err)
 		}
 		fields["caughtUp"] = json.RawMessage(strconv.FormatBool(caughtUp))
-		return s.out.print(answer{json: fields})
+		return s.out.print(printable{json: fields})
 	}
 	switch {
 	case !caughtUp:

@@ -44,6 +44,6 @@ func deleteKept(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.out.print(answer{json: form, simple: func(p *printer) { p.linef("Kept data %s deleted", name) }})
+		return s.out.print(printable{json: form, simple: func(p *printer) { p.linef("Kept data %s deleted", name) }})
 	})
 }

@@ -56,7 +56,7 @@ func leaseGrant(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("grant a lease: %w", err)
 		}
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json:    reply,
 			message: reply.ResponseHeader, // the header alone, as etcdctl
 			simple:  func(p *printer) { p.linef("lease %016x granted with TTL(%ds)", reply.ID, reply.TTL) },
@@ -94,7 +94,7 @@ func leaseRevoke(c *cli.Context) error {
 			return fmt.Errorf("revoke lease %016x: %w", uint64(id), err)
 		}
 		message := (*pb.LeaseRevokeResponse)(reply)
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json:    message,
 			message: message,
 			simple:  func(p *printer) { p.linef("lease %016x revoked", id) },
@@ -140,8 +140,8 @@ func leaseTimeToLive(c *cli.Context) error {
 	})
 }
 
-func timeToLiveAnswer(r *clientv3.LeaseTimeToLiveResponse, keys bool) answer {
-	return answer{
+func timeToLiveAnswer(r *clientv3.LeaseTimeToLiveResponse, keys bool) printable {
+	return printable{
 		json:    r,
 		message: r.ResponseHeader,
 		simple: func(p *printer) {
@@ -184,7 +184,7 @@ func leaseList(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json:    reply,
 			message: reply.ResponseHeader,
 			simple: func(p *printer) {
@@ -208,7 +208,7 @@ func leaseKeepAliveCommand() *cli.Command {
 		Name:      "keep-alive",
 		Usage:     "Renew a lease until the command is stopped",
 		ArgsUsage: "ID",
-		Description: `Prints a line for each renewal. The command ends when the lease has expired or was
+		Description: `Prints a line for each renewal. The command exits when the lease has expired or was
 revoked, and fails if a renewal is refused. After the command is stopped, the lease
 expires after its TTL.
 
@@ -300,8 +300,8 @@ func (s *session) renewOnce(id clientv3.LeaseID) error {
 	return s.out.print(keepAliveAnswer(reply))
 }
 
-func keepAliveAnswer(r *clientv3.LeaseKeepAliveResponse) answer {
-	return answer{
+func keepAliveAnswer(r *clientv3.LeaseKeepAliveResponse) printable {
+	return printable{
 		json:    r,
 		message: r.ResponseHeader,
 		simple:  func(p *printer) { p.linef("lease %016x keepalived with TTL(%d)", r.ID, r.TTL) },

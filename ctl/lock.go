@@ -160,7 +160,7 @@ func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) er
 // release revokes the lease and thereby deletes its key.
 func (h *heldLease) release(name string) error {
 	if err := h.lease.Close(); err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return fmt.Errorf("release %s, which otherwise ends with lease %016x: %w", name, uint64(h.lease.Lease()), err)
+		return fmt.Errorf("release %s, which otherwise expires with lease %016x: %w", name, uint64(h.lease.Lease()), err)
 	}
 	return nil
 }

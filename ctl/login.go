@@ -38,7 +38,7 @@ current context, which other commands then use by default. NAME is --context, or
 --endpoints replaces the endpoints that the member reports.
 
 With --agent, the whole machine logs in instead of you: its member, which must have no
-data, becomes an agent. Programs then reach the cluster through the Unix socket without a
+data, becomes an agent. Applications then reach the cluster through the Unix socket without a
 certificate. Run it as root, and again with --for to give other users of the machine
 access.
 

@@ -291,12 +291,12 @@ type memberReply struct {
 	members []*pb.Member
 }
 
-func (m memberReply) answer(hex bool, simple func(*printer)) answer {
+func (m memberReply) answer(hex bool, simple func(*printer)) printable {
 	form := any(m.message)
 	if hex {
 		form = m.hexadecimal()
 	}
-	return answer{
+	return printable{
 		simple:  simple,
 		message: m.message,
 		json:    form,

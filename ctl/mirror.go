@@ -184,7 +184,7 @@ func (m *mirrorJob) run(ctx context.Context, rev int64) error {
 			return err
 		}
 	}
-	return errors.New("the source ended the watch")
+	return errors.New("the source closed the watch")
 }
 
 // do sends one request. Its deadline starts when there is a connection: a mirror outlasts

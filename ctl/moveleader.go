@@ -52,7 +52,7 @@ func moveLeader(c *cli.Context) error {
 		return fmt.Errorf("move leadership from %x to %x: %w", leader, target, err)
 	}
 	message := (*pb.MoveLeaderResponse)(reply)
-	return out.print(answer{
+	return out.print(printable{
 		json:    message,
 		message: message,
 		simple:  func(p *printer) { p.linef("Leadership transferred from %x to %x", leader, target) },
@@ -83,7 +83,7 @@ func findLeader(ctx context.Context, c *cli.Context, d dialer) (s *session, lead
 		}
 	}
 	if s == nil {
-		failed = append(failed, fmt.Errorf("no member that answers knows a leader: %w", rpctypes.ErrNoLeader))
+		failed = append(failed, fmt.Errorf("no member that responds knows a leader: %w", rpctypes.ErrNoLeader))
 		return nil, 0, errors.Join(failed...)
 	}
 	return s, leader, nil

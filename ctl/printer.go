@@ -37,9 +37,9 @@ var (
 	anyFormat       []string
 )
 
-// answer is a result in each format that its command supports. It is complete before
+// printable is a result in each format that its command supports. It is complete before
 // printing begins, so that only the output itself can fail.
-type answer struct {
+type printable struct {
 	simple, fields func(*printer)
 	json           any
 	message        proto.Message
@@ -71,7 +71,7 @@ func newPrinter(c *cli.Context, forms []string) (*printer, error) {
 }
 
 // print writes one answer and flushes it.
-func (p *printer) print(a answer) error {
+func (p *printer) print(a printable) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch p.format {
@@ -111,7 +111,7 @@ func (p *printer) printf(format string, args ...any) error {
 // printOutcome prints the result of a change: an object in JSON, otherwise a line.
 func (p *printer) printOutcome(done any, format string, args ...any) error {
 	if p.format == jsonFormat {
-		return p.print(answer{json: done})
+		return p.print(printable{json: done})
 	}
 	return p.printf(format, args...)
 }

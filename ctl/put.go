@@ -27,7 +27,7 @@ Examples:
   cleatctl put /dc/beijing1 13557 --lease=694d5765fc71500b
   cleatctl put temperature -- -4`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "lease", Value: "0", DefaultText: "none", Usage: "Attach the key to lease `ID` (hexadecimal), which deletes the key when it ends"},
+			&cli.StringFlag{Name: "lease", Value: "0", DefaultText: "none", Usage: "Attach the key to lease `ID` (hexadecimal), which deletes the key when it expires"},
 			&cli.BoolFlag{Name: "prev-kv", Usage: "Print the previous key and value"},
 			&cli.BoolFlag{Name: "ignore-value", Usage: "Keep the current value"},
 			&cli.BoolFlag{Name: "ignore-lease", Usage: "Keep the current lease"},
@@ -110,8 +110,8 @@ func leaseID(text string) (clientv3.LeaseID, error) {
 	return clientv3.LeaseID(id), nil
 }
 
-func putAnswer(r *pb.PutResponse) answer {
-	return answer{
+func putAnswer(r *pb.PutResponse) printable {
+	return printable{
 		json:    r,
 		message: r,
 		simple: func(p *printer) {

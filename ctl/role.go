@@ -103,7 +103,7 @@ func roleGet(c *cli.Context) error {
 
 // showRole prints a role's permissions.
 func (s *session) showRole(name string, r *pb.AuthRoleGetResponse) error {
-	return s.out.print(answer{
+	return s.out.print(printable{
 		json: r, message: r,
 		simple: func(p *printer) {
 			p.linef("Role %s", name)
@@ -169,7 +169,7 @@ func roleList(c *cli.Context) error {
 			return err
 		}
 		r := (*pb.AuthRoleListResponse)(reply)
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json: r, message: r,
 			simple: func(p *printer) {
 				for _, name := range r.GetRoles() {

@@ -197,7 +197,7 @@ func snapshotStatus(c *cli.Context) error {
 		fmt.Sprintf("%x", status.Hash), fmt.Sprint(status.Revision), fmt.Sprint(status.TotalKey),
 		humanize.Bytes(uint64(status.TotalSize)), status.Version,
 	}
-	return out.print(answer{
+	return out.print(printable{
 		json: status,
 		simple: func(p *printer) {
 			p.linef("%s, %s, %s, %s, %s", row[0], row[1], row[2], row[3], row[4])

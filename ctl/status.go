@@ -65,7 +65,7 @@ func showStatus(c *cli.Context) error {
 			return err
 		}
 		width := terminalWidth(c.App.Writer)
-		if err := s.out.print(answer{
+		if err := s.out.print(printable{
 			json:   object,
 			simple: func(p *printer) { p.clusterStatus(status, advice, now, width) },
 		}); err != nil {

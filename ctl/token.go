@@ -60,7 +60,7 @@ func tokenList(c *cli.Context) error {
 			return err
 		}
 		now := time.Now()
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json: form,
 			simple: func(p *printer) {
 				for _, token := range reply.GetTokens() {
@@ -144,7 +144,7 @@ func tokenRevoke(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.out.print(answer{
+		return s.out.print(printable{
 			json:   form,
 			simple: func(p *printer) { p.linef("token %s revoked", shortID(reply.GetToken().GetId())) },
 		})
@@ -200,7 +200,7 @@ func tokenCreate(c *cli.Context) error {
 			address = "HOST:" + caPort
 			note(c, "this member has no CA listener (setting listen-ca): replace HOST with a member that has one")
 		}
-		if err := s.out.print(answer{
+		if err := s.out.print(printable{
 			json:   form,
 			simple: func(p *printer) { p.linef("cleatctl login --token %s %s", made.GetToken(), address) },
 		}); err != nil {
@@ -307,7 +307,7 @@ func tokenStep(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := s.out.print(answer{
+		if err := s.out.print(printable{
 			json: form,
 			simple: func(p *printer) {
 				file := fileName(request.GetName())

@@ -79,7 +79,7 @@ func (s *session) printReport(r top.Report, err error) error {
 	if err != nil {
 		return err
 	}
-	return s.out.print(answer{json: r, simple: func(p *printer) {
+	return s.out.print(printable{json: r, simple: func(p *printer) {
 		p.lines(r.Fit(terminalWidth(s.c.App.Writer)))
 		p.linef("")
 	}})

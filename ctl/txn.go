@@ -113,8 +113,8 @@ func (s *txnScript) operation(line string) (clientv3.Op, error) {
 	return delOp(parsed)
 }
 
-func txnAnswer(r *pb.TxnResponse) answer {
-	return answer{
+func txnAnswer(r *pb.TxnResponse) printable {
+	return printable{
 		json:    txnJSON(r),
 		message: r,
 		simple: func(p *printer) {
@@ -140,7 +140,7 @@ func txnAnswer(r *pb.TxnResponse) answer {
 
 // opAnswer formats the reply to one request. Transactions typed here are not
 // nested.
-func opAnswer(r *pb.ResponseOp) answer {
+func opAnswer(r *pb.ResponseOp) printable {
 	switch {
 	case r.GetResponsePut() != nil:
 		return putAnswer(r.GetResponsePut())

@@ -111,7 +111,7 @@ func (s *session) undo(ctx context.Context, u *undo.Undo, to moment) error {
 	}
 	report := newUndoReport(to, difference)
 	show := func() error {
-		return s.out.print(answer{json: report, simple: func(p *printer) { report.print(p, difference.Changes) }})
+		return s.out.print(printable{json: report, simple: func(p *printer) { report.print(p, difference.Changes) }})
 	}
 	if len(difference.Changes) == 0 || s.c.Bool("dry-run") {
 		return show()
@@ -143,7 +143,7 @@ func (s *session) undo(ctx context.Context, u *undo.Undo, to moment) error {
 	}
 	report = newUndoReport(to, difference)
 	report.Revisions = done.Revisions
-	return s.out.print(answer{json: report, simple: func(p *printer) { report.printDone(p, done) }})
+	return s.out.print(printable{json: report, simple: func(p *printer) { report.printDone(p, done) }})
 }
 
 func formatKeys(n int64) string { return english.Plural(int(n), "key", "") }

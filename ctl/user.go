@@ -153,7 +153,7 @@ func userGet(c *cli.Context) error {
 		if c.Bool("detail") {
 			return s.userDetail(ctx, name, r.GetRoles())
 		}
-		return s.out.print(answer{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
 			p.linef("User: %s", name)
 			p.linef("Roles:%s", joinRoles(r.GetRoles()))
 		}})
@@ -208,7 +208,7 @@ func userList(c *cli.Context) error {
 			return err
 		}
 		r := (*pb.AuthUserListResponse)(reply)
-		return s.out.print(answer{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
 			for _, name := range r.GetUsers() {
 				p.linef("%s", name)
 			}

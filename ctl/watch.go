@@ -74,7 +74,7 @@ func watch(c *cli.Context) error {
 	if err := s.printChanges(w); err != nil {
 		return err
 	}
-	return errors.New("the member ended the watch: run the command again with --rev at the next revision to miss no changes")
+	return errors.New("the member closed the watch: run the command again with --rev at the next revision to miss no changes")
 }
 
 // readWatch parses the arguments: the keys, which stand before the separator or
@@ -191,8 +191,8 @@ func (s *session) runOnEach(ctx context.Context, command []string, r *clientv3.W
 	return nil
 }
 
-func watchAnswer(r *clientv3.WatchResponse) answer {
-	return answer{
+func watchAnswer(r *clientv3.WatchResponse) printable {
+	return printable{
 		json: r,
 		message: &pb.WatchResponse{
 			Header: r.Header, Events: r.Events, CompactRevision: r.CompactRevision, Canceled: r.Canceled, Created: r.Created,
@@ -233,7 +233,7 @@ func watchInteractively(c *cli.Context) error {
 	for {
 		line, err := input.ReadString('\n')
 		if errors.Is(err, io.EOF) {
-			return errors.New("read watch request line: end of input, which ends the watches")
+			return errors.New("read watch request line: end of input, which cancels the watches")
 		}
 		if err != nil {
 			return fmt.Errorf("read watch request line: %w", err)

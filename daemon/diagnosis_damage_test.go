@@ -113,7 +113,7 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 		"member.json, its form":          {"wal", "member.json", afterEach(`"for`), "damaged"},
 		"member.json, the cluster":       {"wal", "member.json", afterEach(`"cluster_id": "`), "damaged"},
 		"member.json, the log":           {"wal", "member.json", afterEach(`"raft_log": "`), "damaged"},
-		"the manifest":                   {"wal", "state/MANIFEST-*", byteAt(50), "damaged at byte"},
+		"the manifest":                   {"wal", "state/MANIFEST-*", byteAt(50), "corrupt at byte"},
 		"the options":                    {"wal", "state/OPTIONS-*", afterEach("block_size_threshold"), "invalid"},
 		"the head of a segment":          {"wal", "raft/wal/*.wal", byteAt(0), "segment"},
 		"an entry above the label":       {"wal", "raft/wal/*.wal", byteAt(95), "does not match its checksum"},

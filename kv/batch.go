@@ -177,7 +177,7 @@ func (b *Batch) Commit(applied uint64) error {
 	for _, r := range b.compactions {
 		s.compactor.enqueue(r)
 	}
-	s.throttle.wait(b.batch.Len(), s.metrics.throttled)
+	s.throttle.wait(b.batch.Len(), s.metrics)
 	return nil
 }
 

@@ -134,7 +134,7 @@ func (w *blockWriter) flush() {
 }
 
 // ErrDamagedCheckpoint: a checkpoint is truncated or damaged.
-var ErrDamagedCheckpoint = errors.New("kv: damaged checkpoint")
+var ErrDamagedCheckpoint = errors.New("kv: corrupt checkpoint")
 
 // readCheckpoint calls fn with each pair. The slices are valid only during the
 // call. The error is ErrFormat for a newer version.

@@ -132,7 +132,7 @@ func (h compactionHash) encode() []byte {
 
 func decodeCompactionHash(b []byte) (compactionHash, error) {
 	if len(b) != 1+4*8 || b[0] != format {
-		return compactionHash{}, fmt.Errorf("%w: hash of a compaction %x", errDamaged, b)
+		return compactionHash{}, fmt.Errorf("%w: hash of a compaction %x", errCorrupt, b)
 	}
 	n := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[1+8*i:])) }
 	return compactionHash{compacted: n(0), previous: n(1), sum: checksum{crc: uint32(n(2)), length: n(3)}}, nil

@@ -22,7 +22,7 @@ const (
 	spaceMeta    = 'm'
 )
 
-var errDamaged = errors.New("kv: damaged record")
+var errCorrupt = errors.New("kv: corrupt record")
 
 // revision identifies a change: main counts transactions, sub the changes
 // within one.
@@ -63,7 +63,7 @@ func appendVersionedKey(dst, key []byte, version uint64) []byte {
 func decodeVersionedKey(k []byte) (key []byte, main int64, deleted bool, err error) {
 	const suffix = 9
 	if len(k) < 2+suffix || k[0] != spaceKeys || k[len(k)-1] != suffix || k[len(k)-suffix-1] != 0 {
-		return nil, 0, false, fmt.Errorf("%w: key %x", errDamaged, k)
+		return nil, 0, false, fmt.Errorf("%w: key %x", errCorrupt, k)
 	}
 	version := binary.BigEndian.Uint64(k[len(k)-suffix:])
 	return k[1 : len(k)-suffix-1], int64(version >> 1), version&1 != 0, nil
@@ -86,11 +86,11 @@ func versionedValueSize(sub uint32, r Record) int {
 
 func decodeVersionedValue(v []byte) (sub uint32, r Record, err error) {
 	if len(v) < 2 || v[0] != format {
-		return 0, nil, fmt.Errorf("%w: value of %d bytes", errDamaged, len(v))
+		return 0, nil, fmt.Errorf("%w: value of %d bytes", errCorrupt, len(v))
 	}
 	n, size := binary.Uvarint(v[1:])
 	if size <= 0 || n > 1<<32-1 {
-		return 0, nil, fmt.Errorf("%w: sub-revision", errDamaged)
+		return 0, nil, fmt.Errorf("%w: sub-revision", errCorrupt)
 	}
 	return uint32(n), Record(v[1+size:]), nil
 }
@@ -108,7 +108,7 @@ func appendHistoryKey(k []byte, r revision) []byte {
 
 func decodeHistoryKey(k []byte) (revision, error) {
 	if len(k) != historyKeySize || k[0] != spaceHistory {
-		return revision{}, fmt.Errorf("%w: history key %x", errDamaged, k)
+		return revision{}, fmt.Errorf("%w: history key %x", errCorrupt, k)
 	}
 	return revision{int64(binary.BigEndian.Uint64(k[1:])), binary.BigEndian.Uint32(k[9:])}, nil
 }
@@ -136,7 +136,7 @@ func appendHistory(dst, key []byte, deleted bool) []byte {
 
 func decodeHistory(v []byte) (key []byte, deleted bool, err error) {
 	if len(v) < 2 || v[0] != format || v[1] > kindDelete {
-		return nil, false, fmt.Errorf("%w: history value of %d bytes", errDamaged, len(v))
+		return nil, false, fmt.Errorf("%w: history value of %d bytes", errCorrupt, len(v))
 	}
 	return v[2:], v[1] == kindDelete, nil
 }
@@ -160,7 +160,7 @@ func decodeNumber(v []byte) (uint64, error) {
 		return 0, formatError(uint64(v[0]))
 	}
 	if len(v) != 9 || v[0] != format {
-		return 0, fmt.Errorf("%w: number of %d bytes", errDamaged, len(v))
+		return 0, fmt.Errorf("%w: number of %d bytes", errCorrupt, len(v))
 	}
 	return binary.BigEndian.Uint64(v[1:]), nil
 }

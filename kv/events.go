@@ -207,7 +207,7 @@ func (s *Store) readRecord(it *pebble.Iterator, seek []byte, rev revision) (Reco
 	if rev.main < s.Compacted() {
 		return nil, ErrCompacted
 	}
-	return nil, s.readFailed(fmt.Errorf("%w: revision %d.%d has no record", errDamaged, rev.main, rev.sub))
+	return nil, s.readFailed(fmt.Errorf("%w: revision %d.%d has no record", errCorrupt, rev.main, rev.sub))
 }
 
 // splitPoint returns the index of the revision boundary that is nearest to the

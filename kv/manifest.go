@@ -47,7 +47,7 @@ func checkFiles(disk vfs.FS, dir string) error {
 		return err
 	}
 	if at, damaged := findDamage(raw); damaged {
-		return fmt.Errorf("%s is damaged at byte %d", desc.ManifestFilename, at)
+		return fmt.Errorf("%s is corrupt at byte %d", desc.ManifestFilename, at)
 	}
 	return nil
 }

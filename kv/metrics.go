@@ -12,6 +12,7 @@ import (
 type metrics struct {
 	puts, deletes, ranges, txns prometheus.Counter
 	removed, throttled          prometheus.Counter
+	rested                      prometheus.Counter // the deprecated name of throttled
 	putBytes, compacted         prometheus.Gauge
 
 	read, readFailed   prometheus.Observer
@@ -32,7 +33,8 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 		ranges:    prometheus.NewCounter(prometheus.CounterOpts{Name: "etcd_mvcc_range_total", Help: "Ranges read."}),
 		txns:      prometheus.NewCounter(prometheus.CounterOpts{Name: "etcd_mvcc_txn_total", Help: "Writing transactions of more than one change or range."}),
 		removed:   prometheus.NewCounter(prometheus.CounterOpts{Name: "etcd_debugging_mvcc_db_compaction_keys_total", Help: "Key versions deleted by compactions."}),
-		throttled: prometheus.NewCounter(prometheus.CounterOpts{Name: "cleat_kv_rested_seconds_total", Help: "Seconds for which writes were throttled to the compaction rate."}),
+		throttled: prometheus.NewCounter(prometheus.CounterOpts{Name: "cleat_kv_throttled_seconds_total", Help: "Seconds for which writes were throttled to the rate of Pebble's compactions."}),
+		rested:    prometheus.NewCounter(prometheus.CounterOpts{Name: "cleat_kv_rested_seconds_total", Help: "Deprecated: use cleat_kv_throttled_seconds_total."}),
 
 		putBytes:  prometheus.NewGauge(prometheus.GaugeOpts{Name: "etcd_debugging_mvcc_total_put_size_in_bytes", Help: "Bytes of keys and values put."}),
 		compacted: prometheus.NewGauge(prometheus.GaugeOpts{Name: "etcd_debugging_mvcc_db_compaction_last", Help: "Unix time at which the last compaction finished."}),
@@ -57,7 +59,7 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
-	r.MustRegister(m.puts, m.deletes, m.ranges, m.txns, m.removed, m.throttled, m.putBytes, m.compacted,
+	r.MustRegister(m.puts, m.deletes, m.ranges, m.txns, m.removed, m.throttled, m.rested, m.putBytes, m.compacted,
 		reads, m.commit, m.compaction, m.hash, m.restored, m.slowCommits, m.installing,
 		gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes on disk.", func() float64 { total, _ := s.Size(); return float64(total) }),
 		gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes on disk that hold data.", func() float64 { _, used := s.Size(); return float64(used) }),

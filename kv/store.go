@@ -28,7 +28,7 @@ var (
 	ErrFailed = errors.New("kv: failed")
 	// ErrDamaged: a file of the store is missing or damaged. Opening the store
 	// again fails the same way.
-	ErrDamaged = errors.New("kv: damaged")
+	ErrDamaged = errors.New("kv: corrupt")
 	// ErrFormat: the directory was written by a newer program.
 	ErrFormat = errors.New("kv: unknown format")
 )

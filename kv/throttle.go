@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 // throttle slows writers down to the rate at which Pebble merges files.
@@ -42,9 +41,10 @@ func (t *throttle) delay(bytes int) time.Duration {
 }
 
 // wait delays the writer and counts the seconds.
-func (t *throttle) wait(bytes int, seconds prometheus.Counter) {
+func (t *throttle) wait(bytes int, m *metrics) {
 	if delay := t.delay(bytes); delay > 0 {
 		time.Sleep(delay)
-		seconds.Add(delay.Seconds())
+		m.throttled.Add(delay.Seconds())
+		m.rested.Add(delay.Seconds())
 	}
 }

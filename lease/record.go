@@ -49,11 +49,11 @@ func encode(l Lease) []byte {
 	return binary.AppendUvarint(b, l.Granted)
 }
 
-var errDamaged = errors.New("damaged")
+var errCorrupt = errors.New("corrupt")
 
 func decode(key, value []byte) (Lease, error) {
 	if len(key) != prefixLen || key[0] != kindLease {
-		return Lease{}, fmt.Errorf("lease: record %x: key is %w", key, errDamaged)
+		return Lease{}, fmt.Errorf("lease: record %x: key is %w", key, errCorrupt)
 	}
 	rest, err := stripVersion(value)
 	if err != nil {
@@ -68,7 +68,7 @@ func decode(key, value []byte) (Lease, error) {
 		l.Granted, o = binary.Uvarint(rest[n+m:])
 	}
 	if o <= 0 || n+m+o != len(rest) || l.Granted == 0 {
-		return Lease{}, fmt.Errorf("lease: record %x: value is %w", key, errDamaged)
+		return Lease{}, fmt.Errorf("lease: record %x: value is %w", key, errCorrupt)
 	}
 	return l, nil
 }
@@ -76,7 +76,7 @@ func decode(key, value []byte) (Lease, error) {
 func stripVersion(value []byte) ([]byte, error) {
 	switch {
 	case len(value) == 0 || value[0] == 0:
-		return nil, fmt.Errorf("value is %w", errDamaged)
+		return nil, fmt.Errorf("value is %w", errCorrupt)
 	case value[0] > recordVersion:
 		return nil, fmt.Errorf("%w: %d", ErrFormat, value[0])
 	}

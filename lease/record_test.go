@@ -31,15 +31,15 @@ func TestRecord_DamagedIsNamed(t *testing.T) {
 		key, value string
 		want       error
 	}{
-		"empty":           {key, "", errDamaged},
-		"version zero":    {key, "\x00\x78\x3c\xac\x02", errDamaged},
+		"empty":           {key, "", errCorrupt},
+		"version zero":    {key, "\x00\x78\x3c\xac\x02", errCorrupt},
 		"newer version":   {key, "\x02\x78\x3c\xac\x02", ErrFormat},
-		"cut off":         {key, "\x01\x78\x3c", errDamaged},
-		"granted by none": {key, "\x01\x78\x3c\x00", errDamaged},
-		"too long":        {key, "\x01\x78\x3c\xac\x02\x00", errDamaged},
-		"endless number":  {key, "\x01" + strings.Repeat("\xff", 12), errDamaged},
-		"key of 8 bytes":  {key[:8], "\x01\x78\x3c\xac\x02", errDamaged},
-		"key of 10 bytes": {key + "x", "\x01\x78\x3c\xac\x02", errDamaged},
+		"cut off":         {key, "\x01\x78\x3c", errCorrupt},
+		"granted by none": {key, "\x01\x78\x3c\x00", errCorrupt},
+		"too long":        {key, "\x01\x78\x3c\xac\x02\x00", errCorrupt},
+		"endless number":  {key, "\x01" + strings.Repeat("\xff", 12), errCorrupt},
+		"key of 8 bytes":  {key[:8], "\x01\x78\x3c\xac\x02", errCorrupt},
+		"key of 10 bytes": {key + "x", "\x01\x78\x3c\xac\x02", errCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDisk()

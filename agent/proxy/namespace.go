@@ -270,7 +270,7 @@ func (n namespace) has(key []byte) bool { return strings.HasPrefix(string(key), 
 
 func (n namespace) remove(key *[]byte) error {
 	if !n.has(*key) {
-		return status.Error(codes.Internal, "cleat: the member answered with a key of another namespace")
+		return status.Error(codes.Internal, "cleat: the member responded with a key of another namespace")
 	}
 	*key = (*key)[len(n):]
 	return nil

@@ -37,7 +37,7 @@ const (
 )
 
 var (
-	errUnused  = errors.New("proxy: no program repeats reads")
+	errUnused  = errors.New("proxy: no client repeats reads")
 	errMember  = errors.New("proxy: requests go to another member now")
 	errRights  = errors.New("proxy: users or roles have changed")
 	errHistory = errors.New("proxy: the cluster has begun a new history")

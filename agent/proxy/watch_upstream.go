@@ -37,7 +37,7 @@ func (p *Proxy) runHub(h *hub) {
 		} else if status.Code(err) == codes.ResourceExhausted {
 			h.refuseCreations(err)
 		}
-		p.log.Debug("watch stream to the member ended", "err", err)
+		p.log.Debug("watch stream to the member closed", "err", err)
 		retry.wait(p.lifetime)
 	}
 }
@@ -67,7 +67,7 @@ func (p *Proxy) watchMember(h *hub, retry *retry) error {
 }
 
 // restart prepares the requests for a new stream: feeds continue after their last
-// revision, then come the watchers that have no answer yet.
+// revision, then come the watchers that have no response yet.
 func (h *hub) restart() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -13,7 +13,7 @@ var (
 	// ErrNotSnapshot: the file has another format.
 	ErrNotSnapshot = errors.New("not an etcd snapshot")
 	// ErrDamaged: the file is truncated or damaged.
-	ErrDamaged = errors.New("damaged snapshot")
+	ErrDamaged = errors.New("corrupt snapshot")
 )
 
 // Limits for invalid files. bbolt supports the same page sizes.
@@ -109,7 +109,7 @@ func (r *Reader) readMeta(size int64) error {
 	case len(head) < pageHeader+metaSize:
 		return fmt.Errorf("%w: it has %d bytes", ErrNotSnapshot, size)
 	case !found:
-		return fmt.Errorf("%w: both meta pages are damaged", ErrDamaged)
+		return fmt.Errorf("%w: both meta pages are corrupt", ErrDamaged)
 	case m.pageSize < minPage || m.pageSize > maxPage || m.pageSize&(m.pageSize-1) != 0:
 		return fmt.Errorf("%w: pages of %d bytes", ErrDamaged, m.pageSize)
 	}

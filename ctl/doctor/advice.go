@@ -70,13 +70,13 @@ func withLeader(s *admin.StatusResponse, format string, args ...any) string {
 
 func (f *Findings) alarms(s *admin.StatusResponse) {
 	for _, a := range s.GetAlarms() {
-		mend := "remove the cause, then run cleatctl alarm disarm"
+		advice := "remove the cause, then run cleatctl alarm disarm"
 		switch a.GetType() {
 		case "NOSPACE":
 			if isShort(cluster.Member(s, a.GetMember())) {
 				continue // space reports it
 			}
-			mend = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; the alarm clears itself once there is space, unless it was raised by hand"
+			advice = "delete keys and compact, enlarge the disk, or raise quota-backend-bytes; the alarm clears itself once there is space, unless it was raised by hand"
 		case "CORRUPT":
 			if a.GetMember() == 0 {
 				f.add(Fault, "alarm", `use the cluster that has taken over; if none has, search the members' logs for "data corruption", `+
@@ -84,10 +84,10 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 					"a take-over has fenced this cluster with the CORRUPT alarm, or the members' data differs")
 				continue
 			}
-			mend = "the member's data differs from the others': remove it (cleatctl member remove), move its data directory away and let it join again (cleatctl invite); " +
+			advice = "the member's data differs from the others': remove it (cleatctl member remove), move its data directory away and let it join again (cleatctl invite); " +
 				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader without a further alarm"
 		}
-		f.add(Fault, "alarm", mend, "%s raised the %s alarm", cluster.Name(s, a.GetMember()), a.GetType())
+		f.add(Fault, "alarm", advice, "%s raised the %s alarm", cluster.Name(s, a.GetMember()), a.GetType())
 	}
 }
 
@@ -104,11 +104,11 @@ func (f *Findings) refused(s *admin.StatusResponse) {
 			name, when := cluster.Name(s, r.GetMember()), r.GetTime().AsTime().Format(time.RFC3339)
 			if r.GetReason() == "duplicate" {
 				f.add(Warning, "member", "empty the copied data directory there, or delete that machine",
-					"%s was started a second time, at %s, and that process ended on %s", name, r.GetAddress(), when)
+					"%s was started a second time, at %s, and that process exited on %s", name, r.GetAddress(), when)
 				continue
 			}
 			f.add(Warning, "member", "move that data directory away and join with a new token"+withLeader(s, "; if the member runs nowhere else, run cleatctl member remove %x first", r.GetMember()),
-				"%s was started with an outdated data directory, at %s, and that process ended on %s", name, r.GetAddress(), when)
+				"%s was started with an outdated data directory, at %s, and that process exited on %s", name, r.GetAddress(), when)
 		}
 	}
 }
@@ -160,15 +160,15 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 // space checks a member's disk and quota. A member that cannot read its disk's
 // free space reports neither free nor reserved bytes.
 func (f *Findings) space(name string, own *admin.StatusResponse) {
-	const mend = "delete keys and compact, or enlarge the disk"
+	const advice = "delete keys and compact, or enlarge the disk"
 	disk, d := own.GetSpace(), own.GetDatabase()
 	switch free, reserve := disk.GetFree(), disk.GetReserve(); {
 	case free == 0 && reserve == 0:
 		f.add(Warning, "disk", "see the log of that member", "the free disk space of %s is unknown", name)
 	case !disk.GetOk():
-		f.add(Fault, "disk", mend, "%s refuses writes: %s of its disk is free, %s is reserved", name, humanize.Bytes(free), humanize.Bytes(reserve))
+		f.add(Fault, "disk", advice, "%s refuses writes: %s of its disk is free, %s is reserved", name, humanize.Bytes(free), humanize.Bytes(reserve))
 	case free < reserve+reserve/2:
-		f.add(Warning, "disk", mend, "%s is running out of disk space: %s is free, writes stop below %s", name, humanize.Bytes(free), humanize.Bytes(reserve))
+		f.add(Warning, "disk", advice, "%s is running out of disk space: %s is free, writes stop below %s", name, humanize.Bytes(free), humanize.Bytes(reserve))
 	}
 	if quota := d.GetQuota(); quota > 0 && d.GetSize() > quota/10*9 {
 		f.add(Warning, "quota", "delete keys and compact, or raise quota-backend-bytes", "%s uses %s of its %s quota", name, humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(quota)))
@@ -192,13 +192,13 @@ func (f *Findings) clusterKey(name string, key *admin.ClusterKey) {
 // certificate checks a member's certificate, which the member renews before a
 // fifth of its lifetime is left.
 func (f *Findings) certificate(name string, c *admin.Certificate, now time.Time) {
-	const mend = "on its machine, journalctl -u cleatd shows why the renewal fails"
+	const advice = "on its machine, journalctl -u cleatd shows why the renewal fails"
 	end := c.GetNotAfter().AsTime()
 	switch left := end.Sub(now); {
 	case left <= 0:
-		f.add(Fault, "certificate", mend, "the certificate of %s expired on %s", name, end.Format(time.RFC3339))
+		f.add(Fault, "certificate", advice, "the certificate of %s expired on %s", name, end.Format(time.RFC3339))
 	case left < lifetime(c)/5:
-		f.add(Fault, "certificate", mend, "the certificate of %s was not renewed in time and expires on %s", name, end.Format(time.RFC3339))
+		f.add(Fault, "certificate", advice, "the certificate of %s was not renewed in time and expires on %s", name, end.Format(time.RFC3339))
 	}
 }
 

@@ -90,10 +90,10 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a member that runs twice": {func(s *admin.StatusResponse) {
 			refused := []*admin.RefusedIncarnation{{Member: 3, Incarnation: 7, Address: "c:2380", Reason: "duplicate", Time: timestamppb.New(now)}}
 			s.Members[0].Status.Refused, s.Members[1].Status.Refused = refused, refused
-		}, "warning three (3) was started a second time, at c:2380, and that process ended on "},
+		}, "warning three (3) was started a second time, at c:2380, and that process exited on "},
 		"a member with old data": {func(s *admin.StatusResponse) {
 			s.Members[1].Status.Refused = []*admin.RefusedIncarnation{{Member: 3, Incarnation: 7, Address: "c:2380", Reason: "outdated", Time: timestamppb.New(now)}}
-		}, "warning three (3) was started with an outdated data directory, at c:2380, and that process ended on "},
+		}, "warning three (3) was started with an outdated data directory, at c:2380, and that process exited on "},
 		"a removed member that ran twice": {func(s *admin.StatusResponse) {
 			s.Members[1].Status.Refused = []*admin.RefusedIncarnation{{Member: 4, Incarnation: 7, Reason: "duplicate"}}
 		}, ""},

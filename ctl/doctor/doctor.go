@@ -66,7 +66,7 @@ func Examine(ctx context.Context, s Subject) Findings {
 
 func (e *examination) members() {
 	if e.Status == nil {
-		e.add(Fault, "member", "start it, then run cleatctl doctor again", "the member does not answer: %v", e.Down)
+		e.add(Fault, "member", "start it, then run cleatctl doctor again", "the member does not respond: %v", e.Down)
 		return
 	}
 	advice := Advise(e.Status, time.Now())

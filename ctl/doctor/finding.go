@@ -43,8 +43,8 @@ func (f Finding) String() string {
 // Findings are the results of several checks.
 type Findings []Finding
 
-func (f *Findings) add(g Grade, check, mend, format string, args ...any) {
-	*f = append(*f, Finding{Check: check, Grade: g, What: fmt.Sprintf(format, args...), Mend: mend})
+func (f *Findings) add(g Grade, check, advice, format string, args ...any) {
+	*f = append(*f, Finding{Check: check, Grade: g, What: fmt.Sprintf(format, args...), Mend: advice})
 }
 
 // Count returns the number of findings of a grade.

@@ -13,7 +13,7 @@ import (
 
 // otherClusters reports second clusters. Each member looks for itself.
 func (f *Findings) otherClusters(s *admin.StatusResponse) {
-	const merge = "choose the cluster to keep and run cleatctl invite there; on the machines of the other, run the printed command " +
+	const advice = "choose the cluster to keep and run cleatctl invite there; on the machines of the other, run the printed command " +
 		"with --discard, which moves their data aside (while that cluster has several members and a leader, stop the others first)"
 	type sighting struct {
 		member  uint64
@@ -32,16 +32,16 @@ func (f *Findings) otherClusters(s *admin.StatusResponse) {
 				f.add(Warning, "cluster", "it may have writes that this cluster lacks; unless it has joined since, cleatctl status on its machine says how to go on",
 					"member %x of cluster %x from before the recovery returned at %s within the last day, and was told to refuse writes", o.GetMemberId(), o.GetClusterId(), o.GetAddress())
 			case "former":
-				f.add(Fault, "cluster", merge, "a second cluster, %x, runs at %s: member %x was in one cluster with this one before a recovery",
+				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s: member %x was in one cluster with this one before a recovery",
 					o.GetClusterId(), o.GetAddress(), o.GetMemberId())
 			case "copy":
 				f.add(Fault, "cluster", "stop one of the two, and move its data directories away: their data may differ",
 					"a second cluster runs at %s on copies of this one's disks", o.GetAddress())
 			case "join":
-				f.add(Fault, "cluster", merge+"; if the clusters are meant to be separate, correct join", "a second cluster, %x, runs at %s, which the setting join of %s names",
+				f.add(Fault, "cluster", advice+"; if the clusters are meant to be separate, correct join", "a second cluster, %x, runs at %s, which the setting join of %s names",
 					o.GetClusterId(), o.GetAddress(), cluster.Name(s, by.GetId()))
 			default:
-				f.add(Fault, "cluster", merge, "a second cluster, %x, runs at %s, the address of a member of this one", o.GetClusterId(), o.GetAddress())
+				f.add(Fault, "cluster", advice, "a second cluster, %x, runs at %s, the address of a member of this one", o.GetClusterId(), o.GetAddress())
 			}
 		}
 	}

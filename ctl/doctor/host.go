@@ -129,13 +129,13 @@ func (e *examination) disk() {
 		return
 	}
 	median, worst := took[len(took)/2], took[len(took)-1]
-	const mend = "use a local SSD that is not shared with other programs: every write waits for the disks of a majority"
+	const advice = "use a local SSD that is not shared with other programs: every write waits for the disks of a majority"
 	measured := fmt.Sprintf("%s free; fsync takes %s (median), %s (maximum)", humanize.Bytes(space.Bavail*uint64(space.Bsize)), roundDuration(median), roundDuration(worst))
 	switch {
 	case worst > stalledFsync:
-		e.add(Warning, "disk", mend, "%s, long enough to cause a leader election", measured)
+		e.add(Warning, "disk", advice, "%s, long enough to cause a leader election", measured)
 	case median > slowFsync:
-		e.add(Warning, "disk", mend, "%s, which is slow", measured)
+		e.add(Warning, "disk", advice, "%s, which is slow", measured)
 	default:
 		e.add(OK, "disk", "", "%s", measured)
 	}
@@ -181,7 +181,7 @@ func (e *examination) memory() {
 	machine := e.readNumber("proc/meminfo", "MemTotal:") << 10
 	limit, source := machine, "the machine has"
 	if group := e.cgroupMemory(); group > 0 && group < machine {
-		limit, source = group, "the control group is limited to"
+		limit, source = group, "the cgroup is limited to"
 	}
 	set, _ := strconv.ParseInt(e.settings["memory-bytes"], 10, 64) // zero if unknown
 	measured := fmt.Sprintf("%s %s", source, humanize.IBytes(uint64(limit)))

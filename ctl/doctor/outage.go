@@ -44,7 +44,7 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, cluster.Name(s, leader))
 		f.Mend = "check that these two can connect to each other's peer listeners"
 	case len(missing) == 0 || reached >= quorum:
-		f.Mend = "wait for the election; if it does not end, check that the members can connect to each other's peer listeners"
+		f.Mend = "wait for the election; if no leader is elected, check that the members can connect to each other's peer listeners"
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
 		if second := secondCluster(s); second != nil { // a reinstalled machine founds one, and this member may be the last copy

@@ -81,14 +81,14 @@ func (e *examination) service(u unit) {
 // socketUnit checks that systemd keeps the socket open, so that clients wait during
 // a restart.
 func (e *examination) socketUnit(u unit) {
-	const mend = "systemctl stop cleatd; systemctl enable --now " + socketUnit + "; systemctl start cleatd"
+	const advice = "systemctl stop cleatd; systemctl enable --now " + socketUnit + "; systemctl start cleatd"
 	switch {
 	case u["LoadState"] != "loaded":
-		e.add(Warning, "systemd", mend, "the unit %s is not installed, so connections are refused while the member restarts", socketUnit)
+		e.add(Warning, "systemd", advice, "the unit %s is not installed, so connections are refused while the member restarts", socketUnit)
 	case u["UnitFileState"] != "enabled":
-		e.add(Warning, "systemd", mend, "%s is %s, so connections are refused while the member restarts", socketUnit, u["UnitFileState"])
+		e.add(Warning, "systemd", advice, "%s is %s, so connections are refused while the member restarts", socketUnit, u["UnitFileState"])
 	case u["ActiveState"] != "active":
-		e.add(Warning, "systemd", mend, "%s is %s, so connections are refused while the member restarts", socketUnit, u["ActiveState"])
+		e.add(Warning, "systemd", advice, "%s is %s, so connections are refused while the member restarts", socketUnit, u["ActiveState"])
 	case !strings.HasPrefix(u["Listen"], e.Socket+" "):
 		e.add(Warning, "systemd", "correct ListenStream= in "+socketUnit+", or the setting socket", "%s listens on %s instead of %s", socketUnit, u["Listen"], e.Socket)
 	}

@@ -48,7 +48,7 @@ func (s *sourceFence) raise(ctx context.Context) error {
 			return fmt.Errorf("fence the source: %w", err)
 		}
 	}
-	s.Report("The source accepts no more writes; etcdctl alarm disarm ends that")
+	s.Report("The source accepts no more writes; etcdctl alarm disarm reverts that")
 	return nil
 }
 

@@ -186,7 +186,7 @@ func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3
 		case r, open := <-events:
 			switch {
 			case !open:
-				return errors.New("the source ended the watch")
+				return errors.New("the source closed the watch")
 			case errors.Is(r.Err(), rpctypes.ErrCompacted):
 				return f.reportCompacted()
 			case r.Err() != nil:

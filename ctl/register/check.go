@@ -109,7 +109,7 @@ func answers(ctx context.Context, address string) error {
 	}
 	_ = answer.Body.Close() // the status says enough
 	if answer.StatusCode < 200 || answer.StatusCode > 399 {
-		return fmt.Errorf("%s answers %s", withoutSecrets(address), usertext.Line(answer.Status))
+		return fmt.Errorf("%s responds with %s", withoutSecrets(address), usertext.Line(answer.Status))
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func TestCheck_OfEachKind(t *testing.T) {
 	address, closed := strings.TrimPrefix(service.URL, "http://"), testprocess.ClosedAddress(t)
 	for text, want := range map[string]string{
 		"tcp": "", "http": "", "tcp://" + address: "", "tcp://" + closed: "connection refused",
-		service.URL + "/moved": "", service.URL + "/broken": "answers 503 Service Unavailable", "http://" + closed: "connection refused",
+		service.URL + "/moved": "", service.URL + "/broken": "responds with 503 Service Unavailable", "http://" + closed: "connection refused",
 		"https": "server gave HTTP response to HTTPS client", "exit 0": "", "echo sick; exit 2": "exit status 2: sick",
 	} {
 		r, err := NewRecord("a", "b", address)
@@ -64,15 +64,15 @@ func TestCheck_PrintsNoSecrets(t *testing.T) {
 	defer service.Close()
 	address, closed := strings.TrimPrefix(service.URL, "http://"), testprocess.ClosedAddress(t)
 	for text, want := range map[string]string{
-		"http://me:secret@" + address + "/up":   service.URL + "/up answers 418",
-		"HTTP://me:secret@" + address:           "answers 418",
-		service.URL + "/up?token=secret":        service.URL + "/up answers 403",
+		"http://me:secret@" + address + "/up":   service.URL + "/up responds with 418",
+		"HTTP://me:secret@" + address:           "responds with 418",
+		service.URL + "/up?token=secret":        service.URL + "/up responds with 403",
 		"http://secret@" + closed + "?a=secret": "connection refused",
 		"http://me:secret/ %@" + address:        "is not a URL",
 		"tcp://me:secret@127.0.0.1":             "is not a URL",
 		"postgres://me:secret@" + address:       "cannot be a URL with postgres://",
-		service.URL + "/up?a=me@h&b=secret":     service.URL + "/up answers 403",
-		service.URL + "/up#secret":              service.URL + "/up answers 403",
+		service.URL + "/up?a=me@h&b=secret":     service.URL + "/up responds with 403",
+		service.URL + "/up#secret":              service.URL + "/up responds with 403",
 		"http://me:secret?secret@" + address:    "is not a URL",
 		"http://a b/?a=me@h&b=secret":           "is not a URL",
 		"me:secret@" + address + "/up":          "without a scheme",

@@ -174,7 +174,7 @@ func (r *Registration) remove(h *held) error {
 	ctx, cancel := context.WithTimeout(context.Background(), r.Request)
 	defer cancel()
 	if _, err := r.Store.Revoke(ctx, h.lease); err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return fmt.Errorf("remove the record, which otherwise ends within %d seconds: %w", r.Record.TTL, err)
+		return fmt.Errorf("remove the record, which otherwise expires within %d seconds: %w", r.Record.TTL, err)
 	}
 	return nil
 }

@@ -227,7 +227,7 @@ func TestRegistration_ReturnsAfterALoss(t *testing.T) {
 		f.after(t, 5*time.Second, true, "added")
 		f.store.fail(errors.New("away"))
 	})
-	if err == nil || err.Error() != "remove the record, which otherwise ends within 30 seconds: away" {
+	if err == nil || err.Error() != "remove the record, which otherwise expires within 30 seconds: away" {
 		t.Errorf("without the cluster it ends with %v", err)
 	}
 }

@@ -66,7 +66,7 @@ func (v *view) read(ctx context.Context, r keyRange) ([]Pair, error) {
 		return pairs, nil
 	}
 	v.ranges = append(v.ranges, r)
-	ctx, cancel := context.WithTimeoutCause(ctx, v.timeout, fmt.Errorf("no answer within %v (%w): check the cluster with cleatctl status", v.timeout, context.DeadlineExceeded))
+	ctx, cancel := context.WithTimeoutCause(ctx, v.timeout, fmt.Errorf("no response within %v (%w): check the cluster with cleatctl status", v.timeout, context.DeadlineExceeded))
 	defer cancel()
 	reply, err := v.store.Get(ctx, r.key, r.options(clientv3.WithRev(v.revision))...)
 	if r.optional && errors.Is(err, rpctypes.ErrPermissionDenied) {

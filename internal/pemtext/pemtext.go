@@ -42,7 +42,7 @@ func Normalize(text []byte) []byte {
 }
 
 // Blocks returns all PEM blocks of a text. It fails if there is none, with the
-// probable cause, or if one of them is damaged.
+// probable cause, or if one of them is corrupt.
 func Blocks(text []byte) ([]*pem.Block, error) {
 	var blocks []*pem.Block
 	for rest := Normalize(text); ; {
@@ -52,7 +52,7 @@ func Blocks(text []byte) ([]*pem.Block, error) {
 			read, want = rest[:len(rest)-len(after)], 1
 		}
 		if len(begin.FindAll(read, -1)) > want {
-			return nil, fmt.Errorf("PEM block %d is damaged, cut off, or has other text on its first line: copy the whole file again", len(blocks)+1)
+			return nil, fmt.Errorf("PEM block %d is corrupt, cut off, or has other text on its first line: copy the whole file again", len(blocks)+1)
 		}
 		if block == nil {
 			break

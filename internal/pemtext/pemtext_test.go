@@ -73,9 +73,9 @@ func TestCertificates_RefusalNamesTheCause(t *testing.T) {
 		"only the base64":   {strings.Join(lines[1:len(lines)-2], ""), "are missing"},
 		"a word processor":  {strings.ReplaceAll(one, "-----", "—–"), "word processor"},
 		"something else":    {"hello", "not PEM"},
-		"cut off":           {one + one[:200], "block 2 is damaged"},
-		"the first damaged": {strings.Replace(one, lines[2], "*\n", 1) + one, "block 1 is damaged"},
-		"quoted in a mail":  {"> " + one + one, "block 1 is damaged"},
+		"cut off":           {one + one[:200], "block 2 is corrupt"},
+		"the first damaged": {strings.Replace(one, lines[2], "*\n", 1) + one, "block 1 is corrupt"},
+		"quoted in a mail":  {"> " + one + one, "block 1 is corrupt"},
 		"a key":             {"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n", `only "PRIVATE KEY"`},
 	} {
 		if _, err := Certificates([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {

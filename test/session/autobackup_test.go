@@ -56,7 +56,7 @@ func TestBackup_MadeByTheMemberItself(t *testing.T) {
 	if _, err := file.WriteAt([]byte("x"), 5000); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := ctl("verify", newest); err == nil || !strings.Contains(out, "damaged") {
+	if out, err := ctl("verify", newest); err == nil || !strings.Contains(out, "corrupt") {
 		t.Errorf("a damaged backup: %v, %s", err, out)
 	}
 	if out, err := ctl("verify", "other.db"); err == nil || !strings.Contains(out, `has no backup "other.db" of this cluster: cleatctl backup list shows them`) {

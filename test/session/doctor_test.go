@@ -98,7 +98,7 @@ func TestStatusAndDoctor_FindFaults(t *testing.T) {
 		return nil
 	})
 	faults, _ = two.doctor(t)
-	if len(faults) == 0 || !strings.HasPrefix(faults[0], "member: the member does not answer") {
+	if len(faults) == 0 || !strings.HasPrefix(faults[0], "member: the member does not respond") {
 		t.Errorf("faults of a stopped member: %q", faults)
 	}
 }
