@@ -122,3 +122,16 @@ func expire(s *admin.StatusResponse, kind string, at time.Time) {
 		}
 	}
 }
+
+// The leader adds the alarm for member 0 when it no longer trusts the majority. It cannot
+// raise that alarm twice, so a comparison without a further alarm proves nothing then.
+func TestAdvise_RemovesNoMemberWithoutAReliableMajority(t *testing.T) {
+	now := time.Now()
+	s := healthyCluster(now)
+	s.Alarms = []*admin.Alarm{{Type: "CORRUPT"}, {Type: "CORRUPT", Member: 3}}
+	for _, f := range Advise(s, now) {
+		if strings.Contains(f.Mend, "remove it") || strings.Contains(f.Mend, "without a further alarm") {
+			t.Errorf("it advises: %s", f.Mend)
+		}
+	}
+}
