@@ -5,6 +5,8 @@ package api
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,18 +21,23 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// SetAccessLog makes l record all requests for data from now on; nil ends that.
-func (s *Server) SetAccessLog(l *accesslog.Log) { s.accessLog.Store(l) }
+// recorder writes the access log, and logs administrative requests.
+type recorder struct {
+	*replica
+	authorizer *authorizer
+	log        *slog.Logger
+	accessLog  atomic.Pointer[accesslog.Log] // nil: requests are not recorded
+}
 
 type userKey struct{}
 
 // withUser notes the user for the access log before a call runs: by its end the token may
 // have expired, or authentication may be off. The rules before the replay do not tell it.
-func (s *Server) withUser(ctx context.Context, from *admission.Caller) context.Context {
-	if s.accessLog.Load() == nil || from == nil || s.replaying() {
+func (rec *recorder) withUser(ctx context.Context, from *admission.Caller) context.Context {
+	if rec.accessLog.Load() == nil || from == nil || rec.replaying() {
 		return ctx
 	}
-	id, err := s.identifyLocally(ctx, from)
+	id, err := rec.authorizer.identifyLocally(ctx, from)
 	if err != nil {
 		return ctx
 	}
@@ -38,19 +45,19 @@ func (s *Server) withUser(ctx context.Context, from *admission.Caller) context.C
 }
 
 // recordAccess records a request with its result.
-func (s *Server) recordAccess(ctx context.Context, from *admission.Caller, start time.Time, call string, request any, err error) {
+func (rec *recorder) recordAccess(ctx context.Context, from *admission.Caller, start time.Time, call string, request any, err error) {
 	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
-		ctx = s.withUser(ctx, from)
+		ctx = rec.withUser(ctx, from)
 	}
 	if a, isAccess := describeAccess(request); isAccess {
 		a.Time, a.Call = start, call
-		s.record(ctx, from, &a, err)
+		rec.record(ctx, from, &a, err)
 	}
 }
 
 // record adds the caller and the result to an access, and logs it.
-func (s *Server) record(ctx context.Context, from *admission.Caller, a *accesslog.Access, err error) {
-	l := s.accessLog.Load()
+func (rec *recorder) record(ctx context.Context, from *admission.Caller, a *accesslog.Access, err error) {
+	l := rec.accessLog.Load()
 	if l == nil || from == nil {
 		return
 	}
@@ -61,7 +68,7 @@ func (s *Server) record(ctx context.Context, from *admission.Caller, a *accesslo
 	a.Remote, a.UID = from.Origin(ctx)
 	if user, noted := ctx.Value(userKey{}).(string); noted {
 		a.User = user
-	} else if id, err := s.identifyLocally(ctx, from); err == nil {
+	} else if id, err := rec.authorizer.identifyLocally(ctx, from); err == nil {
 		a.User = id.Name
 	}
 	l.Record(a)
@@ -69,27 +76,27 @@ func (s *Server) record(ctx context.Context, from *admission.Caller, a *accesslo
 
 // recordLease records a request with the keys of its lease, which only its handler
 // knows.
-func (s *Server) recordLease(ctx context.Context, c call, a accesslog.Access, keys [][]byte, err error) {
+func (rec *recorder) recordLease(ctx context.Context, c call, a accesslog.Access, keys [][]byte, err error) {
 	a.Time = c.start
 	for _, key := range keys {
 		a.Keys = append(a.Keys, accesslog.Range{Key: key})
 	}
-	s.record(ctx, c.caller, &a, err)
+	rec.record(ctx, c.caller, &a, err)
 }
 
 // recordRevocation is called before a lease is revoked. The function that it returns
 // records the request, with the keys that it has deleted or would have deleted.
-func (s *Server) recordRevocation(ctx context.Context, c call, lease int64) func(error) {
-	stop := s.config.Machine.ObserveRevocation(lease)
+func (rec *recorder) recordRevocation(ctx context.Context, c call, lease int64) func(error) {
+	stop := rec.machine.ObserveRevocation(lease)
 	return func(err error) {
 		var keys [][]byte
 		if err != nil { // before stop, because the revocation may be applied at any moment
-			keys, _ = s.config.Machine.LeaseKeys(state.Identity{Root: true}, lease) // a missing lease has none
+			keys, _ = rec.machine.LeaseKeys(state.Identity{Root: true}, lease) // a missing lease has none
 		}
 		if deleted := stop(); deleted != nil {
 			keys = deleted
 		}
-		s.recordLease(ctx, c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: lease}, keys, err)
+		rec.recordLease(ctx, c, accesslog.Access{Call: "LeaseRevoke", Write: true, Lease: lease}, keys, err)
 	}
 }
 

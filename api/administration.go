@@ -29,13 +29,9 @@ import (
 // off, every caller may administer, unless RestrictAdministration limits that. Either
 // way the member's log names the caller of each action.
 
-// RestrictAdministration limits administration to the Unix socket and the user root
-// while authentication is off, or lifts that limit.
-func (s *Server) RestrictAdministration(rootOnly bool) { s.rootOnly.Store(rootOnly) }
-
 // checkAdmin returns an error unless the identity may administer.
-func (s *Server) checkAdmin(rules *auth.Rules, id state.Identity) error {
-	if rules.Enabled || !s.rootOnly.Load() || id.Root || id.Name == "root" {
+func (a *authorizer) checkAdmin(rules *auth.Rules, id state.Identity) error {
+	if rules.Enabled || !a.rootOnly.Load() || id.Root || id.Name == "root" {
 		return rules.CheckAdmin(auth.Caller(id))
 	}
 	return status.Errorf(codes.PermissionDenied,
@@ -43,30 +39,30 @@ func (s *Server) checkAdmin(rules *auth.Rules, id state.Identity) error {
 }
 
 // logged wraps an administrative handler, and logs its requests unless they are queries.
-func logged[P any](s *Server, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+func logged[P any](rec *recorder, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
 	denials := new(denialLimiter)
 	return func(ctx context.Context, c call, r P) (any, error) {
 		subject, changes := describeAdministration(r)
 		if !changes {
 			return handle(ctx, c, r)
 		}
-		user := s.userName(ctx, c.caller) // now: the request may invalidate its token
+		user := rec.authorizer.userName(ctx, c.caller) // now: the request may invalidate its token
 		reply, err := handle(ctx, c, r)
 		if denials.allow(err) {
-			logAdministration(ctx, s.log, c.caller, user, subject, describeGrant(r), resultCode(err).String())
+			logAdministration(ctx, rec.log, c.caller, user, subject, describeGrant(r), resultCode(err).String())
 		}
 		return reply, err
 	}
 }
 
 // loggedStream is logged for streams.
-func (s *Server) loggedStream(handle func(*rpcStream) error) func(*rpcStream) error {
+func (rec *recorder) loggedStream(handle func(*rpcStream) error) func(*rpcStream) error {
 	denials := new(denialLimiter)
 	return func(stream *rpcStream) error {
-		user := s.userName(stream.ctx, stream.caller)
+		user := rec.authorizer.userName(stream.ctx, stream.caller)
 		err := handle(stream)
 		if denials.allow(err) {
-			logAdministration(stream.ctx, s.log, stream.caller, user, "", accesslog.Grant{}, resultCode(err).String())
+			logAdministration(stream.ctx, rec.log, stream.caller, user, "", accesslog.Grant{}, resultCode(err).String())
 		}
 		return err
 	}
@@ -74,8 +70,8 @@ func (s *Server) loggedStream(handle func(*rpcStream) error) func(*rpcStream) er
 
 // userName returns the user of a request, or that of its connection if its token is
 // invalid.
-func (s *Server) userName(ctx context.Context, from *admission.Caller) string {
-	if id, err := s.identifyLocally(ctx, from); err == nil {
+func (a *authorizer) userName(ctx context.Context, from *admission.Caller) string {
+	if id, err := a.identifyLocally(ctx, from); err == nil {
 		return id.Name
 	}
 	return from.Identity.Name

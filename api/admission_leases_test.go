@@ -25,7 +25,7 @@ func TestLeases_AreLimitedByMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	_, err := s.leaseGrant(t.Context(), user, &pb.LeaseGrantRequest{TTL: 100})
+	_, err := s.services.lease.leaseGrant(t.Context(), user, &pb.LeaseGrantRequest{TTL: 100})
 	wantStatus(t, "a user's grant", err, admission.ErrTooManyLeases)
 }
 

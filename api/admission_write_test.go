@@ -65,13 +65,13 @@ func TestAdmission_WriteThatReadsTooMuchIsRefusedWithAdvice(t *testing.T) {
 			s.raiseFormat(t)
 			wantProposals = 1
 		}
-		c, proposals, before := pb.NewKVClient(s.dial(t)), s.countProposals(), s.revision()
+		c, proposals, before := pb.NewKVClient(s.dial(t)), s.countProposals(), s.replica.revision()
 		_, err := c.Txn(t.Context(), listing(100, "done"))
 		if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "128 MiB") || !strings.Contains(err.Error(), "split the request") {
 			t.Errorf("format raised %v: %v", raised, err)
 		}
-		if s.revision() != before || proposals.Load() != wantProposals {
-			t.Errorf("format raised %v: revision %d, want %d; %d proposals", raised, s.revision(), before, proposals.Load())
+		if s.replica.revision() != before || proposals.Load() != wantProposals {
+			t.Errorf("format raised %v: revision %d, want %d; %d proposals", raised, s.replica.revision(), before, proposals.Load())
 		}
 		got, err := c.Txn(t.Context(), listing(1, "done"), grpc.MaxCallRecvMsgSize(2*listBytes))
 		if err != nil || len(got.Responses[0].GetResponseRange().Kvs) != listKeys || got.Header.Revision != before+1 {

@@ -4,6 +4,9 @@ package api
 
 import (
 	"context"
+	"encoding/base64"
+	"errors"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -16,43 +19,50 @@ import (
 
 const authService = "etcdserverpb.Auth"
 
-// auth describes etcd's Auth service. Changes of users and roles are checked
+// authServer is etcd's Auth service. Changes of users and roles are checked
 // when they are applied. Queries read this member's state after a sync.
-func (s *Server) auth() *grpc.ServiceDesc {
+type authServer struct {
+	*replica
+	authorizer *authorizer
+	passwords  *auth.Passwords
+	jwt        *auth.JWT // nil: tokens are simple tokens
+}
+
+func (s *authServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: authService,
 		Methods: []grpc.MethodDesc{
-			unary(s, authService, "AuthEnable", logged(s, proposeAuth[*pb.AuthEnableRequest](s))),
-			unary(s, authService, "AuthDisable", logged(s, proposeAuth[*pb.AuthDisableRequest](s))),
-			unary(s, authService, "AuthStatus", s.authStatus),
-			unary(s, authService, "Authenticate", s.authenticate),
-			unary(s, authService, "UserAdd", logged(s, s.userAdd)),
-			unary(s, authService, "UserGet", s.userGet),
-			unary(s, authService, "UserList", s.userList),
-			unary(s, authService, "UserDelete", logged(s, proposeAuth[*pb.AuthUserDeleteRequest](s))),
-			unary(s, authService, "UserChangePassword", logged(s, s.userChangePassword)),
-			unary(s, authService, "UserGrantRole", logged(s, proposeAuth[*pb.AuthUserGrantRoleRequest](s))),
-			unary(s, authService, "UserRevokeRole", logged(s, proposeAuth[*pb.AuthUserRevokeRoleRequest](s))),
-			unary(s, authService, "RoleAdd", logged(s, proposeAuth[*pb.AuthRoleAddRequest](s))),
-			unary(s, authService, "RoleGet", s.roleGet),
-			unary(s, authService, "RoleList", s.roleList),
-			unary(s, authService, "RoleDelete", logged(s, proposeAuth[*pb.AuthRoleDeleteRequest](s))),
-			unary(s, authService, "RoleGrantPermission", logged(s, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s))),
-			unary(s, authService, "RoleRevokePermission", logged(s, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s))),
+			unary(d, authService, "AuthEnable", logged(d.recorder, proposeAuth[*pb.AuthEnableRequest](s))),
+			unary(d, authService, "AuthDisable", logged(d.recorder, proposeAuth[*pb.AuthDisableRequest](s))),
+			unary(d, authService, "AuthStatus", s.authStatus),
+			unary(d, authService, "Authenticate", s.authenticate),
+			unary(d, authService, "UserAdd", logged(d.recorder, s.userAdd)),
+			unary(d, authService, "UserGet", s.userGet),
+			unary(d, authService, "UserList", s.userList),
+			unary(d, authService, "UserDelete", logged(d.recorder, proposeAuth[*pb.AuthUserDeleteRequest](s))),
+			unary(d, authService, "UserChangePassword", logged(d.recorder, s.userChangePassword)),
+			unary(d, authService, "UserGrantRole", logged(d.recorder, proposeAuth[*pb.AuthUserGrantRoleRequest](s))),
+			unary(d, authService, "UserRevokeRole", logged(d.recorder, proposeAuth[*pb.AuthUserRevokeRoleRequest](s))),
+			unary(d, authService, "RoleAdd", logged(d.recorder, proposeAuth[*pb.AuthRoleAddRequest](s))),
+			unary(d, authService, "RoleGet", s.roleGet),
+			unary(d, authService, "RoleList", s.roleList),
+			unary(d, authService, "RoleDelete", logged(d.recorder, proposeAuth[*pb.AuthRoleDeleteRequest](s))),
+			unary(d, authService, "RoleGrantPermission", logged(d.recorder, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s))),
+			unary(d, authService, "RoleRevokePermission", logged(d.recorder, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s))),
 		},
 	}
 }
 
 // proposeAuth returns a handler that proposes the request unchanged. Its
 // response is only a header.
-func proposeAuth[P proto.Message](s *Server) func(context.Context, call, P) (any, error) {
+func proposeAuth[P proto.Message](s *authServer) func(context.Context, call, P) (any, error) {
 	return func(ctx context.Context, c call, r P) (any, error) {
-		if s.rootOnly.Load() { // the state does not know this member's settings
-			if err := s.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
+		if s.authorizer.rootOnly.Load() { // the state does not know this member's settings
+			if err := s.authorizer.confirmAdmin(ctx, c, s.deadlines.waitError); err != nil {
 				return nil, err
 			}
 		}
-		id, err := s.identify(ctx, c.caller)
+		id, err := s.authorizer.identify(ctx, c.caller)
 		if err != nil {
 			return nil, err
 		}
@@ -60,17 +70,82 @@ func proposeAuth[P proto.Message](s *Server) func(context.Context, call, P) (any
 	}
 }
 
+// authenticate issues a token for a password. Checking the password may wait
+// for other checks, so the deadline starts after it. If the rules change
+// meanwhile, authenticate starts again; the result of a successful check is
+// cached.
+func (s *authServer) authenticate(ctx context.Context, c call, r *pb.AuthenticateRequest) (any, error) {
+	if err := s.sync(ctx, c.start); err != nil {
+		return nil, err
+	}
+	for {
+		rules := s.machine.Rules()
+		if err := s.checkPassword(ctx, rules, r); err != nil {
+			return nil, err
+		}
+		if s.jwt != nil {
+			token, err := s.jwt.Token(r.Name, rules.Revision)
+			if err != nil {
+				return nil, err
+			}
+			return &pb.AuthenticateResponse{Header: s.encode.Header(s.revision()), Token: token}, nil
+		}
+		letters, digest := auth.NewToken()
+		c.start = time.Now()
+		reply, err := s.propose(ctx, c, state.AuthenticateCommand(r.Name, rules.Revision, digest))
+		if errors.Is(err, auth.ErrOldRevision) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		index, err := state.TokenIndex(reply)
+		if err != nil {
+			return nil, err
+		}
+		return &pb.AuthenticateResponse{Header: s.encode.Header(reply.Revision), Token: auth.TokenText(letters, index)}, nil
+	}
+}
+
+func (s *authServer) checkPassword(ctx context.Context, rules *auth.Rules, r *pb.AuthenticateRequest) error {
+	if !rules.Enabled {
+		return auth.ErrNotEnabled
+	}
+	u, known := rules.User(r.Name)
+	if !known {
+		return auth.ErrFailed
+	}
+	if u.NoPassword {
+		return auth.ErrNoPassword
+	}
+	return s.passwords.Check(ctx, u.Name, u.Hash, r.Password)
+}
+
+// hashPassword replaces a password by its hash, if the caller may set
+// passwords.
+func (s *authServer) hashPassword(ctx context.Context, c call, password, hashed *string) error {
+	if _, err := s.authorizer.identifyAdmin(ctx, c.caller); err != nil {
+		return err
+	}
+	hash, err := s.passwords.Hash(ctx, *password)
+	if err != nil {
+		return err
+	}
+	*password, *hashed = "", base64.StdEncoding.EncodeToString(hash)
+	return nil
+}
+
 // readRules returns the caller's identity and the current rules, after a sync.
-func (s *Server) readRules(ctx context.Context, c call) (state.Identity, *auth.Rules, error) {
+func (s *authServer) readRules(ctx context.Context, c call) (state.Identity, *auth.Rules, error) {
 	if err := s.sync(ctx, c.start); err != nil {
 		return state.Identity{}, nil, err
 	}
-	id, err := s.identify(ctx, c.caller)
-	return id, s.config.Machine.Rules(), err
+	id, err := s.authorizer.identify(ctx, c.caller)
+	return id, s.machine.Rules(), err
 }
 
 // authStatus answers every caller, as in etcd.
-func (s *Server) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest) (any, error) {
+func (s *authServer) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest) (any, error) {
 	_, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err
@@ -84,7 +159,7 @@ func (s *Server) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest
 // It checks the permission first, and ignores a hash from the client, as etcd
 // does. If the user is to have no password, it drops one that was sent, so that
 // the log does not keep it.
-func (s *Server) userAdd(ctx context.Context, c call, r *pb.AuthUserAddRequest) (any, error) {
+func (s *authServer) userAdd(ctx context.Context, c call, r *pb.AuthUserAddRequest) (any, error) {
 	if r.GetOptions().GetNoPassword() {
 		r.Password, r.HashedPassword = "", ""
 	} else if err := s.hashPassword(ctx, c, &r.Password, &r.HashedPassword); err != nil {
@@ -94,7 +169,7 @@ func (s *Server) userAdd(ctx context.Context, c call, r *pb.AuthUserAddRequest) 
 }
 
 // userChangePassword accepts a hash from the client if there is no password.
-func (s *Server) userChangePassword(ctx context.Context, c call, r *pb.AuthUserChangePasswordRequest) (any, error) {
+func (s *authServer) userChangePassword(ctx context.Context, c call, r *pb.AuthUserChangePasswordRequest) (any, error) {
 	if r.Password != "" {
 		if err := s.hashPassword(ctx, c, &r.Password, &r.HashedPassword); err != nil {
 			return nil, err
@@ -104,12 +179,12 @@ func (s *Server) userChangePassword(ctx context.Context, c call, r *pb.AuthUserC
 }
 
 // userGet answers administrators, and users about themselves.
-func (s *Server) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) (any, error) {
+func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkAdmin(rules, id); err != nil && r.Name != id.Name {
+	if err := s.authorizer.checkAdmin(rules, id); err != nil && r.Name != id.Name {
 		return nil, err
 	}
 	u, known := rules.User(r.Name)
@@ -119,24 +194,24 @@ func (s *Server) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) 
 	return &pb.AuthUserGetResponse{Header: s.encode.Header(s.revision()), Roles: u.Roles}, nil
 }
 
-func (s *Server) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest) (any, error) {
+func (s *authServer) userList(ctx context.Context, c call, _ *pb.AuthUserListRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkAdmin(rules, id); err != nil {
+	if err := s.authorizer.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
 	return &pb.AuthUserListResponse{Header: s.encode.Header(s.revision()), Users: rules.Users()}, nil
 }
 
 // roleGet answers administrators, and users about their own roles.
-func (s *Server) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) (any, error) {
+func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkAdmin(rules, id); err != nil && !rules.HasRole(id.Name, r.Role) {
+	if err := s.authorizer.checkAdmin(rules, id); err != nil && !rules.HasRole(id.Name, r.Role) {
 		return nil, err
 	}
 	role, known := rules.Role(r.Role)
@@ -150,12 +225,12 @@ func (s *Server) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) 
 	return reply, nil
 }
 
-func (s *Server) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest) (any, error) {
+func (s *authServer) roleList(ctx context.Context, c call, _ *pb.AuthRoleListRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkAdmin(rules, id); err != nil {
+	if err := s.authorizer.checkAdmin(rules, id); err != nil {
 		return nil, err
 	}
 	return &pb.AuthRoleListResponse{Header: s.encode.Header(s.revision()), Roles: rules.Roles()}, nil

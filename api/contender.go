@@ -7,7 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
+	"log/slog"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -16,8 +16,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/watch"
 )
 
 // Locks and elections queue by creation revision, as in etcd's client library,
@@ -25,6 +27,18 @@ import (
 // NAME/LEASE, which its lease deletes on expiry. The oldest key under the name
 // holds the lock or leads; every other contender waits until all older keys are
 // gone.
+
+// recipeServer is etcd's Lock and Election services.
+type recipeServer struct {
+	*replica
+	admission  *admission.Controller
+	authorizer *authorizer
+	writer     *writer
+	leases     *leaseServer
+	hub        *watch.Hub
+	streams    *streams
+	log        *slog.Logger
+}
 
 // recipeTTL is the TTL, in seconds, of a lease that is created for the caller.
 const recipeTTL = 60
@@ -39,10 +53,10 @@ type contender struct {
 
 // newContender returns the contender of a lease, and grants a lease if there is
 // none. It does not create the key.
-func (s *Server) newContender(ctx context.Context, c call, name []byte, lease int64) (contender, error) {
+func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, lease int64) (contender, error) {
 	if lease == 0 {
 		r := &pb.LeaseGrantRequest{TTL: recipeTTL}
-		if _, err := s.leaseGrant(ctx, c, r); err != nil {
+		if _, err := s.leases.leaseGrant(ctx, c, r); err != nil {
 			return contender{}, err
 		}
 		lease = r.ID
@@ -55,7 +69,7 @@ func (s *Server) newContender(ctx context.Context, c call, name []byte, lease in
 // without a time limit. It ends when the server stops, and for clients that
 // require a leader when there has been none for a while. It fails if there is no
 // memory for the call.
-func (s *Server) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
+func (s *recipeServer) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
 	held, err := s.admission.OpenCall(ctx, c.caller, proto.Size(r))
 	if err != nil {
 		return nil, nil, err
@@ -64,13 +78,9 @@ func (s *Server) waitContext(ctx context.Context, c call, r proto.Message) (cont
 	return ctx, func() { end(); held.Close() }, nil
 }
 
-// restarted returns the call with a new start time: it has waited for other
-// clients, not for consensus.
-func (c call) restarted() call { return call{caller: c.caller, start: time.Now()} }
-
 // runTxn runs a transaction with the caller's permissions.
-func (s *Server) runTxn(ctx context.Context, c call, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
-	space, err := s.reserveSpace(ctx, state.TxnCost(r))
+func (s *recipeServer) runTxn(ctx context.Context, c call, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
+	space, err := s.writer.reserveSpace(ctx, state.TxnCost(r))
 	if err != nil {
 		return nil, err
 	}
@@ -78,23 +88,23 @@ func (s *Server) runTxn(ctx context.Context, c call, r *pb.TxnRequest) (_ *pb.Tx
 	if err := s.checkTxn(r); err != nil {
 		return nil, err
 	}
-	id, err := s.identify(ctx, c.caller)
+	id, err := s.authorizer.identify(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
 	return s.runTxnAs(ctx, c, id, r)
 }
 
-func (s *Server) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (s *recipeServer) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	var reply state.Reply
 	var err error
 	if state.ReadOnly(r) {
 		if err := s.sync(ctx, c.start); err != nil {
 			return nil, err
 		}
-		reply, err = s.config.Machine.Txn(id, r, nil) // reads one key, which needs no admission
+		reply, err = s.machine.Txn(id, r, nil) // reads one key, which needs no admission
 	} else {
-		err = s.proposeReading(ctx, c, id, r, state.TxnCommand(id, r), func(got state.Reply) { reply = got })
+		err = s.writer.proposeReading(ctx, c, id, r, state.TxnCommand(id, r), func(got state.Reply) { reply = got })
 	}
 	if err != nil {
 		return nil, err
@@ -107,8 +117,19 @@ func (s *Server) runTxnAs(ctx context.Context, c call, id state.Identity, r *pb.
 	return response, nil
 }
 
+// readPermitted runs a read-only transaction for the holder of a permit, whose
+// token may have expired.
+func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Caller, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	for {
+		response, err := s.runTxnAs(ctx, call{caller: from}.restarted(), p.identity(s.machine.Rules()), r)
+		if !errors.Is(err, auth.ErrOldRevision) {
+			return response, err
+		}
+	}
+}
+
 // readKeys runs one linearizable range, and returns its revision too.
-func (s *Server) readKeys(ctx context.Context, c call, r *pb.RangeRequest) ([]*mvccpb.KeyValue, int64, error) {
+func (s *recipeServer) readKeys(ctx context.Context, c call, r *pb.RangeRequest) ([]*mvccpb.KeyValue, int64, error) {
 	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(r)}})
 	if err != nil {
 		return nil, 0, err
@@ -139,15 +160,15 @@ var errContenderGone = errors.New("api: the contender's key was deleted")
 // contender's key was deleted, by expiry or by a withdrawal, even if it was
 // created again: then it is behind others. It fails with auth.ErrDenied when the
 // caller may no longer read the queue or write its key.
-func (s *Server) awaitOwnership(ctx context.Context, c call, own contender) (revision int64, err error) {
-	err = s.whilePermitted(ctx, c.caller, own.prefix, own.key, func(ctx context.Context, p *permit) (err error) {
+func (s *recipeServer) awaitOwnership(ctx context.Context, c call, own contender) (revision int64, err error) {
+	err = s.authorizer.whilePermitted(ctx, c.caller, own.prefix, own.key, func(ctx context.Context, p *permit) (err error) {
 		revision, err = s.awaitOlderKeys(ctx, c.caller, p, own)
 		return err
 	})
 	return revision, err
 }
 
-func (s *Server) awaitOlderKeys(ctx context.Context, from *admission.Caller, p *permit, own contender) (revision int64, err error) {
+func (s *recipeServer) awaitOlderKeys(ctx context.Context, from *admission.Caller, p *permit, own contender) (revision int64, err error) {
 	nextOlder := &pb.RangeRequest{
 		Key: []byte(own.prefix), RangeEnd: prefixEnd(own.prefix), Limit: 1, MaxCreateRevision: own.createRevision - 1,
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND,
@@ -173,7 +194,7 @@ func (s *Server) awaitOlderKeys(ctx context.Context, from *admission.Caller, p *
 }
 
 // awaitDeletion waits until a key that existed at a revision is deleted.
-func (s *Server) awaitDeletion(ctx context.Context, key []byte, revision int64) error {
+func (s *recipeServer) awaitDeletion(ctx context.Context, key []byte, revision int64) error {
 	err := s.watchRange(ctx, kv.Range{Key: key}, revision+1, func(_ int64, e kv.Event) (bool, error) { return e.Delete, nil })
 	if errors.Is(err, kv.ErrCompacted) {
 		return nil // the caller reads again
@@ -183,8 +204,8 @@ func (s *Server) awaitDeletion(ctx context.Context, key []byte, revision int64) 
 
 // watchRange calls fn for each event of a range until fn returns done. revision
 // is the one up to which the range has no further events.
-func (s *Server) watchRange(ctx context.Context, r kv.Range, from int64, fn func(revision int64, e kv.Event) (done bool, err error)) error {
-	cursor := s.config.Hub.Watch(r, from)
+func (s *recipeServer) watchRange(ctx context.Context, r kv.Range, from int64, fn func(revision int64, e kv.Event) (done bool, err error)) error {
+	cursor := s.hub.Watch(r, from)
 	defer cursor.Close()
 	for {
 		batch, err := cursor.Next(ctx)
@@ -205,7 +226,7 @@ func (s *Server) watchRange(ctx context.Context, r kv.Range, from int64, fn func
 // recipeError translates an error for the caller of a lock or an election. In
 // etcd these services are clients of their own server, and pass its errors on
 // without their codes.
-func (s *Server) recipeError(rpc string, err error) error {
+func (s *recipeServer) recipeError(rpc string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -244,7 +265,7 @@ func deleteOp(key []byte) *pb.RequestOp {
 // withdraw deletes the key of a contender that has stopped waiting. Its
 // context, token or permissions may have ended, so the deletion runs as root.
 // If it fails, the key is deleted when the lease expires.
-func (s *Server) withdraw(ctx context.Context, c call, own contender) {
+func (s *recipeServer) withdraw(ctx context.Context, c call, own contender) {
 	r := &pb.TxnRequest{Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{deleteOp(own.key)}}
 	if _, err := s.runTxnAs(context.WithoutCancel(ctx), c.restarted(), state.Identity{Root: true}, r); err != nil {
 		s.log.Debug("contender not removed: its key stays until the lease expires", "cause", err)

@@ -32,20 +32,20 @@ var (
 
 func unknownError(text string) error { return status.Error(codes.Unknown, text) }
 
-func (s *Server) election() *grpc.ServiceDesc {
+func (s *recipeServer) describeElection(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: electionService,
 		Methods: []grpc.MethodDesc{
-			unary(s, electionService, "Campaign", s.campaign),
-			unary(s, electionService, "Proclaim", s.proclaim),
-			unary(s, electionService, "Leader", s.leader),
-			unary(s, electionService, "Resign", s.resign),
+			unary(d, electionService, "Campaign", s.campaign),
+			unary(d, electionService, "Proclaim", s.proclaim),
+			unary(d, electionService, "Leader", s.leader),
+			unary(d, electionService, "Resign", s.resign),
 		},
-		Streams: []grpc.StreamDesc{s.stream(electionService, "Observe", false, true, s.observe)},
+		Streams: []grpc.StreamDesc{d.stream(electionService, "Observe", false, true, s.observe)},
 	}
 }
 
-func (s *Server) campaign(ctx context.Context, c call, r *recipe.CampaignRequest) (any, error) {
+func (s *recipeServer) campaign(ctx context.Context, c call, r *recipe.CampaignRequest) (any, error) {
 	ctx, end, err := s.waitContext(ctx, c, r)
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (s *Server) campaign(ctx context.Context, c call, r *recipe.CampaignRequest
 	return reply, nil
 }
 
-func (s *Server) winElection(ctx context.Context, c call, r *recipe.CampaignRequest) (*recipe.CampaignResponse, error) {
+func (s *recipeServer) winElection(ctx context.Context, c call, r *recipe.CampaignRequest) (*recipe.CampaignResponse, error) {
 	own, err := s.newContender(ctx, c, r.Name, r.Lease)
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (s *Server) winElection(ctx context.Context, c call, r *recipe.CampaignRequ
 }
 
 // updateValue changes the value of a contender's key if it still exists.
-func (s *Server) updateValue(ctx context.Context, c call, own contender, value []byte) (*pb.ResponseHeader, error) {
+func (s *recipeServer) updateValue(ctx context.Context, c call, own contender, value []byte) (*pb.ResponseHeader, error) {
 	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{
 		Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{putOp(own, value)},
 	})
@@ -112,7 +112,7 @@ func (s *Server) updateValue(ctx context.Context, c call, own contender, value [
 	return response.Header, nil
 }
 
-func (s *Server) proclaim(ctx context.Context, c call, r *recipe.ProclaimRequest) (any, error) {
+func (s *recipeServer) proclaim(ctx context.Context, c call, r *recipe.ProclaimRequest) (any, error) {
 	if r.Leader == nil {
 		return nil, errMissingLeader
 	}
@@ -128,7 +128,7 @@ func (s *Server) proclaim(ctx context.Context, c call, r *recipe.ProclaimRequest
 	return &recipe.ProclaimResponse{Header: header}, nil
 }
 
-func (s *Server) resign(ctx context.Context, c call, r *recipe.ResignRequest) (any, error) {
+func (s *recipeServer) resign(ctx context.Context, c call, r *recipe.ResignRequest) (any, error) {
 	if r.Leader == nil {
 		return nil, errMissingLeader
 	}
@@ -141,7 +141,7 @@ func (s *Server) resign(ctx context.Context, c call, r *recipe.ResignRequest) (a
 	return &recipe.ResignResponse{Header: response.Header}, nil
 }
 
-func (s *Server) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (any, error) {
+func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (any, error) {
 	first, revision, err := s.readKeys(ctx, c, oldestKey(string(r.Name)+"/"))
 	switch {
 	case err != nil:
@@ -158,13 +158,13 @@ func (s *Server) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (a
 
 // observe sends the current leader, or the next one if there is none, then each
 // of its values until it is gone, and so on.
-func (s *Server) observe(stream *rpcStream) error {
+func (s *recipeServer) observe(stream *rpcStream) error {
 	r := new(recipe.LeaderRequest)
 	if err := stream.receive(r); err != nil {
 		return err
 	}
 	name := string(r.Name) + "/"
-	return s.recipeError("Observe", s.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
+	return s.recipeError("Observe", s.authorizer.whilePermitted(stream.ctx, stream.caller, name, nil, func(ctx context.Context, p *permit) error {
 		o := &observer{server: s, stream: stream, permit: p, name: name}
 		defer func() { o.claim.Release() }()
 		for {
@@ -179,7 +179,7 @@ func (s *Server) observe(stream *rpcStream) error {
 // observer is one Observe stream. If there is no memory for a large value, it drops
 // the value, waits for its claim, and reads again.
 type observer struct {
-	server *Server
+	server *recipeServer
 	stream *rpcStream
 	permit *permit
 	name   string
@@ -234,7 +234,7 @@ func (o *observer) sendLeader(ctx context.Context) (key []byte, next int64, err 
 
 // send fails with errClaimWaits if there is no memory for the response.
 func (o *observer) send(revision int64, leader *mvccpb.KeyValue) (err error) {
-	if err := o.server.checkPermit(o.permit); err != nil {
+	if err := o.server.authorizer.checkPermit(o.permit); err != nil {
 		return err
 	}
 	response := &recipe.LeaderResponse{Header: o.server.encode.Header(revision), Kv: leader}
@@ -270,7 +270,7 @@ func (o *observer) awaitClaim(ctx context.Context) error {
 }
 
 // awaitContender waits for the first contender under a name without any.
-func (s *Server) awaitContender(ctx context.Context, name string, revision int64) (found *mvccpb.KeyValue, err error) {
+func (s *recipeServer) awaitContender(ctx context.Context, name string, revision int64) (found *mvccpb.KeyValue, err error) {
 	r := kv.Range{Key: []byte(name), End: prefixEnd(name)}
 	err = s.watchRange(ctx, r, revision+1, func(_ int64, e kv.Event) (bool, error) {
 		if e.Delete {

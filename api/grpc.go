@@ -42,13 +42,13 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 	methods := make(admission.Methods)
 	options = slices.Concat(options, listener.ServerOptions(), s.admission.ServerOptions(methods))
 	g := grpc.NewServer(append(options,
-		grpc.ForceServerCodecV2(wire.Codec{Sent: s.metrics.sentBytes, Received: s.metrics.receivedBytes}),
+		grpc.ForceServerCodecV2(wire.Codec{Sent: s.dispatcher.metrics.sentBytes, Received: s.dispatcher.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		grpc.UnaryInterceptor(s.interceptUnary),
-		grpc.StreamInterceptor(s.interceptStream),
+		grpc.UnaryInterceptor(s.dispatcher.interceptUnary),
+		grpc.StreamInterceptor(s.dispatcher.interceptStream),
 	)...)
-	for _, service := range []*grpc.ServiceDesc{s.kv(), s.watch(), s.lease(), s.cluster(), s.maintenance(), s.auth(), s.lock(), s.election(), s.history()} {
+	for _, service := range s.services.describe(s.dispatcher) {
 		service.HandlerType = (*any)(nil)
 		g.RegisterService(service, nil)
 		methods.Add(service)
@@ -61,15 +61,15 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 // health and reflection, which every accepted caller may use, and the admin
 // services, which only root may use. gRPC also passes the streams of our own
 // handlers to interceptStream, which calls them.
-func (s *Server) interceptUnary(ctx context.Context, r any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if _, err := authorizeIntercepted(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
 	reply, err := handle(ctx, r)
-	return reply, clientError(s.log, info.FullMethod, err)
+	return reply, clientError(d.log, info.FullMethod, err)
 }
 
-func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService {
 		return handle(srv, ss)
 	}
@@ -77,12 +77,12 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	if err != nil {
 		return err
 	}
-	held, err := s.admission.OpenCall(ss.Context(), from, 0)
+	held, err := d.admission.OpenCall(ss.Context(), from, 0)
 	if err != nil {
 		return err
 	}
 	defer admission.CallOf(ss.Context()).CloseAtEnd(held)
-	ctx, end := s.streams.add(ss.Context(), false)
+	ctx, end := d.streams.add(ss.Context(), false)
 	defer end()
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
 		ss = reflectionStream{ss}
@@ -91,7 +91,7 @@ func (s *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Strea
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		err = cause
 	}
-	return clientError(s.log, info.FullMethod, err)
+	return clientError(d.log, info.FullMethod, err)
 }
 
 func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Caller, error) {
@@ -121,7 +121,7 @@ func (w streamWithContext) Context() context.Context { return w.ctx }
 func (s *Server) newNetworkServer(maxMessageBytes int) *grpc.Server {
 	workers := cmp.Or(s.config.StreamWorkers, defaultStreamWorkers)
 	g := s.newGRPC(maxMessageBytes, grpc.WriteBufferSize(tlsconn.MaxJoined), grpc.NumStreamWorkers(workers))
-	s.registerPartialStatus(g)
+	registerPartialStatus(g, s.dispatcher, s.authorizer, s.config.PartialStatus)
 	return g
 }
 
@@ -130,13 +130,13 @@ func (s *Server) newSocketServer(maxMessageBytes int) *grpc.Server {
 	if s.config.RegisterAdmin != nil {
 		s.config.RegisterAdmin(g)
 	}
-	s.registerReflection(g)
+	registerReflection(g)
 	return g
 }
 
 // interceptHealthStream lets Stop end the streams of health watches.
-func (s *Server) interceptHealthStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	ctx, end := s.streams.add(ss.Context(), false)
+func (d *dispatcher) interceptHealthStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	ctx, end := d.streams.add(ss.Context(), false)
 	defer end()
 	err := handle(srv, streamWithContext{ss, ctx})
 	if cause := context.Cause(ctx); cause != nil && err != nil {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
@@ -43,28 +44,36 @@ func (m healthMetrics) register(r prometheus.Registerer) {
 	r.MustRegister(m.successes, m.failures, m.last, m.checks)
 }
 
-func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
+// probes serves the health endpoints.
+type probes struct {
+	*replica
+	alarms  *alarmSources
+	metrics healthMetrics
+	log     *slog.Logger
+}
+
+func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !requireGet(w, r) {
 		return
 	}
-	reason := s.healthProblem(r.Context(), queryValues(r, "exclude"), r.URL.Query().Get("serializable") == "true")
+	reason := p.healthProblem(r.Context(), queryValues(r, "exclude"), r.URL.Query().Get("serializable") == "true")
 	text, _ := json.Marshal(struct { // two strings always marshal
 		Health string `json:"health"`
 		Reason string `json:"reason"`
 	}{fmt.Sprint(reason == ""), reason})
 	if reason != "" {
-		s.metrics.health.failures.Inc()
-		s.log.Warn("health: unhealthy", "reason", reason)
+		p.metrics.failures.Inc()
+		p.log.Warn("health: unhealthy", "reason", reason)
 		http.Error(w, string(text), http.StatusServiceUnavailable)
 		return
 	}
-	s.metrics.health.successes.Inc()
+	p.metrics.successes.Inc()
 	_, _ = w.Write(text) // the client may have disconnected
 }
 
 // healthProblem returns why the member is unhealthy, or "".
-func (s *Server) healthProblem(ctx context.Context, excluded map[string]bool, serializable bool) string {
-	for _, a := range s.alarms() {
+func (p *probes) healthProblem(ctx context.Context, excluded map[string]bool, serializable bool) string {
+	for _, a := range p.alarms.list() {
 		name := a.Alarm.String()
 		if excluded[name] {
 			continue
@@ -74,10 +83,10 @@ func (s *Server) healthProblem(ctx context.Context, excluded map[string]bool, se
 		}
 		return "ALARM " + name
 	}
-	if !serializable && s.config.Node.Status().Leader == 0 {
+	if !serializable && p.node.Status().Leader == 0 {
 		return "RAFT NO LEADER"
 	}
-	if err := s.probeRead(ctx, serializable); err != nil {
+	if err := p.probeRead(ctx, serializable); err != nil {
 		return "RANGE ERROR:" + errorMessage(err)
 	}
 	return ""
@@ -86,15 +95,15 @@ func (s *Server) healthProblem(ctx context.Context, excluded map[string]bool, se
 // probeRead reads a key as a client would, except that a serializable read does not
 // wait for the replay: liveness probes use it, through /livez and
 // /health?serializable=true, and a restart would not help.
-func (s *Server) probeRead(ctx context.Context, serializable bool) error {
+func (p *probes) probeRead(ctx context.Context, serializable bool) error {
 	if !serializable {
-		if err := s.sync(ctx, time.Now()); err != nil {
-			return clientError(s.log, "probe", err)
+		if err := p.sync(ctx, time.Now()); err != nil {
+			return clientError(p.log, "probe", err)
 		}
 	}
 	// One key, as in etcd: a range with a limit would count all keys.
-	_, err := s.config.Machine.Range(state.Identity{Root: true}, &pb.RangeRequest{Key: []byte{0}, KeysOnly: true}, nil)
-	return clientError(s.log, "probe", err)
+	_, err := p.machine.Range(state.Identity{Root: true}, &pb.RangeRequest{Key: []byte{0}, KeysOnly: true}, nil)
+	return clientError(p.log, "probe", err)
 }
 
 type healthCheck struct {
@@ -102,11 +111,11 @@ type healthCheck struct {
 	run  func(context.Context) error
 }
 
-func (s *Server) addProbes(mux *http.ServeMux) {
-	serializable := healthCheck{"serializable_read", func(ctx context.Context) error { return s.probeRead(ctx, true) }}
-	linearizable := healthCheck{"linearizable_read", func(ctx context.Context) error { return s.probeRead(ctx, false) }}
+func (p *probes) addProbes(mux *http.ServeMux) {
+	serializable := healthCheck{"serializable_read", func(ctx context.Context) error { return p.probeRead(ctx, true) }}
+	linearizable := healthCheck{"linearizable_read", func(ctx context.Context) error { return p.probeRead(ctx, false) }}
 	corruption := healthCheck{"data_corruption", func(context.Context) error { // a damaged file stops the member, so the alarm is all there is to check
-		for _, a := range s.alarms() {
+		for _, a := range p.alarms.list() {
 			if a.Alarm == pb.AlarmType_CORRUPT {
 				return errors.New("alarm activated: " + a.Alarm.String())
 			}
@@ -114,35 +123,35 @@ func (s *Server) addProbes(mux *http.ServeMux) {
 		return nil
 	}}
 	voter := healthCheck{"non_learner", func(context.Context) error {
-		if s.config.Node.Status().Learner {
+		if p.node.Status().Learner {
 			return errors.New("not supported for learner")
 		}
 		return nil
 	}}
 	replayed := healthCheck{serializable.name, func(ctx context.Context) error {
-		if err := s.awaitReplay(ctx); err != nil {
+		if err := p.awaitReplay(ctx); err != nil {
 			return err
 		}
 		return serializable.run(ctx)
 	}}
-	s.addProbe(mux, "livez", serializable)
-	s.addProbe(mux, "readyz", corruption, replayed, linearizable, voter)
+	p.addProbe(mux, "livez", serializable)
+	p.addProbe(mux, "readyz", corruption, replayed, linearizable, voter)
 }
 
-func (s *Server) addProbe(mux *http.ServeMux, kind string, checks ...healthCheck) {
+func (p *probes) addProbe(mux *http.ServeMux, kind string, checks ...healthCheck) {
 	mux.HandleFunc("/"+kind, func(w http.ResponseWriter, r *http.Request) {
 		excluded := queryValues(r, "exclude")
 		included := slices.DeleteFunc(slices.Clone(checks), func(c healthCheck) bool { return excluded[c.name] })
-		s.serveProbe(w, r, kind, included)
+		p.serveProbe(w, r, kind, included)
 	})
 	for _, c := range checks {
 		mux.HandleFunc("/"+kind+"/"+c.name, func(w http.ResponseWriter, r *http.Request) {
-			s.serveProbe(w, r, kind, []healthCheck{c})
+			p.serveProbe(w, r, kind, []healthCheck{c})
 		})
 	}
 }
 
-func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request, kind string, checks []healthCheck) {
+func (p *probes) serveProbe(w http.ResponseWriter, r *http.Request, kind string, checks []healthCheck) {
 	if !requireGet(w, r) {
 		return
 	}
@@ -156,11 +165,11 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request, kind string,
 		} else {
 			fmt.Fprintf(&report, "[+]%s ok\n", c.name)
 		}
-		s.metrics.health.last.WithLabelValues(kind, c.name).Set(value)
-		s.metrics.health.checks.WithLabelValues(kind, c.name, result).Inc()
+		p.metrics.last.WithLabelValues(kind, c.name).Set(value)
+		p.metrics.checks.WithLabelValues(kind, c.name, result).Inc()
 	}
 	if failed {
-		s.log.Warn("health: check failed", "probe", kind, "report", report.String())
+		p.log.Warn("health: check failed", "probe", kind, "report", report.String())
 		http.Error(w, report.String(), http.StatusServiceUnavailable)
 		return
 	}

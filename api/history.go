@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
@@ -22,32 +23,39 @@ import (
 // tell when a revision was made and by whom.
 const historyService = "cleat.admin.v1.History"
 
-func (s *Server) history() *grpc.ServiceDesc {
+// historyServer is the History service.
+type historyServer struct {
+	*replica
+	admission  *admission.Controller
+	authorizer *authorizer
+}
+
+func (s *historyServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: historyService,
-		Methods:     []grpc.MethodDesc{unary(s, historyService, "Locate", s.locate)},
-		Streams:     []grpc.StreamDesc{s.stream(historyService, "Changes", false, true, s.changes)},
+		Methods:     []grpc.MethodDesc{unary(d, historyService, "Locate", s.locate)},
+		Streams:     []grpc.StreamDesc{d.stream(historyService, "Changes", false, true, s.changes)},
 	}
 }
 
 // locate needs no permission for keys: a time says nothing about them.
-func (s *Server) locate(ctx context.Context, c call, r *admin.LocateRequest) (any, error) {
+func (s *historyServer) locate(ctx context.Context, c call, r *admin.LocateRequest) (any, error) {
 	if r.Revision != 0 && r.Time != nil {
 		return nil, status.Error(codes.InvalidArgument, "cleat: revision and time exclude each other")
 	}
 	if err := s.sync(ctx, c.start); err != nil {
 		return nil, err
 	}
-	if _, err := s.requireUser(ctx, c.caller); err != nil {
+	if _, err := s.authorizer.requireUser(ctx, c.caller); err != nil {
 		return nil, err
 	}
-	origins := s.config.Machine.Origins(time.Now())
+	origins := s.machine.Origins(time.Now())
 	reply := new(admin.LocateResponse)
 	var err error
 	if reply.Oldest, reply.Newest, err = s.keptRevisions(origins); err != nil {
 		return nil, err
 	}
-	first, at, err := s.config.Machine.FirstTimed()
+	first, at, err := s.machine.FirstTimed()
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +65,7 @@ func (s *Server) locate(ctx context.Context, c call, r *admin.LocateRequest) (an
 	revision := cmp.Or(r.Revision, reply.Newest.Revision)
 	if r.Time != nil && r.Time.AsTime().Before(time.Now()) {
 		var known bool
-		if revision, known, err = s.config.Machine.RevisionAt(r.Time.AsTime()); err != nil || !known {
+		if revision, known, err = s.machine.RevisionAt(r.Time.AsTime()); err != nil || !known {
 			return reply, err
 		}
 	}
@@ -68,8 +76,8 @@ func (s *Server) locate(ctx context.Context, c call, r *admin.LocateRequest) (an
 }
 
 // keptRevisions returns the limits of what can be read.
-func (s *Server) keptRevisions(o *state.Origins) (oldest, newest *admin.Moment, err error) {
-	if oldest, _, err = moment(o, s.config.Machine.OldestRevision()); err == nil {
+func (s *historyServer) keptRevisions(o *state.Origins) (oldest, newest *admin.Moment, err error) {
+	if oldest, _, err = moment(o, s.machine.OldestRevision()); err == nil {
 		newest, _, err = moment(o, s.revision())
 	}
 	return oldest, newest, err
@@ -85,7 +93,7 @@ func moment(o *state.Origins, revision int64) (*admin.Moment, state.Origin, erro
 }
 
 // changes is admitted like a RangeStream, chunk by chunk.
-func (s *Server) changes(stream *rpcStream) error {
+func (s *historyServer) changes(stream *rpcStream) error {
 	r := new(admin.ChangesRequest)
 	if err := stream.receive(r); err != nil {
 		return err
@@ -96,18 +104,18 @@ func (s *Server) changes(stream *rpcStream) error {
 	if err := s.sync(stream.ctx, time.Now()); err != nil {
 		return err
 	}
-	id, err := s.identify(stream.ctx, stream.caller)
+	id, err := s.authorizer.identify(stream.ctx, stream.caller)
 	if err != nil {
 		return err
 	}
 	admitted := s.admission.ReadChunks(stream.ctx, stream.caller)
 	defer admitted.Close()
-	origins := s.config.Machine.Origins(time.Now())
+	origins := s.machine.Origins(time.Now())
 	reply := new(admin.ChangesResponse)
 	if reply.Oldest, reply.Newest, err = s.keptRevisions(origins); err != nil {
 		return err
 	}
-	err = s.config.Machine.History(id, state.HistoryRequest{
+	err = s.machine.History(id, state.HistoryRequest{
 		Keys: kv.Range{Key: r.Key, End: r.RangeEnd}, Since: r.Since, Limit: r.Limit,
 		Check: func() error { return admitted.Step(0) },
 	}, func(events []kv.Event) error {

@@ -32,13 +32,13 @@ func (s *Server) newHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/v3/", s.gateway)
 	mux.Handle("/v3beta/", v3beta(s.gateway))
-	mux.HandleFunc("/health", s.serveHealth)
+	mux.HandleFunc("/health", s.probes.serveHealth)
 	mux.HandleFunc("/version", s.serveVersion)
 	if s.config.Gatherer != nil {
 		mux.Handle("/metrics", promhttp.HandlerFor(s.config.Gatherer, promhttp.HandlerOpts{}))
 	}
-	s.addProbes(mux)
-	s.addDebug(mux)
+	s.probes.addProbes(mux)
+	addDebug(mux)
 	return mux
 }
 
@@ -49,15 +49,15 @@ const maxScrapes = 4
 // newMetricsServer returns the server of the metrics listeners, which has only health
 // checks and metrics.
 func (s *Server) newMetricsServer() *listener.Metrics {
-	g := grpc.NewServer(grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(4<<10), grpc.StreamInterceptor(s.interceptHealthStream))
+	g := grpc.NewServer(grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(4<<10), grpc.StreamInterceptor(s.dispatcher.interceptHealthStream))
 	healthpb.RegisterHealthServer(g, s.health)
 	mux := http.NewServeMux()
-	mux.HandleFunc("/health", s.serveHealth)
-	s.addProbes(mux)
+	mux.HandleFunc("/health", s.probes.serveHealth)
+	s.probes.addProbes(mux)
 	if s.config.Gatherer != nil {
 		mux.Handle("/metrics", promhttp.HandlerFor(s.config.Gatherer, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes}))
 	}
-	return listener.NewMetrics(g, mux, s.log)
+	return listener.NewMetrics(g, mux, s.config.Logger)
 }
 
 // v3beta serves the gateway under its path of etcd 3.3, as etcd still does.
@@ -109,7 +109,7 @@ func writeJSON(w http.ResponseWriter, v any) {
 
 // addDebug serves Go's runtime variables to every caller, as etcd does, and
 // profiles to root only: they cost time and expose memory.
-func (s *Server) addDebug(mux *http.ServeMux) {
+func addDebug(mux *http.ServeMux) {
 	mux.HandleFunc("/debug/vars", serveVars)
 	for path, serve := range map[string]http.HandlerFunc{
 		"/debug/pprof/": pprof.Index, "/debug/pprof/cmdline": pprof.Cmdline, "/debug/pprof/profile": pprof.Profile,

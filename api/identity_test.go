@@ -167,11 +167,11 @@ func TestIdentity_TokenHasTheRevisionReadBeforeIt(t *testing.T) {
 	rules := machine.Rules()
 	letters, digest := auth.NewToken()
 	index := machine.AppliedIndex() + 1
-	s.Server.tokens = &interruptedTokens{s.Server.tokens, []func(){
+	s.authorizer.tokens = &interruptedTokens{s.authorizer.tokens, []func(){
 		func() { s.apply(t, state.AuthenticateCommand("alice", rules.Revision, digest)) },
 		func() { s.apply(t, state.AuthCommand(state.Identity{Root: true}, &pb.AuthRoleAddRequest{Name: "new"})) },
 	}}
-	id, err := s.tokenIdentity(t.Context(), auth.TokenText(letters, index), rules)
+	id, err := s.authorizer.tokenIdentity(t.Context(), auth.TokenText(letters, index), rules)
 	if want := (state.Identity{Name: "alice", Revision: rules.Revision}); err != nil || id != want {
 		t.Errorf("%+v, %v; want %+v", id, err, want)
 	}
@@ -380,7 +380,7 @@ func (s *testServer) addUsers(b *testing.B, n int) {
 	b.Helper()
 	root := state.Identity{Root: true}
 	r := &pb.AuthUserAddRequest{Password: "word"}
-	if err := s.hashPassword(b.Context(), call{caller: &admission.Caller{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
+	if err := s.services.auth.hashPassword(b.Context(), call{caller: &admission.Caller{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
 		b.Fatal(err)
 	}
 	for i := range n {

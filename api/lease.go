@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,57 +15,70 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
 
 const leaseService = "etcdserverpb.Lease"
 
-func (s *Server) lease() *grpc.ServiceDesc {
+// leaseServer is etcd's Lease service.
+type leaseServer struct {
+	*replica
+	admission  *admission.Controller
+	authorizer *authorizer
+	recorder   *recorder
+	writer     *writer
+	forwarder  *leaseForwarder
+	group      *sync.WaitGroup // Stop waits for it
+	minTTL     int64           // seconds
+}
+
+func (s *leaseServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: leaseService,
 		Methods: []grpc.MethodDesc{
-			unary(s, leaseService, "LeaseGrant", s.leaseGrant),
-			unary(s, leaseService, "LeaseRevoke", s.leaseRevoke),
-			unary(s, leaseService, "LeaseTimeToLive", s.leaseTimeToLive),
-			unary(s, leaseService, "LeaseLeases", s.leaseLeases),
+			unary(d, leaseService, "LeaseGrant", s.leaseGrant),
+			unary(d, leaseService, "LeaseRevoke", s.leaseRevoke),
+			unary(d, leaseService, "LeaseTimeToLive", s.leaseTimeToLive),
+			unary(d, leaseService, "LeaseLeases", s.leaseLeases),
 		},
-		Streams: []grpc.StreamDesc{s.stream(leaseService, "LeaseKeepAlive", true, true, s.leaseKeepAlive)},
+		Streams: []grpc.StreamDesc{d.stream(leaseService, "LeaseKeepAlive", true, true, s.leaseKeepAlive)},
 	}
 }
 
 // leaseGrant chooses the ID and raises the TTL before the proposal: applying a
 // command must be deterministic.
-func (s *Server) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest) (_ any, err error) {
-	space, err := s.reserveSpace(ctx, state.LeaseCost)
+func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest) (_ any, err error) {
+	space, err := s.writer.reserveSpace(ctx, state.LeaseCost)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { space.settle(err) }()
-	id, err := s.requireUser(ctx, c.caller)
+	id, err := s.authorizer.requireUser(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.admission.AdmitLease(id, s.config.Machine.Leases().Len()); err != nil {
+	if err := s.admission.AdmitLease(id, s.machine.Leases().Len()); err != nil {
 		return nil, err
 	}
 	for r.ID == 0 {
 		r.ID = rand.Int64()
 	}
-	r.TTL = max(r.TTL, s.config.MinLeaseTTL)
+	r.TTL = max(r.TTL, s.minTTL)
 	return s.write(ctx, c, state.LeaseGrantCommand(id, r))
 }
 
-func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
-	if s.accessLog.Load() != nil {
-		record := s.recordRevocation(ctx, c, r.ID)
+func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
+	if s.recorder.accessLog.Load() != nil {
+		record := s.recorder.recordRevocation(ctx, c, r.ID)
 		defer func() { record(err) }()
 	}
-	id, err := s.requireUser(ctx, c.caller)
+	id, err := s.authorizer.requireUser(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
-	done, err := s.admitRevocation(ctx, c, id, r.ID)
+	done, err := s.writer.admitRevocation(ctx, c, id, r.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -79,28 +93,30 @@ func (s *Server) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeReque
 // errRegranted makes a request start over whose keys may belong to a newer grant than its TTLs.
 var errRegranted = errors.New("api: the lease was granted anew")
 
-func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
+func (s *leaseServer) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToLiveRequest) (_ any, err error) {
 	var keys [][]byte
-	if s.accessLog.Load() != nil {
-		defer func() { s.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, keys, err) }()
+	if s.recorder.accessLog.Load() != nil {
+		defer func() {
+			s.recorder.recordLease(ctx, c, accesslog.Access{Call: "LeaseTimeToLive", Lease: r.ID}, keys, err)
+		}()
 	}
 	if err := s.syncWith(ctx, c.start, s.deadlines.leaderWaitError); err != nil {
 		return nil, err
 	}
-	id, err := s.requireUser(ctx, c.caller)
+	id, err := s.authorizer.requireUser(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
 	var reply *pb.LeaseTimeToLiveResponse
 	for err = errRegranted; errors.Is(err, errRegranted); {
-		asked, _ := s.config.Machine.Leases().Lookup(r.ID)
+		asked, _ := s.machine.Leases().Lookup(r.ID)
 		if reply, err = s.timeToLive(s.deadlines.context(ctx, c.start), r.ID); err != nil || !r.Keys {
 			break
 		}
 		var response any
 		response, err = s.readList(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
-			reply.Keys, err = s.config.Machine.ReadLeaseKeys(id, r.ID, reserve)
-			if err == nil && !s.config.Machine.Leases().Contains(asked.Ref()) {
+			reply.Keys, err = s.machine.ReadLeaseKeys(id, r.ID, reserve)
+			if err == nil && !s.machine.Leases().Contains(asked.Ref()) {
 				err = errRegranted
 			}
 			return reply, err
@@ -122,12 +138,12 @@ func (s *Server) leaseTimeToLive(ctx context.Context, c call, r *pb.LeaseTimeToL
 
 // timeToLive starts over if the ID was granted anew while it waited for the leader,
 // because the two TTLs would belong to different leases.
-func (s *Server) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
-	leases := s.config.Machine.Leases()
+func (s *leaseServer) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
+	leases := s.machine.Leases()
 	for l, known := leases.Lookup(id); known; {
-		remaining, err := s.remainingTTL(ctx, id)
+		remaining, err := s.forwarder.remainingTTL(ctx, id)
 		if err == nil {
-			err = s.config.Node.AwaitReadIndex(ctx)
+			err = s.node.AwaitReadIndex(ctx)
 		}
 		if err != nil {
 			return nil, err
@@ -140,32 +156,32 @@ func (s *Server) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveR
 	return nil, lease.ErrNotFound
 }
 
-func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {
+func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesRequest) (any, error) {
 	// A deposed leader or a lagging follower lacks new leases. Only a member that knows
 	// no leader lists its own, as etcd does without a quorum.
-	if s.config.Node.Status().Leader != 0 {
-		if err := s.sync(ctx, c.start); err != nil && s.config.Node.Status().Leader != 0 {
+	if s.node.Status().Leader != 0 {
+		if err := s.sync(ctx, c.start); err != nil && s.node.Status().Leader != 0 {
 			return nil, err
 		}
 	}
 	if err := s.awaitReplay(ctx); err != nil {
 		return nil, err
 	}
-	id, err := s.identify(ctx, c.caller)
+	id, err := s.authorizer.identify(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
 	return s.readList(ctx, c, func(reserve func(int) error) (proto.Message, error) {
-		if err := reserve(s.config.Machine.Leases().Len() * listedLeaseBytes); err != nil {
+		if err := reserve(s.machine.Leases().Len() * listedLeaseBytes); err != nil {
 			return nil, err
 		}
-		leases, err := s.config.Machine.ListLeases(id)
+		leases, err := s.machine.ListLeases(id)
 		if err != nil {
 			return nil, err
 		}
 		leaderCtx, cancel := context.WithTimeout(ctx, listLeaderTimeout)
 		defer cancel()
-		s.sortByExpiry(leaderCtx, leases)
+		s.forwarder.sortByExpiry(leaderCtx, leases)
 		reply := new(pb.LeaseLeasesResponse)
 		for _, l := range leases {
 			reply.Leases = append(reply.Leases, &pb.LeaseStatus{ID: l.ID})
@@ -177,7 +193,7 @@ func (s *Server) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeasesReque
 // leaseKeepAlive serves the stream in a goroutine of its own: when the server
 // stops, only the end of the handler wakes a blocked receive. The goroutine
 // ends soon after the handler, and Stop waits for it.
-func (s *Server) leaseKeepAlive(stream *rpcStream) error {
+func (s *leaseServer) leaseKeepAlive(stream *rpcStream) error {
 	ended := make(chan error, 1)
 	s.group.Go(func() { ended <- s.keepAlive(stream) })
 	select {
@@ -188,14 +204,14 @@ func (s *Server) leaseKeepAlive(stream *rpcStream) error {
 	}
 }
 
-func (s *Server) keepAlive(stream *rpcStream) error {
+func (s *leaseServer) keepAlive(stream *rpcStream) error {
 	var r pb.LeaseKeepAliveRequest
 	for {
 		if err := stream.receive(&r); err != nil {
 			if errors.Is(err, io.EOF) {
 				return nil
 			}
-			return s.countStreamFailure(stream, "receive", "lease-keepalive", err)
+			return stream.countFailure("receive", "lease-keepalive", err)
 		}
 		// The header is read before the renewal, so that its revision is never
 		// one at which the lease had already expired.
@@ -203,7 +219,7 @@ func (s *Server) keepAlive(stream *rpcStream) error {
 		if err := s.mayRenew(stream, r.ID); err != nil {
 			return err
 		}
-		ttl, err := s.renewLease(s.deadlines.context(stream.ctx, time.Now()), r.ID)
+		ttl, err := s.forwarder.renewLease(s.deadlines.context(stream.ctx, time.Now()), r.ID)
 		switch {
 		case errors.Is(err, lease.ErrNotFound):
 			ttl = 0
@@ -212,28 +228,19 @@ func (s *Server) keepAlive(stream *rpcStream) error {
 		}
 		reply.TTL = ttl
 		if err := stream.send(reply); err != nil {
-			return s.countStreamFailure(stream, "send", "lease-keepalive", err)
+			return stream.countFailure("send", "lease-keepalive", err)
 		}
 	}
 }
 
 // mayRenew checks permissions on each renewal, since they may change while the
 // stream is open.
-func (s *Server) mayRenew(stream *rpcStream, lease int64) error {
-	id, err := s.identify(stream.ctx, stream.caller)
+func (s *leaseServer) mayRenew(stream *rpcStream, lease int64) error {
+	id, err := s.authorizer.identify(stream.ctx, stream.caller)
 	if err != nil {
 		return err
 	}
-	return s.config.Machine.MayRenew(id, lease)
-}
-
-// countStreamFailure counts a stream that was ended by neither its client nor
-// this server.
-func (s *Server) countStreamFailure(stream *rpcStream, act, name string, err error) error {
-	if stream.ctx.Err() == nil {
-		s.metrics.streamFailures.WithLabelValues(act, name).Inc()
-	}
-	return err
+	return s.machine.MayRenew(id, lease)
 }
 
 // listedLeaseBytes is the memory that sorting and encoding a list takes for each lease.
@@ -241,7 +248,7 @@ const listedLeaseBytes = 192
 
 // readList admits a response that lists leases or their keys as a read. list calls
 // reserve before it takes memory, and returns the response without its header.
-func (s *Server) readList(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) (any, error) {
+func (s *leaseServer) readList(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) (any, error) {
 	var reply state.Reply
 	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (int, error) {
 		response, err := list(step)

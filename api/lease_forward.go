@@ -72,15 +72,22 @@ func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byt
 	return nil, err
 }
 
-// renewLease resets a lease to its full TTL, on whichever member its clock
-// runs.
-func (s *Server) renewLease(ctx context.Context, id int64) (ttl int64, err error) {
-	return s.askKeeper(ctx, forwardRenew, id, func() (int64, error) { return s.config.LeaseKeeper.Renew(ctx, id) })
+// leaseForwarder asks whichever member's lease keeper has the clocks.
+type leaseForwarder struct {
+	*replica
+	keeper   LeaseKeeper
+	toLeader func(context.Context, []byte) ([]byte, error) // nil if this is the only member
 }
 
-func (s *Server) remainingTTL(ctx context.Context, id int64) (time.Duration, error) {
-	nanos, err := s.askKeeper(ctx, forwardRemaining, id, func() (int64, error) {
-		left, err := s.config.LeaseKeeper.Remaining(id)
+// renewLease resets a lease to its full TTL, on whichever member its clock
+// runs.
+func (f *leaseForwarder) renewLease(ctx context.Context, id int64) (ttl int64, err error) {
+	return f.askKeeper(ctx, forwardRenew, id, func() (int64, error) { return f.keeper.Renew(ctx, id) })
+}
+
+func (f *leaseForwarder) remainingTTL(ctx context.Context, id int64) (time.Duration, error) {
+	nanos, err := f.askKeeper(ctx, forwardRemaining, id, func() (int64, error) {
+		left, err := f.keeper.Remaining(id)
 		return int64(left), err
 	})
 	return time.Duration(nanos), err
@@ -92,19 +99,19 @@ func (s *Server) remainingTTL(ctx context.Context, id int64) (time.Duration, err
 // of the lease table leads to [lease.ErrNotFound]. A keeper alone may miss a live
 // lease: a follower can apply a grant before the leader does, and a leader of an
 // older version responds without confirming its leadership.
-func (s *Server) askKeeper(ctx context.Context, kind byte, id int64, local func() (int64, error)) (int64, error) {
+func (f *leaseForwarder) askKeeper(ctx context.Context, kind byte, id int64, local func() (int64, error)) (int64, error) {
 	for {
 		value, err := local()
-		if errors.Is(err, lease.ErrNotLeading) && s.config.ForwardToLeader != nil {
-			value, err = s.forwardLease(ctx, kind, id)
+		if errors.Is(err, lease.ErrNotLeading) && f.toLeader != nil {
+			value, err = f.forwardLease(ctx, kind, id)
 		}
 		if !errors.Is(err, lease.ErrNotFound) {
 			return value, err
 		}
-		if err := s.config.Node.AwaitReadIndex(ctx); err != nil {
+		if err := f.node.AwaitReadIndex(ctx); err != nil {
 			return 0, err
 		}
-		if _, live := s.config.Machine.Leases().Lookup(id); !live {
+		if _, live := f.machine.Leases().Lookup(id); !live {
 			return 0, lease.ErrNotFound
 		}
 		if err := awaitKeeper(ctx); err != nil {
@@ -119,14 +126,14 @@ const listLeaderTimeout = time.Second
 // sortByExpiry sorts leases by the leader's clocks. A list of leases needs no
 // leader: without one, they are in the order in which the next leader would let
 // them expire.
-func (s *Server) sortByExpiry(ctx context.Context, leases []lease.Lease) {
+func (f *leaseForwarder) sortByExpiry(ctx context.Context, leases []lease.Lease) {
 	slices.SortFunc(leases, lease.CompareRemaining)
 	if len(leases) < 2 {
 		return
 	}
-	ids, err := s.config.LeaseKeeper.ByExpiry()
-	if errors.Is(err, lease.ErrNotLeading) && s.config.ForwardToLeader != nil && s.config.Node.Status().Leader != 0 {
-		ids, err = s.forwardByExpiry(ctx)
+	ids, err := f.keeper.ByExpiry()
+	if errors.Is(err, lease.ErrNotLeading) && f.toLeader != nil && f.node.Status().Leader != 0 {
+		ids, err = f.forwardByExpiry(ctx)
 	}
 	if err != nil {
 		return
@@ -138,8 +145,8 @@ func (s *Server) sortByExpiry(ctx context.Context, leases []lease.Lease) {
 	slices.SortStableFunc(leases, func(a, b lease.Lease) int { return cmp.Compare(position[a.ID], position[b.ID]) })
 }
 
-func (s *Server) forwardByExpiry(ctx context.Context) ([]int64, error) {
-	response, err := s.config.ForwardToLeader(ctx, []byte{forwardByExpiry, 0})
+func (f *leaseForwarder) forwardByExpiry(ctx context.Context) ([]int64, error) {
+	response, err := f.toLeader(ctx, []byte{forwardByExpiry, 0})
 	if err != nil {
 		return nil, err
 	}
@@ -171,10 +178,10 @@ func awaitKeeper(ctx context.Context) error {
 	}
 }
 
-func (s *Server) forwardLease(ctx context.Context, kind byte, id int64) (int64, error) {
+func (f *leaseForwarder) forwardLease(ctx context.Context, kind byte, id int64) (int64, error) {
 	request := binary.AppendVarint([]byte{kind}, id)
 	for {
-		response, err := s.config.ForwardToLeader(ctx, request)
+		response, err := f.toLeader(ctx, request)
 		switch {
 		case err != nil:
 			return 0, err

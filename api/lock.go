@@ -18,17 +18,17 @@ const lockService = "v3lockpb.Lock"
 // lock. The text is that of etcd's client library.
 var errSessionExpired = unknownError("mutex: session is expired")
 
-func (s *Server) lock() *grpc.ServiceDesc {
+func (s *recipeServer) describeLock(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: lockService,
 		Methods: []grpc.MethodDesc{
-			unary(s, lockService, "Lock", s.handleLock),
-			unary(s, lockService, "Unlock", s.handleUnlock),
+			unary(d, lockService, "Lock", s.handleLock),
+			unary(d, lockService, "Unlock", s.handleUnlock),
 		},
 	}
 }
 
-func (s *Server) handleLock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {
+func (s *recipeServer) handleLock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {
 	ctx, end, err := s.waitContext(ctx, c, r)
 	if err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func (s *Server) handleLock(ctx context.Context, c call, r *recipe.LockRequest) 
 	return reply, nil
 }
 
-func (s *Server) acquireLock(ctx context.Context, c call, r *recipe.LockRequest) (*recipe.LockResponse, error) {
+func (s *recipeServer) acquireLock(ctx context.Context, c call, r *recipe.LockRequest) (*recipe.LockResponse, error) {
 	own, err := s.newContender(ctx, c, r.Name, r.Lease)
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (s *Server) acquireLock(ctx context.Context, c call, r *recipe.LockRequest)
 	return reply, nil
 }
 
-func (s *Server) handleUnlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {
+func (s *recipeServer) handleUnlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {
 	response, err := s.runTxn(ctx, c, &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp(r.Key)}})
 	if err != nil {
 		return nil, s.recipeError("Unlock", err)

@@ -7,9 +7,9 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
+	"log/slog"
 	"math"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,7 +19,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
@@ -27,34 +26,46 @@ import (
 
 const maintenanceService = "etcdserverpb.Maintenance"
 
-func (s *Server) maintenance() *grpc.ServiceDesc {
+// maintenanceServer is etcd's Maintenance service.
+type maintenanceServer struct {
+	*replica
+	authorizer  *authorizer
+	alarms      *alarmSources
+	members     Members
+	memberID    uint64
+	newSnapshot func(context.Context) (Snapshot, error) // may be nil
+	metrics     *metrics
+	log         *slog.Logger
+}
+
+func (s *maintenanceServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: maintenanceService,
 		Methods: []grpc.MethodDesc{
-			unary(s, maintenanceService, "Status", s.status),
-			unary(s, maintenanceService, "Alarm", logged(s, s.alarm)),
-			unary(s, maintenanceService, "Defragment", logged(s, adminOnly(s, s.defragment))),
-			unary(s, maintenanceService, "Hash", adminOnly(s, s.hash)),
-			unary(s, maintenanceService, "HashKV", adminOnly(s, s.hashKV)),
-			unary(s, maintenanceService, "MoveLeader", logged(s, adminOnly(s, s.moveLeader))),
-			unary(s, maintenanceService, "Downgrade", logged(s, adminOnly(s, s.downgrade))),
+			unary(d, maintenanceService, "Status", s.status),
+			unary(d, maintenanceService, "Alarm", logged(d.recorder, s.alarm)),
+			unary(d, maintenanceService, "Defragment", logged(d.recorder, adminOnly(s.authorizer, s.defragment))),
+			unary(d, maintenanceService, "Hash", adminOnly(s.authorizer, s.hash)),
+			unary(d, maintenanceService, "HashKV", adminOnly(s.authorizer, s.hashKV)),
+			unary(d, maintenanceService, "MoveLeader", logged(d.recorder, adminOnly(s.authorizer, s.moveLeader))),
+			unary(d, maintenanceService, "Downgrade", logged(d.recorder, adminOnly(s.authorizer, s.downgrade))),
 		},
-		Streams: []grpc.StreamDesc{s.stream(maintenanceService, "Snapshot", false, true, s.loggedStream(s.adminOnlyStream(s.snapshot)))},
+		Streams: []grpc.StreamDesc{d.stream(maintenanceService, "Snapshot", false, true, d.recorder.loggedStream(s.authorizer.adminOnlyStream(s.snapshot)))},
 	}
 }
 
 // status reads only this member's state, so that it answers without a quorum,
 // and before the replay.
-func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
-	id, err := s.identifyLocally(ctx, c.caller)
+func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
+	id, err := s.authorizer.identifyLocally(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.config.Machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
+	if err := s.machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
 		return nil, err
 	}
-	raft := s.config.Node.Status()
-	total, inUse := s.config.Machine.Store().Size()
+	raft := s.node.Status()
+	total, inUse := s.machine.Store().Size()
 	reply := &pb.StatusResponse{
 		Header:           s.encode.Header(s.revision()),
 		Version:          version.Version,
@@ -75,46 +86,22 @@ func (s *Server) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, 
 	if raft.Replaying {
 		reply.Errors = append(reply.Errors, replayingText)
 	}
-	for _, a := range s.alarms() {
+	for _, a := range s.alarms.list() {
 		reply.Errors = append(reply.Errors, a.String())
 	}
 	return reply, nil
 }
 
-// alarms returns the cluster's alarms, and NOSPACE for each member whose full disk
-// makes this one refuse writes. Those are not replicated, and end when there is
-// space again.
-func (s *Server) alarms() []*pb.AlarmMember {
-	var alarms []*pb.AlarmMember
-	for _, a := range s.config.Machine.Alarms() {
-		alarms = append(alarms, &pb.AlarmMember{MemberID: a.Member, Alarm: a.Type})
-	}
-	var short []uint64
-	if s.config.DiskHasSpace != nil && !s.config.DiskHasSpace() {
-		short = append(short, s.config.MemberID)
-	}
-	if s.config.ShortMembers != nil {
-		short = append(short, s.config.ShortMembers()...)
-	}
-	for _, id := range short {
-		full := &pb.AlarmMember{MemberID: id, Alarm: pb.AlarmType_NOSPACE}
-		if !slices.ContainsFunc(alarms, func(a *pb.AlarmMember) bool { return proto.Equal(a, full) }) {
-			alarms = append(alarms, full)
-		}
-	}
-	return alarms
-}
-
 // alarm lists alarms of all members, as etcd does, or raises or disarms one. A
 // raised alarm stays until it is disarmed.
-func (s *Server) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, error) {
+func (s *maintenanceServer) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, error) {
 	if r.Action == pb.AlarmRequest_GET {
-		if _, err := s.requireUser(ctx, c.caller); err != nil {
+		if _, err := s.authorizer.requireUser(ctx, c.caller); err != nil {
 			return nil, err
 		}
 		return s.listAlarms(ctx, c, r.Alarm)
 	}
-	id, err := s.identifyAdmin(ctx, c.caller)
+	id, err := s.authorizer.identifyAdmin(ctx, c.caller)
 	if err != nil {
 		return nil, err
 	}
@@ -130,12 +117,12 @@ func (s *Server) alarm(ctx context.Context, c call, r *pb.AlarmRequest) (any, er
 	return s.write(ctx, c, state.AlarmCommand(id, state.Alarm{Type: r.Alarm, Member: r.MemberID}, on))
 }
 
-func (s *Server) listAlarms(ctx context.Context, c call, kind pb.AlarmType) (any, error) {
+func (s *maintenanceServer) listAlarms(ctx context.Context, c call, kind pb.AlarmType) (any, error) {
 	if err := s.sync(ctx, c.start); err != nil {
 		return nil, err
 	}
 	reply := &pb.AlarmResponse{Header: s.encode.Header(s.revision())}
-	for _, a := range s.alarms() {
+	for _, a := range s.alarms.list() {
 		if kind == pb.AlarmType_NONE || kind == a.Alarm {
 			reply.Alarms = append(reply.Alarms, a)
 		}
@@ -145,15 +132,15 @@ func (s *Server) listAlarms(ctx context.Context, c call, kind pb.AlarmType) (any
 
 // defragment does nothing: the store frees space by itself. It succeeds,
 // because scripts call it.
-func (s *Server) defragment(context.Context, call, *pb.DefragmentRequest) (any, error) {
+func (s *maintenanceServer) defragment(context.Context, call, *pb.DefragmentRequest) (any, error) {
 	return &pb.DefragmentResponse{}, nil
 }
 
-func (s *Server) hashKV(ctx context.Context, _ call, r *pb.HashKVRequest) (any, error) {
+func (s *maintenanceServer) hashKV(ctx context.Context, _ call, r *pb.HashKVRequest) (any, error) {
 	if err := s.awaitReplay(ctx); err != nil {
 		return nil, err
 	}
-	h, err := s.config.Machine.Store().HashKV(r.Revision)
+	h, err := s.machine.Store().HashKV(r.Revision)
 	if err != nil {
 		return nil, err
 	}
@@ -165,12 +152,12 @@ func (s *Server) hashKV(ctx context.Context, _ call, r *pb.HashKVRequest) (any, 
 
 // hash serves tests that compare members. The members' files differ, so it
 // hashes their keys.
-func (s *Server) hash(ctx context.Context, _ call, _ *pb.HashRequest) (any, error) {
+func (s *maintenanceServer) hash(ctx context.Context, _ call, _ *pb.HashRequest) (any, error) {
 	if err := s.awaitReplay(ctx); err != nil {
 		return nil, err
 	}
 	start := time.Now()
-	h, err := s.config.Machine.Store().HashKV(0)
+	h, err := s.machine.Store().HashKV(0)
 	if err != nil {
 		return nil, err
 	}
@@ -178,9 +165,24 @@ func (s *Server) hash(ctx context.Context, _ call, _ *pb.HashRequest) (any, erro
 	return &pb.HashResponse{Header: s.encode.Header(h.Revision), Hash: h.Hash}, nil
 }
 
+// moveLeader is answered by the leader only.
+func (s *maintenanceServer) moveLeader(ctx context.Context, c call, r *pb.MoveLeaderRequest) (any, error) {
+	leader := s.node.Status().Leader
+	switch {
+	case leader != s.memberID:
+		return nil, rpctypes.ErrGRPCNotLeader
+	case r.TargetID == leader:
+		return &pb.MoveLeaderResponse{}, nil
+	}
+	if err := s.members.MoveLeader(s.deadlines.context(ctx, c.start), r.TargetID); err != nil {
+		return nil, s.deadlines.waitError(ctx, err)
+	}
+	return &pb.MoveLeaderResponse{}, nil
+}
+
 // downgrade returns the errors that etcd returns when it refuses. cleat has no
 // version to downgrade to.
-func (s *Server) downgrade(_ context.Context, _ call, r *pb.DowngradeRequest) (any, error) {
+func (s *maintenanceServer) downgrade(_ context.Context, _ call, r *pb.DowngradeRequest) (any, error) {
 	switch r.Action {
 	case pb.DowngradeRequest_VALIDATE, pb.DowngradeRequest_ENABLE:
 		if !versionFormat.MatchString(r.Version) {
@@ -210,15 +212,15 @@ const snapshotChunkBytes = 32 << 10
 
 // snapshot sends this member's state in etcd's file format, followed by its
 // SHA-256, with which client tools verify it.
-func (s *Server) snapshot(stream *rpcStream) (err error) {
+func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
 	if err := stream.receive(&pb.SnapshotRequest{}); err != nil {
 		return err
 	}
-	if s.config.Snapshot == nil {
+	if s.newSnapshot == nil {
 		return status.Error(codes.Unimplemented, "cleat: this member makes no snapshots")
 	}
 	began := time.Now()
-	saved, err := s.config.Snapshot(stream.ctx)
+	saved, err := s.newSnapshot(stream.ctx)
 	if err != nil {
 		return err
 	}

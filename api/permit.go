@@ -10,8 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/kv"
@@ -144,52 +142,41 @@ func samePermissions(a, b *auth.Rules, user string) bool {
 
 // permitFor returns a permit for a caller that may read a range now. The caller
 // must remove it.
-func (s *Server) permitFor(ctx context.Context, from *admission.Caller, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
-	id, err := s.identify(ctx, from)
+func (a *authorizer) permitFor(ctx context.Context, from *admission.Caller, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
+	id, err := a.identify(ctx, from)
 	if err != nil {
 		return nil, err
 	}
 	// Only a JWT has a revision of its own. Others must not fail because the
 	// rules have changed since identify.
-	if err := s.config.Machine.MayWatch(id, reads.Key, reads.End); err != nil && (s.config.JWT != nil || !errors.Is(err, auth.ErrOldRevision)) {
+	if err := a.machine.MayWatch(id, reads.Key, reads.End); err != nil && (a.jwt != nil || !errors.Is(err, auth.ErrOldRevision)) {
 		return nil, err
 	}
 	p := &permit{id: id, reads: reads, writes: writes, onRevoke: onRevoke}
-	return p, s.permits.add(p)
+	return p, a.permits.add(p)
 }
 
 // whilePermitted calls wait with a permit for the keys under a prefix. If that is
 // revoked, wait's context is canceled and the result is auth.ErrDenied.
-func (s *Server) whilePermitted(ctx context.Context, from *admission.Caller, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
+func (a *authorizer) whilePermitted(ctx context.Context, from *admission.Caller, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	p, err := s.permitFor(ctx, from, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })
+	p, err := a.permitFor(ctx, from, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })
 	if err != nil {
 		return err
 	}
-	defer s.permits.remove(p)
+	defer a.permits.remove(p)
 	err = wait(ctx, p)
-	if denied := s.checkPermit(p); denied != nil {
+	if denied := a.checkPermit(p); denied != nil {
 		return denied
 	}
 	return err
 }
 
 // checkPermit returns auth.ErrDenied if the permit was revoked.
-func (s *Server) checkPermit(p *permit) error {
-	if s.permits.refresh(); p.revoked.Load() {
+func (a *authorizer) checkPermit(p *permit) error {
+	if a.permits.refresh(); p.revoked.Load() {
 		return auth.ErrDenied
 	}
 	return nil
-}
-
-// readPermitted runs a read-only transaction for the holder of a permit, whose
-// token may have expired.
-func (s *Server) readPermitted(ctx context.Context, from *admission.Caller, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	for {
-		response, err := s.runTxnAs(ctx, call{caller: from}.restarted(), p.identity(s.config.Machine.Rules()), r)
-		if !errors.Is(err, auth.ErrOldRevision) {
-			return response, err
-		}
-	}
 }

@@ -59,9 +59,9 @@ func (w *testWatch) wantDenied(id int64) {
 func (s *testServer) awaitPermits(t testing.TB, users int) {
 	t.Helper()
 	eventually(t, func() error {
-		s.permits.mu.Lock()
-		defer s.permits.mu.Unlock()
-		if n := len(s.permits.byUser); n != users {
+		s.authorizer.permits.mu.Lock()
+		defer s.authorizer.permits.mu.Unlock()
+		if n := len(s.authorizer.permits.byUser); n != users {
 			return fmt.Errorf("%d users have permits, want %d", n, users)
 		}
 		return nil
@@ -196,9 +196,9 @@ func TestPermit_ContendersOutliveTheirTokenButNotTheirPermission(t *testing.T) {
 			return recipe.NewElectionClient(conn).Campaign(alice, &recipe.CampaignRequest{Name: []byte("ae")})
 		})
 		eventually(t, func() error {
-			s.permits.mu.Lock()
-			defer s.permits.mu.Unlock()
-			if len(s.permits.byUser["alice"]) < 2 {
+			s.authorizer.permits.mu.Lock()
+			defer s.authorizer.permits.mu.Unlock()
+			if len(s.authorizer.permits.byUser["alice"]) < 2 {
 				return errors.New("the contenders do not wait yet")
 			}
 			return nil

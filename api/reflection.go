@@ -33,8 +33,8 @@ var etcdFiles = map[string]string{
 // registerReflection lets callers on the Unix socket list services and
 // messages, so that tools like grpcurl need no .proto files. As in etcd, the
 // network listeners do not offer it.
-func (s *Server) registerReflection(g *grpc.Server) {
-	known := sync.OnceValues(func() (*protoregistry.Files, error) { return services(g) })
+func registerReflection(g *grpc.Server) {
+	known := sync.OnceValues(func() (*protoregistry.Files, error) { return serviceFiles(g) })
 	o := reflection.ServerOptions{Services: g, DescriptorResolver: resolver(known)}
 	reflectionpb.RegisterServerReflectionServer(g, reflection.NewServerV1(o))
 	reflectionalpha.RegisterServerReflectionServer(g, reflection.NewServer(o))
@@ -77,9 +77,9 @@ func (known resolver) FindDescriptorByName(name protoreflect.FullName) (protoref
 	return files.FindDescriptorByName(name)
 }
 
-// services returns the files that describe a server's services, with their
+// serviceFiles returns the files that describe a server's services, with their
 // imports.
-func services(g *grpc.Server) (*protoregistry.Files, error) {
+func serviceFiles(g *grpc.Server) (*protoregistry.Files, error) {
 	all := map[string]*descriptorpb.FileDescriptorProto{}
 	for name := range g.GetServiceInfo() {
 		described, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))

@@ -5,10 +5,11 @@ package api
 import (
 	"cmp"
 	"context"
-	"sync"
+	"log/slog"
 	"time"
 	"unicode/utf8"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -25,6 +26,16 @@ import (
 // interfaces do not allow. And what all calls share (metrics, identity,
 // metadata, errors) is one function with its counters at hand, instead of
 // interceptors that look them up.
+
+// dispatcher does what all calls share, and calls their handlers.
+type dispatcher struct {
+	*replica
+	admission *admission.Controller
+	recorder  *recorder
+	streams   *streams
+	metrics   *metrics
+	log       *slog.Logger
+}
 
 // request constrains a message type to one that can be decoded.
 type request[R any] interface {
@@ -65,19 +76,19 @@ func (a *sizedRequest[R, P]) release() {
 
 // unary describes an RPC with one request and one response. The handler returns
 // a proto.Message, an [wire.Message] or [wire.Buffers].
-func unary[R any, P request[R]](s *Server, service, name string, handle func(context.Context, call, P) (any, error)) grpc.MethodDesc {
-	m := s.metrics.method(service, name, "unary")
-	latency := s.metrics.durations(name)
-	handle = traced(s, service, name, handle)
+func unary[R any, P request[R]](d *dispatcher, service, name string, handle func(context.Context, call, P) (any, error)) grpc.MethodDesc {
+	m := d.metrics.method(service, name, "unary")
+	latency := d.metrics.durations(name)
+	handle = traced(d, service, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		c := call{start: time.Now()}
 		m.started.Inc()
 		received := new(sizedRequest[R, P])
 		defer received.release()
-		from, err := s.checkCall(ctx, &s.metrics.unaryClients)
+		from, err := d.checkCall(ctx, &d.metrics.unaryClients)
 		if c.caller = from; isTxn && err == nil {
-			received.admission, received.txnFrom = s.admission, from
+			received.admission, received.txnFrom = d.admission, from
 		} else if isTxn {
 			received.refusal = err
 		}
@@ -86,19 +97,19 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 			return nil, err
 		}
 		m.received.Inc()
-		ctx = s.withUser(ctx, from)
+		ctx = d.recorder.withUser(ctx, from)
 		tracked := admission.CallOf(ctx)
 		tracked.Received(received.bytes)
 		var reply any
 		if err = cmp.Or(err, received.refusal); err == nil {
-			reply, err = s.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
+			reply, err = d.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
 		}
 		latency.observe(c.start, err)
 		if err != nil {
-			err = clientError(s.log, name, err)
+			err = clientError(d.log, name, err)
 		}
-		if s.accessLog.Load() != nil {
-			s.recordAccess(ctx, c.caller, c.start, name, P(&received.message), err)
+		if d.recorder.accessLog.Load() != nil {
+			d.recorder.recordAccess(ctx, c.caller, c.start, name, P(&received.message), err)
 		}
 		if err != nil {
 			m.done(status.Code(err))
@@ -114,12 +125,12 @@ func unary[R any, P request[R]](s *Server, service, name string, handle func(con
 
 // admitRequest calls the handler if the listener's quota has room for the
 // request.
-func (s *Server) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
-	cost, err := s.admission.Admit(c.caller, bytes)
+func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
+	cost, err := d.admission.Admit(c.caller, bytes)
 	if err != nil {
 		return nil, err
 	}
-	defer s.admission.Release(c.caller, cost)
+	defer d.admission.Release(c.caller, cost)
 	return handle()
 }
 
@@ -129,15 +140,19 @@ type call struct {
 	start  time.Time
 }
 
+// restarted returns the call with a new start time: it has waited for other
+// clients, not for consensus.
+func (c call) restarted() call { return call{caller: c.caller, start: time.Now()} }
+
 // stream describes an RPC with a stream in at least one direction.
-func (s *Server) stream(service, name string, client, server bool, handle func(*rpcStream) error) grpc.StreamDesc {
+func (d *dispatcher) stream(service, name string, client, server bool, handle func(*rpcStream) error) grpc.StreamDesc {
 	kind := map[[2]bool]string{{true, false}: "client_stream", {false, true}: "server_stream", {true, true}: "bidi_stream"}
-	m := s.metrics.method(service, name, kind[[2]bool{client, server}])
-	serve := s.tracedStream(service, name, func(ss grpc.ServerStream) error {
+	m := d.metrics.method(service, name, kind[[2]bool{client, server}])
+	serve := d.tracedStream(service, name, func(ss grpc.ServerStream) error {
 		m.started.Inc()
-		err := s.serveStream(ss, name, m, client, handle)
+		err := d.serveStream(ss, name, m, client, handle)
 		if err != nil {
-			err = clientError(s.log, name, err)
+			err = clientError(d.log, name, err)
 		}
 		m.done(status.Code(err))
 		return err
@@ -148,29 +163,32 @@ func (s *Server) stream(service, name string, client, server bool, handle func(*
 	}
 }
 
-func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
+func (d *dispatcher) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
 	start := time.Now()
-	from, err := s.checkCall(ss.Context(), &s.metrics.streamClients)
+	from, err := d.checkCall(ss.Context(), &d.metrics.streamClients)
 	if err != nil {
 		return err
 	}
 	var held *admission.Holding
 	if name == "LeaseKeepAlive" {
-		held, err = s.admission.OpenKeepAlive(ss.Context(), from)
+		held, err = d.admission.OpenKeepAlive(ss.Context(), from)
 	} else {
-		held, err = s.admission.OpenCall(ss.Context(), from, 0)
+		held, err = d.admission.OpenCall(ss.Context(), from, 0)
 	}
 	if err != nil {
 		return err
 	}
 	tracked := admission.CallOf(ss.Context())
 	defer tracked.CloseAtEnd(held)
-	ctx, end := s.streams.add(s.withUser(ss.Context(), from), requiresLeader(ss.Context()))
+	ctx, end := d.streams.add(d.recorder.withUser(ss.Context(), from), requiresLeader(ss.Context()))
 	defer end()
-	stream := &rpcStream{ss: ss, ctx: ctx, caller: from, method: m, held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams}
+	stream := &rpcStream{
+		ss: ss, ctx: ctx, caller: from, method: m, failures: d.metrics.streamFailures,
+		held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams,
+	}
 	err = handle(stream)
-	if s.accessLog.Load() != nil {
-		s.recordAccess(ctx, from, start, name, stream.first, err)
+	if d.recorder.accessLog.Load() != nil {
+		d.recorder.recordAccess(ctx, from, start, name, stream.first, err)
 	}
 	if cause := context.Cause(ctx); cause != nil && err != nil {
 		return cause
@@ -178,15 +196,16 @@ func (s *Server) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, c
 	return err
 }
 
-// stream is one running stream. One goroutine may receive while another sends.
+// rpcStream is one running stream. One goroutine may receive while another sends.
 type rpcStream struct {
-	ss      grpc.ServerStream
-	ctx     context.Context // ends with the stream, or with a cause if the server ends it
-	caller  *admission.Caller
-	method  *rpcMetrics
-	held    *admission.Holding // closed when the stream has ended
-	tracked *admission.Call
-	body    *admission.Body // nil unless the stream came through net/http
+	ss       grpc.ServerStream
+	ctx      context.Context // ends with the stream, or with a cause if the server ends it
+	caller   *admission.Caller
+	method   *rpcMetrics
+	failures *prometheus.CounterVec
+	held     *admission.Holding // closed when the stream has ended
+	tracked  *admission.Call
+	body     *admission.Body // nil unless the stream came through net/http
 
 	clientStreams bool          // the client may send many requests
 	first         proto.Message // the request of a client that sends only one; nil before it
@@ -228,9 +247,17 @@ func (r *rpcStream) send(m any) error {
 	return nil
 }
 
+// countFailure counts a stream that was closed by neither its client nor this server.
+func (r *rpcStream) countFailure(act, name string, err error) error {
+	if r.ctx.Err() == nil {
+		r.failures.WithLabelValues(act, name).Inc()
+	}
+	return err
+}
+
 // checkCall starts every call: it finds the caller and checks the request's
 // metadata.
-func (s *Server) checkCall(ctx context.Context, count *clientVersions) (*admission.Caller, error) {
+func (d *dispatcher) checkCall(ctx context.Context, count *clientVersions) (*admission.Caller, error) {
 	from, err := admission.CallerOf(ctx)
 	if err != nil {
 		return nil, err
@@ -244,7 +271,7 @@ func (s *Server) checkCall(ctx context.Context, count *clientVersions) (*admissi
 	}
 	count.count(version)
 	respondUncompressed(ctx)
-	if requiresLeader(ctx) && s.config.Node.Status().Leader == 0 {
+	if requiresLeader(ctx) && d.node.Status().Leader == 0 {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
 	return from, nil
@@ -262,64 +289,4 @@ func respondUncompressed(ctx context.Context) {
 func requiresLeader(ctx context.Context) bool {
 	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return len(values) > 0 && values[0] == rpctypes.MetadataHasLeader
-}
-
-// streams are the running streams. The server ends all of them when it stops,
-// and those of clients that require a leader when there has been none for a
-// while.
-type streams struct {
-	mu      sync.Mutex
-	next    uint64
-	open    map[uint64]openStream
-	stopped bool
-}
-
-type openStream struct {
-	cancel      context.CancelCauseFunc
-	needsLeader bool
-}
-
-// add returns the context of a new stream, and the function to call when it has
-// ended.
-func (s *streams) add(parent context.Context, needsLeader bool) (context.Context, func()) {
-	ctx, cancel := context.WithCancelCause(parent)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.stopped {
-		cancel(admission.ErrStopping)
-		return ctx, func() {}
-	}
-	if s.open == nil {
-		s.open = make(map[uint64]openStream)
-	}
-	s.next++
-	id := s.next
-	s.open[id] = openStream{cancel, needsLeader}
-	return ctx, func() {
-		s.mu.Lock()
-		delete(s.open, id)
-		s.mu.Unlock()
-		cancel(nil)
-	}
-}
-
-// stop ends all streams, and refuses new ones.
-func (s *streams) stop() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.stopped = true
-	for _, o := range s.open {
-		o.cancel(admission.ErrStopping)
-	}
-}
-
-// loseLeader ends the streams of clients that require a leader.
-func (s *streams) loseLeader() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, o := range s.open {
-		if o.needsLeader {
-			o.cancel(errLeaderLost)
-		}
-	}
 }

@@ -5,6 +5,7 @@ package api
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,7 +36,7 @@ func TestRPC_ChecksMetadata(t *testing.T) {
 	// gRPC's client refuses to send this.
 	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &admission.Caller{}})
 	ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, "\xff\xfe"))
-	if _, err := s.checkCall(ctx, &s.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
+	if _, err := s.dispatcher.checkCall(ctx, &s.dispatcher.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
 		t.Errorf("got %v", err)
 	}
 }
@@ -44,13 +45,14 @@ func TestStreams_RequiringALeaderEndWithoutOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := &soloNode{}
 		base, stop := context.WithCancel(t.Context())
-		s := &Server{config: Config{Node: node}, lifetime: base}
-		s.group.Go(s.watchLeader)
-		defer s.group.Wait()
+		var open streams
+		var group sync.WaitGroup
+		group.Go(func() { open.watchLeader(base, node) })
+		defer group.Wait()
 		defer stop()
-		requiring, end := s.streams.add(t.Context(), true)
+		requiring, end := open.add(t.Context(), true)
 		defer end()
-		other, end := s.streams.add(t.Context(), false)
+		other, end := open.add(t.Context(), false)
 		defer end()
 
 		node.fail(nodeFaults{leaderOff: true})

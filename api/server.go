@@ -13,7 +13,6 @@ import (
 	"net"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,7 +24,6 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/gateway"
 	"github.com/cleatd/cleat/api/internal/listener"
-	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -135,18 +133,16 @@ const defaultMemory = 1 << 30
 // concurrently.
 type Server struct {
 	config     Config
-	log        *slog.Logger
-	metrics    *metrics
-	tokens     tokens
-	encode     wire.Encoder
-	deadlines  *deadlines
-	admission  *admission.Controller
 	cores      int
-	batchReads chan struct{} // has a token for each watch stream that prepares a batch
-	streams    streams
-	permits    *permits
+	admission  *admission.Controller
+	replica    *replica
+	authorizer *authorizer
+	recorder   *recorder
+	dispatcher *dispatcher
+	services   services
+	probes     *probes
 	health     healthService
-	replayed   atomic.Bool // spares requests the node's status; see replaying
+	streams    streams
 
 	// networkGRPC serves the TLS listeners and the gateway; socketGRPC serves
 	// the Unix socket and has the admin services too.
@@ -163,12 +159,8 @@ type Server struct {
 	lifetime    context.Context // ends when Stop stops waiting for requests
 	endLifetime context.CancelFunc
 
-	accessLog atomic.Pointer[accesslog.Log] // nil: requests are not recorded
-	rootOnly  atomic.Bool                   // see RestrictAdministration
-
-	limits          atomic.Pointer[Limits] // written by New and SetLimits
-	limitsMu        sync.Mutex             // serializes SetLimits
-	maxMessageBytes int                    // of the current gRPC servers; under limitsMu
+	limitsMu        sync.Mutex // serializes SetLimits
+	maxMessageBytes int        // of the current gRPC servers; under limitsMu
 }
 
 // New returns a server without listeners.
@@ -176,20 +168,24 @@ func New(c Config) (*Server, error) {
 	if c.Node == nil || c.Machine == nil || c.Hub == nil || c.LeaseKeeper == nil || c.Members == nil || c.Passwords == nil || c.Logger == nil {
 		return nil, errors.New("api: a required field of the configuration is missing")
 	}
-	s := &Server{config: c, log: c.Logger, metrics: newMetrics(c.Registerer), tokens: c.Machine.Tokens(), health: healthService{health.NewServer()}}
+	s := &Server{
+		config: c, cores: runtime.GOMAXPROCS(0), health: healthService{health.NewServer()},
+		silentTimeout: silentDrainTimeout, handshakeTimeout: handshakeDrainTimeout,
+	}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
-	s.silentTimeout, s.handshakeTimeout = silentDrainTimeout, handshakeDrainTimeout
-	s.deadlines = &deadlines{lifetime: s.lifetime, timeout: c.RequestTimeout}
-	s.encode = wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term })
-	s.cores = runtime.GOMAXPROCS(0)
-	s.batchReads = make(chan struct{}, 4*s.cores)
 	quotas := admission.LimitsFor(cmp.Or(c.MemoryBytes, defaultMemory), s.cores)
 	if c.EventBytes > 0 {
 		quotas.Events = c.EventBytes
 	}
 	s.admission = admission.New(quotas, c.MaxRequestBytes+grpcOverheadBytes, c.Registerer, c.Logger)
-	s.permits = newPermits(c.Machine.LastRulesChange)
-	s.limits.Store(&c.Limits)
+	m := newMetrics(c.Registerer)
+	s.replica = newReplica(s.lifetime, c)
+	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}
+	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer, log: c.Logger}
+	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, log: c.Logger}
+	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
+	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m.health, log: c.Logger}
+	s.services = s.newServices(m, alarms)
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",
@@ -211,9 +207,6 @@ func New(c Config) (*Server, error) {
 	})
 	return s, nil
 }
-
-// revision returns the store's current revision.
-func (s *Server) revision() int64 { return s.config.Machine.Store().Revision() }
 
 // ServeTLS serves a TCP listener over TLS until Stop, and closes it. A
 // connection without a client certificate is refused, whatever the TLS
@@ -262,33 +255,9 @@ func (s *Server) start() {
 		s.networkGRPC.Start()
 		s.socketGRPC.Start()
 		s.http.Start()
-		s.group.Go(s.watchLeader)
+		s.group.Go(func() { s.streams.watchLeader(s.lifetime, s.config.Node) })
 		s.group.Go(s.sweep)
 	})
-}
-
-// leaderCheckInterval is how often the server checks for a leader. Three failed
-// checks in a row end the streams of clients that require one: waiting is
-// cheaper than reconnecting.
-const leaderCheckInterval = time.Second
-
-func (s *Server) watchLeader() {
-	tick := time.NewTicker(leaderCheckInterval)
-	defer tick.Stop()
-	for missing := 0; ; {
-		select {
-		case <-s.lifetime.Done():
-			return
-		case <-tick.C:
-		}
-		missing++
-		if s.config.Node.Status().Leader != 0 {
-			missing = 0
-		}
-		if missing >= 3 {
-			s.streams.loseLeader()
-		}
-	}
 }
 
 // sweepInterval is how often the server checks calls that make no progress.
@@ -307,7 +276,7 @@ func (s *Server) sweep() {
 			return
 		case <-tick.C:
 		}
-		s.permits.refresh()
+		s.authorizer.permits.refresh()
 		s.admission.CloseStalledWatchers(s.admission.Limits().ReadTimeout)
 		if waits++; !s.admission.WaitsForMemory() {
 			waits = 0
@@ -324,7 +293,7 @@ func (s *Server) sweep() {
 func (s *Server) SetLimits(l Limits) {
 	s.limitsMu.Lock()
 	defer s.limitsMu.Unlock()
-	old := s.limits.Swap(&l)
+	old := s.replica.limits.Swap(&l)
 	if old.MemoryBytes != l.MemoryBytes {
 		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
 	}
@@ -338,8 +307,15 @@ func (s *Server) SetLimits(l Limits) {
 	}
 }
 
+// SetAccessLog makes l record all requests for data from now on; nil ends that.
+func (s *Server) SetAccessLog(l *accesslog.Log) { s.recorder.accessLog.Store(l) }
+
+// RestrictAdministration limits administration to the Unix socket and the user root
+// while authentication is off, or lifts that limit.
+func (s *Server) RestrictAdministration(rootOnly bool) { s.authorizer.rootOnly.Store(rootOnly) }
+
 // maxJSONBytes is the largest JSON request: twice gRPC's limit, because base64
 // makes values a third longer.
 func (s *Server) maxJSONBytes() int64 {
-	return 2 * int64(s.limits.Load().MaxRequestBytes+grpcOverheadBytes)
+	return 2 * int64(s.replica.limits.Load().MaxRequestBytes+grpcOverheadBytes)
 }

@@ -351,7 +351,7 @@ func TestServer_LimitsChangeUnderOpenConnections(t *testing.T) {
 	if got := put(2560 << 10); got != codes.ResourceExhausted {
 		t.Errorf("above the limit: %v", got)
 	}
-	l := *s.limits.Load()
+	l := *s.replica.limits.Load()
 	for _, size := range []int{2560 << 10, 3072 << 10, 3584 << 10} { // each size needs another server
 		l.MaxRequestBytes = size + 1<<10
 		before := s.socketGRPC.Servers()[0]

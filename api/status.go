@@ -25,17 +25,17 @@ const (
 
 // registerPartialStatus adds Status, and no other method of the admin API. It admits the
 // callers that etcd's Status admits, and needs no quorum either.
-func (s *Server) registerPartialStatus(g grpc.ServiceRegistrar) {
-	if s.config.PartialStatus == nil {
+func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, a *authorizer, partialStatus StatusFunc) {
+	if partialStatus == nil {
 		return
 	}
 	slots := make(chan struct{}, maxStatusRequests)
 	handle := func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
-		id, err := s.identifyLocally(ctx, c.caller)
+		id, err := a.identifyLocally(ctx, c.caller)
 		if err != nil {
 			return nil, err
 		}
-		if err := s.config.Machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
+		if err := a.machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
 			return nil, err
 		}
 		if size := proto.Size(r); size > maxStatusRequestBytes {
@@ -44,13 +44,13 @@ func (s *Server) registerPartialStatus(g grpc.ServiceRegistrar) {
 		select {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
-			return s.config.PartialStatus(ctx, r)
+			return partialStatus(ctx, r)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 	service := admin.Admin_ServiceDesc.ServiceName
 	g.RegisterService(&grpc.ServiceDesc{
-		ServiceName: service, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{unary(s, service, "Status", handle)},
+		ServiceName: service, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{unary(d, service, "Status", handle)},
 	}, nil)
 }

@@ -154,7 +154,7 @@ func TestTLS_LimitsAndStopReachBothProtocols(t *testing.T) {
 	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: []byte(large)}); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("above the limit: %v", err)
 	}
-	l := *s.limits.Load()
+	l := *s.replica.limits.Load()
 	l.MaxRequestBytes = 4 << 20
 	s.SetLimits(l)
 	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: []byte(large)}); err != nil {

@@ -29,11 +29,11 @@ import (
 
 // traced wraps a handler so that each request is a span. Without a tracer it
 // returns the handler itself.
-func traced[P any](s *Server, service, name string, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
-	if s.config.Tracer == nil {
+func traced[P any](d *dispatcher, service, name string, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+	if d.tracer == nil {
 		return handle
 	}
-	begin := s.spanStarter(service, name)
+	begin := d.spanStarter(service, name)
 	return func(ctx context.Context, c call, r P) (any, error) {
 		ctx, span := begin(ctx, c.start)
 		defer span.End()
@@ -44,11 +44,11 @@ func traced[P any](s *Server, service, name string, handle func(context.Context,
 }
 
 // tracedStream is traced for streams.
-func (s *Server) tracedStream(service, name string, serve func(grpc.ServerStream) error) func(grpc.ServerStream) error {
-	if s.config.Tracer == nil {
+func (d *dispatcher) tracedStream(service, name string, serve func(grpc.ServerStream) error) func(grpc.ServerStream) error {
+	if d.tracer == nil {
 		return serve
 	}
-	begin := s.spanStarter(service, name)
+	begin := d.spanStarter(service, name)
 	return func(ss grpc.ServerStream) error {
 		ctx, span := begin(ss.Context(), time.Now())
 		defer span.End()
@@ -59,13 +59,13 @@ func (s *Server) tracedStream(service, name string, serve func(grpc.ServerStream
 }
 
 // spanStarter returns the function that starts an RPC's spans.
-func (s *Server) spanStarter(service, name string) func(context.Context, time.Time) (context.Context, trace.Span) {
+func (d *dispatcher) spanStarter(service, name string) func(context.Context, time.Time) (context.Context, trace.Span) {
 	attributes := trace.WithAttributes(attribute.String("rpc.system", "grpc"), attribute.String("rpc.service", service), attribute.String("rpc.method", name))
 	return func(ctx context.Context, start time.Time) (context.Context, trace.Span) {
 		if md, has := metadata.FromIncomingContext(ctx); has {
 			ctx = propagation.TraceContext{}.Extract(ctx, metadataCarrier(md))
 		}
-		return s.config.Tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(start), attributes)
+		return d.tracer.Start(ctx, service+"/"+name, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(start), attributes)
 	}
 }
 
@@ -80,11 +80,11 @@ func recordError(span trace.Span, err error) {
 }
 
 // traceStep runs a part of a request as a span.
-func (s *Server) traceStep(ctx context.Context, name string, do func(context.Context) error) error {
-	if s.config.Tracer == nil {
+func (r *replica) traceStep(ctx context.Context, name string, do func(context.Context) error) error {
+	if r.tracer == nil {
 		return do(ctx)
 	}
-	ctx, span := s.config.Tracer.Start(ctx, name)
+	ctx, span := r.tracer.Start(ctx, name)
 	defer span.End()
 	err := do(ctx)
 	recordError(span, err)

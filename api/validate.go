@@ -10,6 +10,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/state"
 )
 
 // The checks in this file are etcd's, in the same order and with the same codes
@@ -261,4 +263,17 @@ func union(a, b keyRanges) keyRanges {
 		}
 	}
 	return append(append(all, a...), b...).merged()
+}
+
+// checkTxn checks a transaction against the current limits and format.
+func (r *replica) checkTxn(txn *pb.TxnRequest) error {
+	if err := checkTxn(txn, r.limits.Load().MaxTxnOps); err != nil {
+		return err
+	}
+	strict := r.machine.Format() < state.RepeatsFormat
+	if _, err := checkOverlap(txn.Success, strict); err != nil {
+		return err
+	}
+	_, err := checkOverlap(txn.Failure, strict)
+	return err
 }

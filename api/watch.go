@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -31,10 +33,22 @@ import (
 
 const watchService = "etcdserverpb.Watch"
 
-func (s *Server) watch() *grpc.ServiceDesc {
+// watchServer is etcd's Watch service.
+type watchServer struct {
+	*replica
+	admission  *admission.Controller
+	authorizer *authorizer
+	recorder   *recorder
+	hub        *watch.Hub
+	log        *slog.Logger
+	group      *sync.WaitGroup // Stop waits for it
+	batchReads chan struct{}   // has a token for each stream that prepares a batch
+}
+
+func (s *watchServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: watchService,
-		Streams:     []grpc.StreamDesc{s.stream(watchService, "Watch", true, true, s.serveWatch)},
+		Streams:     []grpc.StreamDesc{d.stream(watchService, "Watch", true, true, s.serveWatch)},
 	}
 }
 
@@ -43,7 +57,7 @@ const minProgressInterval = 100 * time.Millisecond
 
 // watchStream is one stream with its watchers.
 type watchStream struct {
-	server   *Server
+	server   *watchServer
 	stream   *rpcStream
 	group    *watch.Group
 	watchers map[int64]*watcher         // by ID, until the client cancels them
@@ -61,13 +75,13 @@ type watchStream struct {
 	ticker *time.Ticker
 }
 
-func (s *Server) serveWatch(stream *rpcStream) error {
+func (s *watchServer) serveWatch(stream *rpcStream) error {
 	// The replay would send old events as new ones, and progress from the past.
 	if err := s.awaitReplay(stream.ctx); err != nil {
 		return err
 	}
 	w := &watchStream{
-		server: s, stream: stream, group: s.config.Hub.Group(),
+		server: s, stream: stream, group: s.hub.Group(),
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
 		revoked: make(chan struct{}, 1),
 	}
@@ -92,7 +106,7 @@ func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error
 		r := new(pb.WatchRequest)
 		if err := w.stream.receive(r); err != nil {
 			if !errors.Is(err, io.EOF) {
-				broken <- w.server.countStreamFailure(w.stream, "receive", "watch", err)
+				broken <- w.stream.countFailure("receive", "watch", err)
 			}
 			return
 		}
@@ -181,7 +195,7 @@ func (w *watchStream) dropClaim() {
 
 func (w *watchStream) send(m any) error {
 	if err := w.stream.send(m); err != nil {
-		return w.server.countStreamFailure(w.stream, "send", "watch", err)
+		return w.stream.countFailure("send", "watch", err)
 	}
 	return nil
 }

@@ -46,8 +46,8 @@ const invalidWatchID = -1
 func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	revision := w.server.revision()
 	created, err := w.newWatcher(r)
-	if w.server.accessLog.Load() != nil {
-		w.server.recordAccess(w.stream.ctx, w.stream.caller, time.Now(), "Watch", r, err)
+	if w.server.recorder.accessLog.Load() != nil {
+		w.server.recorder.recordAccess(w.stream.ctx, w.stream.caller, time.Now(), "Watch", r, err)
 	}
 	if err != nil {
 		return w.send(&pb.WatchResponse{
@@ -82,13 +82,13 @@ func (w *watchStream) newWatcher(r *pb.WatchCreateRequest) (_ *watcher, err erro
 	if r.StartRevision < 0 {
 		return nil, rpctypes.ErrCompacted
 	}
-	permit, err := w.server.permitFor(w.stream.ctx, w.stream.caller, keys, nil, w.notify)
+	permit, err := w.server.authorizer.permitFor(w.stream.ctx, w.stream.caller, keys, nil, w.notify)
 	if err != nil {
 		return nil, clientError(w.server.log, "Watch", err) // etcd sends the text of the client error
 	}
 	defer func() {
 		if err != nil {
-			w.server.permits.remove(permit)
+			w.server.authorizer.permits.remove(permit)
 		}
 	}()
 	if len(keys.End) > 0 && !openEnded && bytes.Compare(keys.Key, keys.End) >= 0 {
@@ -135,7 +135,7 @@ func (w *watchStream) remove(target *watcher) {
 	}
 	delete(w.watchers, target.id)
 	w.stream.held.Shrink(target.bytes)
-	w.server.permits.remove(target.permit)
+	w.server.authorizer.permits.remove(target.permit)
 	if target.cursor != nil {
 		delete(w.active, target.cursor)
 		target.cursor.Close()
@@ -154,7 +154,7 @@ func (w *watchStream) cancel(id int64) error {
 
 // checkPermits cancels the watchers that the current rules do not allow.
 func (w *watchStream) checkPermits() error {
-	w.server.permits.refresh()
+	w.server.authorizer.permits.refresh()
 	select {
 	case <-w.revoked:
 		return w.cancelRevoked()
@@ -312,7 +312,7 @@ func (w *watchStream) end(target *watcher, reason error) error {
 		return fmt.Errorf("watcher ended: %w", reason)
 	}
 	delete(w.active, target.cursor)
-	w.server.permits.remove(target.permit)
+	w.server.authorizer.permits.remove(target.permit)
 	target.cursor = nil
 	return w.send(&pb.WatchResponse{
 		Header: w.server.encode.Header(0), WatchId: target.id,

@@ -30,8 +30,8 @@ type DeleteQuota interface {
 // admitDeletes refuses a transaction if the disks have no space for its deletes.
 // Otherwise the caller calls done, unless it is nil, after the proposal. It may have
 // waited behind large reads then.
-func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(deleted bool), err error) {
-	limit, short := s.deleteLimit()
+func (w *writer) admitDeletes(ctx context.Context, c call, id state.Identity, txn *pb.TxnRequest) (done func(deleted bool), err error) {
+	limit, short := w.deleteLimit()
 	if limit == 0 {
 		return nil, nil
 	}
@@ -40,45 +40,45 @@ func (s *Server) admitDeletes(ctx context.Context, c call, id state.Identity, tx
 	case !deletes:
 		return nil, nil
 	case ranges:
-		return s.admitMeasured(ctx, c, short, func(step func(int) error) (int64, error) {
-			cost, err := s.config.Machine.DeleteCost(id, txn, limit, step)
+		return w.admitMeasured(ctx, c, short, func(step func(int) error) (int64, error) {
+			cost, err := w.machine.DeleteCost(id, txn, limit, step)
 			if err == nil && cost > limit { // the cost is incomplete
 				err = rpctypes.ErrGRPCNoSpace
 			}
 			return cost, err
 		})
 	}
-	cost, err := s.config.Machine.DeleteCost(id, txn, math.MaxInt64, nil)
+	cost, err := w.machine.DeleteCost(id, txn, math.MaxInt64, nil)
 	if err != nil {
 		return nil, err
 	}
-	return s.reserveDelete(cost)
+	return w.reserveDelete(cost)
 }
 
 // admitRevocation is admitDeletes for the keys of a lease.
-func (s *Server) admitRevocation(ctx context.Context, c call, id state.Identity, lease int64) (done func(deleted bool), err error) {
-	limit, short := s.deleteLimit()
+func (w *writer) admitRevocation(ctx context.Context, c call, id state.Identity, lease int64) (done func(deleted bool), err error) {
+	limit, short := w.deleteLimit()
 	if limit == 0 {
 		return nil, nil
 	}
-	return s.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) {
-		if s.config.Machine.MayRenew(id, lease) != nil { // a revocation needs the same permissions, and is denied
+	return w.admitMeasured(ctx, c, short, func(func(int) error) (int64, error) {
+		if w.machine.MayRenew(id, lease) != nil { // a revocation needs the same permissions, and is denied
 			return 0, nil
 		}
-		return s.config.Machine.RevokeCost(lease)
+		return w.machine.RevokeCost(lease)
 	})
 }
 
 // admitMeasured measures a delete as a read with admission. A member that lags would
 // miss keys, so it catches up first if disks are short.
-func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure func(step func(int) error) (int64, error)) (done func(deleted bool), err error) {
+func (w *writer) admitMeasured(ctx context.Context, c call, short bool, measure func(step func(int) error) (int64, error)) (done func(deleted bool), err error) {
 	if short {
-		if err := s.sync(ctx, c.start); err != nil {
+		if err := w.sync(ctx, c.start); err != nil {
 			return nil, err
 		}
 	}
 	var cost int64
-	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
+	reserved, err := w.admission.Read(ctx, c.caller, func(step func(int) error) (_ int, err error) {
 		cost, err = measure(step)
 		return 0, err
 	})
@@ -86,18 +86,18 @@ func (s *Server) admitMeasured(ctx context.Context, c call, short bool, measure 
 	if err != nil {
 		return nil, err
 	}
-	return s.reserveDelete(cost)
+	return w.reserveDelete(cost)
 }
 
-func (s *Server) deleteLimit() (cost int64, short bool) {
-	if s.config.Deletes == nil {
+func (w *writer) deleteLimit() (cost int64, short bool) {
+	if w.deletes == nil {
 		return 0, false
 	}
-	return s.config.Deletes.Limit()
+	return w.deletes.Limit()
 }
 
-func (s *Server) reserveDelete(cost int64) (done func(deleted bool), err error) {
-	done, ok := s.config.Deletes.Reserve(cost)
+func (w *writer) reserveDelete(cost int64) (done func(deleted bool), err error) {
+	done, ok := w.deletes.Reserve(cost)
 	if !ok {
 		return nil, rpctypes.ErrGRPCNoSpace
 	}

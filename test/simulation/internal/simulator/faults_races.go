@@ -155,8 +155,8 @@ type stall struct {
 var stalls = []stall{
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
-	{workload.Grants, "", "api.(*Server).leaseTimeToLive"},
-	{workload.Grants, "", "api.(*Server).leaseTimeToLive"},
+	{workload.Grants, "", "api.(*leaseServer).leaseTimeToLive"},
+	{workload.Grants, "", "api.(*leaseServer).leaseTimeToLive"},
 	{workload.Grants, "", "api."},
 	{workload.Compactions, "kv", "api."},
 	{workload.Compactions, "kv.(*Store).newIter", "api."},
@@ -182,7 +182,7 @@ func (i *injection) stallRequests(over <-chan struct{}) {
 var overtakings = []stall{
 	{workload.ColdKeys, "kv", "api."},
 	{workload.Deadlines, "api", "api."},
-	{workload.Inspections, "", "api.(*Server).readList"},
+	{workload.Inspections, "", "api.(*leaseServer).readList"},
 }
 
 // overtakeRequests takes turns among the overtakings, while responses reach agents late.

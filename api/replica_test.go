@@ -20,7 +20,7 @@ import (
 // setFaults is fail for a member that has just started, and may be replaying.
 func (s *testServer) setFaults(f nodeFaults) {
 	s.node.fail(f)
-	s.replayed.Store(false)
+	s.replica.replayed.Store(false)
 }
 
 func errorOf[R any](_ R, err error) error { return err }

@@ -1,0 +1,125 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/state"
+)
+
+// replica is this member's state, and the consensus that changes it. Every service
+// reads and proposes through it.
+type replica struct {
+	node      Node
+	machine   *state.Machine
+	encode    wire.Encoder
+	deadlines *deadlines
+	tracer    trace.Tracer // may be nil
+
+	limits   atomic.Pointer[Limits] // written by Server.SetLimits
+	replayed atomic.Bool            // spares requests the node's status; see replaying
+}
+
+func newReplica(lifetime context.Context, c Config) *replica {
+	r := &replica{
+		node: c.Node, machine: c.Machine, tracer: c.Tracer,
+		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
+		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
+	}
+	r.limits.Store(&c.Limits)
+	return r
+}
+
+// revision returns the store's current revision.
+func (r *replica) revision() int64 { return r.machine.Store().Revision() }
+
+// write proposes a command and returns its reply.
+func (r *replica) write(ctx context.Context, c call, command []byte) (any, error) {
+	reply, err := r.propose(ctx, c, command)
+	if err != nil {
+		return nil, err
+	}
+	return r.encode.Reply(reply), nil
+}
+
+func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Reply, error) {
+	if len(command) > r.limits.Load().MaxRequestBytes {
+		return state.Reply{}, rpctypes.ErrGRPCRequestTooLarge
+	}
+	var reply state.Reply
+	err := r.traceStep(ctx, "agree", func(ctx context.Context) error {
+		result, err := r.node.Propose(r.deadlines.context(ctx, c.start), command)
+		if err != nil {
+			return r.deadlines.waitError(ctx, err)
+		}
+		reply, err = state.ParseResult(result)
+		return err
+	})
+	return reply, err
+}
+
+// sync returns when the local state includes everything committed before the
+// request.
+func (r *replica) sync(ctx context.Context, start time.Time) error {
+	return r.syncWith(ctx, start, r.deadlines.waitError)
+}
+
+func (r *replica) syncWith(ctx context.Context, start time.Time, translate func(context.Context, error) error) error {
+	return r.traceStep(ctx, "sync", func(ctx context.Context) error {
+		return translate(ctx, r.node.AwaitReadIndex(r.deadlines.context(ctx, start)))
+	})
+}
+
+const replayingText = "cleat: this member has not replayed its log since a crash, so its data may be older than what it has served; " +
+	"it needs a quorum: use another member, or start those that are down"
+
+// errReplaying is Unavailable, so that clients try another member.
+var errReplaying = status.Error(codes.Unavailable, replayingText)
+
+// replayTimeout is how long a request waits for the replay. It is short, because
+// the client may know a member that can respond.
+const replayTimeout = time.Second
+
+// awaitReadable returns nil once a read may use the local state.
+func (r *replica) awaitReadable(ctx context.Context, start time.Time, serializable bool) error {
+	if serializable {
+		return r.awaitReplay(ctx)
+	}
+	return r.sync(ctx, start)
+}
+
+// awaitReplay returns nil once the local state includes everything that this
+// member served before it was started. Requests that read the state without a
+// read index call it first.
+func (r *replica) awaitReplay(ctx context.Context) error {
+	if !r.replaying() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
+	defer cancel()
+	if r.node.AwaitReadIndex(ctx) != nil && r.replaying() {
+		return errReplaying
+	}
+	return nil
+}
+
+// replaying is the node's Status.Replaying, and cheap once that has ended.
+func (r *replica) replaying() bool {
+	if r.replayed.Load() {
+		return false
+	}
+	if r.node.Status().Replaying {
+		return true
+	}
+	r.replayed.Store(true)
+	return false
+}

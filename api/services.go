@@ -1,0 +1,53 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import "google.golang.org/grpc"
+
+// services are the gRPC services that every listener offers. All gRPC servers share them.
+type services struct {
+	kv          *kvServer
+	watch       *watchServer
+	lease       *leaseServer
+	cluster     *clusterServer
+	maintenance *maintenanceServer
+	auth        *authServer
+	recipe      *recipeServer
+	history     *historyServer
+}
+
+// newServices gives each service the parts of the server that it needs.
+func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
+	c, r, a := s.config, s.replica, s.authorizer
+	w := &writer{replica: r, admission: s.admission, deletes: c.Deletes, reserve: c.ReserveSpace}
+	leases := &leaseServer{
+		replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, writer: w, group: &s.group, minTTL: c.MinLeaseTTL,
+		forwarder: &leaseForwarder{replica: r, keeper: c.LeaseKeeper, toLeader: c.ForwardToLeader},
+	}
+	return services{
+		kv: &kvServer{replica: r, admission: s.admission, authorizer: a, writer: w},
+		watch: &watchServer{
+			replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub, log: c.Logger,
+			group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
+		},
+		lease:   leases,
+		cluster: &clusterServer{replica: r, authorizer: a, members: c.Members},
+		maintenance: &maintenanceServer{
+			replica: r, authorizer: a, alarms: alarms, members: c.Members, memberID: c.MemberID,
+			newSnapshot: c.Snapshot, metrics: m, log: c.Logger,
+		},
+		auth: &authServer{replica: r, authorizer: a, passwords: c.Passwords, jwt: c.JWT},
+		recipe: &recipeServer{
+			replica: r, admission: s.admission, authorizer: a, writer: w, leases: leases, hub: c.Hub, streams: &s.streams, log: c.Logger,
+		},
+		history: &historyServer{replica: r, admission: s.admission, authorizer: a},
+	}
+}
+
+// describe returns the services for one gRPC server.
+func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
+	return []*grpc.ServiceDesc{
+		s.kv.describe(d), s.watch.describe(d), s.lease.describe(d), s.cluster.describe(d), s.maintenance.describe(d),
+		s.auth.describe(d), s.recipe.describeLock(d), s.recipe.describeElection(d), s.history.describe(d),
+	}
+}
