@@ -44,8 +44,10 @@ func (n *Node) openTransport() hraft.Transport {
 
 // broadcastCommit is called for each commit, before it is applied.
 func (n *Node) broadcastCommit(committed storage.Position) {
-	l, _ := n.leadership.current()
-	if l == nil || n.transport == nil {
+	if n.transport == nil {
+		return
+	}
+	if l, _ := n.leadership.current(); l == nil {
 		return
 	}
 	n.transport.NoteCommitted(committed)
