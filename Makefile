@@ -170,9 +170,10 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	.build/tools/bench -kubernetes -rounds 1 -out .build/bench/kubernetes
 
 .PHONY: bench
-bench: build peers ## measure cleat beside etcd, into docs/bench (docs/performance.md has the flags for BENCH)
+bench: build peers ## measure cleat beside etcd, into docs/bench; BENCH=-h lists the flags
 	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench $(BENCH)
+	$(if $(BENCH),,.build/tools/bench -kubernetes -rounds 1)
 
 .PHONY: packaging-tools
 packaging-tools: toolchain

@@ -31,7 +31,7 @@ import (
 type cluster []*member
 
 // startCluster starts n members with data below root. It returns when each
-// answers a linearizable get.
+// serves a linearizable get.
 func startCluster(ctx context.Context, c contender, root string, n int) (cluster, error) {
 	var all cluster
 	for range n {
@@ -239,7 +239,7 @@ func (m *member) start() error {
 	return nil
 }
 
-// waitReady returns when the member answers a linearizable get.
+// waitReady returns when the member serves a linearizable get.
 func (m *member) waitReady(ctx context.Context) error {
 	conn, err := m.dial()
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -22,7 +21,6 @@ const (
 	cleatTLS  = "cleat-mtls"
 	etcdTLS   = "etcd-mtls"
 	etcdPlain = "etcd-plain"
-	floorTLS  = "floor"
 )
 
 // A contender is a way to start a server.
@@ -48,15 +46,11 @@ func contenders(s settings, root string) ([]contender, error) {
 	}
 	mutual := func(context.Context, *member) (*tls.Config, error) { return config, nil }
 	plaintext := func(context.Context, *member) (*tls.Config, error) { return nil, nil }
-	all := []contender{
+	return []contender{
 		{cleatTLS, cleatCommand(s), bootstrapCleat(s), issueClientCertificate(s)},
 		{etcdTLS, etcdCommand(s, &files), startAll, mutual},
 		{etcdPlain, etcdCommand(s, nil), startAll, plaintext},
-	}
-	if s.members > 1 { // the floor asks no majority before it answers a get
-		return all, nil
-	}
-	return append(all, contender{floorTLS, floorCommand(files), startAll, mutual}), nil
+	}, nil
 }
 
 func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
@@ -114,22 +108,6 @@ func etcdCommand(s settings, c *credentials) func(*member) (*exec.Cmd, error) {
 	}
 }
 
-func floorCommand(c credentials) func(*member) (*exec.Cmd, error) {
-	return func(m *member) (*exec.Cmd, error) {
-		self, err := os.Executable()
-		if err != nil {
-			return nil, err
-		}
-		args := []string{m.address, c.ca, c.cert, c.key, m.dir, m.peerAddress}
-		for _, each := range m.cluster {
-			args = append(args, each.peerAddress)
-		}
-		cmd := exec.Command(self, args...)
-		cmd.Env = append(os.Environ(), floorVariable+"=1")
-		return cmd, nil
-	}
-}
-
 // Members listen on ports below 32768. From there on the kernel hands out ports, to
 // clients too, and could take one before its member has started or while it restarts.
 const firstPort, portCount = 31_000, 1_768
@@ -152,8 +130,7 @@ func unusedAddress() (string, error) {
 	return "", fmt.Errorf("none of %d ports from %d on is free", portCount, firstPort)
 }
 
-// readyTimeout limits each wait for a server. etcd takes two minutes to start
-// with ten million keys.
+// readyTimeout limits each wait for a server.
 const readyTimeout = 5 * time.Minute
 
 var errExited = errors.New("the server process has exited")

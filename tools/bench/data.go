@@ -25,7 +25,6 @@ const (
 	valueBytes = 256
 	getKeys    = 10_000 // that get and txn workloads choose from
 	rangeKeys  = 10_000
-	pageKeys   = 500
 	putsPerTxn = 100 // etcd takes at most 128 operations
 )
 
@@ -90,24 +89,9 @@ func (s *session) putKeyRange(ctx context.Context, writers, from, to, size int, 
 				return err
 			}
 			err := put()
-			if isTransient(err) { // the same puts may be repeated
+			if isTransient(err) { // the puts are idempotent
 				return s.member.retry(ctx, put)
 			}
-			return err
-		})
-	}
-	return group.Wait()
-}
-
-// readKeys reads all keys of keyAt once, as a member has that has run for a while. It
-// selects them by their first digits, because etcd counts all keys of a range.
-func (s *session) readKeys(ctx context.Context, readers int) error {
-	const prefixes = 1 << 12
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(readers)
-	for i := range prefixes {
-		group.Go(func() error {
-			_, err := s.clientOf(i).Get(ctx, fmt.Sprintf("%03x", i), clientv3.WithPrefix(), clientv3.WithSerializable())
 			return err
 		})
 	}

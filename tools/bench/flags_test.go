@@ -10,9 +10,7 @@ import (
 func TestFlags_PartialRunsDoNotReplacePublishedResults(t *testing.T) {
 	for args, want := range map[string]string{
 		"": "docs/bench", "-quick": ".build/bench", "-run=put": ".build/bench", "-contender=etcd": ".build/bench",
-		"-rounds=5": "docs/bench", "-members=3": "docs/bench/cluster", "-storage": "docs/bench/storage",
-		"-scale": "docs/bench/scale", "-scale -seconds=2": "docs/bench/scale", "-scale -keys=10,20": ".build/bench/scale",
-		"-kubernetes": "docs/bench/kubernetes", "-idle": "docs/bench/idle", "-kubernetes -nodes=100": ".build/bench/kubernetes",
+		"-rounds=5": "docs/bench", "-kubernetes": "docs/bench/kubernetes", "-kubernetes -nodes=100": ".build/bench/kubernetes",
 	} {
 		s, err := parse(strings.Fields(args))
 		if err != nil || s.tablesDir != want {
@@ -22,7 +20,7 @@ func TestFlags_PartialRunsDoNotReplacePublishedResults(t *testing.T) {
 	if s, err := parse([]string{"-quick", "-run", "^(put|get lin)"}); err != nil || s.args != `-quick -run "^(put|get lin)"` {
 		t.Errorf("the command line is %s (%v)", s.args, err)
 	}
-	for _, bad := range []string{"-rounds=0", "-seconds=-1", "-run=(", "-contender=(", "-members=0", "-long -fair", "-storage -members=3", "-keys=", "-keys=0", "-values=2,1"} {
+	for _, bad := range []string{"-rounds=0", "-seconds=-1", "-run=(", "-contender=("} {
 		if _, err := parse(strings.Fields(bad)); err == nil {
 			t.Errorf("%s was accepted", bad)
 		}

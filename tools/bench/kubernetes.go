@@ -17,26 +17,28 @@ import (
 // kubernetesStats tell what the control plane of a large Kubernetes cluster costs its
 // store. CPU, memory and disk are sums over the members.
 type kubernetesStats struct {
-	Contender string  `json:"contender"`
-	Nodes     int     `json:"nodes"`
-	Pods      int     `json:"pods"`
-	Watches   int     `json:"watches"`
-	Rate      float64 `json:"updates_per_s"`
-	P50       float64 `json:"update_p50_ms"` // from when it was due
-	P99       float64 `json:"update_p99_ms"`
-	Max       float64 `json:"update_longest_ms"`
-	EventP50  float64 `json:"event_p50_ms"` // from when the update was due to the event at an apiserver
-	EventP99  float64 `json:"event_p99_ms"`
-	Cores     float64 `json:"server_cores"`
-	Memory    float64 `json:"rss_bytes"`
-	Disk      float64 `json:"disk_bytes"`
-	List      float64 `json:"list_all_pods_s"` // beside the updates
-	MaxList   float64 `json:"update_longest_ms_during_list"`
-	MaxClean  float64 `json:"update_longest_ms_after_compaction"`
-	OtherCPU  float64 `json:"cpu_share_of_others"`
+	Contender  string  `json:"contender"`
+	Nodes      int     `json:"nodes"`
+	Pods       int     `json:"pods"`
+	Watches    int     `json:"watches"`
+	Rate       float64 `json:"updates_per_s"`
+	P50        float64 `json:"update_p50_ms"` // from when it was due
+	P99        float64 `json:"update_p99_ms"`
+	Max        float64 `json:"update_longest_ms"`
+	EventP50   float64 `json:"event_p50_ms"` // from when the update was due to the event at an apiserver
+	EventP99   float64 `json:"event_p99_ms"`
+	Cores      float64 `json:"server_cores"`
+	Anonymous  float64 `json:"rss_anonymous_bytes"`
+	FileBacked float64 `json:"rss_file_backed_bytes"`
+	Disk       float64 `json:"disk_bytes"`
+	List       float64 `json:"list_all_pods_s"` // beside the updates
+	MaxList    float64 `json:"update_longest_ms_during_list"`
+	MaxClean   float64 `json:"update_longest_ms_after_compaction"`
+	OtherCPU   float64 `json:"cpu_share_of_others"`
 }
 
-func (k kubernetesStats) noise() float64 { return k.OtherCPU }
+func (k kubernetesStats) noise() float64    { return k.OtherCPU }
+func (k kubernetesStats) contender() string { return k.Contender }
 
 const (
 	kubernetesWorkload = "control plane"
@@ -75,12 +77,9 @@ func configMapKey(i int) string {
 }
 
 // kubernetes measures the requests that reach the store when all nodes of a large
-// cluster are well: renewed leases, changed pods and events.
+// cluster are healthy: renewed leases, changed pods and events.
 func (b bench) kubernetes(ctx context.Context, report *report) (err error) {
-	if !b.workloadFilter.MatchString(kubernetesWorkload) {
-		return nil
-	}
-	report.Kubernetes, err = measureRounds(b, kubernetesWorkload, b.mtlsContenders(), func(c contender) (kubernetesStats, error) {
+	report.Kubernetes, err = measureRounds(b, kubernetesWorkload, b.rounds, func(c contender) (kubernetesStats, error) {
 		return b.measureKubernetes(ctx, c)
 	})
 	return err
@@ -139,7 +138,8 @@ func (p *controlPlane) measure(ctx context.Context, window time.Duration) (k kub
 	steady, delivered := updates.stats(), events.stats()
 	k.Rate, k.P50, k.P99, k.Max = steady.Throughput, steady.P50, steady.P99, updates.maxLatency()
 	k.EventP50, k.EventP99 = delivered.P50, delivered.P99
-	k.Cores, k.Memory, k.OtherCPU = used.cpu.Seconds()/used.elapsed.Seconds(), float64(used.memory), used.otherCPU
+	k.Cores, k.OtherCPU = used.cpu.Seconds()/used.elapsed.Seconds(), used.otherCPU
+	k.Anonymous, k.FileBacked = steady.Anonymous, steady.FileBacked
 	for _, m := range p.cluster {
 		disk, err := diskUsage(m.dataDir())
 		if err != nil {
@@ -174,43 +174,29 @@ func (p *controlPlane) longestUpdate(ctx context.Context) (float64, error) {
 }
 
 func (r *report) kubernetesTable() table {
-	t := table{title: "Control plane of Kubernetes", head: []string{""}}
 	if len(r.Kubernetes) == 0 {
-		return t
+		return table{}
 	}
 	first := r.Kubernetes[0]
-	t.note = fmt.Sprintf("The requests of %d apiservers to a store of %d members. %s nodes renew their leases every %.0f s; each changes one of its pods, and adds an event, with every %dth renewal. "+
+	note := fmt.Sprintf("The requests of %d apiservers to a store of %d members. %s nodes renew their leases every %.0f s; each changes one of its pods, and adds an event, with every %dth renewal. "+
 		"%s pods of %d bytes exist. The apiservers watch %d prefixes each, and %s more watches follow single objects. Latency counts from when an update was due. CPU, memory and disk are sums over the members.",
 		apiservers, kubernetesMembers, formatCount(float64(first.Nodes)), renewInterval.Seconds(), podInterval,
 		formatCount(float64(first.Pods)), podBytes, len(resources), formatCount(float64(first.Nodes)))
-	for _, k := range r.Kubernetes {
-		t.head = append(t.head, k.Contender)
-	}
-	line := func(name, unit string, decimals int, of func(kubernetesStats) float64) {
-		cells := []string{name}
-		for _, k := range r.Kubernetes {
-			cells = append(cells, formatFloat(of(k), decimals)+unit)
-		}
-		t.rows = append(t.rows, cells)
-	}
-	line("updates a second", "", 0, func(k kubernetesStats) float64 { return k.Rate })
-	line("update, p50", " ms", 1, func(k kubernetesStats) float64 { return k.P50 })
-	line("update, p99", " ms", 1, func(k kubernetesStats) float64 { return k.P99 })
-	line("longest update", " ms", 0, func(k kubernetesStats) float64 { return k.Max })
-	line("event at an apiserver, p50", " ms", 1, func(k kubernetesStats) float64 { return k.EventP50 })
-	line("event at an apiserver, p99", " ms", 1, func(k kubernetesStats) float64 { return k.EventP99 })
-	line("CPU, cores", "", 2, func(k kubernetesStats) float64 { return k.Cores })
-	line("resident memory", " MB", 0, func(k kubernetesStats) float64 { return k.Memory / 1e6 })
-	line("disk", " MB", 0, func(k kubernetesStats) float64 { return k.Disk / 1e6 })
-	line("a starting apiserver lists all pods", " s", 1, func(k kubernetesStats) float64 { return k.List })
-	line("longest update meanwhile", " ms", 0, func(k kubernetesStats) float64 { return k.MaxList })
-	line("longest update after a compaction", " ms", 0, func(k kubernetesStats) float64 { return k.MaxClean })
-	noise := []string{"other CPU"}
-	for _, k := range r.Kubernetes {
-		noise = append(noise, noiseCell(k.OtherCPU))
-	}
-	t.rows = append(t.rows, noise)
-	return t
+	return sideBySide("Control plane of Kubernetes", note, r.Kubernetes, []row[kubernetesStats]{
+		{"updates a second", "", 0, func(k kubernetesStats) float64 { return k.Rate }},
+		{"update, p50", " ms", 1, func(k kubernetesStats) float64 { return k.P50 }},
+		{"update, p99", " ms", 1, func(k kubernetesStats) float64 { return k.P99 }},
+		{"longest update", " ms", 0, func(k kubernetesStats) float64 { return k.Max }},
+		{"event at an apiserver, p50", " ms", 1, func(k kubernetesStats) float64 { return k.EventP50 }},
+		{"event at an apiserver, p99", " ms", 1, func(k kubernetesStats) float64 { return k.EventP99 }},
+		{"CPU, cores", "", 2, func(k kubernetesStats) float64 { return k.Cores }},
+		{"anonymous memory", " MB", 0, func(k kubernetesStats) float64 { return k.Anonymous / 1e6 }},
+		{"file-backed memory", " MB", 0, func(k kubernetesStats) float64 { return k.FileBacked / 1e6 }},
+		{"disk", " MB", 0, func(k kubernetesStats) float64 { return k.Disk / 1e6 }},
+		{"a starting apiserver lists all pods", " s", 1, func(k kubernetesStats) float64 { return k.List }},
+		{"longest update meanwhile", " ms", 0, func(k kubernetesStats) float64 { return k.MaxList }},
+		{"longest update after a compaction", " ms", 0, func(k kubernetesStats) float64 { return k.MaxClean }},
+	})
 }
 
 // list reads all objects of a resource in one stream, as an apiserver does at its

@@ -4,12 +4,12 @@
 // and results are in docs/performance.md.
 //
 // A contender is a way to run a server: cleat over mutual TLS, etcd over mutual
-// TLS, etcd in plaintext, and the floor, a server without raft or a store.
+// TLS, or etcd in plaintext.
 //
 //	scenario    a fresh cluster of one contender, its connections and its data
 //	workload    what clients do there, a row in the tables
 //	measurement one workload during one time window: latencies, CPU, memory
-//	report      medians of all rounds, rendered as tables and plots
+//	report      medians of all rounds, rendered as tables
 //
 // Contenders alternate within a round, so that whatever else the machine does
 // affects all of them. Clients and servers share its cores: throughput depends
@@ -33,12 +33,6 @@ import (
 )
 
 func main() {
-	if os.Getenv(floorVariable) != "" {
-		exit(serveFloor(os.Args[1:]))
-	}
-	if os.Getenv(rangeClientsVariable) != "" {
-		exit(runRangeClients(os.Args[1:]))
-	}
 	ctx, stop := signal.NotifyContext(context.Background(), stopSignals()...)
 	defer stop()
 	exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
@@ -88,11 +82,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	all = slices.DeleteFunc(all, func(c contender) bool { return !s.contenderFilter.MatchString(c.name) })
 	report := newReport(ctx, s)
 	b := bench{settings: s, root: root, contenders: all, log: stderr}
-	failed := b.runMode(ctx, report)
+	failed := b.measureAll(ctx, report)
 	if ctx.Err() != nil {
 		failed = context.Cause(ctx)
 	}
-	report.sort(s.scenarios())
+	report.sort(scenarios())
 	report.computeRatios()
 	fmt.Fprint(stdout, report.text())
 	if failed != nil {
@@ -125,43 +119,16 @@ type bench struct {
 	log        io.Writer
 }
 
-// runMode runs the workloads of the mode that the flags select.
-func (b bench) runMode(ctx context.Context, r *report) error {
-	switch b.mode {
-	case "storage":
-		if err := b.storage(ctx, r); err != nil {
-			return err
-		}
-		return b.pauses(ctx, r)
-	case "small":
-		return b.storage(ctx, r)
-	case "large":
-		if err := os.Setenv("GOMEMLIMIT", largeLimit); err != nil { // for the members
-			return err
-		}
-		return b.storage(ctx, r)
-	case "long":
-		if err := b.leaseLifetimes(ctx, r); err != nil {
-			return err
-		}
-		return b.stalled(ctx, r)
-	case "scale":
-		return b.scale(ctx, r)
-	case "fair":
-		return b.largeRanges(ctx, r)
-	case "kubernetes":
+// measureAll runs the workloads that the flags select.
+func (b bench) measureAll(ctx context.Context, r *report) error {
+	if b.kubernetesOnly {
 		return b.kubernetes(ctx, r)
-	case "idle":
-		return b.idle(ctx, r)
-	case "agents":
-		return b.agents(ctx, r)
-	case "aims":
-		return b.measureAims(ctx, r)
-	case "layers":
-		return b.profileWorkloads(ctx, r)
 	}
-	if err := b.runScenarios(ctx, b.scenarios(), r); err != nil {
+	if err := b.runScenarios(ctx, scenarios(), r); err != nil {
 		return err
 	}
-	return b.catchUps(ctx, r)
+	if err := b.storage(ctx, r); err != nil {
+		return err
+	}
+	return b.catchUp(ctx, r)
 }

@@ -17,28 +17,18 @@ import (
 
 // A report holds all results of a run. Its JSON is the file of raw results.
 type report struct {
-	Date        string            `json:"date"`
-	Args        string            `json:"arguments"`
-	Machine     machine           `json:"machine"`
-	Versions    map[string]string `json:"versions"`
-	Rounds      int               `json:"rounds"`
-	Seconds     float64           `json:"seconds_per_phase"`
-	Quick       bool              `json:"quick,omitempty"`
-	Aims        bool              `json:"aims,omitempty"`    // of -aims
-	Members     int               `json:"members,omitempty"` // of each cluster, if more than one
-	Axes        *axes             `json:"axes,omitempty"`    // of -scale
-	Results     []result          `json:"rows"`
-	Ratios      []comparison      `json:"ratios"`
-	Storage     []storageStats    `json:"storage,omitempty"`
-	Leases      []leaseStats      `json:"leases,omitempty"`
-	Pauses      []pauseStats      `json:"pauses,omitempty"`
-	CatchUps    []catchUpStats    `json:"returns,omitempty"`
-	Stalled     []stalledStats    `json:"stalled,omitempty"`
-	LargeRanges []largeRangeStats `json:"crowds,omitempty"`
-	Layers      []layerStats      `json:"layers,omitempty"`
-	Kubernetes  []kubernetesStats `json:"kubernetes,omitempty"`
-	Agents      []agentStats      `json:"agents,omitempty"`
-	Idle        []idleStats       `json:"idle,omitempty"`
+	Date       string            `json:"date"`
+	Args       string            `json:"arguments"`
+	Machine    machine           `json:"machine"`
+	Versions   map[string]string `json:"versions"`
+	Rounds     int               `json:"rounds"`
+	Seconds    float64           `json:"seconds_per_phase"`
+	Quick      bool              `json:"quick,omitempty"`
+	Results    []result          `json:"rows"`
+	Ratios     []comparison      `json:"ratios"`
+	Storage    []storageStats    `json:"storage,omitempty"`
+	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
+	Kubernetes []kubernetesStats `json:"kubernetes,omitempty"`
 }
 
 type machine struct {
@@ -57,8 +47,7 @@ type result struct {
 	Rounds    []stats `json:"rounds"`
 }
 
-// A comparison has the ratios of cleat's medians to etcd's. The floor's ratios show
-// what gRPC, mutual TLS and the disk leave to gain.
+// A comparison has the ratios of cleat's medians to etcd's.
 type comparison struct {
 	Workload        string  `json:"measure"`
 	Throughput      float64 `json:"throughput_to_etcd_mtls"`
@@ -66,15 +55,11 @@ type comparison struct {
 	P99             float64 `json:"p99_to_etcd_mtls,omitempty"`
 	CPU             float64 `json:"cpu_to_etcd_mtls"`
 	ThroughputPlain float64 `json:"throughput_to_etcd_plain,omitempty"`
-	P50Plain        float64 `json:"p50_to_etcd_plain,omitempty"`
-	P99Plain        float64 `json:"p99_to_etcd_plain,omitempty"`
 	CPUPlain        float64 `json:"cpu_to_etcd_plain,omitempty"`
-	ThroughputFloor float64 `json:"floors_throughput_to_etcd_mtls,omitempty"`
-	CPUFloor        float64 `json:"floors_cpu_to_etcd_mtls,omitempty"`
 }
 
 func newReport(ctx context.Context, s settings) *report {
-	r := &report{
+	return &report{
 		Args:    s.args,
 		Date:    time.Now().UTC().Format(time.DateOnly),
 		Machine: thisMachine(),
@@ -86,14 +71,6 @@ func newReport(ctx context.Context, s settings) *report {
 		},
 		Rounds: s.rounds, Seconds: s.window.Seconds(), Quick: s.quick,
 	}
-	if s.members > 1 {
-		r.Members = s.members
-	}
-	r.Aims = s.mode == "aims"
-	if s.mode == "scale" {
-		r.Axes = &s.axes
-	}
-	return r
 }
 
 // add adds one round of a workload.
@@ -153,14 +130,11 @@ func (r *report) computeRatios() {
 			continue
 		}
 		plain, _ := r.stats(name, etcdPlain)
-		floor, _ := r.stats(name, floorTLS)
 		r.Ratios = append(r.Ratios, comparison{
 			Workload:   name,
 			Throughput: ratio(cleat.Throughput, tls.Throughput), P50: ratio(cleat.P50, tls.P50),
 			P99: ratio(cleat.P99, tls.P99), CPU: ratio(cleat.CPU, tls.CPU),
-			ThroughputPlain: ratio(cleat.Throughput, plain.Throughput), P50Plain: ratio(cleat.P50, plain.P50),
-			P99Plain: ratio(cleat.P99, plain.P99), CPUPlain: ratio(cleat.CPU, plain.CPU),
-			ThroughputFloor: ratio(floor.Throughput, tls.Throughput), CPUFloor: ratio(floor.CPU, tls.CPU),
+			ThroughputPlain: ratio(cleat.Throughput, plain.Throughput), CPUPlain: ratio(cleat.CPU, plain.CPU),
 		})
 	}
 }
@@ -171,7 +145,7 @@ func (r *report) save(dir string) error {
 	if err != nil {
 		return err
 	}
-	return writeFiles(dir, map[string]string{"bench.json": string(raw) + "\n"})
+	return writeFile(dir, "bench.json", string(raw)+"\n")
 }
 
 func loadReport(path string) (*report, error) {
@@ -186,28 +160,16 @@ func loadReport(path string) (*report, error) {
 	return r, nil
 }
 
-// render writes the tables to bench.md in dir, and the plots beside it.
+// render writes the tables to bench.md in dir.
 func (r *report) render(dir string) error {
-	files := map[string]string{"bench.md": r.markdown()}
-	for _, axis := range r.plottedAxes() {
-		files[plotFile(axis)] = r.scalePlot(axis)
-	}
-	if len(r.Ratios) > 0 && r.Axes == nil {
-		files["bench.svg"] = r.ratioPlot()
-	}
-	return writeFiles(dir, files)
+	return writeFile(dir, "bench.md", r.markdown())
 }
 
-func writeFiles(dir string, files map[string]string) error {
+func writeFile(dir, name, content string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	for name, content := range files {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
+	return os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644)
 }
 
 // thisMachine leaves fields empty that /proc does not have.
@@ -257,15 +219,11 @@ func moduleVersion(path string) string {
 
 // environment describes machine, versions and length of the run in one line.
 func (r *report) environment() string {
-	clusters := ""
-	if r.Members > 1 {
-		clusters = fmt.Sprintf(" · clusters of %d on one machine", r.Members)
-	}
 	rounds := "one round"
 	if r.Rounds > 1 {
 		rounds = fmt.Sprintf("medians of %d rounds", r.Rounds)
 	}
-	return fmt.Sprintf("%s · %s, %d cores shared with the client, %.0f GB, Linux %s · cleat %s · etcd %s · client/v3 %s · %s of %g s%s",
+	return fmt.Sprintf("%s · %s, %d cores shared with the client, %.0f GB, Linux %s · cleat %s · etcd %s · client/v3 %s · %s of %g s",
 		r.Date, r.Machine.CPU, r.Machine.Cores, float64(r.Machine.Memory)/1e9, r.Machine.Kernel,
-		r.Versions["cleat"], r.Versions["etcd"], r.Versions["client/v3"], rounds, r.Seconds, clusters)
+		r.Versions["cleat"], r.Versions["etcd"], r.Versions["client/v3"], rounds, r.Seconds)
 }

@@ -6,13 +6,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 )
 
 // A scenario runs workloads one after another on a fresh cluster.
 type scenario struct {
+	members     int
 	connections int
-	floor       bool // whether the floor answers these requests
+	plaintext   bool // whether etcd is also measured without TLS
 	prepare     func(context.Context, *session) error
 	workloads   []workload
 }
@@ -31,67 +31,42 @@ const (
 	clusterConnections = 99  // the same number to each of three members
 )
 
-// scenarios returns those of the selected mode.
-func (s settings) scenarios() []scenario {
-	switch {
-	case s.members > 1:
-		return clusterScenarios()
-	case s.mode == "scale":
-		return s.axes.scenarios()
-	case s.mode == "layers":
-		return append(memberScenarios(s.leases), axes{Values: aimedAxes.Values}.scenarios()...)
-	case s.mode == "aims":
-		return slices.Concat(aimedClusterScenarios(), memberScenarios(s.leases), aimedAxes.scenarios())
-	}
-	return memberScenarios(s.leases)
-}
-
-// memberScenarios are for clusters of one member.
-func memberScenarios(leases int) []scenario {
+// scenarios are the rows of the main table. In a cluster, clients are spread over all
+// members.
+func scenarios() []scenario {
 	empty := func(context.Context, *session) error { return nil }
 	small := func(ctx context.Context, s *session) error { return s.putKeys(ctx, 4, getKeys, keyAt) }
 	ranged := func(ctx context.Context, s *session) error { return s.putKeys(ctx, 4, rangeKeys, rangeKey) }
 	return []scenario{
-		{connections, true, after(puts(1)), []workload{
-			{"put, 1 client", "puts", puts(1)},
-		}},
-		{connections, true, after(puts(1000)), []workload{
+		{1, connections, true, after(puts(1000)), []workload{
 			{"put, 1,000 clients", "puts", puts(1000)},
 		}},
-		{connections, true, unless(floorTLS, small), []workload{
-			{"get linearizable, 1 client", "gets", gets(1)},
+		{1, connections, true, small, []workload{
 			{"get linearizable, 1,000 clients", "gets", gets(1000)},
-			{"get serializable, 1,000 clients", "gets", gets(1000, serializable)},
-			{"mixed, 80 % gets, 20 % puts, 1,000 clients", "calls", mixed(1000)},
 		}},
-		{10, true, unless(floorTLS, ranged), []workload{
-			{"range 10,000 keys", "ranges", ranges},
-			{"range 10,000 keys, undecoded", "ranges", undecodedRange},
-			{"range 10,000 keys by 500", "ranges", pagedRanges},
-			{"range 10,000 keys by 500, undecoded", "ranges", undecodedPages},
-		}},
-		{connections, true, unless(floorTLS, small), []workload{
+		{1, connections, false, small, []workload{
 			{"txn compare + put, 1,000 clients", "txns", txns(1000)},
 		}},
-		{connections, true, empty, []workload{
-			{"delete, 1,000 clients", "deletes", deletes(1000)},
+		{1, connections, false, after(puts(1)), []workload{
+			{"put, 1 client", "puts", puts(1)},
 		}},
-		{connections, false, empty, []workload{
-			{"watch 1 key, 100 watchers, each event", "events", fanOutEach},
-			{"watch 1 key, 100 watchers, last event", "puts", fanOutLast},
+		{1, 10, false, ranged, []workload{
+			{"range 10,000 keys", "ranges", ranges},
 		}},
-		{connections, false, empty, []workload{
-			{"watch 10,000 keys, 10,000 watchers", "events", manyWatchers},
+		{1, connections, false, empty, []workload{
+			{"watch 1 key, 100 watchers", "events", fanOut},
 		}},
-		{1, false, empty, []workload{
+		{1, 1, false, empty, []workload{
 			{"watch 1 prefix, 1,000 watchers", "events", prefixEvents},
 		}},
-		{connections, true, empty, []workload{
-			{"watch 10 keys, 100 watchers, 5,000 events/s", "events", steadyEvents},
+		{1, connections, false, empty, []workload{
+			{"lease keep-alive, 10,000 leases", "renewals", keepAlives(10_000)},
 		}},
-		{connections, false, empty, []workload{
-			{"lease grant, 1,000 clients", "grants", grants(1000)},
-			{"lease keep-alive, " + formatCount(float64(leases)) + " leases", "renewals", keepAlives(leases)},
+		{3, clusterConnections, false, after(puts(1000)), []workload{
+			{"3 members: put, 1,000 clients", "puts", sustained(puts(1000))},
+		}},
+		{3, clusterConnections, false, small, []workload{
+			{"3 members: get linearizable, 1,000 clients", "gets", gets(1000)},
 		}},
 	}
 }
@@ -111,24 +86,14 @@ func after(run runFunc) func(context.Context, *session) error {
 // sustainedWindows is how many windows a sustained workload is measured for.
 const sustainedWindows = 8
 
-// sustained measures a workload for longer. The members of a cluster merge their files
-// at the same moment, about every 15 seconds: one window would see nothing else, or none
-// of it.
+// sustained measures a workload for longer. The members of a cluster run Pebble
+// compactions at the same moment, about every 15 seconds: one window would see nothing
+// else, or none of them.
 func sustained(run runFunc) runFunc {
 	return func(ctx context.Context, s *session) (measurement, error) {
 		longer := *s
 		longer.window *= sustainedWindows
 		return run(ctx, &longer)
-	}
-}
-
-// unless skips the preparation for one contender.
-func unless(name string, prepare func(context.Context, *session) error) func(context.Context, *session) error {
-	return func(ctx context.Context, s *session) error {
-		if s.member.name == name {
-			return nil
-		}
-		return prepare(ctx, s)
 	}
 }
 
@@ -151,8 +116,8 @@ func (b bench) runScenarios(ctx context.Context, all []scenario, report *report)
 
 func (b bench) runRound(ctx context.Context, sc scenario, round int, report *report) error {
 	contenders := b.contenders
-	if !sc.floor {
-		contenders = b.dataContenders()
+	if !sc.plaintext {
+		contenders = b.mtlsContenders()
 	}
 	if len(contenders) > 1 && sc.takesTurns() {
 		return b.runInTurns(ctx, sc, contenders, round, report)
@@ -165,11 +130,15 @@ func (b bench) runRound(ctx context.Context, sc scenario, round int, report *rep
 	return nil
 }
 
-// measureRounds measures each contender in each round and returns the medians, one
-// for each contender.
-func measureRounds[T noisy](b bench, name string, contenders []contender, measure func(contender) (T, error)) ([]T, error) {
+// measureRounds measures cleat and etcd over mutual TLS count times, and returns the
+// medians of each. It returns none if -run excludes the name.
+func measureRounds[T noisy](b bench, name string, count int, measure func(contender) (T, error)) ([]T, error) {
+	if !b.workloadFilter.MatchString(name) {
+		return nil, nil
+	}
+	contenders := b.mtlsContenders()
 	rounds := make([][]T, len(contenders))
-	for round := range b.rounds {
+	for round := range count {
 		for i, c := range contenders {
 			got, err := measure(c)
 			if err != nil {
@@ -186,13 +155,7 @@ func measureRounds[T noisy](b bench, name string, contenders []contender, measur
 	return results, nil
 }
 
-// dataContenders leaves out the floor, which stores nothing.
-func (b bench) dataContenders() []contender {
-	return slices.DeleteFunc(slices.Clone(b.contenders), func(c contender) bool { return c.name == floorTLS })
-}
-
-// mtlsContenders are cleat and etcd over mutual TLS, all that the longest workloads
-// compare.
+// mtlsContenders are cleat and etcd over mutual TLS.
 func (b bench) mtlsContenders() []contender {
 	return slices.DeleteFunc(slices.Clone(b.contenders), func(c contender) bool {
 		return c.name != cleatTLS && c.name != etcdTLS
@@ -201,7 +164,7 @@ func (b bench) mtlsContenders() []contender {
 
 func (b bench) selected(all []workload) (some []workload) {
 	for _, w := range all {
-		if b.workloadFilter.MatchString(w.name) && (b.mode != "aims" || hasAim(w.name)) {
+		if b.workloadFilter.MatchString(w.name) {
 			some = append(some, w)
 		}
 	}
@@ -209,7 +172,7 @@ func (b bench) selected(all []workload) (some []workload) {
 }
 
 func (b bench) runScenario(ctx context.Context, sc scenario, c contender, round int, report *report) error {
-	all, err := startCluster(ctx, c, b.root, max(b.members, 1))
+	all, err := startCluster(ctx, c, b.root, sc.members)
 	if err != nil {
 		return err
 	}
@@ -257,65 +220,4 @@ func (b bench) record(s *session, w workload, got stats, round int, report *repo
 	report.add(w, s.member.name, got)
 	fmt.Fprintf(b.log, "round %d  %-43s %-10s %9.0f/s  p50 %7.2f ms  p99 %7.2f ms  CPU %8.1f µs/op  other CPU %2.0f %%\n",
 		round+1, w.name, s.member.name, got.Throughput, got.P50, got.P99, got.CPU, 100*got.OtherCPU)
-}
-
-// clusterScenarios spread clients over all members. A single client is connected to
-// the leader, or to a follower, which forwards writes and asks for read indexes.
-func clusterScenarios() []scenario {
-	empty := func(context.Context, *session) error { return nil }
-	small := func(ctx context.Context, s *session) error { return s.putKeys(ctx, 4, getKeys, keyAt) }
-	return []scenario{
-		{clusterConnections, true, empty, []workload{
-			{"put, 1 client at the leader", "puts", puts(1)},
-			{"put, 1 client at a follower", "puts", atFollower(puts(1))},
-			{"put + get, 1 client at a follower", "pairs", atFollower(readYourWrites)},
-		}},
-		{clusterConnections, true, after(puts(1000)), []workload{
-			{"put, 1,000 clients", "puts", sustained(puts(1000))},
-		}},
-		{clusterConnections, false, small, []workload{
-			{"get linearizable, 1 client at the leader", "gets", gets(1)},
-			{"get linearizable, 1 client at a follower", "gets", atFollower(gets(1))},
-			{"get linearizable, 1,000 clients", "gets", gets(1000)},
-			{"get serializable, 1,000 clients", "gets", gets(1000, serializable)},
-		}},
-		{3, false, empty, []workload{
-			{"idle, 1 second", "seconds", idle},
-		}},
-	}
-}
-
-// atFollower runs a workload with one connection, to a follower.
-func atFollower(run runFunc) runFunc {
-	return func(ctx context.Context, s *session) (measurement, error) {
-		follower := *s
-		follower.clients = s.clients[1:2]
-		return run(ctx, &follower)
-	}
-}
-
-// readYourWrites puts a key and gets it: the value must be the one just written.
-func readYourWrites(ctx context.Context, s *session) (measurement, error) {
-	return s.generate(ctx, 1, closedLoop(func(ctx context.Context, worker int) error {
-		k, v := randomKey(), value()
-		if _, err := s.clientOf(worker).Put(ctx, k, v); err != nil {
-			return err
-		}
-		r, err := s.clientOf(worker).Get(ctx, k)
-		if err == nil && (len(r.Kvs) != 1 || string(r.Kvs[0].Value) != v) {
-			return fmt.Errorf("a client did not read its own write: %d keys", len(r.Kvs))
-		}
-		return err
-	}))
-}
-
-// idle sends no requests. It counts seconds as operations, so that CPU time per
-// operation is that of a second.
-func idle(ctx context.Context, s *session) (measurement, error) {
-	from := time.Now().Add(s.warmup)
-	p, err := s.meterWindow(ctx, from, from.Add(s.window))
-	for range max(1, int(p.elapsed.Round(time.Second)/time.Second)) {
-		p.latencies = append(p.latencies, time.Second)
-	}
-	return p, err
 }

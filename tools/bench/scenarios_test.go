@@ -10,33 +10,33 @@ import (
 	"time"
 )
 
-func TestScenarios_WithFloorLeaveNoFilesBehind(t *testing.T) {
-	b := floorBench(t, "")
+func TestScenarios_LeaveNoFilesBehind(t *testing.T) {
+	b := fakeBench(t, "^(put|get|txn)")
 	r := newReport(t.Context(), b.settings)
-	if err := b.runScenarios(t.Context(), memberScenarios(0), r); err != nil {
+	if err := b.runScenarios(t.Context(), scenarios(), r); err != nil {
 		t.Fatal(err)
 	}
-	r.sort(memberScenarios(0))
-	if len(r.Results) != 13 {
-		t.Fatalf("%d results, want 13: %v", len(r.Results), r.workloads())
+	r.sort(scenarios())
+	if len(r.Results) != 4 {
+		t.Fatalf("%d results, want 4: %v", len(r.Results), r.workloads())
 	}
 	for _, each := range r.Results {
-		if len(each.Rounds) != 2 || each.Median.Memory == 0 {
+		if len(each.Rounds) != 2 || each.Median.Anonymous == 0 || each.Median.FileBacked == 0 {
 			t.Errorf("%s: rounds %v, median %+v", each.Workload, each.Rounds, each.Median)
 		}
 	}
-	left, err := filepath.Glob(filepath.Join(b.root, floorTLS+"-*"))
+	left, err := filepath.Glob(filepath.Join(b.root, cleatTLS+"-*"))
 	if err != nil || len(left) > 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
 }
 
 func TestScenario_CanceledStopsTheServer(t *testing.T) {
-	b := floorBench(t, "")
+	b := fakeBench(t, "")
 	b.window = time.Hour
 	ctx, cancel := context.WithCancel(t.Context())
 	var server *member
-	sc := scenario{connections: 1, prepare: func(_ context.Context, s *session) error {
+	sc := scenario{members: 1, connections: 1, prepare: func(_ context.Context, s *session) error {
 		server = s.member
 		cancel()
 		return nil

@@ -20,7 +20,7 @@ type session struct {
 	clients []*clientv3.Client
 }
 
-// newSession connects clients and returns when each has had an answer.
+// newSession connects clients and returns when each has had a response.
 func newSession(ctx context.Context, s settings, all cluster, connections int) (*session, error) {
 	st := &session{settings: s, cluster: all, member: all[0]}
 	for i := range connections {
@@ -213,3 +213,31 @@ func (s *session) putWithRetry(ctx context.Context, worker int, key, value strin
 	}
 	return s.member.retry(ctx, put)
 }
+
+// minPutTime is long enough for a meaningful 99th percentile.
+const minPutTime = 5 * time.Second
+
+// putWhile puts at a fixed rate while do runs, and for minPutTime at least.
+func (s *session) putWhile(ctx context.Context, do func(context.Context) error) (m measurement, err error) {
+	minEnd := time.Now().Add(minPutTime)
+	used, err := s.meterWhile(func() error {
+		done := make(chan struct{})
+		group, ctx := errgroup.WithContext(ctx)
+		group.Go(func() error {
+			defer close(done)
+			if err := do(ctx); err != nil {
+				return err
+			}
+			return waitUntil(ctx, minEnd)
+		})
+		group.Go(func() (err error) {
+			m, err = s.putAtFixedRate(ctx, done)
+			return err
+		})
+		return group.Wait()
+	})
+	m.usage = used
+	return m, err
+}
+
+func (m measurement) maxLatency() float64 { return milliseconds(slices.Max(m.latencies)) }

@@ -3,14 +3,12 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
 
 func TestSession_MeasuresAllMembersOfACluster(t *testing.T) {
-	b := floorBench(t, "")
+	b := fakeBench(t, "")
 	all, err := startCluster(t.Context(), b.contenders[0], b.root, 3)
 	if err != nil {
 		t.Fatal(err)
@@ -26,21 +24,13 @@ func TestSession_MeasuresAllMembersOfACluster(t *testing.T) {
 			t.Errorf("client %d is connected to %v, want %s", i, got, want.address)
 		}
 	}
-	m, err := atFollower(puts(1))(t.Context(), s)
-	if err != nil || len(m.latencies) == 0 {
-		t.Fatalf("%d puts, %v", len(m.latencies), err)
-	}
-	for _, each := range all {
-		if file, err := os.Stat(filepath.Join(each.dir, "floor")); err != nil || file.Size() == 0 {
-			t.Errorf("a follower's puts did not reach every member: %v, %v", file, err)
-		}
+	m, err := puts(1)(t.Context(), s)
+	if err != nil {
+		t.Fatal(err)
 	}
 	one, err := residentMemory(all[0].pid())
-	if err != nil || m.memory < 2*one {
-		t.Errorf("%d bytes resident in three processes, %d in one, %v", m.memory, one, err)
-	}
-	if m, err = idle(t.Context(), s); err != nil || len(m.latencies) != 1 {
-		t.Errorf("idle for %d seconds, %v", len(m.latencies), err)
+	if err != nil || m.memory.fileBacked < 2*one.fileBacked {
+		t.Errorf("%+v resident in three processes, %+v in one, %v", m.memory, one, err)
 	}
 }
 

@@ -22,7 +22,8 @@ type stats struct {
 	P50        float64 `json:"p50_ms"`
 	P99        float64 `json:"p99_ms"`
 	CPU        float64 `json:"server_cpu_us_per_op"`
-	Memory     float64 `json:"rss_bytes"`
+	Anonymous  float64 `json:"rss_anonymous_bytes"`
+	FileBacked float64 `json:"rss_file_backed_bytes"`
 	OtherCPU   float64 `json:"cpu_share_of_others"` // see usage
 	ClientCPU  float64 `json:"client_cpu_us_per_op"`
 }
@@ -35,7 +36,8 @@ func (p measurement) stats() stats {
 		P50:        milliseconds(percentile(p.latencies, 50)),
 		P99:        milliseconds(percentile(p.latencies, 99)),
 		CPU:        float64(p.cpu.Microseconds()) / max(n, 1),
-		Memory:     float64(p.memory),
+		Anonymous:  float64(p.memory.anonymous),
+		FileBacked: float64(p.memory.fileBacked),
 		OtherCPU:   p.otherCPU,
 		ClientCPU:  float64(p.clientCPU.Microseconds()) / max(n, 1),
 	}

@@ -21,7 +21,7 @@ const (
 	turnWarmup = 25 * time.Millisecond
 )
 
-var loneClient = regexp.MustCompile(`, 1 (client|connection)\b`)
+var loneClient = regexp.MustCompile(`, 1 client\b`)
 
 func (sc scenario) takesTurns() bool {
 	return !slices.ContainsFunc(sc.workloads, func(w workload) bool { return !loneClient.MatchString(w.name) })
@@ -31,7 +31,7 @@ func (sc scenario) takesTurns() bool {
 func (b bench) runInTurns(ctx context.Context, sc scenario, contenders []contender, round int, report *report) error {
 	var sessions []*session
 	for _, c := range contenders {
-		all, err := startCluster(ctx, c, b.root, max(b.members, 1))
+		all, err := startCluster(ctx, c, b.root, sc.members)
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}

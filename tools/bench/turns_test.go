@@ -10,8 +10,8 @@ import (
 
 func TestTurns_AreForLoneClients(t *testing.T) {
 	for name, want := range map[string]bool{
-		"get, 1 connection": true, "put, 1 client at a follower": true,
-		"put, 1,000 clients": false, "put, 100 connections": false, "idle, 1 second": false,
+		"put, 1 client at a follower": true,
+		"put, 1,000 clients":          false, "put, 100 connections": false, "idle, 1 second": false,
 	} {
 		if got := (scenario{workloads: []workload{{name: "put, 1 client"}, {name: name}}}).takesTurns(); got != want {
 			t.Errorf("%s takes turns: %t", name, got)

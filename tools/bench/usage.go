@@ -29,7 +29,7 @@ type usage struct {
 	elapsed  time.Duration
 	cpu      time.Duration
 	otherCPU float64 // share of the machine's CPU time, 0 to 1, that neither members nor this process used
-	memory   int64   // resident bytes at the end
+	memory   memory  // at the end
 
 	clientCPU time.Duration // of this process
 }
@@ -56,7 +56,7 @@ func (m meter) stop() (usage, error) {
 	if err != nil {
 		return usage{}, err
 	}
-	memory, err := sum(m.pids, residentMemory)
+	memory, err := residentMemory(m.pids...)
 	elapsed := now.start.Sub(m.start)
 	members, client := now.members-m.members, now.client-m.client
 	other := now.machine - m.machine - members - client
@@ -133,9 +133,19 @@ func parseStat(raw []byte) (time.Duration, error) {
 	return time.Duration(user+system) * tick, nil
 }
 
-// Resident memory of a process in bytes, now and at its highest.
-func residentMemory(pid int) (int64, error) { return procStatus(pid, "VmRSS:") }
-func peakMemory(pid int) (int64, error)     { return procStatus(pid, "VmHWM:") }
+// memory is resident memory in bytes. The kernel can evict file-backed pages, such as
+// those of the executable and of a mapped database, but not anonymous ones.
+type memory struct{ anonymous, fileBacked int64 }
+
+// residentMemory returns the sum over processes. Pages that they share count for each.
+func residentMemory(pids ...int) (memory, error) {
+	anonymous, err := sum(pids, func(pid int) (int64, error) { return procStatus(pid, "RssAnon:") })
+	if err != nil {
+		return memory{}, err
+	}
+	fileBacked, err := sum(pids, func(pid int) (int64, error) { return procStatus(pid, "RssFile:") })
+	return memory{anonymous, fileBacked}, err
+}
 
 func procStatus(pid int, line string) (int64, error) {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

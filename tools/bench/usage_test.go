@@ -85,15 +85,15 @@ func TestMeter_SeparatesOtherProcesses(t *testing.T) {
 }
 
 func TestUsage_ScalesToTheWindow(t *testing.T) {
-	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, clientCPU: 90 * time.Millisecond, memory: 7}.scaledTo(time.Second)
-	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.clientCPU.Round(time.Millisecond) != 100*time.Millisecond || got.memory != 7 {
+	got := usage{elapsed: 900 * time.Millisecond, cpu: 450 * time.Millisecond, clientCPU: 90 * time.Millisecond, memory: memory{7, 8}}.scaledTo(time.Second)
+	if got.elapsed != time.Second || got.cpu.Round(time.Millisecond) != 500*time.Millisecond || got.clientCPU.Round(time.Millisecond) != 100*time.Millisecond || got.memory != (memory{7, 8}) {
 		t.Errorf("%+v", got)
 	}
 }
 
 func TestUsage_OfThisProcess(t *testing.T) {
-	if memory, err := residentMemory(os.Getpid()); err != nil || memory < 1<<20 {
-		t.Errorf("memory %d, %v", memory, err)
+	if memory, err := residentMemory(os.Getpid()); err != nil || memory.anonymous == 0 || memory.fileBacked == 0 {
+		t.Errorf("memory %+v, %v", memory, err)
 	}
 	if _, err := cpuTime(os.Getpid()); err != nil {
 		t.Error(err)

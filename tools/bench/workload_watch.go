@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"slices"
 	"strconv"
 	"time"
 
@@ -79,8 +77,8 @@ func (w *watchers) wait(ctx context.Context, n int, delivered func(time.Time)) e
 }
 
 // fanOut has 100 watchers of one key. A client puts the key again when all have had
-// the event.
-func (s *session) fanOut(ctx context.Context, record func(r *recorder, put time.Time, deliveries []time.Time)) (measurement, error) {
+// the event. Latency counts from the put to each delivery.
+func fanOut(ctx context.Context, s *session) (measurement, error) {
 	const watchers = 100
 	w, err := s.openWatchers(ctx, watchers, func(int) string { return key(0) })
 	if err != nil {
@@ -88,107 +86,17 @@ func (s *session) fanOut(ctx context.Context, record func(r *recorder, put time.
 	}
 	m, err := s.generate(ctx, 1, func(ctx context.Context, _ int, r *recorder) error {
 		for !r.done() {
-			put, deliveries := time.Now(), make([]time.Time, 0, watchers)
+			put := time.Now()
 			if _, err := s.clients[0].Put(ctx, key(0), value()); err != nil {
 				return err
 			}
-			if err := w.wait(ctx, watchers, func(at time.Time) { deliveries = append(deliveries, at) }); err != nil {
-				return err
-			}
-			record(r, put, deliveries)
-		}
-		return nil
-	})
-	return m, errors.Join(err, w.close())
-}
-
-// fanOutEach measures from the put to each delivery.
-func fanOutEach(ctx context.Context, s *session) (measurement, error) {
-	return s.fanOut(ctx, func(r *recorder, put time.Time, deliveries []time.Time) {
-		for _, at := range deliveries {
-			r.add(put, at)
-		}
-	})
-}
-
-// fanOutLast measures from the put to the last delivery.
-func fanOutLast(ctx context.Context, s *session) (measurement, error) {
-	return s.fanOut(ctx, func(r *recorder, put time.Time, deliveries []time.Time) {
-		r.add(put, slices.MaxFunc(deliveries, time.Time.Compare))
-	})
-}
-
-// manyWatchers has 10,000 watchers of different keys. A client puts a random key and
-// waits for its event.
-func manyWatchers(ctx context.Context, s *session) (measurement, error) {
-	const watchers = 10_000
-	w, err := s.openWatchers(ctx, watchers, keyAt)
-	if err != nil {
-		return measurement{}, err
-	}
-	m, err := s.generate(ctx, 1, func(ctx context.Context, _ int, r *recorder) error {
-		for !r.done() {
-			put, k := time.Now(), keyAt(rand.IntN(watchers))
-			if _, err := s.clients[0].Put(ctx, k, value()); err != nil {
-				return err
-			}
-			if err := w.wait(ctx, 1, func(at time.Time) { r.add(put, at) }); err != nil {
+			if err := w.wait(ctx, watchers, func(at time.Time) { r.add(put, at) }); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
 	return m, errors.Join(err, w.close())
-}
-
-// 500 puts a second, each of a key with ten watchers, make 5,000 events a second:
-// far from saturation.
-const (
-	steadyKeys      = 10
-	steadyWatchers  = 100
-	steadyInterval  = 20 * time.Millisecond // of each client
-	steadyMinWindow = 8 * time.Second       // in a shorter one a single garbage collection decides the 99th percentile
-)
-
-// steadyEvents measures from when a put was due to each delivery. The value holds
-// the time.
-func steadyEvents(ctx context.Context, s *session) (m measurement, err error) {
-	if !s.quick {
-		longer := *s
-		longer.window = max(s.window, steadyMinWindow)
-		s = &longer
-	}
-	done := make(chan struct{})
-	group, within := errgroup.WithContext(ctx)
-	group.Go(func() error {
-		return s.atFixedRate(within, done, steadyInterval, func(ctx context.Context, client int, due time.Time) error {
-			_, err := s.clientOf(client).Put(ctx, keyAt(client%steadyKeys), timestamped(due, valueBytes))
-			return err
-		})
-	})
-	group.Go(func() (err error) {
-		defer close(done)
-		m, err = s.generate(within, steadyWatchers, func(ctx context.Context, watcher int, r *recorder) error {
-			events := s.clientOf(watcher).Watch(ctx, keyAt(watcher%steadyKeys))
-			for !r.done() {
-				answer, open := <-events
-				if err := answer.Err(); err != nil || !open {
-					return fmt.Errorf("a watch ended: %w", err)
-				}
-				now := time.Now()
-				for _, e := range answer.Events {
-					due, err := timestampOf(e.Kv.Value)
-					if err != nil {
-						return err
-					}
-					r.add(due, now)
-				}
-			}
-			return nil
-		})
-		return err
-	})
-	return m, group.Wait()
 }
 
 const timestampBytes = 16
