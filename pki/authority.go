@@ -18,13 +18,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 const (
-	clusterKeyFile = "cluster.key"
-	identityFile   = "member.pem"
-	caFile         = "ca.json"
+	identityFile = "member.pem"
+	caFile       = "ca.json"
 )
 
 // Config configures an Authority.
@@ -66,19 +66,18 @@ type Config struct {
 	Logger     *slog.Logger          // nil: none
 	Registerer prometheus.Registerer // nil: none
 
-	keyStore *keyStore // set by Open
+	keyStore *clusterkey.Store // set by Open
 }
 
 // Authority is this member's view of the cluster CA, and its own certificate. It is
 // safe for concurrent use.
 type Authority struct {
-	config   Config
-	log      *slog.Logger
-	metrics  metrics
-	keyStore *keyStore
+	config  Config
+	log     *slog.Logger
+	metrics metrics
 
 	// issuer is the current CA; never nil after Open. Written by Open and, under
-	// saveMu, by applyCA and reopenCA.
+	// saveMu, by applyCA and currentCA.Reopen.
 	issuer atomic.Pointer[issuer]
 
 	// identity is the certificate that handshakes use; never nil after Open. Written
@@ -96,13 +95,9 @@ type Authority struct {
 	renewalChanged signal // the time of the next renewal may have changed
 
 	audit       *audit.Log
+	keys        *clusterkey.Keeper
 	revocations revocations
 	crls        atomic.Pointer[crlSet] // revocation lists; nil: none yet. Written by FollowRevocations
-
-	// keySyncPending holds a token when Run must compare its cluster keys with the
-	// ledger.
-	keySyncPending chan struct{}
-	keyRotationMu  sync.Mutex // held while the key store may have a key that the ledger does not name yet
 }
 
 // Certificate is one of the certificates that this member uses.
@@ -135,12 +130,16 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	if c.keyStore, err = openKeyStore(c); err != nil {
+	if c.keyStore, err = clusterkey.OpenStore(c.Dir, c.Credential); err != nil {
 		return nil, err
 	}
-	a := &Authority{config: c, keyStore: c.keyStore, log: c.Logger, recordPending: make(signal, 1), confirmPending: make(signal, 1), renewalChanged: make(signal, 1), keySyncPending: make(chan struct{}, 1)}
+	a := &Authority{config: c, log: c.Logger, recordPending: make(signal, 1), confirmPending: make(signal, 1), renewalChanged: make(signal, 1)}
 	a.identityOptions.Store(&identityOptions{hosts, c.MemberTTL})
 	a.audit = audit.New(auditLedger{c.Ledger}, c.MemberID, c.Logger)
+	a.keys = clusterkey.NewKeeper(clusterkey.Config{
+		Store: c.keyStore, CA: currentCA{a}, Ledger: c.Ledger, Replica: c.Replica,
+		MemberID: c.MemberID, Members: c.Members, Fetch: c.FetchClusterKey, Audit: a.audit, Logger: c.Logger,
+	})
 	if err := a.loadRevocations(); err != nil {
 		return nil, err
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -128,7 +129,7 @@ func TestCA_IsCreatedByTheFirstStart(t *testing.T) {
 func TestOpen_MakesFilesReadableByTheOwnerOnly(t *testing.T) {
 	c := testConfig(t)
 	open(t, c)
-	want := map[string]os.FileMode{".": 0o700 | os.ModeDir, clusterKeyFile: 0o600, identityFile: 0o600, caFile: 0o600}
+	want := map[string]os.FileMode{".": 0o700 | os.ModeDir, clusterkey.File: 0o600, identityFile: 0o600, caFile: 0o600}
 	entries, err := os.ReadDir(c.Dir)
 	if err != nil {
 		t.Fatal(err)
@@ -190,7 +191,7 @@ func TestOpen_ContinuesAFirstStartThatWasInterrupted(t *testing.T) {
 }
 
 func TestOpen_ContinuesAFirstStartThatWasInterruptedDuringAWrite(t *testing.T) {
-	for _, name := range []string{clusterKeyFile, caFile, identityFile} {
+	for _, name := range []string{clusterkey.File, caFile, identityFile} {
 		t.Run(name+" cannot be written", func(t *testing.T) {
 			c := testConfig(t)
 			obstacle := filepath.Join(c.Dir, name+".tmp")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
@@ -42,7 +43,7 @@ func NewBackup() *Backup {
 // nor does what concerns the old members.
 func Restorable(bucket string) bool {
 	switch bucket {
-	case tokensBucket, keysBucket:
+	case tokensBucket, clusterkey.Bucket:
 		return false
 	}
 	return strings.HasPrefix(bucket, ledger.Prefix)
@@ -106,7 +107,7 @@ func (b *Backup) CheckClusterKey(keys []byte) error {
 	if err != nil {
 		return err
 	}
-	ring, err := decodeKeyring(keys, nil)
+	ring, err := clusterkey.Decode(keys, nil)
 	if err != nil {
 		return err
 	}
@@ -117,12 +118,12 @@ func (b *Backup) CheckClusterKey(keys []byte) error {
 // InstallClusterKey writes the contents of a cluster.key to the Dir of a member that
 // has none. It creates the directory.
 func InstallClusterKey(dir string, keys []byte) error {
-	ring, err := decodeKeyring(keys, nil)
+	ring, err := clusterkey.Decode(keys, nil)
 	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	return durable.WriteFile(filepath.Join(dir, clusterKeyFile), ring.encode(nil))
+	return durable.WriteFile(filepath.Join(dir, clusterkey.File), ring.Encode(nil))
 }

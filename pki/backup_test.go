@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -53,13 +54,13 @@ func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
 	if err := b.CheckClusterKey(text); err != nil {
 		t.Error(err)
 	}
-	if err := b.CheckClusterKey(keyring{testClusterKey(t, 8)}.encode(nil)); !errors.Is(err, ErrClusterKey) {
+	if err := b.CheckClusterKey(clusterkey.Ring{testClusterKey(t, 8)}.Encode(nil)); !errors.Is(err, ErrClusterKey) {
 		t.Errorf("opened with another key: %v", err)
 	}
 	if err := NewBackup().CheckClusterKey(text); !errors.Is(err, ErrNoCA) {
 		t.Errorf("without a CA: %v", err)
 	}
-	for bucket, want := range map[string]bool{ledger.CABucket: true, stepdb.RevokedBucket: true, tokensBucket: false, keysBucket: false, "other": false} {
+	for bucket, want := range map[string]bool{ledger.CABucket: true, stepdb.RevokedBucket: true, tokensBucket: false, clusterkey.Bucket: false, "other": false} {
 		if Restorable(bucket) != want {
 			t.Errorf("%s: %v", bucket, !want)
 		}
@@ -68,7 +69,7 @@ func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
 	if err := InstallClusterKey(dir, text); err != nil {
 		t.Fatal(err)
 	}
-	if placed, err := os.ReadFile(filepath.Join(dir, clusterKeyFile)); err != nil || !bytes.Equal(placed, text) {
+	if placed, err := os.ReadFile(filepath.Join(dir, clusterkey.File)); err != nil || !bytes.Equal(placed, text) {
 		t.Error(err)
 	}
 }

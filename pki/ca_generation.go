@@ -19,6 +19,7 @@ import (
 	casapi "github.com/smallstep/certificates/cas/apiv1"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
@@ -113,7 +114,7 @@ func (g generationRecord) nextNumber() int { return max(g.Number, 1) + 1 }
 // makeGeneration makes a root and an intermediate that expire together. The
 // intermediate can sign leaves only. The root has no path length: its successor
 // could not cross-sign it otherwise.
-func makeGeneration(ctx context.Context, cluster uint64, number int, key clusterKey) (generationRecord, error) {
+func makeGeneration(ctx context.Context, cluster uint64, number int, key clusterkey.Key) (generationRecord, error) {
 	creator, err := cas.NewCreator(ctx, casapi.Options{Type: casapi.SoftCAS})
 	if err != nil {
 		return generationRecord{}, err
@@ -135,15 +136,15 @@ func makeGeneration(ctx context.Context, cluster uint64, number int, key cluster
 	if number > 1 {
 		g.Number = number
 	}
-	if g.RootKey, err = key.seal(roleRoot, root.PrivateKey); err != nil {
+	if g.RootKey, err = key.Seal(clusterkey.RoleRoot, root.PrivateKey); err != nil {
 		return generationRecord{}, err
 	}
-	g.IntermediateKey, err = key.seal(roleIntermediate, intermediate.PrivateKey)
+	g.IntermediateKey, err = key.Seal(clusterkey.RoleIntermediate, intermediate.PrivateKey)
 	return g, err
 }
 
 // makeIntermediate makes another intermediate under the same root.
-func makeIntermediate(ctx context.Context, cluster uint64, old generationRecord, key clusterKey) (generationRecord, error) {
+func makeIntermediate(ctx context.Context, cluster uint64, old generationRecord, key clusterkey.Key) (generationRecord, error) {
 	if old.RootKey == nil {
 		return generationRecord{}, fmt.Errorf("%w: the cluster does not have the root's key, since an external CA signed the intermediate: have another one signed (cleatctl ca import --csr)", ErrRotation)
 	}
@@ -171,23 +172,23 @@ func makeIntermediate(ctx context.Context, cluster uint64, old generationRecord,
 		return generationRecord{}, fmt.Errorf("intermediate: %w", err)
 	}
 	g := generationRecord{Number: old.nextNumber(), Root: old.Root, RootKey: old.RootKey, Intermediate: made.Certificate.Raw}
-	g.IntermediateKey, err = key.seal(roleIntermediate, made.PrivateKey)
+	g.IntermediateKey, err = key.Seal(clusterkey.RoleIntermediate, made.PrivateKey)
 	return g, err
 }
 
-func (g generationRecord) unsealRoot(key clusterKey) (*x509.Certificate, crypto.Signer, error) {
+func (g generationRecord) unsealRoot(key clusterkey.Key) (*x509.Certificate, crypto.Signer, error) {
 	root, err := x509.ParseCertificate(g.Root)
 	if err != nil {
 		return nil, nil, fmt.Errorf("root certificate in the ledger: %w", err)
 	}
-	signer, err := key.unseal(roleRoot, g.RootKey)
+	signer, err := key.Unseal(clusterkey.RoleRoot, g.RootKey)
 	return root, signer, err
 }
 
 // crossSignRoots makes the two roots of a rotation sign each other. If the cluster
 // does not have the old root's key, clients that trust only the old root must get
 // the new one first: the rotation then pauses until an administrator continues it.
-func (r *caRecord) crossSignRoots(key clusterKey) (err error) {
+func (r *caRecord) crossSignRoots(key clusterkey.Key) (err error) {
 	other := &r.Rotation.Other
 	if bytes.Equal(r.Root, other.Root) {
 		return nil
@@ -207,7 +208,7 @@ func (r *caRecord) crossSignRoots(key clusterKey) (err error) {
 // crossSign returns the root of signed, signed by the root of by; nil if the
 // cluster does not have that root's key. The certificate has no path length and
 // expires with the earlier of the two.
-func crossSign(signed, by generationRecord, key clusterKey) ([]byte, error) {
+func crossSign(signed, by generationRecord, key clusterkey.Key) ([]byte, error) {
 	if by.RootKey == nil {
 		return nil, nil
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -46,7 +47,7 @@ type importRequest struct {
 // an intermediate. The key stays in the ledger, sealed. Further requests are for the
 // same key until the certificate is imported.
 func (a *Authority) Request(ctx context.Context) ([]byte, error) {
-	key, err := a.clusterKey()
+	key, err := a.keys.Key()
 	if err != nil {
 		return nil, err
 	}
@@ -64,12 +65,12 @@ func (a *Authority) Request(ctx context.Context) ([]byte, error) {
 
 var errNoImportRequest = fmt.Errorf("%w: no certificate request is pending: give the private key as well, or begin with cleatctl ca import --csr", ErrImport)
 
-func (a *Authority) newImportRequest(ctx context.Context, key clusterKey) (crypto.Signer, error) {
+func (a *Authority) newImportRequest(ctx context.Context, key clusterkey.Key) (crypto.Signer, error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	sealed, err := key.seal(roleIntermediate, private)
+	sealed, err := key.Seal(clusterkey.RoleIntermediate, private)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +92,7 @@ func (a *Authority) newImportRequest(ctx context.Context, key clusterKey) (crypt
 
 // importSigner returns the key that waits for its certificate, and its record in the
 // ledger. The error is errNoImportRequest if there is none.
-func (a *Authority) importSigner(ctx context.Context, key clusterKey) (crypto.Signer, []byte, error) {
+func (a *Authority) importSigner(ctx context.Context, key clusterkey.Key) (crypto.Signer, []byte, error) {
 	raw, err := a.config.Ledger.Get(ctx, ledger.CABucket, []byte(importRequestKey))
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the pending certificate request: %w", err)
@@ -103,7 +104,7 @@ func (a *Authority) importSigner(ctx context.Context, key clusterKey) (crypto.Si
 	if err != nil {
 		return nil, nil, err
 	}
-	signer, err := key.unseal(roleIntermediate, r.Key)
+	signer, err := key.Unseal(clusterkey.RoleIntermediate, r.Key)
 	return signer, raw, err
 }
 
@@ -125,7 +126,7 @@ func decodeImportRequest(raw []byte) (importRequest, error) {
 // The error is ErrImport, with the reason, if the certificate cannot be used, and
 // ErrRotationInProgress during another rotation.
 func (a *Authority) Import(ctx context.Context, certs, private []byte, until RotationStep) error {
-	key, err := a.clusterKey()
+	key, err := a.keys.Key()
 	if err != nil {
 		return err
 	}
@@ -153,7 +154,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 	if err != nil {
 		return err
 	}
-	return a.beginRotation(ctx, RotateImport, until, func(old caRecord, key clusterKey) (generationRecord, error) {
+	return a.beginRotation(ctx, RotateImport, until, func(old caRecord, key clusterkey.Key) (generationRecord, error) {
 		record := generationRecord{Number: old.nextNumber(), Root: g.root.Raw, Intermediate: g.intermediate.Raw}
 		for _, c := range g.chain[1:] {
 			record.Between = append(record.Between, c.Raw)
@@ -162,7 +163,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 		if bytes.Equal(record.Root, old.Root) {
 			record.RootKey = old.RootKey
 		}
-		record.IntermediateKey, err = key.seal(roleIntermediate, signer)
+		record.IntermediateKey, err = key.Seal(clusterkey.RoleIntermediate, signer)
 		return record, err
 	}, used...)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
@@ -24,11 +25,6 @@ const (
 	// caFormatRotating marks a record that contains a rotation or an imported
 	// intermediate, which older versions would misread.
 	caFormatRotating = 2
-
-	// The roles of sealed keys. They are part of the sealed data and must not
-	// change.
-	roleRoot         = "root"
-	roleIntermediate = "intermediate"
 )
 
 // caRecord is the CA in the ledger, in JSON. It is one item, so that
@@ -94,9 +90,11 @@ func openRecord(c Config, raw []byte) (*issuer, error) {
 // open opens the CA with this member's cluster keys. Without the right key it
 // returns a locked issuer, which can verify certificates but not sign them.
 func (r caRecord) open(c Config) (*issuer, error) {
-	h := c.keyStore.state.Load()
-	i, err := r.openWith(c.Ledger, h.ring)
-	why := lockCause(h, err)
+	ring, why := c.keyStore.Keys()
+	i, err := r.openWith(c.Ledger, ring)
+	if why == nil && (errors.Is(err, ErrClusterKey) || errors.Is(err, ErrSealed)) {
+		why = err
+	}
 	if why == nil {
 		return i, err
 	}
@@ -148,12 +146,12 @@ func loadOrCreateCA(ctx context.Context, c Config) ([]byte, error) {
 }
 
 // openWith opens the CA with the cluster key that sealed it.
-func (r caRecord) openWith(l Ledger, ring keyring) (*issuer, error) {
-	key, err := ring.keyFor(roleIntermediate+" key", r.IntermediateKey)
+func (r caRecord) openWith(l Ledger, ring clusterkey.Ring) (*issuer, error) {
+	key, err := ring.KeyFor(clusterkey.RoleIntermediate+" key", r.IntermediateKey)
 	if err != nil {
 		return nil, err
 	}
-	signer, err := key.unseal(roleIntermediate, r.IntermediateKey)
+	signer, err := key.Unseal(clusterkey.RoleIntermediate, r.IntermediateKey)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +160,7 @@ func (r caRecord) openWith(l Ledger, ring keyring) (*issuer, error) {
 		return i, err
 	}
 	i.other = &issuer{generation: i.generations[1]}
-	if i.other.signer, err = key.unseal(roleIntermediate, r.Rotation.Other.IntermediateKey); err != nil {
+	if i.other.signer, err = key.Unseal(clusterkey.RoleIntermediate, r.Rotation.Other.IntermediateKey); err != nil {
 		return nil, err
 	}
 	if !keyMatches(i.other.intermediate, i.other.signer) {
@@ -184,7 +182,7 @@ func withKeyAdvice(err error) error {
 // that it sealed is committed. The keys of an attempt that lost are discarded:
 // nothing was signed with them.
 func createCA(ctx context.Context, c Config) ([]byte, error) {
-	key, err := c.keyStore.loadOrCreate()
+	key, err := c.keyStore.LoadOrCreate()
 	if err != nil {
 		return nil, withKeyAdvice(err)
 	}
@@ -210,7 +208,7 @@ func createCA(ctx context.Context, c Config) ([]byte, error) {
 	return raw, nil
 }
 
-func newCARecord(ctx context.Context, cluster uint64, key clusterKey) ([]byte, error) {
+func newCARecord(ctx context.Context, cluster uint64, key clusterkey.Key) ([]byte, error) {
 	g, err := makeGeneration(ctx, cluster, 1, key)
 	if err != nil {
 		return nil, err

@@ -12,13 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
 func TestCA_IsCommittedAfterTheClusterKeyIsOnDisk(t *testing.T) {
 	c := testConfig(t)
-	if err := os.MkdirAll(filepath.Join(c.Dir, clusterKeyFile+".tmp"), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(c.Dir, clusterkey.File+".tmp"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(t.Context(), c); err == nil {
@@ -33,7 +34,7 @@ func TestCA_IsTheSameAfterTwoMembersCreateItAtOnce(t *testing.T) {
 	c := testConfig(t)
 	winner := open(t, c)
 	// The slower member has seen an empty ledger, and has the same cluster key.
-	c.keyStore = winner.keyStore
+	c.keyStore = winner.config.keyStore
 	raw, err := createCA(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
@@ -69,14 +70,14 @@ func FuzzCARecord(f *testing.F) {
 		if i, err := record.open(a.config); err == nil && i.locked == nil && i.signer == nil {
 			t.Fatal("opened without a signer")
 		}
-		if sealed, err := reseal(raw, true, a.keyStore.ring(), testClusterKey(t, 1)); err == nil && sealed != nil {
+		if sealed, err := clusterkey.Reseal(raw, currentCA{a}.Decode, a.config.keyStore.Ring(), testClusterKey(t, 1)); err == nil && sealed != nil {
 			if _, err := decodeCA(sealed); err != nil {
 				t.Fatalf("unreadable after resealing: %v", err)
 			}
 		}
 		b := NewBackup()
 		b.Scan(ledger.CABucket, []byte(ledger.CAKey), raw, time.Now())
-		_ = b.CheckClusterKey(a.keyStore.ring().encode(nil))
+		_ = b.CheckClusterKey(a.config.keyStore.Ring().Encode(nil))
 	})
 }
 
@@ -84,11 +85,7 @@ func FuzzDecodeCA(f *testing.F) {
 	f.Add([]byte(`{"format":1}`))
 	f.Add([]byte(`{"format":2,"version":7,"root":"AA==","rotation":{"step":"issuing","other":{"root":"AA=="}}}`))
 	f.Add([]byte(`{"format":2,"between":["AA=="],"cross":"AA=="}`))
-	secret := bytes.Repeat([]byte{7}, clusterKeySize)
-	key, err := newClusterKey(secret)
-	if err != nil {
-		f.Fatal(err)
-	}
+	key := testClusterKey(f, 7)
 	if raw, err := newCARecord(f.Context(), 1, key); err == nil {
 		f.Add(raw)
 	}
@@ -100,7 +97,7 @@ func FuzzDecodeCA(f *testing.F) {
 		if record.Rotation != nil {
 			_ = record.Rotation.Other // must be readable
 		}
-		i, err := record.openWith(ledger.Discard{}, keyring{key})
+		i, err := record.openWith(ledger.Discard{}, clusterkey.Ring{key})
 		if err != nil {
 			return
 		}

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
@@ -21,7 +22,7 @@ import (
 // otherCA returns the record, with that version, of another CA for the same cluster.
 func otherCA(t *testing.T, c Config, version uint64) []byte {
 	t.Helper()
-	key, err := readClusterKey(filepath.Join(c.Dir, clusterKeyFile))
+	key, err := readClusterKey(filepath.Join(c.Dir, clusterkey.File))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +94,7 @@ func TestCAUpdate_IsRetriedAfterAFailure(t *testing.T) {
 		a := open(t, c)
 		run(t, a)
 		strange := testClusterKey(t, 9)
-		raw, err := reseal(otherCA(t, c, 0), true, a.keyStore.ring(), strange)
+		raw, err := clusterkey.Reseal(otherCA(t, c, 0), currentCA{a}.Decode, a.config.keyStore.Ring(), strange)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -102,7 +103,7 @@ func TestCAUpdate_IsRetriedAfterAFailure(t *testing.T) {
 		if string(a.ca().record.raw) == string(raw) || issues(t, a) != nil {
 			t.Fatal("the member uses a CA that it cannot open")
 		}
-		if err := a.keyStore.add(strange); err != nil {
+		if err := a.config.keyStore.Add(strange); err != nil {
 			t.Fatal(err)
 		}
 		pass(maxRetry)
@@ -115,7 +116,7 @@ func TestCAUpdate_IsRetriedAfterAFailure(t *testing.T) {
 func TestCAUpdate_ReplacesAnOutdatedCopyOfTheCA(t *testing.T) {
 	c := testConfig(t)
 	open(t, c)
-	key, err := readClusterKey(filepath.Join(c.Dir, clusterKeyFile))
+	key, err := readClusterKey(filepath.Join(c.Dir, clusterkey.File))
 	if err != nil {
 		t.Fatal(err)
 	}

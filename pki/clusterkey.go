@@ -3,137 +3,126 @@
 package pki
 
 import (
-	"bytes"
-	"crypto"
-	"crypto/aes"
-	"crypto/cipher"
-	"crypto/hkdf"
-	"crypto/rand"
-	"crypto/sha256"
+	"context"
 	"crypto/x509"
-	"encoding/hex"
 	"fmt"
-	"slices"
+	"time"
+
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 )
 
-// The format of a sealed key:
-//
-//	1 byte    version, 1
-//	8 bytes   id of the cluster key that sealed it
-//	12 bytes  nonce, random
-//	the rest  AES-256-GCM of the PKCS #8 form, with its tag
-//
-// The additional data are the first nine bytes and the key's role, so that one
-// sealed key cannot replace another.
-const (
-	sealVersion    = 1
-	clusterIDSize  = 8
-	sealHeaderSize = 1 + clusterIDSize
-	clusterKeySize = 32
-	clusterKeyType = "CLEAT CLUSTER KEY" // PEM block in Dir/cluster.key
+// A member that cannot open the CA's private keys is locked: it serves data and
+// verifies certificates, but issues none. Either an administrator locked it, or its
+// cluster key is missing, damaged or another one. Unlock resolves both without a
+// restart.
+
+type (
+	// ClusterKeyStatus is the state of the cluster key as this member knows it.
+	ClusterKeyStatus = clusterkey.ClusterKeyStatus
+	// ClusterKeyRequest is a member's request to another one for a cluster key.
+	ClusterKeyRequest = clusterkey.ClusterKeyRequest
+	// ClusterKeyRotation is the progress of a cluster key rotation.
+	ClusterKeyRotation = clusterkey.ClusterKeyRotation
 )
 
-// clusterKey encrypts the CA's private keys. Every member that can issue
-// certificates has it. It is never replicated, and never part of a backup.
-type clusterKey struct {
-	id     [clusterIDSize]byte
-	secret []byte // the id and the cipher are derived from it
-	aead   cipher.AEAD
+// Locked returns why this member cannot issue certificates: ErrLocked, ErrClusterKey
+// or ErrSealed. Nil means that it can.
+func (a *Authority) Locked() error { return a.ca().locked }
+
+// Lock makes this member stop issuing certificates until Unlock is called, also
+// after a restart. With remove it also deletes the cluster key from Dir; the error
+// is ErrLastClusterKey unless the key was exported or another member has it.
+// Signatures that have begun are completed.
+func (a *Authority) Lock(ctx context.Context, remove bool) error {
+	return a.keys.Lock(ctx, remove)
 }
 
-// newClusterKey derives the id and the cipher from the secret. The id distinguishes
-// a wrong key from damaged data and reveals nothing of either.
-func newClusterKey(secret []byte) (clusterKey, error) {
-	var k clusterKey
-	if len(secret) != clusterKeySize {
-		return k, fmt.Errorf("%w: it has %d bytes, not %d", ErrClusterKey, len(secret), clusterKeySize)
-	}
-	id, err := hkdf.Key(sha256.New, secret, nil, "cleat cluster key id", clusterIDSize)
-	if err != nil {
-		return k, err
-	}
-	sealing, err := hkdf.Key(sha256.New, secret, nil, "cleat seals CA keys", 32)
-	if err != nil {
-		return k, err
-	}
-	block, err := aes.NewCipher(sealing)
-	if err != nil {
-		return k, err
-	}
-	k.aead, err = cipher.NewGCMWithRandomNonce(block)
-	copy(k.id[:], id)
-	k.secret = slices.Clone(secret)
-	return k, err
+// RemovePlainKey deletes the cluster key from Dir. The error is ErrLastClusterKey
+// unless systemd provides the key as a credential.
+func (a *Authority) RemovePlainKey(ctx context.Context) error {
+	return a.keys.RemovePlain(ctx)
 }
 
-func generateClusterKey() (clusterKey, error) {
-	secret := make([]byte, clusterKeySize)
-	defer clear(secret)
-	_, _ = rand.Read(secret) // never fails: crypto/rand ends the program instead
-	return newClusterKey(secret)
+// Unlock opens the CA with the keys in the contents of a cluster.key, which it saves
+// in Dir; without contents, with the keys that are there. The error is ErrClusterKey
+// or ErrSealed if they do not open the CA; then nothing has changed.
+func (a *Authority) Unlock(ctx context.Context, keys []byte) error {
+	return a.keys.Unlock(ctx, keys)
 }
 
-// seal encrypts a private key.
-func (k clusterKey) seal(role string, private crypto.PrivateKey) ([]byte, error) {
-	der, err := x509.MarshalPKCS8PrivateKey(private)
-	if err != nil {
-		return nil, fmt.Errorf("seal the %s key: %w", role, err)
-	}
-	defer clear(der)
-	return k.sealBytes(role, der), nil
+// ExportClusterKey returns the contents of a cluster.key with the key in use, and
+// the key's id. The error is ErrLocked if this member has no key. The caller calls
+// ConfirmExport when the key is stored safely.
+func (a *Authority) ExportClusterKey(ctx context.Context) (text []byte, id string, err error) {
+	return a.keys.Export(ctx)
 }
 
-// sealBytes encrypts a secret.
-func (k clusterKey) sealBytes(role string, secret []byte) []byte {
-	header := append([]byte{sealVersion}, k.id[:]...)
-	return k.aead.Seal(header, nil, secret, additionalData(header, role))
+// ConfirmExport records that the key was exported.
+func (a *Authority) ConfirmExport(ctx context.Context, id string) error {
+	return a.keys.ConfirmExport(ctx, id)
 }
 
-// unseal decrypts a private key that was sealed for the role. The error is
-// ErrClusterKey if another cluster key sealed it, and ErrSealed if it is damaged or
-// has another role.
-func (k clusterKey) unseal(role string, sealed []byte) (crypto.Signer, error) {
-	der, err := k.unsealBytes(role, sealed)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(der)
-	private, err := x509.ParsePKCS8PrivateKey(der)
-	if err != nil {
-		return nil, fmt.Errorf("%w: the %s key: %w", ErrSealed, role, err)
-	}
-	signer, ok := private.(crypto.Signer)
-	if !ok {
-		return nil, fmt.Errorf("%w: the %s key cannot sign", ErrSealed, role)
-	}
-	return signer, nil
+// ClusterKeyStatus returns the state of the cluster key from this member's replica.
+func (a *Authority) ClusterKeyStatus() ClusterKeyStatus {
+	return a.keys.Status()
 }
 
-// unsealBytes decrypts what sealBytes encrypted. Its errors are those of unseal.
-func (k clusterKey) unsealBytes(role string, sealed []byte) ([]byte, error) {
-	if len(sealed) < sealHeaderSize || sealed[0] != sealVersion {
-		return nil, fmt.Errorf("%w: the %s key has an unknown format (%d bytes)", ErrSealed, role, len(sealed))
-	}
-	header := sealed[:sealHeaderSize]
-	if !bytes.Equal(header[1:], k.id[:]) {
-		return nil, fmt.Errorf("%w: the %s key was sealed with another cluster key", ErrClusterKey, role)
-	}
-	secret, err := k.aead.Open(nil, nil, sealed[sealHeaderSize:], additionalData(header, role))
-	if err != nil {
-		return nil, fmt.Errorf("%w: the %s key", ErrSealed, role)
-	}
-	return secret, nil
+// ShareClusterKey returns a key that is in use, or about to be, sealed with one that
+// the requesting member has. A stolen member certificate without a cluster key
+// therefore gets no key. The caller has checked that the member belongs to the
+// cluster. The error is ErrLocked, ErrClusterKey or the ledger's.
+func (a *Authority) ShareClusterKey(ctx context.Context, member uint64, r ClusterKeyRequest) ([]byte, error) {
+	return a.keys.Share(ctx, member, r)
 }
 
-func additionalData(header []byte, role string) []byte {
-	return slices.Concat(header, []byte(role))
+// RotateClusterKey replaces the cluster key. It creates a key, waits until the other
+// members have fetched it, and seals the CA with it. Run of each member deletes the
+// old key when all have the new one.
+//
+// After the timeout a majority of the members is enough; the others fetch the key
+// when they return. An interrupted rotation is continued by the next call, at any
+// member that has the new key.
+//
+// The error is ErrClusterKeyRotation if the last rotation is not complete or too few
+// members have the key, and ErrLocked if this member is locked.
+func (a *Authority) RotateClusterKey(ctx context.Context, timeout time.Duration) (ClusterKeyRotation, error) {
+	return a.keys.Rotate(ctx, timeout)
 }
 
-// ID identifies the key without revealing anything of it.
-func (k clusterKey) ID() string { return hex.EncodeToString(k.id[:]) }
+func (a *Authority) logCAState() {
+	a.updateLockedMetric()
+	if why := a.Locked(); why != nil {
+		a.log.Warn("CA locked: this member serves data, but issues no certificates until it has the cluster key (cleatctl ca unlock)", "cause", why)
+	}
+	if path, plain := a.config.keyStore.PlainFile(); plain {
+		a.log.Warn("systemd provides the cluster key, but the disk has it as well: run cleatctl ca key seal", "file", path)
+	}
+}
 
-// String returns the id, so that no log prints the key.
-func (k clusterKey) String() string { return "cluster key " + k.ID() }
+func (a *Authority) updateLockedMetric() {
+	locked := 0.0
+	if a.Locked() != nil {
+		locked = 1
+	}
+	a.metrics.locked.Set(locked)
+}
 
-// GoString is String.
-func (k clusterKey) GoString() string { return k.String() }
+// keepIdentityWhileLocked makes a locked member use the certificate that it has, if
+// other members accept it.
+func (a *Authority) keepIdentityWhileLocked(id *identity, locked error, reason string) error {
+	if id != nil {
+		leaf := id.certificate.Leaf
+		err := a.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+		if err == nil {
+			err = a.checkMember(leaf)
+		}
+		if err == nil {
+			a.log.Warn("certificate not replaced: the CA is locked", "because", reason)
+			due := *id
+			due.renewAt = time.Now()
+			a.useIdentity(&due)
+			return nil
+		}
+	}
+	return fmt.Errorf("this member has no valid certificate and cannot issue one: %s: %w", reason, withKeyAdvice(locked))
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
@@ -24,13 +25,13 @@ func issues(t *testing.T, a *Authority) error {
 	return err
 }
 
-func keyFile(c Config) string { return filepath.Join(c.Dir, clusterKeyFile) }
+func keyFile(c Config) string { return filepath.Join(c.Dir, clusterkey.File) }
 
 func TestCALock_MemberServesButIssuesNothing(t *testing.T) {
 	for name, damage := range map[string]func(path string) error{
 		"the cluster key is gone": os.Remove,
 		"the cluster key is another's": func(path string) error {
-			return os.WriteFile(path, keyring{testClusterKey(t, 9)}.encode(nil), 0o600)
+			return os.WriteFile(path, clusterkey.Ring{testClusterKey(t, 9)}.Encode(nil), 0o600)
 		},
 		"the cluster key is damaged": func(path string) error { return os.WriteFile(path, []byte("no key"), 0o600) },
 	} {
@@ -67,7 +68,7 @@ func TestCALock_MemberServesButIssuesNothing(t *testing.T) {
 			if n := gauge(t, registry, "cleat_pki_locked"); n != 1 {
 				t.Errorf("the metric says %v", n)
 			}
-			if err := a.Unlock(t.Context(), keyring{testClusterKey(t, 3)}.encode(nil)); !errors.Is(err, ErrClusterKey) {
+			if err := a.Unlock(t.Context(), clusterkey.Ring{testClusterKey(t, 3)}.Encode(nil)); !errors.Is(err, ErrClusterKey) {
 				t.Errorf("unlocked with a wrong key: %v", err)
 			}
 			if after, _ := os.ReadFile(keyFile(c)); !bytes.Equal(before, after) {
@@ -114,7 +115,7 @@ func TestCALock_LastsOverRestartsUntilUnlock(t *testing.T) {
 	if err := issues(t, a); !errors.Is(err, ErrLocked) {
 		t.Errorf("issued: %v", err)
 	}
-	if ring := a.keyStore.ring(); ring != nil {
+	if ring := a.config.keyStore.Ring(); ring != nil {
 		t.Errorf("the member has the keys %v", ring)
 	}
 	again := open(t, c)

@@ -5,6 +5,7 @@ package pki
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
@@ -121,10 +123,10 @@ func (f *keyCluster) fetch(ctx context.Context, by uint64, r ClusterKeyRequest) 
 // issue certificates.
 func (f *keyCluster) wantKey(a *Authority, key string) {
 	f.t.Helper()
-	if ids := a.keyStore.ring().ids(); !slices.Equal(ids, []string{key}) {
+	if ids := a.config.keyStore.Ring().IDs(); !slices.Equal(ids, []string{key}) {
 		f.t.Errorf("member %d has the keys %v, want only %s", a.config.MemberID, ids, key)
 	}
-	if sealed := a.ca().record.clusterKeyID(); sealed != key {
+	if sealed := a.ClusterKeyStatus().Key; sealed != key {
 		f.t.Errorf("member %d has a CA sealed with %s, want %s", a.config.MemberID, sealed, key)
 	}
 	if err := issues(f.t, a); err != nil {
@@ -194,7 +196,10 @@ func TestClusterKeyRotation_DoesNotWaitForARemovedMember(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.forget(3)
-		f.members[1].wakeKeySync()
+		// The members compare their keys again when the bucket changes.
+		if _, err := f.ledger.Commit(t.Context(), []Op{{Bucket: clusterkey.Bucket, Key: []byte("none")}}); err != nil {
+			t.Fatal(err)
+		}
 		pass(time.Minute)
 		f.wantKey(f.members[1].Authority, r.New)
 		f.wantKey(f.members[2].Authority, r.New)
@@ -292,7 +297,7 @@ func rotateInterrupted(t *testing.T, n int, after bool) (calls int) {
 func TestClusterKeyRotation_ResealsEveryKey(t *testing.T) {
 	c := testConfig(t)
 	a := open(t, c)
-	old := a.keyStore.ring()[0]
+	old := a.config.keyStore.Ring()[0]
 	if _, err := a.RotateClusterKey(t.Context(), time.Second); err != nil {
 		t.Fatal(err)
 	}
@@ -306,7 +311,7 @@ func TestClusterKeyRotation_ResealsEveryKey(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if bytes.Contains(raw, []byte(fmt.Sprintf("01%x", old.id))) {
+		if bytes.Contains(raw, []byte("01"+old.ID())) {
 			t.Errorf("%q contains data that the old key opens", at)
 		}
 		if bytes.Contains(raw, []byte("01"+a.ClusterKeyStatus().Key)) {
@@ -330,8 +335,7 @@ func deepDecode(v any) any {
 			v[i] = deepDecode(each)
 		}
 	case string:
-		var raw []byte
-		if json.Unmarshal(mustMarshal(v), &raw) == nil {
+		if raw, err := base64.StdEncoding.DecodeString(v); err == nil {
 			return hex.EncodeToString(raw)
 		}
 	}

@@ -9,13 +9,15 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 )
 
 func TestClusterKeyStore_DoesNotWriteACredentialToTheDisk(t *testing.T) {
 	c := testConfig(t)
 	c.Credential = filepath.Join(t.TempDir(), "cluster.key")
 	secret := testClusterKey(t, 5)
-	if err := os.WriteFile(c.Credential, keyring{secret}.encode(nil), 0o600); err != nil {
+	if err := os.WriteFile(c.Credential, clusterkey.Ring{secret}.Encode(nil), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	a := open(t, c)
@@ -31,9 +33,9 @@ func TestClusterKeyStore_DoesNotWriteACredentialToTheDisk(t *testing.T) {
 	if r, err := a.RotateClusterKey(t.Context(), time.Second); err != nil || r.Old != secret.ID() {
 		t.Fatal(r, err)
 	}
-	next, _ := a.keyStore.ring().byID(a.ClusterKeyStatus().Key)
-	if text, err := os.ReadFile(keyFile(c)); err != nil || bytes.Contains(text, []byte(clusterKeyType)) ||
-		!bytes.Contains(text, []byte(sealedKeyType)) || bytes.Contains(text, next.secret) {
+	next, _ := a.config.keyStore.Ring().ByID(a.ClusterKeyStatus().Key)
+	if text, err := os.ReadFile(keyFile(c)); err != nil || bytes.Contains(text, []byte("CLEAT CLUSTER KEY")) ||
+		!bytes.Contains(text, []byte("CLEAT SEALED CLUSTER KEY")) || bytes.Contains(text, clusterSecret(t, clusterkey.Ring{next}.Encode(nil))) {
 		t.Errorf("the next key is on the disk as %q (%v)", text, err)
 	}
 	again := open(t, c)
@@ -55,7 +57,7 @@ func TestClusterKeyStore_DoesNotWriteACredentialToTheDisk(t *testing.T) {
 	if err := j.Accept(admit(t, a, j, 2)); err != nil {
 		t.Fatal(err)
 	}
-	if text, err := os.ReadFile(filepath.Join(j.dir, clusterKeyFile)); err != nil || bytes.Contains(text, []byte(clusterKeyType)) {
+	if text, err := os.ReadFile(filepath.Join(j.dir, clusterkey.File)); err != nil || bytes.Contains(text, []byte("CLEAT CLUSTER KEY")) {
 		t.Errorf("a machine that joins keeps its credential on the disk: %q (%v)", text, err)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 )
 
 func TestClusterKeySync_SendsAKeyOnlySealedWithACommonKey(t *testing.T) {
@@ -20,9 +22,9 @@ func TestClusterKeySync_SendsAKeyOnlySealedWithACommonKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		next := a.ClusterKeyStatus().Next
-		secret, _ := a.keyStore.ring().byID(next)
+		secret, _ := a.config.keyStore.Ring().ByID(next)
 		sealed, err := a.ShareClusterKey(t.Context(), 2, ClusterKeyRequest{Want: next, Have: []string{"ffffffffffffffff", old}})
-		if err != nil || bytes.Contains(sealed, secret.secret) {
+		if err != nil || bytes.Contains(sealed, clusterSecret(t, clusterkey.Ring{secret}.Encode(nil))) {
 			t.Fatalf("the key was not sent, or not encrypted: %v", err)
 		}
 		for name, r := range map[string]ClusterKeyRequest{

@@ -5,6 +5,7 @@ package pki
 import (
 	"errors"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -13,16 +14,16 @@ import (
 var (
 	// ErrClusterKey means that this member cannot open the CA's keys: it has no
 	// cluster key, or the wrong one.
-	ErrClusterKey = errors.New("pki: the cluster key is missing or is not this cluster's")
+	ErrClusterKey = clusterkey.ErrClusterKey
 	// ErrLocked means that an administrator has locked the CA at this member.
-	ErrLocked = errors.New("pki: the CA is locked at this member, which cannot issue certificates")
+	ErrLocked = clusterkey.ErrLocked
 	// ErrLastClusterKey means that the cluster key is not removed, since no other
 	// copy is known.
-	ErrLastClusterKey = errors.New("pki: the cluster key is not removed")
+	ErrLastClusterKey = clusterkey.ErrLastClusterKey
 	// ErrClusterKeyRotation means that the cluster key cannot be replaced now.
-	ErrClusterKeyRotation = errors.New("pki: the cluster key is not rotated")
+	ErrClusterKeyRotation = clusterkey.ErrClusterKeyRotation
 	// ErrSealed means that a sealed key is damaged.
-	ErrSealed = errors.New("pki: a sealed key is damaged")
+	ErrSealed = clusterkey.ErrSealed
 	// ErrFormat means that stored data are damaged, or that a newer version of cleat
 	// wrote them.
 	ErrFormat = ledger.ErrFormat

@@ -41,7 +41,7 @@ func (a *Authority) Run(ctx context.Context) error {
 	wg.Go(func() { a.runPending(ctx, a.recordPending, a.recordIdentity, "certificate not recorded; retrying") })
 	wg.Go(func() { _ = a.audit.Run(ctx) }) // never fails
 	wg.Go(func() { a.followCA(ctx) })
-	wg.Go(func() { a.syncKeys(ctx) })
+	wg.Go(func() { a.keys.Run(ctx) })
 	wg.Go(func() {
 		a.runPending(ctx, a.confirmPending, a.confirmCA, "CA change not confirmed to the cluster; retrying")
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -164,7 +165,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 	if !keyMatches(chain[0], j.key) {
 		return nil, errors.New("the certificate is for another key")
 	}
-	ring, err := decodeKeyring(m.ClusterKey, nil)
+	ring, err := clusterkey.Decode(m.ClusterKey, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +195,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 }
 
 func (j *JoinAttempt) write(m Admission, chain []*x509.Certificate) error {
-	if err := j.writeKeys(m.ClusterKey); err != nil {
+	if err := clusterkey.Install(j.staging(""), j.Credential, m.ClusterKey); err != nil {
 		return err
 	}
 	if err := durable.WriteFile(j.staging(caFile), m.CA); err != nil {
@@ -208,27 +209,4 @@ func (j *JoinAttempt) write(m Admission, chain []*x509.Certificate) error {
 		return err
 	}
 	return durable.Rename(j.staging(""), j.dir)
-}
-
-// writeKeys saves the cluster keys that systemd does not provide.
-func (j *JoinAttempt) writeKeys(text []byte) error {
-	ring, err := decodeKeyring(text, nil)
-	if err != nil {
-		return err
-	}
-	var credential keyring
-	if j.Credential != "" {
-		text, err := os.ReadFile(j.Credential)
-		if err == nil {
-			credential, err = decodeKeyring(text, nil)
-		}
-		clear(text)
-		if err != nil {
-			return fmt.Errorf("%s: %w", j.Credential, err)
-		}
-		if _, has := ring.byID(credential[0].ID()); !has {
-			credential = nil // of another cluster; Open reports it
-		}
-	}
-	return Config{Dir: j.staging("")}.writeKeys(ring, credential)
 }

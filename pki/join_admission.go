@@ -62,7 +62,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if err := a.Locked(); err != nil {
 		return Admission{}, err
 	}
-	ring := a.keyStore.ring()
+	ring := a.config.keyStore.Ring()
 	redemption.Member = member
 	info, member, err := a.redeemToken(ctx, redemption)
 	if err != nil {
@@ -87,7 +87,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	a.Audit(ctx, e)
 	return Admission{
 		ClusterID: a.config.ClusterID, MemberID: member, Role: info.Role,
-		Chain: EncodePEM(chain...), ClusterKey: ring.encode(nil), CA: i.record.raw,
+		Chain: EncodePEM(chain...), ClusterKey: ring.Encode(nil), CA: i.record.raw,
 	}, nil
 }
 

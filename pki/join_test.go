@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -97,7 +98,7 @@ func TestJoin_MakesAMachineAMemberThatReachesTheOthers(t *testing.T) {
 	if _, err := os.Stat(j.staging("")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("temporary files are left: %v", err)
 	}
-	for _, name := range []string{clusterKeyFile, caFile, identityFile} {
+	for _, name := range []string{clusterkey.File, caFile, identityFile} {
 		if info, err := os.Stat(filepath.Join(j.dir, name)); err != nil || info.Mode() != 0o600 {
 			t.Errorf("%s: %v, %v", name, info, err)
 		}
@@ -220,7 +221,7 @@ func TestJoin_ContinuesAfterAnInterruptionAnywhere(t *testing.T) {
 func TestJoin_LeavesAllFilesOrNoneAfterACrash(t *testing.T) {
 	a := open(t, testConfig(t))
 	token := createToken(t, a, TokenRequest{Uses: 10})
-	for _, name := range []string{clusterKeyFile, caFile, identityFile} {
+	for _, name := range []string{clusterkey.File, caFile, identityFile} {
 		t.Run(name+" cannot be written", func(t *testing.T) {
 			j := join(t, token)
 			m := admit(t, a, j, 2)

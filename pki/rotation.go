@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
@@ -112,7 +113,7 @@ func (r *caRecord) endRotation() {
 // ErrRotationInProgress during another rotation, and ErrRotation if this kind is
 // impossible.
 func (a *Authority) Rotate(ctx context.Context, kind RotationKind, until RotationStep) error {
-	return a.beginRotation(ctx, kind, until, func(old caRecord, key clusterKey) (generationRecord, error) {
+	return a.beginRotation(ctx, kind, until, func(old caRecord, key clusterkey.Key) (generationRecord, error) {
 		switch kind {
 		case RotateRoot:
 			return makeGeneration(ctx, a.config.ClusterID, old.nextNumber(), key)
@@ -125,12 +126,12 @@ func (a *Authority) Rotate(ctx context.Context, kind RotationKind, until Rotatio
 
 // beginRotation adds a generation beside the one that issues. The ops are part of
 // the same commit.
-func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until RotationStep, successor func(caRecord, clusterKey) (generationRecord, error), ops ...Op) error {
+func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until RotationStep, successor func(caRecord, clusterkey.Key) (generationRecord, error), ops ...Op) error {
 	next, err := a.updateCA(ctx, func(old caRecord) (caRecord, []Op, error) {
 		if err := old.Rotation.inProgress(); err != nil {
 			return old, nil, err
 		}
-		key, err := a.clusterKey()
+		key, err := a.keys.Key()
 		if err != nil {
 			return old, nil, err
 		}

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
@@ -39,14 +40,14 @@ func newFleet(t *testing.T, size int) *fleet {
 		c := testConfig(t)
 		c.MemberID, c.Name, c.Ledger, c.Replica = uint64(n+1), fmt.Sprint("member", n+1), l, l.Replica()
 		if n > 0 {
-			key, err := os.ReadFile(filepath.Join(f.configs[0].Dir, clusterKeyFile))
+			key, err := os.ReadFile(filepath.Join(f.configs[0].Dir, clusterkey.File))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			if err := os.WriteFile(filepath.Join(c.Dir, clusterKeyFile), key, 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(c.Dir, clusterkey.File), key, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -444,7 +445,7 @@ func TestRotation_WaitsForAnAdmittedMachine(t *testing.T) {
 func TestRotation_StopsRetryingAfterAConflict(t *testing.T) {
 	a := open(t, testConfig(t))
 	gone := Op{Bucket: ledger.CABucket, Key: []byte(importRequestKey), If: Equals, Old: []byte("as it was")}
-	err := a.beginRotation(t.Context(), RotateRoot, "", func(old caRecord, key clusterKey) (generationRecord, error) {
+	err := a.beginRotation(t.Context(), RotateRoot, "", func(old caRecord, key clusterkey.Key) (generationRecord, error) {
 		return makeGeneration(t.Context(), a.config.ClusterID, old.nextNumber(), key)
 	}, gone)
 	if !errors.Is(err, ledger.ErrConflict) || a.ca().record.Rotation != nil {

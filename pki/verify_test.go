@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
@@ -22,7 +23,7 @@ func anotherMember(t testing.TB, a *Authority, member uint64) *Authority {
 	t.Helper()
 	c := a.config
 	c.Dir, c.MemberID, c.Name = filepath.Join(t.TempDir(), "pki"), member, "blue"
-	copyFile(t, filepath.Join(a.config.Dir, clusterKeyFile), filepath.Join(c.Dir, clusterKeyFile))
+	copyFile(t, filepath.Join(a.config.Dir, clusterkey.File), filepath.Join(c.Dir, clusterkey.File))
 	return open(t, c)
 }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package clusterkey
 
 import (
 	"bytes"
@@ -24,7 +24,8 @@ import (
 //
 // The sealed keys themselves name the cluster key that is in use.
 const (
-	keysBucket      = ledger.Prefix + "keys"
+	// Bucket is the ledger's bucket of this package.
+	Bucket          = ledger.Prefix + "keys"
 	keyStateKey     = "state"
 	keyHolderPrefix = "member/"
 	keysFormat      = 1
@@ -62,7 +63,7 @@ func decodeKeyState(raw []byte) (keyState, error) {
 		return s, fmt.Errorf("decode the state of the cluster key: %w", err)
 	}
 	if s.Format != keysFormat {
-		return s, fmt.Errorf("%w: the state of the cluster key has format %d, this version reads %d", ErrFormat, s.Format, keysFormat)
+		return s, fmt.Errorf("%w: the state of the cluster key has format %d, this version reads %d", ledger.ErrFormat, s.Format, keysFormat)
 	}
 	return s, nil
 }
@@ -79,8 +80,8 @@ func decodeKeyHolder(raw []byte) (keyHolder, error) {
 }
 
 // keyState returns the decoded state, and its value in the ledger.
-func (a *Authority) keyState(ctx context.Context) (keyState, []byte, error) {
-	raw, err := a.config.Ledger.Get(ctx, keysBucket, []byte(keyStateKey))
+func (k *Keeper) keyState(ctx context.Context) (keyState, []byte, error) {
+	raw, err := k.config.Ledger.Get(ctx, Bucket, []byte(keyStateKey))
 	if err != nil {
 		return keyState{}, nil, fmt.Errorf("read the state of the cluster key: %w", err)
 	}
@@ -89,12 +90,8 @@ func (a *Authority) keyState(ctx context.Context) (keyState, []byte, error) {
 }
 
 // op replaces the old value by this state.
-func (s keyState) op(old []byte) Op {
-	op := Op{Bucket: keysBucket, Key: []byte(keyStateKey), Value: mustMarshal(s), If: Equals, Old: old}
-	if old == nil {
-		op.If = Absent
-	}
-	return op
+func (s keyState) op(old []byte) ledger.Op {
+	return ledger.Swap(Bucket, []byte(keyStateKey), old, mustMarshal(s))
 }
 
 func mustMarshal(v any) []byte {
@@ -106,15 +103,15 @@ func mustMarshal(v any) []byte {
 }
 
 // keyHolders returns the recorded keys of each member.
-func (a *Authority) keyHolders(ctx context.Context) (map[uint64]keyHolder, error) {
-	items, err := a.config.Ledger.List(ctx, keysBucket, []byte(keyHolderPrefix))
+func (k *Keeper) keyHolders(ctx context.Context) (map[uint64]keyHolder, error) {
+	items, err := k.config.Ledger.List(ctx, Bucket, []byte(keyHolderPrefix))
 	if err != nil {
 		return nil, fmt.Errorf("read which members have the cluster key: %w", err)
 	}
 	return decodeKeyHolders(items)
 }
 
-func decodeKeyHolders(items []Item) (map[uint64]keyHolder, error) {
+func decodeKeyHolders(items []ledger.Item) (map[uint64]keyHolder, error) {
 	out := make(map[uint64]keyHolder)
 	for _, item := range items {
 		id, err := strconv.ParseUint(string(bytes.TrimPrefix(item.Key, []byte(keyHolderPrefix))), 16, 64)
@@ -128,13 +125,6 @@ func decodeKeyHolders(items []Item) (map[uint64]keyHolder, error) {
 	return out, nil
 }
 
-func (a *Authority) memberIDs() []uint64 {
-	if a.config.Members == nil {
-		return []uint64{a.config.MemberID}
-	}
-	return a.config.Members()
-}
-
 // membersWithoutKey returns the members that have not recorded the key.
 func membersWithoutKey(key string, members []uint64, holders map[uint64]keyHolder) []uint64 {
 	var missing []uint64
@@ -146,38 +136,36 @@ func membersWithoutKey(key string, members []uint64, holders map[uint64]keyHolde
 	return missing
 }
 
-// ExportClusterKey returns the contents of a cluster.key with the key in use, and
-// the key's id. The error is ErrLocked if this member has no key. The caller calls
-// ConfirmExport when the key is stored safely.
-func (a *Authority) ExportClusterKey(ctx context.Context) (text []byte, id string, err error) {
-	if err := a.refreshCA(ctx); err != nil {
+// Export returns the contents of a cluster.key with the key in use, and its ID.
+func (k *Keeper) Export(ctx context.Context) (text []byte, id string, err error) {
+	if err := k.config.CA.Refresh(ctx); err != nil {
 		return nil, "", err
 	}
-	k, err := a.clusterKey()
+	key, err := k.Key()
 	if err != nil {
 		return nil, "", err
 	}
-	return keyring{k}.encode(nil), k.ID(), nil
+	return Ring{key}.Encode(nil), key.ID(), nil
 }
 
 // ConfirmExport records that the key was exported.
-func (a *Authority) ConfirmExport(ctx context.Context, id string) error {
-	if now := a.ca().record.clusterKeyID(); id != now {
+func (k *Keeper) ConfirmExport(ctx context.Context, id string) error {
+	if now := k.currentID(); id != now {
 		return fmt.Errorf("%w: key %s was exported, but the CA is now sealed with %s; export again", ErrClusterKey, id, now)
 	}
-	err := a.updateKeyState(ctx, func(s *keyState) error {
-		s.Exported = &keyExport{Key: id, At: time.Now().UTC().Truncate(time.Second), By: hexid.Padded(a.config.MemberID)}
+	err := k.updateKeyState(ctx, func(s *keyState) error {
+		s.Exported = &keyExport{Key: id, At: time.Now().UTC().Truncate(time.Second), By: hexid.Padded(k.config.MemberID)}
 		return nil
 	})
 	if err == nil {
-		a.Audit(ctx, audit.Event{Kind: audit.Keys, Message: "cluster key exported", Detail: "key " + id})
+		k.config.Audit.Record(ctx, audit.Event{Kind: audit.Keys, Message: "cluster key exported", Detail: "key " + id})
 	}
 	return err
 }
 
-func (a *Authority) updateKeyState(ctx context.Context, change func(*keyState) error, more ...Op) error {
+func (k *Keeper) updateKeyState(ctx context.Context, change func(*keyState) error, more ...ledger.Op) error {
 	for range ledger.MaxAttempts {
-		s, raw, err := a.keyState(ctx)
+		s, raw, err := k.keyState(ctx)
 		if err != nil {
 			return err
 		}
@@ -188,7 +176,7 @@ func (a *Authority) updateKeyState(ctx context.Context, change func(*keyState) e
 		if bytes.Equal(op.Value, raw) && len(more) == 0 {
 			return nil
 		}
-		done, err := a.config.Ledger.Commit(ctx, append([]Op{op}, more...))
+		done, err := k.config.Ledger.Commit(ctx, append([]ledger.Op{op}, more...))
 		if err != nil {
 			return fmt.Errorf("record the state of the cluster key: %w", err)
 		}
@@ -207,7 +195,7 @@ type ClusterKeyStatus struct {
 	Key             string   // id of the key that seals the CA
 	Locked          error    // why this member cannot issue certificates; nil: it can
 	Credential      bool     // systemd provides this member's key
-	PlainFile       bool     // the credential's key is in Dir as well
+	PlainFile       bool     // the credential's key is on the disk as well
 	StaleCredential bool     // the credential is an old key, which seals the new one
 	Exported        bool     // Key was exported
 	Next            string   // the key that members are fetching, to replace Key
@@ -215,19 +203,19 @@ type ClusterKeyStatus struct {
 	Missing         []uint64 // members that lack Next, or else Key
 }
 
-// ClusterKeyStatus returns the state of the cluster key from this member's replica.
-func (a *Authority) ClusterKeyStatus() ClusterKeyStatus {
-	h, key := a.keyStore.state.Load(), a.ca().record.clusterKeyID()
-	status := ClusterKeyStatus{Key: key, Locked: a.Locked(), Credential: len(h.credential) > 0, PlainFile: h.plainFile}
+// Status returns the state of the cluster key from this member's replica.
+func (k *Keeper) Status() ClusterKeyStatus {
+	h, key := k.config.Store.state.Load(), k.currentID()
+	status := ClusterKeyStatus{Key: key, Locked: k.locked(), Credential: len(h.credential) > 0, PlainFile: h.plainFile}
 	if status.Credential {
-		_, has := h.credential.byID(key)
+		_, has := h.credential.ByID(key)
 		status.StaleCredential = !has
 	}
-	if a.config.Replica == nil {
+	if k.config.Replica == nil {
 		return status
 	}
-	raw, err := a.config.Replica.Get(keysBucket, []byte(keyStateKey))
-	items, listErr := a.config.Replica.List(keysBucket, []byte(keyHolderPrefix))
+	raw, err := k.config.Replica.Get(Bucket, []byte(keyStateKey))
+	items, listErr := k.config.Replica.List(Bucket, []byte(keyHolderPrefix))
 	s, stateErr := decodeKeyState(raw)
 	holders, holdersErr := decodeKeyHolders(items)
 	if errors.Join(err, listErr, stateErr, holdersErr) != nil {
@@ -237,9 +225,9 @@ func (a *Authority) ClusterKeyStatus() ClusterKeyStatus {
 	status.Next, status.Previous = s.Next, s.Previous
 	switch {
 	case s.Next != "":
-		status.Missing = membersWithoutKey(s.Next, a.memberIDs(), holders)
+		status.Missing = membersWithoutKey(s.Next, k.memberIDs(), holders)
 	case s.Previous != "":
-		status.Missing = membersWithoutKey(key, a.memberIDs(), holders)
+		status.Missing = membersWithoutKey(key, k.memberIDs(), holders)
 	}
 	return status
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package clusterkey
 
 import (
 	"bytes"
@@ -11,7 +11,7 @@ import (
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
-// keyring is the cluster keys of a member: the one in use and, during a rotation,
+// Ring is the cluster keys of a member: the one in use and, during a rotation,
 // the next or the previous one. It never changes; nil is empty.
 //
 // Its text has one PEM block for each key. If systemd provides the first key as a
@@ -20,7 +20,7 @@ import (
 //
 //	CLEAT CLUSTER KEY          the key
 //	CLEAT SEALED CLUSTER KEY   the key, sealed with another key of the ring
-type keyring []clusterKey
+type Ring []Key
 
 const (
 	sealedKeyType  = "CLEAT SEALED CLUSTER KEY"
@@ -31,26 +31,27 @@ const (
 	maxKeys = 16
 )
 
-func (r keyring) find(id [clusterIDSize]byte) (clusterKey, bool) {
+func (r Ring) find(id [clusterIDSize]byte) (Key, bool) {
 	for _, k := range r {
 		if k.id == id {
 			return k, true
 		}
 	}
-	return clusterKey{}, false
+	return Key{}, false
 }
 
-// byID finds a key by its id in hexadecimal.
-func (r keyring) byID(id string) (clusterKey, bool) {
+// ByID finds a key by its id in hexadecimal.
+func (r Ring) ByID(id string) (Key, bool) {
 	for _, k := range r {
 		if k.ID() == id {
 			return k, true
 		}
 	}
-	return clusterKey{}, false
+	return Key{}, false
 }
 
-func (r keyring) ids() []string {
+// IDs returns the IDs of the keys.
+func (r Ring) IDs() []string {
 	ids := make([]string, len(r))
 	for i, k := range r {
 		ids[i] = k.ID()
@@ -59,8 +60,8 @@ func (r keyring) ids() []string {
 }
 
 // with returns the ring with further keys, without duplicates.
-func (r keyring) with(more ...clusterKey) keyring {
-	out := append(keyring{}, r...)
+func (r Ring) with(more ...Key) Ring {
+	out := append(Ring{}, r...)
 	for _, k := range more {
 		if _, has := out.find(k.id); !has {
 			out = append(out, k)
@@ -70,10 +71,10 @@ func (r keyring) with(more ...clusterKey) keyring {
 }
 
 // only returns the keys with these ids.
-func (r keyring) only(ids ...string) keyring {
-	var out keyring
+func (r Ring) only(ids ...string) Ring {
+	var out Ring
 	for _, id := range ids {
-		if k, has := r.byID(id); has {
+		if k, has := r.ByID(id); has {
 			out = out.with(k)
 		}
 	}
@@ -86,11 +87,11 @@ type otherKeyError struct{ error }
 
 func (e otherKeyError) Unwrap() error { return e.error }
 
-// keyFor returns the key that sealed the data. The error is ErrSealed if the data
+// KeyFor returns the key that sealed the data. The error is ErrSealed if the data
 // are not sealed, and ErrClusterKey if the ring lacks the key.
-func (r keyring) keyFor(what string, sealed []byte) (clusterKey, error) {
+func (r Ring) KeyFor(what string, sealed []byte) (Key, error) {
 	if len(sealed) < sealHeaderSize || sealed[0] != sealVersion {
-		return clusterKey{}, fmt.Errorf("%w: the %s has an unknown format (%d bytes)", ErrSealed, what, len(sealed))
+		return Key{}, fmt.Errorf("%w: the %s has an unknown format (%d bytes)", ErrSealed, what, len(sealed))
 	}
 	k, has := r.find([clusterIDSize]byte(sealed[1:sealHeaderSize]))
 	switch {
@@ -100,12 +101,12 @@ func (r keyring) keyFor(what string, sealed []byte) (clusterKey, error) {
 		return k, fmt.Errorf("%w: this member has none", ErrClusterKey)
 	}
 	return k, otherKeyError{fmt.Errorf("%w: the %s was sealed with cluster key %x, this member has %s",
-		ErrClusterKey, what, sealed[1:sealHeaderSize], strings.Join(r.ids(), ", "))}
+		ErrClusterKey, what, sealed[1:sealHeaderSize], strings.Join(r.IDs(), ", "))}
 }
 
-// encode returns the ring as text, without the keys of the credential. If there is a
+// Encode returns the ring as text, without the keys of the credential. If there is a
 // credential, its first key seals the others.
-func (r keyring) encode(credential keyring) []byte {
+func (r Ring) Encode(credential Ring) []byte {
 	var text bytes.Buffer
 	for _, k := range r {
 		block := &pem.Block{Type: clusterKeyType, Bytes: k.secret}
@@ -120,12 +121,12 @@ func (r keyring) encode(credential keyring) []byte {
 	return text.Bytes()
 }
 
-// decodeKeyring parses the text of a ring. Sealed keys in it must be sealed with an
+// Decode parses the text of a ring. Sealed keys in it must be sealed with an
 // earlier key of the text or with one of credential. The error is ErrClusterKey or
 // ErrSealed.
-func decodeKeyring(text []byte, credential keyring) (keyring, error) {
+func Decode(text []byte, credential Ring) (Ring, error) {
 	text = pemtext.Normalize(text)
-	var r keyring
+	var r Ring
 	for n := 0; ; n++ {
 		var block *pem.Block
 		if block, text = pem.Decode(text); block == nil {
@@ -150,26 +151,26 @@ func decodeKeyring(text []byte, credential keyring) (keyring, error) {
 	return r, nil
 }
 
-func decodeKeyBlock(block *pem.Block, by keyring) (clusterKey, error) {
+func decodeKeyBlock(block *pem.Block, by Ring) (Key, error) {
 	switch block.Type {
 	case clusterKeyType:
-		return newClusterKey(block.Bytes)
+		return New(block.Bytes)
 	case sealedKeyType:
 		return by.unsealKey(block.Bytes)
 	}
-	return clusterKey{}, fmt.Errorf("%w: it has a %q block", ErrClusterKey, block.Type)
+	return Key{}, fmt.Errorf("%w: it has a %q block", ErrClusterKey, block.Type)
 }
 
 // unsealKey decrypts a cluster key that another key of the ring sealed.
-func (r keyring) unsealKey(sealed []byte) (clusterKey, error) {
-	by, err := r.keyFor("next "+roleClusterKey, sealed)
+func (r Ring) unsealKey(sealed []byte) (Key, error) {
+	by, err := r.KeyFor("next "+roleClusterKey, sealed)
 	if err != nil {
-		return clusterKey{}, err
+		return Key{}, err
 	}
 	secret, err := by.unsealBytes(roleClusterKey, sealed)
 	if err != nil {
-		return clusterKey{}, err
+		return Key{}, err
 	}
 	defer clear(secret)
-	return newClusterKey(secret)
+	return New(secret)
 }

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package pki
+
+import (
+	"context"
+
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
+)
+
+// currentCA is all that the internal packages can see of an Authority. Each call uses
+// the issuer of that moment.
+type currentCA struct{ a *Authority }
+
+// Current implements clusterkey.CA.
+func (c currentCA) Current() (clusterkey.Record, error) {
+	i := c.a.ca()
+	return c.sealed(i.record), i.locked
+}
+
+// Decode implements clusterkey.CA.
+func (c currentCA) Decode(raw []byte) (clusterkey.Record, error) {
+	record, err := decodeCA(raw)
+	return c.sealed(record), err
+}
+
+func (c currentCA) sealed(r caRecord) clusterkey.Record {
+	open := func(ring clusterkey.Ring) error {
+		_, err := r.openWith(c.a.config.Ledger, ring)
+		return err
+	}
+	return clusterkey.Record{Version: r.Version, KeyID: clusterkey.SealedWith(r.IntermediateKey), Open: open}
+}
+
+// Refresh implements clusterkey.CA.
+func (c currentCA) Refresh(ctx context.Context) error { return c.a.refreshCA(ctx) }
+
+// Reopen implements clusterkey.CA.
+func (c currentCA) Reopen() error {
+	a := c.a
+	a.saveMu.Lock()
+	defer a.saveMu.Unlock()
+	i, err := a.ca().record.open(a.config)
+	if err != nil {
+		return err
+	}
+	a.issuer.Store(i)
+	a.updateLockedMetric()
+	a.renewalChanged.send()
+	return nil
+}

@@ -1,0 +1,208 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clusterkey
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+)
+
+// ClusterKeyRotation is the progress of a cluster key rotation.
+type ClusterKeyRotation struct {
+	Old, New string   // key ids
+	Sealed   bool     // the CA is sealed with New
+	Missing  []uint64 // members that lack New
+}
+
+// Rotate creates a key, waits until the other members have fetched it, and seals the CA
+// with it. After the timeout a majority is enough. The next call continues an
+// interrupted rotation.
+func (k *Keeper) Rotate(ctx context.Context, timeout time.Duration) (ClusterKeyRotation, error) {
+	k.rotationMu.Lock()
+	defer k.rotationMu.Unlock()
+	if err := k.config.CA.Refresh(ctx); err != nil {
+		return ClusterKeyRotation{}, err
+	}
+	if err := k.locked(); err != nil {
+		return ClusterKeyRotation{}, err
+	}
+	r, err := k.beginRotation(ctx)
+	if err != nil {
+		return r, err
+	}
+	if err := k.recordHeldKeys(ctx); err != nil {
+		return r, err
+	}
+	if r.Missing, err = k.awaitKeyHolders(ctx, r.New, timeout); err != nil {
+		return r, err
+	}
+	if all := len(k.memberIDs()); 2*len(r.Missing) >= all {
+		return r, fmt.Errorf("%w: only %d of %d members have cluster key %s, these do not: %s; nothing is sealed with it yet: start them and repeat the command",
+			ErrClusterKeyRotation, all-len(r.Missing), all, r.New, hexIDs(r.Missing))
+	}
+	if err := k.resealCA(ctx, r); err != nil {
+		return r, err
+	}
+	r.Sealed = true
+	k.wake()
+	return r, nil
+}
+
+// beginRotation creates a key, saves it in the key store, and then names it in
+// the ledger.
+func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) {
+	r := ClusterKeyRotation{Old: k.currentID()}
+	s, _, err := k.keyState(ctx)
+	if err != nil {
+		return r, err
+	}
+	if s.Previous != "" {
+		holders, err := k.keyHolders(ctx)
+		if err != nil {
+			return r, err
+		}
+		if missing := membersWithoutKey(r.Old, k.memberIDs(), holders); len(missing) > 0 {
+			return r, fmt.Errorf("%w: %s does not have cluster key %s yet, which replaced %s: unlock or start that member, or remove it",
+				ErrClusterKeyRotation, hexIDs(missing), r.Old, s.Previous)
+		}
+	}
+	if s.Next != "" {
+		r.New = s.Next
+		if err := k.ensure(ctx, s.Next); err == nil {
+			return r, nil
+		}
+		if lost, err := k.noMemberHas(ctx, s.Next); err != nil || !lost {
+			return r, errors.Join(fmt.Errorf("%w: another member began the rotation to cluster key %s and has that key: start that member, or run the command there",
+				ErrClusterKeyRotation, s.Next), err)
+		}
+	}
+	next, err := generate()
+	if err != nil {
+		return r, err
+	}
+	if err := k.config.Store.Add(next); err != nil {
+		return r, err
+	}
+	r.New = next.ID()
+	expected := s.Next
+	err = k.updateKeyState(ctx, func(s *keyState) error {
+		if s.Next != expected {
+			return fmt.Errorf("%w: another member began a rotation at the same time", ErrClusterKeyRotation)
+		}
+		s.Next, s.Previous = r.New, ""
+		return nil
+	})
+	if err == nil {
+		k.config.Audit.Record(ctx, audit.Event{Kind: audit.Keys, Message: "cluster key created", Detail: fmt.Sprintf("key %s, to replace %s", r.New, r.Old)})
+	}
+	return r, err
+}
+
+// noMemberHas reports whether no member has recorded the key. Nothing is sealed with
+// such a key.
+func (k *Keeper) noMemberHas(ctx context.Context, key string) (bool, error) {
+	holders, err := k.keyHolders(ctx)
+	return err == nil && len(membersWithoutKey(key, k.memberIDs(), holders)) == len(k.memberIDs()), err
+}
+
+// awaitKeyHolders waits until all members have the key or the timeout expires, and
+// returns those that lack it.
+func (k *Keeper) awaitKeyHolders(ctx context.Context, key string, timeout time.Duration) (missing []uint64, err error) {
+	expired := time.NewTimer(timeout)
+	defer expired.Stop()
+	for {
+		changed := ledger.Changed(k.config.Replica, Bucket)
+		holders, err := k.keyHolders(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if missing = membersWithoutKey(key, k.memberIDs(), holders); len(missing) == 0 {
+			return nil, nil
+		}
+		select {
+		case <-ctx.Done():
+			return missing, context.Cause(ctx)
+		case <-expired.C:
+			return missing, nil
+		case <-changed:
+		}
+	}
+}
+
+// resealCA seals the CA's keys with the new cluster key. The same commit updates the
+// rotation's state, so that the two never differ.
+func (k *Keeper) resealCA(ctx context.Context, r ClusterKeyRotation) error {
+	for range ledger.MaxAttempts {
+		if err := k.config.CA.Refresh(ctx); err != nil {
+			return err
+		}
+		if k.currentID() == r.New {
+			return nil // an earlier attempt, whose response was lost
+		}
+		ops, err := k.resealOps(ctx, r.New)
+		if err != nil {
+			return err
+		}
+		err = k.updateKeyState(ctx, func(s *keyState) error {
+			if s.Next != r.New {
+				return fmt.Errorf("%w: another rotation has begun meanwhile", ErrClusterKeyRotation)
+			}
+			s.Next, s.Previous = "", r.Old
+			return nil
+		}, ops...)
+		if errors.Is(err, ledger.ErrConflict) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		k.config.Audit.Record(ctx, audit.Event{Kind: audit.Keys, Message: "CA sealed with a new cluster key", Detail: fmt.Sprintf("key %s instead of %s", r.New, r.Old)})
+		return k.config.CA.Refresh(ctx)
+	}
+	return ledger.ErrConflict
+}
+
+// resealOps returns the operations that seal all of the CA's keys with another
+// cluster key.
+func (k *Keeper) resealOps(ctx context.Context, id string) ([]ledger.Op, error) {
+	ring := k.config.Store.Ring()
+	to, has := ring.ByID(id)
+	if !has {
+		return nil, fmt.Errorf("%w: this member no longer has cluster key %s", ErrClusterKeyRotation, id)
+	}
+	items, err := k.config.Ledger.List(ctx, ledger.CABucket, nil)
+	if err != nil {
+		return nil, fmt.Errorf("read the CA from the ledger: %w", err)
+	}
+	var ops []ledger.Op
+	for _, item := range items {
+		var decode func([]byte) (Record, error)
+		if string(item.Key) == ledger.CAKey {
+			decode = k.config.CA.Decode
+		}
+		value, err := Reseal(item.Value, decode, ring, to)
+		if err != nil {
+			return nil, fmt.Errorf("reseal %s: %w", item.Key, err)
+		}
+		if value != nil {
+			ops = append(ops, ledger.Op{Bucket: ledger.CABucket, Key: item.Key, Value: value, If: ledger.Equals, Old: item.Value})
+		}
+	}
+	return ops, nil
+}
+
+func hexIDs(members []uint64) string {
+	var ids []string
+	for _, m := range members {
+		ids = append(ids, hexid.Padded(m))
+	}
+	return strings.Join(slices.Compact(ids), ", ")
+}
