@@ -145,8 +145,13 @@ func TestAuditLog_HasNoSecrets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	encoded := strings.Split(token.Text(), ".")[2]
+	secret, err := base64.RawURLEncoding.DecodeString(encoded)
+	if err != nil {
+		t.Fatal(err)
+	}
 	secrets := map[string]string{
-		"the token": token.Text(), "its secret": base64url.EncodeToString(token.secret[:]), "its secret in hex": hex.EncodeToString(token.secret[:]),
+		"the token": token.Text(), "its secret": encoded, "its secret in hex": hex.EncodeToString(secret),
 		"the token's whole id": token.ID(), "the cluster key": strings.TrimSpace(string(m.ClusterKey)),
 		"the cluster key in hex": hex.EncodeToString(key.Bytes), "the cluster key in base64": base64.StdEncoding.EncodeToString(key.Bytes),
 		"a private key": "PRIVATE KEY", "the member's key": strings.Split(string(identity), "\n")[1],

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 const (
@@ -95,6 +96,8 @@ type Authority struct {
 	renewalChanged signal // the time of the next renewal may have changed
 
 	audit       *audit.Log
+	tokens      *token.Table
+	oneTime     *token.OneTime
 	keys        *clusterkey.Keeper
 	revocations revocations
 	crls        atomic.Pointer[crlSet] // revocation lists; nil: none yet. Written by FollowRevocations
@@ -140,6 +143,8 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 		Store: c.keyStore, CA: currentCA{a}, Ledger: c.Ledger, Replica: c.Replica,
 		MemberID: c.MemberID, Members: c.Members, Fetch: c.FetchClusterKey, Audit: a.audit, Logger: c.Logger,
 	})
+	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
+	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
 	if err := a.loadRevocations(); err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // A backup contains the ledger. A cluster that is restored with the cluster key
@@ -43,7 +44,7 @@ func NewBackup() *Backup {
 // nor does what concerns the old members.
 func Restorable(bucket string) bool {
 	switch bucket {
-	case tokensBucket, clusterkey.Bucket:
+	case token.Bucket, clusterkey.Bucket:
 		return false
 	}
 	return strings.HasPrefix(bucket, ledger.Prefix)

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
@@ -60,7 +61,7 @@ func TestBackup_NamesTheHoldersOfCertificates(t *testing.T) {
 	if err := NewBackup().CheckClusterKey(text); !errors.Is(err, ErrNoCA) {
 		t.Errorf("without a CA: %v", err)
 	}
-	for bucket, want := range map[string]bool{ledger.CABucket: true, stepdb.RevokedBucket: true, tokensBucket: false, clusterkey.Bucket: false, "other": false} {
+	for bucket, want := range map[string]bool{ledger.CABucket: true, stepdb.RevokedBucket: true, token.Bucket: false, clusterkey.Bucket: false, "other": false} {
 		if Restorable(bucket) != want {
 			t.Errorf("%s: %v", bucket, !want)
 		}

@@ -4,6 +4,8 @@ package pki
 
 import (
 	"context"
+	"crypto"
+	"crypto/x509"
 
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 )
@@ -48,4 +50,16 @@ func (c currentCA) Reopen() error {
 	a.updateLockedMetric()
 	a.renewalChanged.send()
 	return nil
+}
+
+// Roots implements token.CA.
+func (c currentCA) Roots() []*x509.Certificate { return c.a.ca().roots }
+
+// Signers implements token.CA.
+func (c currentCA) Signers() ([]crypto.Signer, error) {
+	i := c.a.ca()
+	if i.other == nil {
+		return []crypto.Signer{i.signer}, i.locked
+	}
+	return []crypto.Signer{i.signer, i.other.signer}, i.locked
 }

@@ -9,7 +9,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/smallstep/certificates/authority"
@@ -106,11 +105,6 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 	}
 	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), notAfter)
 	return i.authority.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
-}
-
-// hasRoot reports whether the token names one of the roots.
-func (i *issuer) hasRoot(t Token) bool {
-	return slices.ContainsFunc(i.roots, func(root *x509.Certificate) bool { return rootDigest(root) == t.Digest })
 }
 
 // roundUp returns the next full second, the precision of certificates. Truncated, a

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // Errors on which callers decide.
@@ -74,29 +75,29 @@ var (
 	ErrAlreadyJoined = errors.New("pki: the directory already has a member's identity")
 
 	// ErrTokenRequest means that nobody could use the requested token.
-	ErrTokenRequest = errors.New("pki: token request not accepted")
+	ErrTokenRequest = token.ErrTokenRequest
 	// ErrTokenFormat means that a text is not a token.
-	ErrTokenFormat = errors.New("pki: not a join token")
+	ErrTokenFormat = token.ErrTokenFormat
 	// ErrTokenDigest means that a token names the root of another cluster.
-	ErrTokenDigest = errors.New("pki: the token is not for this cluster")
+	ErrTokenDigest = token.ErrTokenDigest
 	// ErrTokenUnknown means that there is no such token.
-	ErrTokenUnknown = errors.New("pki: token unknown")
+	ErrTokenUnknown = token.ErrTokenUnknown
 	// ErrTokenAmbiguous means that several tokens have an id with the given prefix.
-	ErrTokenAmbiguous = errors.New("pki: several tokens match")
+	ErrTokenAmbiguous = token.ErrTokenAmbiguous
 	// ErrTokenKind means that a login token was used to join, or a join token to log
 	// in.
-	ErrTokenKind = errors.New("pki: the token is for something else")
+	ErrTokenKind = token.ErrTokenKind
 	// ErrTokenExpired means that the token has expired.
-	ErrTokenExpired = errors.New("pki: the token expired")
+	ErrTokenExpired = token.ErrTokenExpired
 	// ErrTokenUsed means that the token has no uses left.
-	ErrTokenUsed = errors.New("pki: the token is used up")
+	ErrTokenUsed = token.ErrTokenUsed
 	// ErrTokenRevoked means that an administrator revoked the token.
-	ErrTokenRevoked = errors.New("pki: the token was revoked")
+	ErrTokenRevoked = token.ErrTokenRevoked
 	// ErrClusterToken means that a cluster token is unusable, or not the one of the other
 	// machine.
 	ErrClusterToken = errors.New("pki: cluster token not accepted")
 	// ErrClock means that the clocks of two machines differ too much.
-	ErrClock = errors.New("pki: the clocks differ too much")
+	ErrClock = token.ErrClock
 
 	// ErrNoCA means that a backup does not contain a CA.
 	ErrNoCA = errors.New("pki: the backup has no certificate authority in it")

@@ -14,7 +14,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/cleatd/cleat/internal/durable"
@@ -23,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // joiningSuffix names the directory in which the new member's files are collected.
@@ -100,15 +100,15 @@ func (j *JoinAttempt) DialTLS() *tls.Config {
 		NextProtos:         []string{JoinProtocol},
 		InsecureSkipVerify: true, // VerifyConnection checks every handshake
 		VerifyConnection: func(c tls.ConnectionState) error {
-			return j.token.verify(c.PeerCertificates, time.Now())
+			return verifyJoinChain(j.token, c.PeerCertificates, time.Now())
 		},
 	}
 }
 
-// verify checks that the chain is a member's and leads to the root that the token
+// verifyJoinChain checks that the chain is a member's and leads to the root that the token
 // names.
-func (t Token) verify(chain []*x509.Certificate, now time.Time) error {
-	at := slices.IndexFunc(chain, func(c *x509.Certificate) bool { return rootDigest(c) == t.Digest })
+func verifyJoinChain(t Token, chain []*x509.Certificate, now time.Time) error {
+	at := token.RootIndex(t, chain)
 	if at < 1 {
 		return fmt.Errorf("%w: the server does not have the root that the token names; it belongs to another cluster, or is not a peer listener of cleat", ErrTokenDigest)
 	}
@@ -177,7 +177,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !i.hasRoot(j.token) {
+	if token.RootIndex(j.token, i.roots) < 0 {
 		return nil, ErrTokenDigest
 	}
 	a := &Authority{config: Config{ClusterID: m.ClusterID}}

@@ -11,6 +11,7 @@ import (
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // JoinRequest is a machine's request to join.
@@ -40,14 +41,14 @@ func (a *Authority) CheckJoin(ctx context.Context, r JoinRequest) (TokenInfo, er
 	if err != nil {
 		return TokenInfo{}, err
 	}
-	return a.checkToken(ctx, redemption)
+	return a.tokens.Check(ctx, redemption)
 }
 
 // Admit redeems the token and issues the machine's certificate. The id of the new
 // member is that in the returned Admission: the one that the token names, or the one
 // that a machine with this key got before, or else the given one, which must be new.
 //
-// The error is one of redeemToken's, or ErrCertificateRequest, ErrPublicKey or
+// The error is one of token.Table.Redeem's, or ErrCertificateRequest, ErrPublicKey or
 // ErrName. An admitted machine is not yet a member of the raft cluster. A member
 // that was removed is not admitted again.
 func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Admission, error) {
@@ -64,7 +65,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	}
 	ring := a.config.keyStore.Ring()
 	redemption.Member = member
-	info, member, err := a.redeemToken(ctx, redemption)
+	info, member, err := a.tokens.Redeem(ctx, redemption)
 	if err != nil {
 		return Admission{}, err
 	}
@@ -92,13 +93,13 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 }
 
 // parseJoinRequest checks the request as far as that needs no ledger.
-func parseJoinRequest(r JoinRequest) (tokenRedemption, *x509.CertificateRequest, error) {
+func parseJoinRequest(r JoinRequest) (token.Redemption, *x509.CertificateRequest, error) {
 	csr, err := profile.ParseRequest(r.CSR)
 	if err != nil {
-		return tokenRedemption{}, nil, err
+		return token.Redemption{}, nil, err
 	}
 	if _, err := memberHosts(r.Name, r.Hosts); err != nil {
-		return tokenRedemption{}, nil, err
+		return token.Redemption{}, nil, err
 	}
-	return tokenRedemption{Token: r.Token, Key: csr.RawSubjectPublicKeyInfo, Time: r.Time}, csr, nil
+	return token.Redemption{Token: r.Token, Key: csr.RawSubjectPublicKeyInfo, Time: r.Time}, csr, nil
 }

@@ -30,7 +30,7 @@ func TestJoinAdmission_RefusesBadRequestsWithoutCountingAUse(t *testing.T) {
 		"a bad host":       {func(r *JoinRequest) { r.Hosts = []string{"a b"} }, ErrName},
 		"a wrong clock":    {func(r *JoinRequest) { r.Time = r.Time.Add(-24 * time.Hour) }, ErrClock},
 		"no token":         {func(r *JoinRequest) { r.Token = Token{} }, ErrTokenDigest},
-		"another secret":   {func(r *JoinRequest) { r.Token.secret[0] ^= 1 }, ErrTokenUnknown},
+		"another secret":   {func(r *JoinRequest) { r.Token = Token{Digest: r.Token.Digest} }, ErrTokenUnknown},
 	} {
 		r := good
 		test.change(&r)

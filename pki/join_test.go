@@ -351,3 +351,15 @@ func TestJoin_CertificateIsValidByTheSlowestAcceptedClock(t *testing.T) {
 		}
 	})
 }
+
+func createToken(t testing.TB, a *Authority, i TokenRequest) Token {
+	t.Helper()
+	token, info, err := a.CreateToken(t.Context(), i)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.ID != token.ID() || info.Left < 1 {
+		t.Fatalf("%s is %+v", token, info)
+	}
+	return token
+}

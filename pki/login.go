@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // LoginRequest is a user's request for a certificate.
@@ -19,33 +20,8 @@ type LoginRequest struct {
 	Time  time.Time
 }
 
-// checkClientToken checks the fields that only login tokens have.
-func checkClientToken(i TokenRequest) error {
-	if i.Client == "" {
-		return fmt.Errorf("%w: a certificate TTL without a client", ErrTokenRequest)
-	}
-	if err := profile.CheckUserName(i.Client); err != nil {
-		return fmt.Errorf("%w: %w", ErrTokenRequest, err)
-	}
-	if i.Role != "" || i.Member != 0 {
-		return fmt.Errorf("%w: a token for client %q cannot have a role or member id", ErrTokenRequest, i.Client)
-	}
-	if _, err := profile.CheckTTL(i.CertTTL, DefaultClientTTL); err != nil {
-		return fmt.Errorf("%w: %w", ErrTokenRequest, err)
-	}
-	return nil
-}
-
-// purpose describes what the token can be used for.
-func (r tokenRecord) purpose() string {
-	if r.Client != "" {
-		return fmt.Sprintf("client %q", r.Client)
-	}
-	return "a machine that joins as " + string(r.Role)
-}
-
 // Login redeems a login token for a certificate with the name in the token. A
-// repeated request with the same key counts once. The error is one of redeemToken's,
+// repeated request with the same key counts once. The error is one of token.Table.Redeem's,
 // or ErrCertificateRequest, ErrPublicKey, or ErrName if the request contains another
 // name; then no use is counted.
 func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certificate, error) {
@@ -53,15 +29,15 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 	if err != nil {
 		return nil, err
 	}
-	redemption := tokenRedemption{Token: r.Token, Key: csr.RawSubjectPublicKeyInfo, Time: r.Time, login: true}
-	info, err := a.checkToken(ctx, redemption)
+	redemption := token.Redemption{Token: r.Token, Key: csr.RawSubjectPublicKeyInfo, Time: r.Time, Login: true}
+	info, err := a.tokens.Check(ctx, redemption)
 	if err != nil {
 		return nil, err
 	}
 	if err := checkRequestedName(csr, info.Client); err != nil {
 		return nil, err
 	}
-	if info, _, err = a.redeemToken(ctx, redemption); err != nil {
+	if info, _, err = a.tokens.Redeem(ctx, redemption); err != nil {
 		return nil, err
 	}
 	ttl := info.CertTTL

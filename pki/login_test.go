@@ -5,6 +5,7 @@ package pki
 import (
 	"bytes"
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // loginRequest returns a valid request.
@@ -83,8 +85,9 @@ func TestLogin_RefusesJoinTokens(t *testing.T) {
 	if _, err := a.Login(t.Context(), loginRequest(t, machine, "")); !errors.Is(err, ErrTokenKind) {
 		t.Errorf("logged in with a join token: %v", err)
 	}
-	_, _, redeemed := a.redeemToken(t.Context(), redemption(client, "key"))
-	_, checked := a.checkToken(t.Context(), redemption(client, "key"))
+	join := token.Redemption{Token: client, Key: []byte("key"), Time: time.Now(), Member: 7}
+	_, _, redeemed := a.tokens.Redeem(t.Context(), join)
+	_, checked := a.tokens.Check(t.Context(), join)
 	_, admitted := a.Admit(t.Context(), JoinRequest{Token: client, CSR: request(t, newKey(t), named("")).Raw, Name: "blue", Time: time.Now()}, 9)
 	for name, err := range map[string]error{"redeem": redeemed, "check": checked, "admit": admitted} {
 		if !errors.Is(err, ErrTokenKind) {
@@ -107,7 +110,7 @@ func TestLogin_TokenRequestsThatNobodyCouldUseAreRefused(t *testing.T) {
 		"a short certificate TTL":            {Client: "alice", CertTTL: time.Millisecond},
 		"a negative certificate TTL":         {Client: "alice", CertTTL: -time.Hour},
 		"a certificate TTL without a client": {CertTTL: time.Hour},
-		"a token TTL beyond the limit":       {Client: "alice", TTL: maxTokenTTL + 1},
+		"a token TTL beyond the limit":       {Client: "alice", TTL: 30*24*time.Hour + 1},
 	} {
 		if _, _, err := a.CreateToken(t.Context(), i); !errors.Is(err, ErrTokenRequest) {
 			t.Errorf("%s: %v, want ErrInvitation", name, err)
@@ -119,7 +122,7 @@ func TestLogin_WritesNothingForABadRequest(t *testing.T) {
 	c := testConfig(t)
 	l := c.Ledger.(*ledgertest.Memory)
 	a := open(t, c)
-	token, never := createToken(t, a, TokenRequest{Client: "alice"}), newToken(a.ca().root)
+	token, never := createToken(t, a, TokenRequest{Client: "alice"}), Token{Digest: sha256.Sum256(a.ca().root.Raw)}
 	before := fmt.Sprint(l.Values)
 	honest := loginRequest(t, token, "")
 	spoilt := request(t, newKey(t), named("")).Raw
@@ -129,7 +132,7 @@ func TestLogin_WritesNothingForABadRequest(t *testing.T) {
 		want error
 	}{
 		"an unknown token":           {LoginRequest{Token: never, CSR: honest.CSR, Time: time.Now()}, ErrTokenUnknown},
-		"a token of another cluster": {LoginRequest{Token: newToken(open(t, testConfig(t)).ca().root), CSR: honest.CSR, Time: time.Now()}, ErrTokenDigest},
+		"a token of another cluster": {LoginRequest{Token: createToken(t, open(t, testConfig(t)), TokenRequest{Client: "alice"}), CSR: honest.CSR, Time: time.Now()}, ErrTokenDigest},
 		"another name":               {loginRequest(t, token, "root"), ErrName},
 		"no request":                 {LoginRequest{Token: token, Time: time.Now()}, ErrCertificateRequest},
 		"a request far too long":     {LoginRequest{Token: token, CSR: make([]byte, profile.MaxRequestBytes+1), Time: time.Now()}, ErrCertificateRequest},

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // dependentsInterval is how often the leader checks whether certificates still
@@ -34,7 +35,7 @@ func (a *Authority) RunRotation(ctx context.Context, members Members) error {
 	var schedule renewalSchedule
 	for loggedError := ""; ; {
 		changes := []<-chan struct{}{members.Changed()}
-		for _, bucket := range []string{ledger.CABucket, confirmationsBucket, tokensBucket, stepdb.RevokedBucket} {
+		for _, bucket := range []string{ledger.CABucket, confirmationsBucket, token.Bucket, stepdb.RevokedBucket} {
 			changes = append(changes, a.config.Replica.Changed(bucket))
 		}
 		advanced, err := a.advanceRotation(ctx, &schedule, members.IDs())

@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // fleet is members that share a ledger; the first leads.
@@ -186,7 +187,8 @@ func TestRotation_RefusesNobodyAtAnyStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		redeemed := func() error {
-			return first.checkRedemption(tokenRedemption{Token: invited, Time: time.Now()}, time.Now())
+			_, err := first.tokens.Check(ctx, token.Redemption{Token: invited, Time: time.Now()})
+			return err
 		}
 		if err := first.Rotate(ctx, RotateRoot, StepPrepared); err != nil {
 			t.Fatal(err)

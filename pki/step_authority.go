@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/token"
 )
 
 // ACMEProvisioner is the name of the ACME provisioner in certificates and URL paths.
@@ -177,7 +178,13 @@ func (a *Authority) auditIssued(ctx context.Context, act audit.Kind, leaf *x509.
 func (a *Authority) Ledger() Ledger { return a.config.Ledger }
 
 // ACMENonceKey returns the key that authenticates ACME nonces at all members.
-func (a *Authority) ACMENonceKey() ([]byte, error) { return a.ca().deriveSecret("ACME nonces", 32) }
+func (a *Authority) ACMENonceKey() ([]byte, error) {
+	i := a.ca()
+	if i.locked != nil {
+		return nil, i.locked
+	}
+	return token.DeriveSecret(i.signer, "ACME nonces", 32)
+}
 
 // profileProvisioner is a profile in the form of a smallstep provisioner. smallstep
 // finds it by the name in an extension of each certificate. It authorizes nothing

@@ -63,11 +63,11 @@ func TestOneTimeToken_IsUsedOnceByConcurrentRequests(t *testing.T) {
 	}
 	l := c.Ledger.(*ledgertest.Memory)
 	for at, end := range l.Ends {
-		if strings.HasPrefix(at, usedTokens) && (end.IsZero() || end.After(time.Now().Add(time.Hour))) {
+		if strings.HasPrefix(at, "pki/used_ott") && (end.IsZero() || end.After(time.Now().Add(time.Hour))) {
 			t.Errorf("the record of the use is kept until %v", end)
 		}
 	}
-	if n := l.Count(t, usedTokens); n != 1 {
+	if n := l.Count(t, "pki/used_ott"); n != 1 {
 		t.Errorf("%d uses are recorded", n)
 	}
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package token
 
 import (
 	"bytes"
@@ -10,25 +10,25 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
-// tokenRedemption is a request to use a token.
-type tokenRedemption struct {
+// Redemption is a request to use a token.
+type Redemption struct {
 	Token  Token
 	Key    []byte    // public key that identifies the machine or user
 	Time   time.Time // the requester's clock
 	Member uint64    // the id for the machine if the token does not name one
-
-	login bool // to log in, not to join
+	Login  bool      // to log in, not to join
 }
 
-// checkToken reports whether redeemToken would succeed now. It counts no use.
-func (a *Authority) checkToken(ctx context.Context, r tokenRedemption) (TokenInfo, error) {
-	if err := a.checkRedemption(r, time.Now()); err != nil {
+// Check reports whether Redeem would succeed now. It counts no use.
+func (t *Table) Check(ctx context.Context, r Redemption) (TokenInfo, error) {
+	if err := t.checkRedemption(r, time.Now()); err != nil {
 		return TokenInfo{}, err
 	}
-	record, _, err := a.readToken(ctx, r.Token.ID())
+	record, _, err := t.read(ctx, r.Token.ID())
 	if err != nil {
 		return TokenInfo{}, err
 	}
@@ -37,18 +37,18 @@ func (a *Authority) checkToken(ctx context.Context, r tokenRedemption) (TokenInf
 	return info, err
 }
 
-// redeemToken counts a use of the token, and returns the token and the id for the
+// Redeem counts a use of the token, and returns the token and the id for the
 // new member. A repeated request with the same key gets the same id and is counted
 // once.
 //
 // The error is ErrTokenDigest, ErrClock, ErrTokenUnknown, ErrTokenKind,
 // ErrTokenRevoked, ErrTokenExpired or ErrTokenUsed. After any other error, which is
 // the ledger's, the use may be counted; the request can be repeated.
-func (a *Authority) redeemToken(ctx context.Context, r tokenRedemption) (info TokenInfo, member uint64, err error) {
-	if err := a.checkRedemption(r, time.Now()); err != nil {
+func (t *Table) Redeem(ctx context.Context, r Redemption) (info TokenInfo, member uint64, err error) {
+	if err := t.checkRedemption(r, time.Now()); err != nil {
 		return TokenInfo{}, 0, err
 	}
-	record, err := a.updateToken(ctx, r.Token.ID(), func(record *tokenRecord) error {
+	record, err := t.update(ctx, r.Token.ID(), func(record *tokenRecord) error {
 		member, err = record.redeem(r, time.Now())
 		return err
 	})
@@ -59,11 +59,11 @@ func (a *Authority) redeemToken(ctx context.Context, r tokenRedemption) (info To
 }
 
 // checkRedemption makes the checks that need no ledger.
-func (a *Authority) checkRedemption(r tokenRedemption, now time.Time) error {
-	if err := a.Locked(); err != nil {
+func (t *Table) checkRedemption(r Redemption, now time.Time) error {
+	if _, err := t.ca.Signers(); err != nil {
 		return err // before a use is counted
 	}
-	if !a.ca().hasRoot(r.Token) {
+	if RootIndex(r.Token, t.ca.Roots()) < 0 {
 		return fmt.Errorf("%w: it was created for another cluster, or before the root was replaced", ErrTokenDigest)
 	}
 	if difference := r.Time.Sub(now); difference.Abs() > profile.MaxClockDifference {
@@ -74,8 +74,8 @@ func (a *Authority) checkRedemption(r tokenRedemption, now time.Time) error {
 }
 
 // redeem counts one use.
-func (r *tokenRecord) redeem(by tokenRedemption, now time.Time) (member uint64, err error) {
-	if by.login != (r.Client != "") {
+func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err error) {
+	if by.Login != (r.Client != "") {
 		return 0, fmt.Errorf("%w: it is for %s", ErrTokenKind, r.purpose())
 	}
 	if !r.Revoked.IsZero() {
@@ -100,23 +100,23 @@ func (r *tokenRecord) redeem(by tokenRedemption, now time.Time) (member uint64, 
 	return member, nil
 }
 
-func (a *Authority) readToken(ctx context.Context, id string) (tokenRecord, []byte, error) {
-	raw, err := a.config.Ledger.Get(ctx, tokensBucket, []byte(id))
+func (t *Table) read(ctx context.Context, id string) (tokenRecord, []byte, error) {
+	raw, err := t.ledger.Get(ctx, Bucket, []byte(id))
 	if err != nil {
 		return tokenRecord{}, nil, fmt.Errorf("read the token: %w", err)
 	}
 	if raw == nil {
-		return tokenRecord{}, nil, fmt.Errorf("%w: this cluster did not create it, or it ended more than a day ago", ErrTokenUnknown)
+		return tokenRecord{}, nil, fmt.Errorf("%w: this cluster did not create it, or it expired more than a day ago", ErrTokenUnknown)
 	}
 	r, err := decodeToken(raw)
 	return r, raw, err
 }
 
-// updateToken changes a token's record by compare-and-swap, and retries while others
-// change it. That ends, since each change is a use or the revocation.
-func (a *Authority) updateToken(ctx context.Context, id string, change func(*tokenRecord) error) (tokenRecord, error) {
+// update changes a token's record by compare-and-swap, and retries while others
+// change it. That terminates, since each change is a use or the revocation.
+func (t *Table) update(ctx context.Context, id string, change func(*tokenRecord) error) (tokenRecord, error) {
 	for {
-		r, old, err := a.readToken(ctx, id)
+		r, old, err := t.read(ctx, id)
 		if err != nil {
 			return r, err
 		}
@@ -127,7 +127,7 @@ func (a *Authority) updateToken(ctx context.Context, id string, change func(*tok
 		if bytes.Equal(op.Value, old) {
 			return r, nil
 		}
-		done, err := a.config.Ledger.Commit(ctx, []Op{op})
+		done, err := t.ledger.Commit(ctx, []ledger.Op{op})
 		if err != nil {
 			return r, fmt.Errorf("record the use of the token: %w", err)
 		}

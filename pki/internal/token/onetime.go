@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package token
 
 import (
 	"context"
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/hkdf"
@@ -20,6 +21,7 @@ import (
 	"go.step.sm/crypto/jose"
 
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -27,7 +29,7 @@ import (
 // A one-time token is a JWT as step-ca's clients use it. It is signed with a key
 // that is derived from the issuer's key, one for each profile, so every member that
 // can issue certificates can create and verify tokens without storing anything. The
-// tokens end with the issuer; during a rotation those of both generations are valid,
+// tokens expire with the issuer; during a rotation those of both generations are valid,
 // since members learn of a step at different times. The use of a token is recorded
 // until the token expires:
 //
@@ -41,24 +43,24 @@ const (
 
 	// The paths to which step-ca's clients send a token. They are in the token's
 	// audience.
-	signPath   = "/1.0/sign"
-	revokePath = "/1.0/revoke"
+	SignPath   = "/1.0/sign"
+	RevokePath = "/1.0/revoke"
 )
 
 // OneTimeTokenRequest describes the only certificate for which a one-time token can
 // be used.
 type OneTimeTokenRequest struct {
-	Profile   Profile       // Client or Server
-	Name      string        // the user, or the server's first host name
-	Hosts     []string      // further names and addresses of a server
-	TTL       time.Duration // 0: DefaultOneTimeTokenTTL
-	Addresses []string      // HOST:PORT of the CA servers that accept it; step connects to the first
+	Profile   profile.Profile // Client or Server
+	Name      string          // the user, or the server's first host name
+	Hosts     []string        // further names and addresses of a server
+	TTL       time.Duration   // 0: DefaultOneTimeTokenTTL
+	Addresses []string        // HOST:PORT of the CA servers that accept it; step connects to the first
 }
 
 // OneTimeToken is a token whose signature and times are verified. It may have been
 // used before.
 type OneTimeToken struct {
-	Profile Profile
+	Profile profile.Profile
 	Subject string   // the name, or the serial number of the certificate to revoke
 	Hosts   []string // all names of a server
 	Request []byte   // SHA-256 of the only certificate request for which it is valid; nil: any
@@ -77,14 +79,24 @@ type oneTimeClaims struct {
 	} `json:"cnf,omitempty"`
 }
 
-// CreateOneTimeToken creates a one-time token without using the ledger. The error is
+// OneTime creates and verifies one-time tokens. It is safe for concurrent use.
+type OneTime struct {
+	ledger ledger.Ledger
+	ca     CA
+	audit  *audit.Log
+}
+
+// NewOneTime returns a OneTime that records uses in the ledger.
+func NewOneTime(l ledger.Ledger, ca CA, log *audit.Log) *OneTime { return &OneTime{l, ca, log} }
+
+// Create creates a one-time token without using the ledger. The error is
 // ErrProfile, ErrName, or ErrTokenRequest for a bad TTL or missing addresses.
-func (a *Authority) CreateOneTimeToken(o OneTimeTokenRequest) (string, error) {
-	claims, err := a.oneTimeClaims(o, time.Now())
+func (o *OneTime) Create(r OneTimeTokenRequest) (string, error) {
+	claims, err := o.claims(r, time.Now())
 	if err != nil {
 		return "", err
 	}
-	key, err := a.ca().oneTimeTokenKey(o.Profile)
+	key, err := o.Key(r.Profile)
 	if err != nil {
 		return "", err
 	}
@@ -96,69 +108,57 @@ func (a *Authority) CreateOneTimeToken(o OneTimeTokenRequest) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("sign a one-time token: %w", err)
 	}
-	a.Audit(context.Background(), audit.Event{
-		Kind: audit.Invite, Message: "one-time token created", Profile: string(o.Profile), Name: claims.Subject, NotAfter: claims.Expiry.Time(),
+	o.audit.Record(context.Background(), audit.Event{
+		Kind: audit.Invite, Message: "one-time token created", Profile: string(r.Profile), Name: claims.Subject, NotAfter: claims.Expiry.Time(),
 	})
 	return token, nil
 }
 
-func (a *Authority) oneTimeClaims(o OneTimeTokenRequest, now time.Time) (oneTimeClaims, error) {
-	if o.TTL == 0 {
-		o.TTL = DefaultOneTimeTokenTTL
+func (o *OneTime) claims(r OneTimeTokenRequest, now time.Time) (oneTimeClaims, error) {
+	if r.TTL == 0 {
+		r.TTL = DefaultOneTimeTokenTTL
 	}
-	if o.TTL < time.Second || o.TTL > maxTokenTTL {
-		return oneTimeClaims{}, fmt.Errorf("%w: a TTL of %v is not between %v and %v", ErrTokenRequest, o.TTL, time.Second, maxTokenTTL)
+	if r.TTL < time.Second || r.TTL > maxTokenTTL {
+		return oneTimeClaims{}, fmt.Errorf("%w: a TTL of %v is not between %v and %v", ErrTokenRequest, r.TTL, time.Second, maxTokenTTL)
 	}
-	if len(o.Addresses) == 0 {
+	if len(r.Addresses) == 0 {
 		return oneTimeClaims{}, fmt.Errorf("%w: no CA server was named that accepts the token", ErrTokenRequest)
 	}
-	hosts := []string{o.Name}
-	switch o.Profile {
-	case Client:
-		if err := profile.CheckUserName(o.Name); err != nil {
+	hosts := []string{r.Name}
+	switch r.Profile {
+	case profile.Client:
+		if err := profile.CheckUserName(r.Name); err != nil {
 			return oneTimeClaims{}, err
 		}
-	case Server:
+	case profile.Server:
 		var err error
-		if hosts, err = profile.CheckHosts(append(hosts, o.Hosts...)); err != nil {
+		if hosts, err = profile.CheckHosts(append(hosts, r.Hosts...)); err != nil {
 			return oneTimeClaims{}, err
 		}
 	default:
-		return oneTimeClaims{}, fmt.Errorf("%w: one-time tokens are for clients and servers, not for %q", ErrProfile, o.Profile)
+		return oneTimeClaims{}, fmt.Errorf("%w: one-time tokens are for clients and servers, not for %q", profile.ErrProfile, r.Profile)
 	}
 	var audience jose.Audience
-	for _, address := range o.Addresses {
-		audience = append(audience, "https://"+address+signPath)
+	for _, address := range r.Addresses {
+		audience = append(audience, "https://"+address+SignPath)
 	}
-	root := rootDigest(a.ca().root)
+	root := rootDigest(o.ca.Roots()[0])
 	return oneTimeClaims{
 		Claims: jose.Claims{
-			Issuer: string(o.Profile), Subject: hosts[0], Audience: audience, ID: rand.Text(),
-			IssuedAt: jose.NewNumericDate(now), NotBefore: jose.NewNumericDate(now), Expiry: jose.NewNumericDate(now.Add(o.TTL)),
+			Issuer: string(r.Profile), Subject: hosts[0], Audience: audience, ID: rand.Text(),
+			IssuedAt: jose.NewNumericDate(now), NotBefore: jose.NewNumericDate(now), Expiry: jose.NewNumericDate(now.Add(r.TTL)),
 		},
 		Hosts: hosts, Root: hex.EncodeToString(root[:]),
 	}, nil
 }
 
-// VerifySignToken verifies a token for a new certificate, and writes nothing. The
-// error is ErrTokenFormat, ErrTokenUnknown if no key of this cluster signed it, or
-// ErrTokenExpired.
-func (a *Authority) VerifySignToken(token string) (OneTimeToken, error) {
-	return a.verifyOneTimeToken(token, signPath)
-}
-
-// VerifyRevokeToken is like VerifySignToken for a token that revokes a certificate.
-// step ca token --revoke creates such tokens; the subject is the serial number.
-func (a *Authority) VerifyRevokeToken(token string) (OneTimeToken, error) {
-	return a.verifyOneTimeToken(token, revokePath)
-}
-
-func (a *Authority) verifyOneTimeToken(token, path string) (OneTimeToken, error) {
+// Verify verifies a token that was sent to SignPath or RevokePath. It writes nothing.
+func (o *OneTime) Verify(token, path string) (OneTimeToken, error) {
 	parsed, err := jose.ParseSigned(token)
 	if err != nil {
 		return OneTimeToken{}, fmt.Errorf("%w: it is not a JWT: %v", ErrTokenFormat, err)
 	}
-	p, claims, err := a.verifyTokenSignature(parsed)
+	p, claims, err := o.verifySignature(parsed)
 	if err != nil {
 		return OneTimeToken{}, err
 	}
@@ -187,14 +187,14 @@ func (a *Authority) verifyOneTimeToken(token, path string) (OneTimeToken, error)
 	return out, nil
 }
 
-// verifyTokenSignature finds the key by the id in the token's header and verifies
+// verifySignature finds the key by the id in the token's header and verifies
 // the signature.
-func (a *Authority) verifyTokenSignature(token *jose.JSONWebToken) (Profile, oneTimeClaims, error) {
+func (o *OneTime) verifySignature(token *jose.JSONWebToken) (profile.Profile, oneTimeClaims, error) {
 	var claims oneTimeClaims
 	if len(token.Headers) != 1 || token.Headers[0].Algorithm != string(jose.ES256) {
 		return "", claims, fmt.Errorf("%w: it is not signed once with ES256", ErrTokenFormat)
 	}
-	keys, err := a.ca().oneTimeTokenKeys()
+	keys, err := o.validKeys()
 	if err != nil {
 		return "", claims, err
 	}
@@ -210,14 +210,14 @@ func (a *Authority) verifyTokenSignature(token *jose.JSONWebToken) (Profile, one
 	return "", claims, fmt.Errorf("%w: no key of this cluster signed it, or the CA has been replaced since; create another one (cleatctl token step)", ErrTokenUnknown)
 }
 
-// UseOneTimeToken records the use of the token in the ledger. The error is
+// Use records the use of the token in the ledger. The error is
 // ErrTokenUsed if it was used before. After any other error, which is the ledger's,
 // the use may be recorded.
-func (a *Authority) UseOneTimeToken(ctx context.Context, t OneTimeToken) error {
+func (o *OneTime) Use(ctx context.Context, t OneTimeToken) error {
 	sum := sha256.Sum256([]byte(t.id))
-	done, err := a.config.Ledger.Commit(ctx, []Op{{
+	done, err := o.ledger.Commit(ctx, []ledger.Op{{
 		Bucket: usedTokens, Key: []byte(hex.EncodeToString(sum[:])), Value: []byte(profile.FormatTime(time.Now())),
-		If: Absent, Expires: t.expires.Add(profile.MaxClockDifference),
+		If: ledger.Absent, Expires: t.expires.Add(profile.MaxClockDifference),
 	}})
 	if err != nil {
 		return fmt.Errorf("record the use of the token: %w", err)
@@ -228,28 +228,22 @@ func (a *Authority) UseOneTimeToken(ctx context.Context, t OneTimeToken) error {
 	return nil
 }
 
-// OneTimeTokenKey returns the private key for a profile's one-time tokens, with
-// which step ca token --key can create tokens elsewhere. Its holder can get any
-// certificate of that profile until the issuer is replaced.
-func (a *Authority) OneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
-	return a.ca().oneTimeTokenKey(p)
-}
-
 // tokenKey signs the one-time tokens of a profile.
 type tokenKey struct {
 	*jose.JSONWebKey
-	of Profile
+	of profile.Profile
 }
 
-// oneTimeTokenKeys returns the keys whose tokens are valid.
-func (i *issuer) oneTimeTokenKeys() ([]tokenKey, error) {
+// validKeys returns the keys whose tokens are valid.
+func (o *OneTime) validKeys() ([]tokenKey, error) {
+	signers, err := o.ca.Signers()
+	if err != nil {
+		return nil, err
+	}
 	var keys []tokenKey
-	for _, g := range []*issuer{i, i.other} {
-		if g == nil {
-			continue
-		}
-		for _, p := range []Profile{Client, Server} {
-			key, err := g.oneTimeTokenKey(p)
+	for _, signer := range signers {
+		for _, p := range []profile.Profile{profile.Client, profile.Server} {
+			key, err := deriveKey(signer, p)
 			if err != nil {
 				return nil, err
 			}
@@ -259,12 +253,21 @@ func (i *issuer) oneTimeTokenKeys() ([]tokenKey, error) {
 	return keys, nil
 }
 
-func (i *issuer) oneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
-	if p != Client && p != Server {
-		return nil, fmt.Errorf("%w: there are no one-time tokens for %q", ErrProfile, p)
+// Key returns the private key that signs a profile's new tokens.
+func (o *OneTime) Key(p profile.Profile) (*jose.JSONWebKey, error) {
+	if p != profile.Client && p != profile.Server {
+		return nil, fmt.Errorf("%w: there are no one-time tokens for %q", profile.ErrProfile, p)
 	}
+	signers, err := o.ca.Signers()
+	if err != nil {
+		return nil, err
+	}
+	return deriveKey(signers[0], p)
+}
+
+func deriveKey(signer crypto.Signer, p profile.Profile) (*jose.JSONWebKey, error) {
 	for attempt := range 256 { // all but one in 2^32 values of 32 bytes are valid P-256 keys
-		raw, err := i.deriveSecret(fmt.Sprintf("one-time tokens of %s, %d", p, attempt), 32)
+		raw, err := DeriveSecret(signer, fmt.Sprintf("one-time tokens of %s, %d", p, attempt), 32)
 		if err != nil {
 			return nil, err
 		}
@@ -279,28 +282,25 @@ func (i *issuer) oneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
 	return nil, errors.New("pki: cannot derive a key for one-time tokens")
 }
 
-// deriveSecret returns a secret that is the same at all members that can issue
+// DeriveSecret returns a secret that is the same at all members that can issue
 // certificates, until the issuer is replaced.
-func (i *issuer) deriveSecret(what string, size int) ([]byte, error) {
-	if i.locked != nil {
-		return nil, i.locked
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(i.signer)
+func DeriveSecret(issuer crypto.Signer, what string, size int) ([]byte, error) {
+	der, err := x509.MarshalPKCS8PrivateKey(issuer)
 	if err != nil {
-		return nil, fmt.Errorf("%w: cannot derive a secret from the issuer's key: %w", ErrClusterKey, err)
+		return nil, fmt.Errorf("%w: cannot derive a secret from the issuer's key: %w", clusterkey.ErrClusterKey, err)
 	}
 	defer clear(der)
 	return hkdf.Key(sha256.New, der, nil, "cleat "+what, size)
 }
 
-// permits checks that the request is the one for which the token was created.
-func (t OneTimeToken) permits(csr *x509.CertificateRequest, s profile.Subject) error {
+// CheckRequest checks that the request is the one for which the token was created.
+func CheckRequest(t OneTimeToken, csr *x509.CertificateRequest, s profile.Subject) error {
 	if sum := sha256.Sum256(csr.Raw); t.Request != nil && !slices.Equal(t.Request, sum[:]) {
-		return fmt.Errorf("%w: the token is for another request", ErrCertificateRequest)
+		return fmt.Errorf("%w: the token is for another request", profile.ErrCertificateRequest)
 	}
-	if t.Profile == Client {
+	if t.Profile == profile.Client {
 		if s.Name != t.Subject {
-			return fmt.Errorf("%w: the token is for user %q, the request asks for %s", ErrName, t.Subject, profile.QuoteName(s.Name))
+			return fmt.Errorf("%w: the token is for user %q, the request asks for %s", profile.ErrName, t.Subject, profile.QuoteName(s.Name))
 		}
 		return nil
 	}
@@ -310,30 +310,7 @@ func (t OneTimeToken) permits(csr *x509.CertificateRequest, s profile.Subject) e
 	}
 	requested := slices.Sorted(slices.Values(s.SANs))
 	if slices.Sort(want); !slices.Equal(want, requested) {
-		return fmt.Errorf("%w: the token is for %q, the request asks for %q", ErrName, want, requested)
+		return fmt.Errorf("%w: the token is for %q, the request asks for %q", profile.ErrName, want, requested)
 	}
 	return nil
-}
-
-// IssueForToken uses the token and issues its certificate. A request that does not
-// match the token does not use it, so that the client can correct the request. The
-// error is ErrTokenUsed, or one of Issue's.
-func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509.CertificateRequest, ttl time.Duration) ([]*x509.Certificate, error) {
-	s, err := profile.CheckRequest(csr, t.Profile)
-	if err != nil {
-		return nil, err
-	}
-	if err := t.permits(csr, s); err != nil {
-		return nil, err
-	}
-	if ttl, err = profile.CheckTTL(ttl, a.config.ClientTTL); err != nil {
-		return nil, err
-	}
-	if ttl > a.config.ClientTTL {
-		return nil, fmt.Errorf("%w: %v; for a token the maximum is %v", ErrTTL, ttl, a.config.ClientTTL)
-	}
-	if err := a.UseOneTimeToken(ctx, t); err != nil {
-		return nil, err
-	}
-	return a.Issue(ctx, csr, t.Profile, ttl)
 }
