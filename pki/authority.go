@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
 
@@ -90,17 +91,22 @@ type Authority struct {
 	identityOptions atomic.Pointer[identityOptions]
 	saveMu          sync.Mutex // held while the identity or the CA is replaced
 
+	// rejectedAt is when other members last rejected this member's certificate, in Unix ns.
+	rejectedAt atomic.Int64
+
 	// Run receives these signals.
 	recordPending  signal // the ledger may lack the certificate in use
 	confirmPending signal // the cluster may not know which version of the CA this member uses
 	renewalChanged signal // the time of the next renewal may have changed
 
-	audit       *audit.Log
-	tokens      *token.Table
-	oneTime     *token.OneTime
-	keys        *clusterkey.Keeper
-	revocations revocations
-	crls        atomic.Pointer[crlSet] // revocation lists; nil: none yet. Written by FollowRevocations
+	audit   *audit.Log
+	tokens  *token.Table
+	oneTime *token.OneTime
+	keys    *clusterkey.Keeper
+	issued  *revocation.Registry
+	revoked *revocation.Set
+	crls    *revocation.Publisher
+	trust   *trust
 }
 
 // Certificate is one of the certificates that this member uses.
@@ -145,9 +151,12 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	})
 	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
-	if err := a.loadRevocations(); err != nil {
+	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit)
+	a.crls = revocation.NewPublisher(a.issued, c.Replica, c.Removed, c.Logger)
+	if a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger); err != nil {
 		return nil, err
 	}
+	a.trust = &trust{cluster: c.ClusterID, ca: a.ca, revoked: a.revoked, isRemoved: c.Removed}
 	i, err := openCA(ctx, c)
 	if err != nil {
 		return nil, err

@@ -118,7 +118,7 @@ func TestCA_IsCreatedByTheFirstStart(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if err := a.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth); err != nil {
+	if err := a.trust.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth); err != nil {
 		t.Error(err)
 	}
 	if left := time.Until(leaf.NotAfter); left < DefaultMemberTTL-time.Minute || left > DefaultMemberTTL+time.Second {

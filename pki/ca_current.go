@@ -6,8 +6,10 @@ import (
 	"context"
 	"crypto"
 	"crypto/x509"
+	"slices"
 
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 )
 
 // currentCA is all that the internal packages can see of an Authority. Each call uses
@@ -62,4 +64,18 @@ func (c currentCA) Signers() ([]crypto.Signer, error) {
 		return []crypto.Signer{i.signer}, i.locked
 	}
 	return []crypto.Signer{i.signer, i.other.signer}, i.locked
+}
+
+// Issuers implements revocation.CA. A locked CA has only the one that issues.
+func (c currentCA) Issuers() []revocation.Issuer {
+	var all []revocation.Issuer
+	for i := c.a.ca(); i != nil; i = i.other {
+		all = append(all, revocation.Issuer{Certificate: i.intermediate, Signer: i.signer, Locked: i.locked})
+	}
+	return all
+}
+
+// Signed implements revocation.CA.
+func (c currentCA) Signed(leaf *x509.Certificate) bool {
+	return c.a.trust.verifySignature(leaf) == nil && !slices.ContainsFunc(intermediatesOf(c.a.ca().generations), leaf.Equal)
 }

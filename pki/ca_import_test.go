@@ -142,7 +142,7 @@ func (f *fleet) refusesTheRest(root, between externalCA) {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}, stranger.cert, newKey(f.t).Public(), stranger.key)
 	for _, a := range f.members {
-		if err := a.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf, stranger.cert, between.cert}}); RefusalReason(err) != ReasonUnknownAuthority {
+		if err := a.trust.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf, stranger.cert, between.cert}}); RefusalReason(err) != ReasonUnknownAuthority {
 			f.t.Errorf("a certificate of the same external CA: %v", err)
 		}
 	}

@@ -117,7 +117,7 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 	}
 	a.issuer.Store(i)
 	a.useIdentity(a.identity.Load()) // the leaf stays, its chain may change
-	a.revocations.notify()           // closes connections whose generation was dropped
+	a.revoked.Notify()               // closes connections whose generation was dropped
 	a.updateExpiryMetrics()
 	a.log.Info("CA changed", "version", i.record.Version,
 		"intermediate", i.intermediate.SerialNumber.String(), "roots", len(i.roots))

@@ -112,9 +112,9 @@ func (a *Authority) updateLockedMetric() {
 func (a *Authority) keepIdentityWhileLocked(id *identity, locked error, reason string) error {
 	if id != nil {
 		leaf := id.certificate.Leaf
-		err := a.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+		err := a.trust.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 		if err == nil {
-			err = a.checkMember(leaf)
+			err = a.trust.checkMember(leaf)
 		}
 		if err == nil {
 			a.log.Warn("certificate not replaced: the CA is locked", "because", reason)

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
 
@@ -54,16 +55,16 @@ var (
 	ErrImport = errors.New("pki: CA certificate not accepted")
 
 	// ErrCertificateUnknown means that the ledger has no such certificate.
-	ErrCertificateUnknown = errors.New("pki: no such certificate")
+	ErrCertificateUnknown = revocation.ErrCertificateUnknown
 	// ErrAlreadyRevoked means that a certificate is already revoked.
-	ErrAlreadyRevoked = errors.New("pki: the certificate is already revoked")
+	ErrAlreadyRevoked = revocation.ErrAlreadyRevoked
 	// ErrCertificateExpired means that a certificate need not be revoked, since it
 	// has expired.
-	ErrCertificateExpired = errors.New("pki: the certificate has expired")
+	ErrCertificateExpired = revocation.ErrCertificateExpired
 	// ErrRevocationReason means that a revocation list cannot express the reason.
-	ErrRevocationReason = errors.New("pki: reason not accepted")
+	ErrRevocationReason = revocation.ErrRevocationReason
 	// ErrNoCRL means that an issuer has no revocation list yet.
-	ErrNoCRL = errors.New("pki: no revocation list")
+	ErrNoCRL = revocation.ErrNoCRL
 
 	// ErrNotMember means that the other end of a connection did not show a member's
 	// certificate.

@@ -166,7 +166,7 @@ func (a *Authority) loadIdentity() (*identity, error) {
 
 // checkIdentity says why this member should not use the certificate.
 func (a *Authority) checkIdentity(leaf *x509.Certificate) error {
-	if err := a.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
+	if err := a.trust.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
 		return err
 	}
 	want := a.ownSubject()

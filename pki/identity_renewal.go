@@ -306,3 +306,39 @@ func (a *Authority) recordIdentity(ctx context.Context) error {
 	}
 	return err
 }
+
+// renewIfRevoked replaces this member's certificate if it was revoked. The member
+// itself may stay: an administrator who wants it gone removes it.
+func (a *Authority) renewIfRevoked() {
+	if a.revoked.Has(a.identity.Load().certificate.Leaf.SerialNumber) {
+		a.renewNow()
+	}
+}
+
+// renewNow makes Run renew at once and without the ledger: other members reject this
+// member's certificate, so it may not reach them.
+func (a *Authority) renewNow() {
+	id := a.identity.Load()
+	now := *id
+	now.renewAt, now.rejected = time.Now(), true
+	if !a.identity.CompareAndSwap(id, &now) {
+		return // it was replaced meanwhile
+	}
+	a.renewalChanged.send()
+}
+
+// rejectionInterval limits how often rejections cause a renewal. A removed member
+// would renew endlessly otherwise.
+const rejectionInterval = time.Minute
+
+// CertificateRejected is called when another member rejects this member's
+// certificate. It may have been revoked while this member was away, which this
+// member cannot learn without a connection. The certificate is replaced, at most
+// once a minute.
+func (a *Authority) CertificateRejected() {
+	last, now := a.rejectedAt.Load(), time.Now().UnixNano()
+	if (last == 0 || now-last > int64(rejectionInterval)) && a.rejectedAt.CompareAndSwap(last, now) {
+		a.log.Info("other members reject this member's certificate; replacing it")
+		a.renewNow()
+	}
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
 
@@ -180,12 +181,11 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 	if token.RootIndex(j.token, i.roots) < 0 {
 		return nil, ErrTokenDigest
 	}
-	a := &Authority{config: Config{ClusterID: m.ClusterID}}
-	a.issuer.Store(i)
-	if err := a.verify(chain[0], x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
+	t := trust{cluster: m.ClusterID, ca: func() *issuer { return i }, revoked: new(revocation.Set)}
+	if err := t.verify(chain[0], x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, err
 	}
-	if err := a.checkMember(chain[0]); err != nil {
+	if err := t.checkMember(chain[0]); err != nil {
 		return nil, err
 	}
 	if id, _ := memberOf(chain[0]); id != m.MemberID {

@@ -69,7 +69,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if err != nil {
 		return Admission{}, err
 	}
-	if a.config.Removed != nil && a.config.Removed(member) {
+	if a.trust.removed(member) {
 		return Admission{}, fmt.Errorf("%w: this machine used it to join as member %s, which has been removed since", ErrTokenUsed, hexid.Padded(member))
 	}
 	// The machine must get a CA that is at least as new as this use of the token. A

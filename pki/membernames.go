@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
@@ -65,7 +66,7 @@ func canonicalHost(host string) string {
 func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate, error) {
 	now := time.Now()
 	current := func(i IssuedCertificate) bool { // a restored ledger has the members of the old cluster
-		return i.Member != a.config.MemberID && now.Before(i.NotAfter) && a.checkMember(i.Certificate) == nil
+		return i.Member != a.config.MemberID && now.Before(i.NotAfter) && a.trust.checkMember(i.Certificate) == nil
 	}
 	items, err := a.config.Ledger.List(ctx, stepdb.MemberCertificatesBucket, nil)
 	if err != nil {
@@ -74,7 +75,7 @@ func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate
 	var found []IssuedCertificate
 	indexed := map[uint64]bool{a.config.MemberID: true}
 	for _, item := range items {
-		i, err := issuedCertificate(string(item.Key), item.Value, nil)
+		i, err := revocation.Decode(item)
 		if err != nil {
 			return nil, err
 		}

@@ -89,6 +89,7 @@ func TestMemberNames_AreOnlyThoseOfThisCluster(t *testing.T) {
 
 func TestMemberNames_ReadOtherCertificatesOnlyUntilAllMembersAreIndexed(t *testing.T) {
 	c := testConfig(t)
+	c.Members = func() []uint64 { return []uint64{c.MemberID, 99} }
 	older := open(t, c)
 	commit := func(op Op) {
 		if _, err := c.Ledger.Commit(t.Context(), []Op{op}); err != nil {
@@ -96,7 +97,7 @@ func TestMemberNames_ReadOtherCertificatesOnlyUntilAllMembersAreIndexed(t *testi
 		}
 	}
 	commit(Op{Bucket: stepdb.MemberCertificatesBucket, Key: []byte(older.identity.Load().certificate.Leaf.SerialNumber.String())})
-	a := &Authority{config: Config{ClusterID: c.ClusterID, MemberID: 99, Ledger: c.Ledger, Members: func() []uint64 { return []uint64{c.MemberID, 99} }}}
+	a := anotherMember(t, older, 99)
 	if found, err := a.memberCertificates(t.Context()); err != nil || len(found) != 1 {
 		t.Errorf("without the index: %v, %v", found, err)
 	}

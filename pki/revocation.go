@@ -5,79 +5,24 @@ package pki
 import (
 	"context"
 	"crypto/x509"
-	"encoding/json"
-	"fmt"
-	"maps"
-	"slices"
-	"strings"
-	"time"
 
-	"github.com/smallstep/certificates/db"
-
-	"github.com/cleatd/cleat/pki/audit"
-	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
-	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 )
 
-const unspecified = "unspecified"
-
-// reasonCodes are the reasons in RFC 5280 that apply to certificates of users and
-// hosts. There is no certificateHold: a revocation is final.
-var reasonCodes = map[string]int{
-	unspecified:              0,
-	"key-compromise":         1,
-	"affiliation-changed":    3,
-	"superseded":             4,
-	"cessation-of-operation": 5,
-	"privilege-withdrawn":    9,
-}
+type (
+	// Revocation is when and why a certificate was revoked.
+	Revocation = revocation.Revocation
+	// RevokeRequest selects the certificates to revoke.
+	RevokeRequest = revocation.RevokeRequest
+)
 
 // RevocationReasons returns the reasons that Revoke accepts.
-func RevocationReasons() []string { return slices.Sorted(maps.Keys(reasonCodes)) }
+func RevocationReasons() []string { return revocation.Reasons() }
 
 // CheckReasonCode returns ErrRevocationReason for a code that is not that of one of
 // RevocationReasons. Verifiers read removeFromCRL (8) in a full list as "not revoked".
-func CheckReasonCode(code int) error {
-	var known []string
-	for _, reason := range RevocationReasons() {
-		if reasonCodes[reason] == code {
-			return nil
-		}
-		known = append(known, fmt.Sprintf("%d (%s)", reasonCodes[reason], reason))
-	}
-	return fmt.Errorf("%w: %d is none of %s", ErrRevocationReason, code, strings.Join(known, ", "))
-}
-
-// revocationRecord is smallstep's record of a revocation, in JSON.
-type revocationRecord struct {
-	db.RevokedCertificateInfo
-	ByAdministrator bool `json:",omitempty"` // nobody replaces the reason
-}
-
-// decodeRevocation decodes a record. Earlier versions stored reasons that have no
-// meaning in a full list; they become unspecified.
-func decodeRevocation(item Item) (revocationRecord, error) {
-	var r revocationRecord
-	if err := json.Unmarshal(item.Value, &r); err != nil {
-		return r, fmt.Errorf("decode the revocation of certificate %s: %w", item.Key, err)
-	}
-	if r.ReasonCode < 0 || r.ReasonCode == 7 || r.ReasonCode == 8 || r.ReasonCode > 10 {
-		r.ReasonCode, r.Reason = 0, unspecified
-	}
-	return r, nil
-}
-
-// RevokeRequest selects the certificates to revoke.
-type RevokeRequest struct {
-	Which  string // a serial number, or a name: all certificates with it
-	Reason string // one of RevocationReasons; "": unspecified
-	By     string // who requested it
-
-	// The ledger lacks certificates that were signed elsewhere with an imported key.
-	DER        []byte // such a certificate, or any other of this CA; replaces Which
-	Unrecorded bool   // Which is a serial number, and may be that of one
-}
+func CheckReasonCode(code int) error { return revocation.CheckReasonCode(code) }
 
 // Revoke revokes certificates and returns them. Each member refuses them, and closes
 // their connections, as soon as its state has the revocation. An earlier revocation
@@ -88,147 +33,61 @@ type RevokeRequest struct {
 // if all selected certificates have expired. Any other error is the ledger's; the
 // certificates may then be revoked.
 func (a *Authority) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
-	if r.Reason == "" {
-		r.Reason = unspecified
-	}
-	if _, known := reasonCodes[r.Reason]; !known {
-		return nil, fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(RevocationReasons(), ", "))
-	}
-	for range ledger.MaxAttempts {
-		found, err := a.findRevocable(ctx, r)
-		if err != nil {
-			return nil, err
-		}
-		now := time.Now()
-		good := slices.DeleteFunc(found, func(i IssuedCertificate) bool { return now.After(i.NotAfter) })
-		if len(good) == 0 {
-			return nil, fmt.Errorf("%w: nobody accepts it any more, so there is nothing to revoke", ErrCertificateExpired)
-		}
-		if done, err := a.revoke(ctx, good, r, now); err != nil || done {
-			return good, err
-		}
-	}
-	return nil, ledger.ErrConflict
+	return a.issued.Revoke(ctx, r)
 }
 
-// revoke records the revocations in one commit, and updates certs. It returns false
-// if another request revoked one of them meanwhile.
-func (a *Authority) revoke(ctx context.Context, certs []IssuedCertificate, r RevokeRequest, now time.Time) (bool, error) {
-	var ops []Op
-	var changed []int
-	for i, c := range certs {
-		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) && (!c.unrecorded || revocationEnd(c.Revoked.record) == 0) {
-			continue
-		}
-		op, err := revokeOp(c, r.Reason, now)
-		if err != nil {
-			return false, err
-		}
-		ops, changed = append(ops, op), append(changed, i)
-		if c.mustRecord {
-			ops = append(ops, stepdb.Set(stepdb.CertificatesBucket, op.Key, c.Raw))
-		}
-	}
-	if len(ops) == 0 {
-		return true, nil
-	}
-	if done, err := a.config.Ledger.Commit(ctx, ops); err != nil || !done {
-		return false, err
-	}
-	for _, i := range changed {
-		what, since := "certificate revoked", now.UTC()
-		if earlier := certs[i].Revoked; earlier != nil {
-			what, since = "reason of a revocation replaced", earlier.Time
-		}
-		certs[i].Revoked = &Revocation{Time: since, Code: reasonCodes[r.Reason], Reason: r.Reason, final: true}
-		e := profile.Event(audit.Revoke, what, certs[i].Certificate)
-		e.By, e.Reason = r.By, r.Reason
-		a.Audit(ctx, e)
-	}
-	return true, nil
-}
-
-// revokeOp records an administrator's revocation, or adds its reason to an existing
-// one.
-func revokeOp(c IssuedCertificate, reason string, now time.Time) (Op, error) {
-	serial := c.SerialNumber.String()
-	record := revocationRecord{ByAdministrator: true, RevokedCertificateInfo: db.RevokedCertificateInfo{
-		Serial: serial, ProvisionerID: string(c.Profile), ReasonCode: reasonCodes[reason], Reason: reason,
-		RevokedAt: now.UTC(), ExpiresAt: c.NotAfter,
-	}}
-	if c.Revoked != nil {
-		record.RevokedAt = c.Revoked.Time
-	}
-	if c.unrecorded || c.Revoked != nil && revocationEnd(c.Revoked.record) == 0 {
-		record.ExpiresAt = time.Time{} // nobody knows which certificates have this number, and when they expire
-	}
-	value, err := json.Marshal(record)
-	if err != nil {
-		return Op{}, err
-	}
-	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
-	op.If = Absent
-	if c.Revoked != nil {
-		op.If, op.Old = Equals, c.Revoked.record
-	}
-	return op, nil
-}
-
-// RevokeMember revokes the certificates of a removed member, for programs that use
+// RevokeMember revokes the certificates of a removed member, for applications that use
 // the revocation list. cleat's listeners refuse a removed member by its id.
 func (a *Authority) RevokeMember(ctx context.Context, member uint64) error {
-	return a.revokeMatching(ctx, func(i IssuedCertificate) bool { return i.Member == member })
-}
-
-// revokeRemovedMembers does the same for all removed members. A removal without a
-// quorum may have left their certificates unrevoked.
-func (a *Authority) revokeRemovedMembers(ctx context.Context) error {
-	if a.config.Removed == nil {
-		return nil
-	}
-	return a.revokeMatching(ctx, func(i IssuedCertificate) bool { return i.Member != 0 && a.config.Removed(i.Member) })
-}
-
-func (a *Authority) revokeMatching(ctx context.Context, fits func(IssuedCertificate) bool) error {
-	for range ledger.MaxAttempts {
-		now := time.Now()
-		found, err := a.ListIssued(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && now.Before(i.NotAfter) && fits(i) })
-		if err != nil {
-			return err
-		}
-		if done, err := a.revoke(ctx, found, RevokeRequest{Reason: "cessation-of-operation"}, now); err != nil || done {
-			return err
-		}
-	}
-	return ledger.ErrConflict
+	return a.issued.RevokeMember(ctx, member)
 }
 
 // RevokeCertificate revokes a certificate for its holder or for the bearer of a
 // token; the caller has checked the permission. The code is that of the reason in
 // RFC 5280. The error is ErrRevocationReason, ErrAlreadyRevoked, or the ledger's.
 func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificate, code int, reason, by string) error {
-	if err := CheckReasonCode(code); err != nil {
-		return err
+	return a.issued.RevokeCertificate(ctx, leaf, code, reason, by)
+}
+
+// Revoked reports, from memory, whether the connections of an accepted certificate
+// must be closed: it was revoked, its member was removed, or it is a client's and
+// its CA generation was dropped. (A member's certificate of a dropped generation is
+// no reason: the member has a new one, and its older connections may complete their
+// requests.)
+func (a *Authority) Revoked(leaf *x509.Certificate) bool {
+	if a.revoked.Has(leaf.SerialNumber) || len(leaf.URIs) == 0 && !a.ca().trusts(leaf) {
+		return true
 	}
-	serial := leaf.SerialNumber.String()
-	value, err := json.Marshal(db.RevokedCertificateInfo{
-		Serial: serial, ProvisionerID: string(profile.Of(leaf)), ReasonCode: code, Reason: reason,
-		RevokedAt: time.Now().UTC(), ExpiresAt: leaf.NotAfter,
-	})
-	if err != nil {
-		return fmt.Errorf("revoke certificate %s: %w", serial, err)
+	_, member := profile.Member(leaf)
+	return member != 0 && a.trust.removed(member)
+}
+
+// RevocationsChanged returns a channel that is closed when the revoked certificates
+// change. Removals of members do not close it.
+func (a *Authority) RevocationsChanged() <-chan struct{} {
+	return a.revoked.Changed()
+}
+
+// FollowRevocations keeps the revocations in memory up to date with this member's
+// state until ctx ends. It returns at once without Config.Replica. Its error is the
+// state's.
+func (a *Authority) FollowRevocations(ctx context.Context) error {
+	return a.revoked.Follow(ctx, a.renewIfRevoked)
+}
+
+// CRL returns the newest revocation list of an issuer, in DER, from memory. The
+// issuer is its key id in hexadecimal, as in the authority key id of the
+// certificates; "" is the current issuer. The error is ErrNoCRL.
+func (a *Authority) CRL(issuer string) ([]byte, error) {
+	if issuer == "" {
+		issuer = revocation.KeyID(a.ca().intermediate)
 	}
-	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
-	op.If = Absent
-	done, err := a.config.Ledger.Commit(ctx, []Op{op})
-	if err != nil {
-		return fmt.Errorf("revoke certificate %s: %w", serial, err)
-	}
-	if !done {
-		return fmt.Errorf("%w: %s of %s", ErrAlreadyRevoked, serial, profile.QuoteName(leaf.Subject.CommonName))
-	}
-	e := profile.Event(audit.Revoke, "certificate revoked", leaf)
-	e.By, e.Reason = by, reason
-	a.Audit(ctx, e)
-	return nil
+	return a.revoked.CRL(issuer)
+}
+
+// PublishCRLs keeps the revocation lists up to date while this member leads, until
+// ctx ends. A list is replaced when a certificate is revoked, when the issuer
+// changes, and every day.
+func (a *Authority) PublishCRLs(ctx context.Context) error {
+	return a.crls.Run(ctx)
 }

@@ -21,8 +21,12 @@ import (
 
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
+
+// crlInterval is how often an unchanged list is replaced.
+const crlInterval = 24 * time.Hour
 
 // leadCRL makes a publish and serve revocation lists until the test ends.
 func leadCRL(t *testing.T, a *Authority) {
@@ -41,8 +45,8 @@ func leadCRL(t *testing.T, a *Authority) {
 // crlsOf returns the lists that a serves, that of the current issuer first.
 func crlsOf(a *Authority) [][]byte {
 	var out [][]byte
-	for _, i := range a.crlIssuers() {
-		if der, err := a.CRL(i.keyID()); err == nil {
+	for _, i := range (currentCA{a}).Issuers() {
+		if der, err := a.CRL(revocation.KeyID(i.Certificate)); err == nil {
 			out = append(out, der)
 		}
 	}
@@ -67,6 +71,16 @@ func crlOf(t *testing.T, a *Authority) *x509.RevocationList {
 		t.Errorf("it is %v, the list is good from %v to %v", now, list.ThisUpdate, list.NextUpdate)
 	}
 	return list
+}
+
+// publishedEntries publishes the current issuer's list and returns its entries.
+func publishedEntries(t *testing.T, a *Authority) []x509.RevocationListEntry {
+	t.Helper()
+	if _, err := a.crls.Update(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	readReplica(t, a)
+	return crlOf(t, a).RevokedCertificateEntries
 }
 
 func wantList(t *testing.T, a *Authority, number int64, serials ...*big.Int) {
@@ -127,7 +141,7 @@ func TestCRL_HasEveryRevocationAndTheNextNumber(t *testing.T) {
 		}
 		pass(time.Second)
 		wantList(t, a, 5, alice.Leaf.SerialNumber, bob.Leaf.SerialNumber, leafOf(blue).SerialNumber)
-		if der, err := a.CRL(strings.ToLower(a.ca().keyID())); err != nil || len(crlsOf(a)) != 1 || string(crlsOf(a)[0]) != string(der) {
+		if der, err := a.CRL(strings.ToLower(revocation.KeyID(a.ca().intermediate))); err != nil || len(crlsOf(a)) != 1 || string(crlsOf(a)[0]) != string(der) {
 			t.Errorf("by the issuer's id: %v", err)
 		}
 		if _, err := a.CRL("c0ffee"); !errors.Is(err, ErrNoCRL) {
@@ -146,13 +160,7 @@ func TestCRL_HasStoredReasonsWithoutMeaningAsUnspecified(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := a.updateCRLs(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.readCRLs(); err != nil {
-		t.Fatal(err)
-	}
-	list := crlOf(t, a).RevokedCertificateEntries
+	list := publishedEntries(t, a)
 	if len(list) != 2 || list[0].ReasonCode != 0 || list[1].ReasonCode != 0 {
 		t.Errorf("the list has %+v", list)
 	}
@@ -168,19 +176,17 @@ func TestCRL_IsValidOnMachinesWhoseClocksAreBehind(t *testing.T) {
 	if _, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil {
 		t.Fatal(err)
 	}
-	due, err := a.updateCRLs(t.Context())
+	due, err := a.crls.Update(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := a.readCRLs(); err != nil {
-		t.Fatal(err)
-	}
+	readReplica(t, a)
 	list, behind := crlOf(t, a), time.Now().Add(-profile.MaxClockDifference)
 	if behind.Before(leaf.NotBefore) || behind.Before(list.ThisUpdate) || behind.Before(list.RevokedCertificateEntries[0].RevocationTime) {
 		t.Errorf("at %v the certificate is valid from %v, the list from %v, revoked at %v",
 			behind, leaf.NotBefore, list.ThisUpdate, list.RevokedCertificateEntries[0].RevocationTime)
 	}
-	if again, err := a.updateCRLs(t.Context()); err != nil || !again.Equal(due) || time.Until(due) < crlInterval-time.Minute {
+	if again, err := a.crls.Update(t.Context()); err != nil || !again.Equal(due) || time.Until(due) < crlInterval-time.Minute {
 		t.Errorf("the next list is due at %v, then %v, %v", due, again, err)
 	}
 }
@@ -243,16 +249,14 @@ func TestCRL_NumbersAreUniqueWithTwoLeaders(t *testing.T) {
 			t.Fatal(err)
 		}
 		between.happens = func() {
-			if _, err := a.updateCRLs(t.Context()); err != nil {
+			if _, err := a.crls.Update(t.Context()); err != nil {
 				t.Error(err)
 			}
 		}
-		if _, err := a.updateCRLs(t.Context()); !errors.Is(err, ledger.ErrConflict) {
+		if _, err := a.crls.Update(t.Context()); !errors.Is(err, ledger.ErrConflict) {
 			t.Errorf("the slower leader published a list, too: %v", err)
 		}
-		if err := a.readCRLs(); err != nil {
-			t.Fatal(err)
-		}
+		readReplica(t, a)
 		if list := crlOf(t, a); list.Number.Int64() != number+1 || len(list.RevokedCertificateEntries) != int(number)+1 {
 			t.Errorf("list %v has %d entries, want %d in list %d", list.Number, len(list.RevokedCertificateEntries), number+1, number+1)
 		}
@@ -269,12 +273,10 @@ func TestCRL_IsAcceptedByOpenSSL(t *testing.T) {
 	if _, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.updateCRLs(t.Context()); err != nil {
+	if _, err := a.crls.Update(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.readCRLs(); err != nil {
-		t.Fatal(err)
-	}
+	readReplica(t, a)
 	dir := t.TempDir()
 	file := func(name string, text []byte) string {
 		path := filepath.Join(dir, name)
@@ -333,12 +335,12 @@ func TestCRL_HasOnlyCertificatesOfItsIssuerDuringARotation(t *testing.T) {
 		f.run()
 		a := f.members[0]
 		pass(time.Second)
-		alice, before := issue(t, a, Client, named("alice")), a.ca().keyID()
+		alice, before := issue(t, a, Client, named("alice")), revocation.KeyID(a.ca().intermediate)
 		if err := a.Rotate(t.Context(), RotateRoot, ""); err != nil {
 			t.Fatal(err)
 		}
 		pass(time.Minute)
-		bob, after := issue(t, a, Client, named("bob")), a.ca().keyID()
+		bob, after := issue(t, a, Client, named("bob")), revocation.KeyID(a.ca().intermediate)
 		generations := a.ca().generations // the old one is dropped when no certificate depends on it
 		if before == after || len(generations) != 2 {
 			t.Fatalf("the new generation does not issue yet, or the old one is gone: %d", len(generations))

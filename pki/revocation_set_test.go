@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/big"
 	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,6 +37,16 @@ func follow(t *testing.T, a *Authority) {
 			t.Error(err)
 		}
 	})
+}
+
+// readReplica brings a's revocations up to date once.
+func readReplica(t *testing.T, a *Authority) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := a.FollowRevocations(ctx); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // revoke revokes certificates and waits until a refuses them.
@@ -151,9 +162,7 @@ func TestRevocation_IsKnownThoughTheStateIsBehind(t *testing.T) {
 		if _, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil {
 			t.Fatal(err)
 		}
-		if err := a.readRevocationState(); err != nil {
-			t.Fatal(err)
-		}
+		readReplica(t, a)
 		c.Replica = ledgertest.New().LocalReplica()
 		a = open(t, c)
 		follow(t, a)
@@ -161,13 +170,11 @@ func TestRevocation_IsKnownThoughTheStateIsBehind(t *testing.T) {
 			t.Error("the revocation was lost")
 		}
 		pass(time.Until(alice.Leaf.NotAfter) + 2*stepdb.Grace)
-		if err := a.readRevocationState(); err != nil {
-			t.Fatal(err)
-		}
+		readReplica(t, a)
 		if a.Revoked(alice.Leaf) {
 			t.Error("the revocation is kept after the certificate has expired")
 		}
-		if err := os.WriteFile(a.revocationsPath(), []byte("{"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.Dir, "revoked.json"), []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		open(t, c) // a damaged file does not prevent a start
@@ -186,16 +193,20 @@ func TestRevocation_IgnoresSerialNumbersOfOtherCAs(t *testing.T) {
 
 // BenchmarkVerifyWithRevocations is BenchmarkVerify with ten thousand revocations.
 func BenchmarkVerifyWithRevocations(b *testing.B) {
-	a := open(b, configWithReplica(b))
-	alice := issue(b, a, Client, named("alice"))
-	set := &serialSet{all: map[string]int64{}, changed: make(chan struct{})}
+	c := configWithReplica(b)
+	var ops []Op
 	for i := range 10_000 {
-		set.all[string(new(big.Int).Lsh(big.NewInt(int64(i+1)), 100).Bytes())] = 0
+		serial := new(big.Int).Lsh(big.NewInt(int64(i+1)), 100)
+		ops = append(ops, stepdb.Set(stepdb.RevokedBucket, []byte(serial.String()), []byte("{}")))
 	}
-	a.revocations.set.Store(set)
+	if _, err := c.Ledger.Commit(b.Context(), ops); err != nil {
+		b.Fatal(err)
+	}
+	a := open(b, c)
+	alice := issue(b, a, Client, named("alice"))
 	state := tls.ConnectionState{PeerCertificates: []*x509.Certificate{alice.Leaf}}
 	for b.Loop() {
-		if err := a.verifyClient(state); err != nil {
+		if err := a.trust.verifyClient(state); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -92,9 +92,8 @@ func TestRevocation_AdministratorsReasonReplacesTheHolders(t *testing.T) {
 			t.Errorf("after %q it is revoked since %v, not %v", step.reason, got[0].Revoked.Time, since)
 		}
 	}
-	entries, err := a.crlEntries(t.Context())
-	if got := entries[a.ca().keyID()]; err != nil || len(got) != 1 || got[0].ReasonCode != 1 {
-		t.Errorf("the list has %+v, %v", got, err)
+	if got := publishedEntries(t, a); len(got) != 1 || got[0].ReasonCode != 1 {
+		t.Errorf("the list has %+v", got)
 	}
 }
 

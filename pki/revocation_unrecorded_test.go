@@ -23,7 +23,7 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 		0xa1b:  func(*x509.Certificate) RevokeRequest { return RevokeRequest{Which: "0A:1B", Unrecorded: true} },
 	} {
 		leaf := signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "eve"}})
-		if err := a.verify(leaf); err != nil {
+		if err := a.trust.verify(leaf); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 { // idempotent
@@ -31,18 +31,16 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 				t.Fatalf("%d: %v, %v", serial, done, err)
 			}
 		}
-		if err := a.readRevocations(); err != nil {
-			t.Fatal(err)
-		}
-		if err := a.verify(leaf); RefusalReason(err) != ReasonRevoked {
+		readReplica(t, a)
+		if err := a.trust.verify(leaf); RefusalReason(err) != ReasonRevoked {
 			t.Errorf("%d: %v", serial, err)
 		}
 		if end := c.Ledger.(*ledgertest.Memory).Ends[stepdb.RevokedBucket+"\x00"+leaf.SerialNumber.String()]; !end.IsZero() {
 			t.Errorf("%d: the revocation ends at %v", serial, end)
 		}
 	}
-	if entries, err := a.crlEntries(t.Context()); err != nil || len(entries[a.ca().keyID()]) != 4 {
-		t.Errorf("the revocation list has %v, %v", entries, err)
+	if entries := publishedEntries(t, a); len(entries) != 4 {
+		t.Errorf("the revocation list has %v", entries)
 	}
 	if found, err := a.FindIssued(t.Context(), "eve"); err != nil || len(found) != 1 {
 		t.Errorf("listed %v, %v; want the one that was revoked by its file", found, err)
@@ -63,15 +61,4 @@ func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-}
-
-func FuzzParseExactSerial(f *testing.F) {
-	for _, seed := range []string{"1000", "0x1A", "0A:1B", "ada", "0", "0x", "-1"} {
-		f.Add(seed)
-	}
-	f.Fuzz(func(t *testing.T, text string) {
-		if serial := parseExactSerial(text); serial != nil && parseExactSerial(serial.String()).Cmp(serial) != 0 {
-			t.Errorf("%q is %v, which is read differently", text, serial)
-		}
-	})
 }

@@ -121,7 +121,7 @@ func (a *Authority) takeNextStep(ctx context.Context, old caRecord) (bool, error
 func (a *Authority) publishFinalCRLs(ctx context.Context) {
 	var err error
 	for range ledger.MaxAttempts {
-		if _, err = a.updateCRLs(ctx); !errors.Is(err, ledger.ErrConflict) {
+		if _, err = a.crls.Update(ctx); !errors.Is(err, ledger.ErrConflict) {
 			break
 		}
 	}

@@ -150,7 +150,7 @@ func (a *Authority) admittedMachines(ctx context.Context, members []uint64) ([]u
 			continue
 		}
 		for _, id := range t.Joined {
-			if !slices.Contains(members, id) && !slices.Contains(out, id) && (a.config.Removed == nil || !a.config.Removed(id)) {
+			if !slices.Contains(members, id) && !slices.Contains(out, id) && !a.trust.removed(id) {
 				out = append(out, id)
 			}
 		}

@@ -163,12 +163,12 @@ func (f *fleet) accepted(when string, clients map[string]tls.Certificate) {
 	f.t.Helper()
 	for _, a := range f.members {
 		for _, b := range f.members {
-			if err := a.verifyPeer(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leafOf(b)}}); err != nil {
+			if err := a.trust.verifyPeer(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leafOf(b)}}); err != nil {
 				f.t.Errorf("%s: %s refuses %s: %v", when, a.config.Name, b.config.Name, err)
 			}
 		}
 		for name, c := range clients {
-			if err := a.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{c.Leaf}}); err != nil {
+			if err := a.trust.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{c.Leaf}}); err != nil {
 				f.t.Errorf("%s: %s refuses the client %s: %v", when, a.config.Name, name, err)
 			}
 		}
@@ -326,7 +326,7 @@ func TestRotation_FinishesByForceWithDependentCertificates(t *testing.T) {
 			if !a.Revoked(alice.Leaf) || a.Revoked(leafOf(f.members[1])) {
 				t.Errorf("%s: alice's connections stay open, or members' connections were closed", a.config.Name)
 			}
-			if err := a.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{alice.Leaf}}); RefusalReason(err) != ReasonUnknownAuthority {
+			if err := a.trust.verifyClient(tls.ConnectionState{PeerCertificates: []*x509.Certificate{alice.Leaf}}); RefusalReason(err) != ReasonUnknownAuthority {
 				t.Errorf("%s: a certificate of the intermediate that was dropped: %v", a.config.Name, err)
 			}
 		}

@@ -26,16 +26,16 @@ const RecoveryProtocol = "cleat-recovery/1"
 // requires a certificate with the profile client or peer, and uses this member's
 // current certificate at each handshake. [RefusalReason] returns why a handshake was
 // refused. The caller may set NextProtos.
-func (a *Authority) ClientListenerTLS() *tls.Config { return a.listenerTLS(a.verifyClient) }
+func (a *Authority) ClientListenerTLS() *tls.Config { return a.listenerTLS(a.trust.verifyClient) }
 
 // PeerListenerTLS is like ClientListenerTLS for members of this cluster only. A
 // connection that requests JoinProtocol needs no certificate, and one that requests
 // RemovalProtocol or RecoveryProtocol that of a removed member. They get only that
 // protocol even if the caller sets NextProtos.
 func (a *Authority) PeerListenerTLS() *tls.Config {
-	config, join, removal := a.listenerTLS(a.verifyPeer), a.joinListenerTLS(), a.listenerTLS(a.verifyRemoved)
+	config, join, removal := a.listenerTLS(a.trust.verifyPeer), a.joinListenerTLS(), a.listenerTLS(a.trust.verifyRemoved)
 	removal.NextProtos = []string{RemovalProtocol}
-	recovery := a.listenerTLS(a.verifySuperseded)
+	recovery := a.listenerTLS(a.trust.verifySuperseded)
 	recovery.NextProtos = []string{RecoveryProtocol}
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		switch {
@@ -99,10 +99,10 @@ func (a *Authority) CAListenerTLS() *tls.Config {
 			return nil
 		}
 		leaf := c.PeerCertificates[0]
-		if err := a.verify(leaf); err != nil || len(leaf.URIs) == 0 {
+		if err := a.trust.verify(leaf); err != nil || len(leaf.URIs) == 0 {
 			return err
 		}
-		return a.checkMember(leaf)
+		return a.trust.checkMember(leaf)
 	})
 	config.ClientAuth = tls.RequestClientCert
 	return config
@@ -120,7 +120,7 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 			return a.currentCertificate(nil)
 		},
 		VerifyConnection: func(c tls.ConnectionState) error {
-			if err := a.verifyPeer(c); err != nil || member == 0 {
+			if err := a.trust.verifyPeer(c); err != nil || member == 0 {
 				return err
 			}
 			leaf := c.PeerCertificates[0]
@@ -138,14 +138,14 @@ func (a *Authority) RecoveryDialTLS(member uint64) *tls.Config {
 	config := a.PeerDialTLS(member)
 	config.NextProtos = []string{RecoveryProtocol}
 	config.VerifyConnection = func(c tls.ConnectionState) error {
-		leaf, cluster, id, err := a.signedMember(c)
+		leaf, cluster, id, err := a.trust.signedMember(c)
 		if err != nil {
 			return err
 		}
 		if cluster == a.config.ClusterID || id != member {
 			return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexid.Padded(member)+" in another cluster")
 		}
-		return a.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+		return a.trust.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 	}
 	return config
 }

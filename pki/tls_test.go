@@ -234,7 +234,7 @@ func BenchmarkVerify(b *testing.B) {
 	alice := issue(b, a, Client, named("alice"))
 	state := tls.ConnectionState{PeerCertificates: []*x509.Certificate{alice.Leaf}}
 	for b.Loop() {
-		if err := a.verifyClient(state); err != nil {
+		if err := a.trust.verifyClient(state); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/revocation"
 )
 
 // The reasons of a refusal, which are also metric labels.
@@ -60,39 +61,48 @@ func RefusalReason(err error) string {
 	return ""
 }
 
+// trust decides which certificates this member accepts, from memory. It is safe for
+// concurrent use.
+type trust struct {
+	cluster   uint64
+	ca        func() *issuer
+	revoked   *revocation.Set
+	isRemoved func(member uint64) bool // nil: none was removed
+}
+
 // verifyClient accepts clients, and members, which are clients of one another.
-func (a *Authority) verifyClient(c tls.ConnectionState) error {
+func (t *trust) verifyClient(c tls.ConnectionState) error {
 	leaf, err := peerCertificate(c)
 	if err != nil {
 		return err
 	}
-	if err := a.verify(leaf, x509.ExtKeyUsageClientAuth); err != nil {
+	if err := t.verify(leaf, x509.ExtKeyUsageClientAuth); err != nil {
 		return err
 	}
 	if len(leaf.URIs) != 0 {
-		return a.checkMember(leaf)
+		return t.checkMember(leaf)
 	}
 	return nil
 }
 
 // verifyPeer accepts members of this cluster.
-func (a *Authority) verifyPeer(c tls.ConnectionState) error {
+func (t *trust) verifyPeer(c tls.ConnectionState) error {
 	leaf, err := peerCertificate(c)
 	if err != nil {
 		return err
 	}
-	if err := a.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth); err != nil {
+	if err := t.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth); err != nil {
 		return err
 	}
-	return a.checkMember(leaf)
+	return t.checkMember(leaf)
 }
 
 // verifyRemoved accepts only removed members of this cluster. Their certificates may
 // have expired or been revoked. Everybody else is refused as by verifyPeer, so that
 // only the holder of a member's key learns of its removal.
-func (a *Authority) verifyRemoved(c tls.ConnectionState) error {
-	leaf, cluster, member, err := a.signedMember(c)
-	if err == nil && (cluster != a.config.ClusterID || !a.removed(member)) {
+func (t *trust) verifyRemoved(c tls.ConnectionState) error {
+	leaf, cluster, member, err := t.signedMember(c)
+	if err == nil && (cluster != t.cluster || !t.removed(member)) {
 		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a removed member of this cluster")
 	}
 	return err
@@ -100,25 +110,25 @@ func (a *Authority) verifyRemoved(c tls.ConnectionState) error {
 
 // verifySuperseded is verifyRemoved for members of the cluster from which this one was
 // recovered. Member IDs are random, so no other cluster has them.
-func (a *Authority) verifySuperseded(c tls.ConnectionState) error {
-	leaf, cluster, member, err := a.signedMember(c)
-	if err == nil && (cluster == a.config.ClusterID || !a.removed(member)) {
+func (t *trust) verifySuperseded(c tls.ConnectionState) error {
+	leaf, cluster, member, err := t.signedMember(c)
+	if err == nil && (cluster == t.cluster || !t.removed(member)) {
 		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a member that a recovery has removed")
 	}
 	return err
 }
 
-func (a *Authority) removed(member uint64) bool {
-	return a.config.Removed != nil && a.config.Removed(member)
+func (t *trust) removed(member uint64) bool {
+	return t.isRemoved != nil && t.isRemoved(member)
 }
 
 // signedMember returns the member of the other side, if this CA has signed its
 // certificate.
-func (a *Authority) signedMember(c tls.ConnectionState) (leaf *x509.Certificate, cluster, member uint64, err error) {
+func (t *trust) signedMember(c tls.ConnectionState) (leaf *x509.Certificate, cluster, member uint64, err error) {
 	if leaf, err = peerCertificate(c); err != nil {
 		return nil, 0, 0, err
 	}
-	if err := a.verifySignature(leaf); err != nil {
+	if err := t.verifySignature(leaf); err != nil {
 		return nil, 0, 0, err
 	}
 	cluster, member, err = parseMember(leaf)
@@ -145,8 +155,8 @@ func peerCertificate(c tls.ConnectionState) (*x509.Certificate, error) {
 // revoked, and that it has all usages. The chain ends at the CA's intermediate,
 // whose own chain was verified when the CA was opened. That halves the cost of a
 // handshake, and intermediates from the other side are ignored.
-func (a *Authority) verify(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) error {
-	if err := a.verifySignature(leaf); err != nil {
+func (t *trust) verify(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) error {
+	if err := t.verifySignature(leaf); err != nil {
 		return err
 	}
 	now := time.Now()
@@ -156,7 +166,7 @@ func (a *Authority) verify(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) e
 	if now.After(leaf.NotAfter) {
 		return refuseCertificate(leaf, ReasonExpired, "expired at "+leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
-	if a.revocations.has(leaf.SerialNumber) {
+	if t.revoked.Has(leaf.SerialNumber) {
 		return refuseCertificate(leaf, ReasonRevoked, "was revoked")
 	}
 	for _, usage := range usages {
@@ -170,9 +180,9 @@ func (a *Authority) verify(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) e
 // verifySignature checks that this CA signed the certificate, as of a time at which
 // the certificate was valid. Otherwise an expired certificate of another CA would be
 // reported as an expired one of this CA.
-func (a *Authority) verifySignature(leaf *x509.Certificate) error {
+func (t *trust) verifySignature(leaf *x509.Certificate) error {
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots:       a.ca().intermediatePool,
+		Roots:       t.ca().intermediatePool,
 		CurrentTime: clamp(time.Now(), leaf.NotBefore, leaf.NotAfter),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
@@ -243,15 +253,15 @@ func memberOf(leaf *x509.Certificate) (uint64, error) {
 
 // checkMember accepts the certificate of a member of this cluster that was not
 // removed.
-func (a *Authority) checkMember(leaf *x509.Certificate) error {
+func (t *trust) checkMember(leaf *x509.Certificate) error {
 	cluster, member, err := parseMember(leaf)
 	if err != nil {
 		return err
 	}
-	if cluster != a.config.ClusterID {
+	if cluster != t.cluster {
 		return refuseCertificate(leaf, ReasonBadCertificate, "is not that of a member of this cluster")
 	}
-	if a.removed(member) {
+	if t.removed(member) {
 		return refuseCertificate(leaf, ReasonRevoked, "is that of a member that was removed from the cluster")
 	}
 	return nil

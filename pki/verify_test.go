@@ -99,7 +99,7 @@ func TestPeerTLS_RefusesARemovedMemberOnBothSides(t *testing.T) {
 	if serverErr, clientErr := accept(t, listener, blue.PeerDialTLS(1)); serverErr != nil || clientErr != nil {
 		t.Fatalf("server: %v; client: %v", serverErr, clientErr)
 	}
-	blue.config.Removed = nil // it does not know of the removal yet
+	blue.trust.isRemoved = nil // it does not know of the removal yet
 	removed.Store(2)
 	atThePeerListener, _ := accept(t, listener, blue.PeerDialTLS(1))
 	asAClient, _ := accept(t, green.ClientListenerTLS(), blue.PeerDialTLS(1))
@@ -145,7 +145,7 @@ func TestRemovalProtocol_AcceptsOnlyRemovedMembers(t *testing.T) {
 	c.Removed = func(member uint64) bool { return removed.Load() == member }
 	green := open(t, c)
 	blue := anotherMember(t, green, 2)
-	blue.config.Removed = nil // it was away
+	blue.trust.isRemoved = nil // it was away
 	foreign, stranger := c, testConfig(t)
 	foreign.ClusterID, foreign.MemberID = c.ClusterID+1, 2
 	stranger.MemberID = 2

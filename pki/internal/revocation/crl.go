@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package pki
+package revocation
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/big"
 	"slices"
 	"time"
@@ -21,7 +22,7 @@ import (
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
-// Certificate revocation lists are for programs that verify cleat's certificates
+// Certificate revocation lists are for applications that verify cleat's certificates
 // elsewhere; cleat's own listeners do not need them. The leader publishes one for
 // each issuing key:
 //
@@ -40,66 +41,38 @@ const (
 	crlInterval = 24 * time.Hour
 	// crlRetry is the first delay after a failure.
 	crlRetry = 5 * time.Second
+	maxRetry = time.Minute
+	// maxTimer bounds a timer: timers stop while a machine sleeps, and do not notice
+	// that the clock was set.
+	maxTimer = time.Minute
 )
 
-// crlSet is the lists by the issuer's key id. It never changes.
-type crlSet map[string][]byte
-
-// CRL returns the newest revocation list of an issuer, in DER, from memory. The
-// issuer is its key id in hexadecimal, as in the authority key id of the
-// certificates; "" is the current issuer. The error is ErrNoCRL.
-func (a *Authority) CRL(issuer string) ([]byte, error) {
-	var known crlSet
-	if l := a.crls.Load(); l != nil {
-		known = *l
-	}
-	if issuer == "" {
-		issuer = a.ca().keyID()
-	}
-	if der := known[issuer]; der != nil {
-		return der, nil
-	}
-	return nil, fmt.Errorf("%w of issuer %s: the leader publishes one when there is a quorum", ErrNoCRL, profile.QuoteName(issuer))
+// Publisher signs and stores the revocation lists. It is safe for concurrent use.
+type Publisher struct {
+	registry *Registry
+	replica  ledger.Replica
+	removed  func(member uint64) bool
+	log      *slog.Logger
 }
 
-func (a *Authority) readCRLs() error {
-	items, err := a.config.Replica.List(crlBucket, nil)
-	if err != nil {
-		return fmt.Errorf("read the revocation lists: %w", err)
-	}
-	next := make(crlSet, len(items))
-	for _, item := range items {
-		next[string(item.Key)] = item.Value
-	}
-	a.crls.Store(&next)
-	return nil
+// NewPublisher returns a Publisher of the registry's revocations. It also revokes the
+// certificates of removed members, unless removed is nil. Without a replica Run does
+// nothing.
+func NewPublisher(r *Registry, replica ledger.Replica, removed func(member uint64) bool, log *slog.Logger) *Publisher {
+	return &Publisher{r, replica, removed, log}
 }
 
-// crlIssuers returns the trusted issuers whose keys the cluster has, the current one
-// first.
-func (a *Authority) crlIssuers() []*issuer {
-	i := a.ca()
-	if i.other == nil {
-		return []*issuer{i}
-	}
-	return []*issuer{i, i.other}
-}
-
-func (i *issuer) keyID() string { return hex.EncodeToString(i.intermediate.SubjectKeyId) }
-
-// PublishCRLs keeps the revocation lists up to date while this member leads, until
-// ctx ends. A list is replaced when a certificate is revoked, when the issuer
-// changes, and every day.
-func (a *Authority) PublishCRLs(ctx context.Context) error {
-	if a.config.Replica == nil {
+// Run keeps the lists up to date until ctx is done. It returns nil.
+func (p *Publisher) Run(ctx context.Context) error {
+	if p.replica == nil {
 		return nil
 	}
 	retry, loggedError := backoff.Delay{Min: crlRetry, Max: maxRetry}, ""
 	for removals := true; ; {
-		revoked, issuer := a.config.Replica.Changed(stepdb.RevokedBucket), a.config.Replica.Changed(ledger.CABucket)
-		due, err := a.updateCRLs(ctx)
+		revoked, issuer := p.replica.Changed(stepdb.RevokedBucket), p.replica.Changed(ledger.CABucket)
+		due, err := p.Update(ctx)
 		if err == nil && removals {
-			err = a.revokeRemovedMembers(ctx)
+			err = p.revokeRemovedMembers(ctx)
 			removals = err != nil
 		}
 		if err == nil {
@@ -107,7 +80,7 @@ func (a *Authority) PublishCRLs(ctx context.Context) error {
 			loggedError = ""
 		} else if ctx.Err() == nil {
 			if loggedError != err.Error() { // a locked CA stays locked for long: log it once
-				a.log.Warn("revocation list not published; retrying", "err", err)
+				p.log.Warn("revocation list not published; retrying", "err", err)
 			}
 			due, loggedError = time.Now().Add(retry.Next()), err.Error()
 		}
@@ -117,7 +90,16 @@ func (a *Authority) PublishCRLs(ctx context.Context) error {
 	}
 }
 
-// awaitCRL returns true when a list may be due, and false when ctx ends.
+// revokeRemovedMembers revokes the certificates of all removed members. A removal
+// without a quorum may have left their certificates unrevoked.
+func (p *Publisher) revokeRemovedMembers(ctx context.Context) error {
+	if p.removed == nil {
+		return nil
+	}
+	return p.registry.revokeMatching(ctx, func(i IssuedCertificate) bool { return i.Member != 0 && p.removed(i.Member) })
+}
+
+// awaitCRL returns true when a list may be due, and false when ctx is done.
 func awaitCRL(ctx context.Context, due time.Time, revoked, issuer <-chan struct{}) bool {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -139,19 +121,19 @@ func awaitCRL(ctx context.Context, due time.Time, revoked, issuer <-chan struct{
 	}
 }
 
-// updateCRLs returns when the next list is due. A list that cannot be signed, such
-// as that of an imported intermediate without the key usage, does not prevent the
-// others.
-func (a *Authority) updateCRLs(ctx context.Context) (due time.Time, err error) {
-	entries, err := a.crlEntries(ctx)
+// Update publishes the lists that are outdated, and returns when the next one is due.
+// A list that cannot be signed, such as that of an imported intermediate without the
+// key usage, does not prevent the others.
+func (p *Publisher) Update(ctx context.Context) (due time.Time, err error) {
+	entries, err := p.entries(ctx)
 	if err != nil {
 		return time.Time{}, err
 	}
 	var failed []error
-	for _, i := range a.crlIssuers() {
-		next, err := a.updateCRL(ctx, i, entries[i.keyID()])
+	for _, i := range p.registry.ca.Issuers() {
+		next, err := p.publish(ctx, i, entries[KeyID(i.Certificate)])
 		if err != nil {
-			failed = append(failed, fmt.Errorf("of issuer %s: %w", i.keyID(), err))
+			failed = append(failed, fmt.Errorf("of issuer %s: %w", KeyID(i.Certificate), err))
 			continue
 		}
 		if due.IsZero() || next.Before(due) {
@@ -161,14 +143,14 @@ func (a *Authority) updateCRLs(ctx context.Context) (due time.Time, err error) {
 	return due, errors.Join(failed...)
 }
 
-// crlEntries returns the revoked certificates by their issuer's key id. Certificates
+// entries returns the revoked certificates by their issuer's key id. Certificates
 // that the ledger does not have are assigned to the current issuer.
-func (a *Authority) crlEntries(ctx context.Context) (map[string][]x509.RevocationListEntry, error) {
-	items, err := a.config.Ledger.List(ctx, stepdb.RevokedBucket, nil)
+func (p *Publisher) entries(ctx context.Context) (map[string][]x509.RevocationListEntry, error) {
+	items, err := p.registry.ledger.List(ctx, stepdb.RevokedBucket, nil)
 	if err != nil || len(items) == 0 {
 		return nil, err
 	}
-	certs, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
+	certs, err := p.registry.ledger.List(ctx, stepdb.CertificatesBucket, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -184,9 +166,9 @@ func (a *Authority) crlEntries(ctx context.Context) (map[string][]x509.Revocatio
 		}
 		serial, ok := new(big.Int).SetString(string(item.Key), 10)
 		if !ok {
-			return nil, fmt.Errorf("%w: the revocation of %q, which is not a serial number", ErrFormat, item.Key)
+			return nil, fmt.Errorf("%w: the revocation of %q, which is not a serial number", ledger.ErrFormat, item.Key)
 		}
-		by := a.ca().keyID()
+		by := KeyID(p.registry.ca.Issuers()[0].Certificate)
 		if leaf, err := x509.ParseCertificate(issued[string(item.Key)]); err == nil && len(leaf.AuthorityKeyId) != 0 {
 			by = hex.EncodeToString(leaf.AuthorityKeyId)
 		}
@@ -202,13 +184,13 @@ func (a *Authority) crlEntries(ctx context.Context) (map[string][]x509.Revocatio
 	return out, nil
 }
 
-// updateCRL publishes a new list of an issuer if the entries have changed or the old
+// publish publishes a new list of an issuer if the entries have changed or the old
 // list is due. It returns when the next one is due.
-func (a *Authority) updateCRL(ctx context.Context, i *issuer, entries []x509.RevocationListEntry) (due time.Time, err error) {
-	if i.locked != nil {
-		return time.Time{}, fmt.Errorf("sign a list: %w", i.locked)
+func (p *Publisher) publish(ctx context.Context, i Issuer, entries []x509.RevocationListEntry) (due time.Time, err error) {
+	if i.Locked != nil {
+		return time.Time{}, fmt.Errorf("sign a list: %w", i.Locked)
 	}
-	raw, err := a.config.Ledger.Get(ctx, crlBucket, []byte(i.keyID()))
+	raw, err := p.registry.ledger.Get(ctx, crlBucket, []byte(KeyID(i.Certificate)))
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -225,28 +207,26 @@ func (a *Authority) updateCRL(ctx context.Context, i *issuer, entries []x509.Rev
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
 		Number: number, ThisUpdate: now.Add(-profile.Backdate), NextUpdate: now.Add(crlLifetime), RevokedCertificateEntries: entries,
-	}, i.intermediate, i.signer)
+	}, i.Certificate, i.Signer)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("sign list %d: %w", number, err)
 	}
-	op := Op{Bucket: crlBucket, Key: []byte(i.keyID()), Value: der, If: Equals, Old: raw, Expires: i.intermediate.NotAfter}
-	if raw == nil {
-		op.If = Absent
-	}
-	done, err := a.config.Ledger.Commit(ctx, []Op{op})
+	op := ledger.Swap(crlBucket, []byte(KeyID(i.Certificate)), raw, der)
+	op.Expires = i.Certificate.NotAfter
+	done, err := p.registry.ledger.Commit(ctx, []ledger.Op{op})
 	if err == nil && !done {
 		err = ledger.ErrConflict // another leader was faster; the next attempt continues from its list
 	}
 	if err != nil {
 		return time.Time{}, fmt.Errorf("save list %d: %w", number, err)
 	}
-	a.log.Info("revocation list published", "number", number.String(), "revoked", len(entries), "issuer", i.keyID())
+	p.log.Info("revocation list published", "number", number.String(), "revoked", len(entries), "issuer", KeyID(i.Certificate))
 	return now.Add(crlInterval), nil
 }
 
 func sameEntries(x, y []x509.RevocationListEntry) bool {
-	return slices.EqualFunc(x, y, func(a, b x509.RevocationListEntry) bool {
-		return bytes.Equal(a.SerialNumber.Bytes(), b.SerialNumber.Bytes()) &&
-			a.RevocationTime.Equal(b.RevocationTime) && a.ReasonCode == b.ReasonCode
+	return slices.EqualFunc(x, y, func(p, b x509.RevocationListEntry) bool {
+		return bytes.Equal(p.SerialNumber.Bytes(), b.SerialNumber.Bytes()) &&
+			p.RevocationTime.Equal(b.RevocationTime) && p.ReasonCode == b.ReasonCode
 	})
 }

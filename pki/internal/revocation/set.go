@@ -1,0 +1,247 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package revocation
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"math/big"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
+	"github.com/cleatd/cleat/pki/internal/stepdb"
+)
+
+// Every handshake checks whether the certificate is revoked, so the revocations are
+// in memory:
+//
+//	pki/revoked_x509_certs ── Follow ── Set ──┬─ VerifyConnection: refuses new connections
+//	removed members ── pki.Config.Removed ────┴─ Authority.Revoked: closes existing ones
+//
+// A listener first registers an accepted connection and then calls Revoked. After
+// the set has changed, the goroutine that waits for Changed checks the
+// registered connections. One of the two therefore sees a connection that is made at
+// the same moment.
+
+// Set is this member's copy of the revocations and revocation lists. It is safe for
+// concurrent use. The zero Set has no revocations.
+type Set struct {
+	path    string         // of revoked.json
+	replica ledger.Replica // nil: only the file is read
+	log     *slog.Logger
+	saved   map[string]int64 // from the file when this member started
+
+	set  atomic.Pointer[serialSet]
+	crls atomic.Pointer[crlSet] // nil: none yet
+}
+
+// serialSet is a set of serial numbers. It never changes.
+type serialSet struct {
+	all     map[string]int64 // the number's bytes -> Unix time until which it is needed; 0: forever
+	changed chan struct{}    // closed when another set replaces this one
+}
+
+// OpenSet reads the file in dir and the replica, which may be nil. It must be called
+// before any listener opens.
+func OpenSet(dir string, replica ledger.Replica, log *slog.Logger) (*Set, error) {
+	s := &Set{path: filepath.Join(dir, revokedFile), replica: replica, log: log}
+	s.saved = s.load()
+	s.set.Store(&serialSet{all: s.saved, changed: make(chan struct{})})
+	return s, s.read()
+}
+
+// Has reports whether the serial number is revoked.
+func (s *Set) Has(serial *big.Int) bool {
+	serials := s.set.Load()
+	if serials == nil || len(serials.all) == 0 {
+		return false
+	}
+	_, has := serials.all[string(serial.Bytes())]
+	return has
+}
+
+func (s *Set) readRevocations() error {
+	items, err := s.replica.List(stepdb.RevokedBucket, nil)
+	if err != nil {
+		return fmt.Errorf("read which certificates are revoked: %w", err)
+	}
+	updated := &serialSet{all: make(map[string]int64, len(items)), changed: make(chan struct{})}
+	for _, item := range items {
+		serial, ok := new(big.Int).SetString(string(item.Key), 10)
+		if !ok {
+			return fmt.Errorf("%w: the revocation of %q, which is not a serial number", ledger.ErrFormat, item.Key)
+		}
+		updated.all[string(serial.Bytes())] = revocationExpiry(item.Value)
+	}
+	now := time.Now()
+	for serial, until := range s.saved {
+		if _, has := updated.all[serial]; !has && !revocationExpired(until, now) {
+			updated.all[serial] = until
+		}
+	}
+	if maps.Equal(s.set.Load().all, updated.all) {
+		return nil
+	}
+	s.replace(updated)
+	s.save(updated)
+	return nil
+}
+
+// replace installs the next set and wakes those who wait for a change. Swap makes
+// sure that each channel is closed once.
+func (s *Set) replace(next *serialSet) {
+	close(s.set.Swap(next).changed)
+}
+
+// Notify wakes those who wait for a change though the set is the same: the trusted
+// generations have changed.
+func (s *Set) Notify() {
+	for {
+		last := s.set.Load()
+		if s.set.CompareAndSwap(last, &serialSet{all: last.all, changed: make(chan struct{})}) {
+			close(last.changed)
+			return
+		}
+	}
+}
+
+// revocationExpiry returns the Unix time after which a revocation is not needed; 0:
+// never.
+func revocationExpiry(value []byte) int64 {
+	if t := stepdb.Expiry(stepdb.RevokedBucket, value); !t.IsZero() {
+		return t.Unix()
+	}
+	return 0
+}
+
+// Changed returns a channel that is closed when the set changes, or by Notify.
+func (s *Set) Changed() <-chan struct{} { return s.set.Load().changed }
+
+// Follow keeps the set up to date with the replica until ctx is done, and calls
+// updated after each read. Only one goroutine may call it.
+func (s *Set) Follow(ctx context.Context, updated func()) error {
+	if s.replica == nil {
+		return nil
+	}
+	for {
+		revoked, crls := s.replica.Changed(stepdb.RevokedBucket), s.replica.Changed(crlBucket)
+		if err := s.read(); err != nil {
+			return err
+		}
+		updated()
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-revoked:
+		case <-crls:
+		}
+	}
+}
+
+func (s *Set) read() error {
+	if s.replica == nil {
+		return nil
+	}
+	if err := s.readRevocations(); err != nil {
+		return err
+	}
+	return s.readCRLs()
+}
+
+// crlSet is the lists by the issuer's key id. It never changes.
+type crlSet map[string][]byte
+
+func (s *Set) readCRLs() error {
+	items, err := s.replica.List(crlBucket, nil)
+	if err != nil {
+		return fmt.Errorf("read the revocation lists: %w", err)
+	}
+	next := make(crlSet, len(items))
+	for _, item := range items {
+		next[string(item.Key)] = item.Value
+	}
+	s.crls.Store(&next)
+	return nil
+}
+
+// CRL returns the newest list of the issuer with that KeyID, in DER. The error is
+// ErrNoCRL.
+func (s *Set) CRL(issuer string) ([]byte, error) {
+	if known := s.crls.Load(); known != nil && (*known)[issuer] != nil {
+		return (*known)[issuer], nil
+	}
+	return nil, fmt.Errorf("%w of issuer %s: the leader publishes one when there is a quorum", ErrNoCRL, profile.QuoteName(issuer))
+}
+
+// After a crash a member may start with an older state, and it accepts connections
+// before it has caught up. Its revocations are therefore in a file as well:
+//
+//	Dir/revoked.json:  {"format": 1, "revoked": {<serial>: <Unix time until which it is needed, 0: forever>}}
+//
+// Entries of the file stay valid beside those of the state until they expire, since
+// a revocation is final.
+
+const (
+	revokedFile   = "revoked.json"
+	revokedFormat = 1
+)
+
+type savedRevocations struct {
+	Format  int              `json:"format"`
+	Revoked map[string]int64 `json:"revoked"`
+}
+
+// load reads the file. If that fails it logs a warning and returns
+// nothing: the state has all revocations once it has caught up.
+func (s *Set) load() map[string]int64 {
+	out := map[string]int64{}
+	text, err := os.ReadFile(s.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return out
+	}
+	var file savedRevocations
+	if err == nil {
+		err = json.Unmarshal(text, &file)
+	}
+	if err == nil && file.Format != revokedFormat {
+		err = fmt.Errorf("%w: format %d, this version reads %d", ledger.ErrFormat, file.Format, revokedFormat)
+	}
+	if err != nil {
+		s.log.Warn("saved revocations not readable; revoked certificates may be accepted until this member has caught up", "file", s.path, "err", err)
+		return out
+	}
+	for serial, until := range file.Revoked {
+		if n, ok := new(big.Int).SetString(serial, 10); ok {
+			out[string(n.Bytes())] = until
+		}
+	}
+	return out
+}
+
+// save writes the file. If that fails it logs a warning, since the state
+// has them too.
+func (s *Set) save(serials *serialSet) {
+	file := savedRevocations{revokedFormat, make(map[string]int64, len(serials.all))}
+	for serial, until := range serials.all {
+		file.Revoked[new(big.Int).SetBytes([]byte(serial)).String()] = until
+	}
+	text, err := json.Marshal(file)
+	if err == nil {
+		err = durable.WriteFile(s.path, text)
+	}
+	if err != nil {
+		s.log.Warn("revocations not saved; after a crash revoked certificates may be accepted until this member has caught up", "err", err)
+	}
+}
+
+func revocationExpired(until int64, now time.Time) bool { return until != 0 && until < now.Unix() }
