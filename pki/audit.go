@@ -37,8 +37,8 @@ func (l auditLedger) Read(ctx context.Context, prefix string) ([][]byte, error) 
 // Audit records an event. It neither fails nor waits: Run stores the event.
 func (a *Authority) Audit(ctx context.Context, e audit.Event) { a.audit.Record(ctx, e) }
 
-// AuditDenial records that a listener refused somebody. What strangers can add to
-// the log and the ledger is bounded.
+// AuditDenial records that a listener refused somebody. What unauthenticated clients
+// can add to the log and the ledger is bounded.
 func (a *Authority) AuditDenial(ctx context.Context, d audit.Denial) {
 	d.LogOnly = !namesCertificate(d.Reason)
 	a.audit.Deny(ctx, d)

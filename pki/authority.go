@@ -42,7 +42,7 @@ type Config struct {
 
 	// Removed reports whether a member was removed from the cluster, so that it may
 	// neither connect nor be connected to. It is called at every handshake and must
-	// answer from memory. Nil: none was removed. (The list of members would not do:
+	// not block. Nil: none was removed. (The list of members would not do:
 	// a member that lags behind does not know the newest ones, and must let them
 	// bring it up to date.)
 	Removed func(member uint64) bool
@@ -116,7 +116,7 @@ type Certificate struct {
 }
 
 // Open creates the CA if the ledger has none. It creates this member's key and
-// certificate if they are missing, damaged, expired or for other host names.
+// certificate if they are missing, corrupt, expired or for other host names.
 //
 // A member that cannot open the CA's keys keeps the certificate that it has, and is
 // [Authority.Locked]; without a certificate the error is ErrClusterKey or ErrLocked.

@@ -335,7 +335,7 @@ func TestOpenOffline_ReadsTheLedgerWithoutACopyOfTheCA(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(c.Dir, caFile), []byte("nonsense"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), caFile+" is damaged") {
+	if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), caFile+" is corrupt") {
 		t.Errorf("%v, want ErrFormat and the file", err)
 	}
 }

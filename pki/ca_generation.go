@@ -108,7 +108,7 @@ const caTTL = 10 * 365 * 24 * time.Hour
 const minRootLife = 365 * 24 * time.Hour
 
 // nextNumber is the number of the generation after this one. It makes the names of
-// the certificates differ, since some programs find an issuer by its name alone.
+// the certificates differ, since some applications find an issuer by its name alone.
 func (g generationRecord) nextNumber() int { return max(g.Number, 1) + 1 }
 
 // makeGeneration makes a root and an intermediate that expire together. The
@@ -237,7 +237,7 @@ func crossSign(signed, by generationRecord, key clusterkey.Key) ([]byte, error) 
 
 func newSerialNumber() *big.Int {
 	raw := make([]byte, 16)
-	_, _ = rand.Read(raw) // never fails: crypto/rand ends the program instead
+	_, _ = rand.Read(raw) // never fails: crypto/rand exits the program instead
 	raw[0] &= 0x7f
 	return new(big.Int).SetBytes(raw)
 }

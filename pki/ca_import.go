@@ -144,7 +144,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 		signer, raw, err = a.importSigner(ctx, key)
 		used = []Op{{Bucket: ledger.CABucket, Key: []byte(importRequestKey), If: Equals, Old: raw}}
 	}
-	if errors.Is(err, errNoImportRequest) { // an earlier attempt, whose answer was lost, may have used it
+	if errors.Is(err, errNoImportRequest) { // an earlier attempt, whose response was lost, may have used it
 		err = cmp.Or(a.ca().record.Rotation.inProgress(), err)
 	}
 	if err != nil {
@@ -266,7 +266,7 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 
 // tryImport signs a test certificate for each member, with its real names, and
 // verifies it as clients would. This finds path lengths, key usages and name
-// constraints that forbid it. The rotation could not end otherwise.
+// constraints that forbid it. The rotation could not complete otherwise.
 func (a *Authority) tryImport(ctx context.Context, g generation, signer crypto.Signer) error {
 	subjects, err := a.memberSubjects(ctx)
 	if err != nil {

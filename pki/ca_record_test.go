@@ -130,7 +130,7 @@ func TestOpen_RefusesACorruptCertificateInItsCopyOfTheCA(t *testing.T) {
 			if err := errors.Join(err, os.WriteFile(path, corrupt, 0o600)); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), caFile+" is damaged") {
+			if _, err := Open(t.Context(), c); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), caFile+" is corrupt") {
 				t.Fatalf("byte %d of the %s: %v; want ErrFormat and the file", at, name, err)
 			}
 		}

@@ -28,7 +28,7 @@ import (
 func (a *Authority) ca() *issuer { return a.issuer.Load() }
 
 // followCA applies changes of the CA's record in this member's replica until ctx
-// ends. After a crash the replica may be older than ca.json. The older record is
+// is done. After a crash the replica may be older than ca.json. The older record is
 // ignored: this member has confirmed to the others that it trusts the newer one.
 func (a *Authority) followCA(ctx context.Context) {
 	if a.config.Replica == nil {

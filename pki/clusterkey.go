@@ -13,7 +13,7 @@ import (
 
 // A member that cannot open the CA's private keys is locked: it serves data and
 // verifies certificates, but issues none. Either an administrator locked it, or its
-// cluster key is missing, damaged or another one. Unlock resolves both without a
+// cluster key is missing, corrupt or another one. Unlock resolves both without a
 // restart.
 
 type (

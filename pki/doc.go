@@ -42,11 +42,20 @@
 // member's URI (verify.go), so that no profile can be used for another.
 //
 // A revoked certificate is refused as soon as a member's own state has the
-// revocation (revocation_set.go). Package audit records what the CA does and
-// refuses.
+// revocation. Package audit records what the CA does and refuses.
+//
+// The Authority itself owns the CA's record and this member's certificate. Internal
+// packages own the rest, and see the CA only through currentCA (ca_current.go):
+//
+//	clusterkey   the cluster key: sealing, storage, lock, rotation
+//	token        join, login and one-time tokens
+//	revocation   issued certificates, revocations and CRLs
+//	profile      what certificates may contain
+//	stepdb       smallstep's database
+//	ledger       the interface of the replicated storage
 //
 // Package daemon provides the replicated state as a [Ledger] and passes
 // [Authority.ClientListenerTLS] to api, which counts refusals by their reason;
-// admin/server calls the Authority for administrators. Only this package and pki/ca
+// admin/server calls the Authority for administrators. Only packages below pki
 // import smallstep's library.
 package pki

@@ -24,9 +24,9 @@ var (
 	ErrLastClusterKey = clusterkey.ErrLastClusterKey
 	// ErrClusterKeyRotation means that the cluster key cannot be replaced now.
 	ErrClusterKeyRotation = clusterkey.ErrClusterKeyRotation
-	// ErrSealed means that a sealed key is damaged.
+	// ErrSealed means that a sealed key is corrupt.
 	ErrSealed = clusterkey.ErrSealed
-	// ErrFormat means that stored data are damaged, or that a newer version of cleat
+	// ErrFormat means that stored data are corrupt, or that a newer version of cleat
 	// wrote them.
 	ErrFormat = ledger.ErrFormat
 
@@ -69,9 +69,9 @@ var (
 	// ErrNotMember means that the other end of a connection did not show a member's
 	// certificate.
 	ErrNotMember = errors.New("pki: not a member's connection")
-	// ErrAdmission means that the cluster's answer to a joining machine is
+	// ErrAdmission means that the cluster's response to a joining machine is
 	// inconsistent.
-	ErrAdmission = errors.New("pki: inconsistent answer to the join request")
+	ErrAdmission = errors.New("pki: inconsistent response to the join request")
 	// ErrAlreadyJoined means that the directory already contains a member's files.
 	ErrAlreadyJoined = errors.New("pki: the directory already has a member's identity")
 

@@ -28,7 +28,7 @@ const (
 )
 
 // Run renews this member's certificate, and keeps its cluster keys, its copy of the
-// CA and the audit log up to date, until ctx ends. It is called once and returns
+// CA and the audit log up to date, until ctx is done. It is called once and returns
 // nil.
 //
 // A failed renewal is retried with increasing delays. When a tenth of the
@@ -50,7 +50,7 @@ func (a *Authority) Run(ctx context.Context) error {
 	return nil
 }
 
-// waitUntil returns true when the moment has come, and false when ctx ends. It
+// waitUntil returns true when the moment has come, and false when ctx is done. It
 // evaluates moment again at least every minute, and when moved is signaled.
 func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Time) bool {
 	timer := time.NewTimer(0)
@@ -70,7 +70,7 @@ func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Ti
 	}
 }
 
-// renewWithRetries returns false if ctx ends first.
+// renewWithRetries returns false if ctx is done first.
 func (a *Authority) renewWithRetries(ctx context.Context) bool {
 	leaf := a.identity.Load().certificate.Leaf
 	lifetime := leaf.NotAfter.Sub(issuedAt(leaf))

@@ -143,9 +143,9 @@ func (j *JoinAttempt) Request(name string, hosts []string) (JoinRequest, error) 
 	return JoinRequest{Token: j.token, CSR: csr, Name: name, Hosts: hosts, Time: time.Now()}, err
 }
 
-// Accept checks the answer and saves it. When it returns nil, Dir has all that Open
+// Accept checks the response and saves it. When it returns nil, Dir has all that Open
 // needs, also with Offline; until then Dir does not exist or is empty. The error is
-// ErrAdmission if the answer is inconsistent.
+// ErrAdmission if the response is inconsistent.
 func (j *JoinAttempt) Accept(m Admission) error {
 	chain, err := j.checkAdmission(m)
 	if err != nil {

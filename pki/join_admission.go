@@ -23,7 +23,7 @@ type JoinRequest struct {
 	Time  time.Time
 }
 
-// Admission is the answer to a JoinRequest: the contents of a member's Dir except
+// Admission is the response to a JoinRequest: the contents of a member's Dir except
 // its private key. It contains the cluster key and must reach the new member only.
 type Admission struct {
 	ClusterID, MemberID uint64

@@ -91,7 +91,7 @@ func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate
 
 // GuardMemberNames warns about ACME certificates that have a member's name, at first and
 // whenever a member gets a certificate. It does not revoke them: a service may depend on
-// one, and clients do not read revocation lists. The leader runs it until ctx ends.
+// one, and clients do not read revocation lists. The leader runs it until ctx is done.
 func (a *Authority) GuardMemberNames(ctx context.Context) error {
 	if a.config.Replica == nil {
 		return nil

@@ -69,7 +69,7 @@ func (a *Authority) RevocationsChanged() <-chan struct{} {
 }
 
 // FollowRevocations keeps the revocations in memory up to date with this member's
-// state until ctx ends. It returns at once without Config.Replica. Its error is the
+// state until ctx is done. It returns at once without Config.Replica. Its error is the
 // state's.
 func (a *Authority) FollowRevocations(ctx context.Context) error {
 	return a.revoked.Follow(ctx, a.renewIfRevoked)
@@ -86,7 +86,7 @@ func (a *Authority) CRL(issuer string) ([]byte, error) {
 }
 
 // PublishCRLs keeps the revocation lists up to date while this member leads, until
-// ctx ends. A list is replaced when a certificate is revoked, when the issuer
+// ctx is done. A list is replaced when a certificate is revoked, when the issuer
 // changes, and every day.
 func (a *Authority) PublishCRLs(ctx context.Context) error {
 	return a.crls.Run(ctx)

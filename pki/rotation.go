@@ -28,8 +28,8 @@ import (
 // member: the two roots have signed each other, and the chain after a leaf leads to
 // both. The leader takes the steps by itself, unless the rotation pauses for an
 // administrator. A rotation that is aborted before the new generation has issued
-// anything ends at once. Afterwards the two generations are swapped, and the
-// rotation back ends like any other.
+// anything is dropped at once. Afterwards the two generations are swapped, and the
+// rotation back completes like any other.
 
 // RotationStep is the progress of a rotation.
 type RotationStep string
@@ -87,7 +87,7 @@ func (r *rotation) inProgress() error {
 
 func newRotation(kind RotationKind, by string, until RotationStep) *rotation {
 	id := make([]byte, 8)
-	_, _ = rand.Read(id) // never fails: crypto/rand ends the program instead
+	_, _ = rand.Read(id) // never fails: crypto/rand exits the program instead
 	return &rotation{
 		ID: hex.EncodeToString(id), Kind: kind, Step: StepPrepared, PauseAt: until,
 		By: by, Begun: time.Now().UTC().Truncate(time.Second),

@@ -29,7 +29,7 @@ type Members interface {
 	Changed() <-chan struct{}
 }
 
-// RunRotation carries out rotations while this member leads, until ctx ends. It
+// RunRotation carries out rotations while this member leads, until ctx is done. It
 // needs Config.Replica and returns nil.
 func (a *Authority) RunRotation(ctx context.Context, members Members) error {
 	var schedule renewalSchedule

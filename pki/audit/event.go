@@ -66,7 +66,7 @@ type Event struct {
 	Count    int       `json:"count,omitempty"`   // how many events it stands for, if more than one
 }
 
-// maxText bounds each text of an event, since strangers choose some of them.
+// maxText bounds each text of an event, since unauthenticated clients choose some of them.
 const maxText = 256
 
 func (e *Event) truncate() {

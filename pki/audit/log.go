@@ -10,9 +10,9 @@
 //	   └───── queue ── Run, in batches ── ledger
 //
 // The invariant: storing an event never delays or fails the act that it is about,
-// and what is stored is bounded, however many events strangers cause. Each member
-// has three ring buffers, one for certificates, one for refusals and one for
-// administration, so that frequent events do not push out rare ones:
+// and what is stored is bounded, however many events unauthenticated clients cause.
+// Each member has three ring buffers, one for certificates, one for refusals and one
+// for administration, so that frequent events do not push out rare ones:
 //
 //	<member> "/" <ring> "/" <sequence modulo the ring's size>  ->  Event, in JSON
 //
@@ -45,7 +45,7 @@ const (
 
 	firstRetry   = time.Second
 	lastRetry    = time.Minute
-	flushTimeout = 500 * time.Millisecond // for the last batch, when Run ends
+	flushTimeout = 500 * time.Millisecond // for the last batch, when Run returns
 )
 
 // Ledger stores events for the whole cluster.
@@ -131,7 +131,7 @@ func (l *Log) wake() {
 }
 
 // Run writes queued events, and once a minute the number of further refusals,
-// until ctx ends. It returns nil.
+// until ctx is done. It returns nil.
 func (l *Log) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()

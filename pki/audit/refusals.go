@@ -61,7 +61,7 @@ func (r *refusals) reset() map[refusalKey]int {
 	return last
 }
 
-// Deny records a refusal, within the bounds for what strangers may add.
+// Deny records a refusal, within the bounds for what unauthenticated clients may add.
 func (l *Log) Deny(ctx context.Context, d Denial) {
 	n := l.refusals.add(refusalKey{d.Listener, d.Reason, d.LogOnly})
 	if n > maxRefusalLines {

@@ -50,7 +50,7 @@ func (t *acmeDatabase) CreateNonce(context.Context) (acme.Nonce, error) {
 	}
 	raw := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
 	raw = append(raw, make([]byte, nonceBody-len(raw))...)
-	_, _ = rand.Read(raw[8:]) // never fails: crypto/rand ends the program instead
+	_, _ = rand.Read(raw[8:]) // never fails: crypto/rand exits the program instead
 	return acme.Nonce(nonceEncoding.EncodeToString(append(raw, nonceMAC(key, raw)...))), nil
 }
 

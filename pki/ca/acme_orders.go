@@ -177,7 +177,7 @@ func (t *acmeDatabase) readOrder(ctx context.Context, id string) (orderRecord, [
 		return r, nil, err
 	}
 	if raw == nil {
-		return r, nil, malformed("there is no order %q, or it ended more than a day ago", id)
+		return r, nil, malformed("there is no order %q, or it expired more than a day ago", id)
 	}
 	if err := json.Unmarshal(raw, &r); err != nil {
 		return r, nil, fmt.Errorf("decode order %s: %w", id, err)
@@ -189,7 +189,7 @@ func (t *acmeDatabase) readOrder(ctx context.Context, id string) (orderRecord, [
 }
 
 // updateOrder changes an order by compare-and-swap, and retries while others change
-// it. That ends, since each change is a step of the order.
+// it. That terminates, since each change is a step of the order.
 func (t *acmeDatabase) updateOrder(ctx context.Context, id string, change func(*orderRecord) error) error {
 	for {
 		r, old, err := t.readOrder(ctx, id)

@@ -29,8 +29,8 @@ const (
 	maxRedirects      = 3
 )
 
-// retryDelays are the pauses after failed attempts: a server or a load balancer may
-// need a moment until it has the answer.
+// retryDelays are the delays after failed attempts: a server or a load balancer may
+// need a moment until it has the response.
 var retryDelays = []time.Duration{time.Second, 2 * time.Second}
 
 // keyAuthorization is the only form of content that a validation accepts. Errors
@@ -41,7 +41,7 @@ var keyAuthorization = regexp.MustCompile(`^[A-Za-z0-9_-]{1,128}\.[A-Za-z0-9_-]{
 var (
 	errAddressNotAllowed = errors.New("ca: validation must not connect to this address")
 	errNotSupported      = errors.New("ca: only http-01 is supported")
-	errWrongAnswer       = errors.New("ca: wrong answer")
+	errWrongResponse     = errors.New("ca: wrong response")
 )
 
 // validator makes the requests of http-01 validations. It checks each resolved
@@ -73,7 +73,7 @@ type requestClient func(url string) (*http.Response, error)
 
 var _ acme.Client = requestClient(nil)
 
-// withContext returns a client whose requests end with ctx.
+// withContext returns a client whose requests are canceled with ctx.
 func (v *validator) withContext(ctx context.Context) requestClient {
 	return func(url string) (*http.Response, error) { return v.fetch(ctx, url) }
 }
@@ -125,9 +125,9 @@ func (v *validator) fetchOnce(ctx context.Context, url string) (*http.Response, 
 	case err != nil:
 		return nil, err
 	case response.StatusCode >= http.StatusBadRequest:
-		return nil, fmt.Errorf("%w: status %d; the client's answer must be served there", errWrongAnswer, response.StatusCode)
+		return nil, fmt.Errorf("%w: status %d; the challenge response must be served there", errWrongResponse, response.StatusCode)
 	case !keyAuthorization.Match(body):
-		return nil, fmt.Errorf("%w: status %d, but the text is not a key authorization; another server may answer there", errWrongAnswer, response.StatusCode)
+		return nil, fmt.Errorf("%w: status %d, but the text is not a key authorization; another server may respond there", errWrongResponse, response.StatusCode)
 	}
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	return response, nil
@@ -136,7 +136,7 @@ func (v *validator) fetchOnce(ctx context.Context, url string) (*http.Response, 
 const acmeProblems = "urn:ietf:params:acme:error:"
 
 // validationProblem tells the client why a validation failed. A nil cause means that
-// it found no free slot. Other errors may quote what the server answered, so they are
+// it found no free slot. Other errors may quote what the server sent, so they are
 // not repeated.
 func validationProblem(url string, cause error) error {
 	kind, why := "connection", "the server does not speak HTTP, or it closed the connection"
@@ -148,14 +148,14 @@ func validationProblem(url string, cause error) error {
 	switch {
 	case cause == nil:
 		kind, why = "rateLimited", "too many validations are waiting at this member; try again in a minute"
-	case errors.Is(cause, errWrongAnswer):
+	case errors.Is(cause, errWrongResponse):
 		kind, why = "incorrectResponse", cause.Error()
 	case errors.Is(cause, errAddressNotAllowed):
 		why = cause.Error()
 	case errors.As(cause, &dns):
 		kind, why = "dns", dns.Error()
 	case errors.As(cause, &timeout) && timeout.Timeout():
-		why = "no answer in time: port 80 must be reachable from every member"
+		why = "no response in time: port 80 must be reachable from every member"
 	case errors.As(cause, &dial) && dial.Op == "dial":
 		why = dial.Error() + ": port 80 must be reachable from every member"
 	}

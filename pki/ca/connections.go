@@ -15,10 +15,10 @@ import (
 
 // A connection with a client certificate is registered while it is idle, so that it
 // can be closed when the certificate becomes invalid. A connection with a request is
-// closed after the answer: a client that revokes its own certificate must learn that
+// closed after the response: a client that revokes its own certificate must learn that
 // this worked. What a request may do with a certificate is checked in the ledger.
 //
-//	handshake ── registered ── verified ── request: not registered ── answer: registered, checked again
+//	handshake ── registered ── verified ── request: not registered ── response: registered, checked again
 //
 // It is registered before each check, since CloseRevoked may have run just before.
 
@@ -51,13 +51,13 @@ func (s *Server) trackConnection(conn net.Conn, state http.ConnState) {
 	default:
 		s.limiter.idle.Store(c, c.certificate)
 		if s.authority.Revoked(c.certificate) {
-			_ = c.Close() // the request was answered
+			_ = c.Close() // the response was sent
 		}
 	}
 }
 
 // CloseRevoked closes the connections whose certificates have become invalid; those
-// with a request after the answer. New ones fail in the handshake.
+// with a request after the response. New ones fail in the handshake.
 func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	s.limiter.idle.Range(func(c, shown any) bool {
 		if revoked(shown.(*x509.Certificate)) {
@@ -90,7 +90,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// clientConn holds a slot from the client's hello until the server's first answer,
+// clientConn holds a slot from the client's hello until the server's first response,
 // which is all the computation that a handshake costs. It holds none while it waits
 // for the network.
 type clientConn struct {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package ca is the HTTP server of the CA for step-ca's clients and ACME clients. It
-// is the only listener that accepts strangers, so it limits their connections, their
-// request rate and the size of their requests.
+// is the only listener that accepts unauthenticated clients, so it limits their
+// connections, their request rate and the size of their requests.
 //
 // The step-ca API has its own handlers here with smallstep's message types:
 // smallstep's handlers write before they check, renew certificates that this CA

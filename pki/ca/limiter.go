@@ -13,8 +13,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Limits for strangers. A client is one IPv4 address or one IPv6 /64 network, which
-// usually belongs to one customer.
+// Limits for unauthenticated clients. A client is one IPv4 address or one IPv6 /64
+// network, which usually belongs to one customer.
 const (
 	maxConnections          = 1024 // at once
 	maxConnectionsPerClient = 64

@@ -32,7 +32,7 @@ const (
 	// maxHeader is enough for known clients.
 	maxHeader = 16 << 10
 
-	// The times for a handshake with a request, for an answer, and for an idle
+	// The times for a handshake with a request, for a response, and for an idle
 	// connection.
 	readTimeout  = 10 * time.Second
 	writeTimeout = 45 * time.Second // includes a validation and a commit
@@ -88,7 +88,7 @@ func (s *Server) SetPolicy(p Policy) { s.policy.Store(&p) }
 
 func (s *Server) currentPolicy() *Policy { return s.policy.Load() }
 
-// ServeHTTP answers one request.
+// ServeHTTP serves one request.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.serving.RLock()
 	defer s.serving.RUnlock()
@@ -112,7 +112,7 @@ func (s *Server) routes(more map[string]http.Handler) http.Handler {
 	return http.MaxBytesHandler(s.countResponses(s.limitRate(r)), maxBody)
 }
 
-// Serve accepts connections until ctx ends, cancels the requests in progress and
+// Serve accepts connections until ctx is done, cancels the requests in progress and
 // waits for their handlers. If the listener is closed, it completes the requests
 // first.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
@@ -127,7 +127,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	case err = <-done:
 		shutdown, cancel := context.WithTimeout(ctx, writeTimeout)
 		defer cancel()
-		_ = server.Shutdown(shutdown) // ends with ctx, or by the server's own timeouts
+		_ = server.Shutdown(shutdown) // returns when ctx is done, or by the server's own timeouts
 		_ = server.Close()
 	}
 	s.serving.Lock()
@@ -144,7 +144,7 @@ func (s *Server) httpServer(ctx context.Context) *http.Server {
 		ReadHeaderTimeout: readTimeout, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout,
 		MaxHeaderBytes: maxHeader,
 		ConnState:      s.trackConnection,
-		ErrorLog:       slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // includes every stranger's failed handshake
+		ErrorLog:       slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // includes every client's failed handshake
 		BaseContext:    func(net.Listener) context.Context { return ctx },
 	}
 }
@@ -188,7 +188,7 @@ func newMetrics(r prometheus.Registerer) metrics {
 	return m
 }
 
-// countResponses counts answers, logs internal errors, and records refused requests
+// countResponses counts responses, logs internal errors, and records refused requests
 // in the audit log.
 func (s *Server) countResponses(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -57,7 +57,7 @@ func (s *Server) routeStep(r chi.Router) {
 	r.Post("/revoke", s.revoke)
 }
 
-// revocationList answers with the current issuer's list, or that of the issuer whose
+// revocationList responds with the current issuer's list, or that of the issuer whose
 // key id is requested; in DER, or in PEM with ?pem, as step-ca does.
 func (s *Server) revocationList(w http.ResponseWriter, r *http.Request) {
 	list, err := s.authority.CRL(r.URL.Query().Get("issuer"))
@@ -87,7 +87,7 @@ func (s *Server) intermediates() (found []*x509.Certificate) {
 	return found
 }
 
-// root answers with the root that has the requested digest.
+// root responds with the root that has the requested digest.
 func (s *Server) root(w http.ResponseWriter, r *http.Request) {
 	digest := strings.ToLower(strings.ReplaceAll(chi.URLParam(r, "sha"), "-", ""))
 	for _, root := range s.roots() {
@@ -149,7 +149,7 @@ func writeError(w http.ResponseWriter, code int, why string) {
 	}{code, why})
 }
 
-// writeProblem answers with an ACME problem document, from which step's clients read
+// writeProblem responds with an ACME problem document, from which step's clients read
 // the message.
 func writeProblem(w http.ResponseWriter, code int, kind, why string) {
 	w.Header().Set("Content-Type", "application/problem+json")
@@ -294,7 +294,7 @@ func clientCertificate(r *http.Request) *x509.Certificate {
 	return r.TLS.PeerCertificates[0]
 }
 
-// readJSON decodes the body. If it returns false, it has answered the request.
+// readJSON decodes the body. If it returns false, it has written the response.
 func readJSON(w http.ResponseWriter, r *http.Request, into any) bool {
 	err := json.NewDecoder(r.Body).Decode(into)
 	var large *http.MaxBytesError
@@ -340,8 +340,8 @@ var statusCodes = []struct {
 	{pki.ErrProfile, http.StatusForbidden},
 }
 
-// writeFailure answers with an error. The cause of an internal error is logged only,
-// and the answer says that the request may have taken effect. Other causes are
+// writeFailure responds with an error. The cause of an internal error is logged only,
+// and the response says that the request may have taken effect. Other causes are
 // recorded in the audit log (countResponses).
 func (s *Server) writeFailure(w http.ResponseWriter, err error) {
 	setCause(w, err)

@@ -44,7 +44,7 @@ var (
 	ErrPassphrase = errors.New("export: the passphrase is wrong")
 	// ErrWeak means that the passphrase is too short.
 	ErrWeak = errors.New("export: the passphrase is too short")
-	// ErrFile means that the file is damaged, or not encrypted with a passphrase.
+	// ErrFile means that the file is corrupt, or not encrypted with a passphrase.
 	ErrFile = errors.New("export: not an exported cluster key")
 )
 
