@@ -50,14 +50,18 @@ func (a *Controller) registerMetrics(r prometheus.Registerer) {
 	gauge := func(name, help string, value func() int64) {
 		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) }))
 	}
-	gauge("cleat_answers_under_way_bytes", "Memory reserved for answers that are being read or sent, except the smallest.", func() int64 {
+	responses := func() int64 {
 		s := a.Stats()
 		return s.Large + s.Small + s.Streams + s.Responses + s.Events
-	})
-	gauge("cleat_requests_under_way_bytes", "Memory reserved for running requests.", func() int64 {
+	}
+	requests := func() int64 {
 		s := a.Stats()
 		return s.Network + s.Socket + s.Calls
-	})
+	}
+	gauge("cleat_responses_in_flight_bytes", "Memory reserved for responses that are being read or sent, except the smallest.", responses)
+	gauge("cleat_requests_in_flight_bytes", "Memory reserved for requests in flight.", requests)
+	gauge("cleat_answers_under_way_bytes", "Deprecated: use cleat_responses_in_flight_bytes.", responses)
+	gauge("cleat_requests_under_way_bytes", "Deprecated: use cleat_requests_in_flight_bytes.", requests)
 	gauge("cleat_open_calls_bytes", "Memory reserved for watchers, streams, waiting calls and HTTP request bodies.", a.open.usedBytes)
 	gauge("cleat_open_calls_limit_bytes", "The limit of cleat_open_calls_bytes. Its last quarter is kept for clients that hold little.", a.open.limit.Load)
 	gauge("cleat_large_reads_waiting", "Large reads that wait for a slot.", a.slots.waiting.Load)
