@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -22,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -121,17 +121,17 @@ func describeAdministration(request any) (subject string, changes bool) {
 	case *pb.AuthEnableRequest, *pb.AuthDisableRequest, *pb.DefragmentRequest, *pb.DowngradeRequest, *pb.CompactionRequest:
 		return "", true
 	case *pb.AlarmRequest:
-		return fmt.Sprintf("%v %v %x", r.Action, r.Alarm, r.MemberID), r.Action != pb.AlarmRequest_GET
+		return fmt.Sprintf("%v %v %s", r.Action, r.Alarm, hexid.Short(r.MemberID)), r.Action != pb.AlarmRequest_GET
 	case *pb.MemberAddRequest:
 		return strings.Join(r.PeerURLs, ","), true
 	case *pb.MemberUpdateRequest:
-		return fmt.Sprintf("%x %s", r.ID, strings.Join(r.PeerURLs, ",")), true
+		return hexid.Short(r.ID) + " " + strings.Join(r.PeerURLs, ","), true
 	case *pb.MemberRemoveRequest:
-		return strconv.FormatUint(r.ID, 16), true
+		return hexid.Short(r.ID), true
 	case *pb.MemberPromoteRequest:
-		return strconv.FormatUint(r.ID, 16), true
+		return hexid.Short(r.ID), true
 	case *pb.MoveLeaderRequest:
-		return strconv.FormatUint(r.TargetID, 16), true
+		return hexid.Short(r.TargetID), true
 	case *pb.AuthUserAddRequest:
 		return r.Name, true
 	case *pb.AuthUserDeleteRequest:

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -64,7 +65,7 @@ func (t *Transport) dial(ctx context.Context, member uint64, address, protocol s
 	}
 	defer func() {
 		if err != nil && member != 0 && t.lifetime.Err() == nil {
-			t.metrics.unreachable.WithLabelValues(memberLabel(member)).Inc()
+			t.metrics.unreachable.WithLabelValues(hexid.Short(member)).Inc()
 		}
 	}()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -87,7 +88,7 @@ func (t *Transport) dial(ctx context.Context, member uint64, address, protocol s
 	c := tlsconn.Client(raw, config)
 	if err := c.HandshakeContext(ctx); err != nil {
 		_ = raw.Close() // nothing was sent
-		return nil, fmt.Errorf("%w: TLS handshake with member %s at %s: %w", raft.ErrUnreachable, memberID(member), address, err)
+		return nil, fmt.Errorf("%w: TLS handshake with member %s at %s: %w", raft.ErrUnreachable, hexid.Padded(member), address, err)
 	}
 	l.certificate, l.onOurCertificateRefused = c.ConnectionState().PeerCertificates[0], func() {}
 	if protocol != pki.RemovalProtocol {
@@ -269,5 +270,3 @@ func (sentHandler) HandleRPC(ctx context.Context, s stats.RPCStats) {
 func (sentHandler) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
 func (sentHandler) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 func (sentHandler) HandleConn(context.Context, stats.ConnStats)                       {}
-
-func memberID(member uint64) string { return fmt.Sprintf("%016x", member) }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -249,5 +250,5 @@ func (t *Transport) replaceConn(c *conn) {
 	default:
 		_ = c.Close() // no reply is outstanding
 	}
-	t.log.Debug("connection replaced", "member", memberID(c.member), "protocol", c.protocol)
+	t.log.Debug("connection replaced", "member", hexid.Padded(c.member), "protocol", c.protocol)
 }

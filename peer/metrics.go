@@ -4,11 +4,12 @@ package peer
 
 import (
 	"net"
-	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // metrics have etcd's names where they have etcd's meaning. The labels To and
@@ -48,8 +49,6 @@ func newMetrics(registry prometheus.Registerer, l *connSet) *metrics {
 	return m
 }
 
-func memberLabel(member uint64) string { return strconv.FormatUint(member, 16) }
-
 // roundTripInterval is the time between two measurements of a connection.
 const roundTripInterval = 10 * time.Second
 
@@ -70,7 +69,7 @@ func (t *Transport) measureRoundTrips() {
 func (t *Transport) recordRoundTrips() {
 	for _, c := range t.conns.find(func(c *conn) bool { return c.outgoing && c.member != 0 }) {
 		if took, known := roundTrip(c.raw); known {
-			t.metrics.roundTrips.WithLabelValues(memberLabel(c.member)).Observe(took.Seconds())
+			t.metrics.roundTrips.WithLabelValues(hexid.Short(c.member)).Observe(took.Seconds())
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/internal/handoff"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
@@ -318,7 +319,7 @@ func (t *Transport) CloseRevoked(revoked func(*x509.Certificate) bool) {
 // CloseRevoked may have run since the handshake.
 func (t *Transport) register(c *conn) error {
 	if c.member != 0 {
-		c.sent, c.received = t.metrics.sent.WithLabelValues(memberLabel(c.member)), t.metrics.received.WithLabelValues(memberLabel(c.member))
+		c.sent, c.received = t.metrics.sent.WithLabelValues(hexid.Short(c.member)), t.metrics.received.WithLabelValues(hexid.Short(c.member))
 	}
 	if err := t.conns.add(c); err != nil {
 		return err
