@@ -104,11 +104,11 @@ func resultCode(err error) codes.Code {
 	if err == nil {
 		return codes.OK
 	}
-	if known := (rpctypes.EtcdError{}); errors.As(err, &known) { // a watch's, which travels as text
+	if known := (rpctypes.EtcdError{}); errors.As(err, &known) { // watch errors arrive as strings
 		return known.Code()
 	}
-	answer, _ := statusOf(err)
-	return status.Code(answer)
+	translated, _ := statusOf(err)
+	return status.Code(translated)
 }
 
 // describeAccess returns what a request reads, writes or administers. Queries about the

@@ -20,7 +20,7 @@ type alarmSources struct {
 }
 
 // list returns the cluster's alarms, and NOSPACE for each member whose full disk
-// makes this one refuse writes. Those are not replicated, and end when there is
+// makes this one refuse writes. Those are not replicated, and clear when there is
 // space again.
 func (s *alarmSources) list() []*pb.AlarmMember {
 	var alarms []*pb.AlarmMember

@@ -144,7 +144,7 @@ func (s *authServer) readRules(ctx context.Context, c call) (state.Identity, *au
 	return id, s.machine.Rules(), err
 }
 
-// authStatus answers every caller, as in etcd.
+// authStatus serves every caller, as in etcd.
 func (s *authServer) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest) (any, error) {
 	_, rules, err := s.readRules(ctx, c)
 	if err != nil {
@@ -178,7 +178,7 @@ func (s *authServer) userChangePassword(ctx context.Context, c call, r *pb.AuthU
 	return proposeAuth[*pb.AuthUserChangePasswordRequest](s)(ctx, c, r)
 }
 
-// userGet answers administrators, and users about themselves.
+// userGet serves administrators, and users about themselves.
 func (s *authServer) userGet(ctx context.Context, c call, r *pb.AuthUserGetRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {
@@ -205,7 +205,7 @@ func (s *authServer) userList(ctx context.Context, c call, _ *pb.AuthUserListReq
 	return &pb.AuthUserListResponse{Header: s.encode.Header(s.revision()), Users: rules.Users()}, nil
 }
 
-// roleGet answers administrators, and users about their own roles.
+// roleGet serves administrators, and users about their own roles.
 func (s *authServer) roleGet(ctx context.Context, c call, r *pb.AuthRoleGetRequest) (any, error) {
 	id, rules, err := s.readRules(ctx, c)
 	if err != nil {

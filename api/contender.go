@@ -66,7 +66,7 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 }
 
 // waitContext returns the context of a call that waits for other clients,
-// without a time limit. It ends when the server stops, and for clients that
+// without a time limit. It is canceled when the server stops, and for clients that
 // require a leader when there has been none for a while. It fails if there is no
 // memory for the call.
 func (s *recipeServer) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
@@ -230,12 +230,12 @@ func (s *recipeServer) recipeError(rpc string, err error) error {
 	if err == nil {
 		return nil
 	}
-	answer := status.Convert(clientError(s.log, rpc, err))
-	switch answer.Code() {
+	translated := status.Convert(clientError(s.log, rpc, err))
+	switch translated.Code() {
 	case codes.Canceled, codes.DeadlineExceeded, codes.Unavailable, codes.Internal:
-		return answer.Err()
+		return translated.Err()
 	}
-	return status.Error(codes.Unknown, answer.Message())
+	return status.Error(codes.Unknown, translated.Message())
 }
 
 // createdAt and notCreated compare a key's creation revision, which is zero if
@@ -263,7 +263,7 @@ func deleteOp(key []byte) *pb.RequestOp {
 }
 
 // withdraw deletes the key of a contender that has stopped waiting. Its
-// context, token or permissions may have ended, so the deletion runs as root.
+// context, token or permissions may be gone, so the deletion runs as root.
 // If it fails, the key is deleted when the lease expires.
 func (s *recipeServer) withdraw(ctx context.Context, c call, own contender) {
 	r := &pb.TxnRequest{Compare: []*pb.Compare{createdAt(own.key, own.createRevision)}, Success: []*pb.RequestOp{deleteOp(own.key)}}

@@ -19,7 +19,7 @@ import (
 // request would be a measurable part of a small write, so requests that start
 // within deadlineGrain share a context.
 type deadlines struct {
-	lifetime context.Context // ended by Stop
+	lifetime context.Context // canceled by Stop
 	timeout  time.Duration
 
 	current atomic.Pointer[sharedDeadline]
@@ -35,7 +35,7 @@ type sharedDeadline struct {
 
 const deadlineGrain = 100 * time.Millisecond
 
-// context returns the context to wait in: the request's own if that ends
+// context returns the context to wait in: the request's own if that expires
 // earlier. If the client disconnects, the wait goes on, because the proposal
 // cannot be recalled.
 func (d *deadlines) context(ctx context.Context, now time.Time) context.Context {
@@ -74,12 +74,12 @@ func (d *deadlines) waitError(ctx context.Context, err error) error {
 	return rpctypes.ErrGRPCTimeout
 }
 
-// leaderWaitError is waitError for requests that only the leader can answer. If
+// leaderWaitError is waitError for requests that only the leader can serve. If
 // there was no leader, it says so, as etcd does.
 func (d *deadlines) leaderWaitError(ctx context.Context, err error) error {
-	answer := d.waitError(ctx, err)
-	if errors.Is(err, raft.ErrNoLeader) && errors.Is(answer, rpctypes.ErrGRPCTimeout) {
+	translated := d.waitError(ctx, err)
+	if errors.Is(err, raft.ErrNoLeader) && errors.Is(translated, rpctypes.ErrGRPCTimeout) {
 		return rpctypes.ErrGRPCNoLeader
 	}
-	return answer
+	return translated
 }

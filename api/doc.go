@@ -3,33 +3,23 @@
 // Package api serves clients: etcd's v3 services over gRPC, and the JSON
 // gateway, health checks, version and metrics over HTTP.
 //
-// There are three kinds of listeners. The Unix socket is plaintext, and the kernel
-// identifies the caller. The client port requires TLS with a client certificate.
-// Both use grpc-go's own transport: serving gRPC through net/http takes several
-// times the processor time for a small request. Only clients that offer HTTP/1.1
-// too, such as reverse proxies, get their gRPC requests answered that way.
+// [Server] builds the parts of a request's path, and stops them in order (drain.go):
 //
-//	socket ── peer credentials ── preface ──┬── "PRI * HTTP/2.0…" ── gRPC
-//	                                        └── anything else ────── net/http
-//	TLS ───── handshake ────────── ALPN ────┬── only h2 offered ──── gRPC
-//	                                        └── anything else ────── net/http
-//	net/http ─┬─ application/grpc ────────────────────────────────── gRPC
-//	          └─ /v3/… ── gateway ── in-process connection ───────── gRPC
+//	listener ─┬─────────────┬─ dispatcher ── service ── replica ── raft, state
+//	          └── gateway ──┘  (rpc.go)   (services.go)
 //
-// The metrics listener serves only health and metrics, without authentication,
-// from servers of its own (metrics_listener.go).
+// internal/listener accepts connections, and internal/gateway turns JSON into gRPC
+// calls. The dispatcher checks a call, counts it and asks internal/admission for its
+// memory. A service applies etcd's checks (validate.go), asks the authorizer
+// (identity.go), and proposes a command or reads the state through the replica. A
+// writer admits writes that read or delete, and a recorder logs accesses. internal/wire
+// encodes the response, and one table translates errors (errors.go).
 //
-// The invariant: every other listener identifies the caller before it hands the connection
-// to gRPC or net/http (caller.go). The gateway's in-process connections carry
-// their caller in the same way, so no header can change who a client is, except
-// for a token, which is verified (identity.go).
+// The invariant: a request has the identity of its connection, which the listener has
+// determined. No header can change who a client is, except for a token, which is
+// verified. The metrics listener has no identities, and serves only health and metrics.
 //
-// A request passes admission control (admission.go) and etcd's checks
-// (validate.go), and becomes a command for raft or a read of state. state and kv
-// return messages in wire format; this package puts the header in front of them
-// without decoding them (response.go). One table translates errors (errors.go).
-//
-// Neighbours: raft orders writes, state applies them and answers reads, watch
+// Neighbours: raft orders writes, state applies them and serves reads, watch
 // delivers events, lease counts the time of leases; daemon opens the listeners
 // and calls [Server.ServeSocket], [Server.ServeTLS] and [Server.ServeMetrics].
 package api

@@ -10,17 +10,17 @@ import (
 	"github.com/cleatd/cleat/api/internal/listener"
 )
 
-// Stop answers every connection that a listener has accepted. The kernel will
+// Stop serves every connection that a listener has accepted. The kernel will
 // not give these to another process, while connections still queued on a socket
 // that systemd holds go to the next process. So Stop closes the listeners, lets
 // handshakes finish, and only then tells the gRPC and HTTP servers to finish.
 //
-//	listeners closed ─ handshakes done ─ HTTP requests answered ─ both servers drain ─ the rest is cut off
+//	listeners closed ─ handshakes done ─ HTTP requests finished ─ both servers drain ─ the rest is cut off
 //	                   ≤ 1 s             ≤ ½ s                                         after 2 s
 
 const (
 	// stopTimeout is how long Stop waits for running requests, unless its
-	// context ends earlier.
+	// context is done earlier.
 	stopTimeout = 2 * time.Second
 	// handshakeDrainTimeout is the part of stopTimeout that handshakes may
 	// take. Connections that have sent nothing get less: no request of theirs
@@ -33,9 +33,9 @@ const (
 	httpDrainTimeout = stopTimeout / 4
 )
 
-// Stop closes the listeners, reports NOT_SERVING to health checks, ends streams
-// with Unavailable, answers the connections that were accepted, sends GOAWAY,
-// and waits for running requests up to two seconds or until ctx ends. It then
+// Stop closes the listeners, reports NOT_SERVING to health checks, closes streams
+// with Unavailable, serves the connections that were accepted, sends GOAWAY,
+// and waits for running requests up to two seconds or until ctx is done. It then
 // cancels what is left, and returns when no goroutine of the server runs.
 func (s *Server) Stop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)

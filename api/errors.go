@@ -22,7 +22,7 @@ import (
 	"github.com/cleatd/cleat/watch"
 )
 
-// errLeaderLost ends streams of clients that require a leader.
+// errLeaderLost cancels streams of clients that require a leader.
 var errLeaderLost = errors.New("api: the cluster has had no leader for too long")
 
 var (
@@ -93,15 +93,15 @@ func clientError(log *slog.Logger, rpc string, err error) error {
 	if err == nil {
 		return nil
 	}
-	answer, known := statusOf(err)
+	translated, known := statusOf(err)
 	if !known {
 		log.Error("request failed with an unknown error", "rpc", rpc, "err", err)
 	}
-	return answer
+	return translated
 }
 
 // statusOf returns the client's error, and whether it is a known one.
-func statusOf(err error) (answer error, known bool) {
+func statusOf(err error) (translated error, known bool) {
 	if withStatus := (interface{ GRPCStatus() *status.Status })(nil); errors.As(err, &withStatus) {
 		return withStatus.GRPCStatus().Err(), true
 	}

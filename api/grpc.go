@@ -32,7 +32,7 @@ const grpcOverheadBytes = 512 << 10
 // delay everybody while it runs.
 const defaultStreamWorkers = 256
 
-// socketStreamWorkers are fewer, because only programs on this machine send requests
+// socketStreamWorkers are fewer, because only applications on this machine send requests
 // to the Unix socket.
 const socketStreamWorkers = 128
 
@@ -110,7 +110,7 @@ func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Caller, e
 	return from, nil
 }
 
-// streamWithContext is a stream whose context the server can end.
+// streamWithContext is a stream whose context the server can cancel.
 type streamWithContext struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -134,7 +134,7 @@ func (s *Server) newSocketServer(maxMessageBytes int) *grpc.Server {
 	return g
 }
 
-// interceptHealthStream lets Stop end the streams of health watches.
+// interceptHealthStream lets Stop cancel the streams of health watches.
 func (d *dispatcher) interceptHealthStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	ctx, end := d.streams.add(ss.Context(), false)
 	defer end()

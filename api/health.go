@@ -31,12 +31,12 @@ type healthMetrics struct {
 
 func newHealthMetrics() healthMetrics {
 	return healthMetrics{
-		successes: counter("etcd_server_health_success", "Successful answers of /health."),
-		failures:  counter("etcd_server_health_failures", "Failed answers of /health."),
+		successes: counter("etcd_server_health_success", "Successful responses of /health."),
+		failures:  counter("etcd_server_health_failures", "Failed responses of /health."),
 		last: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "etcd_server_healthcheck", Help: "The last result of each check.",
 		}, []string{"type", "name"}),
-		checks: counters("etcd_server_healthchecks_total", "Checks done, by their result.", "type", "name", "status"),
+		checks: counters("etcd_server_healthchecks_total", "Health checks, by result.", "type", "name", "status"),
 	}
 }
 
@@ -114,7 +114,7 @@ type healthCheck struct {
 func (p *probes) addProbes(mux *http.ServeMux) {
 	serializable := healthCheck{"serializable_read", func(ctx context.Context) error { return p.probeRead(ctx, true) }}
 	linearizable := healthCheck{"linearizable_read", func(ctx context.Context) error { return p.probeRead(ctx, false) }}
-	corruption := healthCheck{"data_corruption", func(context.Context) error { // a damaged file stops the member, so the alarm is all there is to check
+	corruption := healthCheck{"data_corruption", func(context.Context) error { // a corrupt file stops the member, so the alarm is all there is to check
 		for _, a := range p.alarms.list() {
 			if a.Alarm == pb.AlarmType_CORRUPT {
 				return errors.New("alarm activated: " + a.Alarm.String())

@@ -84,7 +84,7 @@ func (s *Server) serveVersion(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, v)
 }
 
-// requireGet answers all other methods. As in etcd, OPTIONS succeeds: load
+// requireGet responds to all other methods. As in etcd, OPTIONS succeeds: load
 // balancers probe with it.
 func requireGet(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method == http.MethodGet {

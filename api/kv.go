@@ -96,7 +96,7 @@ func (s *kvServer) readMany(ctx context.Context, c call, id state.Identity, r *p
 	return result, reserved, err
 }
 
-// rangeStreamAtOnce answers a RangeStream that has no chunks or can be cut into
+// rangeStreamAtOnce serves a RangeStream that has no chunks or can be cut into
 // chunks only after all of it was read and sorted.
 func (s *kvServer) rangeStreamAtOnce(stream *rpcStream, id state.Identity, r *pb.RangeRequest) error {
 	result, reserved, err := s.readMany(stream.ctx, call{caller: stream.caller}, id, r)

@@ -191,8 +191,8 @@ func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeases
 }
 
 // leaseKeepAlive serves the stream in a goroutine of its own: when the server
-// stops, only the end of the handler wakes a blocked receive. The goroutine
-// ends soon after the handler, and Stop waits for it.
+// stops, only the handler's return wakes a blocked receive. The goroutine
+// exits soon after the handler, and Stop waits for it.
 func (s *leaseServer) leaseKeepAlive(stream *rpcStream) error {
 	ended := make(chan error, 1)
 	s.group.Go(func() { ended <- s.keepAlive(stream) })

@@ -34,7 +34,7 @@ const (
 
 var errMalformedForward = errors.New("api: malformed forwarded lease request or response")
 
-// HandleForwardedLease answers a lease request that another member forwarded.
+// HandleForwardedLease serves a lease request that another member forwarded.
 func HandleForwardedLease(ctx context.Context, keeper LeaseKeeper, request []byte) ([]byte, error) {
 	if len(request) < 2 {
 		return nil, errMalformedForward

@@ -54,7 +54,7 @@ func (s *maintenanceServer) describe(d *dispatcher) *grpc.ServiceDesc {
 	}
 }
 
-// status reads only this member's state, so that it answers without a quorum,
+// status reads only this member's state, so that it works without a quorum,
 // and before the replay.
 func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
 	id, err := s.authorizer.identifyLocally(ctx, c.caller)
@@ -165,7 +165,7 @@ func (s *maintenanceServer) hash(ctx context.Context, _ call, _ *pb.HashRequest)
 	return &pb.HashResponse{Header: s.encode.Header(h.Revision), Hash: h.Hash}, nil
 }
 
-// moveLeader is answered by the leader only.
+// moveLeader is served by the leader only.
 func (s *maintenanceServer) moveLeader(ctx context.Context, c call, r *pb.MoveLeaderRequest) (any, error) {
 	leader := s.node.Status().Leader
 	switch {

@@ -31,23 +31,23 @@ type metrics struct {
 func newMetrics(r prometheus.Registerer) *metrics {
 	rpc := []string{"grpc_service", "grpc_method", "grpc_type"}
 	m := &metrics{
-		started:        counters("grpc_server_started_total", "RPCs begun.", rpc...),
-		handled:        counters("grpc_server_handled_total", "RPCs ended, by their code.", append(rpc, "grpc_code")...),
+		started:        counters("grpc_server_started_total", "RPCs started.", rpc...),
+		handled:        counters("grpc_server_handled_total", "RPCs completed, by status code.", append(rpc, "grpc_code")...),
 		msgReceived:    counters("grpc_server_msg_received_total", "Messages received.", rpc...),
 		msgSent:        counters("grpc_server_msg_sent_total", "Messages sent.", rpc...),
 		clientRequests: counters("etcd_server_client_requests_total", "Requests, by the client's API version.", "type", "client_api_version"),
-		streamFailures: counters("etcd_network_server_stream_failures_total", "Streams that broke.", "Type", "API"),
+		streamFailures: counters("etcd_network_server_stream_failures_total", "Streams that failed to send or receive.", "Type", "API"),
 		sentBytes:      counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages sent to gRPC clients."),
 		receivedBytes:  counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages received from gRPC clients."),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "etcd_server_request_duration_seconds", Help: "Time to answer a request, by its type.",
+			Name: "etcd_server_request_duration_seconds", Help: "Request latency, by type.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 14),
 		}, []string{"type", "success"}),
 		snapshots: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "etcd_disk_backend_snapshot_duration_seconds", Help: "Time to make and send a snapshot.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 17),
+			Name: "etcd_disk_backend_snapshot_duration_seconds", Help: "Time to create and send a snapshot.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 17),
 		}),
 		hashes: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "etcd_mvcc_hash_duration_seconds", Help: "Time of Hash.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 15),
+			Name: "etcd_mvcc_hash_duration_seconds", Help: "Latency of the Hash RPC.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 15),
 		}),
 		health: newHealthMetrics(),
 	}

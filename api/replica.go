@@ -112,7 +112,7 @@ func (r *replica) awaitReplay(ctx context.Context) error {
 	return nil
 }
 
-// replaying is the node's Status.Replaying, and cheap once that has ended.
+// replaying is the node's Status.Replaying, and cheap once that has finished.
 func (r *replica) replaying() bool {
 	if r.replayed.Load() {
 		return false

@@ -199,11 +199,11 @@ func (d *dispatcher) serveStream(ss grpc.ServerStream, name string, m *rpcMetric
 // rpcStream is one running stream. One goroutine may receive while another sends.
 type rpcStream struct {
 	ss       grpc.ServerStream
-	ctx      context.Context // ends with the stream, or with a cause if the server ends it
+	ctx      context.Context // canceled with the stream; has a cause if the server cancels it
 	caller   *admission.Caller
 	method   *rpcMetrics
 	failures *prometheus.CounterVec
-	held     *admission.Holding // closed when the stream has ended
+	held     *admission.Holding // closed when the stream has finished
 	tracked  *admission.Call
 	body     *admission.Body // nil unless the stream came through net/http
 

@@ -53,7 +53,7 @@ type Config struct {
 	LeaseKeeper LeaseKeeper
 
 	// ForwardToLeader sends a request about a lease to the leader, whose daemon
-	// answers it with HandleForwardedLease. Nil if this is the only member.
+	// serves it with HandleForwardedLease. Nil if this is the only member.
 	ForwardToLeader func(ctx context.Context, question []byte) ([]byte, error)
 
 	Members             Members
@@ -129,7 +129,7 @@ type Limits struct {
 // defaultMemory applies if Limits.MemoryBytes is zero.
 const defaultMemory = 1 << 30
 
-// Server answers clients on any number of listeners. Its methods may be called
+// Server serves clients on any number of listeners. Its methods may be called
 // concurrently.
 type Server struct {
 	config     Config
@@ -156,7 +156,7 @@ type Server struct {
 
 	silentTimeout, handshakeTimeout time.Duration // of Stop; fields, so that tests can allow more
 
-	lifetime    context.Context // ends when Stop stops waiting for requests
+	lifetime    context.Context // canceled when Stop stops waiting for requests
 	endLifetime context.CancelFunc
 
 	limitsMu        sync.Mutex // serializes SetLimits
@@ -242,7 +242,7 @@ func (s *Server) ServeMetrics(l net.Listener) error {
 
 // CloseRevoked closes the TLS connections whose certificates were revoked, with
 // their requests and streams. Call it whenever Config.CertificateRevoked
-// changes its answer for a certificate; new connections are refused by the
+// changes its result for a certificate; new connections are refused by the
 // handshake.
 func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	s.listeners.CloseRevoked(revoked)
@@ -264,7 +264,7 @@ func (s *Server) start() {
 const sweepInterval = time.Second
 
 // sweepsPerCollection is the number of sweeps in a row that find reads waiting for
-// memory, after which a garbage collection releases the answers that gRPC dropped.
+// memory, after which a garbage collection releases the responses that gRPC dropped.
 const sweepsPerCollection = 10
 
 func (s *Server) sweep() {
@@ -288,8 +288,8 @@ func (s *Server) sweep() {
 
 // SetLimits applies new limits, to running requests too. gRPC cannot change the
 // message size of a running server, so a larger one starts new gRPC servers.
-// The old ones send GOAWAY, which moves clients to the new ones, and end when
-// their last request or stream has ended.
+// The old ones send GOAWAY, which moves clients to the new ones, and exit when
+// their last request or stream has finished.
 func (s *Server) SetLimits(l Limits) {
 	s.limitsMu.Lock()
 	defer s.limitsMu.Unlock()
@@ -307,7 +307,7 @@ func (s *Server) SetLimits(l Limits) {
 	}
 }
 
-// SetAccessLog makes l record all requests for data from now on; nil ends that.
+// SetAccessLog makes l record all requests for data from now on; nil stops that.
 func (s *Server) SetAccessLog(l *accesslog.Log) { s.recorder.accessLog.Store(l) }
 
 // RestrictAdministration limits administration to the Unix socket and the user root

@@ -10,7 +10,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/admission"
 )
 
-// streams are the running streams. The server ends all of them when it stops,
+// streams are the running streams. The server cancels all of them when it stops,
 // and those of clients that require a leader when there has been none for a
 // while.
 type streams struct {
@@ -26,7 +26,7 @@ type openStream struct {
 }
 
 // add returns the context of a new stream, and the function to call when it has
-// ended.
+// finished.
 func (s *streams) add(parent context.Context, needsLeader bool) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	s.mu.Lock()
@@ -49,7 +49,7 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 	}
 }
 
-// stop ends all streams, and refuses new ones.
+// stop cancels all streams, and refuses new ones.
 func (s *streams) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +59,7 @@ func (s *streams) stop() {
 	}
 }
 
-// loseLeader ends the streams of clients that require a leader.
+// loseLeader cancels the streams of clients that require a leader.
 func (s *streams) loseLeader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +71,7 @@ func (s *streams) loseLeader() {
 }
 
 // leaderCheckInterval is how often the server checks for a leader. Three failed
-// checks in a row end the streams of clients that require one: waiting is
+// checks in a row cancel the streams of clients that require one: waiting is
 // cheaper than reconnecting.
 const leaderCheckInterval = time.Second
 

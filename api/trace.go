@@ -74,9 +74,9 @@ func recordError(span trace.Span, err error) {
 	if err == nil {
 		return
 	}
-	answer, _ := statusOf(err)
-	span.SetStatus(codes.Error, errorMessage(answer))
-	span.SetAttributes(attribute.Int("rpc.grpc.status_code", int(status.Code(answer))))
+	translated, _ := statusOf(err)
+	span.SetStatus(codes.Error, errorMessage(translated))
+	span.SetAttributes(attribute.Int("rpc.grpc.status_code", int(status.Code(translated))))
 }
 
 // traceStep runs a part of a request as a span.

@@ -30,7 +30,7 @@ func checkRange(r *pb.RangeRequest) error {
 	return nil
 }
 
-// checkRangeStream refuses requests that cannot be answered in chunks. Clients
+// checkRangeStream refuses requests that cannot be served in chunks. Clients
 // take Unimplemented as the advice to use Range instead.
 func checkRangeStream(r *pb.RangeRequest) error {
 	if err := checkRange(r); err != nil {

@@ -98,9 +98,9 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 	return w.run(requests, broken)
 }
 
-// read receives requests until the client closes its side. This does not end
+// read receives requests until the client closes its side. This does not cancel
 // the watches: a watch through the gateway sends one request and then nothing.
-// Stop waits for this goroutine, which ends soon after the handler.
+// Stop waits for this goroutine, which exits soon after the handler.
 func (w *watchStream) read(requests chan<- *pb.WatchRequest, broken chan<- error) {
 	for {
 		r := new(pb.WatchRequest)

@@ -142,7 +142,7 @@ func (w *watchStream) remove(target *watcher) {
 	}
 }
 
-// cancel ends a watcher. An unknown ID gets no response, as in etcd.
+// cancel removes a watcher. An unknown ID gets no response, as in etcd.
 func (w *watchStream) cancel(id int64) error {
 	cancelled := w.watchers[id]
 	if cancelled == nil {
@@ -202,7 +202,7 @@ func (w *watchStream) deliver() error {
 	}
 	target := w.active[d.Cursor]
 	if target == nil {
-		return nil // cancelled while the batch was on its way
+		return nil // canceled while the batch was on its way
 	}
 	if d.Err != nil {
 		return w.end(target, d.Err)
@@ -305,11 +305,11 @@ func (w *watcher) selectEvents(events []*watch.Event, limit int) (out []wire.Eve
 }
 
 // end cancels a watcher whose next events were compacted. Its ID stays in use
-// until the client cancels it. Any other reason ends the stream.
+// until the client cancels it. Any other reason closes the stream.
 func (w *watchStream) end(target *watcher, reason error) error {
 	var compacted *watch.CompactedError
 	if !errors.As(reason, &compacted) {
-		return fmt.Errorf("watcher ended: %w", reason)
+		return fmt.Errorf("watcher failed: %w", reason)
 	}
 	delete(w.active, target.cursor)
 	w.server.authorizer.permits.remove(target.permit)

@@ -126,8 +126,8 @@ func (r reservedSpace) settle(err error) {
 	if err == nil || r.release == nil {
 		return
 	}
-	answer, _ := statusOf(err)
-	switch status.Code(answer) {
+	translated, _ := statusOf(err)
+	switch status.Code(translated) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Internal: // it may have been
 	default:
 		r.release()

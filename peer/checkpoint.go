@@ -28,20 +28,20 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 		return fmt.Errorf("peer: %w", err)
 	}
 	defer conn.Close()
-	// A transparent retry would repeat the first chunks after writing has ended with io.EOF.
+	// A transparent retry would repeat the first chunks after writing has failed with io.EOF.
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, sendMethod, grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
 		return fmt.Errorf("peer: send a checkpoint: %s", status.Convert(err).Message())
 	}
 	_, err = checkpoint.WriteTo(streamWriter{stream})
-	if err != nil && err != io.EOF { // io.EOF: the other side ended the stream, and RecvMsg returns why
+	if err != nil && err != io.EOF { // io.EOF: the other side closed the stream, and RecvMsg returns why
 		return fmt.Errorf("peer: send a checkpoint: %w", err)
 	}
 	if err == nil {
 		err = stream.CloseSend()
 	}
-	if answer := stream.RecvMsg(new(wrapperspb.BytesValue)); answer != nil {
-		return fmt.Errorf("peer: send a checkpoint: %s", status.Convert(answer).Message())
+	if refusal := stream.RecvMsg(new(wrapperspb.BytesValue)); refusal != nil {
+		return fmt.Errorf("peer: send a checkpoint: %s", status.Convert(refusal).Message())
 	}
 	return err
 }

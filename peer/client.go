@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// dialTimeout limits connecting to a member. A live one answers much
+	// dialTimeout limits connecting to a member. A live one responds much
 	// faster, and raft tries again.
 	dialTimeout = 2 * time.Second
 	// keepAliveIdle is how long a connection may be silent before the kernel
@@ -119,20 +119,20 @@ func (t *Transport) Accept() (net.Conn, error) {
 
 // Call sends a request to a member's raft node.
 func (t *Transport) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {
-	answer := new(wrapperspb.BytesValue)
-	err := t.Invoke(ctx, member, address, callMethod, wrapperspb.Bytes(request), answer)
+	response := new(wrapperspb.BytesValue)
+	err := t.Invoke(ctx, member, address, callMethod, wrapperspb.Bytes(request), response)
 	if err != nil && !errors.Is(err, raft.ErrUnreachable) {
 		// This call's status must not become the status of the client's
 		// request.
 		err = fmt.Errorf("peer: %s", status.Convert(err).Message())
 	}
-	return answer.GetValue(), err
+	return response.GetValue(), err
 }
 
 // Invoke calls a gRPC method of a member. The error is raft.ErrUnreachable if the
 // request was certainly not sent. Member 0 accepts any member, on a connection that
 // is closed after the call.
-func (t *Transport) Invoke(ctx context.Context, member uint64, address, method string, request, answer any) error {
+func (t *Transport) Invoke(ctx context.Context, member uint64, address, method string, request, response any) error {
 	// After a failed dial, gRPC would fail all calls until its backoff is over.
 	if err := t.checkStarted(); err != nil {
 		return err
@@ -143,7 +143,7 @@ func (t *Transport) Invoke(ctx context.Context, member uint64, address, method s
 	}
 	defer c.calls.Done()
 	sent := new(atomic.Bool)
-	err = c.grpc.Invoke(context.WithValue(ctx, sentKey{}, sent), method, request, answer)
+	err = c.grpc.Invoke(context.WithValue(ctx, sentKey{}, sent), method, request, response)
 	if err != nil && !sent.Load() {
 		return fmt.Errorf("%w: %s", raft.ErrUnreachable, status.Convert(err).Message())
 	}

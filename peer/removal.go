@@ -20,7 +20,7 @@ import (
 //	removed member   pki.RemovalProtocol      -> accepted, one byte, closed
 //
 // The byte is needed because in TLS 1.3 the dialing side learns only with its
-// first read that its certificate was accepted. The answer counts because it
+// first read that its certificate was accepted. The response counts because it
 // comes from a member of the cluster, as every dialed connection proves. A member
 // of an older version does not know the protocol and refuses it.
 const removalConfirmed = 1
@@ -29,7 +29,7 @@ const removalConfirmed = 1
 // keeps trying to connect.
 const removalInterval = time.Second
 
-// confirmRemoval answers a removed member.
+// confirmRemoval responds to a removed member.
 func confirmRemoval(c net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout)) // the next line fails if this does
 	_, _ = c.Write([]byte{removalConfirmed})            // the member asks again if it is lost
@@ -76,12 +76,12 @@ func (t *Transport) removedAccordingTo(by peerAddress) bool {
 	return c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol == pki.RemovalProtocol && confirmed(c)
 }
 
-// confirmed reads the answer of confirmRemoval.
+// confirmed reads the response of confirmRemoval.
 func confirmed(c net.Conn) bool {
 	_ = c.SetDeadline(time.Now().Add(dialTimeout)) // the read fails if this does
-	answer := make([]byte, 1)
-	n, _ := c.Read(answer) // an error is a refusal: this member was not removed
-	return n == 1 && answer[0] == removalConfirmed
+	response := make([]byte, 1)
+	n, _ := c.Read(response) // an error is a refusal: this member was not removed
+	return n == 1 && response[0] == removalConfirmed
 }
 
 // ConfirmsRecovery asks a member that now shows another cluster's certificate whether it
@@ -107,7 +107,7 @@ func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config
 	return c.HandshakeContext(ctx) == nil && c.ConnectionState().NegotiatedProtocol == pki.RecoveryProtocol && confirmed(c)
 }
 
-// confirmRecovery answers a member of the cluster from which this one was recovered.
+// confirmRecovery responds to a member of the cluster from which this one was recovered.
 func (t *Transport) confirmRecovery(c *conn) {
 	cluster, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState())
 	if t.supersedes == nil || !t.supersedes(cluster, member, c.raw.RemoteAddr().String()) {

@@ -244,7 +244,7 @@ func (t *Transport) handshake(ctx context.Context, raw net.Conn) (*conn, error) 
 	l.Conn, l.protocol = c, c.ConnectionState().NegotiatedProtocol
 	switch l.protocol {
 	case pki.RemovalProtocol, pki.RecoveryProtocol:
-		return l, nil // not registered: it ends at once
+		return l, nil // not registered: it is closed at once
 	case pki.JoinProtocol:
 		if t.conns.count(func(l *conn) bool { return l.member == 0 }) >= maxJoins {
 			return nil, errTooManyJoins
@@ -303,7 +303,7 @@ func (t *Transport) close() error {
 		errs = append(errs, c.grpc.Close())
 	}
 	if t.memberServer != nil {
-		go t.memberServer.Stop() // the handlers end with their connections
+		go t.memberServer.Stop() // the handlers exit with their connections
 		go t.joinServer.Stop()
 	}
 	return errors.Join(errs...)

@@ -63,7 +63,7 @@ const (
 	maxKeyBytes = 1 << 10
 )
 
-// entry is the form of an Access in the log, which programs read.
+// entry is the form of an Access in the log, which applications parse.
 type entry struct {
 	Time       string     `json:"time"`
 	Call       string     `json:"call"`

@@ -47,9 +47,9 @@ var errNeedsSlot = errors.New("api: the read needs a slot")
 // The errors of refused reads say what to do instead.
 var (
 	ErrTooLarge = status.Error(codes.ResourceExhausted,
-		"cleat: the answer takes more memory than this member has for one: ask for less with a limit, page by page, or with RangeStream")
+		"cleat: the response needs more memory than this member allows for one: ask for less with a limit, page by page, or with RangeStream")
 	errReadTimeout = status.Error(codes.ResourceExhausted,
-		"cleat: too many large reads are under way: try again later, or ask for less with a limit, page by page, or with RangeStream")
+		"cleat: too many large reads are in flight: try again later, or ask for less with a limit, page by page, or with RangeStream")
 )
 
 // Controller decides whether a request starts now, waits or is refused. Its methods
@@ -152,7 +152,7 @@ func (a *Controller) Refusal(err error) error {
 	return err
 }
 
-// WaitsForMemory reports whether a read waits for answers to be sent.
+// WaitsForMemory reports whether a read waits for responses to be sent.
 func (a *Controller) WaitsForMemory() bool {
 	return a.large.waiting.Load() > 0 || a.events.starves() || a.slots.waiting.Load() > 0 && a.large.used.Load() > a.large.limit.Load()/2
 }

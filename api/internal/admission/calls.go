@@ -15,7 +15,7 @@ import (
 
 // gRPC holds memory for a call before its handler runs and after it has returned.
 // So each connection has a table of its calls, from their headers until a frame
-// in either direction ends them:
+// in either direction closes them:
 //
 //	headers ── length of the request ── request ── handler ── response ── trailers
 //	   │ no room: refused  │ no room: refused
@@ -61,7 +61,7 @@ type Call struct {
 	announced int64 // the length of a large request, until it is received
 	expected  int64 // the size of the response, if expect was called
 	unread    int64
-	open      *Holding // closed when the call ends; may be nil
+	open      *Holding // closed when the call is closed; may be nil
 	ended     bool
 }
 
@@ -265,7 +265,7 @@ func (t *callTable) endLocked(stream uint32) {
 	}
 }
 
-// close ends all calls. Later ones are refused.
+// close removes all calls. Later ones are refused.
 func (t *callTable) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -51,7 +51,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// write yields the processor while large answers are sent: TLS and the kernel
+// write yields the CPU while large responses are sent: TLS and the kernel
 // take as much of it as reading does.
 func (c *Conn) write(b []byte) (int, error) {
 	if c.grpcReader != nil {
@@ -108,7 +108,7 @@ func (a *Controller) ServerOptions(methods Methods) []grpc.ServerOption {
 }
 
 // RequestWindow is how much of a request, and of all requests of a connection, may
-// be on its way: one of the usual limit, and some room. With a fixed window gRPC does
+// be in flight: one of the usual limit, and some room. With a fixed window gRPC does
 // not estimate the bandwidth, for which it would send a ping with each lone request.
 const RequestWindow = 2 << 20
 

@@ -24,18 +24,18 @@
 // slot.
 //
 // A large read needs a slot. There are few of them, so that large reads take at
-// most half of the processors. If none is free, the read discards what it has
+// most half of the CPUs. If none is free, the read discards what it has
 // read and starts again when it has a slot: a waiting request holds no memory.
 //
-// A slot is also held while the answer is sent, for at most twice as long as
-// reading it took. A fast client's answer uses the processor until it is sent;
+// A slot is also held while the response is sent, for at most twice as long as
+// reading it took. A fast client's response uses the CPU until it is sent;
 // a slow client's does not.
 //
-// A read with a slot that finds no free memory waits for answers that are being
+// A read with a slot that finds no free memory waits for responses that are being
 // sent, and for nothing else. All slots together cannot need more than the
 // quota, so there is no deadlock.
 //
 // Memory is released when gRPC has written the last byte to the connection, or
-// when the connection ends. If a client reads nothing of its answers while
+// when the connection is closed. If a client reads nothing of its responses while
 // others wait for memory, its connection is closed after largeReadTimeout.
 package admission

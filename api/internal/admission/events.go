@@ -17,7 +17,7 @@ import (
 
 // eventQuota limits the unsent responses of watches and observers that are above
 // wire.MaxCopiedBytes. gRPC keeps a response until the client reads it or cancels, even
-// if the server ends the stream, so a stream claims the memory before it encodes
+// if the server closes the stream, so a stream claims the memory before it encodes
 // one. While it waits for its claim, its events stay in the hub or the history.
 //
 // A claim needs more free memory the larger it is, and the more its connection and
@@ -38,7 +38,7 @@ type connEvents struct {
 	closed bool
 
 	// progress is when the connection began to hold memory, or a write to it
-	// ended since; Unix time in nanoseconds. Writes set it without the lock.
+	// finished.since; Unix time in nanoseconds. Writes set it without the lock.
 	progress atomic.Int64
 }
 

@@ -110,7 +110,7 @@ func (t *callTable) scanData(b []byte, maxMessageBytes int64) {
 		if !c.announceLocked(length, maxMessageBytes) && len(start) >= len(refusedMessage) {
 			t.held.from.usage.admission.shed.count(shedRequest)
 			copy(start, refusedMessage)
-			c.messages.shorten(length - int64(len(refusedRequest))) // gRPC holds the rest until the call ends
+			c.messages.shorten(length - int64(len(refusedRequest))) // gRPC holds the rest until the call is closed
 		}
 	})
 }

@@ -95,7 +95,7 @@ func (h *Holding) tryGrow(n int64) bool {
 	h.quota.mu.Lock()
 	defer h.quota.mu.Unlock()
 	if h.closed {
-		return true // its call ends anyway
+		return true // its call is closed anyway
 	}
 	if !h.quota.hasRoomLocked(h.from, n) {
 		return false

@@ -27,7 +27,7 @@ type quota struct {
 }
 
 // resize changes the limit. If it shrinks below what is reserved, requests keep
-// what they have until they end.
+// what they have until they finish.
 func (q *quota) resize(limit int64) {
 	q.limit.Store(limit)
 	q.release(0) // wakes the waiters
@@ -46,7 +46,7 @@ func (q *quota) tryAcquire(n int64) bool {
 	}
 }
 
-// acquire waits until n bytes are free, or ctx ends.
+// acquire waits until n bytes are free, or ctx is done.
 func (q *quota) acquire(ctx context.Context, n int64) error {
 	if q.tryAcquire(n) {
 		return nil
@@ -54,7 +54,7 @@ func (q *quota) acquire(ctx context.Context, n int64) error {
 	return q.await(ctx, func() bool { return q.tryAcquire(n) })
 }
 
-// await calls done after each release, until it returns true or ctx ends.
+// await calls done after each release, until it returns true or ctx is done.
 func (q *quota) await(ctx context.Context, done func() bool) error {
 	q.waiting.Add(1)
 	defer q.waiting.Add(-1)
@@ -151,8 +151,8 @@ func (q *connQuota) close() {
 // Closing the connection releases it.
 type connUsage struct {
 	requests connQuota // from the listener's quota
-	small    connQuota // answers that needed no slot
-	large    connQuota // answers that needed one
+	small    connQuota // responses that needed no slot
+	large    connQuota // responses that needed one
 	streams  connQuota // RangeStreams
 
 	responses writeResponses
@@ -160,7 +160,7 @@ type connUsage struct {
 	calls     callTable
 
 	admission *Controller
-	// copies is how often an answer is in memory on its way to the caller:
+	// copies is how often a response is in memory on its way to the caller:
 	// once, but several times for the gateway, which decodes it and encodes it
 	// as JSON.
 	copies int64
@@ -186,13 +186,13 @@ func (u *connUsage) close() {
 	u.onRelease()
 }
 
-// released records that part of an answer was sent.
+// released records that part of a response was sent.
 func (u *connUsage) released() {
 	u.lastRelease.Store(time.Now().UnixNano())
 	u.onRelease()
 }
 
-// stalled reports whether the client has read nothing of its answers for that
+// stalled reports whether the client has read nothing of its responses for that
 // long.
 func (u *connUsage) stalled(d time.Duration) bool {
 	return u.large.held.Load()+u.streams.held.Load()+u.responses.unsent.Load() > 0 && time.Since(time.Unix(0, u.lastRelease.Load())) >= d
@@ -207,10 +207,10 @@ func (u *connUsage) reserveSmall(bytes int) *Reservation {
 	return &Reservation{usage: u, quota: &u.small, reserved: n}
 }
 
-// Reservation is the memory of one answer, from reading it until it is sent.
-// gRPC returns the answer's buffers to it one by one as it sends them, so it is
-// a mem.BufferPool. One goroutine reads the answer; from then on any goroutine
-// may return buffers. gRPC drops the answer of a canceled call without that, so
+// Reservation is the memory of one response, from reading it until it is sent.
+// gRPC returns the response's buffers to it one by one as it sends them, so it is
+// a mem.BufferPool. One goroutine reads the response; from then on any goroutine
+// may return buffers. gRPC drops the response of a canceled call without that, so
 // the rest is released when the reservation is garbage.
 type Reservation struct {
 	usage    *connUsage
@@ -222,7 +222,7 @@ type Reservation struct {
 	slot    *slot           // nil: none
 }
 
-// Adjust changes the reservation to the answer's real size, which is smaller if
+// Adjust changes the reservation to the response's real size, which is smaller if
 // the keys were read twice, and may be larger if they were sorted. It returns p, and may
 // be called on nil.
 func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
@@ -255,7 +255,7 @@ func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
 	return p
 }
 
-// finish is called when the whole answer was sent.
+// finish is called when the whole response was sent.
 func (r *Reservation) finish() {
 	r.cleanup.Stop()
 	if r.slot != nil {
@@ -263,7 +263,7 @@ func (r *Reservation) finish() {
 	}
 }
 
-// cancel releases everything: no answer will be sent.
+// cancel releases everything: no response will be sent.
 func (r *Reservation) cancel() {
 	r.quota.release(r.reserved)
 	r.usage.released()
@@ -278,7 +278,7 @@ func (r *Reservation) Put(b *[]byte) {
 	r.sent(n)
 }
 
-// sent releases bytes of the answer that were sent.
+// sent releases bytes of the response that were sent.
 func (r *Reservation) sent(bytes int) {
 	n := int64(bytes) * r.usage.copies
 	r.quota.release(n)

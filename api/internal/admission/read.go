@@ -12,14 +12,14 @@ import (
 )
 
 // Read calls do, which reads keys, calls step as kv.ReadOptions defines it, and
-// returns the answer's size. do is called twice if the read turns out to be
+// returns the response's size. do is called twice if the read turns out to be
 // large. The caller must call Adjust of the reservation, which may be nil, with
 // the final response.
 func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(int) error) (int, error)) (*Reservation, error) {
 	r := &readAdmission{admission: a, request: ctx, ctx: ctx, usage: from.usage}
 	defer r.end()
 	size, err := do(r.step)
-	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveAnswer(size) {
+	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveResponse(size) {
 		if err = r.waitForSlot(); err == nil {
 			_, err = do(r.step)
 		}
@@ -51,7 +51,7 @@ type readAdmission struct {
 	stopWait  context.CancelFunc // nil: it has not waited yet
 
 	bytes, steps int
-	slot         *slot // nil: the read is small, or its answer holds the slot
+	slot         *slot // nil: the read is small, or its response holds the slot
 	reservation  *Reservation
 }
 
@@ -124,8 +124,8 @@ func (r *readAdmission) reserveLarge(bytes int64) error {
 	return nil
 }
 
-// reserveAnswer reserves the memory of a small answer. The smallest need none.
-func (r *readAdmission) reserveAnswer(size int) bool {
+// reserveResponse reserves the memory of a small response. The smallest need none.
+func (r *readAdmission) reserveResponse(size int) bool {
 	if size <= wire.MaxCopiedBytes || r.reservation != nil {
 		return true
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatd/cleat/api/internal/wire"
 )
 
-// gRPC drops the answer of a canceled call without returning its buffers.
-func TestReservation_IsReleasedWhenGRPCDropsTheAnswer(t *testing.T) {
+// gRPC drops the response of a canceled call without returning its buffers.
+func TestReservation_IsReleasedWhenGRPCDropsTheResponse(t *testing.T) {
 	a := newController()
 	reserved, err := a.Read(t.Context(), a.user("alice"), func(step func(int) error) (int, error) { return 0, step(2 * smallBytes) })
 	if err != nil {
@@ -26,7 +26,7 @@ func TestReservation_IsReleasedWhenGRPCDropsTheAnswer(t *testing.T) {
 	a.expectReleased(t)
 }
 
-// Compares and counts of large ranges take long and need no memory, so no quota ends them.
+// Compares and counts of large ranges take long and need no memory, so no quota stops them.
 func TestRead_WithoutMemoryYieldsItsSlot(t *testing.T) {
 	a := newController()
 	a.change(func(l *Limits) { l.slotTurn = 0 })

@@ -14,7 +14,7 @@ import (
 // Reasons of load shedding, as labels of cleat_shed_total.
 const (
 	shedRequest = "requests"         // the listener has too many requests running
-	shedLarge   = "answer_too_large" // one answer needs more than its share
+	shedLarge   = "answer_too_large" // one response needs more than its share
 	shedTimeout = "answers"          // a large read has waited too long
 	shedQueue   = "waiting"          // too many large reads wait
 	shedStalled = "stalled"          // a connection whose client does not read was closed

@@ -62,7 +62,7 @@ func (s *slots) tryAcquire(u *connUsage) bool {
 	return true
 }
 
-// acquire waits for a slot until ctx ends.
+// acquire waits for a slot until ctx is done.
 func (s *slots) acquire(ctx context.Context, u *connUsage) error {
 	granted, err := s.enqueue(u)
 	if err != nil {
@@ -164,8 +164,8 @@ type slot struct {
 
 func (s *slots) newSlot() *slot { return &slot{slots: s, started: time.Now()} }
 
-// releaseAfterSending releases the slot after the answer was sent, or at the
-// latest after twice the time that reading it took: sending takes the processor
+// releaseAfterSending releases the slot after the response was sent, or at the
+// latest after twice the time that reading it took: sending takes CPU time
 // too, but a client that reads slowly must not keep the slot.
 func (s *slot) releaseAfterSending() { time.AfterFunc(2*time.Since(s.started), s.release) }
 

@@ -100,7 +100,7 @@ func TestSlots_CancelledWaitLosesNoSlot(t *testing.T) {
 		if slots.waiting.Load() != 0 {
 			t.Error("a request is still waiting")
 		}
-		// The slot is granted while the wait is being cancelled.
+		// The slot is granted while the wait is being canceled.
 		granted, err := slots.enqueue(conns[0])
 		if err != nil {
 			t.Fatal(err)

@@ -42,7 +42,7 @@ type Gateway struct {
 	handOff   func(*admission.Conn) // to the gRPC server
 	maxBytes  func() int64          // of a JSON request
 
-	// lifetime ends when Close cuts off the remaining websockets.
+	// lifetime is canceled when Close cuts off the remaining websockets.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
 	websockets  sync.WaitGroup // running websockets; added to under mu, until closed
@@ -165,8 +165,8 @@ func countResponse(ctx context.Context, response any) {
 }
 
 // boundedJSON limits the size of each message of a request stream, since it
-// decodes a message only when it is complete. A message over the limit ends the
-// stream; earlier ones are answered.
+// decodes a message only when it is complete. A message over the limit closes the
+// stream; earlier ones are served.
 type boundedJSON struct {
 	*runtime.JSONPb
 	maxBytes func() int64
@@ -237,8 +237,8 @@ func (g *Gateway) Requests() map[state.Identity]int {
 	return running
 }
 
-// Close waits for the websockets to end, cuts off those that are left when ctx
-// ends, and closes the connections. All other HTTP requests must have ended.
+// Close waits for the websockets to finish, cuts off those that are left when ctx
+// is done, and closes the connections. All other HTTP requests must have finished.
 func (g *Gateway) Close(ctx context.Context) {
 	g.mu.Lock()
 	g.closed = true

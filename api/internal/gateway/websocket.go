@@ -22,9 +22,9 @@ import (
 //
 //	client ──messages──► readMessages ──pipe──► mux ──lines──► messageWriter ──messages──► client
 //
-// readMessages runs beside the request. It ends with the connection, which is
+// readMessages runs beside the request. It returns with the connection, which is
 // closed at the end of the request. If the client disconnects, the request is
-// cancelled.
+// canceled.
 
 // upgrader checks the Origin header: browsers open websockets for any website,
 // and present the user's certificate. A web page cannot set headers, so it
@@ -44,7 +44,7 @@ func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *a
 	if err != nil {
 		return // the client got an error response
 	}
-	defer context.AfterFunc(g.lifetime, func() { _ = conn.Close() })() // the request is cancelled anyway
+	defer context.AfterFunc(g.lifetime, func() { _ = conn.Close() })() // the request is canceled anyway
 	conn.SetReadLimit(g.maxBytes())
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -93,7 +93,7 @@ func (g *Gateway) beginWebsocket() bool {
 }
 
 // readMessages copies the client's messages into the request body, one per
-// line, until the connection or the request ends.
+// line, until the connection is closed or the request has finished.
 func readMessages(conn *websocket.Conn, body *io.PipeWriter) {
 	defer body.Close()
 	for {

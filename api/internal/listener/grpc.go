@@ -37,7 +37,7 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 2 * time.Hour, Timeout: 20 * time.Second}),
 		// The listener has done the handshake; only the HTTP/2 preface is left.
 		grpc.ConnectionTimeout(handshakeTimeout),
-		// Handlers must end before Stop closes what they use.
+		// Handlers must return before Stop closes what they use.
 		grpc.WaitForHandlers(true),
 	}
 }
@@ -142,7 +142,7 @@ type serverHandle struct {
 	pending  sync.WaitGroup // connections handed off and not yet accepted by gRPC; added to under mu until draining
 }
 
-// drain sends GOAWAY to all connections and returns when the last has ended.
+// drain sends GOAWAY to all connections and returns when the last is closed.
 // gRPC would close connections that it has not accepted yet, so drain waits for
 // them first.
 func (h *serverHandle) drain() {

@@ -108,7 +108,7 @@ func (h *HTTP) Close() {
 	h.serving.Wait()
 }
 
-// shutdown drains an HTTP server, and closes its connections when ctx ends.
+// shutdown drains an HTTP server, and closes its connections when ctx is done.
 func shutdown(ctx context.Context, h *http.Server) {
 	if err := h.Shutdown(ctx); err != nil {
 		_ = h.Close() // their time is over

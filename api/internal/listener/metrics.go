@@ -14,13 +14,13 @@ import (
 	"google.golang.org/grpc"
 )
 
-// The metrics listener answers probes and scrapers, which show no client
+// The metrics listener serves probes and scrapers, which show no client
 // certificate: kubelet, load balancers, simple monitoring. It speaks plain HTTP
 // and has servers of its own, so nothing but health and metrics can be reached
 // through it.
 
 // Anybody may connect to the metrics listener, so these limits protect the
-// member's file descriptors, processor and memory. Further connections wait.
+// member's file descriptors, CPU time and memory. Further connections wait.
 const (
 	maxMetricsConns   = 128
 	maxMetricsStreams = 8 // of one HTTP/2 connection
