@@ -12,14 +12,14 @@ import (
 // openAccessLog opens the log that the settings name; it is nil without one. Errors wrap
 // ErrConfig. A reload opens it anew, which is cheap, whether its settings have changed or
 // not.
-func (d *Daemon) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
+func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 	if c.AuditLog == "" {
 		return nil, nil
 	}
 	rules, err := accesslog.ParseRules(c.AuditLogRules)
 	if err == nil {
 		var l *accesslog.Log
-		if l, err = accesslog.Open(c.AuditLog, rules, d.log); err == nil {
+		if l, err = accesslog.Open(c.AuditLog, rules, m.log); err == nil {
 			return l, nil
 		}
 	}
@@ -27,10 +27,10 @@ func (d *Daemon) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 }
 
 // replaceAccessLog makes the server use another log, or none, and closes the one before.
-func (d *Daemon) replaceAccessLog(next *accesslog.Log) {
-	d.server.SetAccessLog(next)
-	if err := d.accessLog.Close(); err != nil {
-		d.log.Warn("cannot close the access log", "err", err)
+func (m *member) replaceAccessLog(next *accesslog.Log) {
+	m.server.SetAccessLog(next)
+	if err := m.accessLog.Close(); err != nil {
+		m.log.Warn("cannot close the access log", "err", err)
 	}
-	d.accessLog = next
+	m.accessLog = next
 }

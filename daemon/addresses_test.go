@@ -128,7 +128,7 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 		if m := one.list()["two"]; m == nil || !slices.Equal(m.peer, urls) {
 			return fmt.Errorf("the other knows %+v, want %v", m, urls)
 		}
-		for _, m := range one.d.node.Members() {
+		for _, m := range one.member().node.Members() {
 			if m.ID == two.d.dir.MemberID() && "https://"+m.Address != urls[0] {
 				return fmt.Errorf("raft has the address %s", m.Address)
 			}

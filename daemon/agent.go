@@ -9,83 +9,103 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// A machine without a member can be an agent: the same process serves the same socket,
-// and package agent answers in place of the member. The data directory says which of
-// the two it is. A login or a join changes that, and the process restarts within Run.
+// agentRole is one run of an agent, from start to shutdown. It serves the same socket as
+// a member would, and package agent handles the requests.
+type agentRole struct {
+	*process
+	*tasks
+	registry *prometheus.Registry
+	agent    *agent.Agent // nil unless it runs
+}
 
-// startAgent is start for an agent.
-func (d *Daemon) startAgent(run context.Context) error {
-	return d.runSteps([]step{
-		{"open the agent's listeners", func() error { return d.listeners.Apply(listen.AgentAddresses(d.config())) }},
-		{"open the agent", d.openAgent},
-		{"serve requests", func() error { return d.serveAgent(run) }},
+func (a *agentRole) start(ctx context.Context) error {
+	var run context.Context
+	a.registry = newRegistry()
+	a.tasks, run = startTasks(ctx, a.process)
+	return a.runSteps(a.advisor, []step{
+		{"open the agent's listeners", func() error { return a.listeners.Apply(listen.AgentAddresses(a.config())) }},
+		{"open the agent", a.openAgent},
+		{"serve requests", func() error { return a.serveAgent(run) }},
 	})
 }
 
-func (d *Daemon) openAgent() (err error) {
-	service := newAgentAdmin(d)
-	d.memoryBytes = d.memoryLimit(d.config().MemoryBytes)
-	d.agent, err = agent.Open(agent.Options{
-		Dir: d.dir.AgentPath(), Registry: d.registry, Logger: d.log, Loopback: d.loopbackUser, Memory: d.memoryBytes,
-		Register: func(r grpc.ServiceRegistrar) { service.register(r) }, CacheBytes: d.steps.AgentCacheBytes,
+func (a *agentRole) openAgent() (err error) {
+	service := &agentAdmin{role: a, started: time.Now()}
+	a.agent, err = agent.Open(agent.Options{
+		Dir: a.dir.AgentPath(), Registry: a.registry, Logger: a.log, Loopback: a.loopbackUser, Memory: a.memoryLimit(a.config().MemoryBytes),
+		Register: func(r grpc.ServiceRegistrar) { service.register(r) }, CacheBytes: a.steps.AgentCacheBytes,
 	})
 	if errors.Is(err, agent.ErrState) {
-		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, d.dir.Path())
+		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, a.dir.Path())
 	}
 	return err
 }
 
 // loopbackUser returns the user of the cluster that listen-agent names.
-func (d *Daemon) loopbackUser() string {
-	user, _ := d.config().AgentAddress()
+func (a *agentRole) loopbackUser() string {
+	user, _ := a.config().AgentAddress()
 	return user
 }
 
-func (d *Daemon) serveAgent(run context.Context) error {
-	if user := d.loopbackUser(); user != "" && !d.agent.Knows(user) {
-		return d.unknownAgentUser(user)
+func (a *agentRole) serveAgent(run context.Context) error {
+	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) {
+		return a.unknownAgentUser(user)
 	}
-	d.openSocketToAll()
-	a := d.agent
-	for _, l := range d.listeners.Sockets() {
-		d.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.ServeSocket(l.Borrow()) })
+	a.openSocketToAll()
+	for _, l := range a.listeners.Sockets() {
+		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range d.listeners.Named(listen.Agent) {
-		d.serveLoopback(run, l)
+	for _, l := range a.listeners.Named(listen.Agent) {
+		a.serveLoopback(run, l)
 	}
-	for _, l := range d.listeners.Named(listen.Metrics) {
-		d.serveMetrics(run, l)
+	for _, l := range a.listeners.Named(listen.Metrics) {
+		a.serveMetrics(run, l, a.agent.ServeMetrics)
 	}
-	if held := slices.Concat(d.listeners.Named(listen.Client), d.listeners.Named(listen.Peer), d.listeners.Named(listen.CA)); len(held) > 0 {
-		d.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
+	if held := slices.Concat(a.listeners.Named(listen.Client), a.listeners.Named(listen.Peer), a.listeners.Named(listen.CA)); len(held) > 0 {
+		a.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
-	d.supervise(run, "listeners opened by a reload", d.serveOpened)
-	d.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, d.log, d.statusText) })
-	attrs := []any{"role", "agent", "socket", d.listeners.SocketPath()}
-	for _, l := range d.listeners.Named(listen.Agent) {
+	a.serveOpened(run, a.serveMoved)
+	a.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, a.log, a.statusText) })
+	attrs := []any{"role", "agent", "socket", a.listeners.SocketPath()}
+	for _, l := range a.listeners.Named(listen.Agent) {
 		attrs = append(attrs, "agent", l.Addr())
 	}
-	d.log.Info("ready", attrs...)
+	a.log.Info("ready", attrs...)
 	return nil
 }
 
-func (d *Daemon) unknownAgentUser(user string) error {
+func (a *agentRole) unknownAgentUser(user string) error {
 	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows", ErrConfig, user)
 }
 
-// serveLoopback serves programs over TCP, as the user that listen-agent names.
-func (d *Daemon) serveLoopback(run context.Context, l *listen.Listener) {
-	a := d.agent
-	d.supervise(run, "listener "+listen.Agent, func(context.Context) error { return a.ServeLoopback(l.Borrow()) })
+// serveMoved serves a listener that a reload has opened.
+func (a *agentRole) serveMoved(run context.Context, o openedListener) {
+	if o.name == listen.Metrics {
+		a.serveMetrics(run, o.listener, a.agent.ServeMetrics)
+		return
+	}
+	a.serveLoopback(run, o.listener)
+}
+
+// serveLoopback serves clients over TCP, as the user that listen-agent names.
+func (a *agentRole) serveLoopback(run context.Context, l *listen.Listener) {
+	a.supervise(run, "listener "+listen.Agent, func(context.Context) error { return a.agent.ServeLoopback(l.Borrow()) })
 }
 
 const (
@@ -95,23 +115,23 @@ const (
 
 // openSocketToAll lets every user of the machine connect, because an agent serves those
 // that its rules name. A member's socket is open to its group only.
-func (d *Daemon) openSocketToAll() {
-	if err := d.listeners.SetSocketMode(agentSocketMode); err != nil {
-		d.log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
+func (a *agentRole) openSocketToAll() {
+	if err := a.listeners.SetSocketMode(agentSocketMode); err != nil {
+		a.log.Warn("only root and the group cleat can use this agent; to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
 	}
 }
 
 // leaveAgent prepares the restart as a member.
-func (d *Daemon) leaveAgent() error {
-	if err := d.listeners.SetSocketMode(memberSocketMode); err != nil {
-		d.log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
+func (a *agentRole) leaveAgent() error {
+	if err := a.listeners.SetSocketMode(memberSocketMode); err != nil {
+		a.log.Warn("every user can still connect to the socket; the member refuses them", "cause", err)
 	}
-	return d.dir.Reopen(d.config().RaftLog)
+	return a.dir.Reopen(a.config().RaftLog)
 }
 
-// agentStatusText is the line that systemctl status shows.
-func (d *Daemon) agentStatusText() string {
-	s := d.agent.Status()
+// statusText is the line that systemctl status shows.
+func (a *agentRole) statusText() string {
+	s := a.agent.Status()
 	parts := []string{"agent of " + clusterText(s.Cluster)}
 	for _, u := range s.Users {
 		to := "no member reached"
@@ -120,7 +140,7 @@ func (d *Daemon) agentStatusText() string {
 		}
 		parts = append(parts, u.Name+": "+to)
 	}
-	if err := d.reloadError.Load(); err != nil {
+	if err := a.reloadError.Load(); err != nil {
 		parts = append(parts, "configuration reload failed: "+*err)
 	}
 	return strings.Join(parts, "; ")
@@ -137,9 +157,9 @@ func clusterText(id string) string {
 // that may follow it.
 var agentSettings = []string{"log-level", "listen-agent", "listen-metrics", "memory-bytes", "data-dir", "socket"}
 
-// reloadAgent is the part of a reload that differs from a member's.
-func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
-	old := *d.config()
+// reload is the part of a reload that differs from a member's.
+func (a *agentRole) reload(next settings.Config) (o reloadResult) {
+	old := *a.config()
 	for _, s := range settings.All() {
 		if s.Equal(&old, &next) || !slices.Contains(agentSettings, s.Name) {
 			continue
@@ -155,31 +175,65 @@ func (d *Daemon) reloadAgent(next settings.Config) (o reloadResult) {
 	if o.err = next.Validate(); o.err != nil {
 		return o
 	}
-	if user, _ := next.AgentAddress(); user != "" && !d.agent.Knows(user) {
-		o.err = d.unknownAgentUser(user)
+	if user, _ := next.AgentAddress(); user != "" && !a.agent.Knows(user) {
+		o.err = a.unknownAgentUser(user)
 		return o
 	}
-	moves, err := d.listeners.OpenMoved(listen.AgentAddresses(&next))
+	moves, err := a.listeners.OpenMoved(listen.AgentAddresses(&next))
 	if err != nil {
 		o.err = err
 		return o
 	}
-	d.listeners.CommitMoves(moves)
-	announce := d.settings.Replace(next)
-	d.level.Set(next.LogLevel)
+	a.listeners.CommitMoves(moves)
+	announce := a.settings.Replace(next)
+	a.level.Set(next.LogLevel)
 	if old.MemoryBytes != next.MemoryBytes {
-		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
-		d.agent.SetMemory(d.memoryBytes)
+		a.agent.SetMemory(a.memoryLimit(next.MemoryBytes))
 	}
 	for _, m := range moves {
 		for _, l := range m.Opened {
-			d.opened <- openedListener{m.Name, l}
+			a.opened <- openedListener{m.Name, l}
 		}
 		for _, l := range m.Closing {
 			l.Retire() // the new one is open
 		}
 	}
-	d.agent.Recheck() // listen-agent may name another user
+	a.agent.Recheck() // listen-agent may name another user
 	announce()
 	return o
+}
+
+// logOut stops the agent and deletes its identity.
+func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
+	if !a.joinLock.TryLock() {
+		return nil, errJoining
+	}
+	defer a.joinLock.Unlock()
+	if path, err := credential.Path(credential.AgentToken); err != nil || path != "" {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"cleatd would log in again with the credential %s: remove it (/etc/credstore/%s%s) and restart cleatd first", credential.AgentToken, credential.Prefix, credential.AgentToken)
+	}
+	reply := new(admin.LogOutAgentResponse)
+	for _, u := range a.agent.Status().Users {
+		reply.Users = append(reply.Users, u.Name)
+	}
+	a.requestRestart(restart{"logging out", func() error {
+		if err := a.dir.RemoveAgent(); err != nil {
+			return err
+		}
+		return a.leaveAgent()
+	}})
+	return reply, nil
+}
+
+// applyProgress never shows a hang, because an agent has no log.
+func (a *agentRole) applyProgress() replica.Progress { return replica.Progress{} }
+
+func (a *agentRole) shutdown(ctx context.Context) error {
+	if a.agent != nil {
+		a.agent.Close(ctx)
+	}
+	a.stopTasks()
+	a.agent = nil
+	return nil
 }

@@ -17,7 +17,9 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/membership"
 )
 
 // agentAdmin is the part of the admin API that an agent has. The rest names the members
@@ -25,11 +27,9 @@ import (
 type agentAdmin struct {
 	admin.UnimplementedAdminServer
 
-	d       *Daemon
+	role    *agentRole
 	started time.Time
 }
-
-func newAgentAdmin(d *Daemon) *agentAdmin { return &agentAdmin{d: d, started: time.Now()} }
 
 // register adds the service with another error for the methods that only members have.
 func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
@@ -51,7 +51,7 @@ func (s *agentAdmin) explainMissing(err error) error {
 	if status.Code(err) != codes.Unimplemented {
 		return err
 	}
-	now := s.d.agent.Status()
+	now := s.role.agent.Status()
 	where := "on a member"
 	for _, u := range now.Users {
 		if u.Member.Name != "" {
@@ -66,14 +66,14 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 	if len(r.Metrics) > 0 {
 		return nil, status.Error(codes.Unimplemented, "") // see explainMissing
 	}
-	now := s.d.agent.Status()
+	now := s.role.agent.Status()
 	reply := &admin.StatusResponse{
-		Version: s.d.version, Name: s.d.config().Name, ClusterId: parseID(now.Cluster),
-		Doors: &admin.Doors{Socket: s.d.listeners.SocketPath()}, Started: timestamppb.New(s.started),
-		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.d.dir.Path()},
-		Agent:   new(admin.Agent), Kept: s.d.keptData(),
+		Version: s.role.version, Name: s.role.config().Name, ClusterId: parseID(now.Cluster),
+		Doors: &admin.Doors{Socket: s.role.listeners.SocketPath()}, Started: timestamppb.New(s.started),
+		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.dir.Path()},
+		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.dir, nil),
 	}
-	for _, l := range s.d.listeners.Named(listen.Agent) {
+	for _, l := range s.role.listeners.Named(listen.Agent) {
 		reply.Doors.Agent = l.Addr().String()
 	}
 	for _, r := range now.Rules {
@@ -98,37 +98,37 @@ func parseID(text string) uint64 {
 
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return s.d.join(ctx, r)
+	return s.role.switchCluster(ctx, r, func() (func() error, error) { return s.role.leaveAgent, nil })
 }
 
 // DeleteKept deletes the data of a former member.
 func (s *agentAdmin) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*admin.DeleteKeptResponse, error) {
-	return new(admin.DeleteKeptResponse), s.d.deleteKept(r.Name)
+	return new(admin.DeleteKeptResponse), s.role.deleteKept(r.Name)
 }
 
 // Reload reloads the settings.
 func (s *agentAdmin) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin.ReloadResponse, error) {
-	return s.d.requestReload(ctx)
+	return s.role.requestReload(ctx)
 }
 
 // LogInAgent adds a user of the cluster.
 func (s *agentAdmin) LogInAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
-	u, err := s.d.agent.LogIn(ctx, r.Address, r.Token, agent.Rule{Who: r.Who, Namespace: r.Namespace})
+	u, err := s.role.agent.LogIn(ctx, r.Address, r.Token, agent.Rule{Who: r.Who, Namespace: r.Namespace})
 	if err != nil {
-		return nil, loginError(err)
+		return nil, join.LoginError(err)
 	}
 	return &admin.LogInAgentResponse{User: u.Name, NotAfter: timestamppb.New(u.NotAfter)}, nil
 }
 
-// RemoveAgentAccess ends the access of a user or group of the machine.
+// RemoveAgentAccess revokes the access of a user or group of the machine.
 func (s *agentAdmin) RemoveAgentAccess(_ context.Context, r *admin.RemoveAgentAccessRequest) (*admin.RemoveAgentAccessResponse, error) {
-	if err := s.d.agent.Remove(r.Who); err != nil {
-		return nil, loginError(err)
+	if err := s.role.agent.Remove(r.Who); err != nil {
+		return nil, join.LoginError(err)
 	}
 	return new(admin.RemoveAgentAccessResponse), nil
 }
 
-// LogOutAgent ends the role of an agent.
+// LogOutAgent stops the agent and deletes its identity.
 func (s *agentAdmin) LogOutAgent(context.Context, *admin.LogOutAgentRequest) (*admin.LogOutAgentResponse, error) {
-	return s.d.logOut()
+	return s.role.logOut()
 }

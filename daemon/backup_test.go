@@ -8,12 +8,14 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/internal/disk"
 )
 
 func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	_, total, err := diskSpace(m.d.dir.Path())
+	_, total, err := disk.Space(m.d.dir.Path())
 	if err != nil {
 		t.Fatal(err)
 	}

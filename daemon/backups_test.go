@@ -3,22 +3,16 @@
 package daemon
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/archive"
@@ -28,83 +22,8 @@ import (
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
-// testBackups is a member that saves empty backups to a folder, every hour.
-type testBackups struct {
-	*backups
-	leads, broken atomic.Bool
-	saved         atomic.Int64
-}
-
-func startBackups(t *testing.T, ctx context.Context, dir string, leads bool) *testBackups {
-	m := new(testBackups)
-	m.leads.Store(leads)
-	folder := archive.Folder{Path: dir, Cluster: 1}
-	m.backups = &backups{
-		to: dir, list: folder.List, poll: folderPoll, every: time.Hour, leading: m.leads.Load, metrics: newBackupMetrics(prometheus.NewRegistry()), log: slog.New(slog.DiscardHandler),
-		failed: func(error) {},
-		save: func(ctx context.Context) error {
-			if m.broken.Load() {
-				return errors.New("the disk is full")
-			}
-			_, err := folder.Save(ctx, archive.Backup{Time: time.Now(), Revision: 1}, bytes.NewReader(nil), func() error { return nil })
-			m.saved.Add(1)
-			return err
-		},
-	}
-	go func() {
-		if err := m.Run(ctx); err != nil {
-			t.Error(err)
-		}
-	}()
-	return m
-}
-
-func (m *testBackups) failing(t *testing.T) bool {
-	t.Helper()
-	var value dto.Metric
-	if err := m.metrics.failing.Write(&value); err != nil {
-		t.Fatal(err)
-	}
-	return value.GetGauge().GetValue() == 1
-}
-
-// Of the members that share a folder, one saves: the leader, or another if that fails.
-func TestBackups_MembersShareAFolder(t *testing.T) {
-	dir := t.TempDir()
-	synctest.Test(t, func(t *testing.T) {
-		ctx, stop := context.WithCancel(t.Context())
-		defer stop()
-		one, two := startBackups(t, ctx, dir, true), startBackups(t, ctx, dir, false)
-		check := func(after time.Duration, first, second int64) {
-			t.Helper()
-			time.Sleep(after)
-			synctest.Wait()
-			if a, b := one.saved.Swap(0), two.saved.Swap(0); a != first || b != second {
-				t.Errorf("they saved %d and %d backups, want %d and %d", a, b, first, second)
-			}
-		}
-		check(3*time.Hour+time.Minute, 4, 0)
-		one.leads.Store(false)
-		two.leads.Store(true)
-		check(3*time.Hour, 0, 3)
-		two.broken.Store(true)
-		check(3*time.Hour, 2, 0) // a tenth of an hour late each time
-		one.broken.Store(true)
-		check(2*time.Hour, 0, 0)
-		if !one.failing(t) || !two.failing(t) {
-			t.Error("without a backup no member reports a failure")
-		}
-		two.broken.Store(false)
-		check(5*time.Minute, 0, 1)
-		check(time.Minute, 0, 0)
-		if two.failing(t) {
-			t.Error("the member reports a failure after a backup")
-		}
-	})
-}
-
-func (d *Daemon) listBackups(t *testing.T) ([]archive.Backup, error) {
-	store, err := d.backupStore(d.config())
+func (m *member) listBackups(t *testing.T) ([]archive.Backup, error) {
+	store, err := m.backups.Admin().Store()
 	if err != nil {
 		return nil, err
 	}
@@ -120,15 +39,15 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 		if _, err := m.client.Put(testContext(t), "k", fmt.Sprint(i)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.d.saveBackup(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
+		if _, err := m.member().backups.Save(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	all, err := m.d.listBackups(t)
-	if err != nil || len(all) != 1 || all[0].Revision != m.d.store.Revision() {
-		t.Fatalf("%+v, %v, want one of revision %d", all, err, m.d.store.Revision())
+	all, err := m.member().listBackups(t)
+	if err != nil || len(all) != 1 || all[0].Revision != m.member().store.Revision() {
+		t.Fatalf("%+v, %v, want one of revision %d", all, err, m.member().store.Revision())
 	}
-	if b, err := m.d.backupService().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); err != nil || !b.Manual {
+	if b, err := m.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); err != nil || !b.Manual {
 		t.Errorf("backup now has saved %+v, %v, want a manual backup", b, err)
 	}
 	saved, err := file.Open(filepath.Join(o.Config.BackupTo, all[0].Name()), false)
@@ -150,7 +69,7 @@ func TestBackups_FollowReloads(t *testing.T) {
 			t.Fatal(err)
 		}
 		testprocess.Eventually(t, "a backup in the new folder", func() error {
-			all, err := r.d.listBackups(t)
+			all, err := r.member().listBackups(t)
 			if err == nil && len(all) != 1 {
 				err = fmt.Errorf("%d backups, want one", len(all))
 			}
@@ -175,8 +94,8 @@ func TestBackups_ToABucket(t *testing.T) {
 				t.Fatal(err)
 			}
 			testprocess.Eventually(t, "a backup or its failure", func() error {
-				why := r.d.backupFailure.Load()
-				if want != "" && (why == nil || !strings.Contains(*why, want)) || want == "" && len(s.Keys()) != 1 {
+				why := r.member().backups.Failure()
+				if want != "" && (!strings.Contains(why, want)) || want == "" && len(s.Keys()) != 1 {
 					return fmt.Errorf("the status has %v, the bucket %v", why, s.Keys())
 				}
 				return nil
@@ -187,7 +106,7 @@ func TestBackups_ToABucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	testprocess.Eventually(t, "the addressing takes effect", func() error {
-		if why := r.d.backupFailure.Load(); why == nil || !strings.Contains(*why, "virtual-host needs a host name") {
+		if why := r.member().backups.Failure(); !strings.Contains(why, "virtual-host needs a host name") {
 			return fmt.Errorf("the status has %v", why)
 		}
 		return nil
@@ -200,12 +119,12 @@ func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 	o.Config.BackupTo = t.TempDir()
 	m := startMember(t, o)
 	var gathered atomic.Bool
-	m.d.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
+	m.member().registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "gathered"}, func() float64 {
 		gathered.Store(true)
 		return 0
 	}))
 	testprocess.Eventually(t, "the status has the backup", func() error {
-		if m.d.backupSchedule().GetNewest() == nil {
+		if m.member().backups.Schedule().GetNewest() == nil {
 			return errors.New("it has none")
 		}
 		return nil
@@ -221,51 +140,17 @@ func TestBackups_WithoutTheirDisk(t *testing.T) {
 	o.Config.BackupTo = filepath.Join(t.TempDir(), "not", "mounted")
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the status has the reason", func() error {
-		if why := m.d.backupFailure.Load(); why == nil || !strings.Contains(*why, "mount its disk") {
+		if why := m.member().backups.Failure(); !strings.Contains(why, "mount its disk") {
 			return errors.New("it has none")
 		}
 		return nil
 	})
-	_, err := m.d.saveBackup(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().backups.Save(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
 	if err == nil || !strings.Contains(err.Error(), "create the directory above it, or mount its disk") {
 		t.Errorf("%v", err)
 	}
 	if _, err := os.Stat(filepath.Dir(o.Config.BackupTo)); err == nil {
 		t.Error("it made the directory of a disk that is not mounted")
-	}
-}
-
-// Whatever the names say, a member saves once in each interval.
-func TestBackups_KeepTheirIntervalWithWrongClocks(t *testing.T) {
-	for name, c := range map[string]struct {
-		hours    []int // the dates of existing backups
-		revision int64
-		content  int // bytes
-		want     int64
-	}{
-		"one is from the future":           {[]int{9000}, 1, 32, 4},
-		"the clock has gone back":          {[]int{1, 2, 3, 4}, 1, 32, 4},
-		"the newest is truncated":          {[]int{0}, 1, 7, 4},
-		"a higher revision is dated ahead": {[]int{9000}, 5, 32, 4},
-		"one was just made":                {[]int{0}, 1, 32, 3},
-	} {
-		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			synctest.Test(t, func(t *testing.T) {
-				for _, hour := range c.hours {
-					b := archive.Backup{Cluster: 1, Time: time.Now().Add(time.Duration(hour)*time.Hour - time.Second), Revision: c.revision}
-					if err := os.WriteFile(filepath.Join(dir, b.Name()), make([]byte, c.content), 0o600); err != nil {
-						t.Fatal(err)
-					}
-				}
-				m := startBackups(t, t.Context(), dir, true)
-				time.Sleep(3*time.Hour + time.Minute)
-				synctest.Wait()
-				if got := m.saved.Load(); got != c.want {
-					t.Errorf("%d backups, want %d", got, c.want)
-				}
-			})
-		})
 	}
 }
 
@@ -339,28 +224,11 @@ func (m *testMember) putAndBackUp(c *settings.Config) archive.Backup {
 	if err := m.put("k", 10); err != nil {
 		m.t.Fatal(err)
 	}
-	saved, err := m.d.saveBackup(testContext(m.t), c, new(atomic.Int64), new(atomic.Int64))
+	saved, err := m.member().backups.Save(testContext(m.t), c, new(atomic.Int64), new(atomic.Int64))
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	return saved
-}
-
-func TestBackups_ManualOnesDoNotDelayTheSchedule(t *testing.T) {
-	folder := archive.Folder{Path: t.TempDir(), Cluster: 1}
-	synctest.Test(t, func(t *testing.T) {
-		m := startBackups(t, t.Context(), folder.Path, true)
-		for range 5 {
-			time.Sleep(25 * time.Minute)
-			b := archive.Backup{Time: time.Now(), Revision: 1, Manual: true}
-			if _, err := folder.Save(t.Context(), b, bytes.NewReader(nil), func() error { return nil }); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if got := m.saved.Load(); got != 3 {
-			t.Errorf("%d scheduled backups in two hours, want 3", got)
-		}
-	})
 }
 
 func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
@@ -384,22 +252,4 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
 		t.Errorf("%+v, %v, want revision %d", r, err, last.Revision)
 	}
-}
-
-func TestBackups_BackOffWhenAttemptsLeaveUploadsBehind(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		attempts := 0
-		b := &backups{
-			every: time.Hour, metrics: newBackupMetrics(prometheus.NewRegistry()), log: slog.New(slog.DiscardHandler),
-			list:    func(context.Context) ([]archive.Backup, error) { return nil, nil },
-			leading: func() bool { return true },
-			save:    func(context.Context) error { attempts++; return archive.ErrUndeletable },
-			failed:  func(error) {},
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Hour)
-		defer cancel()
-		if err := b.Run(ctx); err != nil || attempts != 6 { // after 0, 5, 15, 35, 75 and 135 minutes
-			t.Errorf("%d attempts, %v, want 6", attempts, err)
-		}
-	})
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/listen"
@@ -21,74 +22,73 @@ import (
 // openExistingCertificates opens the certificates of a member that has some. It
 // needs no leader: the other members may be waiting for this one to form a
 // quorum.
-func (d *Daemon) openExistingCertificates() error {
-	if !d.hasCertificates() {
+func (m *member) openExistingCertificates() error {
+	if !m.hasCertificates() {
 		return nil
 	}
-	return d.openPKI(context.Background(), true)
+	return m.openPKI(context.Background(), true)
 }
 
 // openExistingPeers opens the peer listener of a member that is not alone.
-func (d *Daemon) openExistingPeers() error {
-	d.adminServer = nil
-	if d.pki == nil && d.hasOtherVoters() { // the ledger has the CA, but a read of it needs the others
+func (m *member) openExistingPeers() error {
+	if m.pki == nil && m.view.HasOtherVoters() { // the ledger has the CA, but a read of it needs the others
 		return fmt.Errorf("%w: %s is missing, and this member cannot connect to the others without it: copy the file from another member",
-			ErrConfig, filepath.Join(d.pkiDir(), "ca.json"))
+			ErrConfig, filepath.Join(m.pkiDir(), "ca.json"))
 	}
-	if d.pki != nil && d.hasPeers() {
-		d.openPeers()
+	if m.pki != nil && m.hasPeers() {
+		m.openPeers()
 	}
 	return nil
 }
 
 // acceptPeers opens the peer listener if openExistingPeers has not.
-func (d *Daemon) acceptPeers() error {
-	if d.adminServer == nil {
-		d.openPeers()
+func (m *member) acceptPeers() error {
+	if m.adminServer == nil {
+		m.openPeers()
 	}
 	return nil
 }
 
 // openCertificates creates the CA and the first certificates of a new cluster.
-func (d *Daemon) openCertificates(ctx context.Context) error {
-	if d.pki != nil {
+func (m *member) openCertificates(ctx context.Context) error {
+	if m.pki != nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cluster.StartTimeout)
 	defer cancel()
-	return d.openPKI(ctx, false)
+	return m.openPKI(ctx, false)
 }
 
-func (d *Daemon) pkiDir() string { return filepath.Join(d.dir.Path(), "pki") }
+func (m *member) pkiDir() string { return filepath.Join(m.dir.Path(), "pki") }
 
 // hasCertificates reports whether an earlier start has created or loaded the CA.
-func (d *Daemon) hasCertificates() bool {
-	_, err := os.Stat(filepath.Join(d.pkiDir(), "ca.json"))
+func (m *member) hasCertificates() bool {
+	_, err := os.Stat(filepath.Join(m.pkiDir(), "ca.json"))
 	return err == nil
 }
 
-func (d *Daemon) openPKI(ctx context.Context, offline bool) error {
+func (m *member) openPKI(ctx context.Context, offline bool) error {
 	key, err := credential.Path(credential.ClusterKey)
 	if err != nil {
 		return err
 	}
-	d.pki, err = pki.Open(ctx, pki.Config{
-		Dir:       d.pkiDir(),
-		ClusterID: d.dir.ClusterID(),
-		MemberID:  d.dir.MemberID(),
-		Name:      d.config().Name,
-		Hosts:     d.config().CertificateHosts(d.listeners.CertificateHost(d.config(), d.advertisedWith(d.config()))),
-		MemberTTL: d.config().CertTTL,
+	m.pki, err = pki.Open(ctx, pki.Config{
+		Dir:       m.pkiDir(),
+		ClusterID: m.dir.ClusterID(),
+		MemberID:  m.dir.MemberID(),
+		Name:      m.config().Name,
+		Hosts:     m.config().CertificateHosts(m.listeners.CertificateHost(m.config(), m.advertisedWith(m.config()))),
+		MemberTTL: m.config().CertTTL,
 		Offline:   offline,
-		Removed:   d.machine.Removed,
+		Removed:   m.machine.Removed,
 
 		Credential:      key,
-		Members:         d.memberIDs,
-		FetchClusterKey: d.fetchKey,
+		Members:         func() []uint64 { return m.view.MemberIDs() },
+		FetchClusterKey: m.fetchKey,
 
-		Ledger:  ledger{d},
-		Replica: localLedger{d.machine},
-		Logger:  d.log, Registerer: d.registry,
+		Ledger:  ledger{m},
+		Replica: localLedger{m.machine},
+		Logger:  m.log, Registerer: m.registry,
 	})
 	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
 		return fmt.Errorf("%w: %w", ErrConfig, err)
@@ -96,28 +96,28 @@ func (d *Daemon) openPKI(ctx context.Context, offline bool) error {
 	return err
 }
 
-func (d *Daemon) openCA() (err error) {
-	d.ca, err = ca.New(ca.Config{
-		Authority: d.pki, Version: d.version, Policy: d.config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: d.newLoginHandler()},
-		Logger:   d.log, Registerer: d.registry,
+func (m *member) openCA() (err error) {
+	m.ca, err = ca.New(ca.Config{
+		Authority: m.pki, Version: m.version, Policy: m.config().ACMEPolicy(),
+		Handlers: map[string]http.Handler{ca.LoginPrefix: m.newLoginHandler()},
+		Logger:   m.log, Registerer: m.registry,
 	})
 	return err
 }
 
-func (d *Daemon) serveCA(run context.Context, l *listen.Listener) {
-	d.supervise(run, "listener "+listen.CA, func(ctx context.Context) error { return d.ca.Serve(ctx, l.Borrow()) })
+func (m *member) serveCA(run context.Context, l *listen.Listener) {
+	m.supervise(run, "listener "+listen.CA, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
 }
 
 // newLoginHandler serves the login and the certificate renewal of remote users.
-func (d *Daemon) newLoginHandler() http.Handler {
-	return ca.NewLogin(d.pki, d.clientEndpoints, d.log)
+func (m *member) newLoginHandler() http.Handler {
+	return ca.NewLogin(m.pki, m.clientEndpoints, m.log)
 }
 
 // clientEndpoints returns the client URLs of all known members.
-func (d *Daemon) clientEndpoints() []string {
+func (m *member) clientEndpoints() []string {
 	var urls []string
-	for _, record := range d.machine.Members() {
+	for _, record := range m.machine.Members() {
 		if !record.Unstarted {
 			urls = append(urls, record.ClientURLs...)
 		}
@@ -126,14 +126,14 @@ func (d *Daemon) clientEndpoints() []string {
 }
 
 // superviseRevocation starts the tasks that enforce and publish revocations.
-func (d *Daemon) superviseRevocation(run context.Context) {
-	d.supervise(run, "revocations", d.pki.FollowRevocations)
-	d.supervise(run, "closing revoked connections", d.closeRevokedConnections)
-	d.supervise(run, "member names in ACME certificates", func(ctx context.Context) error {
-		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.GuardMemberNames(ctx) })
+func (m *member) superviseRevocation(run context.Context) {
+	m.supervise(run, "revocations", m.pki.FollowRevocations)
+	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
+	m.supervise(run, "member names in ACME certificates", func(ctx context.Context) error {
+		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.GuardMemberNames(ctx) })
 	})
-	d.supervise(run, "CRL publication", func(ctx context.Context) error {
-		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.PublishCRLs(ctx) })
+	m.supervise(run, "CRL publication", func(ctx context.Context) error {
+		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.PublishCRLs(ctx) })
 	})
 }
 
@@ -145,18 +145,18 @@ type connectionCloser interface {
 // closeRevokedConnections closes the connections of revoked certificates and of
 // removed members as soon as this member's state contains the revocation or
 // removal.
-func (d *Daemon) closeRevokedConnections(ctx context.Context) error {
-	servers := []connectionCloser{d.server, d.ca}
-	if d.peers != nil {
-		servers = append(servers, d.peers)
+func (m *member) closeRevokedConnections(ctx context.Context) error {
+	servers := []connectionCloser{m.server, m.ca}
+	if m.peers != nil {
+		servers = append(servers, m.peers)
 	}
 	for {
-		revoked, removed := d.pki.RevocationsChanged(), d.machine.MembersChanged()
+		revoked, removed := m.pki.RevocationsChanged(), m.machine.MembersChanged()
 		for _, s := range servers {
-			s.CloseRevoked(d.pki.Revoked)
+			s.CloseRevoked(m.pki.Revoked)
 		}
-		if d.peers != nil {
-			d.peers.ReleaseRemoved(d.machine.Removed)
+		if m.peers != nil {
+			m.peers.ReleaseRemoved(m.machine.Removed)
 		}
 		select {
 		case <-ctx.Done():
@@ -169,8 +169,8 @@ func (d *Daemon) closeRevokedConnections(ctx context.Context) error {
 
 // auditRefused returns a callback that records refused connections in the audit
 // log.
-func (d *Daemon) auditRefused(listener string) func(reason, remote string, err error) {
-	authority := d.pki // a restart replaces d.pki
+func (m *member) auditRefused(listener string) func(reason, remote string, err error) {
+	authority := m.pki // a restart replaces m.pki
 	return func(reason, remote string, err error) {
 		authority.AuditDenial(context.Background(), audit.Denial{Listener: listener, Reason: reason, Remote: remote, Err: err})
 	}
@@ -179,18 +179,12 @@ func (d *Daemon) auditRefused(listener string) func(reason, remote string, err e
 // caMembers are the members that a CA rotation waits for: all in raft's
 // configuration, running or not. A member that joins later starts with the new
 // CA.
-type caMembers struct{ *Daemon }
+type caMembers struct{ cluster.View }
 
 var _ pki.Members = caMembers{}
 
-func (m caMembers) IDs() []uint64 {
-	var ids []uint64
-	for _, s := range m.node.Members() {
-		ids = append(ids, s.ID)
-	}
-	return ids
-}
+func (m caMembers) IDs() []uint64 { return m.MemberIDs() }
 
 // Changed returns a channel that is closed at the next change of the member
 // registry.
-func (m caMembers) Changed() <-chan struct{} { return m.machine.MembersChanged() }
+func (m caMembers) Changed() <-chan struct{} { return m.Machine.MembersChanged() }

@@ -70,7 +70,7 @@ func (m *testMember) certificates(had map[string]map[string]bool) map[string]boo
 	if had[name] == nil {
 		had[name] = map[string]bool{}
 	}
-	for _, c := range m.d.pki.Certificates() {
+	for _, c := range m.member().pki.Certificates() {
 		if c.Kind == "member" {
 			had[name][c.SerialNumber.String()] = true
 		}
@@ -143,9 +143,9 @@ func TestCertificateRenewal_AfterTheWholeClusterExpired(t *testing.T) {
 		t.Error(err)
 	}
 	for _, m := range members { // certificates issued without a quorum are recorded later
-		serial := m.d.pki.Certificates()[2].SerialNumber.String()
+		serial := m.member().pki.Certificates()[2].SerialNumber.String()
 		m.awaitStatus(func(*admin.StatusResponse) error {
-			raw, err := m.d.machine.LedgerGet(time.Now(), "pki/x509_certs", []byte(serial))
+			raw, err := m.member().machine.LedgerGet(time.Now(), "pki/x509_certs", []byte(serial))
 			if err == nil && raw == nil {
 				err = fmt.Errorf("certificate %s is not recorded", serial)
 			}

@@ -90,7 +90,7 @@ func (m *testMember) checkRefusedAsRevoked(files *tls.Config) {
 // refusedAsRevoked returns the metric of the client listener.
 func (m *testMember) refusedAsRevoked() float64 {
 	m.t.Helper()
-	families, err := m.d.registry.Gather()
+	families, err := m.member().registry.Gather()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func serialOf(files *tls.Config) string {
 
 // serial returns the serial number of the member's certificate.
 func (m *testMember) serial() string {
-	for _, c := range m.d.pki.Certificates() {
+	for _, c := range m.member().pki.Certificates() {
 		if c.Kind == "member" {
 			return c.SerialNumber.String()
 		}
@@ -135,7 +135,7 @@ func (m *testMember) serial() string {
 func (m *testMember) awaitRevoked(serial string) {
 	m.t.Helper()
 	m.awaitStatus(func(*admin.StatusResponse) error {
-		der, err := m.d.pki.CRL("")
+		der, err := m.member().pki.CRL("")
 		if err != nil {
 			return err
 		}
@@ -192,7 +192,7 @@ func TestRevocation_ClosesClientConnections(t *testing.T) {
 func (m *testMember) checkCRL(serial string) {
 	m.t.Helper()
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.d.pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	for _, path := range []string{"/crl", "/1.0/crl?pem"} {
 		reply, err := web.Get("https://" + m.d.listeners.Status().Ca + path)
@@ -226,7 +226,7 @@ func TestRevocation_SurvivesRestartAndCheckpoint(t *testing.T) {
 	one, three := members[0], members[2]
 	alice, bob := one.issue(), one.issue()
 	one.revoke(serialOf(alice))
-	last := three.d.node.Status().Last
+	last := three.member().node.Status().Last
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -304,7 +304,7 @@ func TestRevocation_OfAnAbsentMember(t *testing.T) {
 func TestRevocation_OfARemovedMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	removed, other := members[2], members[0]
-	files := removed.d.pki.PeerDialTLS(0)
+	files := removed.member().pki.PeerDialTLS(0)
 	conn, err := tls.Dial("tcp", other.d.listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err != nil {
 		t.Fatal(err)

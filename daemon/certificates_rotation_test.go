@@ -61,7 +61,7 @@ func (m *testMember) awaitRotationStep(step string) *admin.CAStatusResponse {
 func (m *testMember) roots() map[string]*x509.CertPool {
 	m.t.Helper()
 	found := map[string]*x509.CertPool{}
-	for rest := m.d.pki.Bundle(); ; {
+	for rest := m.member().pki.Bundle(); ; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
 			return found

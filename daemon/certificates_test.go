@@ -35,7 +35,7 @@ import (
 // health sends a health check to the CA listener.
 func (m *testMember) health(address string) error {
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.d.pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	c := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	answer, err := c.Get("https://" + address + "/health")
 	if err != nil {
@@ -151,11 +151,11 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	removed := members[2]
 	removed.d.faults.ignoreRemoval = true
 	ask := func() error {
-		at, listed := cluster.FindMember(removed.d.node.Members(), members[0].d.dir.MemberID())
+		at, listed := cluster.FindMember(removed.member().node.Members(), members[0].d.dir.MemberID())
 		if !listed {
 			t.Fatal("the member does not know the others")
 		}
-		return removed.d.peers.Invoke(testContext(t), at.ID, at.Address, admin.Peer_ClusterKey_FullMethodName,
+		return removed.member().peers.Invoke(testContext(t), at.ID, at.Address, admin.Peer_ClusterKey_FullMethodName,
 			&admin.ClusterKeyRequest{Want: s.ClusterKey.Id, Have: []string{"ffffffffffffffff"}}, new(admin.ClusterKeyResponse))
 	}
 	if err := ask(); status.Code(err) != codes.FailedPrecondition {
@@ -304,7 +304,7 @@ func TestOpen_AdvisesToCopyAMissingCA(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "copy the file from another member") {
 		t.Fatalf("the member starts with %v", err)
 	}
-	record, err := os.ReadFile(filepath.Join(members[0].d.pkiDir(), "ca.json"))
+	record, err := os.ReadFile(filepath.Join(members[0].member().pkiDir(), "ca.json"))
 	must(t, err)
 	must(t, os.WriteFile(path, record, 0o600))
 	startMember(t, o).awaitVoter()

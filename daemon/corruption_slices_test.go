@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cleatd/cleat/daemon/internal/corruption"
 	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 )
@@ -80,19 +81,20 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
 	leader.fill(*comparedKeys, *comparedValue)
-	cost := min(int64(*comparedKeys/10), sliceCost) // a small store has many slices too
+	cost := min(int64(*comparedKeys/10), corruption.DefaultSliceCost) // a small store has many slices too
 	for _, want := range [][]uint64{nil, {members[1].d.dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(leader, "the last key")
 		}
-		began, hashing := time.Now(), metricValue(t, leader.d.corruption.seconds)
+		began, hashing := time.Now(), leader.metric("cleat_hash_seconds_total")
 		stop := leader.compactContinually(*compactionInterval)
 		c := leader.newComparison()
-		c.compareSlices(t.Context(), cost)
+		c.CompareSlices(t.Context(), cost)
 		t.Logf("%d keys compared in %v under %d compactions; the leader hashed for %.2f s",
-			*comparedKeys, time.Since(began).Round(time.Millisecond), stop(), metricValue(t, leader.d.corruption.seconds)-hashing)
-		if alarms := leader.d.machine.Alarms(); c.incomplete || !slices.Equal(c.divergent, want) || len(alarms) != len(want) {
-			t.Fatalf("incomplete: %v, divergent: %x, alarms: %v; want %x", c.incomplete, c.divergent, alarms, want)
+			*comparedKeys, time.Since(began).Round(time.Millisecond), stop(), leader.metric("cleat_hash_seconds_total")-hashing)
+		divergent, incomplete := c.Result()
+		if alarms := leader.member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
+			t.Fatalf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}
 	}
 }
@@ -105,25 +107,12 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 	}
 	c := members[0].newComparison()
 	hashed := make(chan int)
-	go func() { hashed <- len(c.hashSlice(testContext(t), kv.Slice{Cost: sliceCost}, testTimeout)) }()
+	go func() {
+		hashed <- len(c.HashSlice(testContext(t), kv.Slice{Cost: corruption.DefaultSliceCost}, testTimeout))
+	}()
 	startMember(t, options)
-	if n := <-hashed; n != 3 || c.incomplete {
-		t.Errorf("%d members have hashed the slice; incomplete: %v", n, c.incomplete)
+	n := <-hashed
+	if _, incomplete := c.Result(); n != 3 || incomplete {
+		t.Errorf("%d members have hashed the slice; incomplete: %v", n, incomplete)
 	}
-}
-
-func FuzzParseSlice(f *testing.F) {
-	f.Add(appendSlice(nil, kv.Slice{From: kv.Cursor{Stage: kv.StageKeys, Key: "k", Main: 3}, Compacted: -1, Revision: 5, Horizon: 4, Cost: 9}))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if s, err := parseSlice(b); err == nil {
-			if again, err := parseSlice(appendSlice(nil, s)); err != nil || again != s {
-				t.Errorf("%+v became %+v, %v", s, again, err)
-			}
-		}
-		if h, err := parseSliceHash(b); err == nil {
-			if again, err := parseSliceHash(h.append(nil)); err != nil || again != h {
-				t.Errorf("%+v became %+v, %v", h, again, err)
-			}
-		}
-	})
 }

@@ -9,37 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/corruption"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
 )
-
-func TestFindDivergent_ReturnsTheMinority(t *testing.T) {
-	for name, c := range map[string]struct {
-		digests map[uint64]historyHash
-		want    []uint64
-	}{
-		"nobody":                     {nil, nil},
-		"alike":                      {map[uint64]historyHash{1: {5, 2}, 2: {5, 2}, 3: {5, 2}}, nil},
-		"one":                        {map[uint64]historyHash{1: {5, 2}, 2: {6, 2}, 3: {5, 2}}, []uint64{2}},
-		"all":                        {map[uint64]historyHash{1: {5, 2}, 2: {6, 2}, 3: {7, 2}}, []uint64{0}},
-		"one of two":                 {map[uint64]historyHash{1: {5, 2}, 2: {6, 2}}, []uint64{0}},
-		"two of five":                {map[uint64]historyHash{1: {5, 2}, 2: {5, 2}, 3: {5, 2}, 4: {6, 2}, 5: {7, 2}}, []uint64{4, 5}},
-		"another compacted revision": {map[uint64]historyHash{1: {5, 2}, 2: {6, 3}, 3: {5, 2}}, nil},
-	} {
-		got := findDivergent(c.digests)
-		slices.Sort(got)
-		if !slices.Equal(got, c.want) {
-			t.Errorf("%s: %v, want %v", name, got, c.want)
-		}
-	}
-}
 
 // startThreeComparing starts three members with frequent corruption checks.
 func startThreeComparing(t *testing.T) []*testMember {
@@ -60,7 +38,7 @@ func startThreeComparing(t *testing.T) []*testMember {
 
 func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	members := startThreeComparing(t)
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })
+	at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })
 	odd := members[at].d
 	members[at].diverge(members[(at+1)%3], "new")
 	var err error
@@ -82,12 +60,12 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 	leader := members[0]
 	corrupt, receiver, intact := leader.d.dir.MemberID(), members[1].d.dir.MemberID(), members[2].d.dir.MemberID()
 	for _, received := range []uint32{1, 2} {
-		leader.newComparison().confirm(testContext(t), func() map[uint64]historyHash {
-			return map[uint64]historyHash{corrupt: {hash: 2}, receiver: {hash: received}, intact: {hash: 1}}
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash {
+			return map[uint64]corruption.Hash{corrupt: {Sum: 2}, receiver: {Sum: received}, intact: {Sum: 1}}
 		})
 	}
 	var named []uint64
-	for _, a := range leader.d.machine.Alarms() {
+	for _, a := range leader.member().machine.Alarms() {
 		named = append(named, a.Member)
 	}
 	if slices.Sort(named); !slices.Equal(named, []uint64{0, corrupt}) {
@@ -99,14 +77,14 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 func TestCorruptionCheck_NamesNobodyAfterTheCorruptMemberIsReplaced(t *testing.T) {
 	leader := startThreeUnchecked(t)[0]
 	const corrupt, receiver, intact, replacement = 1, 2, 3, 4
-	for _, hashes := range []map[uint64]historyHash{
-		{corrupt: {hash: 2}, receiver: {hash: 1}, intact: {hash: 1}},
-		{replacement: {hash: 2}, receiver: {hash: 2}, intact: {hash: 1}},
-		{replacement: {hash: 2}, receiver: {hash: 2}, intact: {hash: 1}},
+	for _, hashes := range []map[uint64]corruption.Hash{
+		{corrupt: {Sum: 2}, receiver: {Sum: 1}, intact: {Sum: 1}},
+		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
+		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
 	} {
-		leader.newComparison().confirm(testContext(t), func() map[uint64]historyHash { return hashes })
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash { return hashes })
 	}
-	if alarms := leader.d.machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
+	if alarms := leader.member().machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
 		t.Errorf("alarms: %v; want one for nobody, and one for member %d", alarms, corrupt)
 	}
 }
@@ -117,8 +95,8 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.MemberID() })
-		if at < 0 || members[at].d.machine.Format() < sliceFormat {
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.dir.MemberID() })
+		if at < 0 || members[at].member().machine.Format() < corruption.SliceFormat {
 			return errors.New("there is none")
 		}
 		members[0], members[at] = members[at], members[0]
@@ -127,8 +105,8 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	return members
 }
 
-func (m *testMember) newComparison() *comparison {
-	return &comparison{Daemon: m.d, members: m.d.memberIDs()}
+func (m *testMember) newComparison() *corruption.Comparison {
+	return m.member().corruption.NewComparison(m.member().view.MemberIDs())
 }
 
 // diverge restarts a follower with a value of a new key that no other member has.
@@ -159,25 +137,14 @@ func (m *testMember) diverge(leader *testMember, key string) {
 	}
 	id := startMember(m.t, o).d.dir.MemberID()
 	testprocess.Eventually(m.t, "the leader reaches the member", func() error {
-		_, err := leader.d.requestHash(testContext(m.t), id, appendSlice([]byte(slicePrefix), kv.Slice{Compacted: leader.d.store.Revision()}))
+		_, err := leader.member().node.LastIndexOf(testContext(m.t), id)
 		return err
 	})
 }
 
-func metricValue(t *testing.T, m prometheus.Metric) float64 {
-	t.Helper()
-	var v dto.Metric
-	if err := m.Write(&v); err != nil {
-		t.Fatal(err)
-	}
-	return v.GetCounter().GetValue() + v.GetGauge().GetValue()
-}
-
 // backdateComparison makes the member's last complete comparison a day old.
 func (m *testMember) backdateComparison() {
-	m.d.corruption.mu.Lock()
-	defer m.d.corruption.mu.Unlock()
-	m.d.corruption.compared = time.Now().Add(-24 * time.Hour)
+	m.member().corruption.SetCompared(time.Now().Add(-24 * time.Hour))
 }
 
 func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
@@ -186,11 +153,11 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 	for _, m := range members {
 		m.backdateComparison()
 	}
-	if !leader.newComparison().run(testContext(t)) {
+	if !leader.newComparison().Compare(testContext(t)) {
 		t.Fatal("three equal members differ")
 	}
 	for i, m := range members {
-		if age := m.d.comparisonAge(); age >= 24*time.Hour {
+		if age := m.member().corruption.Age(); age >= 24*time.Hour {
 			t.Errorf("member %d reports the age %v after a complete comparison", i, age)
 		}
 	}
@@ -200,11 +167,11 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 		t.Fatal(err)
 	}
 	histories := leader.newComparison()
-	histories.compareHistories(testContext(t))
-	if histories.finish(testContext(t)) || leader.newComparison().run(testContext(t)) {
+	histories.CompareHistories(testContext(t))
+	if histories.Finish(testContext(t)) || leader.newComparison().Compare(testContext(t)) {
 		t.Error("a comparison without one member found all equal")
 	}
-	if checks, age := metricValue(t, leader.d.corruption.checks), leader.d.comparisonAge(); checks != 1 || age < 24*time.Hour {
+	if checks, age := leader.metric("cleat_hash_comparisons_total"), leader.member().corruption.Age(); checks != 1 || age < 24*time.Hour {
 		t.Errorf("%v comparisons, the last %v ago; want only the first", checks, age)
 	}
 }
@@ -214,7 +181,7 @@ func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
 	disabled := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 0 })[0]
 	for name, m := range map[string]*testMember{"a sole member": sole, "a disabled check": disabled} {
 		m.backdateComparison()
-		if age := m.d.comparisonAge(); age != 0 {
+		if age := m.member().corruption.Age(); age != 0 {
 			t.Errorf("%s has the age %v", name, age)
 		}
 	}
@@ -228,22 +195,10 @@ func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
 			members[1].diverge(members[0], "k")
 		}
 		c := members[0].newComparison()
-		c.compareHistories(testContext(t))
-		if alarms := members[0].d.machine.Alarms(); c.incomplete || !slices.Equal(c.divergent, want) || len(alarms) != len(want) {
-			t.Errorf("incomplete: %v, divergent: %x, alarms: %v; want %x", c.incomplete, c.divergent, alarms, want)
+		c.CompareHistories(testContext(t))
+		divergent, incomplete := c.Result()
+		if alarms := members[0].member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
+			t.Errorf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}
 	}
-}
-
-func FuzzParseHashState(f *testing.F) {
-	f.Add(hashState{took: time.Second}.append(nil))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		h, err := parseHashState(b)
-		if err != nil {
-			return
-		}
-		if again, err := parseHashState(h.append(nil)); err != nil || again != h {
-			t.Errorf("%+v became %+v, %v", h, again, err)
-		}
-	})
 }

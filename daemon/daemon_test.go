@@ -222,7 +222,7 @@ func startOnCopy(t *testing.T, o Options) *testMember {
 func TestSupervise_FailedTaskStopsTheMember(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	broken := errors.New("broken")
-	m.d.supervise(t.Context(), "a part", func(context.Context) error { return broken })
+	m.member().supervise(t.Context(), "a part", func(context.Context) error { return broken })
 	if err := m.awaitExit(); !errors.Is(err, broken) || !strings.Contains(err.Error(), "a part") {
 		t.Errorf("the member ended with %v", err)
 	}
@@ -445,3 +445,6 @@ func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }
+
+// member returns the member that runs now, or ran last.
+func (m *testMember) member() *member { return m.d.role.(*member) }

@@ -110,9 +110,9 @@ func TestDamage_ErrorNamesTheFile(t *testing.T) {
 		spots     damage
 		says      string // beside the file's name
 	}{
-		"member.json, its form":          {"wal", "member.json", afterEach(`"for`), "damaged"},
-		"member.json, the cluster":       {"wal", "member.json", afterEach(`"cluster_id": "`), "damaged"},
-		"member.json, the log":           {"wal", "member.json", afterEach(`"raft_log": "`), "damaged"},
+		"member.json, its form":          {"wal", "member.json", afterEach(`"for`), "is corrupt"},
+		"member.json, the cluster":       {"wal", "member.json", afterEach(`"cluster_id": "`), "is corrupt"},
+		"member.json, the log":           {"wal", "member.json", afterEach(`"raft_log": "`), "is corrupt"},
 		"the manifest":                   {"wal", "state/MANIFEST-*", byteAt(50), "corrupt at byte"},
 		"the options":                    {"wal", "state/OPTIONS-*", afterEach("block_size_threshold"), "invalid"},
 		"the head of a segment":          {"wal", "raft/wal/*.wal", byteAt(0), "segment"},
@@ -160,7 +160,7 @@ func TestDamage_ClusterKeyLocksTheCA(t *testing.T) {
 	if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
 		t.Error(err)
 	}
-	if err := m.d.pki.Locked(); !errors.Is(err, pki.ErrClusterKey) {
+	if err := m.member().pki.Locked(); !errors.Is(err, pki.ErrClusterKey) {
 		t.Errorf("locked for %v", err)
 	}
 }

@@ -229,7 +229,7 @@ func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 	options[1].Config.ListenPeer, options[2].Config.ListenPeer = options[2].Config.ListenPeer, options[1].Config.ListenPeer
 	startMember(t, options[1])
 	testprocess.Eventually(t, "the member is displaced", func() error {
-		m, _ := members[0].d.machine.Member(lost)
+		m, _ := members[0].member().machine.Member(lost)
 		return want(len(m.PeerURLs), 0)
 	})
 	startMember(t, options[2]).has("k")

@@ -7,15 +7,12 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"reflect"
-	"slices"
 	"sync/atomic"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/raft"
 )
@@ -69,53 +66,11 @@ func (m *testMember) deleteAndCompact(n int) {
 func (m *testMember) awaitDiskSpace(free int64) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "the disk has space", func() error {
-		if u, err := m.d.disk.measure(); err != nil || u.free < free {
-			return fmt.Errorf("%d bytes are free, %v; want %d", u.free, err, free)
+		if now, _, err := m.d.reserve.Free(); err != nil || now < free {
+			return fmt.Errorf("%d bytes are free, %v; want %d", now, err, free)
 		}
 		return nil
 	})
-}
-
-func TestClusterDisks_Judge(t *testing.T) {
-	roomy, down := diskReport{responds: true, free: 1}, diskReport{}
-	short, exhausted := diskReport{responds: true, short: true}, diskReport{responds: true, short: true, exhausted: true}
-	stalled := newDiskReport(&admin.StatusResponse{Space: &admin.Space{Ok: true, Stalled: true, Free: 9, Reserve: 5}})
-	for name, c := range map[string]struct {
-		reports []diskReport // of the members 1, which judges, to 3, and of a learner
-		want    diskVerdict
-	}{
-		"all have space":                {[]diskReport{roomy, roomy, roomy, roomy}, diskVerdict{}},
-		"a minority is short":           {[]diskReport{roomy, roomy, short, short}, diskVerdict{}},
-		"a majority is short":           {[]diskReport{roomy, short, short, roomy}, diskVerdict{blocking: []uint64{2, 3}}},
-		"one is short, another down":    {[]diskReport{roomy, short, down, roomy}, diskVerdict{blocking: []uint64{2}}},
-		"a majority is down":            {[]diskReport{roomy, down, down, short}, diskVerdict{}},
-		"only this member is short":     {[]diskReport{short, roomy, {responds: true, free: 2}, roomy}, diskVerdict{successor: 3}},
-		"only this member is exhausted": {[]diskReport{exhausted, roomy, roomy, roomy}, diskVerdict{dispensable: true, successor: 2}},
-		"the others can commit deletes": {[]diskReport{exhausted, roomy, short, roomy}, diskVerdict{dispensable: true, blocking: []uint64{1, 3}}},
-		"two are exhausted":             {[]diskReport{exhausted, exhausted, roomy, roomy}, diskVerdict{blocking: []uint64{1, 2}}},
-		"another is stalled":            {[]diskReport{exhausted, roomy, stalled, roomy}, diskVerdict{blocking: []uint64{1, 3}}},
-		"the quorum needs this member":  {[]diskReport{exhausted, roomy, down, roomy}, diskVerdict{blocking: []uint64{1}}},
-	} {
-		disks := newClusterDisks()
-		for i, r := range c.reports {
-			disks.record(uint64(i+1), roomy)
-			disks.record(uint64(i+1), r)
-		}
-		got := disks.judge(1, []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}})
-		if !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s: %+v, want %+v", name, got, c.want)
-		}
-	}
-}
-
-func TestClusterDisks_SilentMemberStaysShort(t *testing.T) {
-	disks := newClusterDisks()
-	disks.record(1, diskReport{responds: true})
-	disks.record(2, diskReport{responds: true, short: true})
-	disks.record(2, diskReport{})
-	if got := disks.judge(1, []raft.Member{{ID: 1}, {ID: 2}}).blocking; !slices.Equal(got, []uint64{2}) {
-		t.Errorf("blocking: %v, want member 2", got)
-	}
 }
 
 func TestClusterDisks_ShortMajorityStopsGrowthEverywhere(t *testing.T) {
@@ -127,7 +82,7 @@ func TestClusterDisks_ShortMajorityStopsGrowthEverywhere(t *testing.T) {
 			disks[1].size.Store(fakeReserve)
 			disks[2].size.Store(fakeReserve)
 			testprocess.Eventually(t, "both members have an alarm", func() error {
-				if r, err := m.client.AlarmList(testContext(t)); err != nil || len(r.Alarms) != 2 || len(m.d.alarms()) != 2 {
+				if r, err := m.client.AlarmList(testContext(t)); err != nil || len(r.Alarms) != 2 || len(m.member().guard.Alarms()) != 2 {
 					return fmt.Errorf("alarms: %v, %v", r, err)
 				}
 				return nil
@@ -184,15 +139,15 @@ func TestClusterDisks_DeletingATenthFreesSpace(t *testing.T) {
 	for i := range n {
 		testprocess.Eventually(t, "put", func() error { return m.put(key(i), fakeValue) })
 	}
-	u, err := m.d.disk.measure()
+	free, _, err := m.d.reserve.Free()
 	if err != nil {
 		t.Fatal(err)
 	}
-	disk.size.Add(fakeReserve*3/4 - u.free)
+	disk.size.Add(fakeReserve*3/4 - free)
 	m.await("the disk is short", rpctypes.ErrNoSpace)
 	m.deleteAndCompact(n / 10)
 	testprocess.Eventually(t, "the store shrinks", func() error {
-		if size, _ := m.d.store.Size(); size > n*fakeValue*95/100 {
+		if size, _ := m.member().store.Size(); size > n*fakeValue*95/100 {
 			return fmt.Errorf("it has %d bytes", size)
 		}
 		return nil
@@ -205,11 +160,11 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 	small, other := members[0], members[1]
 	n := 0
 	put := func() error { return other.put(fmt.Sprint(n), fakeValue) }
-	for ; small.d.disk.Enough(); n++ {
+	for ; small.d.reserve.Enough(); n++ {
 		testprocess.Eventually(t, "put", put)
 	}
 	testprocess.Eventually(t, "another member leads", func() error {
-		if s := small.d.node.Status(); small.d.disk.Enough() {
+		if s := small.member().node.Status(); small.d.reserve.Enough() {
 			n++
 			return errors.Join(put(), errors.New("the trimmed log has freed space"))
 		} else if s.Leader == s.Member {
@@ -220,7 +175,7 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 	for ; n < fakeDiskBytes/fakeValue*5/4; n++ {
 		testprocess.Eventually(t, "put", put)
 	}
-	if _, inUse := small.d.store.Size(); inUse >= fakeDiskBytes {
+	if _, inUse := small.member().store.Size(); inUse >= fakeDiskBytes {
 		t.Fatalf("the member stores %d bytes on a disk of %d", inUse, fakeDiskBytes)
 	}
 	other.deleteAndCompact(n)
@@ -231,10 +186,10 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
 	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
 	m, stalled := members[0], members[2]
-	stalled.d.disk.reserve.Store(0)
+	stalled.d.reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
-		if s := stalled.d.diskStatus(); !s.GetStalled() || !s.GetOk() {
+		if s := stalled.member().guard.Status(); !s.GetStalled() || !s.GetOk() {
 			return errors.Join(m.put("large", 2*fakeValue), fmt.Errorf("its status is %v", s))
 		}
 		return nil
@@ -243,25 +198,4 @@ func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
 	m.await("one member is short, another stalled", rpctypes.ErrNoSpace)
 	disks[2].size.Store(1 << 40)
 	testprocess.Eventually(t, "the member catches up", func() error { return stalled.put("back", 10) })
-}
-
-func TestCheckpointHelps_AMemberWhoseBacklogDoesNotFit(t *testing.T) {
-	for name, c := range map[string]struct {
-		space      *admin.Space
-		data, size int64 // of the member's store, and of the checkpoint
-		want       bool
-	}{
-		"it frees a full disk":           {&admin.Space{Free: 20, Reserve: 100}, 500, 10, true},
-		"it frees nothing":               {&admin.Space{Stalled: true, Free: 80, Reserve: 100}, 10, 10, false},
-		"only the backlog does not fit":  {&admin.Space{Ok: true, Stalled: true, Free: 120, Reserve: 100}, 10, 10, true},
-		"the checkpoint may not fit":     {&admin.Space{Ok: true, Stalled: true, Free: 120, Reserve: 100}, 10, 40, false},
-		"the member accepts its entries": {&admin.Space{Ok: true, Free: 120, Reserve: 100}, 10, 10, false},
-	} {
-		disks, report := newClusterDisks(), newDiskReport(&admin.StatusResponse{Space: c.space})
-		report.data = c.data
-		disks.record(2, report)
-		if got := disks.checkpointHelps([]raft.Member{{ID: 2}}, c.size, 1); got != c.want {
-			t.Errorf("%s: %t, want %t", name, got, c.want)
-		}
-	}
 }

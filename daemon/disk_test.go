@@ -6,18 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/daemon/internal/disk"
 	"github.com/cleatd/cleat/internal/unraced"
 )
 
@@ -79,54 +77,6 @@ func (m *testMember) writeData() clientv3.LeaseID {
 	return lease.ID
 }
 
-func TestDiskCheck_RunsOftenOnlyWhileTheLogIsWritten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, stop := context.WithCancel(t.Context())
-		defer stop()
-		never, always := make(chan struct{}), make(chan struct{})
-		close(always)
-		var busy atomic.Bool
-		var checks atomic.Int32
-		written := func() <-chan struct{} {
-			if busy.Load() {
-				return always
-			}
-			return never
-		}
-		go func() {
-			_ = repeatDiskCheck(ctx, written, func() error { checks.Add(1); return nil }) // the check never fails
-		}()
-		during := func() int32 {
-			synctest.Wait()
-			before := checks.Load()
-			time.Sleep(10 * idleDiskCheckInterval)
-			synctest.Wait()
-			return checks.Load() - before
-		}
-		if n := during(); n != 10 {
-			t.Errorf("%d checks of an idle member, want 10", n)
-		}
-		busy.Store(true)
-		if n, want := during(), int32(10*idleDiskCheckInterval/diskCheckInterval); n < want-10 || n > want {
-			t.Errorf("%d checks during writes, want about %d", n, want)
-		}
-	})
-}
-
-// Without hysteresis, writes would start and stop with every request.
-func TestDiskReserve_Hysteresis(t *testing.T) {
-	s := &diskReserve{log: slog.New(slog.DiscardHandler)}
-	s.enough.Store(true)
-	for i, c := range []struct {
-		free int64
-		want bool
-	}{{1000, true}, {999, false}, {1000, false}, {1049, false}, {1050, true}, {1000, true}, {999, false}} {
-		if s.update(c.free, 1000); s.Enough() != c.want {
-			t.Errorf("%d: %d bytes free: enough %t", i, c.free, s.Enough())
-		}
-	}
-}
-
 func TestDiskReserve_RefusesOnlyWrites(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
@@ -155,17 +105,6 @@ func TestDiskReserve_FirstStartBelowIt(t *testing.T) {
 	}
 	if err := m.shutdown(); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestDiskReserve_ScalesWithTheDisk(t *testing.T) {
-	for _, c := range []struct{ setting, total, want int64 }{
-		{-1, 200e6, 80e6}, {-1, 600 << 20, 240 << 20}, {-1, 1 << 30, 256 << 20}, {-1, 10 << 30, 512 << 20}, {-1, 1 << 40, 2 << 30},
-		{0, 200e6, 0}, {300e6, 200e6, 300e6},
-	} {
-		if got := reserveBytes(c.setting, c.total); got != c.want {
-			t.Errorf("reserve-bytes = %d on %d bytes: %d, want %d", c.setting, c.total, got, c.want)
-		}
 	}
 }
 
@@ -307,23 +246,9 @@ func TestDiskReserve_CompactionFreesSpace(t *testing.T) {
 
 func usedDisk(t *testing.T, o Options) int64 {
 	t.Helper()
-	free, total, err := diskSpace(o.Config.DataDir)
+	free, total, err := disk.Space(o.Config.DataDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return total - free
-}
-
-func TestReserveBytes_FollowsTheDiskSize(t *testing.T) {
-	for _, c := range []struct{ setting, total, want int64 }{
-		{-1, 1 << 30, 256 << 20},
-		{-1, 20 << 30, 1 << 30},
-		{-1, 1 << 40, 2 << 30},
-		{0, 1 << 40, 0},
-		{5, 1 << 40, 5},
-	} {
-		if got := reserveBytes(c.setting, c.total); got != c.want {
-			t.Errorf("reserve %d of %d bytes: %d, want %d", c.setting, c.total, got, c.want)
-		}
-	}
 }

@@ -18,25 +18,25 @@ import (
 // is compacted. So nobody measures their time here.
 
 // registerAdmin adds the services of the Unix socket that are for root only.
-func (d *Daemon) registerAdmin(r grpc.ServiceRegistrar) {
-	d.adminServer.Register(r)
-	f := &adminserver.Follower{Machine: d.machine, Propose: d.node.Propose, Dir: d.dir.Path(), Free: d.freeAboveReserve}
+func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
+	m.adminServer.Register(r)
+	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
 	f.Register(r)
-	d.backupService().Register(r)
+	m.backups.Admin().Register(r)
 }
 
 // keepLeases measures the time of leases while this member leads in term.
-func (d *Daemon) keepLeases(ctx context.Context, term uint64) error {
+func (m *member) keepLeases(ctx context.Context, term uint64) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	for ctx.Err() == nil {
-		d.awaitFollowing(ctx, false)
+		m.awaitFollowing(ctx, false)
 		run, stop := context.WithCancel(ctx)
-		watching.Go(func() { // ends with the keeper
+		watching.Go(func() { // returns with the keeper
 			defer stop()
-			d.awaitFollowing(run, true)
+			m.awaitFollowing(run, true)
 		})
-		if err := d.keeper.Run(run, term); run.Err() == nil {
+		if err := m.keeper.Run(run, term); run.Err() == nil {
 			stop()
 			return err
 		}
@@ -45,10 +45,10 @@ func (d *Daemon) keepLeases(ctx context.Context, term uint64) error {
 }
 
 // awaitFollowing waits until the cluster follows another one, or until it does not.
-func (d *Daemon) awaitFollowing(ctx context.Context, following bool) {
+func (m *member) awaitFollowing(ctx context.Context, following bool) {
 	for ctx.Err() == nil {
-		changed := d.machine.MembersChanged()
-		if d.machine.Source() != 0 == following {
+		changed := m.machine.MembersChanged()
+		if m.machine.Source() != 0 == following {
 			return
 		}
 		select {
@@ -58,7 +58,7 @@ func (d *Daemon) awaitFollowing(ctx context.Context, following bool) {
 	}
 }
 
-// leaseKeeper answers requests about leases.
+// leaseKeeper serves requests about leases.
 type leaseKeeper struct {
 	*lease.Keeper
 	machine *state.Machine

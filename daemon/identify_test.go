@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -33,10 +34,10 @@ func copyData(t *testing.T, from, to string) {
 // awaitKnown waits until others know how much this incarnation has applied by now.
 func (m *testMember) awaitKnown(to ...*testMember) {
 	m.t.Helper()
-	own := m.d.incarnations.describe(m.d.node.Status())
+	own := m.member().incarnations.Describe(m.member().node.Status())
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		for _, other := range to {
-			known := other.d.incarnations.of(m.d.dir.MemberID())
+			known := other.member().incarnations.Of(m.d.dir.MemberID())
 			if !slices.ContainsFunc(known, func(k *admin.Incarnation) bool { return k.Id == own.Id && k.Applied >= own.Applied }) {
 				return fmt.Errorf("%s knows %v", other.d.config().Name, known)
 			}
@@ -87,7 +88,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	original.awaitKnown(others...)
 	expectRefusal(t, twin, "already runs, at "+original.d.listeners.PeerAddress())
 	for _, m := range others {
-		m.awaitRefused(id, duplicate)
+		m.awaitRefused(id, incarnation.Duplicate)
 		if n := m.metric("cleat_refused_starts"); n != 1 {
 			t.Errorf("%v starts were refused", n)
 		}
@@ -134,8 +135,8 @@ func TestIdentify_RestoredMemberEnds(t *testing.T) {
 		old.Config.DataDir = saved + "/" + name
 		expectRefusal(t, old, "lacks entries that member "+hexid.Padded(id)+" has confirmed")
 	}
-	two.awaitRefused(id, outdated)
-	three.awaitRefused(id, outdated)
+	two.awaitRefused(id, incarnation.Outdated)
+	three.awaitRefused(id, incarnation.Outdated)
 	one = startMember(t, again)
 	if got, err := one.client.Get(testContext(t), "k"); err != nil || len(got.Kvs) != 1 {
 		t.Errorf("with its newest data: %v, %v", got, err)

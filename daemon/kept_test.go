@@ -189,7 +189,7 @@ func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
 	again := startMember(t, options[2])
 	again.has("other")
 	kept := again.awaitKept(1)[0]
-	must(t, again.d.deleteReplaced(testContext(t)))
+	must(t, again.member().members.DeleteReplaced(testContext(t)))
 	recoverAt(t, kept.Path).has("precious")
 }
 
@@ -211,14 +211,14 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two", "three", "four", "five"))
 	testprocess.Eventually(t, "the last one leads", func() error {
-		return memberService{members[4].d}.MoveLeader(testContext(t), members[4].d.dir.MemberID())
+		return members[4].member().members.MoveLeader(testContext(t), members[4].d.dir.MemberID())
 	})
 	var leaving errgroup.Group
 	for _, m := range members[1:] {
 		ctx := testContext(t)
 		leaving.Go(func() error {
 			for {
-				err := memberService{m.d}.Remove(ctx, m.d.dir.MemberID())
+				err := m.member().members.Remove(ctx, m.d.dir.MemberID())
 				if ctx.Err() != nil || !diagnosis.IsAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
 					return err
 				}

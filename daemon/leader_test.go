@@ -35,7 +35,7 @@ import (
 func (m *testMember) createACMEOrder() {
 	m.t.Helper()
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.d.pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().pki.Bundle())
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		m.t.Fatal(err)
@@ -53,7 +53,7 @@ func (m *testMember) createACMEOrder() {
 // ledger returns the expiry of each ledger record by bucket and key.
 func (m *testMember) ledger() map[[2]string]time.Time {
 	m.t.Helper()
-	v, err := m.d.machine.View()
+	v, err := m.member().machine.View()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -87,15 +87,15 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 	if _, err := m.adminClient().CreateToken(testContext(t), &admin.CreateTokenRequest{Client: "bob"}); err != nil {
 		t.Fatal(err)
 	}
-	text, err := m.d.pki.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
+	text, err := m.member().pki.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := m.d.pki.VerifySignToken(text)
+	token, err := m.member().pki.VerifySignToken(text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.d.pki.UseOneTimeToken(testContext(t), token); err != nil {
+	if err := m.member().pki.UseOneTimeToken(testContext(t), token); err != nil {
 		t.Fatal(err)
 	}
 	const hour, day = time.Hour, 24 * time.Hour
@@ -113,7 +113,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{401 * day, []string{"pki/acme_accounts"}},
 	} {
 		now := began.Add(c.after)
-		if err := m.d.collect(testContext(t), now); err != nil {
+		if err := m.member().collect(testContext(t), now); err != nil {
 			t.Fatal(err)
 		}
 		before := left
@@ -141,11 +141,11 @@ func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 		for range collectBatch {
 			ops = append(ops, pki.Op{Bucket: "test", Key: []byte(rand.Text()), Value: []byte{1}, Expires: ends})
 		}
-		if _, err := (ledger{m.d}).Commit(testContext(t), ops); err != nil {
+		if _, err := (ledger{m.member()}).Commit(testContext(t), ops); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := m.d.collect(testContext(t), ends); err != nil {
+	if err := m.member().collect(testContext(t), ends); err != nil {
 		t.Fatal(err)
 	}
 	if left := bucketsOf(m.ledger()); slices.Contains(left, "test") {
@@ -306,14 +306,14 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 			if got, err := m.client.Get(testContext(t), fmt.Sprint(i, j)); err != nil || len(got.Kvs) != 1 {
 				t.Fatalf("get at %d after %d members were upgraded: %v, %v", j, i+1, got, err)
 			}
-			if format := m.d.machine.Format(); format > state.Format && i < 2 {
+			if format := m.member().machine.Format(); format > state.Format && i < 2 {
 				t.Fatalf("member %d is at format %d after %d members were upgraded", j, format, i+1)
 			}
 		}
 	}
 	for _, m := range members {
 		m.awaitStatus(func(*admin.StatusResponse) error {
-			if format := m.d.machine.Format(); format != newerFormat {
+			if format := m.member().machine.Format(); format != newerFormat {
 				return fmt.Errorf("format %d", format)
 			}
 			return nil
@@ -400,26 +400,26 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 	}
 	leases := func() []lease.Ref {
 		t.Helper()
-		if err := next.d.node.AwaitReadIndex(testContext(t)); err != nil {
+		if err := next.member().node.AwaitReadIndex(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
-		l, known := next.d.machine.Leases().Lookup(int64(granted.ID))
+		l, known := next.member().machine.Leases().Lookup(int64(granted.ID))
 		if !known {
 			return nil
 		}
 		return []lease.Ref{l.Ref()}
 	}
-	refs, term := leases(), old.d.node.Status().Term
+	refs, term := leases(), old.member().node.Status().Term
 	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
-	if err := old.d.proposeExpiry(testContext(t), term, refs); err != nil {
+	if err := old.member().proposeExpiry(testContext(t), term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 1 {
 		t.Fatal("a lease of 600 seconds ended by the clock of a deposed leader")
 	}
-	if err := old.d.proposeExpiry(testContext(t), next.d.node.Status().Term, refs); err != nil {
+	if err := old.member().proposeExpiry(testContext(t), next.member().node.Status().Term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 0 {

@@ -11,8 +11,9 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// ledger gives the CA access to the replicated ledger, with linearizable reads.
-type ledger struct{ *Daemon }
+// ledger gives the CA access to the replicated ledger, with linearizable reads. It
+// refers to the member because the certificates open before the raft log.
+type ledger struct{ *member }
 
 var _ pki.Ledger = ledger{}
 

@@ -13,13 +13,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/state"
 )
 
 func TestLearner_SeveralPermanent(t *testing.T) {
 	one := startMember(t, advertisedOptions(t, "one"))
-	one.awaitStatus(func(*admin.StatusResponse) error { return want(one.d.machine.Format(), state.Format) })
+	one.awaitStatus(func(*admin.StatusResponse) error { return want(one.member().machine.Format(), state.Format) })
 	invitation := one.invite(&admin.InviteRequest{Learner: true, Uses: 2})
 	for _, name := range []string{"two", "three"} {
 		m := startMember(t, advertisedOptions(t, name))
@@ -73,12 +74,12 @@ func TestLearner_OneOfTwoConcurrentJoinsInOlderFormats(t *testing.T) {
 	one := startMember(t, limitedLearners(t))
 	invitation := one.invite(&admin.InviteRequest{Learner: true, Uses: 2})
 	both := []*testMember{startMember(t, advertisedOptions(t, "two")), startMember(t, advertisedOptions(t, "three"))}
-	token, err := parseToken(invitation.Token)
+	token, err := join.ParseToken(invitation.Token)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range both {
-		if _, err := m.d.requestAdmission(testContext(t), token, invitation.Address, ""); err != nil {
+		if _, err := m.d.joiner.RequestAdmission(testContext(t), token, invitation.Address, ""); err != nil {
 			t.Fatal(err)
 		}
 	}

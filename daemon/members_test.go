@@ -33,6 +33,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
 )
 
 // list returns the member list of one member, by name.
@@ -147,7 +148,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 	members := startThree(t)
 	id := func(m *testMember) uint64 { return m.d.dir.MemberID() }
-	leader := members[0].d.node.Status().Leader
+	leader := members[0].member().node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return id(m) == leader })
 	old, next, third := members[at], members[(at+1)%3], members[(at+2)%3]
 	if _, err := next.client.MoveLeader(testContext(t), id(next)); !errors.Is(err, rpctypes.ErrNotLeader) {
@@ -185,14 +186,14 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if err := left.d.markLeaving(testContext(t), id, true); err != nil {
+	if err := markLeaving(testContext(t), left.member().node, id); err != nil {
 		t.Fatal(err)
 	}
-	if err := left.d.node.Remove(testContext(t), id); err != nil {
+	if err := left.member().node.Remove(testContext(t), id); err != nil {
 		t.Fatal(err)
 	}
 	left.awaitStatus(func(*admin.StatusResponse) error {
-		if _, listed := left.d.machine.Member(id); listed || !left.d.machine.Removed(id) {
+		if _, listed := left.member().machine.Member(id); listed || !left.member().machine.Removed(id) {
 			return fmt.Errorf("member %x is still listed", id)
 		}
 		return nil
@@ -204,12 +205,11 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 func TestMemberRemoval_IsNotUndoneByAnArrival(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	for _, m := range members {
-		m.d.removalLock.Lock() // no leader finishes the removal
-		defer m.d.removalLock.Unlock()
+		defer m.member().members.LockRemovals()() // no leader finishes the removal
 	}
-	removed, left := members[2].d, members[0].d
+	removed, left := members[2].member(), members[0].member()
 	ctx, id := testContext(t), removed.dir.MemberID()
-	must(t, left.markLeaving(ctx, id, true))
+	must(t, markLeaving(ctx, left.node, id))
 	must(t, left.node.Remove(ctx, id))
 	request := &admin.ArriveRequest{Name: removed.config().Name, PeerUrls: removed.listeners.PeerURLs(), ClientUrls: removed.listeners.ClientURLs(), Format: removed.newestFormat}
 	err := removed.peers.Invoke(ctx, 0, left.listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
@@ -255,7 +255,7 @@ func TestMemberRemoval_RefusedForTheQuorum(t *testing.T) {
 		if _, err := m.client.Get(testContext(t), "k"); err != nil {
 			t.Fatal(err)
 		}
-		if row, known := m.d.machine.Member(id); !known || row.Leaving {
+		if row, known := m.member().machine.Member(id); !known || row.Leaving {
 			t.Errorf("its record: %+v, %v", row, known)
 		}
 	}
@@ -301,7 +301,7 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 		t.Fatalf("it does not lag: %v, %v", r, err)
 	}
 	one.awaitStatus(func(*admin.StatusResponse) error {
-		_, err := one.d.node.Request(testContext(t), id, []byte{0xff})
+		_, err := one.member().node.Request(testContext(t), id, []byte{0xff})
 		if err != nil && strings.Contains(err.Error(), "unknown request type") {
 			return nil // it answers
 		}
@@ -323,7 +323,7 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 func leaderFirst(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThree(t)
-	leader := members[0].d.node.Status().Leader
+	leader := members[0].member().node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.dir.MemberID() == leader })
 	members[0], members[at] = members[at], members[0]
 	return members
@@ -447,8 +447,14 @@ func TestMoveLeader_NamesAMemberThatIsDown(t *testing.T) {
 	down := members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	members[0].awaitWrite()
-	err := memberService{members[0].d}.MoveLeader(testContext(t), down)
+	err := members[0].member().members.MoveLeader(testContext(t), down)
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), hexid.Padded(down)) {
 		t.Errorf("got %v; want FailedPrecondition with the member's ID", err)
 	}
+}
+
+// markLeaving takes the first step of a removal.
+func markLeaving(ctx context.Context, node *raft.Node, id uint64) error {
+	_, err := cluster.Committed(node.Propose(ctx, state.MemberLeaveCommand(cluster.Root, id, true)))
+	return err
 }

@@ -68,7 +68,7 @@ func TestMembers_RemovedMeanwhileIsNotFound(t *testing.T) {
 		id := learner.join(members[0].invite(&admin.InviteRequest{Learner: true}))
 		awaitRegistered(t, members[0], members[1], members[2], learner)
 		must(t, learner.shutdown())
-		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })]
+		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })]
 		remove := func() {
 			if _, err := members[0].client.MemberRemove(testContext(t), id); err != nil {
 				t.Error(err)

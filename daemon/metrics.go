@@ -6,22 +6,21 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"slices"
 	"syscall"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api"
+	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // memberMetrics collects the metrics of the member as a whole, with etcd's names
 // where etcd has them. It omits values that are not set: a quota of zero would
 // make dashboards divide by zero.
-type memberMetrics struct{ *Daemon }
+type memberMetrics struct{ *member }
 
 var (
 	descID      = describe("etcd_server_id", "The ID of this member; always 1.", "server_id")
@@ -71,7 +70,7 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	for _, a := range m.machine.Alarms() {
 		send(descAlarm, 1, hexid.Short(a.Member), a.Type.String())
 	}
-	if raised, _ := m.ownNoSpaceAlarm(); !raised && !m.disk.Enough() {
+	if raised, _ := m.guard.OwnNoSpaceAlarm(); !raised && !m.reserve.Enough() {
 		send(descAlarm, 1, own, pb.AlarmType_NOSPACE.String())
 	}
 	for _, other := range m.node.Members() {
@@ -79,23 +78,22 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 			send(descKnown, 1, own, hexid.Short(other.ID))
 		}
 	}
-	refused := map[[2]string]int{{own, duplicate}: 0, {own, outdated}: 0}
-	for _, r := range m.incarnations.recentlyRefused() {
+	refused := map[[2]string]int{{own, incarnation.Duplicate}: 0, {own, incarnation.Outdated}: 0}
+	for _, r := range m.incarnations.RecentlyRefused() {
 		refused[[2]string{hexid.Short(r.Member), r.Reason}]++
 	}
 	for labels, count := range refused {
 		send(descRefused, float64(count), labels[:]...)
 	}
-	running := slices.DeleteFunc(m.others.list(), func(o *admin.OtherCluster) bool { return o.Relation == stoppedMember })
-	send(descOthers, float64(len(running)))
+	send(descOthers, float64(m.detector.Running()))
 	if m.config().QuotaBytes > 0 {
 		send(descQuota, float64(m.config().QuotaBytes))
 	}
-	if usage, err := m.disk.measure(); err == nil {
-		send(descFree, float64(usage.free))
-		send(descReserve, float64(usage.reserve))
+	if free, reserve, err := m.reserve.Free(); err == nil {
+		send(descFree, float64(free))
+		send(descReserve, float64(reserve))
 	}
-	send(descHashAge, m.comparisonAge().Seconds())
+	send(descHashAge, m.corruption.Age().Seconds())
 	send(descHashInterval, m.config().HashInterval.Seconds())
 	m.files(send)
 }
@@ -110,8 +108,8 @@ func (m memberMetrics) files(send func(*prometheus.Desc, float64, ...string)) {
 	}
 }
 
-func (d *Daemon) registerMetrics() error {
-	if err := d.registry.Register(memberMetrics{d}); err != nil {
+func (m *member) registerMetrics() error {
+	if err := m.registry.Register(memberMetrics{m}); err != nil {
 		return fmt.Errorf("register metrics: %w", err)
 	}
 	return nil

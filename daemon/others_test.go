@@ -6,13 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -115,31 +114,10 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	image.Config.DataDir, image.Config.Join = copyOptions(t, image).Config.DataDir, nil
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
-	if err := startMember(t, image).d.checkAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
+	if err := startMember(t, image).member().admission.CheckAdmitted(testContext(t), members[1].d.dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	members[1].awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
-}
-
-// A reload starts the next probe at once, while a removed member has yet to end.
-func TestOtherClusters_TwoProbesAtOnceProveNoCopy(t *testing.T) {
-	t.Parallel()
-	members := startRejoining(t, equalOptions(t, "one", "two"))
-	members[0].remove(members[1])
-	p, removed := &prober{Daemon: members[0].d}, members[1].d.dir.MemberID()
-	testprocess.Eventually(t, "the removal is applied", func() error { return want(p.machine.Removed(removed), true) })
-	synctest.Test(t, func(t *testing.T) {
-		isCopy := func() bool { return p.servesAsCopy(t.Context(), removed, "two:2380") }
-		for range 2 {
-			if isCopy() {
-				t.Error("it was taken for a copy at once")
-			}
-		}
-		time.Sleep(probeInterval) // on the bubble's clock
-		if !isCopy() {
-			t.Error("it was not taken for a copy")
-		}
-	})
 }
 
 // recoverFirst stops all members and recovers the first.
@@ -220,7 +198,7 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 	_, err := Recover(options[1])
 	must(t, err)
 	recovered := startMember(t, options[1])
-	if recovered.d.supersedes(1, 2, "") {
+	if recovered.member().detector.Supersedes(1, 2, "") {
 		t.Error("it would stop a member that has missed its removal")
 	}
 	for _, m := range []*testMember{members[0], recovered} {
@@ -244,11 +222,11 @@ func TestIdentify_StrangerEndsNoMajority(t *testing.T) {
 	stranger.has("k")
 	stranger.awaitVoter()
 	stopAll([]*testMember{stranger, old})
+	log := new(logBuffer)
+	options[0].Logger = slog.New(slog.NewTextHandler(log, nil))
 	real := startTogether(t, []Options{options[0], options[2], reinstalled})[0]
 	testprocess.Eventually(t, "the stranger is noticed", func() error {
-		real.d.others.mu.Lock()
-		defer real.d.others.mu.Unlock()
-		return want(len(real.d.others.callers), 1)
+		return want(strings.Contains(log.String(), "but was never in it"), true)
 	})
 	real.awaitFinding(doctor.Fault, reinstalled.Config.ListenPeer+" on copies")
 	must(t, real.put("more", 10))

@@ -25,7 +25,7 @@ import (
 
 // connect opens an unused connection between two members.
 func (m *testMember) connect(to *testMember) (net.Conn, error) {
-	return m.d.peers.Dial(testContext(m.t), to.d.dir.MemberID(), to.d.listeners.PeerAddress())
+	return m.member().peers.Dial(testContext(m.t), to.d.dir.MemberID(), to.d.listeners.PeerAddress())
 }
 
 // A removed member may not know of its removal, or ignore it. The others close
@@ -71,7 +71,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 				t.Errorf("%s accepts its connection: %d bytes, %v", other.d.config().Name, n, err)
 			}
 		}
-		_, err := target.d.peers.Call(testContext(t), other.d.dir.MemberID(), other.d.listeners.PeerAddress(), nil)
+		_, err := target.member().peers.Call(testContext(t), other.d.dir.MemberID(), other.d.listeners.PeerAddress(), nil)
 		if !errors.Is(err, raft.ErrUnreachable) {
 			t.Errorf("%s accepts its call: %v", other.d.config().Name, err)
 		}
@@ -96,7 +96,7 @@ func (m *testMember) checkNoConnections() error {
 // metric returns the sum of a counter or gauge over all labels.
 func (m *testMember) metric(name string) float64 {
 	m.t.Helper()
-	families, err := m.d.registry.Gather()
+	families, err := m.member().registry.Gather()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestPeerListener_AcceptsOnlyItsProtocols(t *testing.T) {
 		"another protocol":                   {[]string{"http/1.1"}, tls.VersionTLS13, "reset|EOF"},
 		"raft's messages in another version": {[]string{"cleat-raft/0"}, tls.VersionTLS13, "no application protocol"},
 	} {
-		config := two.d.pki.PeerDialTLS(one.d.dir.MemberID())
+		config := two.member().pki.PeerDialTLS(one.d.dir.MemberID())
 		config.NextProtos, config.MinVersion, config.MaxVersion = c.protocols, tls.VersionTLS12, c.newest
 		switch err := dialTLS(t, one.d.listeners.PeerAddress(), config); {
 		case c.want == "" && err != nil:
@@ -198,11 +198,11 @@ func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 // removal. Clients try another member only after Unavailable.
 func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
-	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader != m.d.dir.MemberID() })
+	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.dir.MemberID() })
 	target, other := members[follower], members[(follower+1)%len(members)]
 	client := pb.NewKVClient(target.grpcConn())
 	must(t, target.put("k", 1))
-	must(t, other.d.node.Remove(testContext(t), target.d.dir.MemberID()))
+	must(t, other.member().node.Remove(testContext(t), target.d.dir.MemberID()))
 	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a write at the removed member: %v; want Unavailable", err)
 	}

@@ -5,7 +5,6 @@ package daemon
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,57 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 )
-
-func TestQuota_CountsAdmittedWrites(t *testing.T) {
-	size := int64(400)
-	q := newQuota(1000, func() int64 { return size }, slog.New(slog.DiscardHandler))
-	checks := func(short, roomy bool) {
-		t.Helper()
-		if s, r := q.refresh(); s != short || r != roomy {
-			t.Errorf("at %d: short %t, roomy %t", size, s, r)
-		}
-	}
-	checks(false, true)
-	admit := func(bytes int, fits bool) func() {
-		t.Helper()
-		release, ok := q.admit(bytes)
-		if ok != fits {
-			t.Errorf("%d bytes were admitted: %t", bytes, ok)
-		}
-		return release
-	}
-	admit(300, true)
-	refusedLater := admit(299, true)
-	admit(1, false)
-	refusedLater()
-	refusedAfterRefresh := admit(299, true)
-	size = 951
-	checks(false, false)
-	refusedAfterRefresh() // the size does not include it
-	admit(49, false)
-	size = 1000
-	checks(true, false)
-	size = 950
-	checks(false, true)
-	none := newQuota(-1, nil, nil)
-	if short, roomy := none.refresh(); short || !roomy {
-		t.Error("there is no quota")
-	}
-	if _, ok := none.admit(1 << 40); !ok {
-		t.Error("a write was refused without a quota")
-	}
-}
-
-// Without a leader the alarm takes long. One refused request may wait for it,
-// not every one.
-func TestQuota_RefusalDoesNotWaitForTheAlarm(t *testing.T) {
-	d := &Daemon{disk: new(diskReserve), disks: newClusterDisks(), quota: newQuota(1000, func() int64 { return 999 }, slog.New(slog.DiscardHandler))}
-	d.disk.enough.Store(true)
-	d.raisingAlarm.Store(true)
-	if _, ok := d.admitWrite(t.Context(), 1); ok { // which would need a node to raise it
-		t.Error("a byte too many was admitted")
-	}
-}
 
 // A write that exceeds the remaining quota must not stop smaller ones.
 func TestQuota_OversizedWriteRaisesNoAlarm(t *testing.T) {

@@ -19,14 +19,14 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader, odd := members[0], members[1]
 	testprocess.Eventually(t, "the newest format", func() error {
-		if _, err := odd.client.Get(testContext(t), "k"); err != nil || odd.d.machine.Format() < state.Format {
+		if _, err := odd.client.Get(testContext(t), "k"); err != nil || odd.member().machine.Format() < state.Format {
 			return errors.Join(err, errors.New("it has an older one"))
 		}
 		return nil
 	})
 	ghost := state.PutCommand(cluster.Root, &pb.PutRequest{Key: []byte("k"), Value: []byte("never committed")})
 	for applied := false; !applied; { // the cluster's own entries may take the index
-		results := odd.d.machine.Apply([]state.Entry{{Index: odd.d.machine.AppliedIndex() + 1, Commands: [][]byte{ghost}}})
+		results := odd.member().machine.Apply([]state.Entry{{Index: odd.member().machine.AppliedIndex() + 1, Commands: [][]byte{ghost}}})
 		applied = results[0] != nil
 	}
 	for range 2 {
@@ -35,7 +35,7 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 		}
 	}
 	again := odd.restartOptions()
-	if err := odd.d.node.AwaitReadIndex(testContext(t)); err == nil {
+	if err := odd.member().node.AwaitReadIndex(testContext(t)); err == nil {
 		t.Error("the diverged member allowed a linearizable read")
 	}
 	if err := odd.awaitExit(); !errors.Is(err, raft.ErrDiverged) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "member remove") {

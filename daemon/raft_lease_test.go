@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -48,7 +49,7 @@ func TestForwardedKeeper_AppliesWhatIsCommittedFirst(t *testing.T) {
 	must(t, err)
 	const remaining, ok = 2, 0 // the kind of request and its outcome: see api.HandleForwardedLease
 	tellsTTL := func() bool {
-		response, err := m.d.answerRequest(testContext(t), 2, binary.AppendVarint([]byte{requestLease, remaining}, int64(granted.ID)))
+		response, err := m.member().handleRequest(testContext(t), 2, binary.AppendVarint([]byte{cluster.RequestLease, remaining}, int64(granted.ID)))
 		return err == nil && response[0] == ok
 	}
 	testprocess.Eventually(t, "the TTL is told", func() error { return want(tellsTTL(), true) })

@@ -39,7 +39,7 @@ func withShortLog(o Options) Options {
 // cutLog writes until the log begins after entry past.
 func (m *testMember) cutLog(past uint64) {
 	m.t.Helper()
-	for i := 0; m.d.node.Status().First <= past+1; i++ {
+	for i := 0; m.member().node.Status().First <= past+1; i++ {
 		if _, err := m.client.Put(testContext(m.t), fmt.Sprint("filler ", i%50), strings.Repeat("x", 1000)); err != nil {
 			m.t.Fatal(err)
 		}
@@ -85,7 +85,7 @@ func TestCheckpoint_CatchesUpAnAbsentMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	last := three.d.node.Status().Last
+	last := three.member().node.Status().Last
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}

@@ -45,24 +45,24 @@ func Recover(o Options) (r RecoverResult, err error) {
 	if _, err := os.Stat(file); err != nil {
 		return r, fmt.Errorf("%w: there is no member to recover: %v", ErrConfig, err)
 	}
-	d := newDaemon(o)
-	if err := d.openDataDir(); err != nil {
+	m := &member{process: newProcess(o)}
+	if err := m.openDataDir(); err != nil {
 		return r, err
 	}
-	defer func() { err = errors.Join(err, d.dir.Close()) }()
-	if d.dir.IsAgent() {
-		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, d.dir.Path())
+	defer func() { err = errors.Join(err, m.dir.Close()) }()
+	if m.dir.IsAgent() {
+		return r, fmt.Errorf("%w: %s belongs to an agent, which has no data to recover", ErrConfig, m.dir.Path())
 	}
-	if !raft.HasFiles(filepath.Join(d.dir.Path(), "raft")) {
-		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, d.dir.Path())
+	if !raft.HasFiles(filepath.Join(m.dir.Path(), "raft")) {
+		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, m.dir.Path())
 	}
 	var recovered RecoverResult
-	err = d.unlessFatal(func() (err error) {
-		recovered, err = d.recoverDir()
+	err = m.unlessFatal(func() (err error) {
+		recovered, err = m.recoverDir()
 		return err
 	})
 	if err != nil {
-		return r, d.advisor().ToRepeat(err)
+		return r, m.advisor().ToRepeat(err)
 	}
 	return recovered, nil
 }
@@ -79,57 +79,57 @@ func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
 }
 
 // recoverDir recovers the member while only its data directory is open.
-func (d *Daemon) recoverDir() (r RecoverResult, err error) {
-	d.registry = prometheus.NewRegistry() // not served
-	if err := d.openState(); err != nil {
+func (m *member) recoverDir() (r RecoverResult, err error) {
+	m.registry = prometheus.NewRegistry() // not served
+	if err := m.openState(); err != nil {
 		return r, err
 	}
 	defer func() {
-		err = errors.Join(err, d.store.Close())
-		d.store = nil
+		err = errors.Join(err, m.store.Close())
+		m.store = nil
 	}()
-	r.Member = d.dir.MemberID()
-	if r.Cluster, err = d.machine.Cluster(); err != nil {
+	r.Member = m.dir.MemberID()
+	if r.Cluster, err = m.machine.Cluster(); err != nil {
 		return r, err
 	}
-	if r.Cluster == d.dir.ClusterID() || r.Cluster == 0 {
-		err = d.forceNewCluster(&r)
+	if r.Cluster == m.dir.ClusterID() || r.Cluster == 0 {
+		err = m.forceNewCluster(&r)
 	} else { // an interrupted recovery has come this far
-		err = raft.FinishRecovery(d.recoveryConfig(), replica.Machine{Machine: d.machine})
+		err = raft.FinishRecovery(m.recoveryConfig(), replica.Machine{Machine: m.machine})
 	}
 	if err != nil {
 		return r, err
 	}
-	r.Revision = d.store.Revision()
-	if err := d.dir.SetCluster(r.Cluster); err != nil {
+	r.Revision = m.store.Revision()
+	if err := m.dir.SetCluster(r.Cluster); err != nil {
 		return r, err
 	}
-	d.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
+	m.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
 		"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member), "revision", r.Revision, "removed", len(r.Removed))
 	return r, nil
 }
 
-func (d *Daemon) forceNewCluster(r *RecoverResult) error {
-	if err := d.dir.SuspendRemoval(); err != nil {
+func (m *member) forceNewCluster(r *RecoverResult) error {
+	if err := m.dir.SuspendRemoval(); err != nil {
 		return err
 	}
 	r.Cluster = cluster.NewID()
 	recorder := &memberRecorder{
-		Machine: replica.Machine{Machine: d.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: d.dir.NoteRecovery,
+		Machine: replica.Machine{Machine: m.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: m.dir.NoteRecovery,
 	}
-	done, err := raft.Recover(d.recoveryConfig(), recorder, recorder.command)
+	done, err := raft.Recover(m.recoveryConfig(), recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
-	for _, m := range recorder.members {
-		if m.ID != r.Member {
-			r.Removed = append(r.Removed, m)
+	for _, other := range recorder.members {
+		if other.ID != r.Member {
+			r.Removed = append(r.Removed, other)
 		}
 	}
 	return cmp.Or(recorder.err, err)
 }
 
-func (d *Daemon) recoveryConfig() raft.Config {
-	return raft.Config{Dir: filepath.Join(d.dir.Path(), "raft"), Member: d.dir.MemberID(), LogStore: d.config().RaftLog, Logger: d.log}
+func (m *member) recoveryConfig() raft.Config {
+	return raft.Config{Dir: filepath.Join(m.dir.Path(), "raft"), Member: m.dir.MemberID(), LogStore: m.config().RaftLog, Logger: m.log}
 }
 
 // memberRecorder notes the members just before a recovery's command removes them.
@@ -157,46 +157,46 @@ func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
 
 // recoverRunning recovers a running member that has lost its quorum. When it
 // returns, the member restarts as a new cluster.
-func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
 	if !r.ForceNewCluster {
 		return nil, status.Error(codes.InvalidArgument, "a recovery loses writes that this member has not received: it must be forced")
 	}
-	commits, err := d.canCommit(ctx)
+	commits, err := m.canCommit(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := d.node.Status()
+	s := m.node.Status()
 	if commits {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexid.Padded(s.Leader))
 	}
-	end, err := d.node.LogEnd()
+	end, err := m.node.LogEnd()
 	if err != nil {
 		return nil, err
 	}
-	members := d.memberStatuses(ctx, nil)
+	members := m.members.Statuses(ctx, nil)
 	if err := checkNewestLog(end, members); err != nil {
 		return nil, err
 	}
-	if err := checkUnreportedLogs(ctx, end, members, d.node.LastIndexOf); err != nil {
+	if err := checkUnreportedLogs(ctx, end, members, m.node.LastIndexOf); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil { // the checks above were cut short
 		return nil, status.FromContextError(err).Err()
 	}
 	reply := &admin.RecoverResponse{
-		MemberId: d.dir.MemberID(), Revision: d.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
+		MemberId: m.dir.MemberID(), Revision: m.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
 		LastTerm: end.Term, LastIndex: end.Index,
 	}
-	for _, m := range d.knownMembers() {
-		if m.ID != d.dir.MemberID() {
-			record, _ := d.machine.Member(m.ID) // zero if only the log knows the member
-			reply.Removed = append(reply.Removed, &admin.Member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, ClientUrls: m.ClientURLs, Learner: record.Learner})
+	for _, other := range m.members.Known() {
+		if other.ID != m.dir.MemberID() {
+			record, _ := m.machine.Member(other.ID) // zero if only the log knows the member
+			reply.Removed = append(reply.Removed, &admin.Member{Id: other.ID, Name: other.Name, PeerUrls: other.PeerURLs, ClientUrls: other.ClientURLs, Learner: record.Learner})
 		}
 	}
-	next := restart{recovering, d.recoverBeforeRestart}
+	next := restart{recovering, m.recoverBeforeRestart}
 	select {
-	case d.restarts <- next:
+	case m.restarts <- next:
 		return reply, nil
 	default:
 		return nil, status.Error(codes.Aborted, "this member is already restarting")
@@ -207,15 +207,15 @@ func (d *Daemon) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 const recovering = "recovering"
 
 // recoverBeforeRestart is the step of the restart that recovers a running member.
-func (d *Daemon) recoverBeforeRestart() error {
-	_ = d.takeFatal() // an error of the stopped member
-	_, err := d.recoverDir()
+func (m *member) recoverBeforeRestart() error {
+	_ = m.takeFatal() // an error of the stopped member
+	_, err := m.recoverDir()
 	if err == nil {
 		return nil
 	}
-	err = d.advisor().OnContent(cmp.Or(d.takeFatal(), err)) // raft does not know why the machine failed
+	err = m.advisor().OnContent(cmp.Or(m.takeFatal(), err)) // raft does not know why the machine failed
 	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
-		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, d.dir.Path())
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, m.dir.Path())
 	}
 	return err
 }
@@ -223,18 +223,18 @@ func (d *Daemon) recoverBeforeRestart() error {
 // canCommit reports whether the cluster commits an entry in the time that a write
 // may take, which includes an election. A leader alone does not prove that: its
 // followers may vote and yet be unable to append. The command changes nothing.
-func (d *Daemon) canCommit(ctx context.Context) (bool, error) {
-	timeout := d.config().RequestTimeout()
+func (m *member) canCommit(ctx context.Context) (bool, error) {
+	timeout := m.config().RequestTimeout()
 	if end, bounded := ctx.Deadline(); bounded {
 		timeout = min(timeout, time.Until(end)/2)
 	}
 	probe, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	before := d.node.Status().Commit
+	before := m.node.Status().Commit
 	for {
-		_, err := d.node.Propose(probe, state.FormCommand(d.dir.ClusterID()))
+		_, err := m.node.Propose(probe, state.FormCommand(m.dir.ClusterID()))
 		switch {
-		case err == nil, d.node.Status().Commit > before: // this member may be slow to apply
+		case err == nil, m.node.Status().Commit > before: // this member may be slow to apply
 			return true, nil
 		case errors.Is(err, raft.ErrStopped):
 			return false, status.Error(codes.Aborted, "this member is stopping")
@@ -242,7 +242,7 @@ func (d *Daemon) canCommit(ctx context.Context) (bool, error) {
 		select {
 		case <-probe.Done():
 			return false, nil
-		case <-time.After(d.config().ElectionTimeout):
+		case <-time.After(m.config().ElectionTimeout):
 		}
 	}
 }
@@ -273,7 +273,7 @@ func checkNewestLog(own raft.LogEnd, members []*admin.MemberStatus) error {
 // but not its term, which is at most their current term. It refuses unless that
 // bound rules out a newer log.
 func checkUnreportedLogs(ctx context.Context, own raft.LogEnd, members []*admin.MemberStatus, lastIndex func(context.Context, uint64) (uint64, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, memberStatusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cluster.StatusTimeout)
 	defer cancel()
 	for _, m := range members {
 		r := m.GetStatus().GetRaft()
@@ -295,20 +295,4 @@ func checkUnreportedLogs(ctx context.Context, own raft.LogEnd, members []*admin.
 			m.Name, hexid.Padded(m.Id), known, own.Term, own.Index)
 	}
 	return nil
-}
-
-// unlessFatal runs act and returns its error, or the first fatal error. It does
-// not wait for act after a fatal error, because Pebble does not return from one.
-func (d *Daemon) unlessFatal(act func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- act() }()
-	select {
-	case err := <-done:
-		if err == nil {
-			return nil
-		}
-		return cmp.Or(d.takeFatal(), err)
-	case err := <-d.fatal:
-		return err
-	}
 }

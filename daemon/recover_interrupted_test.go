@@ -87,7 +87,7 @@ func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
 
 func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := newDaemon(o)
+	d := &member{process: newProcess(o)}
 	must(t, d.openDataDir())
 	d.fail(errors.New("an error of the stopped member"))
 	err := d.recoverBeforeRestart()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
@@ -26,7 +27,7 @@ func startMovable(t *testing.T, format uint32) []*testMember {
 	unraced.Skip(t, "a harmless data race in hraft, see TestMemberUpdate_ChangesTheAddress")
 	members := startThreeWith(t, func(o *Options) { o.newestFormat = format })
 	for _, m := range members {
-		m.awaitStatus(func(*admin.StatusResponse) error { return want(m.d.machine.Format(), format) })
+		m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), format) })
 	}
 	return members
 }
@@ -56,9 +57,9 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 	members[0].awaitStatus(func(*admin.StatusResponse) error {
 		for _, at := range members {
 			for _, m := range members {
-				own := m.d.ownRecord()
-				record, _ := at.d.machine.Member(own.ID)
-				s, _ := cluster.FindMember(at.d.node.Members(), own.ID)
+				own := m.member().members.OwnRecord()
+				record, _ := at.member().machine.Member(own.ID)
+				s, _ := cluster.FindMember(at.member().node.Members(), own.ID)
 				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.listeners.PeerAddress() {
 					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.config().Name, record, s.Address, own)
 				}
@@ -97,7 +98,7 @@ func TestRegistry_AllMembersRotateAddresses(t *testing.T) {
 		members = append(members, startMember(t, withAddressesOf(o[i], o[(i+1)%len(o)])))
 	}
 	awaitRegistered(t, members...)
-	members[0].awaitStatus(func(*admin.StatusResponse) error { return want(members[0].d.machine.Format(), state.Format) })
+	members[0].awaitStatus(func(*admin.StatusResponse) error { return want(members[0].member().machine.Format(), state.Format) })
 }
 
 // Only one member gets the new addresses, by a reload. A member of another cluster is
@@ -129,7 +130,7 @@ func TestRegistry_NewMemberDisplacesOneThatIsDown(t *testing.T) {
 	four := startMember(t, withAddressesOf(advertisedOptions(t, "four"), down))
 	four.join(one.invite(&admin.InviteRequest{Learner: true}))
 	awaitRegistered(t, one, four)
-	if m := one.list()["three"]; !slices.Equal(m.peer, []string{unknownPeerURL(id)}) || len(m.urls) != 0 {
+	if m := one.list()["three"]; !slices.Equal(m.peer, []string{membership.UnknownPeerURL(id)}) || len(m.urls) != 0 {
 		t.Errorf("the displaced member is listed as %+v", m)
 	}
 	three := startMember(t, withAddressesOf(down, advertisedOptions(t, "elsewhere")))
@@ -159,7 +160,7 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	four.awaitStatus(func(*admin.StatusResponse) error {
-		if record, _ := four.d.machine.Member(id); !slices.Equal(record.PeerURLs, urls) {
+		if record, _ := four.member().machine.Member(id); !slices.Equal(record.PeerURLs, urls) {
 			return fmt.Errorf("it has the record %+v", record)
 		}
 		return nil
@@ -169,10 +170,10 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 // A copy of the member has run for a moment, and has registered its own addresses.
 func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
-	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.d.machine.Format(), state.Format) })
-	record := m.d.ownRecord()
+	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), state.Format) })
+	record := m.member().members.OwnRecord()
 	record.PeerURLs, record.ClientURLs = []string{"https://127.0.0.1:1"}, []string{"https://127.0.0.1:2"}
-	if _, err := cluster.Committed(m.d.node.Propose(testContext(t), state.MemberSetCommand(cluster.Root, record))); err != nil {
+	if _, err := cluster.Committed(m.member().node.Propose(testContext(t), state.MemberSetCommand(cluster.Root, record))); err != nil {
 		t.Fatal(err)
 	}
 	awaitRegistered(t, m)
@@ -183,9 +184,11 @@ func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
 	one, id := members[0], members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
-	_, err := cluster.Committed(one.d.node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
+	_, err := cluster.Committed(one.member().node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
 	must(t, err)
-	one.awaitStatus(func(*admin.StatusResponse) error { return want(slices.Contains(one.d.memberIDs(), id), false) })
+	one.awaitStatus(func(*admin.StatusResponse) error {
+		return want(slices.Contains(one.member().view.MemberIDs(), id), false)
+	})
 }
 
 func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
@@ -197,7 +200,7 @@ func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
 	if _, err := one.client.MemberUpdate(testContext(t), id, taken); !errors.Is(err, rpctypes.ErrPeerURLExist) {
 		t.Errorf("got %v, want %v", err, rpctypes.ErrPeerURLExist)
 	}
-	if record, _ := one.d.machine.Member(id); slices.Equal(record.PeerURLs, taken) {
+	if record, _ := one.member().machine.Member(id); slices.Equal(record.PeerURLs, taken) {
 		t.Errorf("the refused update has changed the record to %v", record.PeerURLs)
 	}
 }

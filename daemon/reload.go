@@ -53,40 +53,42 @@ func (d *Daemon) reload() reloadResult {
 		}
 		d.log.Info("configuration reloaded", "log_level", d.config().LogLevel, "changed", len(r.changed), "pending", len(r.pending))
 	}
-	systemd.Ready(d.log, d.statusText())
+	systemd.Ready(d.log, d.role.statusText())
 	return r
 }
 
-func (d *Daemon) reloadSettings() (o reloadResult) {
-	next := *d.config()
-	if d.loadConfig != nil {
-		if next, o.err = d.loadConfig(); o.err != nil {
-			return o
-		}
+func (d *Daemon) reloadSettings() reloadResult {
+	if d.loadConfig == nil {
+		return d.role.reload(*d.config())
 	}
-	if d.agent != nil {
-		return d.reloadAgent(next)
+	next, err := d.loadConfig()
+	if err != nil {
+		return reloadResult{err: err}
 	}
-	if o.err = d.checkFixedSettings(&next); o.err != nil {
+	return d.role.reload(next)
+}
+
+func (m *member) reload(next settings.Config) (o reloadResult) {
+	if o.err = m.checkFixedSettings(&next); o.err != nil {
 		return o
 	}
-	next, o.changed, o.pending = d.separatePending(next)
+	next, o.changed, o.pending = m.separatePending(next)
 	if o.err = next.Validate(); o.err != nil {
 		return o
 	}
-	advertised := d.advertisedWith(&next)
-	moves, err := d.listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
+	advertised := m.advertisedWith(&next)
+	moves, err := m.listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
 	if err != nil {
 		o.err = err
 		return o
 	}
-	accesses, err := d.openAccessLog(&next)
+	accesses, err := m.openAccessLog(&next)
 	if err != nil {
 		listen.AbortMoves(moves)
 		o.err = err
 		return o
 	}
-	install, err := d.pki.PrepareReload(next.CertificateHosts(d.listeners.CertificateHost(&next, advertised)), next.CertTTL)
+	install, err := m.pki.PrepareReload(next.CertificateHosts(m.listeners.CertificateHost(&next, advertised)), next.CertTTL)
 	if err != nil {
 		listen.AbortMoves(moves)
 		accesses.Close()
@@ -94,18 +96,18 @@ func (d *Daemon) reloadSettings() (o reloadResult) {
 		return o
 	}
 	install()
-	d.replaceAccessLog(accesses)
-	d.applyConfig(next, moves)
+	m.replaceAccessLog(accesses)
+	m.applyConfig(next, moves)
 	return o
 }
 
 // checkFixedSettings refuses settings with which the next start would fail.
-func (d *Daemon) checkFixedSettings(next *settings.Config) error {
+func (m *member) checkFixedSettings(next *settings.Config) error {
 	if _, err := auth.ParseTokenSetting(next.TokenSetting()); err != nil {
 		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
 	}
-	if next.DataDir == d.dir.Path() {
-		return d.dir.CheckRaftLog(next.RaftLog)
+	if next.DataDir == m.dir.Path() {
+		return m.dir.CheckRaftLog(next.RaftLog)
 	}
 	return nil
 }
@@ -113,10 +115,10 @@ func (d *Daemon) checkFixedSettings(next *settings.Config) error {
 // separatePending returns the configuration to apply now, with the old values of
 // settings that need a restart. A peer listener can only be added or removed by
 // a restart, because raft's network is fixed when the node opens.
-func (d *Daemon) separatePending(next settings.Config) (now settings.Config, changed, pending []settingChange) {
-	old, now := *d.config(), next
+func (m *member) separatePending(next settings.Config) (now settings.Config, changed, pending []settingChange) {
+	old, now := *m.config(), next
 	fixed := map[string]bool{}
-	if (d.peers == nil) != (next.PeerAddress(d.advertisedWith(&next)) == "") {
+	if (m.peers == nil) != (next.PeerAddress(m.advertisedWith(&next)) == "") {
 		fixed["advertise"], fixed["listen-peer"] = true, true
 	}
 	for _, s := range settings.All() {
@@ -137,51 +139,51 @@ func (d *Daemon) separatePending(next settings.Config) (now settings.Config, cha
 }
 
 // applyConfig makes a configuration active. It cannot fail.
-func (d *Daemon) applyConfig(next settings.Config, moves []listen.Move) {
-	d.listeners.CommitMoves(moves)
-	old := d.config()
-	announce := d.settings.Replace(next)
-	d.level.Set(next.LogLevel)
-	d.disk.reserve.Store(next.ReserveBytes)
-	d.quota.setLimit(next.QuotaBytes)
-	d.machine.Tokens().SetTTL(next.TokenTTL())
-	d.passwords.SetCost(int(next.BcryptCost))
-	d.tracing.SetRate(next.TracingRate)
+func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
+	m.listeners.CommitMoves(moves)
+	old := m.config()
+	announce := m.settings.Replace(next)
+	m.level.Set(next.LogLevel)
+	m.reserve.Set(next.ReserveBytes)
+	m.quota.SetLimit(next.QuotaBytes)
+	m.machine.Tokens().SetTTL(next.TokenTTL())
+	m.passwords.SetCost(int(next.BcryptCost))
+	m.tracing.SetRate(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
-		d.memoryBytes = d.memoryLimit(next.MemoryBytes)
+		m.memoryBytes = m.memoryLimit(next.MemoryBytes)
 	}
-	d.server.SetLimits(d.limits())
-	d.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
-	d.ca.SetPolicy(next.ACMEPolicy())
-	for _, m := range moves {
-		for _, l := range m.Opened {
-			d.serveListener(m.Name, l)
-			d.log.Info("listener moved", "listener", m.Name, "address", l.Addr())
+	m.server.SetLimits(m.limits())
+	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
+	m.ca.SetPolicy(next.ACMEPolicy())
+	for _, move := range moves {
+		for _, l := range move.Opened {
+			m.serveListener(move.Name, l)
+			m.log.Info("listener moved", "listener", move.Name, "address", l.Addr())
 		}
-		for _, l := range m.Closing {
+		for _, l := range move.Closing {
 			l.Retire() // the new one is open
 		}
 	}
-	if address := d.listeners.PeerAddress(); address != "" && d.peers != nil {
-		d.node.Advertise(address)
+	if address := m.listeners.PeerAddress(); address != "" && m.peers != nil {
+		m.node.Advertise(address)
 	}
 	announce() // last: it covers all of the above
 }
 
 // serveListener starts to serve a new listener.
-func (d *Daemon) serveListener(name string, l *listen.Listener) {
+func (m *member) serveListener(name string, l *listen.Listener) {
 	if name == listen.Peer {
-		d.peers.AddListener(l.Borrow())
+		m.peers.AddListener(l.Borrow())
 		return
 	}
-	d.opened <- openedListener{name, l}
+	m.opened <- openedListener{name, l}
 }
 
 // requestReload runs a reload for a client of the admin API.
-func (d *Daemon) requestReload(ctx context.Context) (*admin.ReloadResponse, error) {
+func (p *process) requestReload(ctx context.Context) (*admin.ReloadResponse, error) {
 	reply := make(chan reloadResult, 1)
 	select {
-	case d.reloadRequests <- reply:
+	case p.reloadRequests <- reply:
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}

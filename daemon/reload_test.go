@@ -90,7 +90,7 @@ var effects = map[string]struct {
 		return errors.New("no notice of progress")
 	}},
 	"join": {"127.0.0.1:1", func(r *reloadableMember) error {
-		return want(strings.Join(r.d.searchAddresses(r.t.Context()), ","), "127.0.0.1:1")
+		return want(strings.Join(r.member().members.SearchAddresses(r.t.Context()), ","), "127.0.0.1:1")
 	}},
 	"cluster-token-file": {"/none", func(r *reloadableMember) error {
 		_, err := credential.ClusterToken(r.d.config()) // each machine that asks is checked with it
@@ -98,13 +98,13 @@ var effects = map[string]struct {
 	}},
 	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
 	"cert-ttl": {"100h", func(r *reloadableMember) error {
-		certificates := r.d.pki.Certificates()
+		certificates := r.member().pki.Certificates()
 		leaf := certificates[len(certificates)-1]
 		return want(leaf.NotAfter.Sub(leaf.NotBefore).Round(time.Hour), 100*time.Hour)
 	}},
 	"auth-token-ttl": {"60", func(r *reloadableMember) error { return want(r.d.config().TokenTTL(), time.Minute) }}, // and auth: TestToken_TTLChangesForExistingTokens
 	"bcrypt-cost": {"5", func(r *reloadableMember) error {
-		hash, err := r.d.passwords.Hash(testContext(r.t), "x")
+		hash, err := r.member().passwords.Hash(testContext(r.t), "x")
 		if err != nil {
 			return err
 		}
@@ -123,11 +123,17 @@ var effects = map[string]struct {
 	}},
 	"memory-bytes": {"268435456", func(r *reloadableMember) error { return want(debug.SetMemoryLimit(-1), 268435456) }},
 	"distributed-tracing-sampling-rate": {"7", func(r *reloadableMember) error {
-		return want(r.d.tracing.String(), "TraceIDRatioBased{7e-06}")
+		return want(r.member().tracing.String(), "TraceIDRatioBased{7e-06}")
 	}},
-	"auto-compaction-mode":      {"revision", func(r *reloadableMember) error { return want(r.d.newCompactor(r.d.config()).revisions, 1000000) }},
-	"auto-compaction-retention": {"2h", func(r *reloadableMember) error { return want(r.d.newCompactor(r.d.config()).retention, 2*time.Hour) }},
-	"listen-client":             {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
+	"auto-compaction-mode": {"revision", func(r *reloadableMember) error {
+		_, revisions := r.d.config().Retention() // and package compaction: TestCompactor_TakesTheSettings
+		return want(revisions, 1000000)
+	}},
+	"auto-compaction-retention": {"2h", func(r *reloadableMember) error {
+		retention, _ := r.d.config().Retention()
+		return want(retention, 2*time.Hour)
+	}},
+	"listen-client": {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
 		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
@@ -253,7 +259,7 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 	}
 	defer busy.Close()
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	pem := filepath.Join(r.d.pkiDir(), "member.pem")
+	pem := filepath.Join(r.member().pkiDir(), "member.pem")
 	kept, err := os.ReadFile(pem)
 	if err != nil {
 		t.Fatal(err)
@@ -303,13 +309,13 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 			if n := strings.Count(r.said.String(), "level=ERROR") - errorsBefore; n != 1 {
 				t.Errorf("%d lines of the log are errors", n)
 			}
-			if s := r.d.statusText(); !strings.Contains(s, "configuration reload failed: ") || !strings.Contains(s, c.want) || strings.Contains(s, "\n") {
+			if s := r.member().statusText(); !strings.Contains(s, "configuration reload failed: ") || !strings.Contains(s, c.want) || strings.Contains(s, "\n") {
 				t.Errorf("systemd got %q", s)
 			}
 		})
 	}
-	if o := r.reloadWith(func(c *settings.Config) { c.MaxTxnOps = 7 }); o.err != nil || strings.Contains(r.d.statusText(), "failed") {
-		t.Errorf("after a good one: %v, %s", o.err, r.d.statusText())
+	if o := r.reloadWith(func(c *settings.Config) { c.MaxTxnOps = 7 }); o.err != nil || strings.Contains(r.member().statusText(), "failed") {
+		t.Errorf("after a good one: %v, %s", o.err, r.member().statusText())
 	}
 }
 

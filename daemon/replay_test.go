@@ -44,7 +44,7 @@ func crashAfterPuts(t *testing.T, members []*testMember, puts int) (served int64
 	now, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, m := range members {
-		if err := errors.Join(m.d.node.Shutdown(now), m.shutdown()); err != nil { // without a leadership transfer
+		if err := errors.Join(m.member().node.Shutdown(now), m.shutdown()); err != nil { // without a leadership transfer
 			t.Fatal(err)
 		}
 	}
@@ -60,7 +60,7 @@ func (m *testMember) awaitBackups(revision int64) {
 	m.t.Helper()
 	var all []archive.Backup
 	testprocess.Eventually(m.t, "a backup", func() (err error) {
-		if all, err = m.d.listBackups(m.t); err == nil && len(all) == 0 {
+		if all, err = m.member().listBackups(m.t); err == nil && len(all) == 0 {
 			err = errors.New("there is none")
 		}
 		return err
@@ -73,7 +73,7 @@ func (m *testMember) awaitBackups(revision int64) {
 }
 
 func (m *testMember) backUpNow() error {
-	_, err := m.d.saveBackup(testContext(m.t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().backups.Save(testContext(m.t), m.d.config(), new(atomic.Int64), new(atomic.Int64))
 	return err
 }
 
@@ -107,7 +107,7 @@ func TestReplay_OldStateIsNotPassedOffAsCurrent(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if all, err := m.d.listBackups(t); err != nil || len(all) > 0 {
+	if all, err := m.member().listBackups(t); err != nil || len(all) > 0 {
 		t.Errorf("backups %v, %v", all, err)
 	}
 
@@ -232,7 +232,7 @@ func TestBackups_WithoutAQuorumNeitherPruneNorRepeatARevision(t *testing.T) {
 	if err := m.backUpNow(); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("at an equal revision: %v", err)
 	}
-	if all, err := m.d.listBackups(t); err != nil || len(all) != 2 || all[0].Name() != older.Name() {
+	if all, err := m.member().listBackups(t); err != nil || len(all) != 2 || all[0].Name() != older.Name() {
 		t.Errorf("backups %v, %v", all, err)
 	}
 }

@@ -86,24 +86,24 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	if err != nil {
 		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
 	}
-	d := newDaemon(o)
-	if d.dir, err = datadir.OpenEmpty(o.Config.DataDir, o.Config.RaftLog); err != nil {
-		return done, d.advisor().ToRepeat(err)
+	m := &member{process: newProcess(o)}
+	if m.dir, err = datadir.OpenEmpty(o.Config.DataDir, o.Config.RaftLog); err != nil {
+		return done, m.advisor().ToRepeat(err)
 	}
-	defer func() { err = errors.Join(err, d.dir.Close()) }()
+	defer func() { err = errors.Join(err, m.dir.Close()) }()
 	revision := int64(0)
-	err = d.unlessFatal(func() (err error) {
-		if revision, err = d.restore(snapshot.Reader, found, r); err != nil {
+	err = m.unlessFatal(func() (err error) {
+		if revision, err = m.restore(snapshot.Reader, found, r); err != nil {
 			return err
 		}
-		return d.dir.FinishRestore()
+		return m.dir.FinishRestore()
 	})
 	if err != nil {
-		return done, d.advisor().ToRepeat(err)
+		return done, m.advisor().ToRepeat(err)
 	}
 	return RestoreResult{
 		File: r.File, DatedLater: r.datedLater,
-		Cluster: d.dir.ClusterID(), Member: d.dir.MemberID(), Revision: revision,
+		Cluster: m.dir.ClusterID(), Member: m.dir.MemberID(), Revision: revision,
 		Changes: found.Changes, Leases: len(found.Leases), Users: len(found.Auth.Users), Roles: len(found.Auth.Roles),
 		CAKept: r.ClusterKey != nil, CertificateHolders: trust.Holders(),
 	}, nil
@@ -139,25 +139,25 @@ func adviseOnSnapshot(err error) error {
 // restore fills the store and begins the raft log with the entry that names the
 // new cluster. The log lacks the restored data, so members that join later start
 // with a checkpoint.
-func (d *Daemon) restore(snapshot *file.Reader, found backup.Contents, r RestoreOptions) (revision int64, err error) {
-	d.registry = prometheus.NewRegistry() // not served
-	if err := d.openState(); err != nil {
+func (m *member) restore(snapshot *file.Reader, found backup.Contents, r RestoreOptions) (revision int64, err error) {
+	m.registry = prometheus.NewRegistry() // not served
+	if err := m.openState(); err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, d.store.Close()) }()
-	if revision, err = backup.Restore(snapshot, found, d.store, d.machine, r.BumpRevision); err != nil {
+	defer func() { err = errors.Join(err, m.store.Close()) }()
+	if revision, err = backup.Restore(snapshot, found, m.store, m.machine, r.BumpRevision); err != nil {
 		return 0, err
 	}
 	if r.ClusterKey != nil {
-		if err := d.restoreCA(snapshot, r.ClusterKey); err != nil {
+		if err := m.restoreCA(snapshot, r.ClusterKey); err != nil {
 			return 0, err
 		}
 	}
-	_, err = raft.Recover(d.recoveryConfig(), replica.Machine{Machine: d.machine}, state.FormCommand(d.dir.ClusterID()))
+	_, err = raft.Recover(m.recoveryConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
 	if err != nil {
 		return 0, err
 	}
-	return revision, d.dir.SyncLogDir()
+	return revision, m.dir.SyncLogDir()
 }
 
 // checkCA reads what the snapshot has of the CA, and checks that the cluster key
@@ -176,7 +176,7 @@ func checkCA(snapshot *file.Reader, r RestoreOptions) (*pki.Backup, error) {
 
 // restoreCA restores the CA and installs its cluster key. The member gets its
 // certificate at the first start.
-func (d *Daemon) restoreCA(snapshot *file.Reader, key []byte) error {
-	err := backup.RestoreLedger(snapshot, d.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
-	return errors.Join(err, pki.InstallClusterKey(d.pkiDir(), key))
+func (m *member) restoreCA(snapshot *file.Reader, key []byte) error {
+	err := backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
+	return errors.Join(err, pki.InstallClusterKey(m.pkiDir(), key))
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -28,7 +29,7 @@ var errWhichBackup = errors.New("which backup to restore")
 // file from a bucket into the data directory, whose disk will need more space soon.
 func openSnapshot(c *settings.Config, r *RestoreOptions) (*file.Snapshot, error) {
 	if s3.IsURL(r.File) {
-		return fetchSnapshot(context.Background(), c, r) // a signal ends the process
+		return fetchSnapshot(context.Background(), c, r) // a signal terminates the process
 	}
 	info, err := os.Stat(r.File)
 	if err != nil {
@@ -57,7 +58,7 @@ func fetchSnapshot(ctx context.Context, c *settings.Config, r *RestoreOptions) (
 		return nil, err // before it takes an hour
 	}
 	folder, name := at.SplitFile()
-	bucket, err := openBucket(c, folder, 0)
+	bucket, err := backups.OpenBucket(c, folder, 0)
 	if err != nil {
 		return nil, err
 	}

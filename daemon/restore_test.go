@@ -274,7 +274,7 @@ func TestRestore_KeepsTheCAWithItsClusterKey(t *testing.T) {
 	joined.join(restored.invite(&admin.InviteRequest{}))
 	joined.awaitVoter()
 	checkClientAccess(t, joined, alice, true)
-	if own, before := restored.d.pki.Certificates(), old.d.pki.Certificates(); !own[0].Equal(before[0].Certificate) || own[len(own)-1].Equal(before[len(before)-1].Certificate) {
+	if own, before := restored.member().pki.Certificates(), old.member().pki.Certificates(); !own[0].Equal(before[0].Certificate) || own[len(own)-1].Equal(before[len(before)-1].Certificate) {
 		t.Error("the root is another, or the member's certificate is not")
 	}
 

@@ -8,17 +8,18 @@ import (
 	"fmt"
 	"os/signal"
 
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/kv"
 )
 
-// Run serves until ctx ends or the member fails, and returns the cause of the
+// Run serves until ctx is done or the member fails, and returns the cause of the
 // failure. The caller must call Close in both cases. A member that joins another
 // cluster or is recovered restarts within Run, with the same listeners.
 func (d *Daemon) Run(ctx context.Context) error {
 	for {
-		systemd.Ready(d.log, d.statusText())
-		stopWatchdog := systemd.StartWatchdog(d.log, d.applyProgress, d.fail)
+		systemd.Ready(d.log, d.role.statusText())
+		stopWatchdog := systemd.StartWatchdog(d.log, d.role.applyProgress, d.fail)
 		next, err := d.awaitEnd(ctx)
 		stopWatchdog()
 		if next.prepare != nil {
@@ -59,7 +60,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 // directory. After an error the store or the log may still be open, so the process must
 // exit. The error does not wrap ErrConfig, because another process can continue.
 func (d *Daemon) shutdownToRestart(ctx context.Context, reason string) error {
-	if err := d.shutdown(ctx); err != nil {
+	if err := d.role.shutdown(ctx); err != nil {
 		return d.advisor().OnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
 	}
 	return nil
@@ -73,7 +74,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 			d.log.Info("stopping", "reason", context.Cause(ctx))
 			return restart{}, nil
 		case err := <-d.fatal:
-			return restart{}, d.advisor().OnDisk(d.advisor().OnContent(err))
+			return restart{}, d.advisor().OnDisk(d.role.advisor().OnContent(err))
 		case next := <-d.restarts:
 			return next, nil
 		case <-d.sighup:
@@ -90,24 +91,6 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 func (d *Daemon) closeFailedStart() {
 	if err := d.Close(); err != nil {
 		d.log.Warn("cannot close cleanly after a failed start", "cause", err)
-	}
-}
-
-// fail stops the member. Run returns the first error.
-func (d *Daemon) fail(err error) {
-	select {
-	case d.fatal <- err:
-	default:
-	}
-}
-
-// takeFatal removes and returns the error that fail has stored, or nil.
-func (d *Daemon) takeFatal() error {
-	select {
-	case err := <-d.fatal:
-		return err
-	default:
-		return nil
 	}
 }
 
@@ -130,8 +113,10 @@ func (d *Daemon) Close() error {
 func (d *Daemon) closeInOrder(ctx context.Context) error {
 	signal.Stop(d.sighup)
 	var errs []error
-	if err := d.shutdown(ctx); !errors.Is(err, kv.ErrFailed) { // the store reports that to fail
-		errs = append(errs, err)
+	if d.role != nil {
+		if err := d.role.shutdown(ctx); !errors.Is(err, kv.ErrFailed) { // the store reports that to fail
+			errs = append(errs, err)
+		}
 	}
 	if d.listeners != nil {
 		d.listeners.Close()
@@ -142,41 +127,11 @@ func (d *Daemon) closeInOrder(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// transferLeadership makes another voter the leader, if there is one.
-func (d *Daemon) transferLeadership(ctx context.Context) {
-	if d.node == nil {
-		return
+// notifyStopping reports a stop and its reason to systemd.
+func (d *Daemon) notifyStopping(ctx context.Context, err error) {
+	reason := "stopping"
+	if err != nil && ctx.Err() == nil {
+		reason = diagnosis.OneLine(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.stopTimeout/2)
-	defer cancel()
-	d.node.StepDown(ctx)
-}
-
-// shutdown reverses start.
-func (d *Daemon) shutdown(ctx context.Context) error {
-	var errs []error
-	d.transferLeadership(ctx) // first: clients continue at the new leader
-	if d.server != nil {
-		d.server.Stop(ctx)
-		d.replaceAccessLog(nil)
-	}
-	if d.agent != nil {
-		d.agent.Close(ctx)
-	}
-	if d.tracing != nil {
-		d.tracing.Close(ctx, d.stopTimeout/4) // after the last request
-		d.tracing = nil
-	}
-	d.stopTasks() // before the node, because leader tasks may still propose
-	d.tasks.Wait()
-	if d.node != nil {
-		errs = append(errs, d.node.Shutdown(ctx))
-	}
-	// A node that has not stopped may still use the store, which then stays open: the
-	// next start finds its data as after a kill.
-	if d.store != nil && errors.Join(errs...) == nil {
-		errs = append(errs, d.store.Close())
-	}
-	d.server, d.ca, d.node, d.store, d.pki, d.peers, d.agent = nil, nil, nil, nil, nil, nil, nil
-	return errors.Join(errs...)
+	systemd.Stopping(d.log, reason)
 }

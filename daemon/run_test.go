@@ -76,7 +76,7 @@ func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.restarts <- restart{recovering, m.d.recoverBeforeRestart}
+	m.d.restarts <- restart{recovering, m.member().recoverBeforeRestart}
 	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
 		t.Errorf("it exited with %v", err)
 	}

@@ -15,21 +15,21 @@ import (
 // to other members, and it expires no leases and makes no backups.
 
 // openRaftForSalvage opens a node that has applied the log and stopped.
-func (d *Daemon) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
-	if len(d.fatal) > 0 { // the machine has not loaded its members or permissions
-		return nil, <-d.fatal
+func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
+	if len(m.fatal) > 0 { // the machine has not loaded its members or permissions
+		return nil, <-m.fatal
 	}
 	c.Salvage, c.Bootstrap = true, false
-	d.salvagingLog = true
-	defer func() { d.salvagingLog = false }()
-	return raft.Open(c, replica.Machine{Machine: d.machine})
+	m.salvagingLog = true
+	defer func() { m.salvagingLog = false }()
+	return raft.Open(c, replica.Machine{Machine: m.machine})
 }
 
 // failMachine stops the member, unless a salvage has applied all that it can.
-func (d *Daemon) failMachine(err error) {
-	if d.salvagingLog && errors.Is(err, kv.ErrUnreadable) {
-		d.log.Error("a log entry needs a corrupt block", "cause", err)
+func (m *member) failMachine(err error) {
+	if m.salvagingLog && errors.Is(err, kv.ErrUnreadable) {
+		m.log.Error("a log entry needs a corrupt block", "cause", err)
 		return
 	}
-	d.fail(err)
+	m.fail(err)
 }

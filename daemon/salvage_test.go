@@ -69,7 +69,7 @@ func (m *testMember) checkSalvaged(says string, keys ...string) {
 			m.t.Errorf("%v does not say %q", err, says)
 		}
 	}
-	if progress := m.d.applyProgress(); progress.Stuck(progress) {
+	if progress := m.member().applyProgress(); progress.Stuck(progress) {
 		m.t.Errorf("the watchdog would end the member: %+v", progress)
 	}
 }
@@ -78,7 +78,7 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 	o, file := stoppedByAWrite(t)
 	for range 2 {
 		m := startMember(t, o)
-		s := m.d.node.Status()
+		s := m.member().node.Status()
 		m.checkSalvaged(fmt.Sprintf("behind its log: it ends with entry %d of %d", s.Applied, s.Last), "early", "late")
 		stream, err := pb.NewMaintenanceClient(m.grpcConn()).Snapshot(testContext(t), &pb.SnapshotRequest{})
 		if err == nil {
@@ -95,7 +95,7 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 
 func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := newDaemon(o) // Recover would return before the store is closed
+	d := &member{process: newProcess(o)} // Recover would return before the store is closed
 	if err := d.openDataDir(); err != nil {
 		t.Fatal(err)
 	}
@@ -120,11 +120,11 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	write(t, note, "")
 	m := startMember(t, o)
 	m.checkSalvaged("has the whole log", "0", "4")
-	saved, revision, err := m.d.takeSnapshot(testContext(t))
+	saved, revision, err := m.member().backups.TakeSnapshot(testContext(t))
 	if err != nil || revision != served {
 		t.Fatalf("a snapshot of revision %d, want %d: %v", revision, served, err)
 	}
-	if _, err := m.d.saveBackup(testContext(t), m.d.config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
+	if _, err := m.member().backups.Save(testContext(t), m.d.config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
 		t.Errorf("a backup: %v", err)
 	}
 	if err := errors.Join(saved.Close(), m.shutdown(), os.Remove(note)); err != nil {

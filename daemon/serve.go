@@ -5,7 +5,6 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 
 	"github.com/cleatd/cleat/api"
@@ -16,136 +15,102 @@ import (
 )
 
 // serve starts the servers on the Unix socket and on the network listeners.
-func (d *Daemon) serve(run context.Context) error {
-	tokens, err := auth.ParseTokenSetting(d.config().TokenSetting())
+func (m *member) serve(run context.Context) error {
+	tokens, err := auth.ParseTokenSetting(m.config().TokenSetting())
 	if err != nil {
 		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
 	}
-	d.passwords = auth.NewPasswords(int(d.config().BcryptCost))
-	d.server, err = api.New(api.Config{
-		Node: d.node, Machine: d.machine, Hub: d.hub, LeaseKeeper: leaseKeeper{d.keeper, d.machine},
-		ClusterID: d.dir.ClusterID(), MemberID: d.dir.MemberID(), Version: d.version,
-		Members: memberService{d}, ForwardToLeader: d.forwardLeaseRequest,
-		Passwords: d.passwords, JWT: tokens, Limits: d.limits(), EventBytes: d.steps.EventBytes,
-		MinLeaseTTL: d.config().MinLeaseTTL(), RequestTimeout: d.config().RequestTimeout(), StreamWorkers: d.steps.StreamWorkers,
-		ReserveSpace: d.admitWrite, DiskHasSpace: d.disk.Enough, ShortMembers: d.disks.blocking, Deletes: &d.quota.deletes,
-		AuthorizeSocketUser: listen.AuthorizeSocketUser(d.listeners.SocketPath(), os.Getuid()),
-		PartialStatus:       d.adminServer.PartialStatus,
-		RegisterAdmin:       api.LogAdministration(d.log, d.registerAdmin),
-		Tracer:              d.tracing.Tracer(),
-		Logger:              d.log, Registerer: d.registry, Gatherer: d.registry,
-		Snapshot:           d.snapshot,
-		CertificateRevoked: d.pki.Revoked, OnRefusedConnection: d.auditRefused(listen.Client),
+	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
+	m.server, err = api.New(api.Config{
+		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: leaseKeeper{m.keeper, m.machine},
+		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
+		Members: m.members, ForwardToLeader: m.forwardLeaseRequest,
+		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes,
+		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
+		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
+		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.listeners.SocketPath(), os.Getuid()),
+		PartialStatus:       m.adminServer.PartialStatus,
+		RegisterAdmin:       api.LogAdministration(m.log, m.registerAdmin),
+		Tracer:              m.tracing.Tracer(),
+		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
+		Snapshot:           m.backups.Snapshot,
+		CertificateRevoked: m.pki.Revoked, OnRefusedConnection: m.auditRefused(listen.Client),
 	})
 	if err != nil {
 		return err
 	}
-	accesses, err := d.openAccessLog(d.config())
+	accesses, err := m.openAccessLog(m.config())
 	if err != nil {
 		return err
 	}
-	d.replaceAccessLog(accesses)
-	d.server.RestrictAdministration(d.config().Administrators == settings.RootAdministrator)
-	for _, l := range d.listeners.Sockets() {
-		d.supervise(run, "listener "+listen.Socket, func(context.Context) error { return d.server.ServeSocket(l.Borrow()) })
+	m.replaceAccessLog(accesses)
+	m.server.RestrictAdministration(m.config().Administrators == settings.RootAdministrator)
+	for _, l := range m.listeners.Sockets() {
+		m.supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range d.listeners.Named(listen.Client) {
-		d.serveClients(run, l)
+	for _, l := range m.listeners.Named(listen.Client) {
+		m.serveClients(run, l)
 	}
-	for _, l := range d.listeners.Named(listen.Metrics) {
-		d.serveMetrics(run, l)
+	for _, l := range m.listeners.Named(listen.Metrics) {
+		m.serveMetrics(run, l, m.server.ServeMetrics)
 	}
-	if err := d.openCA(); err != nil {
+	if err := m.openCA(); err != nil {
 		return err
 	}
-	d.superviseRevocation(run)
-	for _, l := range d.listeners.Named(listen.CA) {
-		d.serveCA(run, l)
+	m.superviseRevocation(run)
+	for _, l := range m.listeners.Named(listen.CA) {
+		m.serveCA(run, l)
 	}
-	d.supervise(run, "listeners opened by a reload", d.serveOpened)
-	d.supervise(run, "certificate renewal", d.pki.Run)
-	d.supervise(run, "CA rotation", func(ctx context.Context) error {
-		return d.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return d.pki.RunRotation(ctx, caMembers{d}) })
+	m.serveOpened(run, m.serveMoved)
+	m.supervise(run, "certificate renewal", m.pki.Run)
+	m.supervise(run, "CA rotation", func(ctx context.Context) error {
+		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
 	})
-	attrs := []any{"name", d.config().Name}
-	for _, l := range []struct{ name, address string }{{"peer", d.listeners.Status().Peer}, {"ca", d.listeners.Status().Ca}} {
+	attrs := []any{"name", m.config().Name}
+	for _, l := range []struct{ name, address string }{{"peer", m.listeners.Status().Peer}, {"ca", m.listeners.Status().Ca}} {
 		if l.address != "" {
 			attrs = append(attrs, l.name, l.address)
 		}
 	}
-	for _, l := range d.listeners.Named(listen.Metrics) {
+	for _, l := range m.listeners.Named(listen.Metrics) {
 		attrs = append(attrs, "metrics", l.Addr())
 	}
-	d.log.Info("ready", append(attrs, "socket", d.listeners.SocketPath(), "client", d.listeners.Named(listen.Client)[0].Addr())...)
+	m.log.Info("ready", append(attrs, "socket", m.listeners.SocketPath(), "client", m.listeners.Named(listen.Client)[0].Addr())...)
 	return nil
 }
 
 // limits returns the limits of requests from the settings.
-func (d *Daemon) limits() api.Limits {
-	c := d.config()
+func (m *member) limits() api.Limits {
+	c := m.config()
 	return api.Limits{
 		MaxRequestBytes: int(c.MaxRequestBytes), MaxTxnOps: int(c.MaxTxnOps),
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
-		MemoryBytes: d.memoryBytes,
+		MemoryBytes: m.memoryBytes,
 	}
 }
 
-func (d *Daemon) serveClients(run context.Context, l *listen.Listener) {
-	d.supervise(run, "listener "+listen.Client, func(context.Context) error {
-		if err := d.server.ServeTLS(l.Borrow(), d.pki.ClientListenerTLS()); !l.Retired() {
+func (m *member) serveClients(run context.Context, l *listen.Listener) {
+	m.supervise(run, "listener "+listen.Client, func(context.Context) error {
+		if err := m.server.ServeTLS(l.Borrow(), m.pki.ClientListenerTLS()); !l.Retired() {
 			return err
 		}
 		return nil
 	})
 }
 
-// serveMetrics serves a metrics listener. It warns if other machines can reach
-// it, because clients need no certificate.
-func (d *Daemon) serveMetrics(run context.Context, l *listen.Listener) {
-	if a, ok := l.Addr().(*net.TCPAddr); !ok || !a.IP.IsLoopback() {
-		d.log.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
-			"address", l.Addr())
-	}
-	d.supervise(run, "listener "+listen.Metrics, func(context.Context) error {
-		serve := d.server.ServeMetrics
-		if d.agent != nil {
-			serve = d.agent.ServeMetrics
-		}
-		if err := serve(l.Borrow()); !l.Retired() {
-			return err
-		}
-		return nil
-	})
-}
-
-// openedListener is a listener that a reload has opened.
-type openedListener struct {
-	name     string
-	listener *listen.Listener
-}
-
-// serveOpened serves the listeners that reloads open.
-func (d *Daemon) serveOpened(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case o := <-d.opened:
-			switch o.name {
-			case listen.CA:
-				d.serveCA(ctx, o.listener)
-			case listen.Metrics:
-				d.serveMetrics(ctx, o.listener)
-			case listen.Agent:
-				d.serveLoopback(ctx, o.listener)
-			default:
-				d.serveClients(ctx, o.listener)
-			}
-		}
+// serveMoved serves a listener that a reload has opened.
+func (m *member) serveMoved(run context.Context, o openedListener) {
+	switch o.name {
+	case listen.CA:
+		m.serveCA(run, o.listener)
+	case listen.Metrics:
+		m.serveMetrics(run, o.listener, m.server.ServeMetrics)
+	default:
+		m.serveClients(run, o.listener)
 	}
 }
 
-func (d *Daemon) openTracing(ctx context.Context) (err error) {
-	d.tracing, err = tracing.Open(ctx, d.config(), d.version, d.dir.MemberID(), d.log)
+func (m *member) openTracing(ctx context.Context) (err error) {
+	m.tracing, err = tracing.Open(ctx, m.config(), m.version, m.dir.MemberID(), m.log)
 	return err
 }

@@ -112,7 +112,7 @@ func runSoakPhase(t *testing.T, members []*testMember, step soakStep, from, to i
 		if _, err := m.client.Get(t.Context(), "phase"); err != nil { // it has applied the compaction
 			t.Fatal(err)
 		}
-		<-m.d.machine.CompactionDone(r.Header.Revision)
+		<-m.member().machine.CompactionDone(r.Header.Revision)
 	}
 }
 

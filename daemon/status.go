@@ -3,79 +3,56 @@
 package daemon
 
 import (
-	"context"
 	"fmt"
 	"strings"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
-// notifyStopping reports a stop and its reason to systemd.
-func (d *Daemon) notifyStopping(ctx context.Context, err error) {
-	reason := "stopping"
-	if err != nil && ctx.Err() == nil {
-		reason = diagnosis.OneLine(err)
-	}
-	systemd.Stopping(d.log, reason)
-}
-
-func (d *Daemon) statusText() string {
-	if d.agent != nil {
-		return d.agentStatusText()
-	}
-	members, s := d.node.Members(), d.node.Status()
-	parts := []string{d.role(s, members) + " of cluster " + hexid.Padded(d.dir.ClusterID())}
+func (m *member) statusText() string {
+	members, s := m.node.Members(), m.node.Status()
+	parts := []string{m.roleText(s, members) + " of cluster " + hexid.Padded(m.dir.ClusterID())}
 	voters := 0
-	for _, m := range members {
-		if !m.Learner {
+	for _, server := range members {
+		if !server.Learner {
 			voters++
 		}
 	}
 	if count := fmt.Sprintf("%d members, %d voters", len(members), voters); len(members) > 1 {
 		parts = append(parts, count)
 	}
-	if !d.disk.Enough() {
+	if !m.reserve.Enough() {
 		parts = append(parts, "writes are refused: free disk space is below reserve-bytes")
-	} else if len(d.disks.blocking()) > 0 {
+	} else if len(m.guard.Blocking()) > 0 {
 		parts = append(parts, "writes are refused: other members have no disk space")
 	}
-	if raised, _ := d.ownNoSpaceAlarm(); raised {
+	if raised, _ := m.guard.OwnNoSpaceAlarm(); raised {
 		parts = append(parts, "writes are refused: the storage quota is exceeded")
 	}
-	if err := d.reloadError.Load(); err != nil {
+	if err := m.reloadError.Load(); err != nil {
 		parts = append(parts, "configuration reload failed: "+*err)
 	}
 	return strings.Join(parts, "; ")
 }
 
-func (d *Daemon) role(s raft.Status, members []raft.Member) string {
-	own := d.dir.MemberID()
+func (m *member) roleText(s raft.Status, members []raft.Member) string {
+	own := m.dir.MemberID()
 	_, listed := cluster.FindMember(members, own)
 	switch {
-	case d.superseded != "":
+	case m.superseded != "":
 		return "superseded by a recovery, see cleatctl status, member"
-	case d.store.Salvaging():
+	case m.store.Salvaging():
 		return "salvaging, only serializable reads and snapshots are served, member"
-	case len(members) > 0 && !listed, len(members) == 0 && d.dir.Joined() != nil:
+	case len(members) > 0 && !listed, len(members) == 0 && m.dir.Joined() != nil:
 		return "waiting to be added as a member"
 	case s.Leader == own:
 		return "leader"
 	case s.Leader == 0:
 		return "no leader, only serializable reads are served, member"
 	case s.Learner:
-		return "learner of " + d.memberName(s.Leader) + ", member"
+		return "learner of " + m.view.MemberName(s.Leader) + ", member"
 	}
-	return "follower of " + d.memberName(s.Leader) + ", member"
-}
-
-// memberName returns the member's name, or its ID if the name is unknown.
-func (d *Daemon) memberName(id uint64) string {
-	if row, known := d.machine.Member(id); known && row.Name != "" {
-		return row.Name
-	}
-	return hexid.Padded(id)
+	return "follower of " + m.view.MemberName(s.Leader) + ", member"
 }

@@ -15,20 +15,20 @@ const timeInterval = time.Second
 
 // recordTimes records when revisions were made, while this member leads in term. An
 // idle cluster writes nothing, and the first change after that gets its time at once.
-func (d *Daemon) recordTimes(ctx context.Context, term uint64) error {
+func (m *member) recordTimes(ctx context.Context, term uint64) error {
 	pause := time.NewTicker(timeInterval)
 	defer pause.Stop()
-	for d.awaitTimes(ctx) == nil { // otherwise another member leads
-		last, err := d.machine.LastTimed()
+	for m.awaitTimes(ctx) == nil { // otherwise another member leads
+		last, err := m.machine.LastTimed()
 		if err != nil {
 			return err
 		}
-		if err := d.store.Wait(ctx, last+1); err != nil {
+		if err := m.store.Wait(ctx, last+1); err != nil {
 			return nil
 		}
-		_, err = cluster.Committed(d.node.Propose(ctx, state.TimeCommand(term, time.Now())))
+		_, err = cluster.Committed(m.node.Propose(ctx, state.TimeCommand(term, time.Now())))
 		if err != nil && ctx.Err() == nil {
-			d.log.Warn("cannot record the time of changes; retrying", "cause", err)
+			m.log.Warn("cannot record the time of changes; retrying", "cause", err)
 		}
 		pause.Reset(timeInterval)
 		select {
@@ -40,10 +40,10 @@ func (d *Daemon) recordTimes(ctx context.Context, term uint64) error {
 }
 
 // awaitTimes returns when the cluster records times, or with ctx's error.
-func (d *Daemon) awaitTimes(ctx context.Context) error {
+func (m *member) awaitTimes(ctx context.Context) error {
 	for {
-		changed := d.machine.MembersChanged()
-		if d.machine.RecordsTimes() {
+		changed := m.machine.MembersChanged()
+		if m.machine.RecordsTimes() {
 			return ctx.Err()
 		}
 		select {

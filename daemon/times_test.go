@@ -17,14 +17,14 @@ import (
 func (m *testMember) awaitTimed() (origins []state.Origin) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "all revisions have times", func() error {
-		last, err := m.d.machine.LastTimed()
-		if revision := m.d.store.Revision(); err == nil && last < revision {
+		last, err := m.member().machine.LastTimed()
+		if revision := m.member().store.Revision(); err == nil && last < revision {
 			err = fmt.Errorf("revision %d of %d", last, revision)
 		}
 		return err
 	})
-	lookup := m.d.machine.Origins(time.Time{})
-	for revision := int64(2); revision <= m.d.store.Revision(); revision++ {
+	lookup := m.member().machine.Origins(time.Time{})
+	for revision := int64(2); revision <= m.member().store.Revision(); revision++ {
 		origin, err := lookup.Of(revision)
 		if err != nil {
 			m.t.Fatal(err)
@@ -52,8 +52,8 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 		if got := members[1].awaitTimed(); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("members differ:\n%v\n%v", got, want)
 		}
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.node.Status().Leader == m.d.dir.MemberID() })
-		if err := members[at].d.node.TransferLeadership(testContext(t), members[(at+1)%3].d.dir.MemberID()); err != nil {
+		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.dir.MemberID() })
+		if err := members[at].member().node.TransferLeadership(testContext(t), members[(at+1)%3].d.dir.MemberID()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -235,7 +235,7 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 		"another raft log": {args: []string{"--data-dir", stopped, "--raft-log", "boltdb"},
 			want: stopped + ` was created with raft-log = "wal", but the setting is "boltdb": change the setting back`},
 		"a port in use":   {args: []string{"--listen-client", busy}, want: "address already in use"},
-		"a socket in use": {args: []string{"--socket", running.socket}, want: "another process answers"},
+		"a socket in use": {args: []string{"--socket", running.socket}, want: "another process listens"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := start(t, filepath.Join(t.TempDir(), "d"), c.env, c.args...)

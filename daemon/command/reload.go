@@ -62,7 +62,7 @@ func reload(c *cli.Context) error {
 
 // requestReload makes the member at the socket reload, and writes the changes to
 // w. It returns an error if the member refuses the configuration or does not
-// answer.
+// respond.
 func requestReload(ctx context.Context, socket string, w io.Writer) error {
 	conn, err := grpc.NewClient("unix://"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {

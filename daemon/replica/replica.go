@@ -49,7 +49,7 @@ func ProgressOf(node *raft.Node, machine *state.Machine) Progress {
 }
 
 // Stuck reports whether entries wait to be applied and nothing has happened
-// since last. The watchdog then ends the member.
+// since last. The watchdog then kills the member.
 func (p Progress) Stuck(last Progress) bool {
 	return p.Applied < p.Committed && p.Applied == last.Applied && p.Steps == last.Steps
 }

@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/url"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,6 +18,21 @@ import (
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
+
+// The first byte of a request between members that does not go through the log.
+// The numbers are part of the protocol between versions.
+const (
+	RequestLease byte = iota + 1
+	RequestRemoval
+	RequestHash
+)
+
+// StartTimeout bounds the steps of a start that wait for a quorum.
+const StartTimeout = 30 * time.Second
+
+// StatusTimeout bounds the status request to another member. A healthy
+// member responds within milliseconds, and the caller waits for the slowest.
+const StatusTimeout = 2 * time.Second
 
 // Root is the identity of the commands that a member proposes on its own.
 var Root = state.Identity{Root: true, Name: "root"}

@@ -252,7 +252,7 @@ func (d *Dir) readMember() error {
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&d.member); err != nil && d.member.Format <= dirFormat { // a newer format may have more fields
-		return fmt.Errorf("%w: %s is damaged: %v", settings.ErrConfig, path, err)
+		return fmt.Errorf("%w: %s is corrupt: %v", settings.ErrConfig, path, err)
 	}
 	m := d.member
 	if m.Format > dirFormat {
@@ -261,11 +261,11 @@ func (d *Dir) readMember() error {
 	}
 	for _, id := range []string{m.Cluster, m.Member} {
 		if v, err := strconv.ParseUint(id, 16, 64); err != nil || v == 0 {
-			return fmt.Errorf("%w: %s is damaged: %q is not an ID", settings.ErrConfig, path, id)
+			return fmt.Errorf("%w: %s is corrupt: %q is not an ID", settings.ErrConfig, path, id)
 		}
 	}
 	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
-		return fmt.Errorf("%w: %s is damaged: format %d, raft log %q", settings.ErrConfig, path, m.Format, m.RaftLog)
+		return fmt.Errorf("%w: %s is corrupt: format %d, raft log %q", settings.ErrConfig, path, m.Format, m.RaftLog)
 	}
 	return nil
 }

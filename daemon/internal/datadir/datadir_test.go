@@ -50,8 +50,8 @@ func TestDataDir_RefusesWhatDoesNotMatch(t *testing.T) {
 		}, "has format 9, but this cleatd supports only 1"},
 		"not an ID": {func(t *testing.T, path string) {
 			member(t, path, `{"format":1,"cluster_id":"x","member_id":"2","raft_log":"wal"}`)
-		}, "is damaged"},
-		"cut":            {func(t *testing.T, path string) { member(t, path, `{"format":1`) }, "is damaged"},
+		}, "is corrupt"},
+		"cut":            {func(t *testing.T, path string) { member(t, path, `{"format":1`) }, "is corrupt"},
 		"no member.json": {func(t *testing.T, path string) { mkdir(t, filepath.Join(path, "raft")) }, "but no member.json"},
 		"a file":         {func(t *testing.T, path string) { mkdir(t, filepath.Dir(path)); write(t, path, "") }, "not a directory"},
 	} {

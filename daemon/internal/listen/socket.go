@@ -23,7 +23,7 @@ import (
 const socketGroup = "cleat"
 
 // listenUnix opens the Unix socket. It replaces a socket file that a killed
-// process has left, but not one on which a process answers.
+// process has left, but not one on which a process listens.
 func listenUnix(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
@@ -38,7 +38,7 @@ func listenUnix(path string) (net.Listener, error) {
 	default:
 		if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
 			_ = c.Close()
-			return nil, fmt.Errorf("%w: socket: another process answers on %s", settings.ErrConfig, path)
+			return nil, fmt.Errorf("%w: socket: another process listens on %s", settings.ErrConfig, path)
 		}
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)

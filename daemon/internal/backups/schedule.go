@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package backups
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/internal/backoff"
+)
+
+// schedule makes a backup when the newest scheduled one in the folder or bucket is older
+// than the interval.
+//
+// The folder alone decides that. Members that share one therefore take turns without
+// talking to each other: the leader is first, and the others only save if it has not. A
+// member with a folder of its own finds no backups of others there, and saves its own.
+//
+// Clocks jump and differ between members, so the time in a backup's name is used only for
+// the first listing. From then on the monotonic clock measures the age of a backup.
+type schedule struct {
+	to      string        // the folder or bucket
+	poll    time.Duration // until it is read again, because another member may share it
+	every   time.Duration
+	list    func(context.Context) ([]archive.Backup, error)
+	leading func() bool
+	save    func(context.Context) error
+	metrics backupMetrics
+	failed  func(error) // called after each attempt; nil: it succeeded, or none was due
+	log     *slog.Logger
+
+	seen   map[string]bool // names in the last listing; nil before the first
+	newest time.Time       // when the newest backup was made, with a monotonic reading
+}
+
+// errReplayed: the member has replayed its log instead of saving, and the backup may not
+// be due any more.
+var errReplayed = errors.New("the log was replayed")
+
+const (
+	folderPoll  = 5 * time.Second
+	bucketPoll  = time.Minute     // each request costs money
+	backupRetry = 5 * time.Minute // after a failure
+)
+
+type backupMetrics struct{ last, failing prometheus.Gauge }
+
+func newBackupMetrics(r prometheus.Registerer) backupMetrics {
+	m := backupMetrics{
+		last: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "cleat_backup_last_timestamp_seconds", Help: "Time of the newest backup in backup-to; 0 if there is none.",
+		}),
+		failing: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "cleat_backup_failing", Help: "1 if this member should have made a backup and could not.",
+		}),
+	}
+	r.MustRegister(m.last, m.failing)
+	return m
+}
+
+// Run makes backups until ctx is done.
+func (b *schedule) Run(ctx context.Context) error {
+	undeletable := backoff.Delay{Min: backupRetry, Max: b.every}
+	for ctx.Err() == nil {
+		wait, err := b.saveIfDue(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		b.metrics.failing.Set(0)
+		b.failed(err)
+		if err != nil {
+			b.log.Warn("cannot make a backup; retrying", "folder", b.to, "cause", err)
+			b.metrics.failing.Set(1)
+			wait = backupRetry
+		}
+		if errors.Is(err, archive.ErrUndeletable) { // each attempt may leave an upload behind
+			wait = undeletable.Next()
+		} else {
+			undeletable.Reset()
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(wait):
+		}
+	}
+	return nil
+}
+
+// saveIfDue makes a backup if it is due, and returns how long to wait.
+func (b *schedule) saveIfDue(ctx context.Context) (time.Duration, error) {
+	all, err := b.list(ctx)
+	if err != nil {
+		return 0, err
+	}
+	b.observe(all)
+	due := b.newest.Add(b.every)
+	if !b.leading() {
+		due = due.Add(b.every / 10)
+	}
+	if left := time.Until(due); left > 0 {
+		return min(left, b.poll), nil
+	}
+	began := time.Now()
+	switch err := b.save(ctx); {
+	case errors.Is(err, errReplayed):
+		return 0, nil
+	case err != nil:
+		return 0, err
+	}
+	if all, err = b.list(ctx); err == nil {
+		b.observe(all)
+	}
+	b.newest = began // also if the backup is gone already
+	return 0, err
+}
+
+// observe updates the age of the newest backup from a listing.
+func (b *schedule) observe(all []archive.Backup) {
+	now, seen := time.Now(), b.seen
+	b.seen = map[string]bool{}
+	for _, each := range all {
+		b.seen[each.Name()] = !each.Truncated()
+	}
+	if seen == nil {
+		b.newest = now.Add(-b.every) // without a usable backup, the leader begins at once
+	}
+	all = slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Diverged || each.Truncated() })
+	if len(all) == 0 {
+		return
+	}
+	archive.SortAt(all, now)
+	latest := all[len(all)-1].Time
+	if scheduled := slices.DeleteFunc(all, func(each archive.Backup) bool { return each.Manual }); len(scheduled) > 0 {
+		last := scheduled[len(scheduled)-1]
+		appeared := func(each archive.Backup) bool { return each.Revision == last.Revision && !seen[each.Name()] }
+		switch age := now.Sub(last.Time); {
+		case seen == nil && age >= 0:
+			b.newest = now.Add(-min(age, 2*b.every))
+		case seen != nil && slices.ContainsFunc(scheduled, appeared):
+			b.newest = now
+		}
+	}
+	if latest.After(now) {
+		latest = b.newest
+	}
+	b.metrics.last.Set(float64(latest.Unix()))
+}

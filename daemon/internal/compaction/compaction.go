@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package compaction compacts the history automatically, by etcd's rules:
+//
+//	periodic  Revisions older than the retention are compacted. The first
+//	          compaction comes one retention after the start, the next ones
+//	          every hour, or every retention if that is shorter.
+//	revision  All revisions but the newest ones are compacted every 5 minutes.
+//
+// Every member records the revision with its own monotonic clock, but only the
+// leader compacts. So a new leader knows at once how old a revision is.
+//
+// It only proposes compactions; packages state and kv carry them out.
+package compaction
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/state"
+)
+
+// compactor applies the rules to one configuration.
+type compactor struct {
+	retention time.Duration // periodic mode, else zero
+	revisions int64         // revision mode, else zero
+	revision  func() int64
+	leading   func() bool
+	compact   func(ctx context.Context, revision int64) error
+	log       *slog.Logger
+}
+
+const (
+	maxCompactionInterval = time.Hour       // periodic mode
+	samplesPerInterval    = 10              // periodic mode: how often the revision is recorded
+	revisionInterval      = 5 * time.Minute // revision mode
+)
+
+// Run compacts until ctx is done.
+func (c *compactor) Run(ctx context.Context) error {
+	switch {
+	case c.retention > 0:
+		c.runPeriodic(ctx)
+	case c.revisions > 0:
+		c.runByRevision(ctx)
+	}
+	return nil
+}
+
+func (c *compactor) runPeriodic(ctx context.Context) {
+	every := min(c.retention, maxCompactionInterval) / samplesPerInterval
+	size := int(c.retention/every) + 1
+	var samples []int64 // revisions, oldest first; once there are size, the first is as old as the retention
+	var last int64
+	for left := size - 1; ; { // samples until the next compaction
+		samples = append(samples, c.revision())
+		if len(samples) > size {
+			samples = slices.Delete(samples, 0, 1)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(every): // after a slow compaction a ticker would sample too soon
+		}
+		left--
+		if old := samples[0]; left <= 0 && old != last && c.leading() && c.compactAt(ctx, old) {
+			last, left = old, samplesPerInterval
+		}
+	}
+}
+
+func (c *compactor) runByRevision(ctx context.Context) {
+	tick := time.NewTicker(revisionInterval)
+	defer tick.Stop()
+	var last int64
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if old := c.revision() - c.revisions; old > 0 && old != last && c.leading() && c.compactAt(ctx, old) {
+			last = old
+		}
+	}
+}
+
+// compactAt compacts to a revision. It returns true also if somebody else has
+// done so.
+func (c *compactor) compactAt(ctx context.Context, revision int64) bool {
+	err := c.compact(ctx, revision)
+	switch {
+	case err == nil:
+		c.log.Debug("history compacted", "revision", revision)
+	case errors.Is(err, kv.ErrCompacted):
+	case ctx.Err() != nil:
+		return false
+	default:
+		c.log.Warn("cannot compact the history; retrying", "revision", revision, "cause", err)
+		return false
+	}
+	return true
+}
+
+// Run compacts according to the settings. When they change, it starts
+// afresh, because the recorded revisions may not reach back far enough.
+func Run(ctx context.Context, v cluster.View, s *live.Settings, log *slog.Logger) error {
+	return s.Run(ctx, []string{"auto-compaction-mode", "auto-compaction-retention"}, func(ctx context.Context, c *settings.Config) error {
+		return newCompactor(v, s, c, log).Run(ctx)
+	})
+}
+
+func newCompactor(v cluster.View, s *live.Settings, c *settings.Config, log *slog.Logger) *compactor {
+	retention, revisions := c.Retention()
+	return &compactor{
+		retention: retention, revisions: revisions, revision: v.Store.Revision, log: log,
+		leading: func() bool { return v.Node.Status().Leader == v.Self && v.Machine.Source() == 0 },
+		compact: func(ctx context.Context, revision int64) error {
+			ctx, cancel := context.WithTimeout(ctx, s.Config().RequestTimeout())
+			defer cancel()
+			command := state.CompactCommand(cluster.Root, &pb.CompactionRequest{Revision: revision})
+			_, err := cluster.Committed(v.Node.Propose(ctx, command))
+			return err
+		},
+	}
+}

@@ -1,0 +1,272 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package incarnation
+
+import (
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/raft"
+)
+
+// disk is what a member has stored: its term and its log.
+type disk struct{ term, last uint64 }
+
+// run is an incarnation in a simulation, with its disk.
+type run struct {
+	*Table
+	disk
+	applied uint64
+	reason  string // why it had to end
+	by      *admin.Incarnation
+}
+
+func newRun(d disk, clock int64) *run {
+	r := &run{Table: NewTable(""), disk: d}
+	r.clock = clock
+	r.StartAt(r.status())
+	return r
+}
+
+func (r *run) status() raft.Status {
+	return raft.Status{Term: r.term, Last: r.last, Applied: r.applied}
+}
+
+// proceed writes to the disk and applies some of its log.
+func (r *run) proceed(dice *rand.Rand) {
+	r.term += dice.Uint64N(2)
+	r.last += dice.Uint64N(4)
+	r.applied += dice.Uint64N(r.last - r.applied + 1)
+}
+
+// hear judges a run by what another member knows.
+func (r *run) hear(known []*admin.Incarnation) {
+	if reason, by := r.judge(known, r.status()); reason != "" {
+		r.reason, r.by = reason, by
+	}
+}
+
+// simulation has one member with the ID 1 and some others, which remember it.
+type simulation struct {
+	dice   *rand.Rand
+	others []*Table
+	late   []func() // requests that are still on their way
+}
+
+func newSimulation(seed uint64) *simulation {
+	s := &simulation{dice: rand.New(rand.NewPCG(seed, 0))}
+	for range 2 {
+		s.others = append(s.others, NewTable(""))
+	}
+	return s
+}
+
+// exchange has a run talk with another member, in either direction. The request may
+// arrive much later, when nobody waits for the reply.
+func (s *simulation) exchange(r *run) {
+	other := s.others[s.dice.IntN(len(s.others))]
+	its := r.Describe(r.status())
+	switch s.dice.IntN(4) {
+	case 0: // the other one calls, and gets the description with the reply
+		r.hear(other.Of(1))
+		other.remember(1, r.Describe(r.status()))
+	case 1:
+		s.late = append(s.late, func() { other.remember(1, its) })
+	default:
+		other.remember(1, its)
+		r.hear(other.Of(1))
+	}
+}
+
+// disturb delivers a late request, or restarts another member, which forgets all.
+func (s *simulation) disturb() {
+	if n := len(s.late); n > 0 && s.dice.IntN(2) == 0 {
+		at := s.dice.IntN(n)
+		s.late[at]()
+		s.late = append(s.late[:at], s.late[at+1:]...)
+	}
+	if s.dice.IntN(20) == 0 {
+		s.others[s.dice.IntN(len(s.others))] = NewTable("")
+	}
+}
+
+const simulations = 3000
+
+func TestIncarnations_ARestartIsNeverRefused(t *testing.T) {
+	for seed := range uint64(simulations) {
+		s, stored := newSimulation(seed), disk{1, 1}
+		for start := range 6 {
+			r := newRun(stored, s.dice.Int64N(1000)) // clocks may be wrong
+			for range s.dice.IntN(12) {
+				s.exchange(r)
+				r.proceed(s.dice)
+				s.disturb()
+			}
+			if r.reason != "" {
+				t.Fatalf("seed %d: start %d is refused as %s because of %v", seed, start, r.reason, r.by)
+			}
+			stored = r.disk
+		}
+	}
+}
+
+// Both run on the same data, which may change. The one that started first goes on.
+func TestIncarnations_TheYoungerOfTwoEnds(t *testing.T) {
+	for seed := range uint64(simulations) {
+		s := newSimulation(seed)
+		first := newRun(disk{3, 100}, 1)
+		for range s.dice.IntN(3) {
+			s.exchange(first)
+			first.proceed(s.dice)
+		}
+		runs := []*run{first, newRun(first.disk, 2)}
+		idle := s.dice.IntN(2) == 0
+		for steps := 0; runs[0].reason == "" && runs[1].reason == ""; steps++ {
+			if steps == 1000 {
+				t.Fatalf("seed %d: both go on", seed)
+			}
+			r := runs[s.dice.IntN(2)]
+			s.exchange(r)
+			s.disturb()
+			if !idle {
+				r.proceed(s.dice)
+			}
+		}
+		ended, other := runs[0], runs[1]
+		if ended.reason == "" {
+			ended, other = other, ended
+		}
+		if !olderThan(other.own, ended.own) {
+			t.Fatalf("seed %d: %v ended as %s, and not the younger %v", seed, ended.own, ended.reason, other.own)
+		}
+		for range 100 {
+			s.exchange(other)
+		}
+		if other.reason != "" {
+			t.Fatalf("seed %d: both ended, as %s and %s", seed, ended.reason, other.reason)
+		}
+	}
+}
+
+func TestIncarnations_FindOutdatedData(t *testing.T) {
+	for name, c := range map[string]struct {
+		restored disk
+		memory   bool // of the machine, with the process
+		refused  bool
+	}{
+		"all of it":             {disk{5, 100}, false, false},
+		"entries are missing":   {disk{5, 89}, false, true},
+		"not applied entries":   {disk{5, 90}, false, false},
+		"a term is missing":     {disk{4, 100}, false, true},
+		"the process goes back": {disk{5, 80}, true, true},
+	} {
+		other := NewTable("")
+		before := newRun(disk{2, 10}, time.Now().UnixNano())
+		before.hear(nil)
+		saved := before.Describe(raft.Status{})
+		before.disk, before.applied = disk{5, 100}, 90
+		other.remember(1, before.Describe(before.status()))
+
+		after := newRun(c.restored, 1) // its clock is not set yet
+		if c.memory {
+			after.own = saved
+		}
+		after.hear(other.Of(1))
+		if (after.reason == Outdated) != c.refused || after.mustStop() != c.refused {
+			t.Errorf("%s: refused as %q", name, after.reason)
+		}
+		after.confirm(2, []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}})
+		after.confirm(1, []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}})
+		select {
+		case <-after.mayVote:
+			if c.refused {
+				t.Errorf("%s: it may vote", name)
+			}
+		default:
+			if !c.refused {
+				t.Errorf("%s: it may not vote", name)
+			}
+		}
+	}
+}
+
+// The log position of a refused incarnation must not keep the member from starting.
+func TestIncarnations_ForgetRefusedOnes(t *testing.T) {
+	other, copied := NewTable(""), newRun(disk{5, 100}, 2)
+	copied.applied = 100
+	if other.remember(1, copied.Describe(copied.status())) {
+		t.Error("it is refused without a reason")
+	}
+	copied.refuse(Duplicate)
+	if !other.remember(1, copied.Describe(copied.status())) || other.remember(1, copied.Describe(copied.status())) {
+		t.Error("a refusal is not new exactly once")
+	}
+	original := newRun(disk{5, 90}, 3)
+	original.hear(other.Of(1))
+	if original.reason != "" {
+		t.Errorf("the original is refused as %s", original.reason)
+	}
+	refused := other.RecentlyRefused()
+	if len(refused) != 1 || refused[0].Member != 1 || refused[0].Incarnation != copied.own.Id || refused[0].Reason != Duplicate {
+		t.Errorf("the status shows %v", refused)
+	}
+	refused[0].Time.Seconds -= int64(KeepRefused/time.Second) + 1
+	if refused := other.RecentlyRefused(); len(refused) != 0 {
+		t.Errorf("a day later the status shows %v", refused)
+	}
+}
+
+func TestIncarnations_VoteOnceAMajorityIsHeard(t *testing.T) {
+	four := []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}}
+	for name, c := range map[string]struct {
+		members []raft.Member
+		heard   []uint64
+		want    bool
+	}{
+		"alone":              {four[:1], []uint64{1}, true},
+		"a new member":       {nil, []uint64{1}, true},
+		"one of two":         {four[:2], []uint64{1}, false},
+		"both":               {four[:2], []uint64{1, 2}, true},
+		"half of four":       {four, []uint64{1, 2, 2}, false},
+		"half and a learner": {four, []uint64{1, 2, 5}, false},
+		"three of four":      {four, []uint64{1, 2, 3}, true},
+	} {
+		i := NewTable("")
+		for _, id := range c.heard {
+			i.confirm(id, c.members)
+		}
+		votes := false
+		select {
+		case <-i.mayVote:
+			votes = true
+		default:
+		}
+		if votes != c.want {
+			t.Errorf("%s: may vote %v, want %v", name, votes, c.want)
+		}
+	}
+}
+
+// One of two members calls, and the other need not.
+func TestIncarnations_RememberCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		i := NewTable("")
+		check := func(want bool) {
+			t.Helper()
+			if got := i.calledWithin(2, Interval); got != want {
+				t.Errorf("member 2 has called: %t, want %t", got, want)
+			}
+		}
+		check(false)
+		i.noteCall(2)
+		check(true)
+		time.Sleep(Interval)
+		check(false)
+		i.noteCall(2)
+		i.judged = true // the others must learn why it ends
+		check(false)
+	})
+}

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package join
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/usertext"
+)
+
+// LoginError gives an error of a login a code. Unavailable means that the same login may
+// work later.
+func LoginError(err error) error {
+	refused := new(client.Refused)
+	switch {
+	case errors.Is(err, client.ErrToken), errors.Is(err, agent.ErrWho):
+		return status.Error(codes.InvalidArgument, err.Error())
+	case errors.Is(err, client.ErrCluster), errors.Is(err, agent.ErrCluster):
+		return outsiderError{err}
+	case errors.As(err, &refused) && refused.Code < 500:
+		return status.Error(codes.PermissionDenied, err.Error())
+	}
+	return status.Error(codes.Unavailable, err.Error())
+}
+
+// HasAgentToken reports whether systemd passes a token for LogInFromCredential.
+func HasAgentToken() bool {
+	path, _ := credential.Path(credential.AgentToken) // LogInFromCredential has reported an error
+	return path != ""
+}
+
+// LogInFromCredential makes a new or unused machine an agent if systemd passes a token for that.
+// It retries until a member responds.
+func (j *Joiner) LogInFromCredential(ctx context.Context) error {
+	path, err := credential.Path(credential.AgentToken)
+	if err != nil || path == "" || !j.dir.IsNew() && !j.dir.Unused() {
+		return err
+	}
+	token, err := os.ReadFile(path)
+	if err != nil {
+		return fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, credential.AgentToken, err)
+	}
+	addresses, err := credential.JoinAddresses(j.settings.Config())
+	if err == nil && len(addresses) == 0 {
+		err = fmt.Errorf("%w: %s needs the setting join, or the credential join, with HOST:2381 of a member", settings.ErrConfig, path)
+	}
+	if err != nil {
+		return err
+	}
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error {
+		return j.logInAtOneOf(ctx, string(usertext.Decode(token)), addresses)
+	})
+}
+
+func (j *Joiner) logInAtOneOf(ctx context.Context, token string, addresses []string) error {
+	return askOneOf(addresses, func(address string) error {
+		attempt, cancel := context.WithTimeout(ctx, admissionTimeout)
+		defer cancel()
+		switch err := agent.Create(attempt, j.dir.AgentPath(), address, strings.TrimSpace(token)); {
+		case datadir.IsDiskFailure(err):
+			return err
+		case err != nil:
+			return LoginError(err)
+		}
+		j.log.Info("logged in as an agent", "by", address)
+		return nil
+	})
+}

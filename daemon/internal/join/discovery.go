@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package join
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/pki"
+)
+
+// Members that start with equal settings find one another. Each has the cluster token,
+// and join lists some of them. A new member asks all in the list:
+//
+//	one is in a cluster           join it
+//	all are new, this is first    found a cluster
+//	otherwise                     ask again
+//
+// So a cluster is founded only once, even if the founder loses its data later: the
+// others have theirs, or do not respond.
+
+// joinOrFound joins the cluster of the members at the addresses, or founds it if this
+// one is the founder. With an empty founder it agrees to no new cluster.
+func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
+	if err := j.listeners.Apply(listen.Addresses{Peer: j.settings.Config().PeerAddress(j.settings.Config().Advertise)}); err != nil {
+		return err
+	}
+	var listeners []net.Listener
+	for _, l := range j.listeners.Named(listen.Peer) {
+		listeners = append(listeners, l.Borrow())
+	}
+	stop, err := adminserver.ServeNewcomer(t, founder, listeners...)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder) })
+}
+
+// discover asks all members once. The error is Unavailable if this member has to ask
+// again.
+func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
+	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
+	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
+	if err != nil {
+		return err
+	}
+	var problems []error
+	for _, address := range addresses {
+		if address == own {
+			continue
+		}
+		token, err := adminserver.DiscoverWith(ctx, address, t, &admin.DiscoverRequest{
+			Name: name, Format: j.newestFormat, Founder: addresses[0], Namesake: refusedName == name,
+		})
+		if err == nil && token == nil {
+			continue // it is new
+		}
+		if err == nil {
+			err = j.joinOneOf(ctx, *token, []string{address})
+		}
+		if err == nil || datadir.IsDiskFailure(err) {
+			return err
+		}
+		if status.Code(err) == codes.AlreadyExists {
+			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
+		}
+		if own == founder && j.dir.Unused() && status.Code(err) != codes.Unavailable {
+			continue // it has founded its cluster already, and leaves it only for one that responds
+		}
+		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
+	}
+	switch {
+	case len(problems) > 0:
+		return status.Error(codes.Unavailable, errors.Join(problems...).Error())
+	case founder == "":
+		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
+			"run cleatd recover --force-new-cluster; to give the data up, empty %s", j.dir.PathExceptKept())
+	case own != founder:
+		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
+	}
+	j.log.Info("no member has data: founding a cluster", "members", addresses)
+	return nil
+}

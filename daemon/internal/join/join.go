@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package join gets a machine into a cluster: as a member, by a token or by discovery, or
+// as an agent.
+//
+// The machine's old data stays in place until a cluster has admitted it, and the new
+// identity is durable before anything is moved. Package datadir does the moving, and
+// package membership is the side of the cluster.
+package join
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminserver "github.com/cleatd/cleat/admin/server"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki"
+)
+
+// Joiner requests a new identity for this machine. Only one of its methods may run at a
+// time.
+type Joiner struct {
+	dir          *datadir.Dir
+	reserve      *disk.Reserve
+	settings     *live.Settings
+	listeners    *listen.Set
+	progress     *systemd.StartProgress
+	newestFormat uint32
+	log          *slog.Logger
+}
+
+// New returns a joiner for a cleatd that reads data up to newestFormat.
+func New(dir *datadir.Dir, reserve *disk.Reserve, s *live.Settings, listeners *listen.Set, progress *systemd.StartProgress, newestFormat uint32, log *slog.Logger) *Joiner {
+	return &Joiner{dir: dir, reserve: reserve, settings: s, listeners: listeners, progress: progress, newestFormat: newestFormat, log: log}
+}
+
+// admissionTimeout bounds the retries of a join request that a member can serve
+// only later, for example during an election.
+const (
+	admissionTimeout       = 10 * time.Second
+	admissionRetryInterval = 200 * time.Millisecond
+)
+
+// ParseToken parses a join token. Its error is a gRPC status.
+func ParseToken(text string) (pki.Token, error) {
+	token, err := pki.ParseToken(strings.TrimSpace(text))
+	if err != nil {
+		return token, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return token, nil
+}
+
+// RequestAdmission asks the member at address for admission to its cluster, and
+// stores the new identity durably. Errors are gRPC statuses that say what to do.
+func (j *Joiner) RequestAdmission(ctx context.Context, token pki.Token, address, advertise string) (pki.Admission, error) {
+	pkiDir, err := j.dir.BeginJoin()
+	if err != nil {
+		return pki.Admission{}, err
+	}
+	attempt, err := pki.Join(pkiDir, token)
+	if err != nil {
+		return pki.Admission{}, err
+	}
+	if attempt.Credential, err = credential.Path(credential.ClusterKey); err != nil {
+		return pki.Admission{}, err
+	}
+	conn, err := adminserver.DialMember(ctx, address, attempt)
+	if errors.Is(err, pki.ErrTokenDigest) {
+		return pki.Admission{}, outsiderError{err}
+	}
+	if errors.Is(err, pki.ErrClock) {
+		return pki.Admission{}, status.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err != nil {
+		return pki.Admission{}, status.Errorf(codes.Unavailable,
+			"%v; check that cleatd runs there with advertise set, and that this machine can connect to the port", err)
+	}
+	if advertise == "" {
+		advertise = j.settings.Config().Advertise
+	}
+	if err := settings.CheckAdvertise(advertise); err != nil {
+		return pki.Admission{}, status.Errorf(codes.InvalidArgument, "advertise: %v", err)
+	}
+	if advertise == "" {
+		if advertise, _, err = net.SplitHostPort(conn.LocalAddr().String()); err != nil {
+			return pki.Admission{}, err
+		}
+	}
+	m, err := j.admit(ctx, conn, attempt, j.settings.Config().CertificateHosts(advertise))
+	if err != nil {
+		return pki.Admission{}, err
+	}
+	learner := m.Role == pki.RoleLearner
+	joined := datadir.JoinRecord{Address: address, Learner: learner}
+	if err := j.dir.WriteJoinedMember(m.ClusterID, m.MemberID, j.settings.Config().RaftLog, advertise, joined); err != nil {
+		return pki.Admission{}, err
+	}
+	if err := attempt.Accept(m); err != nil {
+		return pki.Admission{}, err
+	}
+	j.log.Info("admitted to the cluster", "cluster", hexid.Padded(m.ClusterID), "member", hexid.Padded(m.MemberID), "learner", learner, "by", address)
+	return m, nil
+}
+
+// admit sends the join request, and repeats it while the cluster has no leader.
+// The cluster knows the machine by its key, so a repeated request does not add a
+// second member.
+func (j *Joiner) admit(ctx context.Context, conn *tls.Conn, attempt *pki.JoinAttempt, hosts []string) (pki.Admission, error) {
+	address := conn.RemoteAddr().String()
+	for end := time.Now().Add(admissionTimeout); ; {
+		request, err := attempt.Request(j.settings.Config().Name, hosts)
+		if err != nil {
+			return pki.Admission{}, errors.Join(err, conn.Close())
+		}
+		m, err := adminserver.RequestAdmission(ctx, conn, request, j.newestFormat)
+		if status.Code(err) != codes.Unavailable || time.Now().After(end) {
+			return m, err
+		}
+		j.log.Debug("join request failed; retrying", "by", address, "cause", err)
+		select {
+		case <-ctx.Done():
+			return pki.Admission{}, err
+		case <-time.After(admissionRetryInterval):
+		}
+		next, dialErr := adminserver.DialMember(ctx, address, attempt)
+		if dialErr != nil {
+			return pki.Admission{}, err
+		}
+		conn = next
+	}
+}

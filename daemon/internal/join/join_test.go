@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package join
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/pki"
+)
+
+func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
+	answers := map[string]codes.Code{"admits": codes.OK, "refuses": codes.PermissionDenied, "full": codes.FailedPrecondition, "down": codes.Unavailable}
+	for addresses, want := range map[string]codes.Code{
+		"outside down admits":    codes.OK,
+		"outside refuses admits": codes.PermissionDenied,
+		"outside down":           codes.Unavailable,
+		"full down":              codes.FailedPrecondition,
+		"down outside":           codes.Unavailable,
+		"outside outside":        codes.FailedPrecondition,
+	} {
+		err := askOneOf(strings.Fields(addresses), func(address string) error {
+			if address == "outside" {
+				return outsiderError{pki.ErrTokenDigest}
+			}
+			return status.Error(answers[address], address)
+		})
+		if status.Code(err) != want {
+			t.Errorf("%s: %v, want %v", addresses, err, want)
+		}
+	}
+}
+
+// systemd must restart the member: the attempt may have left a join that only a start finishes.
+func TestRepeatJoin_ExitsOnADiskError(t *testing.T) {
+	j := &Joiner{settings: live.New(settings.Default()), progress: new(systemd.StartProgress)}
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EROFS} {
+		err := j.repeatJoin(t.Context(), nil, func(context.Context) error {
+			return &os.PathError{Op: "sync", Path: "joining", Err: errno}
+		})
+		if !errors.Is(err, errno) || errors.Is(err, settings.ErrConfig) {
+			t.Errorf("it exited with %v, want %q and no ErrConfig", err, errno)
+		}
+	}
+}

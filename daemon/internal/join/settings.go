@@ -1,0 +1,195 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package join
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/rpcerror"
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/raft"
+)
+
+// Three kinds of machines join at their start, as the settings say: a new one, one that
+// has run alone and stored nothing, and a removed member with on-removal = "rejoin".
+// Their data stays in place until a cluster has admitted them.
+
+// AtStart joins a cluster if the member is new or was removed. It refuses a member
+// that may not run.
+func (j *Joiner) AtStart(ctx context.Context) error {
+	r, err := j.dir.ReadRemoval()
+	switch {
+	case err != nil:
+		return err
+	case r != nil && (r.Recovering || raft.IsRecovering(filepath.Join(j.dir.Path(), "raft"))): // older versions do not set Recovering
+		return j.advisor().ToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
+	case r != nil:
+		return j.rejoin(ctx, r)
+	case j.dir.IsNew():
+		return j.FromSettings(ctx)
+	}
+	return j.dir.CheckOutdated()
+}
+
+// FromSettings joins the cluster that the settings name, if any. It retries until
+// the cluster admits or refuses the machine.
+func (j *Joiner) FromSettings(ctx context.Context) error {
+	addresses, err := credential.JoinAddresses(j.settings.Config())
+	if err != nil || len(addresses) == 0 {
+		return err
+	}
+	if j.settings.Config().TokenFile == "" {
+		t, err := credential.ClusterToken(j.settings.Config())
+		if err == nil {
+			return j.joinOrFound(ctx, t, addresses, addresses[0])
+		}
+		if !errors.Is(err, credential.ErrNoClusterToken) {
+			return err
+		}
+	}
+	token, err := credential.JoinToken(j.settings.Config(), addresses)
+	if err != nil {
+		return err
+	}
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.joinOneOf(ctx, token, addresses) })
+}
+
+// rejoin makes a removed member a new one, if the settings say so. It also asks the
+// members that it knew, and never founds a cluster.
+func (j *Joiner) rejoin(ctx context.Context, r *datadir.Removal) error {
+	if j.settings.Config().OnRemoval != settings.RejoinOnRemoval {
+		return j.dir.RemovedError()
+	}
+	var t pki.ClusterToken
+	addresses, err := credential.JoinAddresses(j.settings.Config())
+	if err == nil {
+		t, err = credential.ClusterToken(j.settings.Config())
+	}
+	if err == nil && len(addresses) == 0 {
+		err = errors.New("join names no member")
+	}
+	if err != nil {
+		return fmt.Errorf("%w; on-removal = %q does that with join and a cluster token: %w", j.dir.RemovedError(), settings.RejoinOnRemoval, err)
+	}
+	if err := j.checkRoomForCopy(); err != nil {
+		return err
+	}
+	j.log.Warn("the cluster has removed this member: joining again as a new one",
+		"cluster", hexid.Padded(j.dir.ClusterID()), "member", hexid.Padded(j.dir.MemberID()))
+	known := slices.DeleteFunc(r.Addresses, func(a string) bool { return slices.Contains(addresses, a) })
+	return j.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
+}
+
+// checkRoomForCopy refuses a rejoin that would fill the disk, because the old data stays
+// until the new member has caught up.
+func (j *Joiner) checkRoomForCopy() error {
+	free, _, err := j.reserve.Free()
+	need := j.dir.DataBytes() // with the ballast, as a margin
+	if err != nil || free >= need {
+		return nil
+	}
+	return fmt.Errorf("%w: member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
+		"enlarge the disk, or if the cluster is healthy, empty %s", settings.ErrConfig, hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), j.dir.PathExceptKept())
+}
+
+// CanJoinOthers reports whether the settings have a token and another member.
+func (j *Joiner) CanJoinOthers() bool {
+	addresses, _ := credential.JoinAddresses(j.settings.Config()) // a member that has run starts without them
+	if j.dir.Joined() != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != j.listeners.PeerAddress() }) {
+		return false
+	}
+	if HasAgentToken() {
+		return true
+	}
+	if _, err := credential.ClusterToken(j.settings.Config()); err == nil && j.settings.Config().TokenFile == "" {
+		return true
+	}
+	_, err := credential.JoinToken(j.settings.Config(), addresses)
+	return err == nil && !slices.Contains(addresses, j.listeners.PeerAddress())
+}
+
+// repeatJoin repeats an attempt to join while its error is Unavailable.
+func (j *Joiner) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
+	defer j.progress.SetWaiting("")
+	retry := time.NewTicker(time.Second)
+	defer retry.Stop()
+	members := strings.Join(addresses, ",")
+	for logged := false; ; logged = true {
+		err := attempt(ctx)
+		switch {
+		case err == nil:
+			return j.dir.Reopen(j.settings.Config().RaftLog)
+		case datadir.IsDiskFailure(err): // the next start finishes or repeats the attempt
+			return j.advisor().OnBrokenDisk(err)
+		case !rpcerror.Unserved(err):
+			return fmt.Errorf("%w: join %s: %s", settings.ErrConfig, members, status.Convert(err).Message())
+		case !logged:
+			j.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
+		}
+		waiting := diagnosis.OneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
+		j.progress.SetWaiting(waiting)
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-retry.C:
+		}
+	}
+}
+
+// joinOneOf requests admission from one member after the other, until one is there.
+func (j *Joiner) joinOneOf(ctx context.Context, token pki.Token, addresses []string) error {
+	return askOneOf(addresses, func(address string) error {
+		attempt, cancel := context.WithTimeout(ctx, 30*time.Second)
+		defer cancel()
+		_, err := j.RequestAdmission(attempt, token, address, "")
+		return err
+	})
+}
+
+// outsiderError says that the machine at an address is not in the token's cluster. It may
+// be one that is being replaced.
+type outsiderError struct{ error }
+
+func (e outsiderError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}
+
+// askOneOf asks at one address after the other, until a member of the token's cluster
+// decides. An outsiderError is final only if all addresses give one.
+func askOneOf(addresses []string, ask func(address string) error) error {
+	var outside, silent error
+	for _, address := range addresses {
+		switch err := ask(address); {
+		case errors.As(err, new(outsiderError)):
+			outside = cmp.Or(outside, err)
+		case rpcerror.Unserved(err):
+			silent = err
+		default:
+			return err
+		}
+	}
+	if silent != nil && outside != nil {
+		return status.Errorf(codes.Unavailable, "%s; %s", status.Convert(outside).Message(), status.Convert(silent).Message())
+	}
+	return cmp.Or(silent, outside)
+}
+
+func (j *Joiner) advisor() diagnosis.Advisor {
+	return diagnosis.Advisor{Path: j.settings.Config().DataDir, Dir: j.dir}
+}

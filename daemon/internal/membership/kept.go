@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package membership
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"time"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/state"
+)
+
+// What happens to the data of a former member of this machine (package datadir):
+//
+//	it never stored anything                       deleted at once
+//	it followed this cluster until its removal     deleted when this member has caught up
+//	otherwise                                      kept until an administrator deletes it
+
+// DeleteReplaced deletes the kept directories whose data this member has received from
+// its cluster.
+func (s *Service) DeleteReplaced(ctx context.Context) error {
+	if err := s.dir.FinishDeletions(); err != nil {
+		s.log.Warn("cannot finish deleting kept data", "cause", err)
+	}
+	for _, name := range s.dir.KeptNames() {
+		path := s.dir.KeptPath(name)
+		member, receipt := s.dir.KeptReceipt(name)
+		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
+			s.log.Warn("the data of a former member is kept", "path", path)
+		} else if err := s.dir.DeleteKept(name); err != nil {
+			s.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
+		} else {
+			s.log.Info("this member has caught up: the data of the member that it replaces is deleted", "path", path)
+		}
+	}
+	return nil
+}
+
+// receiptBucket of the ledger has a random value for each removed member, stored just
+// before its removal. A cluster that was put back to an earlier time may remove the same
+// member again, and reach the same revision, but has another receipt.
+const receiptBucket = "members/receipts"
+
+// storeReceipt returns nil if it fails: the removed member then keeps its data.
+func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
+	receipt := []byte(rand.Text())
+	put := state.Op{Bucket: receiptBucket, Key: []byte(hexid.Padded(member)), Value: receipt}
+	if _, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), []state.Op{put}))); err != nil {
+		return nil
+	}
+	return receipt
+}
+
+// receiptOf returns the receipt that this member's state has, or nil.
+func receiptOf(machine *state.Machine, member uint64) []byte {
+	receipt, _ := machine.LedgerGet(time.Now(), receiptBucket, []byte(hexid.Padded(member))) // nil keeps the data
+	return receipt
+}
+
+// hasReceipt reports whether this member's state has the history of a removed one.
+func hasReceipt(machine *state.Machine, member uint64, receipt []byte) bool {
+	return machine.Removed(member) && bytes.Equal(receiptOf(machine, member), receipt)
+}
+
+// awaitCaughtUp waits until this member has its role and everything that is committed.
+// It returns false if ctx is done first.
+func (s *Service) awaitCaughtUp(ctx context.Context) bool {
+	for {
+		m, listed := cluster.FindMember(s.Node.Members(), s.Self)
+		record, _ := s.Machine.Member(m.ID)
+		if listed && (!m.Learner || record.Learner) && s.Node.AwaitReadIndex(ctx) == nil {
+			return true
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(s.settings.Config().ElectionTimeout):
+		}
+	}
+}
+
+// KeptData describes the kept directories for the status. An agent has no machine.
+func KeptData(dir *datadir.Dir, machine *state.Machine) []*admin.KeptData {
+	var all []*admin.KeptData
+	for _, name := range dir.KeptNames() {
+		kept := &admin.KeptData{Name: name, Path: dir.KeptPath(name), Bytes: dir.KeptBytes(name)}
+		if member, receipt := dir.KeptReceipt(name); receipt != nil {
+			_, registered := machine.Member(dir.MemberID())
+			kept.Temporary = !registered || hasReceipt(machine, member, receipt)
+		}
+		all = append(all, kept)
+	}
+	return all
+}

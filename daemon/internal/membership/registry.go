@@ -1,0 +1,316 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package membership
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+)
+
+// The member registry: the replicated record of each member's name, addresses
+// and format. Each member updates its own record; the leader promotes learners
+// and deletes the records of removed members.
+
+// OwnRecord returns this member's record as it should be.
+func (s *Service) OwnRecord() state.Member {
+	return state.Member{ID: s.Self, Name: s.settings.Config().Name, PeerURLs: s.listeners.PeerURLs(), ClientURLs: s.listeners.ClientURLs(), Format: s.newestFormat}
+}
+
+// registeredWith reports whether this member's record is up to date, and has the
+// given peer URLs.
+func (s *Service) registeredWith(peerURLs []string) bool {
+	record, known := s.Machine.Member(s.Self)
+	self := s.OwnRecord()
+	return known && !record.Unstarted && record.Name == self.Name && record.Format == self.Format &&
+		slices.Equal(record.PeerURLs, peerURLs) && slices.Equal(record.ClientURLs, self.ClientURLs)
+}
+
+// registered reports whether this member's record is up to date.
+func (s *Service) registered() bool { return s.registeredWith(s.listeners.PeerURLs()) }
+
+// Register writes this member's record. It displaces another member from its address
+// once the leader has found this one there.
+func (s *Service) Register(ctx context.Context) error {
+	self := s.OwnRecord()
+	_, taken := cluster.Committed(s.Node.Propose(ctx, state.MemberSetCommand(cluster.Root, self)))
+	if !errors.Is(taken, state.ErrPeerURL) {
+		return taken
+	}
+	if err := s.Node.SetAddress(ctx, self.ID, s.listeners.PeerAddress()); err != nil {
+		return err
+	}
+	if s.Machine.Format() >= state.ClaimFormat || s.registeredWith(nil) {
+		_, err := cluster.Committed(s.Node.Propose(ctx, s.claimCommand(self)))
+		return err
+	}
+	// Giving up the old URLs resolves a swap, and lets the cluster raise its format.
+	self.PeerURLs = nil
+	_, err := cluster.Committed(s.Node.Propose(ctx, state.MemberSetCommand(cluster.Root, self)))
+	return cmp.Or(err, taken)
+}
+
+// claimCommand returns the command that writes the record of a member that was found
+// at its peer URL. In older formats, it cannot displace another member.
+func (s *Service) claimCommand(m state.Member) []byte {
+	if s.Machine.Format() < state.ClaimFormat {
+		return state.MemberSetCommand(cluster.Root, m)
+	}
+	return state.MemberClaimCommand(cluster.Root, m)
+}
+
+// KeepRegistered updates this member's record after a start, after a reload, and when
+// it was overwritten.
+func (s *Service) KeepRegistered(ctx context.Context) error {
+	s.Node.SearchAt(s.SearchAddresses)
+	pause := time.NewTicker(time.Second)
+	defer pause.Stop()
+	for logged := false; ; {
+		config := s.settings.Current()
+		attempt, cancel := context.WithTimeout(ctx, cluster.StartTimeout)
+		err := s.Node.AwaitReadIndex(attempt)
+		if err == nil && s.InMemberList() && !s.registered() {
+			err = s.Register(attempt)
+		}
+		cancel()
+		if err == nil && s.InMemberList() {
+			logged = false
+			if s.awaitStaleRecord(ctx, config) {
+				continue
+			}
+		}
+		if err != nil && !errors.Is(err, raft.ErrNoLeader) && ctx.Err() == nil && !logged {
+			logged = true
+			s.log.Error("cannot register this member's name and addresses; retrying", "cause", err)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-pause.C:
+		}
+	}
+}
+
+// awaitStaleRecord returns true after a reload. It returns false when ctx is done, when
+// this member was displaced, and when a copy of it has overwritten its record. Peer
+// URLs from MemberUpdate stay: they may be where this member will run next.
+func (s *Service) awaitStaleRecord(ctx context.Context, config *live.Version) (reloaded bool) {
+	for {
+		changed := s.Machine.MembersChanged()
+		record, known := s.Machine.Member(s.Self)
+		updated := len(record.PeerURLs) > 0 && s.registeredWith(record.PeerURLs)
+		if known && !updated && !s.registered() {
+			return false
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-config.Replaced():
+			return true
+		case <-changed:
+		}
+	}
+}
+
+// promoteInterval is how often the leader checks whether learners have caught
+// up. While nothing is written, there are hardly any, and settledInterval applies.
+const (
+	promoteInterval = 50 * time.Millisecond
+	settledInterval = time.Second
+)
+
+// CompleteChanges promotes learners and finishes removals while this member
+// leads. Every change of the members is an entry in the log.
+func (s *Service) CompleteChanges(ctx context.Context) error {
+	for {
+		written := s.Node.LogWritten()
+		s.evictRemoved(ctx)
+		promoted, removed := s.promoteLearners(ctx), s.finishRemovals(ctx)
+		if promoted && removed {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-written:
+			case <-time.After(settledInterval):
+			}
+		}
+		select { // the change takes effect after the write
+		case <-ctx.Done():
+			return nil
+		case <-time.After(promoteInterval):
+		}
+	}
+}
+
+// promoteLearners gives new voters their vote once they have caught up.
+// Permanent learners stay learners. It returns false if a new voter still has no
+// vote.
+func (s *Service) promoteLearners(ctx context.Context) (done bool) {
+	done = true
+	for _, m := range s.Node.Members() {
+		record, known := s.Machine.Member(m.ID)
+		if !m.Learner || known && record.Learner {
+			continue
+		}
+		done = false
+		if !known {
+			continue
+		}
+		err := s.Node.Promote(ctx, m.ID)
+		switch {
+		case err == nil:
+			s.log.Info("learner promoted to voter", "member", hexid.Padded(m.ID), "name", record.Name)
+		case !errors.Is(err, raft.ErrLearnerNotReady) && ctx.Err() == nil:
+			s.log.Warn("cannot promote a learner; retrying", "member", hexid.Padded(m.ID), "cause", err)
+		}
+	}
+	return done
+}
+
+// finishRemovals deletes the records of members that a former leader has removed
+// from raft's configuration only. It returns false if a removal is in progress.
+func (s *Service) finishRemovals(ctx context.Context) (done bool) {
+	if !s.removalLock.TryLock() {
+		return false // this leader is removing a member
+	}
+	defer s.removalLock.Unlock()
+	done = true
+	servers := s.Node.Members()
+	for _, record := range s.Machine.Members() {
+		if !record.Leaving {
+			continue
+		}
+		done = false
+		if _, listed := cluster.FindMember(servers, record.ID); listed {
+			continue
+		}
+		if _, err := cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, record.ID))); err != nil && ctx.Err() == nil {
+			s.log.Warn("cannot delete the record of a removed member; retrying", "member", hexid.Padded(record.ID), "cause", err)
+		}
+	}
+	return done
+}
+
+// evictRemoved removes members from raft's configuration that the cluster has removed for
+// good. A member's arrival can overlap with its removal, and add it again.
+func (s *Service) evictRemoved(ctx context.Context) {
+	for _, m := range s.Node.Members() {
+		if m.ID == s.Self || !s.Machine.Removed(m.ID) {
+			continue
+		}
+		err := s.Node.Remove(ctx, m.ID)
+		switch {
+		case err == nil:
+			s.log.Info("removed member evicted from raft's configuration", "member", hexid.Padded(m.ID))
+		case !errors.Is(err, raft.ErrQuorumLoss) && ctx.Err() == nil:
+			s.log.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexid.Padded(m.ID), "cause", err)
+		}
+	}
+}
+
+// SearchAddresses returns where this member or its leader looks for missing members:
+// at the present addresses in join.
+func (s *Service) SearchAddresses(ctx context.Context) []string {
+	addresses, err := credential.JoinAddresses(s.settings.Config())
+	if err != nil {
+		s.log.Debug("cannot search for the other members at the join addresses", "cause", err)
+	}
+	return listen.ResolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
+}
+
+// RequestMembership has the cluster add this member after its admission. For a
+// member of long standing it does nothing.
+func (s *Service) RequestMembership(ctx context.Context) error {
+	j := s.dir.Joined()
+	if j == nil || s.Peers == nil {
+		return nil
+	}
+	pause := backoff.Delay{Min: 50 * time.Millisecond, Max: 2 * time.Second}
+	for failures := 0; !s.InMemberList(); {
+		others, _ := credential.JoinAddresses(s.settings.Config()) // the member that admitted this one may be gone
+		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == s.listeners.PeerAddress() && a != j.Address })
+		address := others[failures%len(others)]
+		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
+		err := s.Peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
+			Name: s.settings.Config().Name, PeerUrls: s.listeners.PeerURLs(), ClientUrls: s.listeners.ClientURLs(), Format: s.newestFormat, Learner: j.Learner,
+		}, new(admin.ArriveResponse))
+		cancel()
+		switch status.Code(err) {
+		case codes.OK:
+		case codes.PermissionDenied, codes.InvalidArgument, codes.AlreadyExists, codes.OutOfRange, codes.ResourceExhausted:
+			return fmt.Errorf("%w: the cluster refuses this member: %s", settings.ErrConfig, status.Convert(err).Message())
+		default:
+			if failures++; ctx.Err() == nil {
+				s.log.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
+			}
+		}
+		if pause.Wait(ctx) != nil {
+			return nil
+		}
+	}
+	return nil
+}
+
+// RaiseFormat switches the cluster to the newest data format as soon as all
+// members can read it.
+func (s *Service) RaiseFormat(ctx context.Context) error {
+	for {
+		changed := s.Machine.MembersChanged()
+		var retry <-chan time.Time
+		if next := s.commonFormat(); next > s.Machine.Format() {
+			_, err := cluster.Committed(s.Node.Propose(ctx, state.FormatCommand(next)))
+			switch {
+			case err == nil && s.dir.Created(): // no older version has ever run here
+			case err == nil:
+				s.log.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
+			case ctx.Err() == nil:
+				s.log.Warn("cannot upgrade the data format; retrying", "format", next, "cause", err)
+				retry = time.After(time.Second)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		case <-retry:
+		}
+	}
+}
+
+// commonFormat returns the newest format that all members can read, zero while
+// that is unknown for one of them.
+func (s *Service) commonFormat() uint32 {
+	for _, m := range s.Node.Members() {
+		if record, known := s.Machine.Member(m.ID); !known || record.Unstarted {
+			return 0
+		}
+	}
+	return s.Machine.CommonFormat()
+}
+
+// checkFormat refuses a member that cannot read the cluster's data format.
+func (s *Service) checkFormat(newest uint32) error {
+	if format := s.Machine.Format(); format > newest {
+		return status.Errorf(codes.OutOfRange,
+			"the cluster uses data format %d, but that machine's cleatd supports only %d: install a newer cleatd there", format, newest)
+	}
+	return nil
+}

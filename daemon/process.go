@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/internal/memory"
+	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/probe"
+	"github.com/cleatd/cleat/state"
+)
+
+// process is what outlives a restart within Run. The member and the agent share it.
+type process struct {
+	settings     *live.Settings
+	level        *slog.LevelVar
+	log          *slog.Logger
+	version      string
+	newestFormat uint32 // of the replicated data, that this version reads
+	stopTimeout  time.Duration
+	goMemLimit   int64 // GOMEMLIMIT
+	faults       faults
+	probe        probe.Probe // nil outside the simulator
+	steps        probe.Steps
+
+	// The first steps of Open set these.
+	dir       *datadir.Dir
+	reserve   *disk.Reserve
+	listeners *listen.Set
+	joiner    *join.Joiner
+
+	startProgress systemd.StartProgress
+	joinLock      sync.Mutex             // held while this machine joins another cluster or logs in
+	reloadError   atomic.Pointer[string] // of the last reload; nil: it succeeded
+
+	// Run receives from these.
+	fatal          chan error   // the first error that stops the process
+	restarts       chan restart // at most one pending restart
+	reloadRequests chan chan<- reloadResult
+}
+
+func newProcess(o Options) *process {
+	p := &process{
+		settings: live.New(o.Config), level: o.Level, log: o.Logger, version: o.Version,
+		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout),
+		goMemLimit: debug.SetMemoryLimit(-1), faults: o.faults, probe: o.Probe, steps: o.Steps,
+		fatal: make(chan error, 1), restarts: make(chan restart, 1), reloadRequests: make(chan chan<- reloadResult),
+	}
+	if o.Probe != nil {
+		p.newestFormat = cmp.Or(o.Probe.NewestFormat(), p.newestFormat)
+	}
+	return p
+}
+
+// config returns the active settings, which the caller must not change.
+func (p *process) config() *settings.Config { return p.settings.Config() }
+
+type step struct {
+	name string
+	do   func() error
+}
+
+func (p *process) runSteps(advisor func() diagnosis.Advisor, steps []step) error {
+	for _, s := range steps {
+		p.startProgress.SetStep(s.name)
+		if err := s.do(); err != nil {
+			return advisor().OnFullDisk(fmt.Errorf("%s: %w", s.name, advisor().OnContent(err)))
+		}
+	}
+	return nil
+}
+
+func (p *process) openDataDir() error {
+	err := datadir.CheckForeignFiles(p.config())
+	if err != nil {
+		return err
+	}
+	if p.dir, err = datadir.Open(p.config().DataDir, p.config().RaftLog); err != nil {
+		return err
+	}
+	if p.reserve, err = disk.OpenReserve(p.dir.Path(), p.config().ReserveBytes, p.faults.diskSpace, p.log); err != nil {
+		return err
+	}
+	if p.dir.Created() {
+		p.log.Info("data directory created", "path", p.dir.Path(),
+			"cluster", hexid.Padded(p.dir.ClusterID()), "member", hexid.Padded(p.dir.MemberID()))
+	}
+	return nil
+}
+
+func (p *process) openListeners() (err error) {
+	p.listeners, err = listen.Open(p.config().Socket, func() string { return p.advertisedWith(p.config()) })
+	p.joiner = join.New(p.dir, p.reserve, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
+	return err
+}
+
+// advertisedWith returns the host at which others reach this member, "" if none is known.
+func (p *process) advertisedWith(c *settings.Config) string {
+	return cmp.Or(c.Advertise, p.dir.Advertise())
+}
+
+// memoryLimit returns how much memory the process may use, and tells the garbage collector.
+func (p *process) memoryLimit(setting int64) int64 {
+	setGoLimit := debug.SetMemoryLimit
+	if p.probe != nil { // all simulated machines share one runtime
+		setGoLimit = func(int64) int64 { return p.goMemLimit }
+	}
+	return memory.Limit(setting, p.goMemLimit, setGoLimit, p.log)
+}
+
+// advisor explains errors with what is known at this moment.
+func (p *process) advisor() diagnosis.Advisor {
+	return diagnosis.Advisor{Path: p.config().DataDir, Dir: p.dir, Standing: p.standing}
+}
+
+// standing tells what the files and settings show without an open raft log.
+func (p *process) standing() diagnosis.Standing {
+	if p.listeners != nil && p.listeners.PeerAddress() == "" && p.dir.Joined() == nil {
+		return diagnosis.Alone
+	}
+	return diagnosis.Unknown
+}
+
+// fail stops the member or the agent. Run returns the first error.
+func (p *process) fail(err error) {
+	select {
+	case p.fatal <- err:
+	default:
+	}
+}
+
+// takeFatal removes and returns the error that fail has stored, or nil.
+func (p *process) takeFatal() error {
+	select {
+	case err := <-p.fatal:
+		return err
+	default:
+		return nil
+	}
+}
+
+// unlessFatal runs act and returns its error, or the first fatal error. It does
+// not wait for act after a fatal error, because Pebble does not return from one.
+func (p *process) unlessFatal(act func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- act() }()
+	select {
+	case err := <-done:
+		if err == nil {
+			return nil
+		}
+		return cmp.Or(p.takeFatal(), err)
+	case err := <-p.fatal:
+		return err
+	}
+}
+
+func (p *process) requestRestart(next restart) {
+	select {
+	case p.restarts <- next:
+	default: // a restart is already pending
+	}
+}
+
+// deleteKept deletes a kept directory for an administrator.
+func (p *process) deleteKept(name string) error {
+	if !slices.Contains(p.dir.KeptNames(), name) {
+		return status.Errorf(codes.NotFound, "this machine keeps no data with the name %q; cleatctl status shows what it keeps", name)
+	}
+	if err := p.dir.DeleteKept(name); err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	p.log.Info("the data of a former member is deleted on request", "path", p.dir.KeptPath(name))
+	return nil
+}
