@@ -17,13 +17,13 @@ func newMetrics(reg prometheus.Registerer, h *Hub) metrics {
 	m := metrics{
 		hub: h,
 		events: prometheus.NewCounter(prometheus.CounterOpts{
-			Namespace: "etcd_debugging", Subsystem: "mvcc", Name: "events_total",
+			Name: "etcd_debugging_mvcc_events_total",
 			Help: "Total number of events sent by this member.",
 		}),
-		watchers: describe("watcher_total", "Total number of watchers."),
-		slow:     describe("slow_watcher_total", "Total number of unsynced slow watchers."),
-		pending:  describe("pending_events_total", "Total number of pending events to be sent."),
-		streams:  describe("watch_stream_total", "Total number of watch streams."),
+		watchers: describe("etcd_debugging_mvcc_watcher_total", "Total number of watchers."),
+		slow:     describe("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers."),
+		pending:  describe("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent."),
+		streams:  describe("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams."),
 	}
 	if reg != nil {
 		reg.MustRegister(m, m.events)
@@ -32,7 +32,7 @@ func newMetrics(reg prometheus.Registerer, h *Hub) metrics {
 }
 
 func describe(name, help string) *prometheus.Desc {
-	return prometheus.NewDesc("etcd_debugging_mvcc_"+name, help, nil, nil)
+	return prometheus.NewDesc(name, help, nil, nil)
 }
 
 // Describe implements prometheus.Collector.
