@@ -14,7 +14,7 @@ import (
 var update = flag.Bool("update", false, "write the tables into docs/reference/etcd-settings.md")
 
 func TestTable_IsInTheDocs(t *testing.T) {
-	const page, marker = "../../docs/reference/etcd-settings.md", "<!-- The rest is generated: go test ./internal/etcdflags -update -->\n"
+	const page, marker = "../../docs/reference/etcd-settings.md", "<!-- The rest is generated: go generate ./tools/manual -->\n"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
@@ -32,7 +32,7 @@ func TestTable_IsInTheDocs(t *testing.T) {
 			t.Fatal(err)
 		}
 	} else if string(text) != want {
-		t.Errorf("%s is out of date: go test ./internal/etcdflags -update", page)
+		t.Errorf("%s is out of date: go generate ./tools/manual", page)
 	}
 }
 

@@ -133,19 +133,20 @@ func (p *page) flags(flags []cli.Flag) {
 		if !ok || !d.IsVisible() {
 			continue
 		}
-		p.item(flagTerm(d), flagMeaning(d))
+		p.item(flagTerm(d, bold, italic), flagMeaning(d))
 	}
 }
 
-// flagTerm is the flag with its value, whose name is quoted in the flag's usage.
-func flagTerm(f described) string {
+// flagTerm is the flag with its value, whose name is quoted in the flag's usage. The
+// two functions format them.
+func flagTerm(f described, formatName, formatValue func(string) string) string {
 	var names []string
 	for _, name := range f.Names() {
 		dashes := "--"
 		if len(name) == 1 {
 			dashes = "-"
 		}
-		names = append(names, bold(dashes+name))
+		names = append(names, formatName(dashes+name))
 	}
 	term := strings.Join(names, ", ")
 	if !f.TakesValue() {
@@ -155,7 +156,7 @@ func flagTerm(f described) string {
 	if _, rest, ok := strings.Cut(f.GetUsage(), "`"); ok {
 		value, _, _ = strings.Cut(rest, "`")
 	}
-	return term + " " + italic(value)
+	return term + " " + formatValue(value)
 }
 
 func flagMeaning(f described) string {

@@ -24,7 +24,7 @@ Every setting is a key in the configuration file, an environment variable CLEATD
 and a flag. Variables override the file, and flags override both; cleatd.toml(5) describes
 all settings.`
 
-	daemonUnits = `The package enables cleatd.socket, which starts cleatd.service when a program first
+	daemonUnits = `The package enables cleatd.socket, which starts cleatd.service when a client first
 connects to /run/cleat/cleat.sock, and at every boot. The optional cleatd-net.socket keeps
 the network listeners open while the service restarts; a comment in the unit explains when
 to use it.
@@ -36,7 +36,7 @@ data-dir is elsewhere, permit it in the unit:
   [Service]
   ReadWritePaths=/srv/cleat
 
-If the configuration is invalid, the data directory is damaged, or another problem needs
+If the configuration is invalid, the data directory is corrupt, or another problem needs
 an administrator, cleatd exits with code 2 and is not restarted. After five failures within
 two minutes it stays down until "systemctl reset-failed cleatd.service cleatd.socket".
 
@@ -55,8 +55,12 @@ it on disk only encrypted, as a systemd credential, type:
   # cleatctl ca key export cluster-key.age
   # cleatctl ca key seal`
 
+	daemonHangup = `Reload the configuration and the certificates. The log lists settings that need a restart. An invalid configuration changes nothing. cleatd reload does the same and reports the result.`
+
+	daemonTerminate = `Transfer leadership, finish the requests in flight, and exit.`
+
 	daemonExit = `0: stopped normally. 1: failure; the log explains it. 2: an administrator must act:
-the configuration is invalid, the data directory is damaged or belongs to another member, or
+the configuration is invalid, the data directory is corrupt or belongs to another member, or
 the member was removed from its cluster.`
 )
 
@@ -83,14 +87,14 @@ func daemonPages(app *cli.App) []page {
 	first.heading("under systemd")
 	first.words(daemonUnits)
 	first.heading("signals")
-	first.item("SIGHUP", "Reload the configuration and the certificates. The log lists settings that need a restart. An invalid configuration changes nothing. cleatd reload does the same and reports the result.")
-	first.item("SIGTERM, SIGINT", "Transfer leadership, finish running requests, and stop.")
+	first.item("SIGHUP", daemonHangup)
+	first.item("SIGTERM, SIGINT", daemonTerminate)
 	first.heading("exit status")
 	first.words(daemonExit)
 	first.heading("files")
 	first.item(italic("/etc/cleat/cleatd.toml"), "The settings.")
 	first.item(italic("/var/lib/cleat"), "The data of the member, including its private keys.")
-	first.item(italic("/run/cleat/cleat.sock"), "The Unix socket for programs on this machine.")
+	first.item(italic("/run/cleat/cleat.sock"), "The Unix socket for applications on this machine.")
 	first.seeAlso(see...)
 	return append([]page{first}, pages...)
 }

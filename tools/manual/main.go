@@ -1,15 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command manual generates the manual pages, the configuration file with every
-// setting, and the shell completion scripts. They are made from the commands, flags
-// and settings of the programs, so that they are always complete. A test fails if the
-// text that is added here does not match them.
+// Command manual generates documentation from the commands, flags, settings, metrics
+// and .proto files of the programs, so that it is always complete. A test fails if the
+// text that is added here does not match them, or if a generated page is stale.
 //
 //	manual -o ROOT -version VERSION -commit COMMIT -epoch SECONDS
 //
-// writes to ROOT/usr/share and ROOT/etc, as in the packages. The output is
-// reproducible.
+// writes the manual pages, the configuration file and the shell completion scripts to
+// ROOT/usr/share and ROOT/etc, as in the packages. The output is reproducible.
+//
+//	go generate ./tools/manual
+//
+// writes the generated pages of docs/reference, which are checked in.
 package main
+
+//go:generate go run . -reference ../..
+//go:generate go test ../../internal/etcdflags -update
 
 import (
 	"bytes"
@@ -36,12 +42,19 @@ func main() {
 	version := flag.String("version", "", "the programs' version")
 	commit := flag.String("commit", "", "the commit that they are made of")
 	epoch := flag.Int64("epoch", 0, "the pages' date in `SECONDS` since 1970")
+	checkout := flag.String("reference", "", "instead, update docs/reference of the checkout in `DIR`")
 	flag.Parse()
-	if *root == "" || *version == "" || *commit == "" || *epoch <= 0 || flag.NArg() > 0 {
+	var err error
+	switch {
+	case *checkout != "" && flag.NFlag() == 1 && flag.NArg() == 0:
+		err = writeReference(*checkout)
+	case *checkout != "" || *root == "" || *version == "" || *commit == "" || *epoch <= 0 || flag.NArg() > 0:
 		flag.Usage()
 		os.Exit(2)
+	default:
+		err = write(*root, build{*version, *commit, time.Unix(*epoch, 0).UTC()})
 	}
-	if err := write(*root, build{*version, *commit, time.Unix(*epoch, 0).UTC()}); err != nil {
+	if err != nil {
 		fmt.Fprintf(os.Stderr, "manual: %v\n", err)
 		os.Exit(1)
 	}
@@ -59,6 +72,10 @@ func write(root string, b build) error {
 	if err := addCompletions(files); err != nil {
 		return err
 	}
+	return writeFiles(root, files)
+}
+
+func writeFiles(root string, files map[string][]byte) error {
 	for name, content := range files {
 		path := filepath.Join(root, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

@@ -124,13 +124,13 @@ socket itself.`,
 	"advertise": `A host name or address without a port, not 0.0.0.0 or ::. Set it on every machine of a cluster: other members connect to it, and
 certificates contain it. When it changes, the member issues itself a new certificate. Without it, a member that listens on all
 addresses (as with cleatd-net.socket) advertises the address from which it connects to others.`,
-	"listen-client": `Clients need a certificate from the cluster's CA. Programs on this machine can use the Unix socket without one. With
+	"listen-client": `Clients need a certificate from the cluster's CA. Applications on this machine can use the Unix socket without one. With
 cleatd-net.socket, systemd defines this address.`,
 	"listen-peer": `Only members can connect, and machines that join with a token. A member that is not part of a larger cluster needs no
 peer listener. With cleatd-net.socket, systemd defines this address.`,
 	"listen-ca": `cleatctl login, step and ACME clients connect here to get and renew certificates. They need no certificate for that. The
 number and rate of connections are limited. With cleatd-net.socket, systemd defines this address.`,
-	"listen-metrics": `For example "127.0.0.1:2382". For kubelet's HTTP and gRPC probes, load balancers and scrapers, which show no
+	"listen-metrics": `For example "127.0.0.1:2382". For kubelet's HTTP and gRPC probes, load balancers and scrapers, which present no
 certificate. Serves only /health, /livez, /readyz, /metrics and the gRPC health service. Without a firewall, choose a loopback
 address: everybody who can connect reads them, and nothing is encrypted.`,
 	"listen-agent": `For example "web@127.0.0.1:2379". Only an agent uses it (cleatctl login --agent), and only if it has an identity of
@@ -145,7 +145,7 @@ such addresses, because an ACME client could then reach services that only liste
 manually, use cleatctl join.`,
 	"cluster-token-file": `Make it with "openssl rand -base64 32". A new member asks those in join for their cluster; the token proves to
 each side that the other belongs to it, and is never sent. The first in join, as its own advertise setting names it, founds the
-cluster when all others have answered that they are new. A machine that lost its data replaces the member of its name. The file is
+cluster when all others have responded that they are new. A machine that lost its data replaces the member of its name. The file is
 read whenever a machine asks, and must be readable by the user cleat and by nobody else.`,
 	"on-removal": `With rejoin, a machine is a member for as long as cleatd runs on it, as containers expect: one that "cleatctl member
 leave" or "member remove" has removed joins again at its next start.`,
@@ -182,24 +182,24 @@ the collector's certificate is verified with the system's certificate authoritie
 	"distributed-tracing-sampling-rate": `Requests whose caller traces them are always traced and do not count.`,
 	"auto-compaction-mode":              `As in etcd: periodic keeps the history of a duration, revision keeps a number of revisions.`,
 	"access-log": `For example "/var/log/cleat/audit.log". Each line is a call with its user, keys and outcome, never with values. If the log
-cannot follow, requests go on, and it says how many entries are lost.`,
+falls behind, requests continue, and it reports how many entries are lost.`,
 	"access-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
 	"audit-log":        `It still works. Giving both names different values in the same source is an error.`,
 	"audit-log-rules":  `It still works. Giving both names different values in the same source is an error.`,
 	"administrators": `Administration is everything that needs the role root when authentication is on: members, alarms, users, roles,
 snapshots, hashes and compaction. With authentication on, this setting has no effect. Set it on all members: each applies its own.`,
 	"backup-to": `For example "/srv/cleat-backups", on another disk or a network file system. Each file is a snapshot in etcd's format,
-which is read back before it counts; "cleatctl backup list" shows them. The directory is made if only it is missing. The unit must
+which is read back for verification; "cleatctl backup list" shows them. The directory is made if only it is missing. The unit must
 permit writing to it: ReadWritePaths=/srv/cleat-backups, below [Service] in "systemctl edit cleatd".
 
 Or a bucket, such as "s3://backups/cleat". Its keys are two lines, AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., in
 /etc/credstore/cleatd.s3-keys (mode 0600), which systemd reads when cleatd starts; without that file, variables with these names.
 AWS_SESSION_TOKEN is optional. There is no other source of keys.`,
-	"backup-every": `The newest scheduled backup in the directory decides, whoever has saved it. A failed one is repeated after five minutes.`,
+	"backup-every": `The newest scheduled backup in the directory decides, whoever has saved it. A failed one is retried after five minutes.`,
 	"backup-keep": `Others are deleted after the next backup has succeeded. That one always stays, and so does every
 backup with a higher revision. Backups of "cleatctl backup now" are neither counted nor deleted.`,
 	"backup-s3-endpoint":   `With an http URL, backups are sent unencrypted, with all keys, values and password hashes.`,
-	"backup-s3-region":     `Set it if the keys may not ask for the region of the bucket.`,
+	"backup-s3-region":     `Set it if the keys are not permitted to query the region of the bucket.`,
 	"backup-s3-addressing": `auto uses the host name for the providers that are known to need it, such as Amazon, and the path for all others.`,
 	"backup-s3-ca-file":    `For a private server whose certificate is from a CA of your own. Only this file is trusted then.`,
 	"auto-compaction-retention": `As in etcd, except for the default: etcd keeps the whole history. Watchers that were disconnected for longer must
