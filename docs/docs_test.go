@@ -50,6 +50,51 @@ func TestPathsInSources_Resolve(t *testing.T) {
 	}
 }
 
+func TestIndex_ListsEveryPage(t *testing.T) {
+	listed := links(t, "docs/README.md")
+	for _, page := range files(t, ".md") {
+		if part, _ := path.Match("docs/*/*.md", page); part && path.Dir(page) != "docs/bench" && !slices.Contains(listed, page) {
+			t.Errorf("docs/README.md does not list %s", page)
+		}
+	}
+}
+
+func TestAlerts_LinkToTheirRunbooks(t *testing.T) {
+	const page = "docs/operate/alerts.md"
+	alerts := strings.Split(read(t, "packaging/prometheus/cleat.rules.yml"), "- alert: ")[1:]
+	for _, alert := range alerts {
+		name, _, _ := strings.Cut(alert, "\n")
+		runbook := page + "#" + strings.ToLower(name)
+		if !resolves(t, runbook) {
+			t.Errorf("%s has no section for %s", page, name)
+		}
+		if want := `runbook_url: "https://github.com/cleatd/cleat/blob/main/` + runbook + `"`; !strings.Contains(alert, want) {
+			t.Errorf("%s lacks the annotation %s", name, want)
+		}
+	}
+	if runbooks := strings.Count(read(t, page), "\n## "); runbooks != len(alerts) {
+		t.Errorf("%s has %d runbooks for %d alerts", page, runbooks, len(alerts))
+	}
+}
+
+func TestInternals_NameExistingTests(t *testing.T) {
+	declaration := regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w+)`)
+	exists := map[string]bool{}
+	for _, file := range files(t, "_test.go") {
+		for _, m := range declaration.FindAllStringSubmatch(read(t, file), -1) {
+			exists[m[1]] = true
+		}
+	}
+	mention := regexp.MustCompile("`((?:Test|Fuzz)[A-Z]\\w+)`")
+	for _, page := range files(t, ".md") {
+		for _, m := range mention.FindAllStringSubmatch(read(t, page), -1) {
+			if path.Dir(page) == "docs/internals" && !exists[m[1]] {
+				t.Errorf("%s names %s, which does not exist", page, m[1])
+			}
+		}
+	}
+}
+
 // files returns the files of the repository that have one of the suffixes,
 // without build output and test data.
 func files(t *testing.T, suffixes ...string) (found []string) {

@@ -9,7 +9,8 @@
 #       static_configs: [{targets: ["db1:2379", "db2:2379", "db3:2379"]}]
 #
 # `cleatctl cert issue prom --out prom` makes the certificate.
-# Test them with `promtool test rules cleat.rules_test.yml`.
+# The runbooks are also installed as /usr/share/doc/cleat/docs/operate/alerts.md.
+# Test the rules with `promtool test rules cleat.rules_test.yml`.
 groups:
   - name: cleat
     rules:
@@ -20,6 +21,7 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} is down."
           description: "The cluster works as long as a majority of its members is up. See the log of the member: journalctl -u cleatd."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberdown"
       - alert: CleatQuorumAtRisk
         # Not a count: with all members down there is nothing to count.
         expr: sum by (job) (up{job="cleat"}) <= floor(count by (job) (up{job="cleat"}) / 2) + 1 and sum by (job) (up{job="cleat"}) < count by (job) (up{job="cleat"})
@@ -28,6 +30,7 @@ groups:
         annotations:
           summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
           description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
       - alert: CleatNoLeader
         expr: etcd_server_has_leader{job="cleat"} == 0
         for: 1m
@@ -35,12 +38,14 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} has no leader: it refuses writes and linearizable reads."
           description: "The member is cut off from the others, or the cluster has no quorum."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnoleader"
       - alert: CleatLeaderNotCommitting
         expr: cleat_raft_leader_uncommitted_seconds{job="cleat"} > 60
         labels: {severity: critical}
         annotations:
           summary: "cleat member {{ $labels.instance }} has led for {{ $value | humanizeDuration }} without committing an entry: writes and linearizable reads fail."
           description: "No majority stores its log. Start the members that are down; cleatctl status shows which ones are behind."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatleadernotcommitting"
       - alert: CleatLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="cleat"}[15m]) >= 5
         for: 5m
@@ -48,12 +53,14 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes."
           description: "The usual cause is a slow disk or network: see cleat_raft_log_slow_total and cleat_raft_log_hung_total."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatleaderchanges"
       - alert: CleatCorrupt
         expr: max by (job, server_id) (etcd_debugging_server_alarms{job="cleat", alarm_type="CORRUPT"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "The data of cleat member {{ $labels.server_id }} differs from the other members: writes are refused."
-          description: "Remove the member, or verify its data; then run cleatctl alarm disarm."
+          description: "Replace the member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"
       - alert: CleatCorruptionCheckStale
         # The leader's setting decides whether the check runs. The age is 0 for a sole
         # member and a disabled check. Unchanged data is compared every 4 hours.
@@ -66,12 +73,14 @@ groups:
         annotations:
           summary: "The data of the cleat members has not been compared for {{ $value | humanizeDuration }}: corruption would go unnoticed."
           description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorruptioncheckstale"
       - alert: CleatRefusedStart
         expr: max by (job, server_id, reason) (cleat_refused_starts{job="cleat"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "cleat member {{ $labels.server_id }} was started on a copied or restored disk ({{ $labels.reason }})."
-          description: "That process has ended. cleatctl status says where it ran and what to do."
+          description: "That process has exited. cleatctl status says where it ran and what to do."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrefusedstart"
       - alert: CleatSecondCluster
         expr: cleat_other_clusters{job="cleat"} > 0
         for: 1m
@@ -79,12 +88,14 @@ groups:
         annotations:
           summary: "cleat on {{ $labels.instance }} has found a second cluster where it expects its own: clients may write to either."
           description: "cleatctl status names it and says what to do."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatsecondcluster"
       - alert: CleatNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{job="cleat", alarm_type="NOSPACE"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "cleat member {{ $labels.server_id }} is out of space: puts are refused."
           description: "Delete keys and compact, or free space on its disk. The alarm then clears by itself."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"
       - alert: CleatDiskLow
         expr: cleat_disk_free_bytes{job="cleat"} < 2 * cleat_disk_reserve_bytes{job="cleat"}
         for: 10m
@@ -92,6 +103,7 @@ groups:
         annotations:
           summary: "Free disk space of cleat member {{ $labels.instance }} is low: {{ $value | humanize1024 }}B."
           description: "Writes are refused when it falls below the reserve (reserve-bytes)."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatdisklow"
       - alert: CleatQuotaLow
         expr: etcd_mvcc_db_total_size_in_bytes{job="cleat"} > 0.9 * etcd_server_quota_backend_bytes{job="cleat"}
         for: 10m
@@ -99,6 +111,7 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} has used more than 90% of its storage quota."
           description: "Delete keys and compact, or raise quota-backend-bytes."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquotalow"
       - alert: CleatSlowLog
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="cleat"}[5m]))) > 0.5
         for: 10m
@@ -106,12 +119,14 @@ groups:
         annotations:
           summary: "Raft log writes of cleat member {{ $labels.instance }} are slow: p99 is {{ $value | humanizeDuration }}."
           description: "Slow log writes can delay every write of the cluster. Give the member a faster disk of its own."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowlog"
       - alert: CleatLogHung
         expr: increase(cleat_raft_log_hung_total{job="cleat"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "A raft log write of cleat member {{ $labels.instance }} hung."
           description: "The member stopped talking to the others so that one of them could lead. Check its disk."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatloghung"
       - alert: CleatFailedRequests
         expr: |
           sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{job="cleat", grpc_code=~"Internal|Unavailable|DataLoss|ResourceExhausted"}[5m]))
@@ -121,6 +136,7 @@ groups:
         annotations:
           summary: "More than 5% of {{ $labels.grpc_method }} requests to cleat member {{ $labels.instance }} fail."
           description: "The log of the member has the reason: journalctl -u cleatd."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfailedrequests"
       - alert: CleatSlowRequests
         expr: |
           histogram_quantile(0.99, sum by (job, instance, type, le)
@@ -130,6 +146,7 @@ groups:
         annotations:
           summary: "{{ $labels.type }} requests to cleat member {{ $labels.instance }} are slow: p99 is {{ $value | humanizeDuration }}."
           description: "Compare with the raft log writes (CleatSlowLog) and the CPU load of the member."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowrequests"
       - alert: CleatCertificateExpires
         expr: cleat_pki_certificate_expiry_timestamp_seconds{job="cleat"} - time() < 3 * 86400
         for: 1h
@@ -137,6 +154,7 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} certificate of cleat member {{ $labels.instance }} expires in {{ $value | humanizeDuration }} and was not renewed."
           description: "Renewal needs a quorum. If there is one, the log of the member has the reason."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
       - alert: CleatFilesShort
         expr: os_fd_used{job="cleat"} > 0.8 * os_fd_limit{job="cleat"}
         for: 5m
@@ -144,6 +162,7 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} uses more than 80% of its file descriptors."
           description: "Raise LimitNOFILE, or find the client that leaves connections open."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"
       - alert: CleatBackupFailing
         expr: cleat_backup_failing{job="cleat"} == 1
         for: 15m
@@ -151,3 +170,4 @@ groups:
         annotations:
           summary: "cleat member {{ $labels.instance }} cannot make its backups."
           description: "The log of the member has the reason: journalctl -u cleatd."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"

@@ -50,6 +50,7 @@ tests:
             exp_annotations:
               summary: "The data of the cleat members has not been compared for 12h 40m 0s: corruption would go unnoticed."
               description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorruptioncheckstale"
       - {eval_time: 55m, alertname: CleatCorruptionCheckStale, exp_alerts: []}
   - name: a leader commits after a moment, another after ten minutes
     interval: 1m
@@ -66,6 +67,7 @@ tests:
             exp_annotations:
               summary: "cleat member b has led for 1m 30s without committing an entry: writes and linearizable reads fail."
               description: "No majority stores its log. Start the members that are down; cleatctl status shows which ones are behind."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatleadernotcommitting"
       - {eval_time: 16m, alertname: CleatLeaderNotCommitting, exp_alerts: []}
   - name: no comparison is due
     interval: 1m
@@ -100,6 +102,7 @@ tests:
             exp_annotations:
               summary: "cleat member e is down."
               description: "The cluster works as long as a majority of its members is up. See the log of the member: journalctl -u cleatd."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberdown"
       - {eval_time: 10m, alertname: CleatQuorumAtRisk, exp_alerts: []}
       - eval_time: 30m
         alertname: CleatQuorumAtRisk
@@ -108,6 +111,7 @@ tests:
             exp_annotations:
               summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
               description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
   - name: three members, all down
     interval: 1m
     input_series:
@@ -122,6 +126,7 @@ tests:
             exp_annotations:
               summary: "The cleat cluster has lost its quorum, or loses it when one more member fails."
               description: "Start the members that are down, or replace them: cleatctl member remove, then cleatctl invite."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquorumatrisk"
   - name: a healthy single member
     interval: 1m
     input_series:
@@ -164,74 +169,74 @@ tests:
         alertname: CleatNoLeader
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: critical}
-            exp_annotations: {summary: "cleat member a has no leader: it refuses writes and linearizable reads.", description: "The member is cut off from the others, or the cluster has no quorum."}
+            exp_annotations: {summary: "cleat member a has no leader: it refuses writes and linearizable reads.", description: "The member is cut off from the others, or the cluster has no quorum.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnoleader"}
       - eval_time: 50m
         alertname: CleatLeaderChanges
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "cleat member a saw 15 leader changes in 15 minutes.", description: "The usual cause is a slow disk or network: see cleat_raft_log_slow_total and cleat_raft_log_hung_total."}
+            exp_annotations: {summary: "cleat member a saw 15 leader changes in 15 minutes.", description: "The usual cause is a slow disk or network: see cleat_raft_log_slow_total and cleat_raft_log_hung_total.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatleaderchanges"}
       - eval_time: 50m
         alertname: CleatCorrupt
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "8", severity: critical}
-            exp_annotations: {summary: "The data of cleat member 8 differs from the other members: writes are refused.", description: "Remove the member, or verify its data; then run cleatctl alarm disarm."}
+            exp_annotations: {summary: "The data of cleat member 8 differs from the other members: writes are refused.", description: "Replace the member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"}
       - eval_time: 50m
         alertname: CleatRefusedStart
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "7", reason: duplicate, severity: warning}
-            exp_annotations: {summary: "cleat member 7 was started on a copied or restored disk (duplicate).", description: "That process has ended. cleatctl status says where it ran and what to do."}
+            exp_annotations: {summary: "cleat member 7 was started on a copied or restored disk (duplicate).", description: "That process has exited. cleatctl status says where it ran and what to do.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrefusedstart"}
       - eval_time: 50m
         alertname: CleatSecondCluster
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: critical}
-            exp_annotations: {summary: "cleat on a has found a second cluster where it expects its own: clients may write to either.", description: "cleatctl status names it and says what to do."}
+            exp_annotations: {summary: "cleat on a has found a second cluster where it expects its own: clients may write to either.", description: "cleatctl status names it and says what to do.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatsecondcluster"}
       - eval_time: 50m
         alertname: CleatNoSpace
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "7", severity: critical}
-            exp_annotations: {summary: "cleat member 7 is out of space: puts are refused.", description: "Delete keys and compact, or free space on its disk. The alarm then clears by itself."}
+            exp_annotations: {summary: "cleat member 7 is out of space: puts are refused.", description: "Delete keys and compact, or free space on its disk. The alarm then clears by itself.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"}
       - eval_time: 50m
         alertname: CleatDiskLow
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "Free disk space of cleat member a is low: 150B.", description: "Writes are refused when it falls below the reserve (reserve-bytes)."}
+            exp_annotations: {summary: "Free disk space of cleat member a is low: 150B.", description: "Writes are refused when it falls below the reserve (reserve-bytes).", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatdisklow"}
       - eval_time: 50m
         alertname: CleatQuotaLow
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "cleat member a has used more than 90% of its storage quota.", description: "Delete keys and compact, or raise quota-backend-bytes."}
+            exp_annotations: {summary: "cleat member a has used more than 90% of its storage quota.", description: "Delete keys and compact, or raise quota-backend-bytes.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquotalow"}
       - eval_time: 50m
         alertname: CleatSlowLog
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "Raft log writes of cleat member a are slow: p99 is 994.9ms.", description: "Slow log writes can delay every write of the cluster. Give the member a faster disk of its own."}
+            exp_annotations: {summary: "Raft log writes of cleat member a are slow: p99 is 994.9ms.", description: "Slow log writes can delay every write of the cluster. Give the member a faster disk of its own.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowlog"}
       - eval_time: 45m
         alertname: CleatLogHung
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "A raft log write of cleat member a hung.", description: "The member stopped talking to the others so that one of them could lead. Check its disk."}
+            exp_annotations: {summary: "A raft log write of cleat member a hung.", description: "The member stopped talking to the others so that one of them could lead. Check its disk.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatloghung"}
       - eval_time: 50m
         alertname: CleatFailedRequests
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, grpc_method: Put, severity: warning}
-            exp_annotations: {summary: "More than 5% of Put requests to cleat member a fail.", description: "The log of the member has the reason: journalctl -u cleatd."}
+            exp_annotations: {summary: "More than 5% of Put requests to cleat member a fail.", description: "The log of the member has the reason: journalctl -u cleatd.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfailedrequests"}
       - eval_time: 50m
         alertname: CleatSlowRequests
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, type: Put, severity: warning}
-            exp_annotations: {summary: "Put requests to cleat member a are slow: p99 is 2.038s.", description: "Compare with the raft log writes (CleatSlowLog) and the CPU load of the member."}
+            exp_annotations: {summary: "Put requests to cleat member a are slow: p99 is 2.038s.", description: "Compare with the raft log writes (CleatSlowLog) and the CPU load of the member.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowrequests"}
       - eval_time: 50m
         alertname: CleatBackupFailing
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "cleat member a cannot make its backups.", description: "The log of the member has the reason: journalctl -u cleatd."}
+            exp_annotations: {summary: "cleat member a cannot make its backups.", description: "The log of the member has the reason: journalctl -u cleatd.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"}
       - eval_time: 50m
         alertname: CleatFilesShort
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "cleat member a uses more than 80% of its file descriptors.", description: "Raise LimitNOFILE, or find the client that leaves connections open."}
+            exp_annotations: {summary: "cleat member a uses more than 80% of its file descriptors.", description: "Raise LimitNOFILE, or find the client that leaves connections open.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"}
       - eval_time: 90m
         alertname: CleatCertificateExpires
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, kind: member, severity: critical}
-            exp_annotations: {summary: "The member certificate of cleat member a expires in 22h 30m 0s and was not renewed.", description: "Renewal needs a quorum. If there is one, the log of the member has the reason."}
+            exp_annotations: {summary: "The member certificate of cleat member a expires in 22h 30m 0s and was not renewed.", description: "Renewal needs a quorum. If there is one, the log of the member has the reason.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"}
