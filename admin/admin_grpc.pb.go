@@ -93,7 +93,7 @@ type AdminClient interface {
 	// CAStatus returns the CA's certificates and the progress of a rotation.
 	CAStatus(ctx context.Context, in *CAStatusRequest, opts ...grpc.CallOption) (*CAStatusResponse, error)
 	// RotateCA starts, continues, finishes or aborts a rotation. The leader
-	// carries it out later; the answer is the current state.
+	// carries it out later; the response is the current state.
 	RotateCA(ctx context.Context, in *RotateCARequest, opts ...grpc.CallOption) (*CAStatusResponse, error)
 	// RequestCA creates a certificate request for an external CA. The private key
 	// stays in the cluster.
@@ -479,7 +479,7 @@ type AdminServer interface {
 	// CAStatus returns the CA's certificates and the progress of a rotation.
 	CAStatus(context.Context, *CAStatusRequest) (*CAStatusResponse, error)
 	// RotateCA starts, continues, finishes or aborts a rotation. The leader
-	// carries it out later; the answer is the current state.
+	// carries it out later; the response is the current state.
 	RotateCA(context.Context, *RotateCARequest) (*CAStatusResponse, error)
 	// RequestCA creates a certificate request for an external CA. The private key
 	// stays in the cluster.
@@ -1277,7 +1277,7 @@ const (
 type EntryClient interface {
 	// Discover gives a machine that has the cluster token a join token. The two
 	// prove to each other that they have it. A machine without data that has not
-	// joined a cluster itself answers as well, without a join token.
+	// joined a cluster itself responds as well, without a join token.
 	Discover(ctx context.Context, in *DiscoverRequest, opts ...grpc.CallOption) (*DiscoverResponse, error)
 	// Admit gives a machine with a valid token its identity.
 	Admit(ctx context.Context, in *AdmitRequest, opts ...grpc.CallOption) (*AdmitResponse, error)
@@ -1321,7 +1321,7 @@ func (c *entryClient) Admit(ctx context.Context, in *AdmitRequest, opts ...grpc.
 type EntryServer interface {
 	// Discover gives a machine that has the cluster token a join token. The two
 	// prove to each other that they have it. A machine without data that has not
-	// joined a cluster itself answers as well, without a join token.
+	// joined a cluster itself responds as well, without a join token.
 	Discover(context.Context, *DiscoverRequest) (*DiscoverResponse, error)
 	// Admit gives a machine with a valid token its identity.
 	Admit(context.Context, *AdmitRequest) (*AdmitResponse, error)

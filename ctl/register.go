@@ -18,7 +18,7 @@ func registerCommand() *cli.Command {
 		Usage:     "Publish a service in DNS while it is healthy",
 		ArgsUsage: "NAME ADDRESS",
 		Description: `Keeps a DNS record of the service at ADDRESS, a HOST:PORT, while its check passes. The
-etcd plugin of CoreDNS answers with it: NAME.skydns.local has the addresses and ports of
+etcd plugin of CoreDNS serves it: NAME.skydns.local has the addresses and ports of
 all instances. The record is removed when the check fails or the command ends, and ends
 with its lease when the machine dies.
 

@@ -35,7 +35,7 @@ command fails while it is down; --context or --endpoints selects another. Other 
 use the current context. Over the network, paths, listeners and the cluster key are not
 shown or checked.
 
-REACHED shows whether a member answered, and BEHIND how many log entries it has not
+REACHED shows whether a member responded, and BEHIND how many log entries it has not
 applied yet. Without a leader, LOG ENDS AT shows each member's last log entry, by which
 the member to recover is chosen. An agent shows its cluster, its users, and the member
 to which each is connected.

@@ -189,7 +189,7 @@ context use), and without one the socket /run/cleat/cleat.sock or
 $XDG_RUNTIME_DIR/cleat/cleat.sock.
 
 --endpoints, --cacert, and --cert with --key override the values of a context if they are
-set at least as strongly: a context on the command line overrides CLEATCTL_CERT, but any
+set with at least the same precedence: a context on the command line overrides CLEATCTL_CERT, but any
 setting overrides the current context. Contexts are saved in
 $XDG_CONFIG_HOME/cleat/contexts or ~/.config/cleat/contexts.`
 
