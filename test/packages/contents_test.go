@@ -38,6 +38,7 @@ var expectedFiles = map[string]string{
 	"/usr/share/fish/vendor_completions.d/cleatctl.fish": "-rw-r--r--",
 	"/usr/share/doc/cleat/README.md":                     "-rw-r--r--",
 	"/usr/share/doc/cleat/DESIGN.md":                     "-rw-r--r--",
+	"/usr/share/doc/cleat/SECURITY.md":                   "-rw-r--r--",
 	"/usr/share/doc/cleat/CONTRIBUTING.md":               "-rw-r--r--",
 	"/usr/share/doc/cleat/docs/operate/backup.md":        "-rw-r--r--",
 	"/usr/share/doc/cleat/changelog.gz":                  "-rw-r--r--",
