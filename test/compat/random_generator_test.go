@@ -437,7 +437,7 @@ func (g *generator) sendLockOrCampaign(t testing.TB, r proto.Message) {
 }
 
 // sendBehindOthers sends a request that has to wait. A waiting lock may lose its key;
-// a campaign may not, because etcd would elect it all the same (DESIGN.md).
+// a campaign may not, because etcd would elect it all the same (docs/reference/etcd-differences.md).
 func (g *generator) sendBehindOthers(t testing.TB, r proto.Message, before []*mvccpb.KeyValue, own string) {
 	t.Helper()
 	_, campaigns := r.(*recipe.CampaignRequest)
