@@ -170,7 +170,7 @@ func (m *member) closeRevokedConnections(ctx context.Context) error {
 // auditRefused returns a callback that records refused connections in the audit
 // log.
 func (m *member) auditRefused(listener string) func(reason, remote string, err error) {
-	authority := m.pki // a restart replaces m.pki
+	authority := m.pki // shutdown clears m.pki
 	return func(reason, remote string, err error) {
 		authority.AuditDenial(context.Background(), audit.Denial{Listener: listener, Reason: reason, Remote: remote, Err: err})
 	}

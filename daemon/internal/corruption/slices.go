@@ -207,7 +207,7 @@ func parseSliceMessage(message []byte, numbers ...*int64) (c kv.Cursor, err erro
 		*to, rest = value, rest[n:]
 	}
 	if stage < 0 || stage > int64(kv.StageDone) || c.Main < 0 || int64(uint32(sub)) != sub {
-		return c, fmt.Errorf("daemon: malformed cursor with stage %d and revision %c.%d", stage, c.Main, sub)
+		return c, fmt.Errorf("daemon: malformed cursor with stage %d and revision %d.%d", stage, c.Main, sub)
 	}
 	c.Stage, c.Sub, c.Key = kv.Stage(stage), uint32(sub), string(rest)
 	return c, nil

@@ -26,7 +26,7 @@ func NewLogger(w io.Writer, level slog.Leveler) *slog.Logger {
 // standard error. With the same one, journalctl -t finds both.
 const identifier = "cleatd"
 
-// PrintError writes the line with which the program exits to standard
+// PrintError writes the line with which the program exits. It goes to standard
 // error and not to the journal's socket: systemd assigns such a line to the unit
 // even after the process is gone.
 func PrintError(w io.Writer, line string) {
