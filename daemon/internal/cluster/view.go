@@ -5,6 +5,8 @@ package cluster
 import (
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
@@ -55,4 +57,9 @@ func (v View) MemberName(id uint64) string {
 		return row.Name
 	}
 	return hexid.Padded(id)
+}
+
+// IsCorrupt reports whether a CORRUPT alarm stands.
+func (v View) IsCorrupt() bool {
+	return slices.ContainsFunc(v.Machine.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT })
 }

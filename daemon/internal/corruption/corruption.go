@@ -136,7 +136,8 @@ func (c *Checker) runPeriodically(ctx context.Context, config *settings.Config) 
 			continue
 		}
 		now := fmt.Sprint(c.Store.Revision(), c.Store.Compacted(), members)
-		if now == checked && c.age() < unchangedHashInterval {
+		// An alarm freezes the revision, and administrators wait for comparisons then.
+		if now == checked && c.age() < unchangedHashInterval && !c.IsCorrupt() {
 			continue
 		}
 		checked = ""
@@ -240,7 +241,7 @@ func (c *Checker) raiseCorrupt(ctx context.Context, wrong []uint64, hashes map[u
 		if slices.Contains(c.Machine.Alarms(), alarm) {
 			continue
 		}
-		message := "data corruption: a member's data differs from the majority's; writes are refused until you disarm the CORRUPT alarm; remove that member first"
+		message := "data corruption: a member's data differs from the majority's; writes are refused until you disarm the CORRUPT alarm; first replace that member, keep its data directory, and wait for a comparison without a difference"
 		if id == 0 {
 			message = "data corruption: the members' data differs, and no reliable majority decides; writes are refused until you disarm the CORRUPT alarm"
 		}

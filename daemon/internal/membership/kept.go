@@ -46,8 +46,12 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 // member again, and reach the same revision, but has another receipt.
 const receiptBucket = "members/receipts"
 
-// storeReceipt returns nil if it fails: the removed member then keeps its data.
+// storeReceipt returns nil if it fails: the removed member then keeps its data. It stores
+// none during a CORRUPT alarm, because that member may have the last intact copy.
 func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
+	if s.IsCorrupt() {
+		return nil
+	}
 	receipt := []byte(rand.Text())
 	put := state.Op{Bucket: receiptBucket, Key: []byte(hexid.Padded(member)), Value: receipt}
 	if _, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), []state.Op{put}))); err != nil {
