@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package daemon
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// Run has taken the restart of a join, and the server drains a recovery that is in flight.
+func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
+	o := anyPortOptions(t, "one")
+	one, two, other := startMember(t, o), startMember(t, anyPortOptions(t, "two")), startMember(t, anyPortOptions(t, "other"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	must(t, one.put("k", 10), other.put("other", 10), two.shutdown())
+	one.awaitStatus(func(s *admin.StatusResponse) error {
+		if s.Raft.Leader != 0 {
+			return errors.New("it has a leader")
+		}
+		return nil
+	})
+	one.stop() // the test takes the steps of Run
+	must(t, one.awaitRun())
+	invitation := other.invite(&admin.InviteRequest{})
+	joined, err := one.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
+	must(t, err)
+	next := <-one.d.restarts
+	_, _ = one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true}) // it may refuse
+	must(t, one.d.restart(testContext(t), next))
+	select {
+	case next = <-one.d.restarts:
+		err = one.d.restart(testContext(t), next)
+	default:
+	}
+	if cluster := one.d.dir.ClusterID(); err != nil || cluster != joined.ClusterId {
+		t.Errorf("it joined cluster %x, and is in %x: %v", joined.ClusterId, cluster, err)
+	}
+}
