@@ -16,9 +16,10 @@ func IsDiskFull(err error) bool {
 }
 
 // IsDiskFailure reports whether a disk is full or broken. A failed step may have taken
-// effect then, such as a rename whose directory could not be synced.
+// effect then, such as a rename whose directory could not be synced. ext4 and XFS report
+// corrupt metadata as EUCLEAN or EBADMSG.
 func IsDiskFailure(err error) bool {
-	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS)
+	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
 }
 
 // dataDirError wraps ErrConfig around an error of accessing the data directory, unless

@@ -44,7 +44,7 @@ func TestAskOneOf_PassesOverMachinesOutsideTheCluster(t *testing.T) {
 // systemd must restart the member: the attempt may have left a join that only a start finishes.
 func TestRepeatJoin_ExitsOnADiskError(t *testing.T) {
 	j := &Joiner{settings: live.New(settings.Default()), progress: new(systemd.StartProgress)}
-	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EROFS} {
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EROFS, syscall.EUCLEAN, syscall.EBADMSG} {
 		err := j.repeatJoin(t.Context(), nil, func(context.Context) error {
 			return &os.PathError{Op: "sync", Path: "joining", Err: errno}
 		})
