@@ -121,7 +121,7 @@ func (m *machine) freeze() (thaw func()) {
 		if !m.runs() {
 			return nil
 		}
-		m.signal(syscall.SIGSTOP)                                                               // each time: cleatd executes itself at its start, which can lose the signal
+		m.signal(syscall.SIGSTOP)
 		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", m.process.Process.Pid)) // the pattern is valid
 		for _, thread := range threads {
 			if stat, err := os.ReadFile(thread); err != nil || !strings.Contains(string(stat), ") T ") {
