@@ -123,6 +123,7 @@ func (m *machine) forgetJoin() {
 // and deletes it.
 func (a *aftermath) checkKept(m *machine, had served) {
 	kept, _ := filepath.Glob(m.path("data/kept/*")) // the pattern is valid
+	slices.Reverse(kept)                            // an older one may be of the same cluster
 	i := slices.IndexFunc(kept, func(dir string) bool {
 		text, _ := os.ReadFile(filepath.Join(dir, "member.json")) // it may be missing
 		return strings.Contains(string(text), fmt.Sprintf("%x", had.cluster))
