@@ -36,7 +36,7 @@ inline elect() {
 	logStarted(m)
 }
 
-/* raftLog.StoreLogs for a leader's command. */
+/* storage.Log.StoreLogs for a leader's command. */
 inline propose() {
 	dispatch(m);
 	printf("%d appends entry %d\n", m, member[m].last);

@@ -52,7 +52,7 @@ inline match() {
 	from = (accepted && from <= message[slot].last -> from : 0)
 }
 
-/* guardedLog.DeleteRange for a conflict. hraft's snapshot goroutine runs meanwhile. */
+/* storage.GuardedLog.DeleteRange for a conflict. hraft's snapshot goroutine runs meanwhile. */
 inline truncate() {
 	d_step {
 		printf("%d deletes its log from entry %d on\n", to, from);
@@ -162,7 +162,7 @@ inline install() {
 #define CURRENT(a, k)  (a != message[k].sender && member[a].term <= message[k].term)
 #define RECEIVES(a, k) (CURRENT(a, k) && !member[a].rewinding && LAST_SENT_TERM(k) <= message[k].term)
 
-/* transport.answer and transport.installSnapshot. */
+/* Transport.HandleInstallSnapshot. */
 inline handle() {
 	d_step {
 		printf("%d gets from %d: term %d, checkpoint %d, previous entry %d of term %d, last entry %d of term %d, commit %d\n",

@@ -77,7 +77,7 @@ inline readParameters() {
 typedef Member {
 	/* On disk. */
 	unsigned log : 18;
-	unsigned last : 3;       /* raftLog.LastIndex */
+	unsigned last : 3;       /* storage.Log.LastIndex */
 	unsigned term : 3;
 	unsigned snapIndex : 3;
 	unsigned snapTerm : 3;

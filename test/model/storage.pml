@@ -2,7 +2,7 @@
 
 /* One member's log, machine and restart. Each inline runs inside a d_step. */
 
-/* raftLog.GetLog: a former leader syncs an entry before it reads it. */
+/* storage.Log.GetLog: a former leader syncs an entry before it reads it. */
 inline syncForRead(a, index) {
 	if
 	:: SyncOnRead && !member[a].leads && index > SYNCED(a) ->
@@ -12,7 +12,7 @@ inline syncForRead(a, index) {
 	fi
 }
 
-/* guardedLog.StoreLogs for one entry. */
+/* storage.GuardedLog.StoreLogs for one entry. */
 inline store(a, index, newTerm) {
 	j = (member[a].last -> member[a].last : member[a].snapIndex);
 	CHECK(survival, index == j + 1 && newTerm >= TERM_AT(a, j));
@@ -64,7 +64,7 @@ inline apply(a) {
 inline compact(a) {
 	i = COMPACTS_TO(a);
 	if
-	:: KeepLast && i == member[a].last -> i-- /* guardedLog.deleteSnapshotted */
+	:: KeepLast && i == member[a].last -> i-- /* storage.GuardedLog.deleteSnapshotted */
 	:: else
 	fi;
 	printf("%d deletes its log up to entry %d\n", a, i);
@@ -80,7 +80,7 @@ inline compact(a) {
 #define CONTINUES(a, index, term) \
 	(member[a].last > (index) && (BEFORE(member[a].log, (index) + 1) == 0 || TERM(member[a].log, index) == (term)))
 
-/* installation.resume. The file "installing" has the checkpoint of the current message. */
+/* storage.Store.Resume. The file "installing" has the checkpoint of the current message. */
 inline resume(a) {
 	if
 	:: installing && member[a].applied >= message[slot].prev && !CONTINUES(a, message[slot].prev, message[slot].prevTerm) ->
