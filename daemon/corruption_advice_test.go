@@ -8,14 +8,15 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/corruption"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// startThreeWithAlarm starts three members with the key k. The first leads, and has raised
-// the CORRUPT alarm for the third.
-func startThreeWithAlarm(t *testing.T, change func(*Options)) []*testMember {
+// startThreeWithKey starts three members with the key k. The first leads.
+func startThreeWithKey(t *testing.T, change func(*Options)) []*testMember {
 	t.Helper()
 	var members []*testMember
 	for _, name := range []string{"one", "two", "three"} {
@@ -23,53 +24,90 @@ func startThreeWithAlarm(t *testing.T, change func(*Options)) []*testMember {
 		change(&o)
 		members = append(members, startMember(t, o))
 	}
-	leader := members[0]
 	for _, m := range members[1:] {
-		m.join(leader.invite(&admin.InviteRequest{}))
+		m.join(members[0].invite(&admin.InviteRequest{}))
 		m.awaitVoter()
 	}
-	must(t, leader.put("k", 10))
+	must(t, members[0].put("k", 10))
 	members[2].has("k")
-	leader.newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash {
-		return map[uint64]corruption.Hash{leader.d.dir.MemberID(): {Sum: 1}, members[1].d.dir.MemberID(): {Sum: 1}, members[2].d.dir.MemberID(): {Sum: 2}}
-	})
-	if alarms := leader.member().machine.Alarms(); len(alarms) != 1 || alarms[0].Member != members[2].d.dir.MemberID() {
-		t.Fatalf("alarms: %v", alarms)
-	}
 	return members
 }
 
-// The majority may be wrong, so the member that the alarm names may have the last intact
-// copy. It restarts, for example at a reboot, before anybody moves its directory away.
-func TestKept_RejoinKeepsTheDataOfAMemberWithACorruptAlarm(t *testing.T) {
-	token := writeClusterToken(t)
-	members := startThreeWithAlarm(t, func(o *Options) {
-		o.Config.ClusterTokenFile, o.Config.OnRemoval, o.Config.HashInterval = token, settings.RejoinOnRemoval, 0
-	})
-	leader, named := members[0], members[2]
-	o := anyPortOptions(t, "three")
-	o.Config = *named.d.config()
-	o.Config.Join = []string{leader.d.listeners.PeerAddress()}
-	leader.remove(named)
+// blameLast has the first member find that the last one's data differs.
+func blameLast(t *testing.T, members []*testMember) {
+	t.Helper()
+	hashes := map[uint64]corruption.Hash{}
+	for _, m := range members {
+		hashes[m.d.dir.MemberID()] = corruption.Hash{Sum: 1}
+	}
+	hashes[members[len(members)-1].d.dir.MemberID()] = corruption.Hash{Sum: 2}
+	members[0].newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash { return hashes })
+	if alarms := members[0].member().machine.Alarms(); len(alarms) != 1 {
+		t.Fatalf("alarms: %v", alarms)
+	}
+}
 
-	again := startMember(t, o)
-	again.awaitVoter()
-	var kept []*admin.KeptData
-	again.awaitStatus(func(s *admin.StatusResponse) error {
-		if kept = s.Kept; len(kept) > 0 && kept[0].Temporary {
-			return errors.New("the directory is about to be deleted")
-		}
-		return nil
-	})
-	if len(kept) != 1 {
-		t.Errorf("its former data is deleted while the alarms %v stand", leader.member().machine.Alarms())
+// The majority may be wrong, so a removed member may have the last intact copy. It
+// restarts, for example at a reboot, before anybody moves its directory away.
+func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
+	for name, removeThird := range map[string]func(*testing.T, []*testMember){
+		"the alarm names it": func(t *testing.T, members []*testMember) {
+			blameLast(t, members)
+			members[0].remove(members[2])
+		},
+		"the alarm follows the removal": func(t *testing.T, members []*testMember) {
+			members[0].remove(members[2])
+			blameLast(t, members[:2])
+		},
+		"an earlier removal was refused, and the alarm is disarmed": func(t *testing.T, members []*testMember) {
+			leader, third := members[0], members[2].d.dir.MemberID()
+			o := anyPortOptions(t, "two")
+			o.Config = *members[1].d.config()
+			must(t, members[1].shutdown())
+			if _, err := leader.client.MemberRemove(testContext(t), third); err == nil {
+				t.Fatal("the removal was not refused")
+			}
+			members[1] = startMember(t, o)
+			members[1].awaitVoter()
+			must(t, leader.put("k2", 10))
+			members[1].has("k2")
+			blameLast(t, members)
+			leader.remove(members[2])
+			_, err := leader.client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
+			must(t, err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			token := writeClusterToken(t)
+			members := startThreeWithKey(t, func(o *Options) {
+				o.Config.ClusterTokenFile, o.Config.OnRemoval, o.Config.HashInterval = token, settings.RejoinOnRemoval, 0
+			})
+			o := anyPortOptions(t, "three")
+			o.Config = *members[2].d.config()
+			o.Config.Join = []string{members[0].d.listeners.PeerAddress()}
+			removeThird(t, members)
+
+			again := startMember(t, o)
+			again.awaitVoter()
+			var kept []*admin.KeptData
+			again.awaitStatus(func(s *admin.StatusResponse) error {
+				if kept = s.Kept; len(kept) > 0 && kept[0].Temporary {
+					return errors.New("the directory is about to be deleted")
+				}
+				return nil
+			})
+			if len(kept) != 1 {
+				t.Error("its former data is deleted")
+			}
+		})
 	}
 }
 
 // The operator replaces the member, reads the counter, and waits for it to rise. The alarm
 // freezes the revision, and the first comparison may have ended before that reading.
 func TestCorruptionCheck_RepeatsWhileTheAlarmStands(t *testing.T) {
-	members := startThreeWithAlarm(t, func(o *Options) { o.Config.HashInterval = 10 * time.Millisecond })
+	members := startThreeWithKey(t, func(o *Options) { o.Config.HashInterval = 10 * time.Millisecond })
+	blameLast(t, members)
 	leader := members[0]
 	leader.remove(members[2])
 	replacement := startMember(t, anyPortOptions(t, "four"))

@@ -60,6 +60,6 @@ func (v View) MemberName(id uint64) string {
 }
 
 // IsCorrupt reports whether a CORRUPT alarm stands.
-func (v View) IsCorrupt() bool {
-	return slices.ContainsFunc(v.Machine.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT })
+func IsCorrupt(machine *state.Machine) bool {
+	return slices.ContainsFunc(machine.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT })
 }

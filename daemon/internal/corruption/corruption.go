@@ -137,7 +137,7 @@ func (c *Checker) runPeriodically(ctx context.Context, config *settings.Config) 
 		}
 		now := fmt.Sprint(c.Store.Revision(), c.Store.Compacted(), members)
 		// An alarm freezes the revision, and administrators wait for comparisons then.
-		if now == checked && c.age() < unchangedHashInterval && !c.IsCorrupt() {
+		if now == checked && c.age() < unchangedHashInterval && !cluster.IsCorrupt(c.Machine) {
 			continue
 		}
 		checked = ""

@@ -46,13 +46,14 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 // member again, and reach the same revision, but has another receipt.
 const receiptBucket = "members/receipts"
 
-// storeReceipt returns nil if it fails: the removed member then keeps its data. It stores
-// none during a CORRUPT alarm, because that member may have the last intact copy.
+// storeReceipt returns nil if it fails: the removed member then keeps its data. During a
+// CORRUPT alarm that member may have the last intact copy, so it gets none, and loses
+// that of an earlier attempt.
 func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
-	if s.IsCorrupt() {
-		return nil
+	var receipt []byte // nil deletes
+	if !cluster.IsCorrupt(s.Machine) {
+		receipt = []byte(rand.Text())
 	}
-	receipt := []byte(rand.Text())
 	put := state.Op{Bucket: receiptBucket, Key: []byte(hexid.Padded(member)), Value: receipt}
 	if _, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), []state.Op{put}))); err != nil {
 		return nil
@@ -67,8 +68,9 @@ func receiptOf(machine *state.Machine, member uint64) []byte {
 }
 
 // hasReceipt reports whether this member's state has the history of a removed one.
+// During a CORRUPT alarm, the state is not trusted to have it.
 func hasReceipt(machine *state.Machine, member uint64, receipt []byte) bool {
-	return machine.Removed(member) && bytes.Equal(receiptOf(machine, member), receipt)
+	return !cluster.IsCorrupt(machine) && machine.Removed(member) && bytes.Equal(receiptOf(machine, member), receipt)
 }
 
 // awaitCaughtUp waits until this member has its role and everything that is committed.
