@@ -205,8 +205,8 @@ func (a *agentRole) reload(next settings.Config) (o reloadResult) {
 
 // logOut stops the agent and deletes its identity.
 func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
-	if !a.joinLock.TryLock() {
-		return nil, errJoining
+	if err := a.lockOwner(); err != nil {
+		return nil, err
 	}
 	defer a.joinLock.Unlock()
 	if path, err := credential.Path(credential.AgentToken); err != nil || path != "" {

@@ -19,22 +19,22 @@ import (
 	"github.com/cleatd/cleat/pki"
 )
 
-var errJoining = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
+var (
+	errJoining    = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
+	errRestarting = status.Error(codes.Aborted, "this member is already restarting")
+)
 
 // switchCluster makes this machine join a cluster. When it returns, the new identity is on
 // disk, and the process restarts with it. leave may refuse that, or returns the step of
 // the restart.
 func (p *process) switchCluster(ctx context.Context, r *admin.JoinRequest, leave func() (func() error, error)) (*admin.JoinResponse, error) {
-	if !p.joinLock.TryLock() {
-		return nil, errJoining
+	if err := p.lockOwner(); err != nil {
+		return nil, err
 	}
 	defer p.joinLock.Unlock()
 	token, err := join.ParseToken(r.Token)
 	if err != nil {
 		return nil, err
-	}
-	if p.dir.ChangesOwner() {
-		return nil, errJoining
 	}
 	next, err := leave()
 	if err != nil {
@@ -70,15 +70,12 @@ func (m *member) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinRes
 // becomeAgent makes the machine of this member an agent. When it returns, the identity
 // is on disk, and the process restarts with it.
 func (m *member) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
-	if !m.joinLock.TryLock() {
-		return nil, errJoining
+	if err := m.lockOwner(); err != nil {
+		return nil, err
 	}
 	defer m.joinLock.Unlock()
 	if r.Who != "" || r.Namespace != "" {
 		return nil, status.Error(codes.FailedPrecondition, "this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
-	}
-	if m.dir.ChangesOwner() {
-		return nil, errJoining
 	}
 	if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
 		return nil, err

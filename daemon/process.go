@@ -49,7 +49,8 @@ type process struct {
 	joiner    *join.Joiner
 
 	startProgress systemd.StartProgress
-	joinLock      sync.Mutex             // held while this machine joins another cluster or logs in
+	joinLock      sync.Mutex             // see lockOwner
+	restarting    atomic.Bool            // from the request of a restart until the role has stopped
 	reloadError   atomic.Pointer[string] // of the last reload; nil: it succeeded
 
 	// Run receives from these.
@@ -174,7 +175,28 @@ func (p *process) unlessFatal(act func() error) error {
 	}
 }
 
+// lockOwner takes joinLock for a join, a login, a logout or a recovery. It refuses while
+// another one is in flight: the later restart would be dropped, or would apply to the next
+// owner of the directory.
+func (p *process) lockOwner() error {
+	if !p.joinLock.TryLock() {
+		return errJoining
+	}
+	var err error
+	switch {
+	case p.dir.ChangesOwner():
+		err = errJoining
+	case p.restarting.Load():
+		err = errRestarting
+	default:
+		return nil
+	}
+	p.joinLock.Unlock()
+	return err
+}
+
 func (p *process) requestRestart(next restart) {
+	p.restarting.Store(true)
 	select {
 	case p.restarts <- next:
 	default: // a restart is already pending

@@ -194,28 +194,12 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 			reply.Removed = append(reply.Removed, &admin.Member{Id: other.ID, Name: other.Name, PeerUrls: other.PeerURLs, ClientUrls: other.ClientURLs, Learner: record.Learner})
 		}
 	}
-	if err := m.requestRecovery(); err != nil {
+	if err := m.lockOwner(); err != nil {
 		return nil, err
 	}
-	return reply, nil
-}
-
-// requestRecovery refuses during a join or a login: the recovery would apply to the next
-// owner of the directory.
-func (m *member) requestRecovery() error {
-	if !m.joinLock.TryLock() {
-		return errJoining
-	}
 	defer m.joinLock.Unlock()
-	if m.dir.ChangesOwner() {
-		return errJoining
-	}
-	select {
-	case m.restarts <- restart{recovering, m.recoverBeforeRestart}:
-		return nil
-	default:
-		return status.Error(codes.Aborted, "this member is already restarting")
-	}
+	m.requestRestart(restart{recovering, m.recoverBeforeRestart})
+	return reply, nil
 }
 
 // recovering is the reason of the restart that recovers a running member.

@@ -9,8 +9,10 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
-// Run has taken the restart of a join, and the server drains a recovery that is in flight.
-func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
+// startWithoutQuorum returns a member that has lost its quorum and whose restarts the test
+// must run, and a member of another cluster.
+func startWithoutQuorum(t *testing.T) (one, other *testMember) {
+	t.Helper()
 	o := anyPortOptions(t, "one")
 	one, two, other := startMember(t, o), startMember(t, anyPortOptions(t, "two")), startMember(t, anyPortOptions(t, "other"))
 	two.join(one.invite(&admin.InviteRequest{}))
@@ -24,6 +26,24 @@ func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
 	})
 	one.stop() // the test takes the steps of Run
 	must(t, one.awaitRun())
+	return one, other
+}
+
+// The join's restart would be dropped, and the next start would move later writes aside.
+func TestJoin_IsRefusedBeforeTheRestartOfARecovery(t *testing.T) {
+	one, other := startWithoutQuorum(t)
+	_, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
+	must(t, err)
+	invitation := other.invite(&admin.InviteRequest{})
+	_, err = one.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
+	if !errors.Is(err, errRestarting) || one.d.dir.JoinPending() {
+		t.Errorf("the join returns %v, want a refusal", err)
+	}
+}
+
+// Run has taken the restart of a join, and the server drains a recovery that is in flight.
+func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
+	one, other := startWithoutQuorum(t)
 	invitation := other.invite(&admin.InviteRequest{})
 	joined, err := one.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
 	must(t, err)

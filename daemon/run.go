@@ -49,6 +49,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 		}
 		return err
 	}
+	d.restarting.Store(false)
 	if err := next.prepare(); err != nil {
 		return fmt.Errorf("%s: %w", next.reason, err)
 	}
