@@ -124,7 +124,7 @@ type sentFrames struct {
 }
 
 // scanSent follows the next bytes that gRPC writes, and removes the calls whose
-// trailers or resets are among them.
+// trailers or resets are among them. gRPC writes from one goroutine at a time.
 func (t *callTable) scanSent(b []byte) {
 	s := &t.sent
 	for len(b) > 0 {
