@@ -19,7 +19,7 @@ func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.d.config().ReserveBytes = total // as if nothing were free
+	m.d.reserve.Set(total) // as if nothing were free
 	r, err := m.client.Snapshot(testContext(t))
 	if err == nil {
 		_, err = io.Copy(io.Discard, r)
