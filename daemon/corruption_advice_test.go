@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/corruption"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // startThreeWithKey starts three members with the key k. The first leads.
@@ -85,6 +86,7 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 			o := anyPortOptions(t, "three")
 			o.Config = *members[2].d.config()
 			o.Config.Join = []string{members[0].d.listeners.PeerAddress()}
+			former := members[2].d.dir.MemberID()
 			removeThird(t, members)
 
 			again := startMember(t, o)
@@ -97,8 +99,14 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 				return nil
 			})
 			if len(kept) != 1 {
-				t.Error("its former data is deleted")
+				t.Fatal("its former data is deleted")
 			}
+			again.awaitStatus(func(*admin.StatusResponse) error {
+				if receipt, _ := again.member().machine.LedgerGet(time.Now(), "members/receipts", []byte(hexid.Padded(former))); receipt != nil {
+					return errors.New("the receipt would allow the deletion after the alarm")
+				}
+				return nil
+			})
 		})
 	}
 }

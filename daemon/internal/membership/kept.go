@@ -32,6 +32,9 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 		member, receipt := s.dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
 			s.log.Warn("the data of a former member is kept", "path", path)
+			if receipt != nil && ctx.Err() == nil && cluster.IsCorrupt(s.Machine) {
+				s.storeReceipt(ctx, member) // voids it, so that the data outlasts the alarm
+			}
 		} else if err := s.dir.DeleteKept(name); err != nil {
 			s.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
 		} else {
