@@ -21,7 +21,7 @@ import (
 
 var (
 	errJoining    = status.Error(codes.Aborted, "this machine is already joining a cluster or logging in")
-	errRestarting = status.Error(codes.Aborted, "this member is already restarting")
+	errRestarting = status.Error(codes.Aborted, "cleatd is already restarting")
 )
 
 // switchCluster makes this machine join a cluster. When it returns, the new identity is on

@@ -195,11 +195,13 @@ func (p *process) lockOwner() error {
 	return err
 }
 
-func (p *process) requestRestart(next restart) {
+func (p *process) requestRestart(next restart) (queued bool) {
 	p.restarting.Store(true)
 	select {
 	case p.restarts <- next:
+		return true
 	default: // a restart is already pending
+		return false
 	}
 }
 

@@ -198,7 +198,9 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 		return nil, err
 	}
 	defer m.joinLock.Unlock()
-	m.requestRestart(restart{recovering, m.recoverBeforeRestart})
+	if !m.requestRestart(restart{recovering, m.recoverBeforeRestart}) {
+		return nil, errRestarting
+	}
 	return reply, nil
 }
 

@@ -49,7 +49,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 		}
 		return err
 	}
-	d.restarting.Store(false)
+	d.restarting.Store(len(d.restarts) > 0)
 	if err := next.prepare(); err != nil {
 		return fmt.Errorf("%s: %w", next.reason, err)
 	}
