@@ -5,6 +5,7 @@ package pki
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"slices"
 
 	"github.com/cleatd/cleat/internal/hexid"
@@ -77,12 +78,33 @@ func (a *Authority) joinListenerTLS() *tls.Config {
 // tickets are off, since etcd clients do not use them.
 func (a *Authority) listenerTLS(verify func(tls.ConnectionState) error) *tls.Config {
 	return &tls.Config{
-		MinVersion:             tls.VersionTLS13,
-		ClientAuth:             tls.RequireAnyClientCert,
-		GetCertificate:         a.currentCertificate,
-		VerifyConnection:       verify,
+		MinVersion:     tls.VersionTLS13,
+		ClientAuth:     tls.RequireAnyClientCert,
+		GetCertificate: a.currentCertificate,
+		VerifyConnection: func(c tls.ConnectionState) error {
+			if err := checkChainSize(c.PeerCertificates); err != nil {
+				return err
+			}
+			return verify(c)
+		},
 		SessionTicketsDisabled: true,
 	}
+}
+
+// maxChainBytes limits a client's certificates. crypto/tls accepts 256 KiB, and keeps
+// several times their size for as long as the connection is open.
+const maxChainBytes = 16 << 10
+
+func checkChainSize(chain []*x509.Certificate) error {
+	size := 0
+	for _, c := range chain {
+		size += len(c.Raw)
+	}
+	if size > maxChainBytes {
+		return &Refusal{ReasonBadCertificate, fmt.Sprintf(
+			"%d certificates of %d bytes were presented, more than %d: send only the client's own and the intermediates", len(chain), size, maxChainBytes)}
+	}
+	return nil
 }
 
 func (a *Authority) currentCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {

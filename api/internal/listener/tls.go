@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -85,8 +84,8 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 		err = c.HandshakeContext(ctx)
 	}
 	handshake := c.ConnectionState()
-	if err == nil {
-		err = checkChain(handshake.PeerCertificates)
+	if err == nil && len(handshake.PeerCertificates) == 0 {
+		err = errNoCertificate
 	}
 	if err != nil {
 		g.refuseTLS(raw, err)
@@ -106,24 +105,6 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	}
 	g.config.Admission.AddConn(accepted)
 	g.config.HTTP.handOff(accepted)
-}
-
-// maxChainBytes limits a client's certificates. crypto/tls accepts 256 KiB, and keeps
-// several times their size for as long as the connection is open.
-const maxChainBytes = 16 << 10
-
-func checkChain(chain []*x509.Certificate) error {
-	if len(chain) == 0 {
-		return errNoCertificate
-	}
-	size := 0
-	for _, c := range chain {
-		size += len(c.Raw)
-	}
-	if size > maxChainBytes {
-		return fmt.Errorf("the client sent %d certificates of %d bytes, more than %d: send only its own and the intermediates", len(chain), size, maxChainBytes)
-	}
-	return nil
 }
 
 // awaitFirstBytes waits until the client sends something: Drain waits longer for
