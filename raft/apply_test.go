@@ -45,7 +45,7 @@ func TestApply_StopsTheMemberWhenTheMachineFails(t *testing.T) {
 	if _, err := m.Propose(timeout(t), []byte("x")); !errors.Is(err, ErrUnknown) {
 		t.Fatalf("propose: %v, want ErrUnknown", err)
 	}
-	if err := <-m.fatal; !strings.Contains(err.Error(), "returned 0 results for 1") {
+	if err := receive(t, m.fatal); !strings.Contains(err.Error(), "returned 0 results for 1") {
 		t.Errorf("Fatal got %v", err)
 	}
 }
@@ -58,7 +58,7 @@ func TestApply_StopsTheMemberAtANewerFormat(t *testing.T) {
 	if err := m.raft.Apply(data, 0).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-m.fatal; !strings.Contains(err.Error(), "format 2, this version reads 1") {
+	if err := receive(t, m.fatal); !strings.Contains(err.Error(), "format 2, this version reads 1") {
 		t.Errorf("Fatal got %v", err)
 	}
 }
@@ -74,9 +74,9 @@ func TestApply_AcknowledgesNothingAfterAFailure(t *testing.T) {
 		_, err := m.Propose(timeout(t), []byte("x"))
 		answered <- err
 	}()
-	<-entered
+	receive(t, entered)
 	m.fail(errDisk)
-	if err := <-answered; !errors.Is(err, ErrUnknown) {
+	if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
 	release()

@@ -101,7 +101,7 @@ func TestCheckpoint_ReplacesTheStateOfAFormerLeader(t *testing.T) {
 		truncateLog(t, m, old.Status().Last)
 	}
 	for range cap(lost) {
-		if err := <-lost; err == nil {
+		if err := receive(t, lost); err == nil {
 			t.Error("acknowledged by a member without a majority")
 		}
 	}
@@ -297,7 +297,7 @@ func TestReceiveCheckpoint_KeepsTheWritesOfASoleVoter(t *testing.T) {
 	if err := m.ReceiveCheckpoint(t.Context(), 9, strings.NewReader(`{"Index":100}`)); !errors.Is(err, ErrDiverged) {
 		t.Fatalf("ReceiveCheckpoint: %v, want ErrDiverged", err)
 	}
-	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+	if err := receive(t, m.fatal); !errors.Is(err, ErrDiverged) {
 		t.Errorf("it stops with %v, want ErrDiverged", err)
 	}
 }
@@ -317,7 +317,7 @@ func TestInstallSnapshot_KeepsTheWritesOfASoleVoter(t *testing.T) {
 	if !errors.Is(err, ErrDiverged) {
 		t.Fatalf("installSnapshot: %v, want ErrDiverged; the state has %q", err, m.state.commands())
 	}
-	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+	if err := receive(t, m.fatal); !errors.Is(err, ErrDiverged) {
 		t.Errorf("it stops with %v, want ErrDiverged", err)
 	}
 }
@@ -335,7 +335,7 @@ func TestReceiveCheckpoint_TakesOneAtATime(t *testing.T) {
 		t.Error("received a second one meanwhile")
 	}
 	_ = w.CloseWithError(net.ErrClosed)
-	if err := <-first; !errors.Is(err, net.ErrClosed) {
+	if err := receive(t, first); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("an incomplete checkpoint: %v", err)
 	}
 }
@@ -358,7 +358,7 @@ func TestReceiveCheckpoint_PrefersTheLeaderToAFrozenSender(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.agree(t)
-	if err := <-first; !errors.Is(err, errSuperseded) {
+	if err := receive(t, first); !errors.Is(err, errSuperseded) {
 		t.Errorf("the frozen transfer: %v, want %v", err, errSuperseded)
 	}
 }

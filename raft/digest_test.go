@@ -50,7 +50,7 @@ func (c *divergingCluster) wantStopped(id uint64) {
 	if err := m.AwaitReadIndex(timeout(c.t)); !errors.Is(err, ErrDiverged) {
 		c.t.Fatalf("read at the diverged member: %v, want %v", err, ErrDiverged)
 	}
-	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+	if err := receive(c.t, m.fatal); !errors.Is(err, ErrDiverged) {
 		c.t.Errorf("stopped with %v", err)
 	}
 	c.kill(id)

@@ -49,7 +49,7 @@ func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
 			if got := m.state.commands(); !slices.Equal(got, want) {
 				t.Fatalf("the state is now %q", got)
 			}
-			if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+			if err := receive(t, m.fatal); !errors.Is(err, ErrDiverged) {
 				t.Errorf("stopped with %v, want %v", err, ErrDiverged)
 			}
 		})

@@ -62,7 +62,7 @@ func TestForward_BatchesCommands(t *testing.T) {
 	for i := range maxBatches {
 		propose(i)
 		if i == 0 {
-			<-entered
+			receive(t, entered)
 		}
 		eventually(t, func() error { return c.calls(m, i+1) })
 	}
@@ -114,7 +114,7 @@ func TestForward_LostReplyIsUnknown(t *testing.T) {
 		_, err := m.Propose(timeout(t), []byte("x"))
 		got <- err
 	}()
-	<-entered
+	receive(t, entered)
 	c.isolate(2, c.ids(), true)
 	release()
 	eventually(t, func() error {
@@ -124,7 +124,7 @@ func TestForward_LostReplyIsUnknown(t *testing.T) {
 		m.forwarder.follow(0, 0) // as when it misses its leader
 		return errors.New("the caller still waits")
 	})
-	if err := <-got; !errors.Is(err, ErrUnknown) {
+	if err := receive(t, got); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
 	c.isolate(2, c.ids(), false)

@@ -65,18 +65,18 @@ func TestRunAsLeader_EndsWithLeadership(t *testing.T) {
 			return ctx.Err()
 		})
 	}()
-	<-began
+	receive(t, began)
 	electionsOf(m) <- false // as hraft does after a lost election
-	if cause := <-ended; !errors.Is(cause, errLeadershipLost) {
+	if cause := receive(t, ended); !errors.Is(cause, errLeadershipLost) {
 		t.Errorf("ended by %v, want the loss of leadership", cause)
 	}
 	electionsOf(m) <- true
-	<-began
+	receive(t, began)
 	go m.stop(t)
-	if cause := <-ended; !errors.Is(cause, ErrStopped) {
+	if cause := receive(t, ended); !errors.Is(cause, ErrStopped) {
 		t.Errorf("ended by %v, want ErrStopped", cause)
 	}
-	if err := <-led; !errors.Is(err, ErrStopped) {
+	if err := receive(t, led); !errors.Is(err, ErrStopped) {
 		t.Errorf("RunAsLeader returned %v, want ErrStopped", err)
 	}
 }
@@ -109,7 +109,7 @@ func TestLeadership_EndsAMemberThatCanCommitNothing(t *testing.T) {
 		}
 		return old.TransferLeadership(timeout(t), stuck.config.Member)
 	})
-	if err := <-stuck.fatal; !errors.Is(err, ErrNoLeader) {
+	if err := receive(t, stuck.fatal); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("the member ended with %v, want an error about its refused entries", err)
 	}
 	old.write(t, "the others go on")

@@ -38,7 +38,7 @@ func TestGuardedLog_RefusesGapsAndFallingTerms(t *testing.T) {
 			if err := l.members[2].store.Guarded.StoreLogs(logs); err == nil {
 				t.Fatal("stored")
 			}
-			if err := <-l.members[2].fatal; !strings.Contains(err.Error(), "cannot follow") {
+			if err := receive(t, l.members[2].fatal); !strings.Contains(err.Error(), "cannot follow") {
 				t.Errorf("stopped with %v", err)
 			}
 			l.kill(2)
@@ -60,7 +60,7 @@ func TestGuardedLog_KeepsAppliedEntries(t *testing.T) {
 		if m.store.Guarded.DeleteRange(6, 8) == nil {
 			t.Fatal("an applied entry was deleted")
 		}
-		if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+		if err := receive(t, m.fatal); !errors.Is(err, ErrDiverged) {
 			t.Errorf("stopped with %v, want %v", err, ErrDiverged)
 		}
 		if last, err := m.store.Log.LastIndex(); last != 8 || err != nil {
@@ -76,7 +76,7 @@ func TestGuardedLog_ReportsAConflictWithTheSnapshotAsDivergence(t *testing.T) {
 	if err := m.store.Guarded.StoreLog(&hraft.Log{Index: 9, Term: 3}); err == nil {
 		t.Fatal("stored")
 	}
-	if err := <-m.fatal; !errors.Is(err, ErrDiverged) {
+	if err := receive(t, m.fatal); !errors.Is(err, ErrDiverged) {
 		t.Errorf("stopped with %v, want %v", err, ErrDiverged)
 	}
 }
@@ -135,7 +135,7 @@ func TestGuardedLog_MayCrashWhileASnapshotMeetsAnOverwrite(t *testing.T) {
 		m.state.onWrite = func() error { pause(); return nil }
 		m.state.mu.Unlock()
 		go func() { m.snapshots.takeSnapshot(); close(snapshotted) }()
-		<-persisting
+		receive(t, persisting)
 
 		l.overwrite(11)
 		overwriting.Store(true)

@@ -31,7 +31,7 @@ func TestLog_StopsTheMemberAfterAFailedWrite(t *testing.T) {
 	if !errors.Is(err, ErrUnknown) || !errors.Is(err, errDisk) {
 		t.Fatalf("propose: %v, want ErrUnknown and its cause", err)
 	}
-	fatal := <-m.fatal
+	fatal := receive(t, m.fatal)
 	if !errors.Is(fatal, errDisk) || !strings.Contains(fatal.Error(), filepath.Join(m.dir, "raft", walDir)) {
 		t.Errorf("Fatal got %v, want the cause and the file", fatal)
 	}
@@ -66,7 +66,7 @@ func TestLog_NamesTheSegmentThatCannotBeCreated(t *testing.T) {
 	if _, err := m.Propose(timeout(t), []byte("finds no room")); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
-	fatal := <-m.fatal
+	fatal := receive(t, m.fatal)
 	if !errors.Is(fatal, os.ErrExist) || !strings.Contains(fatal.Error(), next) {
 		t.Errorf("Fatal got %v, want the cause and %s", fatal, next)
 	}

@@ -107,7 +107,7 @@ func TestRemove_OfTheLeader(t *testing.T) {
 	if err := leader.Remove(timeout(t), oldLeader); err != nil {
 		t.Fatal(err)
 	}
-	<-removed
+	receive(t, removed)
 	delete(c.members, oldLeader)
 	c.leader().write(t, "x")
 	c.agree(t, "x")

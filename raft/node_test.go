@@ -121,6 +121,18 @@ func eventually(t testing.TB, check func() error) {
 	}
 }
 
+// receive returns the next value of c, and fails the test if none comes. A plain
+// receive would block all other tests of the package until its timeout.
+func receive[T any](t testing.TB, c <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-c:
+	case <-time.After(time.Minute):
+		t.Fatal("gave up waiting for a channel")
+	}
+	return value
+}
+
 func pause(d time.Duration) { <-time.After(d) }
 
 var logStores = []string{logstore.WAL, logstore.BoltDB}

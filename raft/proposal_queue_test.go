@@ -136,7 +136,7 @@ func TestProposalQueue_DrainsAfterClose(t *testing.T) {
 	g = l.nextGroup()
 	commitGroup(t, l, g)
 	l.complete(g, [][]byte{nil}, 1)
-	<-l.drained
+	receive(t, l.drained)
 }
 
 // hraft aborts proposals during a transfer without telling their outcome, so
@@ -164,7 +164,7 @@ func TestProposalQueue_PauseRefusesNewProposals(t *testing.T) {
 			break
 		}
 	}
-	<-idle
+	receive(t, idle)
 	barrier := proposalOf(0)
 	barrier.barrier = true
 	if _, err := l.enqueue(barrier); err != nil {

@@ -98,7 +98,7 @@ func TestPropose_ReturnsWhileTheDiskHangs(t *testing.T) {
 		_, err := m.Propose(ctx, []byte("first"))
 		first <- err
 	}()
-	<-began
+	receive(t, began)
 	second := make(chan error, 1)
 	go func() {
 		_, err := m.Propose(ctx, []byte("second"))
@@ -114,10 +114,10 @@ func TestPropose_ReturnsWhileTheDiskHangs(t *testing.T) {
 		t.Error("the running write has no age")
 	}
 	cancel()
-	if err := <-first; !errors.Is(err, ErrUnknown) || !errors.Is(err, context.Canceled) {
+	if err := receive(t, first); !errors.Is(err, ErrUnknown) || !errors.Is(err, context.Canceled) {
 		t.Errorf("first: %v, want ErrUnknown and the context's error", err)
 	}
-	if err := <-second; errors.Is(err, ErrUnknown) || !errors.Is(err, context.Canceled) {
+	if err := receive(t, second); errors.Is(err, ErrUnknown) || !errors.Is(err, context.Canceled) {
 		t.Errorf("second: %v, want only the context's error", err)
 	}
 	hang.Store(nil)
@@ -148,7 +148,7 @@ func TestPropose_DoesNotRepeatAnUnknownOutcome(t *testing.T) {
 	}
 	m.queue.setData(g, encodeGroup(g.proposals))
 	m.submitted <- submission{g, lostFuture{}}
-	if out := <-p.done; !errors.Is(out.err, ErrUnknown) {
+	if out := receive(t, p.done); !errors.Is(out.err, ErrUnknown) {
 		t.Errorf("answered %v, want ErrUnknown", out.err)
 	}
 	m.write(t, "after")

@@ -29,7 +29,7 @@ func TestReadIndex_WaitsForApplying(t *testing.T) {
 				_, err := m.Propose(timeout(t), []byte("slow"))
 				written <- err
 			}()
-			<-entered // the command is committed, and not applied
+			receive(t, entered) // the command is committed, and not applied
 			synced := make(chan error, 1)
 			go func() {
 				err := m.AwaitReadIndex(timeout(t))
@@ -253,7 +253,7 @@ func TestReadBatches_ShareOneRequest(t *testing.T) {
 	defer func() { close(stop); work.Wait() }()
 
 	first := r.join()
-	<-asked
+	receive(t, asked)
 	second := r.join()
 	if second == first {
 		t.Fatal("a reader joined a request that had begun: its index may be too old")
@@ -264,10 +264,10 @@ func TestReadBatches_ShareOneRequest(t *testing.T) {
 		}
 	}
 	answer <- nil
-	<-first.done
-	<-asked
+	receive(t, first.done)
+	receive(t, asked)
 	answer <- ErrNoLeader
-	<-second.done
+	receive(t, second.done)
 	if first.err != nil || first.point.index != 10 {
 		t.Errorf("first batch: index %d, err %v", first.point.index, first.err)
 	}

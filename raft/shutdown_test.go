@@ -38,7 +38,7 @@ func TestShutdown_AnswersAllProposals(t *testing.T) {
 		})
 	}
 	for range 200 {
-		<-started
+		receive(t, started)
 	}
 	m.stop(t)
 	callers.Wait()
@@ -66,16 +66,16 @@ func TestShutdown_StopsWaitingWithItsContext(t *testing.T) {
 		_, err := m.Propose(timeout(t), []byte("x"))
 		answered <- err
 	}()
-	<-entered
+	receive(t, entered)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	stopped := make(chan error, 1)
 	go func() { stopped <- m.Shutdown(ctx) }()
-	if err := <-answered; !errors.Is(err, ErrUnknown) {
+	if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
 		t.Errorf("propose: %v, want ErrUnknown", err)
 	}
 	release()
-	if err := <-stopped; err != nil {
+	if err := receive(t, stopped); err != nil {
 		t.Errorf("shutdown: %v", err)
 	}
 }
@@ -101,13 +101,13 @@ func TestShutdown_IgnoresFuturesThatNeverComplete(t *testing.T) {
 				return nil
 			})
 		}
-		<-entered
+		receive(t, entered)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		stopped := make(chan error, 1)
 		go func() { stopped <- m.Shutdown(ctx) }()
 		for range cap(answered) {
-			if err := <-answered; !errors.Is(err, ErrUnknown) {
+			if err := receive(t, answered); !errors.Is(err, ErrUnknown) {
 				t.Errorf("propose: %v, want ErrUnknown", err)
 			}
 		}
@@ -118,7 +118,7 @@ func TestShutdown_IgnoresFuturesThatNeverComplete(t *testing.T) {
 			return nil
 		})
 		release()
-		if err := <-stopped; err != nil {
+		if err := receive(t, stopped); err != nil {
 			t.Fatalf("shutdown: %v", err)
 		}
 	}

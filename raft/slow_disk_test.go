@@ -92,7 +92,7 @@ func TestSlowDisk_ReplacesALeaderThatHangs(t *testing.T) {
 	}
 	drags[old.config.Member].set(nil, 0)
 	release()
-	if err := <-outcome; err != nil && !errors.Is(err, ErrUnknown) {
+	if err := receive(t, outcome); err != nil && !errors.Is(err, ErrUnknown) {
 		t.Errorf("the command that hung: %v, want ErrUnknown or nothing", err)
 	}
 	c.agree(t, "before", "meanwhile")
@@ -122,7 +122,7 @@ func TestSlowDisk_EvacuatesTheLeader(t *testing.T) {
 		})
 		transfers = countOf(t, old.metrics.evacuated)
 		enough.Store(true)
-		<-done
+		receive(t, done)
 		drags[old.config.Member].set(nil, 0)
 		if transfers > 0 {
 			break
@@ -203,7 +203,7 @@ func TestUnsyncedEntries_AreNotAcknowledged(t *testing.T) {
 	}
 	drags[leader.config.Member].set(nil, 0)
 	close(hang)
-	if err := <-outcome; err != nil && !errors.Is(err, ErrUnknown) {
+	if err := receive(t, outcome); err != nil && !errors.Is(err, ErrUnknown) {
 		t.Errorf("the command that hung: %v, want ErrUnknown or nothing", err)
 	}
 	c.agree(t, "before", "hangs")

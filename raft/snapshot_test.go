@@ -52,7 +52,7 @@ func TestSnapshot_NeedsADurableState(t *testing.T) {
 	m.state.persistError = errDisk
 	m.state.mu.Unlock()
 	_, _ = m.Propose(timeout(t), make([]byte, 2<<10)) // the member may fail first
-	if err := <-m.fatal; !errors.Is(err, errDisk) {
+	if err := receive(t, m.fatal); !errors.Is(err, errDisk) {
 		t.Fatalf("Fatal got %v", err)
 	}
 	m.stop(t)
@@ -67,7 +67,7 @@ func TestSnapshot_StopsTheMemberWhenItCannotBeWritten(t *testing.T) {
 		c.Disk = unwritable{c.Disk, func(string, []byte) error { return errDisk }}
 	})
 	_, _ = m.Propose(timeout(t), make([]byte, 2<<10)) // the member may fail first
-	if err := <-m.fatal; !errors.Is(err, errDisk) || !strings.Contains(err.Error(), "snapshot") {
+	if err := receive(t, m.fatal); !errors.Is(err, errDisk) || !strings.Contains(err.Error(), "snapshot") {
 		t.Fatalf("Fatal got %v", err)
 	}
 }

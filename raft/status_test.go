@@ -107,7 +107,7 @@ func TestMembers_ChangeWithTheStateOfACheckpoint(t *testing.T) {
 	if two.installedTimes() == 0 {
 		t.Fatal("it caught up without a checkpoint")
 	}
-	if <-stale {
+	if receive(t, stale) {
 		t.Error("a member that was removed before the checkpoint is listed after its installation")
 	}
 	c.join(4)

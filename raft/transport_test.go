@@ -40,7 +40,7 @@ func TestTransport_HoldsEntriesForAnUnreachableMember(t *testing.T) {
 	pause(testElectionTimeout)
 	back.Store(true)
 	c.isolate(away.config.Member, c.ids(), false)
-	if !<-returned {
+	if !receive(t, returned) {
 		t.Error("entries did not wait for a heartbeat")
 	}
 	c.agree(t, "before", "while it is away")
