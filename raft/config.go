@@ -75,7 +75,8 @@ type Config struct {
 	// concurrently.
 	HandleRequest func(ctx context.Context, from uint64, request []byte) ([]byte, error)
 	// Removed is called once, on a goroutine of its own, when this member applies
-	// its own removal. One that is away then is not told. Shutdown waits until it returns.
+	// its own removal. It may never do so, even if it is running: the leader stops
+	// replicating to it before the removal is committed. Shutdown waits until it returns.
 	Removed func()
 	// MayVote is closed once this member may vote and be elected; nil: at once.
 	// Until then it only receives entries.

@@ -105,9 +105,15 @@ func TestLeadership_EndsAMemberThatCanCommitNothing(t *testing.T) {
 	refuseProposals(stuck)(true)
 	eventually(t, func() error {
 		if stuck.failed() != nil {
-			return nil // on a busy machine it was elected before
+			return nil
 		}
-		return old.TransferLeadership(timeout(t), stuck.config.Member)
+		if stuck.raft.State() == hraft.Leader {
+			return errors.New("it still leads")
+		}
+		// On a busy machine it may lose leadership before it fails.
+		ctx, cancel := context.WithTimeout(t.Context(), 4*testElectionTimeout)
+		defer cancel()
+		return errors.Join(errors.New("it does not lead"), old.TransferLeadership(ctx, stuck.config.Member))
 	})
 	if err := receive(t, stuck.fatal); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("the member ended with %v, want an error about its refused entries", err)

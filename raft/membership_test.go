@@ -8,6 +8,10 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestLearner_HasNoVote(t *testing.T) {
@@ -96,21 +100,49 @@ func TestRemove_RefusesTheLastVoter(t *testing.T) {
 }
 
 func TestRemove_OfTheLeader(t *testing.T) {
-	c := threeVoters(t)
-	removed := make(chan struct{})
-	oldLeader := c.leader().config.Member
-	c.kill(oldLeader)
-	c.leader()
-	c.start(oldLeader, func(o *Config) { o.Removed = func() { close(removed) } })
-	leader := c.members[oldLeader]
-	eventually(t, func() error { return leader.TransferLeadership(timeout(t), oldLeader) })
-	if err := leader.Remove(timeout(t), oldLeader); err != nil {
+	c := steadyVoters(t)
+	c.agree(t)
+	leader := c.leader()
+	if err := leader.Remove(timeout(t), leader.config.Member); err != nil {
 		t.Fatal(err)
 	}
-	receive(t, removed)
-	delete(c.members, oldLeader)
-	c.leader().write(t, "x")
+	delete(c.members, leader.config.Member)
+	next := c.leader()
+	next.write(t, "x")
 	c.agree(t, "x")
+	if got := next.Members(); len(got) != 2 || got[0].ID == leader.config.Member || got[1].ID == leader.config.Member {
+		t.Errorf("members %+v after the removal of %d", got, leader.config.Member)
+	}
+}
+
+// The leader is scripted, because a real one may stop replicating to the member
+// before the removal is committed.
+func TestRemove_IsReportedWhenItIsApplied(t *testing.T) {
+	removed := make(chan struct{})
+	l := newScriptedLeader(t, logstore.BoltDB, func(o *Config) { o.Removed = func() { close(removed) } })
+	m := l.members[2]
+	with, without := hraftConfiguration(1), hraftConfiguration(1)
+	with.Servers = append(with.Servers, hraft.Server{ID: m.id, Address: hraft.ServerAddress(address(2)), Suffrage: hraft.Nonvoter})
+	reply, err := m.transport.HandleAppendEntries(&hraft.AppendEntriesRequest{
+		RPCHeader: l.header(), Term: l.term, LeaderCommitIndex: 1,
+		Entries: []*hraft.Log{
+			{Index: 1, Term: l.term, Type: hraft.LogConfiguration, Data: hraft.EncodeConfiguration(with)},
+			{Index: 2, Term: l.term, Type: hraft.LogConfiguration, Data: hraft.EncodeConfiguration(without)},
+		},
+	}, make(chan hraft.RPCResponse, 1))
+	if err != nil || !reply.Success {
+		t.Fatalf("the configurations were refused: %v", err)
+	}
+	if err := m.awaitApplied(timeout(t), 1); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-removed:
+		t.Fatal("a removal that is not committed was reported")
+	default:
+	}
+	l.mustSend(2, 2, 2)
+	receive(t, removed)
 }
 
 // Both learners lack only a few entries, but these may be gigabytes.

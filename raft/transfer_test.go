@@ -35,7 +35,7 @@ func TestLeadershipTransfer_LosesNoProposal(t *testing.T) {
 // The leader has idle streams to the previous process of the restarted member,
 // and finds each of them broken only when it uses it.
 func TestLeadershipTransfer_ToARestartedMember(t *testing.T) {
-	c := threeVoters(t)
+	c := steadyVoters(t)
 	leader := c.leader()
 	heir := c.others(leader.config.Member)[0].config.Member
 	for range transport.StreamPool { // fill both pools with idle streams
