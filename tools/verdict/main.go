@@ -3,7 +3,8 @@
 // Verdict reads the output of `go test -json` and prints what `go test` would: the
 // packages and the output of failed tests. It also appends the skipped tests with
 // their reasons to a file, because a test that did not run must not be mistaken for
-// one that passed. The slowest tests come last.
+// one that passed. The slowest tests come last, and then the names of those that
+// failed or did not finish, which a dump of all goroutines would bury.
 //
 //	go test -json ./... | verdict FILE
 //
@@ -40,7 +41,7 @@ func run(args []string, in io.Reader, out io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, skipped.Close()) }()
-	return (&reader{out: out, skipped: skipped, lines: make(map[test][]string)}).read(in)
+	return (&reader{out: out, skipped: skipped, lines: make(map[test][]string), running: make(map[test]bool)}).read(in)
 }
 
 // An event is a line of `go test -json`, see `go doc test2json`.
@@ -69,7 +70,9 @@ type slow struct {
 type reader struct {
 	out, skipped io.Writer
 	lines        map[test][]string // output of unfinished tests
+	running      map[test]bool     // begun, and neither finished nor waiting for its turn
 	slow         []slow
+	failures     []string // lines of the summary
 	failed       bool
 }
 
@@ -87,6 +90,8 @@ func (r *reader) read(in io.Reader) error {
 			continue
 		}
 		r.printSlowest()
+		slices.Sort(r.failures)
+		fmt.Fprint(r.out, strings.Join(r.failures, ""))
 		if r.failed {
 			return errFailed
 		}
@@ -105,6 +110,7 @@ func (r *reader) line(line string) {
 	if e.Elapsed >= longTest && e.Test != "" && !strings.Contains(e.Test, "/") {
 		r.slow = append(r.slow, slow{t, e.Elapsed})
 	}
+	r.track(t, e.Action)
 	switch e.Action {
 	case "output", "build-output":
 		r.output(t, e.Output)
@@ -115,6 +121,27 @@ func (r *reader) line(line string) {
 	case "fail", "build-fail":
 		r.failed = true
 		r.printOutput(t)
+	}
+}
+
+// track notes which tests failed, and which were running when their package did.
+func (r *reader) track(t test, action string) {
+	switch action {
+	case "run", "cont":
+		r.running[t] = true
+	case "pause", "pass", "skip":
+		delete(r.running, t)
+	case "fail":
+		delete(r.running, t)
+		if t.name != "" {
+			r.failures = append(r.failures, fmt.Sprintf("FAIL\t%s\t%s\n", t.pkg, t.name))
+			return
+		}
+		for other := range r.running {
+			if other.pkg == t.pkg {
+				r.failures = append(r.failures, fmt.Sprintf("FAIL\t%s\t%s\tdid not finish\n", t.pkg, other.name))
+			}
+		}
 	}
 }
 

@@ -71,6 +71,22 @@ func TestVerdict_ShowsFailuresWhole(t *testing.T) {
 	}
 }
 
+func TestVerdict_NamesTheTestThatHung(t *testing.T) {
+	shown, _, _ := verdict(t, `{"Action":"run","Package":"m/a","Test":"TestWaitsForItsTurn"}
+{"Action":"pause","Package":"m/a","Test":"TestWaitsForItsTurn"}
+{"Action":"run","Package":"m/a","Test":"TestBad"}
+{"Action":"fail","Package":"m/a","Test":"TestBad"}
+{"Action":"run","Package":"m/a","Test":"TestHangs"}
+{"Action":"pause","Package":"m/a","Test":"TestHangs"}
+{"Action":"cont","Package":"m/a","Test":"TestHangs"}
+{"Action":"run","Package":"m/b","Test":"TestOther"}
+{"Action":"fail","Package":"m/a"}
+`)
+	if want := "FAIL\tm/a\tTestBad\nFAIL\tm/a\tTestHangs\tdid not finish\n"; shown != want {
+		t.Errorf("got %q, want %q", shown, want)
+	}
+}
+
 func TestVerdict_EndsWithTheSlowestTests(t *testing.T) {
 	shown, _, _ := verdict(t, `{"Action":"pass","Package":"m/a","Test":"TestQuick","Elapsed":9.9}
 {"Action":"pass","Package":"m/a","Test":"TestLong","Elapsed":12}
