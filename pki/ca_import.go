@@ -35,6 +35,11 @@ const (
 	// minImportLife is the time that an imported intermediate must have left.
 	minImportLife  = 30 * 24 * time.Hour
 	maxImportChain = 8
+
+	// chainHeadroom is what a real chain may have beyond a test certificate's: smallstep's
+	// extensions, a client's RSA key of 8192 bits, and the issuer and signature of a
+	// cross-signed root.
+	chainHeadroom = 2 << 10
 )
 
 // importRequest is that key in the ledger, in JSON.
@@ -266,7 +271,8 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 
 // tryImport signs a test certificate for each member, with its real names, and
 // verifies it as clients would. This finds path lengths, key usages and name
-// constraints that forbid it. The rotation could not complete otherwise.
+// constraints that forbid it, and chains that are too large for the listeners. The
+// rotation could not complete otherwise.
 func (a *Authority) tryImport(ctx context.Context, g generation, signer crypto.Signer) error {
 	subjects, err := a.memberSubjects(ctx)
 	if err != nil {
@@ -308,6 +314,17 @@ func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {
 		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{usage}}); err != nil {
 			return err
 		}
+	}
+	return checkImportedChainSize(g, leaf)
+}
+
+// checkImportedChainSize refuses a generation whose chains listeners would refuse. The
+// root is not sent, but its cross-signed copy is, in this rotation or the next.
+func checkImportedChainSize(g generation, leaf *x509.Certificate) error {
+	cross := len(g.root.RawSubject) + len(g.root.RawSubjectPublicKeyInfo) + len(g.root.SubjectKeyId)
+	if size := len(leaf.Raw) + chainSize(g.chain) + cross + chainHeadroom; size > maxChainBytes {
+		return fmt.Errorf("its chain may have %d bytes, of which the intermediates have %d, and members refuse chains above %d: use fewer or smaller intermediates",
+			size, chainSize(g.chain), maxChainBytes)
 	}
 	return nil
 }

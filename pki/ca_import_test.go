@@ -282,6 +282,66 @@ func TestCAImport_RefusesNameConstraintsThatExcludeAMember(t *testing.T) {
 	}
 }
 
+// padded returns the template of a CA with an extension of that size.
+func padded(name string, size int) *x509.Certificate {
+	c := caOf(name, 365*24*time.Hour)
+	c.ExtraExtensions = []pkix.Extension{{Id: []int{2, 999, 1}, Value: make([]byte, size)}}
+	return c
+}
+
+func TestCAImport_RefusesChainsThatListenersWouldRefuse(t *testing.T) {
+	a, root := open(t, testConfig(t)), newExternalCA(t)
+	between := root.below(padded("ACME Issuing", 8<<10))
+	longName := externalCA{t: t, key: newKey(t)}
+	template := caOf(strings.Repeat("x", 8<<10), 365*24*time.Hour)
+	longName.cert = longName.sign(template, template, longName.key.Public(), longName.key)
+	for name, chain := range map[string][]externalCA{
+		"one intermediate":           {root.below(padded("ACME cleat", maxChainBytes)), root},
+		"two intermediates":          {between.below(padded("ACME cleat", 8<<10)), between, root},
+		"with the leaf":              {root.below(padded("ACME cleat", maxChainBytes-1<<10)), root},
+		"with the cross-signed root": {longName.below(padded("ACME cleat", 0)), longName},
+	} {
+		var certs []byte
+		for _, c := range chain {
+			certs = append(certs, EncodePEM(c.cert)...)
+		}
+		err := a.Import(t.Context(), certs, chain[0].keyPEM(), "")
+		if !errors.Is(err, ErrImport) || !strings.Contains(err.Error(), "members refuse chains above 16384") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if a.RotationStep() != "" {
+		t.Error("a refused import started a rotation")
+	}
+}
+
+func TestCAImport_LargestAcceptedChainPassesTheListeners(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, 2)
+		f.run()
+		root, first := newExternalCA(t), f.members[0]
+		for size := maxChainBytes; first.RotationStep() == ""; size -= 32 {
+			ca := root.below(padded("ACME cleat", size))
+			if err := first.Import(t.Context(), EncodePEM(ca.cert, root.cert), ca.keyPEM(), StepIssuing); err != nil && size < 12<<10 {
+				t.Fatalf("with %d more bytes: %v", size, err)
+			}
+		}
+		pass(time.Second)
+		for _, a := range f.members {
+			chain, err := x509.ParseCertificates(slices.Concat(a.identity.Load().certificate.Certificate...))
+			if err != nil || len(chain) != 3 || chain[1].Subject.CommonName != "ACME cleat" {
+				t.Fatalf("%s has no chain with the imported intermediate and a cross-signed root: %v", a.config.Name, err)
+			}
+			if err := first.PeerListenerTLS().VerifyConnection(tls.ConnectionState{PeerCertificates: chain}); err != nil {
+				t.Error(err)
+			}
+			if left := maxChainBytes - chainSize(chain); left < 8192/8 {
+				t.Errorf("%d bytes are left, too few for a client's largest RSA key", left)
+			}
+		}
+	})
+}
+
 func TestCAImport_TriesTheNewestNamesOfEachMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 2)

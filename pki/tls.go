@@ -96,15 +96,18 @@ func (a *Authority) listenerTLS(verify func(tls.ConnectionState) error) *tls.Con
 const maxChainBytes = 16 << 10
 
 func checkChainSize(chain []*x509.Certificate) error {
-	size := 0
-	for _, c := range chain {
-		size += len(c.Raw)
-	}
-	if size > maxChainBytes {
+	if size := chainSize(chain); size > maxChainBytes {
 		return &Refusal{ReasonBadCertificate, fmt.Sprintf(
 			"%d certificates of %d bytes were presented, more than %d: send only the client's own and the intermediates", len(chain), size, maxChainBytes)}
 	}
 	return nil
+}
+
+func chainSize(chain []*x509.Certificate) (size int) {
+	for _, c := range chain {
+		size += len(c.Raw)
+	}
+	return size
 }
 
 func (a *Authority) currentCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
