@@ -12,7 +12,6 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -79,10 +78,7 @@ func (a *Authority) newImportRequest(ctx context.Context, key clusterkey.Key) (c
 	if err != nil {
 		return nil, err
 	}
-	raw, err := json.Marshal(importRequest{Format: importRequestFormat, Key: sealed})
-	if err != nil {
-		return nil, err
-	}
+	raw := ledger.Encode(importRequest{Format: importRequestFormat, Key: sealed})
 	done, err := a.config.Ledger.Commit(ctx, []Op{{Bucket: ledger.CABucket, Key: []byte(importRequestKey), Value: raw, Expires: time.Now().Add(importRequestTTL), If: Absent}})
 	if err != nil {
 		return nil, fmt.Errorf("record the key of the certificate request: %w", err)
@@ -105,23 +101,12 @@ func (a *Authority) importSigner(ctx context.Context, key clusterkey.Key) (crypt
 	if raw == nil {
 		return nil, nil, errNoImportRequest
 	}
-	r, err := decodeImportRequest(raw)
-	if err != nil {
+	var r importRequest
+	if err := ledger.Decode("the pending certificate request", raw, &r, &r.Format, importRequestFormat); err != nil {
 		return nil, nil, err
 	}
 	signer, err := key.Unseal(clusterkey.RoleIntermediate, r.Key)
 	return signer, raw, err
-}
-
-func decodeImportRequest(raw []byte) (importRequest, error) {
-	var r importRequest
-	if err := json.Unmarshal(raw, &r); err != nil {
-		return r, fmt.Errorf("decode the pending certificate request: %w", err)
-	}
-	if r.Format != importRequestFormat {
-		return r, fmt.Errorf("%w: the pending certificate request has format %d, this version reads %d", ErrFormat, r.Format, importRequestFormat)
-	}
-	return r, nil
 }
 
 // Import begins a rotation to an intermediate that an external CA signed. Certs

@@ -7,8 +7,6 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/hex"
-	"encoding/json"
-	"fmt"
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/internal/ledger"
@@ -29,15 +27,9 @@ type confirmation struct {
 	Issuer  string `json:"issuer"`  // of the member's certificate: fingerprint of the intermediate
 }
 
-func decodeConfirmation(raw []byte) (confirmation, error) {
-	var s confirmation
-	if err := json.Unmarshal(raw, &s); err != nil {
-		return s, fmt.Errorf("decode a member's CA confirmation: %w", err)
-	}
-	if s.Format != confirmationFormat {
-		return s, fmt.Errorf("%w: a member's CA confirmation has format %d, this version reads %d", ErrFormat, s.Format, confirmationFormat)
-	}
-	return s, nil
+func decodeConfirmation(raw []byte) (c confirmation, err error) {
+	err = ledger.Decode("a member's CA confirmation", raw, &c, &c.Format, confirmationFormat)
+	return c, err
 }
 
 // fingerprint identifies a CA certificate in the ledger.
@@ -59,10 +51,6 @@ func (a *Authority) confirmCA(ctx context.Context) error {
 			next.Issuer = fingerprint(g.intermediate)
 		}
 	}
-	raw, err := json.Marshal(next)
-	if err != nil {
-		return err
-	}
 	key := []byte(hexid.Padded(a.config.MemberID))
 	known, err := a.config.Ledger.Get(ctx, confirmationsBucket, key)
 	if err != nil {
@@ -71,6 +59,6 @@ func (a *Authority) confirmCA(ctx context.Context) error {
 	if last, err := decodeConfirmation(known); err == nil && last.Issuer == next.Issuer && last.Version >= i.record.Rotation.Since {
 		return nil // the record has changed, but not the step
 	}
-	_, err = a.config.Ledger.Commit(ctx, []Op{{Bucket: confirmationsBucket, Key: key, Value: raw}})
+	_, err = a.config.Ledger.Commit(ctx, []Op{{Bucket: confirmationsBucket, Key: key, Value: ledger.Encode(next)}})
 	return err
 }

@@ -12,6 +12,7 @@ import (
 	"go.step.sm/crypto/jose"
 
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // The id of an account is the thumbprint of its key, so that two members cannot
@@ -44,16 +45,10 @@ type accountRecord struct {
 }
 
 func (r accountRecord) op(id string, old []byte) pki.Op {
-	raw, err := json.Marshal(r)
-	if err != nil {
-		panic(fmt.Sprintf("ca: encode an account: %v", err)) // JSON can encode all of its fields
-	}
-	op := pki.Op{Bucket: accountsBucket, Key: []byte(id), Value: raw, Expires: r.Made.Add(accountTTL), If: pki.Equals, Old: old}
+	op := ledger.Swap(accountsBucket, []byte(id), old, ledger.Encode(r))
+	op.Expires = r.Made.Add(accountTTL)
 	if !r.Used.IsZero() {
 		op.Expires = r.Used.Add(accountTTL)
-	}
-	if old == nil {
-		op.If = pki.Absent
 	}
 	return op
 }
@@ -123,13 +118,8 @@ func (t *acmeDatabase) readAccount(ctx context.Context, id string) (accountRecor
 	if raw == nil {
 		return r, nil, acme.ErrNotFound
 	}
-	if err := json.Unmarshal(raw, &r); err != nil {
-		return r, nil, fmt.Errorf("decode account %s: %w", id, err)
-	}
-	if r.Format != accountFormat {
-		return r, nil, fmt.Errorf("%w: account %s has format %d, this version reads %d", pki.ErrFormat, id, r.Format, accountFormat)
-	}
-	return r, raw, nil
+	err = ledger.Decode("account "+id, raw, &r, &r.Format, accountFormat)
+	return r, raw, err
 }
 
 // GetAccount returns acme.ErrNotFound if there is none. The account has no URL, so

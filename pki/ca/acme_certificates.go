@@ -14,6 +14,7 @@ import (
 	"github.com/smallstep/certificates/acme"
 
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // The id of an ACME certificate is its serial number. The certificate itself is
@@ -80,13 +81,9 @@ func (t *acmeDatabase) recordOps(c *acme.Certificate) ([]pki.Op, error) {
 	for _, issuer := range c.Intermediates {
 		record.Chain = append(record.Chain, issuer.Raw)
 	}
-	raw, err := json.Marshal(record)
-	if err != nil {
-		return nil, err
-	}
 	ops, err := t.embedded.RecordOps(c.Leaf)
 	return append(ops, pki.Op{
-		Bucket: certificatesBucket, Key: []byte(c.ID), Value: raw, Expires: c.Leaf.NotAfter.Add(certificateGrace),
+		Bucket: certificatesBucket, Key: []byte(c.ID), Value: ledger.Encode(record), Expires: c.Leaf.NotAfter.Add(certificateGrace),
 	}), err
 }
 

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/smallstep/certificates/acme"
 
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // An order is one record with its authorizations and challenges. It is created by
@@ -159,14 +159,8 @@ func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
 }
 
 func (r orderRecord) op(id string, old []byte) pki.Op {
-	raw, err := json.Marshal(r)
-	if err != nil {
-		panic(fmt.Sprintf("ca: encode an order: %v", err)) // JSON can encode all of its fields
-	}
-	op := pki.Op{Bucket: ordersBucket, Key: []byte(id), Value: raw, Expires: r.Expires.Add(orderRetention), If: pki.Equals, Old: old}
-	if old == nil {
-		op.If = pki.Absent
-	}
+	op := ledger.Swap(ordersBucket, []byte(id), old, ledger.Encode(r))
+	op.Expires = r.Expires.Add(orderRetention)
 	return op
 }
 
@@ -179,13 +173,8 @@ func (t *acmeDatabase) readOrder(ctx context.Context, id string) (orderRecord, [
 	if raw == nil {
 		return r, nil, malformed("there is no order %q, or it expired more than a day ago", id)
 	}
-	if err := json.Unmarshal(raw, &r); err != nil {
-		return r, nil, fmt.Errorf("decode order %s: %w", id, err)
-	}
-	if r.Format != orderFormat {
-		return r, nil, fmt.Errorf("%w: order %s has format %d, this version reads %d", pki.ErrFormat, id, r.Format, orderFormat)
-	}
-	return r, raw, nil
+	err = ledger.Decode("order "+id, raw, &r, &r.Format, orderFormat)
+	return r, raw, err
 }
 
 // updateOrder changes an order by compare-and-swap, and retries while others change

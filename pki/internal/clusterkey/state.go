@@ -59,13 +59,8 @@ func decodeKeyState(raw []byte) (keyState, error) {
 	if raw == nil {
 		return s, nil
 	}
-	if err := json.Unmarshal(raw, &s); err != nil {
-		return s, fmt.Errorf("decode the state of the cluster key: %w", err)
-	}
-	if s.Format != keysFormat {
-		return s, fmt.Errorf("%w: the state of the cluster key has format %d, this version reads %d", ledger.ErrFormat, s.Format, keysFormat)
-	}
-	return s, nil
+	err := ledger.Decode("the state of the cluster key", raw, &s, &s.Format, keysFormat)
+	return s, err
 }
 
 func decodeKeyHolder(raw []byte) (keyHolder, error) {
@@ -87,19 +82,6 @@ func (k *Keeper) keyState(ctx context.Context) (keyState, []byte, error) {
 	}
 	s, err := decodeKeyState(raw)
 	return s, raw, err
-}
-
-// op replaces the old value by this state.
-func (s keyState) op(old []byte) ledger.Op {
-	return ledger.Swap(Bucket, []byte(keyStateKey), old, mustMarshal(s))
-}
-
-func mustMarshal(v any) []byte {
-	raw, err := json.Marshal(v)
-	if err != nil {
-		panic(fmt.Sprintf("pki: encode %T: %v", v, err)) // JSON can encode all of its fields
-	}
-	return raw
 }
 
 // keyHolders returns the recorded keys of each member.
@@ -172,7 +154,7 @@ func (k *Keeper) updateKeyState(ctx context.Context, change func(*keyState) erro
 		if err := change(&s); err != nil {
 			return err
 		}
-		op := s.op(raw)
+		op := ledger.Swap(Bucket, []byte(keyStateKey), raw, ledger.Encode(s))
 		if bytes.Equal(op.Value, raw) && len(more) == 0 {
 			return nil
 		}

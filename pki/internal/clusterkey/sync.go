@@ -175,7 +175,7 @@ func (k *Keeper) recordHeldKeys(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	now := mustMarshal(keyHolder{Format: keysFormat, Keys: append([]string{}, k.config.Store.Ring().IDs()...)})
+	now := ledger.Encode(keyHolder{Format: keysFormat, Keys: append([]string{}, k.config.Store.Ring().IDs()...)})
 	if string(raw) == string(now) {
 		return nil
 	}

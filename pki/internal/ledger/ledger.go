@@ -9,7 +9,9 @@ package ledger
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -86,6 +88,27 @@ func Swap(bucket string, key, old, value []byte) Op {
 		return Op{Bucket: bucket, Key: key, Value: value, If: Absent}
 	}
 	return Op{Bucket: bucket, Key: key, Value: value, If: Equals, Old: old}
+}
+
+// Encode returns a record in JSON, which must be able to encode all of its fields.
+func Encode(record any) []byte {
+	raw, err := json.Marshal(record)
+	if err != nil {
+		panic(fmt.Sprintf("pki: encode %T: %v", record, err))
+	}
+	return raw
+}
+
+// Decode parses JSON into record, whose format field is at format. The error is
+// ErrFormat if that is not want; what names the record in errors.
+func Decode(what string, raw []byte, record any, format *int, want int) error {
+	if err := json.Unmarshal(raw, record); err != nil {
+		return fmt.Errorf("decode %s: %w", what, err)
+	}
+	if *format != want {
+		return fmt.Errorf("%w: %s has format %d, this version reads %d", ErrFormat, what, *format, want)
+	}
+	return nil
 }
 
 // Changed is r.Changed, or a channel that is never closed if r is nil.

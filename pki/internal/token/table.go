@@ -190,11 +190,7 @@ func (r tokenRecord) purpose() string {
 
 // op replaces the old record, or requires that there is none if old is nil.
 func (r tokenRecord) op(id string, old []byte) ledger.Op {
-	raw, err := json.Marshal(r)
-	if err != nil {
-		panic(fmt.Sprintf("pki: encode a token's record: %v", err)) // JSON can encode all of its fields
-	}
-	op := ledger.Swap(Bucket, []byte(id), old, raw)
+	op := ledger.Swap(Bucket, []byte(id), old, ledger.Encode(r))
 	op.Expires = r.recordExpiry()
 	return op
 }
