@@ -79,14 +79,6 @@ func openCA(ctx context.Context, c Config) (*issuer, error) {
 	return i, durable.WriteFile(filepath.Join(c.Dir, caFile), raw)
 }
 
-func openRecord(c Config, raw []byte) (*issuer, error) {
-	record, err := decodeCA(raw)
-	if err != nil {
-		return nil, err
-	}
-	return record.open(c)
-}
-
 // open opens the CA with this member's cluster keys. Without the right key it
 // returns a locked issuer, which can verify certificates but not sign them.
 func (r caRecord) open(c Config) (*issuer, error) {

@@ -100,7 +100,11 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 	if bytes.Equal(raw, current.record.raw) {
 		return true, nil
 	}
-	i, err := openRecord(a.config, raw)
+	record, err := decodeCA(raw)
+	if err != nil {
+		return false, err
+	}
+	i, err := record.open(a.config)
 	if err != nil {
 		return false, err
 	}
@@ -164,8 +168,8 @@ func (a *Authority) replaceCA(ctx context.Context, old, next caRecord, more ...O
 
 // updateCA changes the cluster's record by compare-and-swap, and retries while
 // others change it. The error is that of change, or ledger.ErrConflict if a condition of
-// its operations fails though the record is the same.
-func (a *Authority) updateCA(ctx context.Context, change func(old caRecord) (caRecord, []Op, error)) (caRecord, error) {
+// the ops, which are part of the same commit, fails though the record is the same.
+func (a *Authority) updateCA(ctx context.Context, change func(*caRecord) error, ops ...Op) (caRecord, error) {
 	for lastTried := []byte(nil); ; {
 		if err := a.refreshCA(ctx); err != nil {
 			return caRecord{}, err
@@ -175,7 +179,7 @@ func (a *Authority) updateCA(ctx context.Context, change func(old caRecord) (caR
 			return old, ledger.ErrConflict
 		}
 		lastTried = old.raw
-		next, ops, err := change(old)
+		next, err := old.update(change)
 		if err != nil {
 			return old, err
 		}

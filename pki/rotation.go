@@ -127,26 +127,23 @@ func (a *Authority) Rotate(ctx context.Context, kind RotationKind, until Rotatio
 // beginRotation adds a generation beside the one that issues. The ops are part of
 // the same commit.
 func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until RotationStep, successor func(caRecord, clusterkey.Key) (generationRecord, error), ops ...Op) error {
-	next, err := a.updateCA(ctx, func(old caRecord) (caRecord, []Op, error) {
-		if err := old.Rotation.inProgress(); err != nil {
-			return old, nil, err
+	next, err := a.updateCA(ctx, func(r *caRecord) error {
+		if err := r.Rotation.inProgress(); err != nil {
+			return err
 		}
 		key, err := a.keys.Key()
 		if err != nil {
-			return old, nil, err
+			return err
 		}
-		made, err := successor(old, key)
+		made, err := successor(*r, key)
 		if err != nil {
-			return old, nil, err
+			return err
 		}
-		next, err := old.update(func(next *caRecord) error {
-			next.Rotation = newRotation(kind, a.config.Name, until)
-			next.Rotation.Other = made
-			next.beginStep(StepPrepared)
-			return next.crossSignRoots(key)
-		})
-		return next, ops, err
-	})
+		r.Rotation = newRotation(kind, a.config.Name, until)
+		r.Rotation.Other = made
+		r.beginStep(StepPrepared)
+		return r.crossSignRoots(key)
+	}, ops...)
 	if err != nil {
 		return err
 	}
@@ -157,12 +154,12 @@ func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until 
 // Resume continues a paused rotation up to the step until, or to its end if that is
 // "". The error is ErrRotation if there is none.
 func (a *Authority) Resume(ctx context.Context, until RotationStep) error {
-	_, err := a.updateCA(ctx, func(old caRecord) (caRecord, []Op, error) {
-		if old.Rotation == nil {
-			return old, nil, errNoRotation
+	_, err := a.updateCA(ctx, func(r *caRecord) error {
+		if r.Rotation == nil {
+			return errNoRotation
 		}
-		next, err := old.update(func(next *caRecord) error { next.Rotation.PauseAt = until; return nil })
-		return next, nil, err
+		r.Rotation.PauseAt = until
+		return nil
 	})
 	return err
 }
@@ -173,25 +170,22 @@ func (a *Authority) Resume(ctx context.Context, until RotationStep) error {
 // or if it was aborted before.
 func (a *Authority) Abort(ctx context.Context) error {
 	var id string
-	_, err := a.updateCA(ctx, func(old caRecord) (caRecord, []Op, error) {
+	_, err := a.updateCA(ctx, func(r *caRecord) error {
 		switch {
-		case old.Rotation == nil:
-			return old, nil, errNoRotation
-		case old.Rotation.Reverting:
-			return old, nil, fmt.Errorf("%w: it was already aborted and is returning to the old generation; begin another one when it has completed", ErrRotation)
+		case r.Rotation == nil:
+			return errNoRotation
+		case r.Rotation.Reverting:
+			return fmt.Errorf("%w: it was already aborted and is returning to the old generation; begin another one when it has completed", ErrRotation)
 		}
-		id = old.Rotation.ID
-		next, err := old.update(func(next *caRecord) error {
-			if next.Rotation.Step != StepIssuing {
-				next.endRotation()
-				return nil
-			}
-			next.swapGenerations()
-			next.Rotation.Reverting, next.Rotation.PauseAt = true, ""
-			next.beginStep(StepIssuing)
+		id = r.Rotation.ID
+		if r.Rotation.Step != StepIssuing {
+			r.endRotation()
 			return nil
-		})
-		return next, nil, err
+		}
+		r.swapGenerations()
+		r.Rotation.Reverting, r.Rotation.PauseAt = true, ""
+		r.beginStep(StepIssuing)
+		return nil
 	})
 	if err == nil {
 		a.Audit(ctx, audit.Event{Kind: audit.Rotate, Message: "CA rotation aborted", By: a.config.Name, Detail: "rotation " + id})

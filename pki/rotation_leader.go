@@ -69,14 +69,14 @@ func (a *Authority) advanceRotation(ctx context.Context, schedule *renewalSchedu
 	if i.record.Rotation == nil {
 		return false, nil
 	}
-	s, old, err := a.caStatus(ctx, i, members)
+	s, err := a.caStatus(ctx, i, members)
 	if err != nil {
 		return false, err
 	}
 	if len(s.Rotation.Blockers()) > 0 {
-		return a.allowNextRenewal(ctx, schedule, old, s.Rotation.Members)
+		return a.allowNextRenewal(ctx, schedule, i.record, s.Rotation.Members)
 	}
-	return a.takeNextStep(ctx, old)
+	return a.takeNextStep(ctx, i.record)
 }
 
 // takeNextStep replaces the record by that of the next step. The caller has checked
@@ -138,7 +138,8 @@ func (a *Authority) Finish(ctx context.Context, members []uint64, force bool) er
 		if err := a.refreshCA(ctx); err != nil {
 			return err
 		}
-		s, old, err := a.caStatus(ctx, a.ca(), members)
+		i := a.ca()
+		s, err := a.caStatus(ctx, i, members)
 		if err != nil {
 			return err
 		}
@@ -155,7 +156,7 @@ func (a *Authority) Finish(ctx context.Context, members []uint64, force bool) er
 		if why := s.Rotation.Blockers(); len(why) > 0 {
 			return fmt.Errorf("%w: the old generation is still needed: %s", ErrRotation, strings.Join(why, "; "))
 		}
-		if done, err := a.takeNextStep(ctx, old); done || err != nil {
+		if done, err := a.takeNextStep(ctx, i.record); done || err != nil {
 			return err
 		}
 	}

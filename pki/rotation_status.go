@@ -69,12 +69,10 @@ func (a *Authority) CAStatus(ctx context.Context, members []uint64) (CAStatus, e
 	if err := a.refreshCA(ctx); err != nil {
 		return CAStatus{}, err
 	}
-	s, _, err := a.caStatus(ctx, a.ca(), members)
-	return s, err
+	return a.caStatus(ctx, a.ca(), members)
 }
 
-// caStatus also returns the record that it describes.
-func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (CAStatus, caRecord, error) {
+func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (CAStatus, error) {
 	r := i.record
 	s := CAStatus{Version: r.Version}
 	records := []generationRecord{r.generationRecord}
@@ -89,7 +87,7 @@ func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (
 		s.Intermediates = append(s.Intermediates, CACertificate{g.intermediate, fingerprint(g.intermediate), true})
 	}
 	if r.Rotation == nil {
-		return s, r, nil
+		return s, nil
 	}
 	newest := r.Rotation.Other // the new generation, whose root the old one may have signed
 	if r.Rotation.Step == StepIssuing && !r.Rotation.Reverting {
@@ -101,17 +99,17 @@ func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (
 	}
 	var err error
 	if s.Rotation.Members, err = a.memberRotations(ctx, i, members); err != nil {
-		return s, r, err
+		return s, err
 	}
 	if r.Rotation.Step == StepIssuing {
 		if s.Rotation.Dependents, err = a.dependentCertificates(ctx, i.generations[1]); err != nil {
-			return s, r, err
+			return s, err
 		}
 	}
 	if r.Rotation.Step != StepIssuing || r.Rotation.Reverting { // machines that are admitted in the issuing step get the new generation
 		s.Rotation.Admitted, err = a.admittedMachines(ctx, members)
 	}
-	return s, r, err
+	return s, err
 }
 
 func (a *Authority) memberRotations(ctx context.Context, i *issuer, members []uint64) ([]MemberRotation, error) {
@@ -187,17 +185,14 @@ func (r *Rotation) Blockers() []string {
 				last = h.NotAfter
 			}
 		}
+		count := fmt.Sprintf("%d unexpired certificates depend", n)
+		if n == 1 {
+			count = "1 unexpired certificate depends"
+		}
 		add("%s on the old generation, the last until %s: issue new ones for those names and wait, or invalidate them (cleatctl ca rotate --finish --force)",
-			countOf(n, "unexpired certificate"), profile.FormatTime(last))
+			count, profile.FormatTime(last))
 	}
 	return waits
-}
-
-func countOf(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun + " depends"
-	}
-	return fmt.Sprintf("%d %ss depend", n, noun)
 }
 
 // DependentCertificates counts the certificates of one name that become invalid when
