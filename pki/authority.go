@@ -239,8 +239,7 @@ func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, fmt.Errorf("sign a %s certificate: %w", p, err)
 	}
-	a.metrics.issued.WithLabelValues(string(p)).Inc()
-	a.Audit(ctx, profile.Event(audit.Issue, "certificate issued", chain[0]))
+	a.auditIssued(ctx, audit.Issue, "certificate issued", chain[0], "", "")
 	return chain, nil
 }
 

@@ -4,7 +4,6 @@ package pki
 
 import (
 	"crypto/x509"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
@@ -28,15 +28,13 @@ import (
 // CA. It is not safe for concurrent use.
 type Backup struct {
 	ca      []byte
-	holders map[string]certificateHolder // by serial number
+	holders map[string]string // by serial number, as Holders returns them
 	revoked map[string]bool
 }
 
-type certificateHolder struct{ name, profile string }
-
 // NewBackup returns a Backup to which items are given by Scan.
 func NewBackup() *Backup {
-	return &Backup{holders: make(map[string]certificateHolder), revoked: make(map[string]bool)}
+	return &Backup{holders: make(map[string]string), revoked: make(map[string]bool)}
 }
 
 // Restorable reports whether the items of a bucket stay true in a restored cluster
@@ -68,30 +66,24 @@ func (b *Backup) Scan(bucket string, key, value []byte, now time.Time) {
 	}
 }
 
-func holderOf(leaf *x509.Certificate) certificateHolder {
-	if slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth) {
-		return certificateHolder{leaf.Subject.CommonName, string(Client)}
-	}
+func holderOf(leaf *x509.Certificate) string {
 	name := leaf.Subject.CommonName
-	if name == "" && len(leaf.DNSNames) > 0 {
-		name = leaf.DNSNames[0]
-	} else if name == "" && len(leaf.IPAddresses) > 0 {
-		name = leaf.IPAddresses[0].String()
+	if slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth) {
+		return name
 	}
-	return certificateHolder{name, string(Server)}
+	if hosts := profile.Hosts(leaf.DNSNames, leaf.IPAddresses); name == "" && len(hosts) > 0 {
+		name = hosts[0]
+	}
+	return name + " (server)"
 }
 
 // Holders returns the names of all who hold a valid certificate, sorted and without
 // duplicates: "alice", or "db.example.org (server)".
 func (b *Backup) Holders() []string {
 	var names []string
-	for serial, h := range b.holders {
-		switch {
-		case b.revoked[serial]:
-		case h.profile == string(Client):
-			names = append(names, h.name)
-		default:
-			names = append(names, fmt.Sprintf("%s (%s)", h.name, h.profile))
+	for serial, name := range b.holders {
+		if !b.revoked[serial] {
+			names = append(names, name)
 		}
 	}
 	slices.Sort(names)

@@ -206,16 +206,13 @@ func checkIntermediate(c *x509.Certificate, signer crypto.Signer, now *issuer) e
 func chainToRoot(intermediate *x509.Certificate, candidates []*x509.Certificate) (generation, error) {
 	g := generation{intermediate: intermediate, chain: []*x509.Certificate{intermediate}}
 	for last := intermediate; len(g.chain) <= maxImportChain; {
-		var next *x509.Certificate
-		for _, c := range candidates {
-			if bytes.Equal(c.RawSubject, last.RawIssuer) && last.CheckSignatureFrom(c) == nil {
-				next = c
-				break
-			}
-		}
-		if next == nil {
+		at := slices.IndexFunc(candidates, func(c *x509.Certificate) bool {
+			return bytes.Equal(c.RawSubject, last.RawIssuer) && last.CheckSignatureFrom(c) == nil
+		})
+		if at < 0 {
 			return g, fmt.Errorf("%q was signed by %q, whose certificate is not in the file: add the whole chain including the root", last.Subject, last.Issuer)
 		}
+		next := candidates[at]
 		if next.CheckSignatureFrom(next) == nil {
 			g.root = next
 			return g, nil
@@ -245,11 +242,7 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 		if !c.NotBefore.Equal(newest.NotBefore) {
 			continue
 		}
-		hosts := slices.Clone(c.DNSNames)
-		for _, ip := range c.IPAddresses {
-			hosts = append(hosts, ip.String())
-		}
-		subjects = append(subjects, profile.MemberSubject(a.config.ClusterID, c.Member, hosts))
+		subjects = append(subjects, profile.MemberSubject(a.config.ClusterID, c.Member, profile.Hosts(c.DNSNames, c.IPAddresses)))
 	}
 	return subjects, nil
 }
@@ -290,13 +283,8 @@ func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {
 	if err != nil {
 		return err
 	}
-	roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
-	roots.AddCert(g.root)
-	for _, c := range g.chain {
-		intermediates.AddCert(c)
-	}
 	for _, usage := range template.ExtKeyUsage { // Verify accepts any one of several usages
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{usage}}); err != nil {
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: newPool(g.root), Intermediates: newPool(g.chain...), KeyUsages: []x509.ExtKeyUsage{usage}}); err != nil {
 			return err
 		}
 	}

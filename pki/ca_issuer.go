@@ -45,13 +45,10 @@ func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error)
 	}
 	i := &issuer{
 		generation: generations[0], generations: generations, roots: rootsOf(generations),
-		intermediatePool: x509.NewCertPool(), record: record, signer: signer, database: stepdb.New(l),
+		intermediatePool: newPool(intermediatesOf(generations)...), record: record, signer: signer, database: stepdb.New(l),
 	}
 	if signer != nil && !keyMatches(i.intermediate, signer) {
 		return nil, fmt.Errorf("%w: the intermediate's key does not match its certificate", ErrSealed)
-	}
-	for _, g := range generations {
-		i.intermediatePool.AddCert(g.intermediate)
 	}
 	i.bundle = EncodePEM(i.roots...)
 	i.authority, err = i.newAuthority(i.database)

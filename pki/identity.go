@@ -170,10 +170,7 @@ func (a *Authority) checkIdentity(leaf *x509.Certificate) error {
 		return err
 	}
 	want := a.ownSubject()
-	got := slices.Clone(leaf.DNSNames)
-	for _, ip := range leaf.IPAddresses {
-		got = append(got, ip.String())
-	}
+	got := profile.Hosts(leaf.DNSNames, leaf.IPAddresses)
 	for _, uri := range leaf.URIs {
 		got = append(got, uri.String())
 	}

@@ -53,21 +53,18 @@ func (a *Authority) Run(ctx context.Context) error {
 // waitUntil returns true when the moment has come, and false when ctx is done. It
 // evaluates moment again at least every minute, and when moved is signaled.
 func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Time) bool {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-moved:
-		case <-timer.C:
-		}
+	for ctx.Err() == nil {
 		left := time.Until(moment())
 		if left <= 0 {
 			return true
 		}
-		timer.Reset(min(left, maxTimer))
+		select {
+		case <-ctx.Done():
+		case <-moved:
+		case <-time.After(min(left, maxTimer)):
+		}
 	}
+	return false
 }
 
 // renewWithRetries returns false if ctx is done first.
@@ -97,8 +94,11 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 		if time.Now().Before(deadline) && retry.After(deadline) { // the retry could come after the expiry
 			retry = deadline
 		}
-		a.log.Log(ctx, renewalLogLevel(time.Until(leaf.NotAfter)), "certificate renewal failed",
-			"err", err, "not_after", leaf.NotAfter, "retry_at", retry)
+		level := slog.LevelWarn
+		if !time.Now().Before(leaf.NotAfter) {
+			level = slog.LevelError // nobody can connect to this member
+		}
+		a.log.Log(ctx, level, "certificate renewal failed", "err", err, "not_after", leaf.NotAfter, "retry_at", retry)
 		if !waitUntil(ctx, nil, func() time.Time { return retry }) {
 			return false
 		}
@@ -122,15 +122,6 @@ func (a *Authority) renewBefore(ctx context.Context, deadline time.Time, life ti
 		return err
 	}
 	return a.renewWith(ctx, i)
-}
-
-// renewalLogLevel is Error if the certificate has expired, since nobody can connect
-// to this member then.
-func renewalLogLevel(left time.Duration) slog.Level {
-	if left <= 0 {
-		return slog.LevelError
-	}
-	return slog.LevelWarn
 }
 
 // renew makes a new key and certificate for this member, which the next handshakes

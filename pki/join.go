@@ -113,13 +113,9 @@ func verifyJoinChain(t Token, chain []*x509.Certificate, now time.Time) error {
 	if at < 1 {
 		return fmt.Errorf("%w: the server does not have the root that the token names; it belongs to another cluster, or is not a peer listener of cleat", ErrTokenDigest)
 	}
-	leaf, roots, intermediates := chain[0], x509.NewCertPool(), x509.NewCertPool()
-	roots.AddCert(chain[at])
-	for _, c := range chain[1:] {
-		intermediates.AddCert(c)
-	}
+	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: roots, Intermediates: intermediates,
+		Roots: newPool(chain[at]), Intermediates: newPool(chain[1:]...),
 		CurrentTime: clamp(now, leaf.NotBefore, leaf.NotAfter),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
@@ -188,7 +184,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 	if err := t.checkMember(chain[0]); err != nil {
 		return nil, err
 	}
-	if id, _ := memberOf(chain[0]); id != m.MemberID {
+	if _, id := profile.Member(chain[0]); id != m.MemberID {
 		return nil, fmt.Errorf("the certificate is of member %s, not %s", hexid.Padded(id), hexid.Padded(m.MemberID))
 	}
 	return chain, nil

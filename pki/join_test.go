@@ -184,7 +184,7 @@ func TestJoin_IgnoresNamesInTheCertificateRequest(t *testing.T) {
 	if chain[0].Subject.CommonName != "member/0000000000000002" || chain[0].VerifyHostname("green") == nil {
 		t.Errorf("the certificate is for %s, %v", chain[0].Subject, chain[0].DNSNames)
 	}
-	if id, err := memberOf(chain[0]); id != 2 || err != nil {
+	if _, id, err := parseMember(chain[0]); id != 2 || err != nil {
 		t.Errorf("it is of member %d, %v", id, err)
 	}
 }

@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -40,10 +41,7 @@ func (a *Authority) Login(ctx context.Context, r LoginRequest) ([]*x509.Certific
 	if info, _, err = a.tokens.Redeem(ctx, redemption); err != nil {
 		return nil, err
 	}
-	ttl := info.CertTTL
-	if ttl == 0 {
-		ttl = a.config.ClientTTL
-	}
+	ttl := cmp.Or(info.CertTTL, a.config.ClientTTL)
 	return a.issueClient(ctx, csr, info.Client, ttl, audit.Event{Kind: audit.Issue, Message: "client logged in", Token: info.ID[:16]})
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
@@ -47,11 +48,7 @@ func (m MemberNames) Check(hosts ...string) error {
 func (m MemberNames) CheckCertificate(leaf *x509.Certificate) error { return m.Check(hostsOf(leaf)...) }
 
 func hostsOf(leaf *x509.Certificate) []string {
-	hosts := append(slices.Clone(leaf.DNSNames), leaf.Subject.CommonName)
-	for _, ip := range leaf.IPAddresses {
-		hosts = append(hosts, ip.String())
-	}
-	return hosts
+	return profile.Hosts(append(slices.Clone(leaf.DNSNames), leaf.Subject.CommonName), leaf.IPAddresses)
 }
 
 func canonicalHost(host string) string {

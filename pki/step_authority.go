@@ -116,7 +116,7 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 	if err != nil {
 		return nil, fmt.Errorf("renew certificate %s: %w", held.SerialNumber, err)
 	}
-	e.pki.auditIssued(ctx, audit.Renew, chain[0], "", "replaces "+held.SerialNumber.String())
+	e.pki.auditIssued(ctx, audit.Renew, "certificate renewed", chain[0], "", "replaces "+held.SerialNumber.String())
 	return chain, nil
 }
 
@@ -159,15 +159,11 @@ func (e *StepAuthority) RecordOps(leaf *x509.Certificate) ([]Op, error) {
 
 // AuditIssued records in the audit log that ACME issued a certificate.
 func (e *StepAuthority) AuditIssued(leaf *x509.Certificate) {
-	e.pki.auditIssued(context.Background(), audit.Issue, leaf, ACMEProvisioner, "")
+	e.pki.auditIssued(context.Background(), audit.Issue, "certificate issued", leaf, ACMEProvisioner, "")
 }
 
-func (a *Authority) auditIssued(ctx context.Context, act audit.Kind, leaf *x509.Certificate, by, detail string) {
-	what := "certificate issued"
-	if act == audit.Renew {
-		what = "certificate renewed"
-	}
-	e := profile.Event(act, what, leaf)
+func (a *Authority) auditIssued(ctx context.Context, kind audit.Kind, message string, leaf *x509.Certificate, by, detail string) {
+	e := profile.Event(kind, message, leaf)
 	e.By, e.Detail = by, detail
 	a.metrics.issued.WithLabelValues(e.Profile).Inc()
 	a.Audit(ctx, e)

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // JoinProtocol is the ALPN protocol of a machine without a certificate. The peer
@@ -149,7 +150,7 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 				return err
 			}
 			leaf := c.PeerCertificates[0]
-			if id, _ := memberOf(leaf); id != member {
+			if _, id := profile.Member(leaf); id != member {
 				return refuseCertificate(leaf, ReasonBadCertificate, "is not that of member "+hexid.Padded(member))
 			}
 			return nil

@@ -210,6 +210,14 @@ func refuseCertificate(leaf *x509.Certificate, reason, what string) error {
 	return &Refusal{reason, fmt.Sprintf("certificate %s of %s: %s", leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName), what)}
 }
 
+func newPool(certs ...*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range certs {
+		pool.AddCert(c)
+	}
+	return pool
+}
+
 func clamp(t, from, to time.Time) time.Time {
 	if t.Before(from) {
 		return from
@@ -227,7 +235,7 @@ func MemberOf(c tls.ConnectionState) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
-	id, err := memberOf(leaf)
+	_, id, err := parseMember(leaf)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
@@ -244,11 +252,6 @@ func parseMember(leaf *x509.Certificate) (cluster, member uint64, err error) {
 		return 0, 0, refuseCertificate(leaf, ReasonBadCertificate, "does not name a member")
 	}
 	return cluster, member, nil
-}
-
-func memberOf(leaf *x509.Certificate) (uint64, error) {
-	_, member, err := parseMember(leaf)
-	return member, err
 }
 
 // checkMember accepts the certificate of a member of this cluster that was not

@@ -25,6 +25,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -191,9 +192,7 @@ func (l *Log) flush(ctx context.Context) error {
 		if err := l.ledger.Write(ctx, entries); err != nil {
 			return fmt.Errorf("write %d audit events: %w", len(batch), err)
 		}
-		for name, n := range next {
-			l.next[name] = n
-		}
+		maps.Copy(l.next, next)
 		l.written(len(batch), dropped)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // Policy limits what ACME may do.
@@ -94,10 +95,7 @@ func (n Names) check(leaf *x509.Certificate) error {
 	if len(leaf.EmailAddresses)+len(leaf.URIs) != 0 {
 		return fmt.Errorf("%w: a server certificate has DNS names and addresses only", pki.ErrName)
 	}
-	names := slices.Clone(leaf.DNSNames)
-	for _, ip := range leaf.IPAddresses {
-		names = append(names, ip.String())
-	}
+	names := profile.Hosts(leaf.DNSNames, leaf.IPAddresses)
 	if leaf.Subject.CommonName != "" {
 		names = append(names, leaf.Subject.CommonName)
 	}

@@ -5,6 +5,7 @@ package profile
 import (
 	"crypto/x509"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
 	"strconv"
@@ -59,6 +60,15 @@ func MemberSubject(cluster, member uint64, hosts []string) Subject {
 		Name: MemberPrefix + hexid.Padded(member),
 		SANs: append(slices.Clone(hosts), memberURI(cluster, member).String()),
 	}
+}
+
+// Hosts returns the DNS names and then the addresses of a certificate or a request.
+func Hosts(names []string, addresses []net.IP) []string {
+	hosts := slices.Clone(names)
+	for _, ip := range addresses {
+		hosts = append(hosts, ip.String())
+	}
+	return hosts
 }
 
 // Event returns an audit event about the certificate.

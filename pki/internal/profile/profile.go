@@ -20,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -199,10 +200,7 @@ func CheckUserName(name string) error {
 }
 
 func serverSubject(csr *x509.CertificateRequest) (Subject, error) {
-	hosts := csr.DNSNames
-	for _, ip := range csr.IPAddresses {
-		hosts = append(hosts, ip.String())
-	}
+	hosts := Hosts(csr.DNSNames, csr.IPAddresses)
 	if len(hosts) == 0 {
 		return Subject{}, fmt.Errorf("%w: a server certificate needs a DNS name or an IP address", ErrName)
 	}
@@ -223,7 +221,6 @@ func CheckHosts(hosts []string) ([]string, error) {
 	if len(hosts) > maxHostNames {
 		return nil, fmt.Errorf("%w: %d host names, at most %d fit", ErrName, len(hosts), maxHostNames)
 	}
-	seen := make(map[string]bool)
 	var out []string
 	for _, h := range hosts {
 		h = strings.TrimSuffix(h, ".")
@@ -232,8 +229,7 @@ func CheckHosts(hosts []string) ([]string, error) {
 		} else if !isHostName(h) {
 			return nil, fmt.Errorf("%w: %q is neither a host name nor an IP address", ErrName, h)
 		}
-		if !seen[h] {
-			seen[h] = true
+		if !slices.Contains(out, h) {
 			out = append(out, h)
 		}
 	}
