@@ -179,7 +179,7 @@ func (a *Authority) ACMENonceKey() ([]byte, error) {
 	if i.locked != nil {
 		return nil, i.locked
 	}
-	return token.DeriveSecret(i.signer, "ACME nonces", 32)
+	return token.DeriveSecret(i.signer, "ACME nonces")
 }
 
 // profileProvisioner is a profile in the form of a smallstep provisioner. smallstep

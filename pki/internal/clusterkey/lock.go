@@ -68,7 +68,7 @@ func (k *Keeper) RemovePlain(ctx context.Context) error {
 	if _, has := k.config.Store.state.Load().credential.ByID(id); !has {
 		return fmt.Errorf("%w: this member has no systemd credential with cluster key %s", ErrLastClusterKey, id)
 	}
-	if err := k.config.Store.removePlain(); err != nil {
+	if err := k.config.Store.Add(); err != nil { // other keys stay on the disk, sealed
 		return err
 	}
 	k.config.Audit.Record(ctx, audit.Event{Kind: audit.Keys, Message: "cluster key removed from the data directory", Detail: "systemd provides key " + id})

@@ -31,15 +31,6 @@ const (
 	maxKeys = 16
 )
 
-func (r Ring) find(id [clusterIDSize]byte) (Key, bool) {
-	for _, k := range r {
-		if k.id == id {
-			return k, true
-		}
-	}
-	return Key{}, false
-}
-
 // ByID finds a key by its id in hexadecimal.
 func (r Ring) ByID(id string) (Key, bool) {
 	for _, k := range r {
@@ -63,7 +54,7 @@ func (r Ring) IDs() []string {
 func (r Ring) with(more ...Key) Ring {
 	out := append(Ring{}, r...)
 	for _, k := range more {
-		if _, has := out.find(k.id); !has {
+		if _, has := out.ByID(k.ID()); !has {
 			out = append(out, k)
 		}
 	}
@@ -93,7 +84,7 @@ func (r Ring) KeyFor(what string, sealed []byte) (Key, error) {
 	if len(sealed) < sealHeaderSize || sealed[0] != sealVersion {
 		return Key{}, fmt.Errorf("%w: the %s has an unknown format (%d bytes)", ErrSealed, what, len(sealed))
 	}
-	k, has := r.find([clusterIDSize]byte(sealed[1:sealHeaderSize]))
+	k, has := r.ByID(SealedWith(sealed))
 	switch {
 	case has:
 		return k, nil
@@ -111,7 +102,7 @@ func (r Ring) Encode(credential Ring) []byte {
 	for _, k := range r {
 		block := &pem.Block{Type: clusterKeyType, Bytes: k.secret}
 		if len(credential) > 0 {
-			if _, has := credential.find(k.id); has {
+			if _, has := credential.ByID(k.ID()); has {
 				continue
 			}
 			block = &pem.Block{Type: sealedKeyType, Bytes: credential[0].sealBytes(roleClusterKey, k.secret)}

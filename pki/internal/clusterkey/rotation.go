@@ -65,11 +65,11 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 		return r, err
 	}
 	if s.Previous != "" {
-		holders, err := k.keyHolders(ctx)
+		missing, err := k.lacking(ctx, r.Old)
 		if err != nil {
 			return r, err
 		}
-		if missing := membersWithoutKey(r.Old, k.memberIDs(), holders); len(missing) > 0 {
+		if len(missing) > 0 {
 			return r, fmt.Errorf("%w: %s does not have cluster key %s yet, which replaced %s: unlock or start that member, or remove it",
 				ErrClusterKeyRotation, hexIDs(missing), r.Old, s.Previous)
 		}
@@ -79,7 +79,8 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 		if err := k.ensure(ctx, s.Next); err == nil {
 			return r, nil
 		}
-		if lost, err := k.noMemberHas(ctx, s.Next); err != nil || !lost {
+		// A key that no member has recorded seals nothing, and can be replaced.
+		if missing, err := k.lacking(ctx, s.Next); err != nil || len(missing) != len(k.memberIDs()) {
 			return r, errors.Join(fmt.Errorf("%w: another member began the rotation to cluster key %s and has that key: start that member, or run the command there",
 				ErrClusterKeyRotation, s.Next), err)
 		}
@@ -106,13 +107,6 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 	return r, err
 }
 
-// noMemberHas reports whether no member has recorded the key. Nothing is sealed with
-// such a key.
-func (k *Keeper) noMemberHas(ctx context.Context, key string) (bool, error) {
-	holders, err := k.keyHolders(ctx)
-	return err == nil && len(membersWithoutKey(key, k.memberIDs(), holders)) == len(k.memberIDs()), err
-}
-
 // awaitKeyHolders waits until all members have the key or the timeout expires, and
 // returns those that lack it.
 func (k *Keeper) awaitKeyHolders(ctx context.Context, key string, timeout time.Duration) (missing []uint64, err error) {
@@ -120,12 +114,8 @@ func (k *Keeper) awaitKeyHolders(ctx context.Context, key string, timeout time.D
 	defer expired.Stop()
 	for {
 		changed := ledger.Changed(k.config.Replica, Bucket)
-		holders, err := k.keyHolders(ctx)
-		if err != nil {
+		if missing, err = k.lacking(ctx, key); err != nil || len(missing) == 0 {
 			return nil, err
-		}
-		if missing = membersWithoutKey(key, k.memberIDs(), holders); len(missing) == 0 {
-			return nil, nil
 		}
 		select {
 		case <-ctx.Done():

@@ -63,17 +63,6 @@ func decodeKeyState(raw []byte) (keyState, error) {
 	return s, err
 }
 
-func decodeKeyHolder(raw []byte) (keyHolder, error) {
-	h := keyHolder{Format: keysFormat}
-	if raw == nil {
-		return h, nil
-	}
-	if err := json.Unmarshal(raw, &h); err != nil {
-		return h, fmt.Errorf("decode a member's list of cluster keys: %w", err)
-	}
-	return h, nil // of a newer format the known fields are enough
-}
-
 // keyState returns the decoded state, and its value in the ledger.
 func (k *Keeper) keyState(ctx context.Context) (keyState, []byte, error) {
 	raw, err := k.config.Ledger.Get(ctx, Bucket, []byte(keyStateKey))
@@ -100,11 +89,19 @@ func decodeKeyHolders(items []ledger.Item) (map[uint64]keyHolder, error) {
 		if err != nil {
 			continue // not ours
 		}
-		if out[id], err = decodeKeyHolder(item.Value); err != nil {
-			return nil, err
+		var h keyHolder // of a newer format the known fields are enough
+		if err := json.Unmarshal(item.Value, &h); err != nil {
+			return nil, fmt.Errorf("decode a member's list of cluster keys: %w", err)
 		}
+		out[id] = h
 	}
 	return out, nil
+}
+
+// lacking returns the current members that have not recorded the key in the ledger.
+func (k *Keeper) lacking(ctx context.Context, key string) ([]uint64, error) {
+	holders, err := k.keyHolders(ctx)
+	return membersWithoutKey(key, k.memberIDs(), holders), err
 }
 
 // membersWithoutKey returns the members that have not recorded the key.

@@ -119,7 +119,8 @@ func (s *Store) saveLocked(r, credential Ring) error {
 	return nil
 }
 
-// Add saves further keys. It fails while the CA is locked.
+// Add rewrites File with further keys, and without the credential's. It fails while the
+// CA is locked.
 func (s *Store) Add(keys ...Key) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -145,17 +146,6 @@ func (s *Store) retain(keep ...string) (dropped int, err error) {
 		return 0, nil
 	}
 	return dropped, s.saveLocked(left, h.credential)
-}
-
-// removePlain deletes the credential's keys from File. Other keys stay there, sealed.
-func (s *Store) removePlain() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	h := s.state.Load()
-	if h.err != nil {
-		return h.err
-	}
-	return s.saveLocked(h.ring, h.credential)
 }
 
 // lock makes the keys unavailable until unlock is called, also after a restart, and

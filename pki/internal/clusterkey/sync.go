@@ -191,11 +191,8 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 		return nil
 	}
 	holders, err := k.keyHolders(ctx)
-	if err != nil {
+	if err != nil || len(membersWithoutKey(k.currentID(), k.memberIDs(), holders)) > 0 {
 		return err
-	}
-	if len(membersWithoutKey(k.currentID(), k.memberIDs(), holders)) > 0 {
-		return nil
 	}
 	completed := false
 	err = k.updateKeyState(ctx, func(s *keyState) error {

@@ -101,24 +101,17 @@ func (p *Publisher) revokeRemovedMembers(ctx context.Context) error {
 
 // awaitCRL returns true when a list may be due, and false when ctx is done.
 func awaitCRL(ctx context.Context, due time.Time, revoked, issuer <-chan struct{}) bool {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
+	for ctx.Err() == nil && time.Now().Before(due) {
 		select {
 		case <-ctx.Done():
-			return false
 		case <-revoked:
 			return true
 		case <-issuer:
 			return true
-		case <-timer.C:
+		case <-time.After(min(time.Until(due), maxTimer)):
 		}
-		left := time.Until(due)
-		if left <= 0 {
-			return true
-		}
-		timer.Reset(min(left, maxTimer))
 	}
+	return ctx.Err() == nil
 }
 
 // Update publishes the lists that are outdated, and returns when the next one is due.

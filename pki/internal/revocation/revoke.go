@@ -3,6 +3,7 @@
 package revocation
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"encoding/json"
@@ -81,9 +82,7 @@ type RevokeRequest struct {
 
 // Revoke revokes the certificates that an administrator selects, and returns them.
 func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertificate, error) {
-	if r.Reason == "" {
-		r.Reason = unspecified
-	}
+	r.Reason = cmp.Or(r.Reason, unspecified)
 	if _, known := reasonCodes[r.Reason]; !known {
 		return nil, fmt.Errorf("%w: %q is none of %s", ErrRevocationReason, r.Reason, strings.Join(Reasons(), ", "))
 	}

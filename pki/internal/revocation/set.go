@@ -85,22 +85,16 @@ func (s *Set) readRevocations() error {
 	}
 	now := time.Now()
 	for serial, until := range s.saved {
-		if _, has := updated.all[serial]; !has && !revocationExpired(until, now) {
+		if _, has := updated.all[serial]; !has && (until == 0 || until >= now.Unix()) {
 			updated.all[serial] = until
 		}
 	}
 	if maps.Equal(s.set.Load().all, updated.all) {
 		return nil
 	}
-	s.replace(updated)
+	close(s.set.Swap(updated).changed) // with Swap each channel is closed once, also beside Notify
 	s.save(updated)
 	return nil
-}
-
-// replace installs the next set and wakes those who wait for a change. Swap makes
-// sure that each channel is closed once.
-func (s *Set) replace(next *serialSet) {
-	close(s.set.Swap(next).changed)
 }
 
 // Notify wakes those who wait for a change though the set is the same: the trusted
@@ -243,5 +237,3 @@ func (s *Set) save(serials *serialSet) {
 		s.log.Warn("revocations not saved; after a crash revoked certificates may be accepted until this member has caught up", "err", err)
 	}
 }
-
-func revocationExpired(until int64, now time.Time) bool { return until != 0 && until < now.Unix() }

@@ -3,6 +3,7 @@
 package token
 
 import (
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ecdsa"
@@ -115,9 +116,7 @@ func (o *OneTime) Create(r OneTimeTokenRequest) (string, error) {
 }
 
 func (o *OneTime) claims(r OneTimeTokenRequest, now time.Time) (oneTimeClaims, error) {
-	if r.TTL == 0 {
-		r.TTL = DefaultOneTimeTokenTTL
-	}
+	r.TTL = cmp.Or(r.TTL, DefaultOneTimeTokenTTL)
 	if r.TTL < time.Second || r.TTL > maxTokenTTL {
 		return oneTimeClaims{}, fmt.Errorf("%w: a TTL of %v is not between %v and %v", ErrTokenRequest, r.TTL, time.Second, maxTokenTTL)
 	}
@@ -194,18 +193,24 @@ func (o *OneTime) verifySignature(token *jose.JSONWebToken) (profile.Profile, on
 	if len(token.Headers) != 1 || token.Headers[0].Algorithm != string(jose.ES256) {
 		return "", claims, fmt.Errorf("%w: it is not signed once with ES256", ErrTokenFormat)
 	}
-	keys, err := o.validKeys()
+	signers, err := o.ca.Signers()
 	if err != nil {
 		return "", claims, err
 	}
-	for _, key := range keys {
-		if key.KeyID != token.Headers[0].KeyID {
-			continue
+	for _, signer := range signers {
+		for _, p := range []profile.Profile{profile.Client, profile.Server} {
+			key, err := deriveKey(signer, p)
+			if err != nil {
+				return "", claims, err
+			}
+			if key.KeyID != token.Headers[0].KeyID {
+				continue
+			}
+			if err := token.Claims(key.Public().Key, &claims); err != nil || claims.Issuer != string(p) {
+				return "", claims, fmt.Errorf("%w: it is not signed by provisioner %s of this cluster", ErrTokenUnknown, p)
+			}
+			return p, claims, nil
 		}
-		if err := token.Claims(key.Public().Key, &claims); err != nil || claims.Issuer != string(key.of) {
-			return "", claims, fmt.Errorf("%w: it is not signed by provisioner %s of this cluster", ErrTokenUnknown, key.of)
-		}
-		return key.of, claims, nil
 	}
 	return "", claims, fmt.Errorf("%w: no key of this cluster signed it, or the CA has been replaced since; create another one (cleatctl token step)", ErrTokenUnknown)
 }
@@ -228,31 +233,6 @@ func (o *OneTime) Use(ctx context.Context, t OneTimeToken) error {
 	return nil
 }
 
-// tokenKey signs the one-time tokens of a profile.
-type tokenKey struct {
-	*jose.JSONWebKey
-	of profile.Profile
-}
-
-// validKeys returns the keys whose tokens are valid.
-func (o *OneTime) validKeys() ([]tokenKey, error) {
-	signers, err := o.ca.Signers()
-	if err != nil {
-		return nil, err
-	}
-	var keys []tokenKey
-	for _, signer := range signers {
-		for _, p := range []profile.Profile{profile.Client, profile.Server} {
-			key, err := deriveKey(signer, p)
-			if err != nil {
-				return nil, err
-			}
-			keys = append(keys, tokenKey{key, p})
-		}
-	}
-	return keys, nil
-}
-
 // Key returns the private key that signs a profile's new tokens.
 func (o *OneTime) Key(p profile.Profile) (*jose.JSONWebKey, error) {
 	if p != profile.Client && p != profile.Server {
@@ -267,7 +247,7 @@ func (o *OneTime) Key(p profile.Profile) (*jose.JSONWebKey, error) {
 
 func deriveKey(signer crypto.Signer, p profile.Profile) (*jose.JSONWebKey, error) {
 	for attempt := range 256 { // all but one in 2^32 values of 32 bytes are valid P-256 keys
-		raw, err := DeriveSecret(signer, fmt.Sprintf("one-time tokens of %s, %d", p, attempt), 32)
+		raw, err := DeriveSecret(signer, fmt.Sprintf("one-time tokens of %s, %d", p, attempt))
 		if err != nil {
 			return nil, err
 		}
@@ -282,15 +262,15 @@ func deriveKey(signer crypto.Signer, p profile.Profile) (*jose.JSONWebKey, error
 	return nil, errors.New("pki: cannot derive a key for one-time tokens")
 }
 
-// DeriveSecret returns a secret that is the same at all members that can issue
+// DeriveSecret returns 32 secret bytes that are the same at all members that can issue
 // certificates, until the issuer is replaced.
-func DeriveSecret(issuer crypto.Signer, what string, size int) ([]byte, error) {
+func DeriveSecret(issuer crypto.Signer, what string) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(issuer)
 	if err != nil {
 		return nil, fmt.Errorf("%w: cannot derive a secret from the issuer's key: %w", clusterkey.ErrClusterKey, err)
 	}
 	defer clear(der)
-	return hkdf.Key(sha256.New, der, nil, "cleat "+what, size)
+	return hkdf.Key(sha256.New, der, nil, "cleat "+what, 32)
 }
 
 // CheckRequest checks that the request is the one for which the token was created.

@@ -4,6 +4,7 @@ package token
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -91,10 +92,7 @@ func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err e
 	if r.Left <= 0 {
 		return 0, fmt.Errorf("%w: it had %d uses", ErrTokenUsed, len(r.Used))
 	}
-	member = by.Member
-	if r.Member != 0 {
-		member = r.Member
-	}
+	member = cmp.Or(r.Member, by.Member)
 	r.Left--
 	r.Used = append(r.Used, tokenUse{Key: key, Member: member})
 	return member, nil

@@ -3,6 +3,7 @@
 package token
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -134,12 +135,8 @@ func newTokenRecord(i TokenRequest, now time.Time) (tokenRecord, error) {
 	if i.Role == "" && i.Client == "" {
 		i.Role = RoleMember
 	}
-	if i.TTL == 0 {
-		i.TTL = DefaultTokenTTL
-	}
-	if i.Uses == 0 {
-		i.Uses = 1
-	}
+	i.TTL = cmp.Or(i.TTL, DefaultTokenTTL)
+	i.Uses = cmp.Or(i.Uses, 1)
 	r := tokenRecord{
 		Format: tokenFormat, Role: i.Role, Member: i.Member, By: i.By,
 		Created: now.UTC(), Expires: now.Add(i.TTL).UTC(), Left: i.Uses,
