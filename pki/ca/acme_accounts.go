@@ -142,17 +142,13 @@ func (t *acmeDatabase) UpdateAccount(ctx context.Context, acc *acme.Account) err
 	if len(acc.Contact) > maxContacts {
 		return malformed("an account has at most %d contacts", maxContacts)
 	}
-	return t.updateAccount(ctx, acc.ID, func(r *accountRecord) { r.Contact, r.Status = acc.Contact, acc.Status })
-}
-
-func (t *acmeDatabase) updateAccount(ctx context.Context, id string, change func(*accountRecord)) error {
 	for {
-		r, old, err := t.readAccount(ctx, id)
+		r, old, err := t.readAccount(ctx, acc.ID)
 		if err != nil {
 			return err
 		}
-		change(&r)
-		if done, err := t.ledger.Commit(ctx, []pki.Op{r.op(id, old)}); err != nil || done {
+		r.Contact, r.Status = acc.Contact, acc.Status
+		if done, err := t.ledger.Commit(ctx, []pki.Op{r.op(acc.ID, old)}); err != nil || done {
 			return err
 		}
 	}

@@ -23,10 +23,6 @@ func (t *acmeDatabase) GetAuthorization(ctx context.Context, id string) (*acme.A
 	if err != nil {
 		return nil, err
 	}
-	return r.toAuthorization(id, n)
-}
-
-func (r *orderRecord) toAuthorization(id string, n int) (*acme.Authorization, error) {
 	a, err := r.authorization(id, n)
 	if err != nil {
 		return nil, err
@@ -62,28 +58,9 @@ func (t *acmeDatabase) UpdateAuthorization(ctx context.Context, az *acme.Authori
 	})
 }
 
-// GetAuthorizationsByAccountID returns the authorizations of the account's pending
-// orders.
-func (t *acmeDatabase) GetAuthorizationsByAccountID(ctx context.Context, account string) ([]*acme.Authorization, error) {
-	orders, err := t.GetOrdersByAccountID(ctx, account)
-	if err != nil {
-		return nil, err
-	}
-	var out []*acme.Authorization
-	for _, id := range orders {
-		o, err := t.GetOrder(ctx, id)
-		if err != nil {
-			return nil, err
-		}
-		for _, az := range o.AuthorizationIDs {
-			a, err := t.GetAuthorization(ctx, az)
-			if err != nil {
-				return nil, err
-			}
-			out = append(out, a)
-		}
-	}
-	return out, nil
+// GetAuthorizationsByAccountID is in smallstep's interface, but no handler calls it.
+func (*acmeDatabase) GetAuthorizationsByAccountID(context.Context, string) ([]*acme.Authorization, error) {
+	return nil, errors.ErrUnsupported
 }
 
 // GetChallenge returns a challenge if it belongs to the authorization.

@@ -11,6 +11,9 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/audit"
 )
 
 // A connection with a client certificate is registered while it is idle, so that it
@@ -32,8 +35,8 @@ func (c *clientConn) trackingCertificate(d *Server, config *tls.Config) *tls.Con
 			c.limiter.idle.Store(c, c.certificate)
 		}
 		err := config.VerifyConnection(s)
-		if err != nil {
-			d.auditRefusedCertificate(c.RemoteAddr().String(), err)
+		if reason := pki.RefusalReason(err); reason != "" { // net/http would not report it
+			d.authority.AuditDenial(context.Background(), audit.Denial{Listener: "ca", Reason: reason, Remote: c.RemoteAddr().String(), Err: err})
 		}
 		return err
 	}

@@ -55,19 +55,15 @@ type loginResponse struct {
 type login struct {
 	authority *pki.Authority
 	endpoints func() []string
-	log       *slog.Logger
 }
 
 // NewLogin returns the handler of the login API, which issues a client certificate
 // for a token and renews it. The server must use TLS with an optional client
 // certificate of any kind, which the handler verifies, and must limit the request
 // rate. endpoints returns the members' client addresses, which the client saves; nil
-// leaves them out.
-func NewLogin(a *pki.Authority, endpoints func() []string, log *slog.Logger) http.Handler {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
-	l := &login{authority: a, endpoints: endpoints, log: log}
+// leaves them out. The logger is not used: refusals go to the audit log.
+func NewLogin(a *pki.Authority, endpoints func() []string, _ *slog.Logger) http.Handler {
+	l := &login{authority: a, endpoints: endpoints}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+rootsPath, l.roots)
 	mux.HandleFunc("POST "+loginPath, l.handle(l.login))
@@ -111,10 +107,11 @@ func (l *login) login(r *http.Request, q loginRequest) (string, error) {
 }
 
 func (l *login) renew(r *http.Request, q loginRequest) (string, error) {
-	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
+	held := clientCertificate(r)
+	if held == nil {
 		return "", errNoCertificate
 	}
-	chain, err := l.authority.RenewClient(r.Context(), r.TLS.PeerCertificates[0], q.CSR)
+	chain, err := l.authority.RenewClient(r.Context(), held, q.CSR)
 	return string(pki.EncodePEM(chain...)), err
 }
 

@@ -156,14 +156,6 @@ func (s *Server) tlsConfig() *tls.Config {
 	return config
 }
 
-// auditRefusedCertificate records a certificate that was refused. net/http would not
-// report it.
-func (s *Server) auditRefusedCertificate(remote string, err error) {
-	if reason := pki.RefusalReason(err); reason != "" {
-		s.authority.AuditDenial(context.Background(), audit.Denial{Listener: "ca", Reason: reason, Remote: remote, Err: err})
-	}
-}
-
 type metrics struct {
 	requests *prometheus.CounterVec
 	refused  *prometheus.CounterVec

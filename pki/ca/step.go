@@ -105,7 +105,7 @@ func (s *Server) provisioners(w http.ResponseWriter, _ *http.Request) {
 	for _, p := range []pki.Profile{pki.Client, pki.Server} {
 		key, err := s.authority.OneTimeTokenKey(p)
 		if err != nil {
-			s.writeFailure(w, err)
+			writeFailure(w, err)
 			return
 		}
 		public := key.Public()
@@ -141,7 +141,7 @@ func writePEM(w http.ResponseWriter, text []byte) {
 	_, _ = w.Write(text) // the client may be gone
 }
 
-// writeError answers in the format of step-ca.
+// writeError responds in the format of step-ca.
 func writeError(w http.ResponseWriter, code int, why string) {
 	writeJSON(w, code, struct {
 		Status  int    `json:"status"`
@@ -159,7 +159,7 @@ func writeProblem(w http.ResponseWriter, code int, kind, why string) {
 		Detail  string `json:"detail"`
 		Status  int    `json:"status"`
 		Message string `json:"message"`
-	}{"urn:ietf:params:acme:error:" + kind, why, code, why})
+	}{acmeProblems + kind, why, code, why})
 }
 
 // sign issues a certificate for a one-time token.
@@ -174,7 +174,7 @@ func (s *Server) sign(w http.ResponseWriter, r *http.Request) {
 	}
 	token, err := s.authority.VerifySignToken(body.OTT)
 	if err != nil {
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	var ttl time.Duration
@@ -188,7 +188,7 @@ func (s *Server) sign(w http.ResponseWriter, r *http.Request) {
 	}
 	chain, err := s.authority.IssueForToken(r.Context(), token, body.CsrPEM.CertificateRequest, ttl)
 	if err != nil {
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	writeChain(w, chain)
@@ -209,7 +209,7 @@ func (s *Server) rekey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err := csr.CheckSignature(); err != nil {
-		s.writeFailure(w, fmt.Errorf("%w: %w", pki.ErrCertificateRequest, err))
+		writeFailure(w, fmt.Errorf("%w: %w", pki.ErrCertificateRequest, err))
 		return
 	}
 	s.renewFor(w, r, csr.PublicKey)
@@ -222,12 +222,12 @@ func (s *Server) renewFor(w http.ResponseWriter, r *http.Request, key crypto.Pub
 		return
 	}
 	if err := s.checkRenewal(r.Context(), held); err != nil {
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	chain, err := s.embedded.Renew(r.Context(), held, key)
 	if err != nil {
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	writeChain(w, chain)
@@ -245,7 +245,7 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err := pki.CheckReasonCode(body.ReasonCode); err != nil { // before the token is used
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	leaf, by, err := s.certificateToRevoke(r, body)
@@ -253,7 +253,7 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 		err = s.authority.RevokeCertificate(r.Context(), leaf, body.ReasonCode, body.Reason, by)
 	}
 	if err != nil {
-		s.writeFailure(w, err)
+		writeFailure(w, err)
 		return
 	}
 	writeJSON(w, http.StatusOK, api.RevokeResponse{Status: "ok"})
@@ -343,10 +343,9 @@ var statusCodes = []struct {
 // writeFailure responds with an error. The cause of an internal error is logged only,
 // and the response says that the request may have taken effect. Other causes are
 // recorded in the audit log (countResponses).
-func (s *Server) writeFailure(w http.ResponseWriter, err error) {
+func writeFailure(w http.ResponseWriter, err error) {
 	setCause(w, err)
-	var refusal *pki.Refusal
-	if errors.As(err, &refusal) {
+	if errors.As(err, new(*pki.Refusal)) {
 		writeError(w, http.StatusUnauthorized, err.Error())
 		return
 	}
