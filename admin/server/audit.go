@@ -4,6 +4,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -44,12 +45,10 @@ func (s *Server) Audit(r *admin.AuditRequest, out grpc.ServerStreamingServer[adm
 
 // awaitEvents waits for new events, at least for auditInterval.
 func awaitEvents(ctx context.Context, changed <-chan struct{}) error {
-	pause := time.NewTimer(auditInterval)
-	defer pause.Stop()
 	select {
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-pause.C:
+	case <-time.After(auditInterval):
 	}
 	select {
 	case <-ctx.Done():
@@ -60,16 +59,14 @@ func awaitEvents(ctx context.Context, changed <-chan struct{}) error {
 }
 
 func sendEvents(out grpc.ServerStreamingServer[admin.AuditResponse], events []audit.Event) error {
-	for len(events) > 0 {
-		n := min(len(events), maxEventsPerMessage)
+	for batch := range slices.Chunk(events, maxEventsPerMessage) {
 		reply := new(admin.AuditResponse)
-		for _, e := range events[:n] {
+		for _, e := range batch {
 			reply.Events = append(reply.Events, auditEvent(e))
 		}
 		if err := out.Send(reply); err != nil {
 			return err
 		}
-		events = events[n:]
 	}
 	return nil
 }

@@ -165,7 +165,7 @@ func withProgress(stream grpc.ServerStreamingServer[admin.BackupProgress], do fu
 	for {
 		select {
 		case <-tick.C:
-			_ = stream.Send(&admin.BackupProgress{Done: done.Load(), Total: total.Load()}) // a lost caller ends the context
+			_ = stream.Send(&admin.BackupProgress{Done: done.Load(), Total: total.Load()}) // a lost caller cancels the context
 		case err := <-ended:
 			if _, isStatus := status.FromError(err); err != nil && !isStatus {
 				return status.Errorf(codes.Internal, "cleat: %v", err)

@@ -17,7 +17,7 @@ import (
 // maxImportBytes limits an imported CA: some certificates and a key.
 const maxImportBytes = 256 << 10
 
-// maxDependents limits the names in an answer. The answer also has the total
+// maxDependents limits the names in a response. The response also has the total
 // number.
 const maxDependents = 1000
 
@@ -45,7 +45,7 @@ func (s *Server) rotate(ctx context.Context, r *admin.RotateCARequest) error {
 	case "continue":
 		return authority.Resume(ctx, until)
 	case "finish":
-		return authority.Finish(ctx, s.caMembers(), r.Force)
+		return authority.Finish(ctx, optional(s.config.CAMembers), r.Force)
 	case "abort":
 		return authority.Abort(ctx)
 	}
@@ -84,18 +84,11 @@ func parseStep(name string) (pki.RotationStep, error) {
 	return pki.ParseRotationStep(name)
 }
 
-func (s *Server) caMembers() []uint64 {
-	if s.config.CAMembers == nil {
-		return nil
-	}
-	return s.config.CAMembers()
-}
-
 // caStatus returns the CA's status after a call, or the call's error.
 func (s *Server) caStatus(ctx context.Context, call string, err error) (*admin.CAStatusResponse, error) {
 	var now pki.CAStatus
 	if err == nil {
-		now, err = s.config.Authority.CAStatus(ctx, s.caMembers())
+		now, err = s.config.Authority.CAStatus(ctx, optional(s.config.CAMembers))
 	}
 	if err != nil {
 		return nil, statusError(s.log, call, err)

@@ -70,7 +70,7 @@ func exchangeProofs(ctx context.Context, t pki.ClusterToken, proof []byte) ([]by
 	return t.Proof(pki.ServerSide, info.State)
 }
 
-// newcomer answers for a machine that is in no cluster yet.
+// newcomer responds for a machine that is in no cluster yet.
 type newcomer struct {
 	admin.UnimplementedEntryServer
 

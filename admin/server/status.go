@@ -51,32 +51,22 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 			Replaying: agreed.Replaying,
 		},
 		Database: &admin.Database{
-			Size: total, SizeInUse: inUse, Revision: c.Store.Revision(), Compacted: c.Store.Compacted(), Quota: c.quotaBytes(),
+			Size: total, SizeInUse: inUse, Revision: c.Store.Revision(), Compacted: c.Store.Compacted(),
+			Quota: optional(c.Quota), Source: optional(c.Source),
 		},
 		Space:   c.Disk(),
 		Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: c.DataDir},
 
-		ClusterKey: clusterKeyStatus(c.Authority),
-	}
-	if step := c.Authority.RotationStep(); step != "" {
-		own.Rotation = string(step)
+		ClusterKey:    clusterKeyStatus(c.Authority),
+		Rotation:      string(c.Authority.RotationStep()),
+		Alarms:        optional(c.Alarms),
+		BackupFailure: optional(c.BackupFailure),
+		Refused:       optional(c.Refused),
 	}
 	if c.LogEnd != nil {
 		end, _ := c.LogEnd() // zero means unknown, and the rest of the status is still of use
 		own.Raft.LastTerm, own.Raft.LastIndex = end.Term, end.Index
-	}
-	if c.Source != nil {
-		own.Database.Source = c.Source()
-	}
-	if c.Alarms != nil {
-		own.Alarms = c.Alarms()
-	}
-	if c.BackupFailure != nil {
-		own.BackupFailure = c.BackupFailure()
-	}
-	if c.Refused != nil {
-		own.Refused = c.Refused()
 	}
 	if c.CompleteStatus != nil {
 		c.CompleteStatus(own)
@@ -123,11 +113,4 @@ func certificates(a *pki.Authority) []*admin.Certificate {
 		})
 	}
 	return out
-}
-
-func (c Config) quotaBytes() int64 {
-	if c.Quota == nil {
-		return 0
-	}
-	return c.Quota()
 }

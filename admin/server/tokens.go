@@ -17,26 +17,16 @@ import (
 
 // Invite creates a join token, and returns the address at which to use it.
 func (s *Server) Invite(ctx context.Context, r *admin.InviteRequest) (*admin.InviteResponse, error) {
-	reply, err := s.invite(ctx, r)
+	address := optional(s.config.PeerAddress)
+	if address == "" {
+		return nil, statusError(s.log, "Invite", errNoPeerListener)
+	}
+	ttl, err := tokenTTL(r.TtlSeconds)
 	if err != nil {
 		return nil, statusError(s.log, "Invite", err)
 	}
-	return reply, nil
-}
-
-func (s *Server) invite(ctx context.Context, r *admin.InviteRequest) (*admin.InviteResponse, error) {
-	address := ""
-	if s.config.PeerAddress != nil {
-		address = s.config.PeerAddress()
-	}
-	if address == "" {
-		return nil, errNoPeerListener
-	}
-	if r.TtlSeconds > math.MaxInt64/int64(time.Second) || r.TtlSeconds < 0 {
-		return nil, fmt.Errorf("%w: a life of %d seconds", pki.ErrTokenRequest, r.TtlSeconds)
-	}
 	invitation := pki.TokenRequest{
-		Role: pki.RoleMember, TTL: time.Duration(r.TtlSeconds) * time.Second,
+		Role: pki.RoleMember, TTL: ttl,
 		Uses: int(r.Uses), Member: r.Member, By: s.config.Name,
 	}
 	if r.Learner {
@@ -44,41 +34,29 @@ func (s *Server) invite(ctx context.Context, r *admin.InviteRequest) (*admin.Inv
 	}
 	t, info, err := s.config.Authority.CreateToken(ctx, invitation)
 	if err != nil {
-		return nil, err
+		return nil, statusError(s.log, "Invite", err)
 	}
 	return &admin.InviteResponse{Token: t.Text(), Address: address, Info: token(info)}, nil
 }
 
 // CreateToken creates a login token for a client.
 func (s *Server) CreateToken(ctx context.Context, r *admin.CreateTokenRequest) (*admin.CreateTokenResponse, error) {
-	reply, err := s.createToken(ctx, r)
+	if r.Client == "" {
+		return nil, statusError(s.log, "CreateToken", fmt.Errorf("%w: the client's name is missing", pki.ErrTokenRequest))
+	}
+	ttl, err := tokenTTL(r.TtlSeconds)
+	certTTL, certErr := tokenTTL(r.CertTtlSeconds)
+	if err := cmp.Or(err, certErr); err != nil {
+		return nil, statusError(s.log, "CreateToken", err)
+	}
+	t, info, err := s.config.Authority.CreateToken(ctx, pki.TokenRequest{
+		Client: r.Client, TTL: ttl, Uses: int(r.Uses), By: s.config.Name,
+		CertTTL: certTTL,
+	})
 	if err != nil {
 		return nil, statusError(s.log, "CreateToken", err)
 	}
-	return reply, nil
-}
-
-func (s *Server) createToken(ctx context.Context, r *admin.CreateTokenRequest) (*admin.CreateTokenResponse, error) {
-	if r.Client == "" {
-		return nil, fmt.Errorf("%w: the client's name is missing", pki.ErrTokenRequest)
-	}
-	for _, seconds := range []int64{r.TtlSeconds, r.CertTtlSeconds} {
-		if seconds > math.MaxInt64/int64(time.Second) || seconds < 0 {
-			return nil, fmt.Errorf("%w: a life of %d seconds", pki.ErrTokenRequest, seconds)
-		}
-	}
-	t, info, err := s.config.Authority.CreateToken(ctx, pki.TokenRequest{
-		Client: r.Client, TTL: time.Duration(r.TtlSeconds) * time.Second, Uses: int(r.Uses), By: s.config.Name,
-		CertTTL: time.Duration(r.CertTtlSeconds) * time.Second,
-	})
-	if err != nil {
-		return nil, err
-	}
-	reply := &admin.CreateTokenResponse{Token: t.Text(), Info: token(info)}
-	if s.config.LoginAddress != nil {
-		reply.Address = s.config.LoginAddress()
-	}
-	return reply, nil
+	return &admin.CreateTokenResponse{Token: t.Text(), Info: token(info), Address: optional(s.config.LoginAddress)}, nil
 }
 
 // ListTokens returns the known tokens, without their secrets.
@@ -117,33 +95,30 @@ func token(info pki.TokenInfo) *admin.Token {
 
 // CreateStepToken creates a one-time token for smallstep's client.
 func (s *Server) CreateStepToken(_ context.Context, r *admin.CreateStepTokenRequest) (*admin.CreateStepTokenResponse, error) {
-	reply, err := s.createStepToken(r)
-	if err != nil {
-		return nil, statusError(s.log, "CreateStepToken", err)
-	}
-	return reply, nil
-}
-
-func (s *Server) createStepToken(r *admin.CreateStepTokenRequest) (*admin.CreateStepTokenResponse, error) {
-	address := ""
-	if s.config.LoginAddress != nil {
-		address = s.config.LoginAddress()
-	}
+	address := optional(s.config.LoginAddress)
 	if address == "" {
-		return nil, errNoCAListener
+		return nil, statusError(s.log, "CreateStepToken", errNoCAListener)
 	}
 	profile, err := pki.ParseProfile(r.Profile)
 	if err != nil {
-		return nil, err
+		return nil, statusError(s.log, "CreateStepToken", err)
 	}
-	if r.TtlSeconds > math.MaxInt64/int64(time.Second) || r.TtlSeconds < 0 {
-		return nil, fmt.Errorf("%w: a life of %d seconds", pki.ErrTokenRequest, r.TtlSeconds)
+	ttl, err := tokenTTL(r.TtlSeconds)
+	if err != nil {
+		return nil, statusError(s.log, "CreateStepToken", err)
 	}
-	ttl := cmp.Or(time.Duration(r.TtlSeconds)*time.Second, pki.DefaultOneTimeTokenTTL)
+	ttl = cmp.Or(ttl, pki.DefaultOneTimeTokenTTL)
 	expires := time.Now().Add(ttl)
 	token, err := s.config.Authority.CreateOneTimeToken(pki.OneTimeTokenRequest{Profile: profile, Name: r.Name, Hosts: r.Hosts, TTL: ttl, Addresses: []string{address}})
 	if err != nil {
-		return nil, err
+		return nil, statusError(s.log, "CreateStepToken", err)
 	}
 	return &admin.CreateStepTokenResponse{Token: token, Address: address, Expires: timestamppb.New(expires)}, nil
+}
+
+func tokenTTL(seconds int64) (time.Duration, error) {
+	if seconds > math.MaxInt64/int64(time.Second) || seconds < 0 {
+		return 0, fmt.Errorf("%w: a life of %d seconds", pki.ErrTokenRequest, seconds)
+	}
+	return time.Duration(seconds) * time.Second, nil
 }
