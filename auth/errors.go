@@ -39,7 +39,7 @@ var ErrBusy = errors.New("auth: too many password checks are waiting")
 // ErrVerifyOnly: this member has no key for signing tokens.
 var ErrVerifyOnly = errors.New("auth: token signing attempted with verify-only key")
 
-// ErrRecord: a record is damaged or has an unknown format.
+// ErrRecord: a record is corrupt or has an unknown format.
 var ErrRecord = errors.New("auth: malformed record")
 
 // ErrTokenSetting: the setting for tokens is invalid.

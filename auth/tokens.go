@@ -150,7 +150,7 @@ func (t *token) expired(now time.Time, ttl time.Duration) bool {
 	return !t.used.IsZero() && now.Sub(t.used) > ttl
 }
 
-// Run removes expired tokens until ctx ends.
+// Run removes expired tokens until ctx is done.
 func (t *Tokens) Run(ctx context.Context) error {
 	for {
 		select {

@@ -48,7 +48,7 @@ func (r *Refused) permanent() bool {
 }
 
 // callCA sends a request to the CA listener of one member. The error is a [*Refused]
-// if the member has answered.
+// if the member has responded.
 func callCA(ctx context.Context, address, path string, config *tls.Config, q *caRequest) (caResponse, error) {
 	method, body := http.MethodGet, io.Reader(nil)
 	if q != nil {
@@ -90,7 +90,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	return a, nil
 }
 
-// retry repeats a request until it succeeds, fails permanently, or ctx ends. The
+// retry repeats a request until it succeeds, fails permanently, or ctx is done. The
 // member recognizes a repeated request by its key.
 func retry(ctx context.Context, ask func() (caResponse, error)) (caResponse, error) {
 	delay := backoff.Delay{Min: 100 * time.Millisecond, Max: 2 * time.Second}

@@ -32,7 +32,7 @@ const (
 	infoFormat   = 1
 )
 
-// ErrBundle means that a directory is not a bundle, or is damaged.
+// ErrBundle means that a directory is not a bundle, or is corrupt.
 var ErrBundle = errors.New("client: not a client's bundle")
 
 // bundleInfo is the content of bundle.json.
@@ -184,12 +184,9 @@ func (b *Bundle) Of(token string) (bool, error) {
 // report addresses, which only [Bundle.Credentials] checks.
 func (b *Bundle) TLS() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			pair, _ := b.files.refresh()
-			return pair, nil
-		},
-		InsecureSkipVerify: true, // VerifyConnection verifies with the current roots
+		MinVersion:           tls.VersionTLS13,
+		GetClientCertificate: b.files.clientCertificate,
+		InsecureSkipVerify:   true, // VerifyConnection verifies with the current roots
 		VerifyConnection: func(c tls.ConnectionState) error {
 			_, roots := b.files.refresh()
 			if err := verifyMember(c.PeerCertificates, roots); err != nil {

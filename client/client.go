@@ -59,10 +59,7 @@ func (c Config) TLS() (*tls.Config, error) {
 		return nil, err
 	}
 	config := f.config()
-	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		pair, _ := f.refresh()
-		return pair, nil
-	}
+	config.GetClientCertificate = f.clientCertificate
 	return config, nil
 }
 
@@ -100,6 +97,11 @@ func (f *credentialFiles) refresh() (*tls.Certificate, *x509.CertPool) {
 		f.roots = roots
 	}
 	return f.pair, f.roots
+}
+
+func (f *credentialFiles) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	pair, _ := f.refresh()
+	return pair, nil
 }
 
 // config returns a tls.Config with the current content of the files.

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/cleatd/cleat/internal/durable"
@@ -67,8 +66,7 @@ func Contexts() ([]string, error) {
 			names = append(names, entry.Name())
 		}
 	}
-	slices.Sort(names)
-	return names, nil
+	return names, nil // ReadDir sorts
 }
 
 // CurrentContext returns the name of the current context, or "".

@@ -30,7 +30,7 @@ const clientPort = "2379"
 // replaced. The private key is created locally and is not sent. The token identifies
 // the cluster's root certificate, so it is only sent to a member of that cluster.
 // The endpoints are those that the member reports, unless some are given. Requests
-// are retried until ctx ends. The error is ErrToken, ErrCluster, a [*Refused], or
+// are retried until ctx is done. The error is ErrToken, ErrCluster, a [*Refused], or
 // that of the network or the disk.
 func Login(ctx context.Context, address, token, dir string, endpoints ...string) (*Bundle, error) {
 	token = strings.TrimSpace(token)

@@ -33,13 +33,9 @@ func verifyMember(chain []*x509.Certificate, roots *x509.CertPool) error {
 	if len(chain) == 0 {
 		return fmt.Errorf("%w: it shows no certificate", ErrCluster)
 	}
-	between := x509.NewCertPool()
-	for _, c := range chain[1:] {
-		between.AddCert(c)
-	}
 	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: roots, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Roots: roots, Intermediates: newPool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCluster, err)

@@ -69,7 +69,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	return b.save(about, got, key, newPool(roots...))
 }
 
-// callMembers tries one member after the other until one answers.
+// callMembers tries one member after the other until one responds.
 func (b *Bundle) callMembers(ctx context.Context, a bundleInfo, path string, q *caRequest) (caResponse, string, error) {
 	var failed []error
 	for _, address := range a.caAddresses() {
@@ -115,19 +115,17 @@ func (a bundleInfo) caAddresses() []string {
 	return addresses
 }
 
-// Keep renews the certificate whenever it is due, until ctx ends, and retries with
+// Keep renews the certificate whenever it is due, until ctx is done, and retries with
 // increasing delays. It calls report after each attempt, with nil on success. It
 // returns nil.
 func (b *Bundle) Keep(ctx context.Context, report func(*Bundle, error)) error {
 	var r Renewer
 	for {
 		next := r.Round(ctx, []*Bundle{b}, report)
-		timer := time.NewTimer(time.Until(next))
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return nil
-		case <-timer.C:
+		case <-time.After(time.Until(next)):
 		}
 	}
 }
