@@ -77,18 +77,7 @@ func readKey(path string) (crypto.Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	blocks, err := pemtext.Blocks(text)
-	if err != nil {
-		return nil, err
-	}
-	key, err := x509.ParsePKCS8PrivateKey(blocks[0].Bytes)
-	if err != nil {
-		return nil, err
-	}
-	if signer, ok := key.(crypto.Signer); ok {
-		return signer, nil
-	}
-	return nil, errors.New("its key cannot sign")
+	return parseSigner(text)
 }
 
 // DialTLS returns the TLS configuration for connecting to a member's peer listener.
