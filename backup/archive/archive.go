@@ -50,6 +50,10 @@ type Backup struct {
 	// it. This is part of the name, not a marker, because older versions that share the
 	// place would ignore a marker, but leave a name alone that they cannot parse.
 	Manual bool
+	// Version tells apart backups that had the same name one after the other: a clock that
+	// is behind repeats a name, and users, roles and leases do not raise the revision. It
+	// is the modification time of a file, or the ETag of an object.
+	Version string
 }
 
 // DivergedSuffix follows the name of a backup in the name of its marker.
@@ -125,7 +129,8 @@ var ErrUndeletable = errors.New("deleting is not permitted")
 type Store interface {
 	// List returns the backups in the order of [Sort].
 	List(context.Context) ([]Backup, error)
-	// Save makes a backup of a snapshot, and reads it back.
+	// Save makes a backup of a snapshot, and reads it back. If the name is taken, it
+	// advances the time: the existing backup may have changes that the snapshot lacks.
 	Save(ctx context.Context, b Backup, snapshot Snapshot, pause func() error) (Backup, error)
 	// Open returns a backup as a file. If it must be fetched, the file is a temporary
 	// one in dir, which is deleted when it is closed.
@@ -168,12 +173,14 @@ func (f Folder) List(context.Context) ([]Backup, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.Size, b.Diverged = info.Size(), names[e.Name()+DivergedSuffix]
+		b.Size, b.Version, b.Diverged = info.Size(), version(info), names[e.Name()+DivergedSuffix]
 		found = append(found, b)
 	}
 	Sort(found)
 	return found, nil
 }
+
+func version(info fs.FileInfo) string { return strconv.FormatInt(info.ModTime().UnixNano(), 10) }
 
 // Save implements Store. The file gets its name after it was read back from the disk.
 func (f Folder) Save(_ context.Context, b Backup, snapshot Snapshot, pause func() error) (saved Backup, err error) {
@@ -181,8 +188,7 @@ func (f Folder) Save(_ context.Context, b Backup, snapshot Snapshot, pause func(
 		return b, explain(f.Path, err)
 	}
 	b.Cluster, b.Time = f.Cluster, b.Time.UTC().Truncate(time.Second)
-	path := filepath.Join(f.Path, b.Name())
-	to, err := durable.Create(path)
+	to, err := durable.Create(filepath.Join(f.Path, b.Name()))
 	if err != nil {
 		return b, explain(f.Path, err)
 	}
@@ -197,10 +203,44 @@ func (f Folder) Save(_ context.Context, b Backup, snapshot Snapshot, pause func(
 	if err == nil {
 		err = readBack(to.File, sum.Sum(nil), pause)
 	}
+	if err == nil {
+		b, err = f.commit(to, b)
+	}
 	if err != nil {
 		return b, explain(f.Path, errors.Join(err, to.Discard()))
 	}
-	return b, explain(f.Path, to.Commit())
+	return b, explain(f.Path, durable.SyncDir(f.Path))
+}
+
+// commit gives a complete backup the first free name from b's time on.
+func (f Folder) commit(to *durable.File, b Backup) (Backup, error) {
+	if err := to.Finish(); err != nil {
+		return b, err
+	}
+	info, err := os.Stat(to.Name())
+	if err != nil {
+		return b, err
+	}
+	b.Version = version(info)
+	for {
+		if err := renameNoReplace(to.Name(), filepath.Join(f.Path, b.Name())); !errors.Is(err, fs.ErrExist) {
+			return b, err
+		}
+		b.Time = b.Time.Add(time.Second)
+	}
+}
+
+// renameNoReplace fails with fs.ErrExist if the name is taken. It is atomic, also on NFS,
+// unless the file system lacks hard links.
+func renameNoReplace(from, to string) error {
+	if os.Link(from, to) == nil {
+		_ = os.Remove(from) // otherwise prepare removes it
+		return nil
+	}
+	if _, err := os.Lstat(to); !errors.Is(err, fs.ErrNotExist) {
+		return cmp.Or(err, fs.ErrExist)
+	}
+	return os.Rename(from, to)
 }
 
 // AbandonedAfter is how old an incomplete backup is when nobody works on it any more.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,6 +42,23 @@ func TestFolder_SavesWhatTheSnapshotReaderAccepts(t *testing.T) {
 	info, err := os.Stat(filepath.Join(f.Path, b.Name()))
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v: others may read it", info.Mode(), err)
+	}
+}
+
+// The member that finishes last may have the older snapshot.
+func TestFolder_NeverReplacesABackup(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	var fast Backup
+	overtake := sync.OnceFunc(func() { fast = save(t, f, 0, 2) })
+	slow, err := f.Save(t.Context(), Backup{Time: noon, Revision: 2}, bytes.NewReader(make([]byte, BlockSize)), func() error { overtake(); return nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := list(t, f), []Backup{fast, slow}; !slices.Equal(got, want) {
+		t.Errorf("there are %v, want %v", got, want)
+	}
+	if entries, err := os.ReadDir(f.Path); err != nil || len(entries) != 2 {
+		t.Errorf("the folder has %v, %v", entries, err)
 	}
 }
 

@@ -79,8 +79,9 @@ func (k Keep) Surplus(all []Backup) []Backup {
 // PruneAfter deletes the backups that are not to be kept now that saved exists, and
 // returns their number. before is what s listed before the snapshot of saved was taken.
 //
-// Only a backup that saved supersedes is deleted: one that is in before and has no higher
-// revision. So members that prune at the same time never delete each other's new backups.
+// Only a backup that saved supersedes is deleted: one that is in before, with the same
+// version, and has no higher revision. So members that prune at the same time never delete
+// each other's new backups, even under an old name.
 // Manual, diverged and truncated backups are neither deleted nor counted as kept. A manual
 // backup supersedes none: it may have been requested after an accident.
 func PruneAfter(ctx context.Context, s Store, k Keep, before []Backup, saved Backup) (deleted int, err error) {
@@ -95,12 +96,13 @@ func PruneAfter(ctx context.Context, s Store, k Keep, before []Backup, saved Bac
 	if !slices.ContainsFunc(all, func(b Backup) bool { return b.Name() == saved.Name() }) {
 		return 0, nil // another member has deleted or marked it
 	}
-	superseded := map[string]bool{}
+	type identity struct{ name, version string }
+	superseded := map[identity]bool{}
 	for _, b := range before {
-		superseded[b.Name()] = b.Name() != saved.Name()
+		superseded[identity{b.Name(), b.Version}] = b.Name() != saved.Name()
 	}
 	SortAt(all, saved.Time)
-	return remove(ctx, s, slices.DeleteFunc(k.Surplus(all), func(b Backup) bool { return !superseded[b.Name()] }))
+	return remove(ctx, s, slices.DeleteFunc(k.Surplus(all), func(b Backup) bool { return !superseded[identity{b.Name(), b.Version}] }))
 }
 
 // Prune deletes the backups that are not to be kept, except diverged ones, and returns

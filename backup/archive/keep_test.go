@@ -88,6 +88,32 @@ func TestPruneAfter_MembersKeepEachOthersNewBackups(t *testing.T) {
 	}
 }
 
+// A clock that is behind repeats a name. The second backup may have changes of roles that
+// the pruning member's snapshot lacks.
+func TestPruneAfter_KeepsALaterBackupOfTheSameName(t *testing.T) {
+	for name, pruned := range map[string]bool{"the first is still there": false, "the first was pruned": true} {
+		t.Run(name, func(t *testing.T) {
+			f := Folder{t.TempDir(), 1}
+			first := save(t, f, 0, 2)
+			if err := os.Chtimes(filepath.Join(f.Path, first.Name()), time.Time{}, time.Now().Add(-time.Minute)); err != nil {
+				t.Fatal(err)
+			}
+			before := list(t, f)
+			if pruned {
+				if err := f.Remove(t.Context(), first); err != nil {
+					t.Fatal(err)
+				}
+			}
+			second := save(t, f, 0, 2)
+			slow := save(t, f, time.Minute, 2)
+			prune(t, f, Keep{Hourly: 1}, before, slow)
+			if got, want := list(t, f), []Backup{second, slow}; !slices.Equal(got, want) {
+				t.Errorf("left are %v, want %v", got, want)
+			}
+		})
+	}
+}
+
 func TestPruneAfter_DeletesNothingIfTheNewBackupIsGone(t *testing.T) {
 	f := Folder{t.TempDir(), 1}
 	before := []Backup{save(t, f, 0, 2), save(t, f, time.Hour, 3)}

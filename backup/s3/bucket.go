@@ -163,7 +163,7 @@ func (b *Bucket) list(ctx context.Context, prefix string) (listing, error) {
 		} else if whole, is := strings.CutSuffix(name, archive.DivergedSuffix); is {
 			diverged[whole] = true
 		} else if each, is := archive.ParseName(name); is {
-			each.Size = object.Size
+			each.Size, each.Version = object.Size, object.ETag
 			found = append(found, each)
 		}
 	}
@@ -201,7 +201,7 @@ func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archi
 	if err := b.putEmpty(ctx, key+mark); err != nil {
 		return backup, b.explain(ctx, err)
 	}
-	if err := b.saveMarked(ctx, key, snapshot, pause); err != nil {
+	if backup.Version, err = b.saveMarked(ctx, key, snapshot, pause); err != nil {
 		return backup, b.discard(ctx, backup.Name(), b.explain(ctx, err))
 	}
 	if err = b.remove(ctx, key+mark); errors.Is(err, archive.ErrUndeletable) {
@@ -227,26 +227,26 @@ func (b *Bucket) uploadOptions(size int64) minio.PutObjectOptions {
 }
 
 // saveMarked uploads a snapshot with its checksum, and reads it back.
-func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Snapshot, pause func() error) error {
+func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Snapshot, pause func() error) (etag string, err error) {
 	// Keys that may not read fail here, not after an upload that may have to stay.
 	if _, err := b.read(ctx, key+mark, io.Discard, pause); err != nil {
-		return fmt.Errorf("read a new object back: %w", err)
+		return "", fmt.Errorf("read a new object back: %w", err)
 	}
 	written := &summed{from: snapshot, sum: sha256.New(), pause: pause}
 	// Without a size, the library keeps each part in memory, and so can send it again.
-	_, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, written, -1, b.uploadOptions(snapshot.Size()))
+	uploaded, err := b.client.Client.PutObject(ctx, b.at.Bucket, key, written, -1, b.uploadOptions(snapshot.Size()))
 	if err != nil {
-		return err
+		return "", err
 	}
 	read := sha256.New()
 	size, err := b.read(ctx, key, &withoutLast{to: read}, pause)
 	if err != nil {
-		return fmt.Errorf("read it back: %w", err)
+		return "", fmt.Errorf("read it back: %w", err)
 	}
 	if size != snapshot.Size()+sha256.Size || !bytes.Equal(read.Sum(nil), written.sum.Sum(nil)) {
-		return errors.New("the server returns other data than was sent: check it, or use another one")
+		return "", errors.New("the server returns other data than was sent: check it, or use another one")
 	}
-	return nil
+	return uploaded.ETag, nil
 }
 
 // partSize returns the size of each part of an upload. S3 permits 10,000 parts.

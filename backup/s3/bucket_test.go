@@ -77,6 +77,26 @@ func TestBucket_SavesWhatAFolderWould(t *testing.T) {
 	}
 }
 
+func TestBucket_PruneKeepsALaterBackupOfTheSameName(t *testing.T) {
+	b := open(t, s3server.Start(t), keys, 1)
+	save := func(at time.Time, fill byte) archive.Backup {
+		saved, err := b.Save(t.Context(), archive.Backup{Time: at, Revision: 2}, bytes.NewReader(bytes.Repeat([]byte{fill}, 4096)), never)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return saved
+	}
+	first := save(noon, 1)
+	before, err := b.List(t.Context())
+	if err := errors.Join(err, b.Remove(t.Context(), first)); err != nil {
+		t.Fatal(err)
+	}
+	save(noon, 2)
+	if deleted, err := archive.PruneAfter(t.Context(), b, archive.Keep{Hourly: 1}, before, save(noon.Add(time.Minute), 1)); deleted != 0 || err != nil {
+		t.Errorf("deleted %d, %v", deleted, err)
+	}
+}
+
 func content(t *testing.T, s archive.Store, b archive.Backup) []byte {
 	t.Helper()
 	f, err := s.Open(t.Context(), b, t.TempDir(), never)
