@@ -46,15 +46,11 @@ func logInAgent(c *cli.Context, address, token string) error {
 	if err := awaitAgent(ctx, calls); err != nil {
 		return err
 	}
-	form, err := protoJSON(reply)
-	if err != nil {
-		return err
-	}
 	acts := who + " acts"
 	if who == "" {
 		acts = "This machine is an agent: root and the group cleat act"
 	}
-	return s.out.printOutcome(form, "%s as user %s of the cluster", acts, reply.GetUser())
+	return s.out.printOutcome(protoJSON{reply}, "%s as user %s of the cluster", acts, reply.GetUser())
 }
 
 // awaitAgent waits until the member has restarted as an agent.
@@ -80,12 +76,8 @@ func logOutAgent(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
-		form, err := protoJSON(reply)
-		if err != nil {
-			return err
-		}
 		note(c, "the certificates of %s stay valid until they expire for anyone who has a copy of the keys", strings.Join(reply.GetUsers(), ", "))
-		return s.out.printOutcome(form, "This machine is no agent any more; it gets a new member without data")
+		return s.out.printOutcome(protoJSON{reply}, "This machine is no agent any more; it gets a new member without data")
 	})
 }
 
@@ -145,7 +137,7 @@ func agentList(c *cli.Context) error {
 	if err := noArguments(c); err != nil {
 		return err
 	}
-	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
+	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		now, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{})
 		if err != nil {
 			return fmt.Errorf("get the status: %w", err)
@@ -153,23 +145,11 @@ func agentList(c *cli.Context) error {
 		if now.GetAgent() == nil {
 			return errors.New("this machine has a member and is no agent: cleatctl login --agent makes it one")
 		}
-		form, err := protoJSON(now.GetAgent())
-		if err != nil {
-			return err
-		}
 		rows := table{{"who", "user", "keys"}}
 		for _, a := range now.GetAgent().GetAccess() {
 			rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
 		}
-		return s.out.print(printable{
-			json: form,
-			simple: func(p *printer) {
-				for _, row := range rows[1:] {
-					p.linef("%s", strings.Join(row, ", "))
-				}
-			},
-			table: func() table { return rows },
-		})
+		return s.out.print(printable{json: protoJSON{now.GetAgent()}, table: rows})
 	})
 }
 

@@ -69,7 +69,6 @@ func alarms(c *cli.Context, act string, ask func(context.Context, *session) (*cl
 
 func alarmAnswer(r *pb.AlarmResponse) printable {
 	return printable{
-		json:    r,
 		message: r,
 		simple: func(p *printer) {
 			for _, each := range r.GetAlarms() {
@@ -78,12 +77,8 @@ func alarmAnswer(r *pb.AlarmResponse) printable {
 		},
 		fields: func(p *printer) {
 			p.header(r.GetHeader())
-			id := `"MemberID" : %d`
-			if p.hex {
-				id = `"MemberID" : %x`
-			}
 			for _, each := range r.GetAlarms() {
-				p.linef(id, each.GetMemberID())
+				p.linef(`"MemberID" : %s`, p.id(each.GetMemberID()))
 				p.linef(`"AlarmType" : %s`, each.GetAlarm())
 				p.linef("")
 			}

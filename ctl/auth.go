@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/proto"
 )
 
 func authCommand() *cli.Command {
@@ -44,10 +43,6 @@ Example:
 	authStatusHelp = `Example:
   cleatctl auth status -w json`
 )
-
-// headerFormats are the formats of replies for which etcdctl has no fields or
-// table form.
-var headerFormats = []string{simpleFormat, jsonFormat, protobufFormat}
 
 func noArguments(c *cli.Context) error {
 	if c.NArg() != 0 {
@@ -107,24 +102,9 @@ func authStatus(c *cli.Context) error {
 			return err
 		}
 		r := (*pb.AuthStatusResponse)(reply)
-		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{message: r, simple: func(p *printer) {
 			p.linef("Authentication Status: %t", r.GetEnabled())
 			p.linef("AuthRevision: %d", r.GetAuthRevision())
 		}})
-	})
-}
-
-// headerMessage is a reply that has only a header.
-type headerMessage interface {
-	proto.Message
-	GetHeader() *pb.ResponseHeader
-}
-
-// printHeaderOnly prints such a reply; the simple form is one line.
-func (s *session) printHeaderOnly(r headerMessage, format string, args ...any) error {
-	return s.out.print(printable{
-		json: r, message: r,
-		simple: func(p *printer) { p.linef(format, args...) },
-		fields: func(p *printer) { p.header(r.GetHeader()) },
 	})
 }

@@ -85,7 +85,7 @@ func backupList(c *cli.Context) error {
 	if err := noArguments(c); err != nil {
 		return err
 	}
-	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
+	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		reply, err := admin.NewBackupClient(s.ActiveConnection()).List(ctx, &admin.ListBackupsRequest{})
 		if err != nil {
 			return err
@@ -102,13 +102,7 @@ func backupList(c *cli.Context) error {
 					p.linef("%s, %s, revision %s, %s", cells[0], cells[1], cells[2], cells[3])
 				}
 			},
-			table: func() table {
-				all := table{{"file", "time", "revision", "size"}}
-				for _, each := range folder.Backups {
-					all = append(all, each.cells())
-				}
-				return all
-			},
+			table: tableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"),
 		})
 	})
 }

@@ -54,11 +54,7 @@ Example:
 }
 
 func (s *session) showCA(r *admin.CAStatusResponse) error {
-	form, err := protoJSON(r)
-	if err != nil {
-		return err
-	}
-	return s.out.print(printable{json: form, simple: func(p *printer) {
+	return s.out.print(printable{json: protoJSON{r}, simple: func(p *printer) {
 		for _, c := range r.GetRoots() {
 			p.certificate("root", c)
 		}
@@ -351,9 +347,5 @@ func printRequest(ctx context.Context, s *session) error {
 	if err != nil {
 		return fmt.Errorf("create the signing request: %w", err)
 	}
-	form, err := protoJSON(reply)
-	if err != nil {
-		return err
-	}
-	return s.out.print(printable{json: form, simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
+	return s.out.print(printable{json: protoJSON{reply}, simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
 }

@@ -56,7 +56,7 @@ func certList(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
+	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		reply, err := admin.NewAdminClient(s.ActiveConnection()).ListCertificates(ctx, request)
 		if err != nil {
 			return fmt.Errorf("list the certificates: %w", err)
@@ -115,18 +115,18 @@ func certificateOf(i *admin.IssuedCertificate) certificate {
 }
 
 // state says whether the certificate is good, expired or revoked.
-func (i certificate) state(now time.Time) string {
+func (i certificate) state() string {
 	switch {
 	case !i.Revoked.IsZero():
 		return fmt.Sprintf("revoked %s (%s)", i.Revoked.Format(time.RFC3339), i.RevokedReason)
-	case now.After(i.NotAfter):
+	case time.Now().After(i.NotAfter):
 		return "expired"
 	}
 	return "good"
 }
 
-func (i certificate) row(now time.Time) []string {
-	return []string{i.Serial, i.Name, i.Profile, i.Member, i.NotAfter.Format(time.RFC3339), i.state(now)}
+func (i certificate) row() []string {
+	return []string{i.Serial, i.Name, i.Profile, i.Member, i.NotAfter.Format(time.RFC3339), i.state()}
 }
 
 func (s *session) printCertificates(found []*admin.IssuedCertificate) error {
@@ -134,23 +134,11 @@ func (s *session) printCertificates(found []*admin.IssuedCertificate) error {
 	for _, i := range found {
 		shown = append(shown, certificateOf(i))
 	}
-	now := time.Now()
 	return s.out.print(printable{
 		json: struct {
 			Certificates []certificate `json:"certificates"`
 		}{shown},
-		simple: func(p *printer) {
-			for _, i := range shown {
-				p.linef("%s", strings.Join(i.row(now), ", "))
-			}
-		},
-		table: func() table {
-			rows := table{{"serial", "name", "profile", "member", "expires", "state"}}
-			for _, i := range shown {
-				rows = append(rows, i.row(now))
-			}
-			return rows
-		},
+		table: tableOf(shown, certificate.row, "serial", "name", "profile", "member", "expires", "state"),
 	})
 }
 
@@ -222,7 +210,7 @@ func (s *session) printUnrecorded(leaf *x509.Certificate, i *admin.IssuedCertifi
 		return s.printDetails(leaf, i)
 	}
 	d := certificateDetails{certificate: certificateOf(i), Usages: []string{}}
-	d.State = d.state(time.Now())
+	d.State = d.state()
 	return s.out.print(printable{json: d, simple: func(p *printer) {
 		p.linef("serial: %s", d.Serial)
 		p.linef("state: %s", d.State)
@@ -273,7 +261,7 @@ func detailsOf(leaf *x509.Certificate, known *admin.IssuedCertificate) certifica
 	}
 	if known != nil {
 		d.certificate = certificateOf(known)
-		d.State = d.state(time.Now())
+		d.State = d.state()
 		return d
 	}
 	d.certificate = certificate{

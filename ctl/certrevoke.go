@@ -73,7 +73,7 @@ func certRevoke(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
+	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
 		reply, err := revokeByNameOrFile(ctx, admin.NewAdminClient(s.ActiveConnection()), request)
 		if err != nil {

@@ -152,7 +152,7 @@ func contextList(c *cli.Context) error {
 	if err := noArguments(c); err != nil {
 		return err
 	}
-	out, err := newPrinter(c, []string{simpleFormat, jsonFormat, tableFormat})
+	out, err := newPrinter(c, listFormats)
 	if err != nil {
 		return err
 	}
@@ -164,21 +164,7 @@ func contextList(c *cli.Context) error {
 	for i, name := range names {
 		rows[i] = readContext(name)
 	}
-	return out.print(printable{
-		json: rows,
-		simple: func(p *printer) {
-			for _, row := range rows {
-				p.linef("%s", strings.Join(row.cells(), ", "))
-			}
-		},
-		table: func() table {
-			all := table{{"name", "", "user", "endpoints", "valid until"}}
-			for _, row := range rows {
-				all = append(all, row.cells())
-			}
-			return all
-		},
-	})
+	return out.print(printable{json: rows, table: tableOf(rows, contextInfo.cells, "name", "", "user", "endpoints", "valid until")})
 }
 
 func (r contextInfo) cells() []string {

@@ -92,7 +92,6 @@ func delOp(c *cli.Context) (clientv3.Op, error) {
 
 func delAnswer(r *pb.DeleteRangeResponse) printable {
 	return printable{
-		json:    r,
 		message: r,
 		simple: func(p *printer) {
 			p.linef("%d", r.GetDeleted())

@@ -61,7 +61,7 @@ func downgrade(c *cli.Context, action clientv3.DowngradeAction, version string) 
 			return fmt.Errorf("%s: %w", commandPath(c), err)
 		}
 		r := (*pb.DowngradeResponse)(reply)
-		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{message: r, simple: func(p *printer) {
 			p.linef("Downgrade %s success, cluster version %s", c.Command.Name, r.GetVersion())
 		}})
 	})

@@ -244,15 +244,11 @@ func healthAnswer(all []health) printable {
 				p.linef("")
 			}
 		},
-		table: func() table {
-			rows := table{{"endpoint", "health", "took", "error"}}
-			for _, each := range all {
-				rows = append(rows, []string{each.Endpoint, fmt.Sprint(each.Health), each.Took, each.Error})
-			}
-			return rows
-		},
+		table: tableOf(all, health.row, "endpoint", "health", "took", "error"),
 	}
 }
+
+func (h health) row() []string { return []string{h.Endpoint, fmt.Sprint(h.Health), h.Took, h.Error} }
 
 func endpointStatusCommand() *cli.Command {
 	return &cli.Command{
@@ -309,27 +305,16 @@ func (p memberEndpoint) status(ctx context.Context, c *cli.Context) (*pb.StatusR
 func statusAnswer(all []memberStatus) printable {
 	return printable{
 		json: all,
-		simple: func(p *printer) {
-			for _, each := range all {
-				p.linef("%s", strings.Join(each.row(), ", "))
-			}
-		},
 		fields: func(p *printer) {
 			for _, each := range all {
 				p.status(each)
 			}
 		},
-		table: func() table {
-			rows := table{{
-				"endpoint", "ID", "version", "storage version", "db size", "in use", "percentage not in use", "quota",
-				"is leader", "is learner", "raft term", "raft index", "raft applied index", "errors",
-				"downgrade target version", "downgrade enabled",
-			}}
-			for _, each := range all {
-				rows = append(rows, each.row())
-			}
-			return rows
-		},
+		table: tableOf(all, memberStatus.row,
+			"endpoint", "ID", "version", "storage version", "db size", "in use", "percentage not in use", "quota",
+			"is leader", "is learner", "raft term", "raft index", "raft applied index", "errors",
+			"downgrade target version", "downgrade enabled",
+		),
 	}
 }
 
@@ -425,11 +410,6 @@ func endpointHashKV(c *cli.Context) error {
 func hashAnswer(all []memberHash) printable {
 	return printable{
 		json: all,
-		simple: func(p *printer) {
-			for _, each := range all {
-				p.linef("%s", strings.Join(each.row(), ", "))
-			}
-		},
 		fields: func(p *printer) {
 			for _, each := range all {
 				p.header(each.HashKV.GetHeader())
@@ -439,13 +419,7 @@ func hashAnswer(all []memberHash) printable {
 				p.linef("")
 			}
 		},
-		table: func() table {
-			rows := table{{"endpoint", "hash", "hash_revision"}}
-			for _, each := range all {
-				rows = append(rows, each.row())
-			}
-			return rows
-		},
+		table: tableOf(all, memberHash.row, "endpoint", "hash", "hash_revision"),
 	}
 }
 

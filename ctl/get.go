@@ -236,7 +236,6 @@ func revisionBounds(c *cli.Context) ([]clientv3.OpOption, error) {
 
 func getAnswer(r *pb.RangeResponse) printable {
 	return printable{
-		json:    r,
 		message: r,
 		simple: func(p *printer) {
 			for _, record := range r.GetKvs() {

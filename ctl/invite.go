@@ -4,21 +4,14 @@ package ctl
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
-	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/usertext"
 )
-
-// adminFormats are the formats of the commands that need the Unix socket.
-var adminFormats = []string{simpleFormat, jsonFormat}
 
 func inviteCommand() *cli.Command {
 	return &cli.Command{
@@ -56,14 +49,7 @@ func invite(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("invite: %w", err)
 		}
-		form, err := protoJSON(made)
-		if err != nil {
-			return err
-		}
-		if err := s.out.print(printable{
-			json:   form,
-			simple: func(p *printer) { p.linef("cleatctl join --token %s %s", made.GetToken(), made.GetAddress()) },
-		}); err != nil {
+		if err := s.out.printOutcome(protoJSON{made}, "cleatctl join --token %s %s", made.GetToken(), made.GetAddress()); err != nil {
 			return err
 		}
 		info := made.GetInfo()
@@ -99,18 +85,4 @@ func countMachines(n int32) string {
 		return "one machine"
 	}
 	return fmt.Sprintf("%s machines", humanize.Comma(int64(n)))
-}
-
-// note prints a message to standard error.
-func note(c *cli.Context, format string, args ...any) {
-	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
-}
-
-// protoJSON encodes an admin message. The printer removes the library's spaces.
-func protoJSON(m proto.Message) (json.RawMessage, error) {
-	raw, err := protojson.Marshal(m)
-	if err != nil {
-		return nil, fmt.Errorf("write as JSON: %w", err)
-	}
-	return raw, nil
 }

@@ -4,7 +4,6 @@ package ctl
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -108,16 +107,11 @@ func (s *session) printJoined(r *admin.JoinResponse) error {
 // printCaughtUp prints the end of the join, or the whole result as JSON.
 func (s *session) printCaughtUp(r *admin.JoinResponse, caughtUp, votes bool) error {
 	if s.out.format == jsonFormat {
-		raw, err := protoJSON(r)
+		object, err := protoJSON{r}.with("caughtUp", caughtUp)
 		if err != nil {
 			return err
 		}
-		fields := map[string]json.RawMessage{}
-		if err := json.Unmarshal(raw, &fields); err != nil {
-			return fmt.Errorf("write as JSON: %w", err)
-		}
-		fields["caughtUp"] = json.RawMessage(strconv.FormatBool(caughtUp))
-		return s.out.print(printable{json: fields})
+		return s.out.print(printable{json: object})
 	}
 	switch {
 	case !caughtUp:

@@ -40,10 +40,6 @@ func deleteKept(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("delete the kept data: %w", err)
 		}
-		form, err := protoJSON(reply)
-		if err != nil {
-			return err
-		}
-		return s.out.print(printable{json: form, simple: func(p *printer) { p.linef("Kept data %s deleted", name) }})
+		return s.out.printOutcome(protoJSON{reply}, "Kept data %s deleted", name)
 	})
 }

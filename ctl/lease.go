@@ -93,13 +93,7 @@ func leaseRevoke(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("revoke lease %016x: %w", uint64(id), err)
 		}
-		message := (*pb.LeaseRevokeResponse)(reply)
-		return s.out.print(printable{
-			json:    message,
-			message: message,
-			simple:  func(p *printer) { p.linef("lease %016x revoked", id) },
-			fields:  func(p *printer) { p.header(message.GetHeader()) },
-		})
+		return s.out.printHeaderOnly((*pb.LeaseRevokeResponse)(reply), "lease %016x revoked", id)
 	})
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -70,12 +69,7 @@ func memberList(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("list the members: %w", err)
 		}
-		m := memberReply{message: (*pb.MemberListResponse)(reply), header: reply.Header, members: reply.Members}
-		return s.out.print(m.answer(s.out.hex, func(p *printer) {
-			for _, member := range reply.Members {
-				p.linef("%s", strings.Join(memberRow(member), ", "))
-			}
-		}))
+		return s.printMembers((*pb.MemberListResponse)(reply), nil)
 	})
 }
 
@@ -143,8 +137,7 @@ func memberAdd(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("add member %s: %w", name, err)
 		}
-		m := memberReply{message: (*pb.MemberAddResponse)(reply), header: reply.Header, added: reply.Member, members: reply.Members}
-		if err := s.out.print(m.answer(s.out.hex, func(p *printer) { p.added(reply, name, c.String("peer-urls")) })); err != nil {
+		if err := s.printMembers((*pb.MemberAddResponse)(reply), func(p *printer) { p.added(reply, name, c.String("peer-urls")) }); err != nil {
 			return err
 		}
 		note(c, "to let the machine join, run cleatctl invite --member %x on a member", reply.Member.GetID())
@@ -197,10 +190,7 @@ func memberRemove(c *cli.Context) error {
 
 func removeMember(ctx context.Context, s *session, id uint64) (memberReply, error) {
 	reply, err := s.MemberRemove(ctx, id)
-	if err != nil {
-		return memberReply{}, err
-	}
-	return memberReply{message: (*pb.MemberRemoveResponse)(reply), header: reply.Header, members: reply.Members}, nil
+	return (*pb.MemberRemoveResponse)(reply), err
 }
 
 func memberUpdateCommand() *cli.Command {
@@ -230,10 +220,7 @@ func memberUpdate(c *cli.Context) error {
 	}
 	return changeMember(c, "update", "updated in", func(ctx context.Context, s *session, id uint64) (memberReply, error) {
 		reply, err := s.MemberUpdate(ctx, id, urls)
-		if err != nil {
-			return memberReply{}, err
-		}
-		return memberReply{message: (*pb.MemberUpdateResponse)(reply), header: reply.Header, members: reply.Members}, nil
+		return (*pb.MemberUpdateResponse)(reply), err
 	})
 }
 
@@ -254,10 +241,7 @@ Example:
 func memberPromote(c *cli.Context) error {
 	return changeMember(c, "promote", "promoted in", func(ctx context.Context, s *session, id uint64) (memberReply, error) {
 		reply, err := s.MemberPromote(ctx, id)
-		if err != nil {
-			return memberReply{}, err
-		}
-		return memberReply{message: (*pb.MemberPromoteResponse)(reply), header: reply.Header, members: reply.Members}, nil
+		return (*pb.MemberPromoteResponse)(reply), err
 	})
 }
 
@@ -277,43 +261,34 @@ func changeMember(c *cli.Context, act, done string, change func(context.Context,
 }
 
 func (s *session) printChanged(m memberReply, id uint64, done string) error {
-	return s.out.print(m.answer(s.out.hex, func(p *printer) {
-		p.linef("Member %16x %s cluster %16x", id, done, m.header.GetClusterId())
-	}))
+	return s.printMembers(m, func(p *printer) {
+		p.linef("Member %16x %s cluster %16x", id, done, m.GetHeader().GetClusterId())
+	})
 }
 
-// memberReply is the reply to any member command. Only the simple format differs between
-// the commands.
-type memberReply struct {
-	message proto.Message
-	header  *pb.ResponseHeader
-	added   *pb.Member // by member add
-	members []*pb.Member
+// memberReply is the response to any member command.
+type memberReply interface {
+	headerMessage
+	GetMembers() []*pb.Member
 }
 
-func (m memberReply) answer(hex bool, simple func(*printer)) printable {
-	form := any(m.message)
-	if hex {
-		form = m.hexadecimal()
-	}
-	return printable{
+// printMembers prints a response. Only the simple format differs between the commands.
+func (s *session) printMembers(m memberReply, simple func(*printer)) error {
+	shown := printable{
 		simple:  simple,
-		message: m.message,
-		json:    form,
+		message: m,
 		fields: func(p *printer) {
-			p.header(m.header)
-			for _, member := range m.members {
+			p.header(m.GetHeader())
+			for _, member := range m.GetMembers() {
 				p.member(member)
 			}
 		},
-		table: func() table {
-			rows := table{{"ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"}}
-			for _, member := range m.members {
-				rows = append(rows, memberRow(member))
-			}
-			return rows
-		},
+		table: tableOf(m.GetMembers(), memberRow, "ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"),
 	}
+	if s.out.hex {
+		shown.json = membershipInHex(m)
+	}
+	return s.out.print(shown)
 }
 
 func memberRow(m *pb.Member) []string {
@@ -329,11 +304,7 @@ func memberRow(m *pb.Member) []string {
 
 // member prints a member in the fields format.
 func (p *printer) member(m *pb.Member) {
-	id := "%d"
-	if p.hex {
-		id = "%x"
-	}
-	p.linef(`"ID" : `+id, m.GetID())
+	p.linef(`"ID" : %s`, p.id(m.GetID()))
 	p.linef(`"Name" : %q`, m.GetName())
 	for _, url := range m.GetPeerURLs() {
 		p.linef(`"PeerURL" : %q`, url)
@@ -367,18 +338,18 @@ type (
 	}
 )
 
-func (m memberReply) hexadecimal() hexMembership {
+func membershipInHex(m memberReply) hexMembership {
 	out := hexMembership{
 		Header: &hexHeader{
-			ClusterID: hexid.Short(m.header.GetClusterId()), MemberID: hexid.Short(m.header.GetMemberId()),
-			Revision: m.header.GetRevision(), RaftTerm: m.header.GetRaftTerm(),
+			ClusterID: hexid.Short(m.GetHeader().GetClusterId()), MemberID: hexid.Short(m.GetHeader().GetMemberId()),
+			Revision: m.GetHeader().GetRevision(), RaftTerm: m.GetHeader().GetRaftTerm(),
 		},
 		Members: []*hexMember{},
 	}
-	if m.added != nil {
-		out.Member = inHex(m.added)
+	if add, ok := m.(*pb.MemberAddResponse); ok && add.GetMember() != nil {
+		out.Member = inHex(add.GetMember())
 	}
-	for _, member := range m.members {
+	for _, member := range m.GetMembers() {
 		out.Members = append(out.Members, inHex(member))
 	}
 	return out

@@ -51,13 +51,7 @@ func moveLeader(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("move leadership from %x to %x: %w", leader, target, err)
 	}
-	message := (*pb.MoveLeaderResponse)(reply)
-	return out.print(printable{
-		json:    message,
-		message: message,
-		simple:  func(p *printer) { p.linef("Leadership transferred from %x to %x", leader, target) },
-		fields:  func(p *printer) { p.header(message.GetHeader()) },
-	})
+	return out.printHeaderOnly((*pb.MoveLeaderResponse)(reply), "Leadership transferred from %x to %x", leader, target)
 }
 
 // findLeader opens a session with the leader. If the leader is not among the

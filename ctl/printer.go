@@ -4,7 +4,6 @@ package ctl
 
 import (
 	"bufio"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -15,9 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // The forms of etcdctl's -w.
@@ -34,16 +35,41 @@ const (
 var (
 	keyFormats      = []string{simpleFormat, fieldsFormat, jsonFormat, protobufFormat}
 	endpointFormats = []string{simpleFormat, fieldsFormat, jsonFormat, tableFormat}
+	headerFormats   = []string{simpleFormat, jsonFormat, protobufFormat} // etcdctl has no fields or table form
+	adminFormats    = []string{simpleFormat, jsonFormat}                 // for commands that etcdctl does not have
+	listFormats     = []string{simpleFormat, jsonFormat, tableFormat}
 	anyFormat       []string
 )
 
 // printable is a result in each format that its command supports. It is complete before
 // printing begins, so that only the output itself can fail.
 type printable struct {
-	simple, fields func(*printer)
-	json           any
-	message        proto.Message
-	table          func() table
+	simple  func(*printer) // nil: the rows of table, with commas between the cells
+	fields  func(*printer)
+	json    any // nil: message
+	message proto.Message
+	table   table
+}
+
+// protoJSON is the JSON form of an admin message.
+type protoJSON struct{ message proto.Message }
+
+func (m protoJSON) MarshalJSON() ([]byte, error) { return protojson.Marshal(m.message) }
+
+// with returns the message's fields and another one as one object.
+func (m protoJSON) with(name string, value any) (map[string]json.RawMessage, error) {
+	fields := map[string]json.RawMessage{}
+	raw, err := m.MarshalJSON()
+	if err == nil {
+		err = json.Unmarshal(raw, &fields)
+	}
+	if err == nil {
+		fields[name], err = json.Marshal(value)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("write as JSON: %w", err)
+	}
+	return fields, nil
 }
 
 // printer writes results to standard output. It may be used concurrently; each
@@ -76,12 +102,21 @@ func (p *printer) print(a printable) error {
 	defer p.mu.Unlock()
 	switch p.format {
 	case simpleFormat:
-		a.simple(p)
+		if a.simple != nil {
+			a.simple(p)
+			break
+		}
+		for _, row := range a.table[1:] {
+			p.linef("%s", strings.Join(row, ", "))
+		}
 	case fieldsFormat:
 		a.fields(p)
 	case tableFormat:
-		a.table().write(p.out)
+		a.table.write(p.out)
 	case jsonFormat:
+		if a.json == nil {
+			a.json = a.message
+		}
 		text, err := json.Marshal(a.json)
 		if err != nil {
 			return fmt.Errorf("write as JSON: %w", err)
@@ -125,6 +160,21 @@ func (p *printer) printLine(done any, format string, args ...any) error {
 	return p.printf(format, args...)
 }
 
+// headerMessage is a response with a header.
+type headerMessage interface {
+	proto.Message
+	GetHeader() *pb.ResponseHeader
+}
+
+// printHeaderOnly prints a response that has only a header; the simple form is one line.
+func (p *printer) printHeaderOnly(r headerMessage, format string, args ...any) error {
+	return p.print(printable{
+		message: r,
+		simple:  func(p *printer) { p.linef(format, args...) },
+		fields:  func(p *printer) { p.header(r.GetHeader()) },
+	})
+}
+
 // linef writes to the buffer; Flush reports an error.
 func (p *printer) linef(format string, args ...any) {
 	fmt.Fprintf(p.out, format+"\n", args...)
@@ -145,19 +195,15 @@ func (p *printer) bytes(b []byte) string {
 	}
 	var text strings.Builder
 	for _, each := range b {
-		text.WriteString(`\x` + hex.EncodeToString([]byte{each}))
+		fmt.Fprintf(&text, `\x%02x`, each)
 	}
 	return text.String()
 }
 
 // header prints the response header in the fields format.
 func (p *printer) header(h *pb.ResponseHeader) {
-	ids := "%d"
-	if p.hex {
-		ids = "%x"
-	}
-	p.linef(`"ClusterID" : `+ids, h.GetClusterId())
-	p.linef(`"MemberID" : `+ids, h.GetMemberId())
+	p.linef(`"ClusterID" : %s`, p.id(h.GetClusterId()))
+	p.linef(`"MemberID" : %s`, p.id(h.GetMemberId()))
 	if h.GetRevision() > 0 {
 		p.linef(`"Revision" : %d`, h.GetRevision())
 	}
@@ -175,6 +221,14 @@ func (p *printer) record(prefix string, r *mvccpb.KeyValue) {
 	p.linef(`"%sLease" : %s`, prefix, p.lease(r.GetLease()))
 }
 
+// id formats a cluster or member ID for the fields format.
+func (p *printer) id(id uint64) string {
+	if p.hex {
+		return hexid.Short(id)
+	}
+	return fmt.Sprint(id)
+}
+
 // lease formats a lease ID for the fields format.
 func (p *printer) lease(id int64) string {
 	if p.hex {
@@ -185,6 +239,14 @@ func (p *printer) lease(id int64) string {
 
 // table is drawn as etcdctl draws it. The first row is the heading.
 type table [][]string
+
+func tableOf[T any](items []T, row func(T) []string, heading ...string) table {
+	t := table{heading}
+	for _, item := range items {
+		t = append(t, row(item))
+	}
+	return t
+}
 
 func (t table) write(out *bufio.Writer) {
 	widths := make([]int, len(t[0]))
@@ -224,4 +286,9 @@ func pad(cell string, width int, centred bool) string {
 		left = space / 2
 	}
 	return strings.Repeat(" ", left) + cell + strings.Repeat(" ", space-left)
+}
+
+// note prints a message to standard error.
+func note(c *cli.Context, format string, args ...any) {
+	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
 }

@@ -112,7 +112,6 @@ func leaseID(text string) (clientv3.LeaseID, error) {
 
 func putAnswer(r *pb.PutResponse) printable {
 	return printable{
-		json:    r,
 		message: r,
 		simple: func(p *printer) {
 			p.linef("OK")

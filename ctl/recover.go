@@ -70,11 +70,7 @@ func recoverMember(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", withoutPackageNames(status.Convert(err).Message()))
 	}
-	form, err := protoJSON(reply)
-	if err != nil {
-		return err
-	}
-	return s.out.print(printable{json: form, simple: func(p *printer) {
+	return s.out.print(printable{json: protoJSON{reply}, simple: func(p *printer) {
 		p.linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())
 		if reply.GetLastIndex() > 0 {
 			p.linef("Its log ended at term %d, index %d", reply.GetLastTerm(), reply.GetLastIndex())

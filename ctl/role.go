@@ -51,7 +51,7 @@ func roleAdd(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("add role %s: %w", name, err)
 		}
-		return s.printHeaderOnly((*pb.AuthRoleAddResponse)(reply), "Role %s created", name)
+		return s.out.printHeaderOnly((*pb.AuthRoleAddResponse)(reply), "Role %s created", name)
 	})
 }
 
@@ -74,7 +74,7 @@ func roleDelete(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("delete role %s: %w", name, err)
 		}
-		return s.printHeaderOnly((*pb.AuthRoleDeleteResponse)(reply), "Role %s deleted", name)
+		return s.out.printHeaderOnly((*pb.AuthRoleDeleteResponse)(reply), "Role %s deleted", name)
 	})
 }
 
@@ -104,7 +104,7 @@ func roleGet(c *cli.Context) error {
 // showRole prints a role's permissions.
 func (s *session) showRole(name string, r *pb.AuthRoleGetResponse) error {
 	return s.out.print(printable{
-		json: r, message: r,
+		message: r,
 		simple: func(p *printer) {
 			p.linef("Role %s", name)
 			p.linef("KV Read:")
@@ -170,7 +170,7 @@ func roleList(c *cli.Context) error {
 		}
 		r := (*pb.AuthRoleListResponse)(reply)
 		return s.out.print(printable{
-			json: r, message: r,
+			message: r,
 			simple: func(p *printer) {
 				for _, name := range r.GetRoles() {
 					p.linef("%s", name)
@@ -225,7 +225,7 @@ func roleGrantPermission(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("grant a permission to role %s: %w", args[0], err)
 		}
-		return s.printHeaderOnly((*pb.AuthRoleGrantPermissionResponse)(reply), "Role %s updated", args[0])
+		return s.out.printHeaderOnly((*pb.AuthRoleGrantPermissionResponse)(reply), "Role %s updated", args[0])
 	})
 }
 
@@ -259,7 +259,7 @@ func roleRevokePermission(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("revoke a permission of role %s: %w", args[0], err)
 		}
-		return s.printHeaderOnly((*pb.AuthRoleRevokePermissionResponse)(reply), "Permission of %s is revoked from role %s", what, args[0])
+		return s.out.printHeaderOnly((*pb.AuthRoleRevokePermissionResponse)(reply), "Permission of %s is revoked from role %s", what, args[0])
 	})
 }
 

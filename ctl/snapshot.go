@@ -199,9 +199,6 @@ func snapshotStatus(c *cli.Context) error {
 	}
 	return out.print(printable{
 		json: status,
-		simple: func(p *printer) {
-			p.linef("%s, %s, %s, %s, %s", row[0], row[1], row[2], row[3], row[4])
-		},
 		fields: func(p *printer) {
 			p.linef(`"Hash" : %d`, status.Hash)
 			p.linef(`"Revision" : %d`, status.Revision)
@@ -209,9 +206,7 @@ func snapshotStatus(c *cli.Context) error {
 			p.linef(`"Size" : %d`, status.TotalSize)
 			p.linef(`"Version" : %s`, status.Version)
 		},
-		table: func() table {
-			return table{{"hash", "revision", "total keys", "total size", "version"}, row}
-		},
+		table: table{{"hash", "revision", "total keys", "total size", "version"}, row},
 	})
 }
 

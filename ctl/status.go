@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -60,7 +59,7 @@ func showStatus(c *cli.Context) error {
 		}
 		now := time.Now()
 		advice := doctor.Advise(status, now)
-		object, err := statusJSON(status, advice)
+		object, err := protoJSON{status}.with("todo", append(doctor.Findings{}, advice...)) // [] instead of null
 		if err != nil {
 			return err
 		}
@@ -115,22 +114,6 @@ func (p *printer) lines(all []string) {
 	for _, line := range all {
 		p.linef("%s", line)
 	}
-}
-
-// statusJSON is the member's answer with the advice as one object.
-func statusJSON(s *admin.StatusResponse, advice doctor.Findings) (json.RawMessage, error) {
-	raw, err := protoJSON(s)
-	if err != nil {
-		return nil, err
-	}
-	fields := map[string]json.RawMessage{}
-	if err := json.Unmarshal(raw, &fields); err != nil {
-		return nil, fmt.Errorf("write as JSON: %w", err)
-	}
-	if fields["todo"], err = json.Marshal(append(doctor.Findings{}, advice...)); err != nil { // [] instead of null
-		return nil, fmt.Errorf("write as JSON: %w", err)
-	}
-	return json.Marshal(fields)
 }
 
 func (p *printer) memberTable(s *admin.StatusResponse, width int) {

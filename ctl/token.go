@@ -50,35 +50,19 @@ func tokenList(c *cli.Context) error {
 	if c.NArg() > 0 {
 		return usageErrorf("token list takes no argument")
 	}
-	return withSocketSession(c, []string{simpleFormat, jsonFormat, tableFormat}, func(ctx context.Context, s *session) error {
+	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		reply, err := admin.NewAdminClient(s.ActiveConnection()).ListTokens(ctx, &admin.ListTokensRequest{})
 		if err != nil {
 			return fmt.Errorf("list the tokens: %w", err)
 		}
-		form, err := protoJSON(reply)
-		if err != nil {
-			return err
-		}
-		now := time.Now()
 		return s.out.print(printable{
-			json: form,
-			simple: func(p *printer) {
-				for _, token := range reply.GetTokens() {
-					p.linef("%s", strings.Join(tokenRow(token, now), ", "))
-				}
-			},
-			table: func() table {
-				rows := table{{"ID", "state", "role", "uses left", "expires", "created by", "for", "joined"}}
-				for _, token := range reply.GetTokens() {
-					rows = append(rows, tokenRow(token, now))
-				}
-				return rows
-			},
+			json:  protoJSON{reply},
+			table: tableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
 		})
 	})
 }
 
-func tokenRow(t *admin.Token, now time.Time) []string {
+func tokenRow(t *admin.Token) []string {
 	role := "voter"
 	if t.GetLearner() {
 		role = "learner"
@@ -90,23 +74,19 @@ func tokenRow(t *admin.Token, now time.Time) []string {
 	if t.GetClient() != "" {
 		role, reserved = "client", t.GetClient()
 	}
-	var joined []string
-	for _, id := range t.GetJoined() {
-		joined = append(joined, hexid.Short(id))
-	}
 	return []string{
-		shortID(t.GetId()), tokenState(t, now), role, fmt.Sprint(t.GetUsesLeft()),
-		t.GetExpires().AsTime().Format(time.RFC3339), t.GetCreatedBy(), reserved, strings.Join(joined, " "),
+		shortID(t.GetId()), tokenState(t), role, fmt.Sprint(t.GetUsesLeft()),
+		t.GetExpires().AsTime().Format(time.RFC3339), t.GetCreatedBy(), reserved, strings.Join(hexIDs(t.GetJoined()), " "),
 	}
 }
 
-func tokenState(t *admin.Token, now time.Time) string {
+func tokenState(t *admin.Token) string {
 	switch {
 	case t.GetRevoked() != nil:
 		return "revoked"
 	case t.GetUsesLeft() <= 0:
 		return "used up"
-	case !now.Before(t.GetExpires().AsTime()):
+	case !time.Now().Before(t.GetExpires().AsTime()):
 		return "expired"
 	}
 	return "good"
@@ -140,14 +120,7 @@ func tokenRevoke(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("revoke the token: %w", err)
 		}
-		form, err := protoJSON(reply)
-		if err != nil {
-			return err
-		}
-		return s.out.print(printable{
-			json:   form,
-			simple: func(p *printer) { p.linef("token %s revoked", shortID(reply.GetToken().GetId())) },
-		})
+		return s.out.printOutcome(protoJSON{reply}, "token %s revoked", shortID(reply.GetToken().GetId()))
 	})
 }
 
@@ -191,19 +164,12 @@ func tokenCreate(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("create a token for %s: %w", request.GetClient(), err)
 		}
-		form, err := protoJSON(made)
-		if err != nil {
-			return err
-		}
 		address := made.GetAddress()
 		if address == "" {
 			address = "HOST:" + caPort
 			note(c, "this member has no CA listener (setting listen-ca): replace HOST with a member that has one")
 		}
-		if err := s.out.print(printable{
-			json:   form,
-			simple: func(p *printer) { p.linef("cleatctl login --token %s %s", made.GetToken(), address) },
-		}); err != nil {
+		if err := s.out.printOutcome(protoJSON{made}, "cleatctl login --token %s %s", made.GetToken(), address); err != nil {
 			return err
 		}
 		info := made.GetInfo()
@@ -303,17 +269,8 @@ func tokenStep(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("create a token for %s: %w", request.GetName(), err)
 		}
-		form, err := protoJSON(made)
-		if err != nil {
-			return err
-		}
-		if err := s.out.print(printable{
-			json: form,
-			simple: func(p *printer) {
-				file := fileName(request.GetName())
-				p.linef("step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file)
-			},
-		}); err != nil {
+		file := fileName(request.GetName())
+		if err := s.out.printOutcome(protoJSON{made}, "step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file); err != nil {
 			return err
 		}
 		note(c, "valid for one %s certificate for %s at https://%s until %s; the token is secret",

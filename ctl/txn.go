@@ -169,7 +169,7 @@ func txnJSON(r *pb.TxnResponse) any {
 		case each.GetResponseDeleteRange() != nil:
 			kind = "response_delete_range"
 		}
-		out.Responses = append(out.Responses, response{map[string]any{kind: opAnswer(each).json}})
+		out.Responses = append(out.Responses, response{map[string]any{kind: opAnswer(each).message}})
 	}
 	return out
 }

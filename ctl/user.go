@@ -91,7 +91,7 @@ func userAdd(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("add user %s: %w", name, err)
 		}
-		return s.printHeaderOnly((*pb.AuthUserAddResponse)(reply), "User %s created", name)
+		return s.out.printHeaderOnly((*pb.AuthUserAddResponse)(reply), "User %s created", name)
 	})
 }
 
@@ -119,7 +119,7 @@ func userDelete(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("delete user %s: %w", name, err)
 		}
-		return s.printHeaderOnly((*pb.AuthUserDeleteResponse)(reply), "User %s deleted", name)
+		return s.out.printHeaderOnly((*pb.AuthUserDeleteResponse)(reply), "User %s deleted", name)
 	})
 }
 
@@ -153,7 +153,7 @@ func userGet(c *cli.Context) error {
 		if c.Bool("detail") {
 			return s.userDetail(ctx, name, r.GetRoles())
 		}
-		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{message: r, simple: func(p *printer) {
 			p.linef("User: %s", name)
 			p.linef("Roles:%s", joinRoles(r.GetRoles()))
 		}})
@@ -208,7 +208,7 @@ func userList(c *cli.Context) error {
 			return err
 		}
 		r := (*pb.AuthUserListResponse)(reply)
-		return s.out.print(printable{json: r, message: r, simple: func(p *printer) {
+		return s.out.print(printable{message: r, simple: func(p *printer) {
 			for _, name := range r.GetUsers() {
 				p.linef("%s", name)
 			}
@@ -244,7 +244,7 @@ func userPasswd(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("change the password of %s: %w", name, err)
 		}
-		return s.printHeaderOnly((*pb.AuthUserChangePasswordResponse)(reply), "Password updated")
+		return s.out.printHeaderOnly((*pb.AuthUserChangePasswordResponse)(reply), "Password updated")
 	})
 }
 
@@ -271,7 +271,7 @@ func userGrantRole(ctx context.Context, s *session, user, role string) error {
 	if err != nil {
 		return fmt.Errorf("grant role %s to %s: %w", role, user, err)
 	}
-	return s.printHeaderOnly((*pb.AuthUserGrantRoleResponse)(reply), "Role %s is granted to user %s", role, user)
+	return s.out.printHeaderOnly((*pb.AuthUserGrantRoleResponse)(reply), "Role %s is granted to user %s", role, user)
 }
 
 func userRevokeRole(ctx context.Context, s *session, user, role string) error {
@@ -279,7 +279,7 @@ func userRevokeRole(ctx context.Context, s *session, user, role string) error {
 	if err != nil {
 		return fmt.Errorf("revoke role %s from %s: %w", role, user, err)
 	}
-	return s.printHeaderOnly((*pb.AuthUserRevokeRoleResponse)(reply), "Role %s is revoked from user %s", role, user)
+	return s.out.printHeaderOnly((*pb.AuthUserRevokeRoleResponse)(reply), "Role %s is revoked from user %s", role, user)
 }
 
 func nameArgument(c *cli.Context) (string, error) {
