@@ -25,32 +25,22 @@ func logInAgent(c *cli.Context, address, token string) error {
 	case namespace != "" && who == "":
 		return usageErrorf("--namespace needs --for USER, because root and the group cleat reach all keys")
 	}
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	timeout := loginTimeout
-	if sourceOf(c, "command-timeout") != fromDefault {
-		timeout = c.Duration("command-timeout")
-	}
-	ctx, cancel := context.WithTimeout(c.Context, timeout)
-	defer cancel()
-	calls := admin.NewAdminClient(s.ActiveConnection())
-	reply, err := calls.LogInAgent(ctx, &admin.LogInAgentRequest{
-		Token: token, Address: address, Who: who, Namespace: namespace, Discard: c.Bool("discard"),
+	return withMember(c, timeoutOr(c, loginTimeout), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().LogInAgent(ctx, &admin.LogInAgentRequest{
+			Token: token, Address: address, Who: who, Namespace: namespace, Discard: c.Bool("discard"),
+		})
+		if err != nil {
+			return explainLoginError(address, errors.New(status.Convert(err).Message()))
+		}
+		if err := awaitAgent(ctx, s.admin()); err != nil {
+			return err
+		}
+		acts := who + " acts"
+		if who == "" {
+			acts = "This machine is an agent: root and the group cleat act"
+		}
+		return s.out.printOutcome(protoJSON{reply}, "%s as user %s of the cluster", acts, reply.GetUser())
 	})
-	if err != nil {
-		return explainLoginError(address, errors.New(status.Convert(err).Message()))
-	}
-	if err := awaitAgent(ctx, calls); err != nil {
-		return err
-	}
-	acts := who + " acts"
-	if who == "" {
-		acts = "This machine is an agent: root and the group cleat act"
-	}
-	return s.out.printOutcome(protoJSON{reply}, "%s as user %s of the cluster", acts, reply.GetUser())
 }
 
 // awaitAgent waits until the member has restarted as an agent.
@@ -72,7 +62,7 @@ func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
 
 func logOutAgent(c *cli.Context) error {
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).LogOutAgent(ctx, &admin.LogOutAgentRequest{})
+		reply, err := s.admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{})
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
@@ -129,28 +119,23 @@ the prefix of the keys that it reaches. An application's user counts first, then
 
 Example:
   cleatctl agent list -w table`,
-		Action: agentList,
+		Action: sessionAction(listFormats, chooseSocketDialer, agentList),
 	}
 }
 
-func agentList(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
+func agentList(ctx context.Context, s *session) error {
+	now, err := s.admin().Status(ctx, &admin.StatusRequest{})
+	if err != nil {
+		return fmt.Errorf("get the status: %w", err)
 	}
-	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
-		now, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{})
-		if err != nil {
-			return fmt.Errorf("get the status: %w", err)
-		}
-		if now.GetAgent() == nil {
-			return errors.New("this machine has a member and is no agent: cleatctl login --agent makes it one")
-		}
-		rows := table{{"who", "user", "keys"}}
-		for _, a := range now.GetAgent().GetAccess() {
-			rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
-		}
-		return s.out.print(printable{json: protoJSON{now.GetAgent()}, table: rows})
-	})
+	if now.GetAgent() == nil {
+		return errors.New("this machine has a member and is no agent: cleatctl login --agent makes it one")
+	}
+	rows := table{{"who", "user", "keys"}}
+	for _, a := range now.GetAgent().GetAccess() {
+		rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
+	}
+	return s.out.print(printable{json: protoJSON{now.GetAgent()}, table: rows})
 }
 
 func agentRemoveCommand() *cli.Command {
@@ -171,7 +156,7 @@ func agentRemove(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		if _, err := admin.NewAdminClient(s.ActiveConnection()).RemoveAgentAccess(ctx, &admin.RemoveAgentAccessRequest{Who: who}); err != nil {
+		if _, err := s.admin().RemoveAgentAccess(ctx, &admin.RemoveAgentAccessRequest{Who: who}); err != nil {
 			return fmt.Errorf("remove the access of %s: %w", who, err)
 		}
 		return s.out.printOutcome(struct {

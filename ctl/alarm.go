@@ -27,7 +27,7 @@ Example:
 				Usage: "List alarms",
 				Description: `Example:
   cleatctl alarm list`,
-				Action: alarmList,
+				Action: sessionAction(keyFormats, chooseDialer, alarmList),
 			},
 			{
 				Name:  "disarm",
@@ -36,35 +36,26 @@ Example:
 
 Example:
   cleatctl alarm disarm`,
-				Action: alarmDisarm,
+				Action: sessionAction(keyFormats, chooseDialer, alarmDisarm),
 			},
 		},
 	}
 }
 
-func alarmList(c *cli.Context) error {
-	return alarms(c, "list the alarms", func(ctx context.Context, s *session) (*clientv3.AlarmResponse, error) {
-		return s.AlarmList(ctx)
-	})
-}
-
-func alarmDisarm(c *cli.Context) error {
-	return alarms(c, "disarm the alarms", func(ctx context.Context, s *session) (*clientv3.AlarmResponse, error) {
-		return s.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // all alarms of all members
-	})
-}
-
-func alarms(c *cli.Context, act string, ask func(context.Context, *session) (*clientv3.AlarmResponse, error)) error {
-	if err := noArguments(c); err != nil {
-		return err
+func alarmList(ctx context.Context, s *session) error {
+	reply, err := s.AlarmList(ctx)
+	if err != nil {
+		return fmt.Errorf("list the alarms: %w", err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := ask(ctx, s)
-		if err != nil {
-			return fmt.Errorf("%s: %w", act, err)
-		}
-		return s.out.print(alarmAnswer((*pb.AlarmResponse)(reply)))
-	})
+	return s.out.print(alarmAnswer((*pb.AlarmResponse)(reply)))
+}
+
+func alarmDisarm(ctx context.Context, s *session) error {
+	reply, err := s.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // all alarms of all members
+	if err != nil {
+		return fmt.Errorf("disarm the alarms: %w", err)
+	}
+	return s.out.print(alarmAnswer((*pb.AlarmResponse)(reply)))
 }
 
 func alarmAnswer(r *pb.AlarmResponse) printable {

@@ -68,7 +68,7 @@ func audit(c *cli.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, c.Duration("command-timeout"))
 	}
 	defer cancel()
-	stream, err := admin.NewAdminClient(s.ActiveConnection()).Audit(ctx, &admin.AuditRequest{Since: since, Follow: c.Bool("follow")})
+	stream, err := s.admin().Audit(ctx, &admin.AuditRequest{Since: since, Follow: c.Bool("follow")})
 	for err == nil {
 		var reply *admin.AuditResponse
 		if reply, err = stream.Recv(); err == nil {

@@ -24,9 +24,9 @@ Example:
   cleatctl user add root --no-password
   cleatctl auth enable`,
 		Subcommands: []*cli.Command{
-			{Name: "enable", Usage: "Enable authentication", Description: authEnableHelp, Action: authEnable},
-			{Name: "disable", Usage: "Disable authentication: every client has full access", Description: authDisableHelp, Action: authDisable},
-			{Name: "status", Usage: "Show whether authentication is enabled", Description: authStatusHelp, Action: authStatus},
+			{Name: "enable", Usage: "Enable authentication", Description: authEnableHelp, Action: sessionAction(anyFormat, chooseDialer, authEnable)},
+			{Name: "disable", Usage: "Disable authentication: every client has full access", Description: authDisableHelp, Action: sessionAction(anyFormat, chooseDialer, authDisable)},
+			{Name: "status", Usage: "Show whether authentication is enabled", Description: authStatusHelp, Action: sessionAction(headerFormats, chooseDialer, authStatus)},
 		},
 	}
 }
@@ -44,27 +44,15 @@ Example:
   cleatctl auth status -w json`
 )
 
-func noArguments(c *cli.Context) error {
-	if c.NArg() != 0 {
-		return usageErrorf("%s takes no argument", commandPath(c))
+func authEnable(ctx context.Context, s *session) error {
+	reply, err := s.AuthEnable(ctx)
+	if errors.Is(err, rpctypes.ErrRootRoleNotExist) {
+		reply, err = s.enableWithRole(ctx)
 	}
-	return nil
-}
-
-func authEnable(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+	if err != nil {
 		return err
 	}
-	return withSession(c, anyFormat, func(ctx context.Context, s *session) error {
-		reply, err := s.AuthEnable(ctx)
-		if errors.Is(err, rpctypes.ErrRootRoleNotExist) {
-			reply, err = s.enableWithRole(ctx)
-		}
-		if err != nil {
-			return err
-		}
-		return s.out.printLine((*pb.AuthEnableResponse)(reply), "Authentication Enabled")
-	})
+	return s.out.printLine((*pb.AuthEnableResponse)(reply), "Authentication Enabled")
 }
 
 // enableWithRole gives the user root the role root, as etcdctl does, and then
@@ -79,32 +67,22 @@ func (s *session) enableWithRole(ctx context.Context) (*clientv3.AuthEnableRespo
 	return s.AuthEnable(ctx)
 }
 
-func authDisable(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func authDisable(ctx context.Context, s *session) error {
+	reply, err := s.AuthDisable(ctx)
+	if err != nil {
 		return err
 	}
-	return withSession(c, anyFormat, func(ctx context.Context, s *session) error {
-		reply, err := s.AuthDisable(ctx)
-		if err != nil {
-			return err
-		}
-		return s.out.printLine((*pb.AuthDisableResponse)(reply), "Authentication Disabled")
-	})
+	return s.out.printLine((*pb.AuthDisableResponse)(reply), "Authentication Disabled")
 }
 
-func authStatus(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func authStatus(ctx context.Context, s *session) error {
+	reply, err := s.AuthStatus(ctx)
+	if err != nil {
 		return err
 	}
-	return withSession(c, headerFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.AuthStatus(ctx)
-		if err != nil {
-			return err
-		}
-		r := (*pb.AuthStatusResponse)(reply)
-		return s.out.print(printable{message: r, simple: func(p *printer) {
-			p.linef("Authentication Status: %t", r.GetEnabled())
-			p.linef("AuthRevision: %d", r.GetAuthRevision())
-		}})
-	})
+	r := (*pb.AuthStatusResponse)(reply)
+	return s.out.print(printable{message: r, simple: func(p *printer) {
+		p.linef("Authentication Status: %t", r.GetEnabled())
+		p.linef("AuthRevision: %d", r.GetAuthRevision())
+	}})
 }

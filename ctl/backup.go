@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -33,7 +31,7 @@ Example:
 
 Example:
   cleatctl backup list -w table`,
-				Action: backupList,
+				Action: sessionAction(listFormats, chooseSocketDialer, backupList),
 			},
 			{
 				Name: "now", Usage: "Make a backup now",
@@ -43,7 +41,7 @@ backup-every and backup-keep do not count it.
 
 Example:
   cleatctl backup now`,
-				Action: backupNow,
+				Action: withoutArguments(backupNow),
 			},
 			{
 				Name: "verify", Usage: "Read a backup and check all that a restore would check", ArgsUsage: "[FILE]",
@@ -81,36 +79,28 @@ type backupFolder struct {
 	Backups []savedBackup `json:"backups"`
 }
 
-func backupList(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func backupList(ctx context.Context, s *session) error {
+	reply, err := admin.NewBackupClient(s.ActiveConnection()).List(ctx, &admin.ListBackupsRequest{})
+	if err != nil {
 		return err
 	}
-	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewBackupClient(s.ActiveConnection()).List(ctx, &admin.ListBackupsRequest{})
-		if err != nil {
-			return err
-		}
-		folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(), []savedBackup{}}
-		for _, each := range reply.GetBackups() {
-			folder.Backups = append(folder.Backups, newSavedBackup(each))
-		}
-		return s.out.print(printable{
-			json: folder,
-			simple: func(p *printer) {
-				for _, each := range folder.Backups {
-					cells := each.cells()
-					p.linef("%s, %s, revision %s, %s", cells[0], cells[1], cells[2], cells[3])
-				}
-			},
-			table: tableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"),
-		})
+	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(), []savedBackup{}}
+	for _, each := range reply.GetBackups() {
+		folder.Backups = append(folder.Backups, newSavedBackup(each))
+	}
+	return s.out.print(printable{
+		json: folder,
+		simple: func(p *printer) {
+			for _, each := range folder.Backups {
+				cells := each.cells()
+				p.linef("%s, %s, revision %s, %s", cells[0], cells[1], cells[2], cells[3])
+			}
+		},
+		table: tableOf(folder.Backups, savedBackup.cells, "file", "time", "revision", "size"),
 	})
 }
 
 func backupNow(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	return followBackup(c, "saving", "Saved", func(ctx context.Context, b admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error) {
 		return b.Save(ctx, &admin.SaveBackupRequest{})
 	})
@@ -132,7 +122,7 @@ func followBackup(c *cli.Context, what, done string, begin func(context.Context,
 		return err
 	}
 	defer s.Close()
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT)
+	ctx, stop := interruptible(c)
 	defer stop()
 	steps, err := begin(ctx, admin.NewBackupClient(s.ActiveConnection()))
 	if err != nil {

@@ -38,19 +38,16 @@ that become invalid at its end.
 
 Example:
   cleatctl ca status`,
-		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
-			return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-				reply, err := admin.NewAdminClient(s.ActiveConnection()).CAStatus(ctx, &admin.CAStatusRequest{})
-				if err != nil {
-					return fmt.Errorf("get the state of the CA: %w", err)
-				}
-				return s.showCA(reply)
-			})
-		},
+		Action: sessionAction(adminFormats, chooseSocketDialer, caStatus),
 	}
+}
+
+func caStatus(ctx context.Context, s *session) error {
+	reply, err := s.admin().CAStatus(ctx, &admin.CAStatusRequest{})
+	if err != nil {
+		return fmt.Errorf("get the state of the CA: %w", err)
+	}
+	return s.showCA(reply)
 }
 
 func (s *session) showCA(r *admin.CAStatusResponse) error {
@@ -200,24 +197,18 @@ func checkUntil(c *cli.Context) error {
 
 // startRotation sends the request and shows the progress of the rotation.
 func startRotation(c *cli.Context, call func(context.Context, admin.AdminClient) (*admin.CAStatusResponse, error)) error {
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	calls := admin.NewAdminClient(s.ActiveConnection())
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
-	reply, err := call(ctx, calls)
-	cancel()
-	if err != nil {
-		return explainLostAnswer(err, "check cleatctl ca status; if there is no rotation, run the command again")
-	}
-	if !c.Bool("no-wait") {
-		if reply, err = s.watchRotation(calls, reply); err != nil {
-			return err
+	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
+		reply, err := call(ctx, s.admin())
+		if err != nil {
+			return explainLostAnswer(err, "check cleatctl ca status; if there is no rotation, run the command again")
 		}
-	}
-	return s.showCA(reply)
+		if !c.Bool("no-wait") {
+			if reply, err = s.watchRotation(reply); err != nil {
+				return err
+			}
+		}
+		return s.showCA(reply)
+	})
 }
 
 // explainLostAnswer adds what to do next if the called member or the leader went down
@@ -231,13 +222,9 @@ func explainLostAnswer(err error, next string) error {
 
 // watchRotation prints each step until the rotation ends or waits for the user. Its only
 // time limit is --command-timeout, if that is set.
-func (s *session) watchRotation(calls admin.AdminClient, now *admin.CAStatusResponse) (*admin.CAStatusResponse, error) {
-	ctx, cancel := context.WithCancel(s.c.Context)
+func (s *session) watchRotation(now *admin.CAStatusResponse) (*admin.CAStatusResponse, error) {
+	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
-	if sourceOf(s.c, "command-timeout") != fromDefault {
-		ctx, cancel = context.WithTimeout(ctx, s.c.Duration("command-timeout"))
-		defer cancel()
-	}
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	seen, since, printed := "", time.Now(), ""
@@ -263,7 +250,7 @@ func (s *session) watchRotation(calls admin.AdminClient, now *admin.CAStatusResp
 		case <-ticker.C:
 		}
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		next, err := calls.CAStatus(attempt, &admin.CAStatusRequest{})
+		next, err := s.admin().CAStatus(attempt, &admin.CAStatusRequest{})
 		cancel()
 		if err == nil { // otherwise a member restarts, or the leader changes
 			now = next
@@ -343,7 +330,7 @@ func caImport(c *cli.Context) error {
 }
 
 func printRequest(ctx context.Context, s *session) error {
-	reply, err := admin.NewAdminClient(s.ActiveConnection()).RequestCA(ctx, &admin.RequestCARequest{})
+	reply, err := s.admin().RequestCA(ctx, &admin.RequestCARequest{})
 	if err != nil {
 		return fmt.Errorf("create the signing request: %w", err)
 	}

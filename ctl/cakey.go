@@ -15,7 +15,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -65,17 +64,17 @@ func caKeyExport(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return withMember(c, 2*time.Minute, func(ctx context.Context, s *session, member admin.AdminClient) error {
-		reply, err := member.ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
+	return withMember(c, timeoutAtLeast(c, 2*time.Minute), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
 		if err != nil {
-			return fmt.Errorf("export the cluster key: %s", withoutPackageNames(status.Convert(err).Message()))
+			return fmt.Errorf("export the cluster key: %s", memberMessage(err))
 		}
 		defer clear(reply.Keys)
 		if err := writeExport(c.App.Writer, path, reply.GetKeys(), passphrase); err != nil {
 			return err
 		}
-		if _, err := member.ConfirmExport(ctx, &admin.ConfirmExportRequest{Id: reply.GetId()}); err != nil {
-			return fmt.Errorf("%s was written and verified, but the cluster did not record the export: %s", path, withoutPackageNames(status.Convert(err).Message()))
+		if _, err := s.admin().ConfirmExport(ctx, &admin.ConfirmExportRequest{Id: reply.GetId()}); err != nil {
+			return fmt.Errorf("%s was written and verified, but the cluster did not record the export: %s", path, memberMessage(err))
 		}
 		if isStdout(path) {
 			note(c, "exported cluster key %s", reply.GetId())
@@ -154,11 +153,11 @@ func caKeyRotate(c *cli.Context) error {
 	if wait < time.Second || wait > time.Hour {
 		return usageErrorf("invalid --wait %s: use a duration between 1s and 1h", wait)
 	}
-	return withMember(c, wait+30*time.Second, func(ctx context.Context, s *session, member admin.AdminClient) error {
-		reply, err := member.RotateClusterKey(ctx, &admin.RotateClusterKeyRequest{PatienceSeconds: int64(wait / time.Second)})
+	return withMember(c, timeoutAtLeast(c, wait+30*time.Second), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().RotateClusterKey(ctx, &admin.RotateClusterKeyRequest{PatienceSeconds: int64(wait / time.Second)})
 		if err != nil {
 			err = explainLostAnswer(err, "run the command again to continue the rotation")
-			return fmt.Errorf("rotate the cluster key: %s", withoutPackageNames(status.Convert(err).Message()))
+			return fmt.Errorf("rotate the cluster key: %s", memberMessage(err))
 		}
 		done := keyResult{Key: reply.GetNew(), Old: reply.GetOld(), Missing: hexIDs(reply.GetMissing())}
 		text := fmt.Sprintf("Rotated the cluster key to %s; ", done.Key)
@@ -203,9 +202,9 @@ func caLock(c *cli.Context) error {
 			return err
 		}
 	}
-	return withMember(c, 0, func(ctx context.Context, s *session, member admin.AdminClient) error {
-		if _, err := member.LockCA(ctx, &admin.LockCARequest{RemoveFile: remove}); err != nil {
-			return fmt.Errorf("lock the CA: %s", withoutPackageNames(status.Convert(err).Message()))
+	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
+		if _, err := s.admin().LockCA(ctx, &admin.LockCARequest{RemoveFile: remove}); err != nil {
+			return fmt.Errorf("lock the CA: %s", memberMessage(err))
 		}
 		if remove {
 			return s.out.printOutcome(keyResult{}, "Locked the CA on this member and deleted its cluster key: it cannot issue certificates until cleatctl ca unlock FILE")
@@ -257,10 +256,10 @@ func caUnlock(c *cli.Context) error {
 		}
 		defer clear(keys)
 	}
-	return withMember(c, 10*time.Second, func(ctx context.Context, s *session, member admin.AdminClient) error {
-		reply, err := member.UnlockCA(ctx, &admin.UnlockCARequest{Keys: keys})
+	return withMember(c, timeoutAtLeast(c, 10*time.Second), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().UnlockCA(ctx, &admin.UnlockCARequest{Keys: keys})
 		if err != nil {
-			return fmt.Errorf("unlock the CA: %s", withoutPackageNames(status.Convert(err).Message()))
+			return fmt.Errorf("unlock the CA: %s", memberMessage(err))
 		}
 		return s.out.printOutcome(keyResult{Key: reply.GetId()}, "Unlocked the CA on this member with cluster key %s", reply.GetId())
 	})
@@ -268,19 +267,6 @@ func caUnlock(c *cli.Context) error {
 
 func passphraseFile() cli.Flag {
 	return &cli.StringFlag{Name: "passphrase-file", Usage: "Read the passphrase from the first line of `FILE` instead of prompting"}
-}
-
-// withMember calls this machine's member. The timeout is at least least, because the
-// member asks others.
-func withMember(c *cli.Context, least time.Duration, call func(context.Context, *session, admin.AdminClient) error) error {
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, max(c.Duration("command-timeout"), least))
-	defer cancel()
-	return call(ctx, s, admin.NewAdminClient(s.ActiveConnection()))
 }
 
 // keyResult is the JSON output of the commands for the cluster key.

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/durable"
@@ -45,14 +44,11 @@ Example:
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "credential", Value: sealedCredential, Usage: "Write the credential to `FILE`, from which the unit loads it"},
 		},
-		Action: caKeySeal,
+		Action: withoutArguments(caKeySeal),
 	}
 }
 
 func caKeySeal(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	path := c.String("credential")
 	id, err := sealClusterKey(c, path)
 	if err != nil {
@@ -62,10 +58,10 @@ func caKeySeal(c *cli.Context) error {
 		return fmt.Errorf("cluster key %s is sealed in %s, and still in the data directory, but the member did not restart with it: %w; "+
 			"journalctl -u cleatd shows why. To go back, delete %s and run systemctl restart %s", id, path, err, path, daemonUnit)
 	}
-	return withMember(c, 30*time.Second, func(ctx context.Context, s *session, member admin.AdminClient) error {
-		if _, err := member.RemovePlainKey(ctx, &admin.RemovePlainKeyRequest{}); err != nil {
+	return withMember(c, timeoutAtLeast(c, 30*time.Second), func(ctx context.Context, s *session) error {
+		if _, err := s.admin().RemovePlainKey(ctx, &admin.RemovePlainKeyRequest{}); err != nil {
 			return fmt.Errorf("cluster key %s is sealed in %s, and still in the data directory: %s; %s needs LoadCredentialEncrypted=%s:%s",
-				id, path, withoutPackageNames(status.Convert(err).Message()), daemonUnit, credentialName, path)
+				id, path, memberMessage(err), daemonUnit, credentialName, path)
 		}
 		return s.out.printOutcome(keyResult{Key: id, File: path},
 			"Sealed cluster key %s in %s: the member uses it, and the data directory no longer has the key", id, path)
@@ -77,13 +73,13 @@ func sealClusterKey(c *cli.Context, path string) (id string, err error) {
 	if _, err := exec.LookPath("systemd-creds"); err != nil {
 		return "", errors.New("systemd-creds is missing: it needs systemd 250 or later, on the member's machine")
 	}
-	err = withMember(c, 30*time.Second, func(ctx context.Context, _ *session, member admin.AdminClient) error {
-		if err := checkKeyCopies(ctx, member); err != nil {
+	err = withMember(c, timeoutAtLeast(c, 30*time.Second), func(ctx context.Context, s *session) error {
+		if err := checkKeyCopies(ctx, s.admin()); err != nil {
 			return err
 		}
-		reply, err := member.ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
+		reply, err := s.admin().ExportClusterKey(ctx, &admin.ExportClusterKeyRequest{})
 		if err != nil {
-			return errors.New(withoutPackageNames(status.Convert(err).Message()))
+			return errors.New(memberMessage(err))
 		}
 		defer clear(reply.Keys)
 		id = reply.GetId()

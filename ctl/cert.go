@@ -99,7 +99,7 @@ func certIssue(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, anyFormat, func(ctx context.Context, s *session) error {
-		member := admin.NewAdminClient(s.ActiveConnection())
+		member := s.admin()
 		issued, err := member.IssueCertificate(ctx, &admin.IssueCertificateRequest{
 			Csr: request, Profile: "client", TtlSeconds: int64(c.Duration("ttl") / time.Second),
 		})

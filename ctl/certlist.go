@@ -57,7 +57,7 @@ func certList(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).ListCertificates(ctx, request)
+		reply, err := s.admin().ListCertificates(ctx, request)
 		if err != nil {
 			return fmt.Errorf("list the certificates: %w", err)
 		}
@@ -173,7 +173,7 @@ func certShow(c *cli.Context) error {
 		which = leaf.SerialNumber.String()
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).ListCertificates(ctx,
+		reply, err := s.admin().ListCertificates(ctx,
 			&admin.ListCertificatesRequest{Certificate: which, Ended: true})
 		if leaf != nil && status.Code(err) == codes.NotFound {
 			note(c, "the cluster has no record of this certificate: it is from another CA, or expired more than a week ago")

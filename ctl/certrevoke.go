@@ -75,7 +75,7 @@ func certRevoke(c *cli.Context) error {
 	}
 	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
 		request := &admin.RevokeCertificateRequest{Certificate: which, Reason: reason, Unrecorded: c.Bool("unrecorded")}
-		reply, err := revokeByNameOrFile(ctx, admin.NewAdminClient(s.ActiveConnection()), request)
+		reply, err := revokeByNameOrFile(ctx, s.admin(), request)
 		if err != nil {
 			if len(reply.GetCertificates()) > 0 { // others of the file
 				err = errors.Join(err, s.printCertificates(reply.GetCertificates()))
@@ -156,7 +156,7 @@ func certCRL(c *cli.Context) error {
 		return usageErrorf("cert crl takes no argument: use --issuer ID and --out FILE")
 	}
 	return withSocketSession(c, []string{simpleFormat}, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).RevocationList(ctx, &admin.RevocationListRequest{Issuer: c.String("issuer")})
+		reply, err := s.admin().RevocationList(ctx, &admin.RevocationListRequest{Issuer: c.String("issuer")})
 		if err != nil {
 			return fmt.Errorf("get the revocation list: %w", err)
 		}

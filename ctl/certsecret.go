@@ -12,10 +12,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -82,7 +80,7 @@ func certSecret(c *cli.Context) error {
 	if !c.Bool("daemon") {
 		return withSocketSession(c, anyFormat, refresh)
 	}
-	ctx, end := signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+	ctx, end := interruptible(c)
 	defer end()
 	for reported := ""; ctx.Err() == nil; {
 		next, text := secretCheckInterval, ""
@@ -183,7 +181,7 @@ func (t *secretTarget) issue(ctx context.Context, s *session) error {
 	if err != nil {
 		return err
 	}
-	issued, err := admin.NewAdminClient(s.ActiveConnection()).IssueCertificate(ctx, &admin.IssueCertificateRequest{
+	issued, err := s.admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
 		Csr: request, Profile: "client", TtlSeconds: int64(s.c.Duration("ttl") / time.Second),
 	})
 	if err != nil {
@@ -205,7 +203,7 @@ func (t *secretTarget) due(ctx context.Context, s *session, files map[string][]b
 	if err != nil || certificateDue(files["tls.crt"], t.user, oldest) {
 		return true, nil
 	}
-	member := admin.NewAdminClient(s.ActiveConnection())
+	member := s.admin()
 	ca, err := member.CAStatus(ctx, &admin.CAStatusRequest{})
 	if err != nil {
 		return false, fmt.Errorf("get the status of the CA: %w", err)

@@ -144,14 +144,11 @@ the expiry of the certificate.
 
 Example:
   cleatctl context list -w table`,
-		Action: contextList,
+		Action: withoutArguments(contextList),
 	}
 }
 
 func contextList(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	out, err := newPrinter(c, listFormats)
 	if err != nil {
 		return err

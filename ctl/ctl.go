@@ -108,3 +108,20 @@ func unknownCommand(c *cli.Context) error {
 	}
 	return cli.ShowSubcommandHelp(c)
 }
+
+func noArguments(c *cli.Context) error {
+	if c.NArg() != 0 {
+		return usageErrorf("%s takes no argument", commandPath(c))
+	}
+	return nil
+}
+
+// withoutArguments refuses arguments before it runs an action.
+func withoutArguments(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		if err := noArguments(c); err != nil {
+			return err
+		}
+		return action(c)
+	}
+}

@@ -22,7 +22,7 @@ defragmented one at a time.
 Example:
   cleatctl defrag --cluster`,
 		Flags:  []cli.Flag{clusterFlag()},
-		Action: defrag,
+		Action: withoutArguments(defrag),
 	}
 }
 
@@ -32,9 +32,6 @@ type defragmented struct {
 }
 
 func defrag(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	out, err := newPrinter(c, anyFormat)
 	if err != nil {
 		return err

@@ -37,14 +37,11 @@ Examples:
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "config", DefaultText: doctor.DefaultConfigFile + ", if it exists", Usage: "Check the settings in `FILE`"},
 		},
-		Action: runDoctor,
+		Action: withoutArguments(runDoctor),
 	}
 }
 
 func runDoctor(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	out, err := newPrinter(c, adminFormats)
 	if err != nil {
 		return err

@@ -27,12 +27,7 @@ Example:
 				Usage: "Cancel a downgrade",
 				Description: `Example:
   cleatctl downgrade cancel`,
-				Action: func(c *cli.Context) error {
-					if err := noArguments(c); err != nil {
-						return err
-					}
-					return downgrade(c, clientv3.DowngradeCancel, "")
-				},
+				Action: withoutArguments(func(c *cli.Context) error { return downgrade(c, clientv3.DowngradeCancel, "") }),
 			},
 		},
 	}

@@ -78,6 +78,9 @@ func withoutPackageNames(text string) string {
 	return strings.NewReplacer("pki: ", "", "raft: ", "", "client: ", "").Replace(text)
 }
 
+// memberMessage is the text of a member's error, without gRPC's code.
+func memberMessage(err error) string { return withoutPackageNames(status.Convert(err).Message()) }
+
 // unjoin returns the errors that errors.Join combined, at any depth.
 func unjoin(err error) []error {
 	joined, ok := err.(interface{ Unwrap() []error })

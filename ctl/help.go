@@ -109,13 +109,10 @@ func optionsCommand() *cli.Command {
 		Usage: "List the flags that every command accepts",
 		Description: `Example:
   cleatctl options`,
-		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
+		Action: withoutArguments(func(c *cli.Context) error {
 			cli.HelpPrinterCustom(c.App.Writer, optionsHelp, c.App, map[string]any{"line": flagLine})
 			return nil
-		},
+		}),
 	}
 }
 

@@ -45,7 +45,7 @@ func invite(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		made, err := admin.NewAdminClient(s.ActiveConnection()).Invite(ctx, request)
+		made, err := s.admin().Invite(ctx, request)
 		if err != nil {
 			return fmt.Errorf("invite: %w", err)
 		}

@@ -66,29 +66,20 @@ func join(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	timeout := joinTimeout
-	if sourceOf(c, "command-timeout") != fromDefault {
-		timeout = c.Duration("command-timeout")
-	}
-	ctx, cancel := context.WithTimeout(c.Context, timeout)
-	defer cancel()
-	reply, err := admin.NewAdminClient(s.ActiveConnection()).Join(ctx, request)
-	if err != nil {
-		return explainJoinError(request.GetAddress(), err)
-	}
-	if err := s.printJoined(reply); err != nil {
-		return err
-	}
-	if c.Bool("no-wait") {
-		return s.printCaughtUp(reply, false, false)
-	}
-	votes, err := s.waitCaughtUp(reply)
-	return errors.Join(s.printCaughtUp(reply, err == nil, votes), err)
+	return withMember(c, timeoutOr(c, joinTimeout), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().Join(ctx, request)
+		if err != nil {
+			return explainJoinError(request.GetAddress(), err)
+		}
+		if err := s.printJoined(reply); err != nil {
+			return err
+		}
+		if c.Bool("no-wait") {
+			return s.printCaughtUp(reply, false, false)
+		}
+		votes, err := s.waitCaughtUp(reply)
+		return errors.Join(s.printCaughtUp(reply, err == nil, votes), err)
+	})
 }
 
 // printJoined reports the join before the member has caught up, since it cannot be
@@ -260,13 +251,9 @@ const pollInterval = 100 * time.Millisecond
 func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 	progress := startProgress(s.c, "catching up", formatEntries)
 	defer progress.Close()
-	ctx, cancel := context.WithCancel(s.c.Context)
+	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
-	if sourceOf(s.c, "command-timeout") != fromDefault {
-		ctx, cancel = context.WithTimeout(ctx, s.c.Duration("command-timeout"))
-		defer cancel()
-	}
-	calls := admin.NewAdminClient(s.ActiveConnection())
+	calls := s.admin()
 	poll := time.NewTicker(pollInterval)
 	defer poll.Stop()
 	progressed, newest := time.Now(), uint64(0)

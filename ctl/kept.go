@@ -36,7 +36,7 @@ func deleteKept(c *cli.Context) error {
 	}
 	name := c.Args().First()
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).DeleteKept(ctx, &admin.DeleteKeptRequest{Name: name})
+		reply, err := s.admin().DeleteKept(ctx, &admin.DeleteKeptRequest{Name: name})
 		if err != nil {
 			return fmt.Errorf("delete the kept data: %w", err)
 		}

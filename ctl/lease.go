@@ -165,35 +165,30 @@ func leaseListCommand() *cli.Command {
 		Usage: "List active leases",
 		Description: `Example:
   cleatctl lease list`,
-		Action: leaseList,
+		Action: sessionAction(keyFormats, chooseDialer, leaseList),
 	}
 }
 
-func leaseList(c *cli.Context) error {
-	if c.NArg() > 0 {
-		return usageErrorf("lease list takes no argument")
+func leaseList(ctx context.Context, s *session) error {
+	reply, err := s.Leases(ctx)
+	if err != nil {
+		return err
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.Leases(ctx)
-		if err != nil {
-			return err
-		}
-		return s.out.print(printable{
-			json:    reply,
-			message: reply.ResponseHeader,
-			simple: func(p *printer) {
-				p.linef("found %d leases", len(reply.Leases))
-				for _, lease := range reply.Leases {
-					p.linef("%016x", lease.ID)
-				}
-			},
-			fields: func(p *printer) {
-				p.header(reply.ResponseHeader)
-				for _, lease := range reply.Leases {
-					p.linef(`"ID" : %s`, p.lease(int64(lease.ID)))
-				}
-			},
-		})
+	return s.out.print(printable{
+		json:    reply,
+		message: reply.ResponseHeader,
+		simple: func(p *printer) {
+			p.linef("found %d leases", len(reply.Leases))
+			for _, lease := range reply.Leases {
+				p.linef("%016x", lease.ID)
+			}
+		},
+		fields: func(p *printer) {
+			p.header(reply.ResponseHeader)
+			for _, lease := range reply.Leases {
+				p.linef(`"ID" : %s`, p.lease(int64(lease.ID)))
+			}
+		},
 	})
 }
 

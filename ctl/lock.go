@@ -144,7 +144,7 @@ func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) er
 		return err
 	}
 	defer s.Close()
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := interruptible(c)
 	defer stop()
 	granted, err := s.Grant(ctx, int64(ttl))
 	if err != nil {
@@ -185,12 +185,4 @@ func (h *heldLease) printKey(ctx context.Context, key string) error {
 		return errors.New("the lock key " + key + " was deleted immediately")
 	}
 	return h.out.print(getAnswer((*pb.RangeResponse)(reply)))
-}
-
-// interrupted replaces errors that were caused by the interruption.
-func interrupted(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return errors.New("interrupted")
-	}
-	return err
 }

@@ -106,11 +106,7 @@ func logIn(c *cli.Context) error {
 			return err
 		}
 	}
-	timeout := loginTimeout
-	if sourceOf(c, "command-timeout") != fromDefault {
-		timeout = c.Duration("command-timeout")
-	}
-	ctx, cancel := context.WithTimeout(c.Context, timeout)
+	ctx, cancel := context.WithTimeout(c.Context, timeoutOr(c, loginTimeout))
 	defer cancel()
 	bundle, err := client.Login(ctx, address, token, dir, endpoints...)
 	if err != nil {
@@ -200,14 +196,11 @@ Examples:
   cleatctl logout --context prod
   cleatctl logout --agent`,
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "agent", Usage: "Log this machine's agent out"}},
-		Action: logOut,
+		Action: withoutArguments(logOut),
 	}
 }
 
 func logOut(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	if c.Bool("agent") {
 		return logOutAgent(c)
 	}

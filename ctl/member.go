@@ -48,14 +48,11 @@ Example:
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "consistency", Value: "l", Usage: "Consistency `MODE`: l (linearizable), or s (serializable: as this member knows the list)"},
 		},
-		Action: memberList,
+		Action: withoutArguments(memberList),
 	}
 }
 
 func memberList(c *cli.Context) error {
-	if c.NArg() > 0 {
-		return usageErrorf("member list takes no argument")
-	}
 	var options []clientv3.OpOption
 	switch consistency := c.String("consistency"); consistency {
 	case "l":

@@ -55,7 +55,7 @@ func memberLeave(c *cli.Context) error {
 			if err != nil {
 				return err
 			}
-			member := admin.NewAdminClient(s.ActiveConnection())
+			member := s.admin()
 			if surplus, err := holdUnlessSurplus(ctx, member, c.String("service-account"), pod, quorumCheckInterval); !surplus {
 				return err
 			}
@@ -88,7 +88,7 @@ func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, p
 const leaveRetryInterval = 500 * time.Millisecond
 
 func (s *session) leave(ctx context.Context) error {
-	own, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{})
+	own, err := s.admin().Status(ctx, &admin.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("get the status: %w", err)
 	}

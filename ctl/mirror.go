@@ -130,7 +130,7 @@ func liftRequestLimit(c *cli.Context) {
 
 func newMirror(c *cli.Context) (*mirrorJob, error) {
 	m := &mirrorJob{prefix: c.String("prefix"), destPrefix: c.String("dest-prefix"), maxOps: int(c.Uint("max-txn-ops"))}
-	m.timeout = max(c.Duration("command-timeout"), time.Minute)
+	m.timeout = timeoutAtLeast(c, time.Minute)
 	switch {
 	case c.NArg() != 1 || c.Args().First() == "":
 		return nil, usageErrorf("make-mirror needs DESTINATION, the HOST:PORT of a member of the other cluster")

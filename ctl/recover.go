@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
@@ -47,28 +46,25 @@ func recoverMember(c *cli.Context) error {
 	if !c.Bool("force-new-cluster") {
 		return usageErrorf("recover starts a new cluster from this member, and writes that it has not received are lost: if most members are lost for good, add --force-new-cluster")
 	}
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, max(c.Duration("command-timeout"), 30*time.Second))
-	defer cancel()
-	calls := admin.NewAdminClient(s.ActiveConnection())
+	return withMember(c, timeoutAtLeast(c, 30*time.Second), forceNewCluster)
+}
+
+func forceNewCluster(ctx context.Context, s *session) error {
+	calls := s.admin()
 	before, err := calls.Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {
-		return fmt.Errorf("recover: %s", withoutPackageNames(status.Convert(err).Message()))
+		return fmt.Errorf("recover: %s", memberMessage(err))
 	}
 	if why, down := doctor.Outage(before); down && (before.GetSuperseded() != "" || doctor.Recovered(before) != nil) {
 		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
 	}
 	reply, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
 	if err != nil {
-		return fmt.Errorf("recover: %s", withoutPackageNames(status.Convert(err).Message()))
+		return fmt.Errorf("recover: %s", memberMessage(err))
 	}
 	now, err := waitNewCluster(ctx, calls, before.GetClusterId())
 	if err != nil {
-		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", withoutPackageNames(status.Convert(err).Message()))
+		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", memberMessage(err))
 	}
 	return s.out.print(printable{json: protoJSON{reply}, simple: func(p *printer) {
 		p.linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())

@@ -3,8 +3,6 @@
 package ctl
 
 import (
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -79,7 +77,7 @@ func registerService(c *cli.Context) error {
 	if r.Record.IsLocal() {
 		note(c, "only this machine can connect to %s: use its address in the network for others", r.Record.Host)
 	}
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := interruptible(c)
 	defer stop()
 	return r.Run(ctx)
 }

@@ -177,7 +177,7 @@ func renderAlways(c *cli.Context, files []render.File, read func() ([]render.Fil
 		return err
 	}
 	defer store.Close()
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := interruptible(c)
 	defer stop()
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)

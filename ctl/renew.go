@@ -6,9 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/signal"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -36,14 +34,11 @@ Examples:
 			&cli.BoolFlag{Name: "daemon", Usage: "Keep running and renew certificates when they are due"},
 			&cli.BoolFlag{Name: "force", Usage: "Renew now, even if the certificate is not due"},
 		},
-		Action: renew,
+		Action: withoutArguments(renew),
 	}
 }
 
 func renew(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	switch {
 	case c.Bool("all") && sourceOf(c, "context") == fromCommandLine:
 		return usageErrorf("--all and --context cannot be combined")
@@ -124,7 +119,7 @@ func (r renewRun) printResult(name string, b *client.Bundle, done bool) error {
 // runDaemon renews certificates until it is interrupted. It notices new and deleted
 // contexts.
 func (r renewRun) runDaemon() error {
-	ctx, end := signal.NotifyContext(r.c.Context, syscall.SIGINT, syscall.SIGTERM)
+	ctx, end := interruptible(r.c)
 	defer end()
 	var rounds client.Renewer
 	broken := map[string]string{} // the reported error of each unusable context

@@ -155,36 +155,31 @@ func roleListCommand() *cli.Command {
 		Name: "list", Usage: "List roles",
 		Description: `Example:
   cleatctl role list`,
-		Action: roleList,
+		Action: sessionAction(keyFormats, chooseDialer, roleList),
 	}
 }
 
-func roleList(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func roleList(ctx context.Context, s *session) error {
+	reply, err := s.RoleList(ctx)
+	if err != nil {
 		return err
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.RoleList(ctx)
-		if err != nil {
-			return err
-		}
-		r := (*pb.AuthRoleListResponse)(reply)
-		return s.out.print(printable{
-			message: r,
-			simple: func(p *printer) {
-				for _, name := range r.GetRoles() {
-					p.linef("%s", name)
-				}
-			},
-			fields: func(p *printer) {
-				p.header(r.GetHeader())
-				text := `"Roles" :`
-				for _, name := range r.GetRoles() {
-					text += fmt.Sprintf(" %q", name)
-				}
-				p.linef("%s", text)
-			},
-		})
+	r := (*pb.AuthRoleListResponse)(reply)
+	return s.out.print(printable{
+		message: r,
+		simple: func(p *printer) {
+			for _, name := range r.GetRoles() {
+				p.linef("%s", name)
+			}
+		},
+		fields: func(p *printer) {
+			p.header(r.GetHeader())
+			text := `"Roles" :`
+			for _, name := range r.GetRoles() {
+				text += fmt.Sprintf(" %q", name)
+			}
+			p.linef("%s", text)
+		},
 	})
 }
 

@@ -4,11 +4,17 @@ package ctl
 
 import (
 	"context"
+	"errors"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/cleatd/cleat/admin"
 )
 
 // session is a connection with a printer for the results.
@@ -43,26 +49,78 @@ func openSession(c *cli.Context, forms []string, choose func(*cli.Context) (dial
 // Close ends the connection. An error no longer matters.
 func (s *session) Close() { _ = s.Client.Close() }
 
+func (s *session) admin() admin.AdminClient { return admin.NewAdminClient(s.ActiveConnection()) }
+
+// sessionFunc is the part of a command that needs a connection.
+type sessionFunc func(context.Context, *session) error
+
 // withSession runs one request within --command-timeout.
-func withSession(c *cli.Context, forms []string, call func(context.Context, *session) error) error {
-	return runSession(c, forms, chooseDialer, call)
+func withSession(c *cli.Context, forms []string, call sessionFunc) error {
+	return runSession(c, forms, chooseDialer, c.Duration("command-timeout"), call)
 }
 
 // withSocketSession is withSession for requests that are only answered through the
 // Unix socket.
-func withSocketSession(c *cli.Context, forms []string, call func(context.Context, *session) error) error {
-	return runSession(c, forms, chooseSocketDialer, call)
+func withSocketSession(c *cli.Context, forms []string, call sessionFunc) error {
+	return runSession(c, forms, chooseSocketDialer, c.Duration("command-timeout"), call)
 }
 
-func runSession(c *cli.Context, forms []string, choose func(*cli.Context) (dialer, error), call func(context.Context, *session) error) error {
+// withMember is withSocketSession for requests that need another timeout, because the
+// member asks others or restarts.
+func withMember(c *cli.Context, timeout time.Duration, call sessionFunc) error {
+	return runSession(c, adminFormats, chooseSocketDialer, timeout, call)
+}
+
+// sessionAction is the action of a command that has no arguments to parse.
+func sessionAction(forms []string, choose func(*cli.Context) (dialer, error), call sessionFunc) cli.ActionFunc {
+	return withoutArguments(func(c *cli.Context) error {
+		return runSession(c, forms, choose, c.Duration("command-timeout"), call)
+	})
+}
+
+func runSession(c *cli.Context, forms []string, choose func(*cli.Context) (dialer, error), timeout time.Duration, call sessionFunc) error {
 	s, err := openSession(c, forms, choose)
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	ctx, cancel := context.WithTimeout(c.Context, timeout)
 	defer cancel()
 	return call(ctx, s)
+}
+
+// timeoutAtLeast returns --command-timeout, but no less than least.
+func timeoutAtLeast(c *cli.Context, least time.Duration) time.Duration {
+	return max(c.Duration("command-timeout"), least)
+}
+
+// timeoutOr returns --command-timeout if the user has set it.
+func timeoutOr(c *cli.Context, otherwise time.Duration) time.Duration {
+	if sourceOf(c, "command-timeout") == fromDefault {
+		return otherwise
+	}
+	return c.Duration("command-timeout")
+}
+
+// withOptionalTimeout sets a deadline only if the user has set --command-timeout.
+func withOptionalTimeout(ctx context.Context, c *cli.Context) (context.Context, context.CancelFunc) {
+	if sourceOf(c, "command-timeout") == fromDefault {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, c.Duration("command-timeout"))
+}
+
+// interruptible returns a context that SIGINT and SIGTERM cancel.
+func interruptible(c *cli.Context) (context.Context, context.CancelFunc) {
+	return signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+}
+
+// interrupted replaces errors that were caused by the interruption.
+func interrupted(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return errors.New("interrupted")
+	}
+	return err
 }
 
 // clientLogger is silent unless --debug is set: errors contain what matters, and

@@ -14,11 +14,9 @@ import (
 	"math"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
@@ -77,13 +75,10 @@ func snapshotSave(c *cli.Context) error {
 	if n := len(s.Endpoints()); n != 1 {
 		return usageErrorf("a snapshot is taken from one member: use one of the %d endpoints", n)
 	}
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT) // to remove the incomplete file
+	ctx, stop := interruptible(c) // to remove the incomplete file
 	defer stop()
-	if sourceOf(c, "command-timeout") != fromDefault {
-		limited, cancel := context.WithTimeout(ctx, c.Duration("command-timeout"))
-		defer cancel()
-		ctx = limited
-	}
+	ctx, cancel := withOptionalTimeout(ctx, c)
+	defer cancel()
 	path := c.Args().First()
 	got, err := saveSnapshot(ctx, s.receiveSnapshot, c.App.Writer, path)
 	if err != nil {

@@ -44,34 +44,29 @@ Warnings can wait and do not change the exit code.
 
 Example:
   cleatctl status`,
-		Action: showStatus,
+		Action: sessionAction(adminFormats, chooseStatusDialer, showStatus),
 	}
 }
 
-func showStatus(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func showStatus(ctx context.Context, s *session) error {
+	status, err := s.admin().Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil {
+		return fmt.Errorf("get the status: %w", explainNoStatus(err))
+	}
+	now := time.Now()
+	advice := doctor.Advise(status, now)
+	object, err := protoJSON{status}.with("todo", append(doctor.Findings{}, advice...)) // [] instead of null
+	if err != nil {
 		return err
 	}
-	return runSession(c, adminFormats, chooseStatusDialer, func(ctx context.Context, s *session) error {
-		status, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true})
-		if err != nil {
-			return fmt.Errorf("get the status: %w", explainNoStatus(err))
-		}
-		now := time.Now()
-		advice := doctor.Advise(status, now)
-		object, err := protoJSON{status}.with("todo", append(doctor.Findings{}, advice...)) // [] instead of null
-		if err != nil {
-			return err
-		}
-		width := terminalWidth(c.App.Writer)
-		if err := s.out.print(printable{
-			json:   object,
-			simple: func(p *printer) { p.clusterStatus(status, advice, now, width) },
-		}); err != nil {
-			return err
-		}
-		return advice.Err()
-	})
+	width := terminalWidth(s.c.App.Writer)
+	if err := s.out.print(printable{
+		json:   object,
+		simple: func(p *printer) { p.clusterStatus(status, advice, now, width) },
+	}); err != nil {
+		return err
+	}
+	return advice.Err()
 }
 
 func explainNoStatus(err error) error {

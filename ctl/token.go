@@ -42,23 +42,18 @@ not stored and cannot be shown.
 
 Example:
   cleatctl token list -w table`,
-		Action: tokenList,
+		Action: sessionAction(listFormats, chooseSocketDialer, tokenList),
 	}
 }
 
-func tokenList(c *cli.Context) error {
-	if c.NArg() > 0 {
-		return usageErrorf("token list takes no argument")
+func tokenList(ctx context.Context, s *session) error {
+	reply, err := s.admin().ListTokens(ctx, &admin.ListTokensRequest{})
+	if err != nil {
+		return fmt.Errorf("list the tokens: %w", err)
 	}
-	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).ListTokens(ctx, &admin.ListTokensRequest{})
-		if err != nil {
-			return fmt.Errorf("list the tokens: %w", err)
-		}
-		return s.out.print(printable{
-			json:  protoJSON{reply},
-			table: tableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
-		})
+	return s.out.print(printable{
+		json:  protoJSON{reply},
+		table: tableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
 	})
 }
 
@@ -116,7 +111,7 @@ func tokenRevoke(c *cli.Context) error {
 		return usageErrorf("token revoke needs one ID from token list")
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		reply, err := admin.NewAdminClient(s.ActiveConnection()).RevokeToken(ctx, &admin.RevokeTokenRequest{Token: id})
+		reply, err := s.admin().RevokeToken(ctx, &admin.RevokeTokenRequest{Token: id})
 		if err != nil {
 			return fmt.Errorf("revoke the token: %w", err)
 		}
@@ -160,7 +155,7 @@ func tokenCreate(c *cli.Context) error {
 				return err
 			}
 		}
-		made, err := admin.NewAdminClient(s.ActiveConnection()).CreateToken(ctx, request)
+		made, err := s.admin().CreateToken(ctx, request)
 		if err != nil {
 			return fmt.Errorf("create a token for %s: %w", request.GetClient(), err)
 		}
@@ -265,7 +260,7 @@ func tokenStep(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		made, err := admin.NewAdminClient(s.ActiveConnection()).CreateStepToken(ctx, request)
+		made, err := s.admin().CreateStepToken(ctx, request)
 		if err != nil {
 			return fmt.Errorf("create a token for %s: %w", request.GetName(), err)
 		}

@@ -39,14 +39,11 @@ Examples:
 			&cli.DurationFlag{Name: "interval", Value: time.Second, Usage: "Update every `DURATION`"},
 			&cli.BoolFlag{Name: "once", Usage: "Print one report and exit"},
 		},
-		Action: showTop,
+		Action: withoutArguments(showTop),
 	}
 }
 
 func showTop(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
-		return err
-	}
 	if c.Duration("interval") < 100*time.Millisecond {
 		return usageErrorf("--interval %s is too short: use 100ms or more", c.Duration("interval"))
 	}
@@ -117,7 +114,7 @@ func (s *session) reports(ctx context.Context, show func(top.Report, error) erro
 func (s *session) sample(ctx context.Context) (top.Sample, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
 	defer cancel()
-	status, err := admin.NewAdminClient(s.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
+	status, err := s.admin().Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
 	if err != nil {
 		return top.Sample{}, fmt.Errorf("get the metrics: %w", explainNoStatus(err))
 	}

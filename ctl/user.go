@@ -194,26 +194,21 @@ func userListCommand() *cli.Command {
 		Usage: "List users",
 		Description: `Example:
   cleatctl user list`,
-		Action: userList,
+		Action: sessionAction(headerFormats, chooseDialer, userList),
 	}
 }
 
-func userList(c *cli.Context) error {
-	if err := noArguments(c); err != nil {
+func userList(ctx context.Context, s *session) error {
+	reply, err := s.UserList(ctx)
+	if err != nil {
 		return err
 	}
-	return withSession(c, headerFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.UserList(ctx)
-		if err != nil {
-			return err
+	r := (*pb.AuthUserListResponse)(reply)
+	return s.out.print(printable{message: r, simple: func(p *printer) {
+		for _, name := range r.GetUsers() {
+			p.linef("%s", name)
 		}
-		r := (*pb.AuthUserListResponse)(reply)
-		return s.out.print(printable{message: r, simple: func(p *printer) {
-			for _, name := range r.GetUsers() {
-				p.linef("%s", name)
-			}
-		}})
-	})
+	}})
 }
 
 func userPasswdCommand() *cli.Command {
