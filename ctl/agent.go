@@ -45,17 +45,13 @@ func logInAgent(c *cli.Context, address, token string) error {
 
 // awaitAgent waits until the member has restarted as an agent.
 func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
-	poll := time.NewTicker(pollInterval)
-	defer poll.Stop()
 	for {
 		now, err := pollStatus(ctx, calls)
 		if err == nil && now.GetAgent() != nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, pollInterval) {
 			return fmt.Errorf("this machine has logged in, but its agent does not respond yet: check with cleatctl status (%v)", err)
-		case <-poll.C:
 		}
 	}
 }

@@ -5,8 +5,8 @@ package ctl
 import (
 	"flag"
 	"io"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -83,13 +83,9 @@ func (k flagNames) addAll(commands []*cli.Command) {
 // within returns the names as they apply after a command's name: its own flags take
 // precedence.
 func (k flagNames) within(command *cli.Command) flagNames {
-	names := flagNames{}
-	names.addAll([]*cli.Command{command})
-	for name, flag := range k {
-		if _, exists := names[name]; !exists {
-			names[name] = flag
-		}
-	}
+	own, names := flagNames{}, maps.Clone(k)
+	own.addAll([]*cli.Command{command})
+	maps.Copy(names, own)
 	return names
 }
 
@@ -324,12 +320,11 @@ func splitWords(line string) ([]string, error) {
 func nextWord(line string) (word, rest string, err error) {
 	switch line[0] {
 	case '"':
-		quoted, err := strconv.QuotedPrefix(line)
-		if err != nil {
+		word, rest, ok := cutQuoted(line)
+		if !ok {
 			return "", "", usageErrorf("unterminated quote or invalid escape in %s", line)
 		}
-		word, err = strconv.Unquote(quoted)
-		return word, line[len(quoted):], err
+		return word, rest, nil
 	case '\'':
 		word, rest, found := strings.Cut(line[1:], "'")
 		if !found {

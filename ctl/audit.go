@@ -122,7 +122,7 @@ func (s *session) printEvents(events []*admin.AuditEvent, act string) error {
 			continue
 		}
 		shown := eventOf(e)
-		if err := s.out.print(printable{json: shown, simple: func(p *printer) { p.linef("%s", shown.line()) }}); err != nil {
+		if err := s.out.print(printable{json: shown, simple: oneLine("%s", shown.line())}); err != nil {
 			return err
 		}
 	}

@@ -166,12 +166,7 @@ Examples:
 }
 
 func caRotate(c *cli.Context) error {
-	var acts []string
-	for _, act := range rotateActions {
-		if c.Bool(act) {
-			acts = append(acts, act)
-		}
-	}
+	acts := slices.DeleteFunc(slices.Clone(rotateActions), func(act string) bool { return !c.Bool(act) })
 	switch {
 	case c.NArg() > 0 || len(acts) != 1:
 		return usageErrorf("ca rotate needs one of --%s", strings.Join(rotateActions, ", --"))
@@ -225,8 +220,6 @@ func explainLostAnswer(err error, next string) error {
 func (s *session) watchRotation(now *admin.CAStatusResponse) (*admin.CAStatusResponse, error) {
 	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	seen, since, printed := "", time.Now(), ""
 	for {
 		r := now.GetRotation()
@@ -244,10 +237,8 @@ func (s *session) watchRotation(now *admin.CAStatusResponse) (*admin.CAStatusRes
 		if waitsForUser(r) {
 			return now, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, pollInterval) {
 			return nil, fmt.Errorf("the rotation continues in the background (%s): cleatctl ca status shows its progress", r.GetStep())
-		case <-ticker.C:
 		}
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		next, err := s.admin().CAStatus(attempt, &admin.CAStatusRequest{})

@@ -3,7 +3,6 @@
 package ctl
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -117,7 +115,7 @@ Example:
 				return fmt.Errorf("read the cluster key: %w", err)
 			}
 			defer clear(keys)
-			_, err = io.Copy(c.App.Writer, strings.NewReader(string(keys)))
+			_, err = c.App.Writer.Write(keys)
 			return err
 		},
 	}
@@ -185,8 +183,8 @@ Examples:
   cleatctl ca lock
   cleatctl ca lock --remove-file --yes`,
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "remove-file", DisableDefaultText: true, Usage: "Delete cluster.key from the data directory after confirmation"},
-			&cli.BoolFlag{Name: "yes", DisableDefaultText: true, Usage: "Do not ask for confirmation"},
+			&cli.BoolFlag{Name: "remove-file", Usage: "Delete cluster.key from the data directory after confirmation"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask for confirmation"},
 		},
 		Action: caLock,
 	}
@@ -211,20 +209,6 @@ func caLock(c *cli.Context) error {
 		}
 		return s.out.printOutcome(keyResult{}, "Locked the CA on this member: it cannot issue certificates until cleatctl ca unlock")
 	})
-}
-
-// confirm prompts for "yes". It fails without a terminal.
-func confirm(c *cli.Context, question string) error {
-	input, ok := c.App.Reader.(*os.File)
-	if !ok || !term.IsTerminal(int(input.Fd())) {
-		return usageErrorf("%s asks for confirmation, which needs a terminal: use --yes", commandPath(c))
-	}
-	_, _ = fmt.Fprintf(c.App.ErrWriter, "%s. Type yes: ", question)
-	line, err := bufio.NewReader(input).ReadString('\n')
-	if err != nil || strings.TrimSpace(line) != "yes" {
-		return errors.New("canceled: the answer was not yes")
-	}
-	return nil
 }
 
 func caUnlockCommand() *cli.Command {

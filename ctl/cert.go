@@ -99,12 +99,9 @@ func certIssue(c *cli.Context) error {
 		return err
 	}
 	return withSocketSession(c, anyFormat, func(ctx context.Context, s *session) error {
-		member := s.admin()
-		issued, err := member.IssueCertificate(ctx, &admin.IssueCertificateRequest{
-			Csr: request, Profile: "client", TtlSeconds: int64(c.Duration("ttl") / time.Second),
-		})
+		issued, err := s.issueCertificate(ctx, name, request)
 		if err != nil {
-			return fmt.Errorf("issue a certificate for %s: %w", name, err)
+			return err
 		}
 		if err := files.write(key, issued.GetChainPem(), issued.GetBundlePem(), c.Bool("force")); err != nil {
 			return err
@@ -115,6 +112,17 @@ func certIssue(c *cli.Context) error {
 		}
 		return s.sayNext(files, endpoints, issued)
 	})
+}
+
+// issueCertificate has a client certificate signed that is valid for --ttl.
+func (s *session) issueCertificate(ctx context.Context, name string, request []byte) (*admin.IssueCertificateResponse, error) {
+	issued, err := s.admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
+		Csr: request, Profile: "client", TtlSeconds: int64(s.c.Duration("ttl") / time.Second),
+	})
+	if err != nil {
+		return nil, fmt.Errorf("issue a certificate for %s: %w", name, err)
+	}
+	return issued, nil
 }
 
 // signingRequest makes a key, in PEM, and the request to certify it.

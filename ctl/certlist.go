@@ -78,14 +78,9 @@ func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
 	if c.IsSet("ends-within") && r.EndsWithinSeconds < 1 {
 		return nil, usageErrorf("invalid --ends-within %s: use 1s or more", c.Duration("ends-within"))
 	}
-	if text := c.String("member"); text != "" {
-		id, err := parseID(text)
-		if err != nil || id == 0 {
-			return nil, usageErrorf("invalid --member %q: use a hexadecimal member ID from member list", text)
-		}
-		r.Member = id
-	}
-	return r, nil
+	var err error
+	r.Member, err = memberFromFlag(c)
+	return r, err
 }
 
 // certificate is the JSON form of a certificate.

@@ -91,7 +91,7 @@ func certSecret(c *cli.Context) error {
 			note(c, "%s; retrying every %v", text, secretRetryInterval)
 		}
 		reported = text
-		sleepUntil(ctx, time.Now().Add(next))
+		sleep(ctx, next)
 	}
 	return nil
 }
@@ -181,11 +181,9 @@ func (t *secretTarget) issue(ctx context.Context, s *session) error {
 	if err != nil {
 		return err
 	}
-	issued, err := s.admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
-		Csr: request, Profile: "client", TtlSeconds: int64(s.c.Duration("ttl") / time.Second),
-	})
+	issued, err := s.issueCertificate(ctx, t.user, request)
 	if err != nil {
-		return fmt.Errorf("issue a certificate for %s: %w", t.user, err)
+		return err
 	}
 	t.unwritten = map[string][]byte{"tls.crt": issued.GetChainPem(), "tls.key": key, "ca.crt": issued.GetBundlePem()}
 	t.issued, t.notAfter = time.Now(), issued.GetNotAfter().AsTime()

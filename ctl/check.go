@@ -80,8 +80,8 @@ func (t *loadTest) say(format string, args ...any) { _ = t.out.printf(format, ar
 
 // cleanUp deletes the keys of the test, and compacts and defragments if requested.
 // It also runs after an interruption.
-func (t *loadTest) cleanUp(limit time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.c.Context), limit)
+func (t *loadTest) cleanUp() error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.c.Context), cleanupTimeout)
 	defer cancel()
 	deleted, err := t.loadClients[0].Delete(ctx, t.prefix, clientv3.WithPrefix())
 	if err != nil {
@@ -174,7 +174,7 @@ func checkPerf(c *cli.Context) error {
 	}
 	return runLoadTest(c, size.clients, func(ctx context.Context, t *loadTest) error {
 		result := t.putAtRate(ctx, size, duration)
-		if err := t.cleanUp(cleanupTimeout); err != nil {
+		if err := t.cleanUp(); err != nil {
 			t.say("FAIL: Cleanup failed during key deletion: ERROR(%v)", err)
 		}
 		if ctx.Err() != nil {
@@ -253,13 +253,13 @@ func checkDatascale(c *cli.Context) error {
 		t.say("Start data scale check for work load [%d key-value pairs, %d bytes per key-value, %d concurrent clients].", size.keys, 2*datascaleKeySize, size.clients)
 		result := t.putAll(ctx, size)
 		if ctx.Err() != nil {
-			return errors.Join(errors.New("interrupted before the memory was measured"), t.cleanUp(cleanupTimeout))
+			return errors.Join(errors.New("interrupted before the memory was measured"), t.cleanUp())
 		}
 		after, err := t.memory(ctx)
 		if err != nil {
-			return errors.Join(t.memoryUnknown("after", err), t.cleanUp(cleanupTimeout))
+			return errors.Join(t.memoryUnknown("after", err), t.cleanUp())
 		}
-		if err := t.cleanUp(cleanupTimeout); err != nil {
+		if err := t.cleanUp(); err != nil {
 			return err
 		}
 		if t.printFailures(result) {

@@ -16,13 +16,6 @@ import (
 // loginAgain is what to run when a context is no longer usable.
 const loginAgain = "cleatctl login HOST --token TOKEN, with a token from cleatctl token create --client NAME on a member"
 
-func currentDialer(c *cli.Context, name string, files client.Config, err error) (dialer, error) {
-	if err != nil {
-		return dialer{}, fmt.Errorf("read the current context: %w", err)
-	}
-	return contextDialer(c, name, files)
-}
-
 // contextDialer uses the files and endpoints of a context, except where a flag that
 // is set at least as strongly as the context overrides them.
 func contextDialer(c *cli.Context, name string, files client.Config) (dialer, error) {

@@ -59,13 +59,12 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Before:               applyEnvironment,
 		HideHelpCommand:      true,
 		EnableBashCompletion: true,
-		ExitErrHandler:       func(*cli.Context, error) {}, // report decides the exit code
+		ExitErrHandler:       func(*cli.Context, error) {}, // printError decides the exit code
 		OnUsageError:         explainUsageError,
 		Action:               unknownCommand,
 	}
 	addCommands(app, commandGroups())
-	hideFalse(app.Flags)
-	acceptDays(app.Flags)
+	finishFlags(app.Flags)
 	for _, command := range app.Commands {
 		finish(command)
 	}
@@ -77,8 +76,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 func finish(command *cli.Command) {
 	command.HideHelpCommand = true
 	command.CustomHelpTemplate = commandHelp
-	hideFalse(command.Flags)
-	acceptDays(command.Flags)
+	finishFlags(command.Flags)
 	command.OnUsageError = explainUsageError
 	if len(command.Subcommands) > 0 {
 		command.Action = unknownCommand
@@ -91,11 +89,15 @@ func finish(command *cli.Command) {
 	}
 }
 
-// hideFalse removes "(default: false)" from switches.
-func hideFalse(flags []cli.Flag) {
-	for _, f := range flags {
-		if sw, ok := f.(*cli.BoolFlag); ok {
-			sw.DisableDefaultText = true
+// finishFlags removes "(default: false)" from switches, and makes durations accept days
+// and weeks.
+func finishFlags(flags []cli.Flag) {
+	for i, f := range flags {
+		switch f := f.(type) {
+		case *cli.BoolFlag:
+			f.DisableDefaultText = true
+		case *cli.DurationFlag:
+			flags[i] = &durationFlag{*f}
 		}
 	}
 }

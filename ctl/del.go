@@ -77,13 +77,14 @@ func del(c *cli.Context) error {
 }
 
 func delOp(c *cli.Context) (clientv3.Op, error) {
-	key, options, err := keyRange(c)
+	key, end, err := keyRange(c)
 	if err != nil {
 		return clientv3.Op{}, err
 	}
 	if c.Bool("prev-kv") && c.Bool("compact") {
 		return clientv3.Op{}, usageErrorf("--prev-kv and --compact cannot be combined")
 	}
+	options := []clientv3.OpOption{clientv3.WithRange(end)}
 	if c.Bool("prev-kv") {
 		options = append(options, clientv3.WithPrevKV())
 	}
@@ -146,10 +147,7 @@ func (p partialDelete) run(ctx context.Context, op clientv3.Op) (*pb.DeleteRange
 			keys = tried.keys / 2
 			continue
 		case refused && time.Since(progressed) < spaceWait:
-			select {
-			case <-time.After(time.Second):
-			case <-ctx.Done(): // the next request fails
-			}
+			sleep(ctx, time.Second) // if ctx is done, the next request fails
 			if err := p.compact(ctx, key); err != nil {
 				return nil, err
 			}

@@ -21,7 +21,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/term"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
@@ -67,8 +66,12 @@ func chooseDialer(c *cli.Context) (dialer, error) {
 	case network != fromDefault:
 		return networkDialer(c, files)
 	}
-	if current, err := client.CurrentContext(); err != nil || current != "" {
-		return currentDialer(c, current, files, err)
+	current, err := client.CurrentContext()
+	if err != nil {
+		return dialer{}, fmt.Errorf("read the current context: %w", err)
+	}
+	if current != "" {
+		return contextDialer(c, current, files)
 	}
 	return socketDialer(c, files, "")
 }
@@ -225,23 +228,23 @@ func (d dialer) connect(c *cli.Context) (*clientv3.Client, error) {
 	}
 	ctx, cancel := context.WithTimeout(c.Context, config.DialTimeout)
 	defer cancel()
-	if err := d.waitReady(ctx, opened.ActiveConnection()); err != nil {
+	if err := waitReady(ctx, opened.ActiveConnection(), d.socket); err != nil {
 		_ = opened.Close()
 		return nil, d.explainUnreachable(c, err)
 	}
 	return opened, nil
 }
 
-// waitReady returns when the connection is ready, or when the Unix socket has
-// disappeared, which systemd closes if the member cannot start.
-func (d dialer) waitReady(ctx context.Context, conn *grpc.ClientConn) error {
+// waitReady returns when the connection is ready. For a Unix socket, it fails when that
+// has disappeared: systemd closes it if the member cannot start.
+func waitReady(ctx context.Context, conn *grpc.ClientConn, socket string) error {
 	for {
 		state := conn.GetState()
 		if state == connectivity.Ready {
 			return nil
 		}
-		if d.socket != "" && state == connectivity.TransientFailure {
-			if err := tryConnect(ctx, d.socket); err != nil {
+		if socket != "" && state == connectivity.TransientFailure {
+			if err := tryConnect(ctx, socket); err != nil {
 				return err
 			}
 		}
@@ -296,11 +299,6 @@ func (d dialer) identify(c *cli.Context) (identity, error) {
 		return *d.identity, nil
 	}
 	return identityFromFlags(c)
-}
-
-// isPlaintext reports whether the endpoint's scheme excludes TLS.
-func isPlaintext(endpoint string) bool {
-	return strings.HasPrefix(endpoint, "http://") || strings.HasPrefix(endpoint, "unix:")
 }
 
 // discover finds members by the DNS SRV records that etcd's tools use, one for
@@ -368,7 +366,7 @@ func verificationFromFlags(c *cli.Context) verification {
 }
 
 func (d dialer) usesTLS(endpoint string) bool {
-	if isPlaintext(endpoint) {
+	if strings.HasPrefix(endpoint, "http://") || strings.HasPrefix(endpoint, "unix:") {
 		return false
 	}
 	return d.files != (client.Config{}) || d.verify.requireTLS || d.verify.skipVerify || strings.HasPrefix(endpoint, "https://")
@@ -438,16 +436,13 @@ func passwordIdentity(c *cli.Context, nameFlag, passwordFlag string) (identity, 
 	if c.IsSet(passwordFlag) {
 		return identity{}, usageErrorf("--%s is empty: is a variable empty? Omit it to type the password of %s", passwordFlag, user.name)
 	}
-	input, ok := c.App.Reader.(*os.File)
-	if !ok || !term.IsTerminal(int(input.Fd())) {
+	if !isTerminal(c.App.Reader) {
 		return identity{}, usageErrorf("--%s %s needs --%s, or --%s %s:PASSWORD", nameFlag, user.name, passwordFlag, nameFlag, user.name)
 	}
-	_, _ = c.App.ErrWriter.Write([]byte("Password for " + user.name + ": "))
-	typed, err := term.ReadPassword(int(input.Fd()))
-	_, _ = c.App.ErrWriter.Write([]byte("\n"))
-	if err == nil && len(typed) == 0 {
+	typed, err := promptPassword(c, "Password for "+user.name+": ")
+	if err == nil && typed == "" {
 		return identity{}, usageErrorf("the password of %s is empty", user.name)
 	}
-	user.password = string(typed)
+	user.password = typed
 	return user, err
 }

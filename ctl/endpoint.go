@@ -58,14 +58,15 @@ func membersFromFlags(ctx context.Context, c *cli.Context) ([]memberEndpoint, er
 	}
 	var out []memberEndpoint
 	for _, endpoint := range d.endpoints {
-		out = append(out, memberEndpoint{endpoint: endpoint, dialer: d.withEndpoint(endpoint)})
+		out = append(out, d.member(endpoint))
 	}
 	return out, nil
 }
 
-func (d dialer) withEndpoint(endpoint string) dialer {
+// member returns one of the dialer's endpoints.
+func (d dialer) member(endpoint string) memberEndpoint {
 	d.endpoints = []string{endpoint}
-	return d
+	return memberEndpoint{endpoint: endpoint, dialer: d}
 }
 
 func clusterMembers(ctx context.Context, c *cli.Context, d dialer) ([]memberEndpoint, error) {

@@ -151,27 +151,19 @@ func dialAddress(endpoint string) (network, address string) {
 
 func (d dialer) explainTLS(err error) error {
 	var alert *net.OpError
-	switch refused := errors.As(err, &alert) && alert.Op == "remote error"; {
-	case d.context == "":
-		return explainTLS(err)
-	case refused:
+	refused := errors.As(err, &alert) && alert.Op == "remote error"
+	switch unknownCA := errors.As(err, new(x509.UnknownAuthorityError)); {
+	case refused && d.context != "":
 		return fmt.Errorf("the member rejects the certificate of context %s (%w): log in again: %s", d.context, err, loginAgain)
-	case errors.As(err, new(x509.UnknownAuthorityError)):
+	case unknownCA && d.context != "":
 		return fmt.Errorf("%w: context %s is for another cluster, or the cluster's root was replaced: log in again: %s", err, d.context, loginAgain)
-	}
-	return explainTLS(err)
-}
-
-func explainTLS(err error) error {
-	var alert *net.OpError
-	switch {
-	case errors.As(err, new(x509.UnknownAuthorityError)):
+	case unknownCA:
 		return fmt.Errorf("%w: --cacert does not contain this cluster's CA; cleatctl cert issue writes the current CA certificates", err)
 	case errors.As(err, new(x509.HostnameError)):
 		return fmt.Errorf("%w: use a name or address from the member's certificate", err)
-	case errors.As(err, &alert) && alert.Op == "remote error" && strings.Contains(alert.Error(), "certificate required"):
+	case refused && strings.Contains(alert.Error(), "certificate required"):
 		return fmt.Errorf("%w: use --cert and --key", err)
-	case errors.As(err, &alert) && alert.Op == "remote error":
+	case refused:
 		return fmt.Errorf("the member rejects the certificate (%w): issue a new one with cleatctl cert issue NAME", err)
 	}
 	return err

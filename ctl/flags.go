@@ -4,12 +4,13 @@ package ctl
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/urfave/cli/v2"
 
@@ -69,19 +70,9 @@ func (f *durationFlag) Apply(set *flag.FlagSet) error {
 	}
 	for _, name := range f.Names() {
 		given := set.Lookup(name)
-		given.Value = durationValue{given.Value.(flag.Getter)}
+		given.Value = parsedValue[time.Duration]{given.Value.(flag.Getter), duration.Parse}
 	}
 	return nil
-}
-
-type durationValue struct{ flag.Getter }
-
-func (v durationValue) Set(text string) error {
-	d, err := duration.Parse(text)
-	if err != nil {
-		return err
-	}
-	return v.Getter.Set(d.String())
 }
 
 // secondsFlag is a number of seconds, which may also be a duration.
@@ -92,27 +83,22 @@ func (f *secondsFlag) Apply(set *flag.FlagSet) error {
 		return err
 	}
 	given := set.Lookup(f.Name)
-	given.Value = secondsValue{given.Value.(flag.Getter)}
+	given.Value = parsedValue[int64]{given.Value.(flag.Getter), duration.Seconds}
 	return nil
 }
 
-type secondsValue struct{ flag.Getter }
+// parsedValue gives a value of package flag another syntax.
+type parsedValue[T any] struct {
+	flag.Getter
+	parse func(string) (T, error)
+}
 
-func (v secondsValue) Set(text string) error {
-	n, err := duration.Seconds(text)
+func (v parsedValue[T]) Set(text string) error {
+	value, err := v.parse(text)
 	if err != nil {
 		return err
 	}
-	return v.Getter.Set(strconv.FormatInt(n, 10))
-}
-
-// acceptDays makes every duration flag accept days and weeks.
-func acceptDays(flags []cli.Flag) {
-	for i, f := range flags {
-		if d, ok := f.(*cli.DurationFlag); ok {
-			flags[i] = &durationFlag{*d}
-		}
-	}
+	return v.Getter.Set(fmt.Sprint(value))
 }
 
 // decideAccess are the flags that say who connects, and where. Without their value
@@ -233,4 +219,9 @@ func expectedValue(c *cli.Context, name string) string {
 		}
 	}
 	return ""
+}
+
+// splitList splits a flag's value at commas and spaces.
+func splitList(text string) []string {
+	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }

@@ -8,9 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"strings"
 	"syscall"
-	"unicode"
 
 	"github.com/urfave/cli/v2"
 
@@ -103,7 +101,7 @@ func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc)
 
 // sourceDialer connects to the other cluster.
 func sourceDialer(c *cli.Context) (dialer, error) {
-	from := strings.FieldsFunc(usertext.Word(c.String("from")), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	from := splitList(usertext.Word(c.String("from")))
 	switch {
 	case c.Args().Present():
 		return dialer{}, usageErrorf("unexpected argument %q: use --from %s", c.Args().First(), c.Args().First())

@@ -4,6 +4,7 @@ package ctl
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -24,29 +25,25 @@ Examples:
   cleatctl get /home/ --prefix --keys-only
   cleatctl get foo --print-value-only --rev=4
   cleatctl get foo --at '10 minutes ago'`,
-		Flags:  getFlags(),
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prefix", Usage: "Get all keys that begin with KEY"},
+			&cli.BoolFlag{Name: "from-key", Usage: "Get all keys from KEY on"},
+			&cli.Int64Flag{Name: "limit", DefaultText: "no limit", Usage: "Return at most `N` keys"},
+			&cli.Int64Flag{Name: "rev", DefaultText: "the latest", Usage: "Read the state at revision `REV`"},
+			&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision, such as '10 minutes ago', 14:00 or 2026-05-01T08:00"},
+			&cli.StringFlag{Name: "consistency", Value: "l", Usage: "Consistency `MODE`: l (linearizable), or s (serializable: faster, may be stale)"},
+			&cli.StringFlag{Name: "order", Usage: "Sort `ORDER`: ASCEND or DESCEND"},
+			&cli.StringFlag{Name: "sort-by", Usage: "Sort by `FIELD`: KEY, VERSION, CREATE, MODIFY or VALUE"},
+			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			&cli.BoolFlag{Name: "count-only", Usage: "Print only the number of keys; requires -w fields, json or protobuf"},
+			&cli.BoolFlag{Name: "print-value-only", Usage: "Print values without their keys; requires -w simple"},
+			&cli.Int64Flag{Name: "min-create-rev", DefaultText: "any", Usage: "Only keys created at revision `REV` or later"},
+			&cli.Int64Flag{Name: "max-create-rev", DefaultText: "any", Usage: "Only keys created at revision `REV` or earlier"},
+			&cli.Int64Flag{Name: "min-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or later"},
+			&cli.Int64Flag{Name: "max-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or earlier"},
+			&cli.BoolFlag{Name: "stream", Usage: "Receive a large range in chunks"},
+		},
 		Action: get,
-	}
-}
-
-func getFlags() []cli.Flag {
-	return []cli.Flag{
-		&cli.BoolFlag{Name: "prefix", Usage: "Get all keys that begin with KEY"},
-		&cli.BoolFlag{Name: "from-key", Usage: "Get all keys from KEY on"},
-		&cli.Int64Flag{Name: "limit", DefaultText: "no limit", Usage: "Return at most `N` keys"},
-		&cli.Int64Flag{Name: "rev", DefaultText: "the latest", Usage: "Read the state at revision `REV`"},
-		&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision, such as '10 minutes ago', 14:00 or 2026-05-01T08:00"},
-		&cli.StringFlag{Name: "consistency", Value: "l", Usage: "Consistency `MODE`: l (linearizable), or s (serializable: faster, may be stale)"},
-		&cli.StringFlag{Name: "order", Usage: "Sort `ORDER`: ASCEND or DESCEND"},
-		&cli.StringFlag{Name: "sort-by", Usage: "Sort by `FIELD`: KEY, VERSION, CREATE, MODIFY or VALUE"},
-		&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
-		&cli.BoolFlag{Name: "count-only", Usage: "Print only the number of keys; requires -w fields, json or protobuf"},
-		&cli.BoolFlag{Name: "print-value-only", Usage: "Print values without their keys; requires -w simple"},
-		&cli.Int64Flag{Name: "min-create-rev", DefaultText: "any", Usage: "Only keys created at revision `REV` or later"},
-		&cli.Int64Flag{Name: "max-create-rev", DefaultText: "any", Usage: "Only keys created at revision `REV` or earlier"},
-		&cli.Int64Flag{Name: "min-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or later"},
-		&cli.Int64Flag{Name: "max-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or earlier"},
-		&cli.BoolFlag{Name: "stream", Usage: "Receive a large range in chunks"},
 	}
 }
 
@@ -65,12 +62,21 @@ func get(c *cli.Context) error {
 	if c.Bool("print-value-only") && form != simpleFormat {
 		return usageErrorf("--print-value-only needs -w simple")
 	}
+	var point pointInTime
 	if c.IsSet("at") {
-		return getAt(c)
+		if c.IsSet("rev") {
+			return usageErrorf("--at and --rev cannot be combined")
+		}
+		if point, err = pointFromFlag(c, "at"); err != nil {
+			return err
+		}
 	}
 	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
 		s.out.valueOnly = c.Bool("print-value-only")
-		reply, err := s.fetch(ctx, op, c.Bool("stream"))
+		if c.IsSet("at") {
+			return s.getAt(ctx, op, point)
+		}
+		reply, err := s.fetch(ctx, op)
 		if err != nil {
 			return err
 		}
@@ -79,42 +85,29 @@ func get(c *cli.Context) error {
 }
 
 // getAt is get for a point in time. It tells which revision it has chosen.
-func getAt(c *cli.Context) error {
-	if c.IsSet("rev") {
-		return usageErrorf("--at and --rev cannot be combined")
-	}
-	point, err := pointFromFlag(c, "at")
+func (s *session) getAt(ctx context.Context, op clientv3.Op, point pointInTime) error {
+	at, err := s.locate(ctx, point)
 	if err != nil {
 		return err
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		s.out.valueOnly = c.Bool("print-value-only")
-		at, err := s.locate(ctx, point)
-		if err != nil {
-			return err
-		}
-		op, err := getOp(c, clientv3.WithRev(at.Revision))
-		if err != nil {
-			return err
-		}
-		reply, err := s.fetch(ctx, op, c.Bool("stream"))
-		if err != nil {
-			return err
-		}
-		shown := getAnswer(reply)
-		shown.json = struct {
-			*pb.RangeResponse
-			At moment `json:"at"`
-		}{reply, at}
-		if s.out.format != jsonFormat {
-			note(c, "at %v", at)
-		}
-		return s.out.print(shown)
-	})
+	clientv3.WithRev(at.Revision)(&op)
+	reply, err := s.fetch(ctx, op)
+	if err != nil {
+		return err
+	}
+	shown := getAnswer(reply)
+	shown.json = struct {
+		*pb.RangeResponse
+		At moment `json:"at"`
+	}{reply, at}
+	if s.out.format != jsonFormat {
+		note(s.c, "at %v", at)
+	}
+	return s.out.print(shown)
 }
 
-func (s *session) fetch(ctx context.Context, op clientv3.Op, stream bool) (*pb.RangeResponse, error) {
-	if !stream {
+func (s *session) fetch(ctx context.Context, op clientv3.Op) (*pb.RangeResponse, error) {
+	if !s.c.Bool("stream") {
 		reply, err := s.Do(ctx, op)
 		return (*pb.RangeResponse)(reply.Get()), err
 	}
@@ -126,8 +119,8 @@ func (s *session) fetch(ctx context.Context, op clientv3.Op, stream bool) (*pb.R
 	return (*pb.RangeResponse)(reply), err
 }
 
-func getOp(c *cli.Context, more ...clientv3.OpOption) (clientv3.Op, error) {
-	key, options, err := keyRange(c)
+func getOp(c *cli.Context) (clientv3.Op, error) {
+	key, end, err := keyRange(c)
 	if err != nil {
 		return clientv3.Op{}, err
 	}
@@ -146,8 +139,8 @@ func getOp(c *cli.Context, more ...clientv3.OpOption) (clientv3.Op, error) {
 	if err != nil {
 		return clientv3.Op{}, err
 	}
-	options = append(options, clientv3.WithLimit(c.Int64("limit")), sorting)
-	options = append(append(options, consistency...), bounds...)
+	options := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(c.Int64("limit")), sorting}
+	options = slices.Concat(options, consistency, bounds)
 	if rev := c.Int64("rev"); rev > 0 {
 		options = append(options, clientv3.WithRev(rev))
 	}
@@ -157,31 +150,37 @@ func getOp(c *cli.Context, more ...clientv3.OpOption) (clientv3.Op, error) {
 	if c.Bool("count-only") {
 		options = append(options, clientv3.WithCountOnly())
 	}
-	return clientv3.OpGet(key, append(options, more...)...), nil
+	return clientv3.OpGet(key, options...), nil
 }
 
-// keyRange parses the arguments that get and del share: KEY, KEY RANGE_END,
-// --prefix and --from-key. An empty key means the first of all.
-func keyRange(c *cli.Context) (string, []clientv3.OpOption, error) {
-	prefix, fromKey := c.Bool("prefix"), c.Bool("from-key")
-	key := c.Args().First()
-	switch {
-	case c.NArg() < 1 || c.NArg() > 2:
-		return "", nil, usageErrorf("%s needs KEY, or KEY and RANGE_END", c.Command.Name)
-	case prefix && fromKey:
-		return "", nil, usageErrorf("--prefix and --from-key cannot be combined")
-	case c.NArg() == 2 && (prefix || fromKey):
-		return "", nil, usageErrorf("--prefix and --from-key take KEY without RANGE_END")
-	case c.NArg() == 2:
-		return key, []clientv3.OpOption{clientv3.WithRange(c.Args().Get(1))}, nil
-	case key == "" && (prefix || fromKey):
-		return "\x00", []clientv3.OpOption{clientv3.WithFromKey()}, nil
-	case prefix:
-		return key, []clientv3.OpOption{clientv3.WithPrefix()}, nil
-	case fromKey:
-		return key, []clientv3.OpOption{clientv3.WithFromKey()}, nil
+// keyRange parses the arguments KEY and KEY RANGE_END.
+func keyRange(c *cli.Context) (key, end string, err error) {
+	if c.NArg() < 1 || c.NArg() > 2 {
+		return "", "", usageErrorf("%s needs KEY, or KEY and RANGE_END", c.Command.Name)
 	}
-	return key, nil, nil
+	return parseRange(c, c.Args().Slice())
+}
+
+// parseRange applies --prefix and --from-key to KEY or KEY RANGE_END. With these flags,
+// an empty key means the first of all.
+func parseRange(c *cli.Context, args []string) (key, end string, err error) {
+	prefix, fromKey := c.Bool("prefix"), c.Bool("from-key")
+	key = args[0]
+	switch {
+	case prefix && fromKey:
+		return "", "", usageErrorf("--prefix and --from-key cannot be combined")
+	case len(args) == 2 && (prefix || fromKey):
+		return "", "", usageErrorf("--prefix and --from-key take KEY without RANGE_END")
+	case len(args) == 2:
+		return key, args[1], nil
+	case key == "" && (prefix || fromKey):
+		return "\x00", "\x00", nil
+	case prefix:
+		return key, clientv3.GetPrefixRangeEnd(key), nil
+	case fromKey:
+		return key, "\x00", nil
+	}
+	return key, "", nil
 }
 
 func consistencyOption(c *cli.Context) ([]clientv3.OpOption, error) {

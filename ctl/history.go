@@ -43,7 +43,7 @@ Examples:
 }
 
 func history(c *cli.Context) error {
-	key, options, err := keyRange(c)
+	key, end, err := keyRange(c)
 	if err != nil {
 		return err
 	}
@@ -61,8 +61,7 @@ func history(c *cli.Context) error {
 		return err
 	}
 	defer s.Close()
-	op := clientv3.OpGet(key, options...)
-	r := &admin.ChangesRequest{Key: op.KeyBytes(), RangeEnd: op.RangeBytes(), Limit: c.Int64("limit"), Values: c.Bool("values")}
+	r := &admin.ChangesRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: c.Int64("limit"), Values: c.Bool("values")}
 	if c.IsSet("since") {
 		if r.Since, err = s.firstSince(c.Context, since); err != nil {
 			return err
@@ -72,13 +71,13 @@ func history(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("read the history: %w", err)
 	}
-	if shown == 0 && len(r.RangeEnd) == 0 && s.isPrefix(c.Context, key) {
+	if shown == 0 && end == "" && s.isPrefix(c.Context, key) {
 		note(c, "%s has no changes, but other keys begin with it: add --prefix", quoteField(key))
 	}
 	if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
 		return nil
 	}
-	note(c, "the history begins at %v%s", oldest, s.lastChangeBefore(c.Context, op, shown))
+	note(c, "the history begins at %v%s", oldest, s.lastChangeBefore(c.Context, key, end, shown))
 	return nil
 }
 
@@ -112,17 +111,17 @@ func (s *session) isPrefix(ctx context.Context, key string) bool {
 }
 
 // lastChangeBefore explains why an existing key has no history.
-func (s *session) lastChangeBefore(ctx context.Context, op clientv3.Op, shown int64) string {
-	if shown > 0 || len(op.RangeBytes()) > 0 {
+func (s *session) lastChangeBefore(ctx context.Context, key, end string, shown int64) string {
+	if shown > 0 || end != "" {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
 	defer cancel()
-	reply, err := s.Get(ctx, string(op.KeyBytes()), clientv3.WithKeysOnly())
+	reply, err := s.Get(ctx, key, clientv3.WithKeysOnly())
 	if err != nil || len(reply.Kvs) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; %s was last changed before, at revision %d", quoteField(string(op.KeyBytes())), reply.Kvs[0].GetModRevision())
+	return fmt.Sprintf("; %s was last changed before, at revision %d", quoteField(key), reply.Kvs[0].GetModRevision())
 }
 
 // printHistory prints the changes as they arrive. It returns their number and the

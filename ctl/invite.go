@@ -49,7 +49,7 @@ func invite(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("invite: %w", err)
 		}
-		if err := s.out.printOutcome(protoJSON{made}, "cleatctl join --token %s %s", made.GetToken(), made.GetAddress()); err != nil {
+		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("cleatctl join --token %s %s", made.GetToken(), made.GetAddress())}); err != nil {
 			return err
 		}
 		info := made.GetInfo()
@@ -67,17 +67,11 @@ func inviteRequest(c *cli.Context) (*admin.InviteRequest, error) {
 	if c.Int("uses") < 1 || int(r.Uses) != c.Int("uses") {
 		return nil, usageErrorf("invalid --uses %d: use the number of machines, 1 or more", c.Int("uses"))
 	}
-	if text := c.String("member"); text != "" {
-		id, err := parseID(text)
-		if err != nil || id == 0 {
-			return nil, usageErrorf("invalid --member %q: use a hexadecimal member ID from member list", text)
-		}
-		if r.Uses != 1 {
-			return nil, usageErrorf("--member is for one machine and cannot be combined with --uses %d", r.Uses)
-		}
-		r.Member = id
+	var err error
+	if r.Member, err = memberFromFlag(c); r.Member != 0 && r.Uses != 1 {
+		return nil, usageErrorf("--member is for one machine and cannot be combined with --uses %d", r.Uses)
 	}
-	return r, nil
+	return r, err
 }
 
 func countMachines(n int32) string {

@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -170,10 +171,7 @@ func memberAddress(text, defaultPort string) (string, error) {
 	if err != nil {
 		return "", usageErrorf("invalid member address %q: %v: use HOST or HOST:PORT, such as 10.0.0.1:%s or [fd00::1]:%s", text, err, defaultPort, defaultPort)
 	}
-	if port == "" {
-		port = defaultPort
-	}
-	return net.JoinHostPort(host, port), nil
+	return net.JoinHostPort(host, cmp.Or(port, defaultPort)), nil
 }
 
 // advertised parses --advertise; an IPv6 address loses its brackets.
@@ -254,8 +252,6 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
 	calls := s.admin()
-	poll := time.NewTicker(pollInterval)
-	defer poll.Stop()
 	progressed, newest := time.Now(), uint64(0)
 	for {
 		status, err := pollStatus(ctx, calls)
@@ -272,10 +268,7 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 		if ctx.Err() != nil || time.Since(progressed) > joinTimeout {
 			return false, explainNotCaughtUp(status, err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-poll.C:
-		}
+		sleep(ctx, pollInterval)
 	}
 }
 

@@ -59,7 +59,7 @@ func leaseGrant(c *cli.Context) error {
 		return s.out.print(printable{
 			json:    reply,
 			message: reply.ResponseHeader, // the header alone, as etcdctl
-			simple:  func(p *printer) { p.linef("lease %016x granted with TTL(%ds)", reply.ID, reply.TTL) },
+			simple:  oneLine("lease %016x granted with TTL(%ds)", reply.ID, reply.TTL),
 			fields:  func(p *printer) { p.leaseTTL(reply.ResponseHeader, reply.ID, reply.TTL) },
 		})
 	})
@@ -293,7 +293,7 @@ func keepAliveAnswer(r *clientv3.LeaseKeepAliveResponse) printable {
 	return printable{
 		json:    r,
 		message: r.ResponseHeader,
-		simple:  func(p *printer) { p.linef("lease %016x keepalived with TTL(%d)", r.ID, r.TTL) },
+		simple:  oneLine("lease %016x keepalived with TTL(%d)", r.ID, r.TTL),
 		fields:  func(p *printer) { p.leaseTTL(r.ResponseHeader, r.ID, r.TTL) },
 	}
 }

@@ -99,7 +99,7 @@ func (all loadClients) run(ctx context.Context, limit time.Duration, puts <-chan
 
 type loadResult struct {
 	rate            float64 // puts a second
-	slowest, stddev float64 // in seconds; spread is the standard deviation
+	slowest, stddev float64 // in seconds
 	failures        map[string]int
 }
 
@@ -139,14 +139,9 @@ func randomPut(prefix string, keySize, valueSize int) clientv3.Op {
 func sendAtRate(ctx context.Context, rate int, puts chan<- clientv3.Op, next func() clientv3.Op) {
 	defer close(puts)
 	step, due := time.Second/time.Duration(rate), time.Now()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	for {
 		if early := time.Until(due); early > 0 {
-			timer.Reset(early)
-			select {
-			case <-timer.C:
-			case <-ctx.Done():
+			if !sleep(ctx, early) {
 				return
 			}
 		} else if early < -100*time.Millisecond {

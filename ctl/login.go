@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,10 +88,7 @@ func logIn(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	name := c.String("context")
-	if name == "" {
-		name = contextName(address)
-	}
+	name := cmp.Or(c.String("context"), contextName(address))
 	dir, err := client.ContextDir(name)
 	if err != nil {
 		return explainContext(name, err)

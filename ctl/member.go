@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -82,6 +81,16 @@ func memberID(c *cli.Context) (uint64, error) {
 	return id, nil
 }
 
+// memberFromFlag returns the ID in --member, or 0 without one.
+func memberFromFlag(c *cli.Context) (uint64, error) {
+	text := c.String("member")
+	id, err := parseID(text)
+	if text != "" && (err != nil || id == 0) {
+		return 0, usageErrorf("invalid --member %q: use a hexadecimal member ID from member list", text)
+	}
+	return id, nil
+}
+
 // parseID parses an ID in hexadecimal, as the commands print it and the log does.
 func parseID(text string) (uint64, error) {
 	return strconv.ParseUint(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "0x"), 16, 64)
@@ -95,7 +104,7 @@ func peerURLs(c *cli.Context) ([]string, error) {
 	if c.String("peer-urls") == "" {
 		return nil, usageErrorf("%s needs --peer-urls, such as https://10.0.0.2:2380", commandPath(c))
 	}
-	return strings.FieldsFunc(c.String("peer-urls"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) }), nil
+	return splitList(c.String("peer-urls")), nil
 }
 
 func memberAddCommand() *cli.Command {

@@ -79,7 +79,7 @@ func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, p
 		if err == nil || attempt == quorumCheckAttempts || hasCode(err, http.StatusForbidden) {
 			return surplus, err
 		}
-		sleepUntil(ctx, time.Now().Add(pause/4))
+		sleep(ctx, pause/4)
 	}
 }
 
@@ -105,13 +105,8 @@ func (s *session) leave(ctx context.Context) error {
 		if err == nil {
 			return s.printChanged(m, id, "removed from")
 		}
-		if !isUnavailable(err) {
+		if !isUnavailable(err) || !sleep(ctx, leaveRetryInterval) {
 			return fmt.Errorf("remove member %x: %w", id, err)
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("remove member %x: %w", id, err)
-		case <-time.After(leaveRetryInterval):
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -110,10 +111,11 @@ func makeMirror(c *cli.Context) error {
 	}
 	defer m.from.Close()
 	ctx, stop := context.WithCancel(c.Context)
-	telling := m.printTotals(ctx, c)
+	var printing sync.WaitGroup
+	printing.Go(func() { m.printTotals(ctx, c) })
 	err = m.run(ctx, c.Int64("rev"))
 	stop()
-	<-telling
+	printing.Wait()
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
 	}
@@ -146,24 +148,11 @@ func newMirror(c *cli.Context) (*mirrorJob, error) {
 	return m, nil
 }
 
-// printTotals prints twice a minute how many keys were mirrored. The channel is closed
-// when it has ended.
-func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) <-chan struct{} {
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		tick := time.NewTicker(30 * time.Second)
-		defer tick.Stop()
-		for {
-			select {
-			case <-tick.C:
-				fmt.Fprintln(c.App.Writer, m.total.Load())
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	return ended
+// printTotals prints twice a minute how many keys were mirrored.
+func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
+	for sleep(ctx, 30*time.Second) {
+		fmt.Fprintln(c.App.Writer, m.total.Load())
+	}
 }
 
 // run copies the existing keys, unless rev says where to start, and then
@@ -190,7 +179,7 @@ func (m *mirrorJob) run(ctx context.Context, rev int64) error {
 // do sends one request. Its deadline starts when there is a connection: a mirror outlasts
 // the restart of a member.
 func (m *mirrorJob) do(ctx context.Context, to *clientv3.Client, op clientv3.Op) (clientv3.OpResponse, error) {
-	awaitReady(ctx, to.ActiveConnection())
+	_ = waitReady(ctx, to.ActiveConnection(), "") // fails only with ctx, as the request then does
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 	return to.Do(ctx, op)

@@ -59,7 +59,7 @@ func moveLeader(c *cli.Context) error {
 func findLeader(ctx context.Context, c *cli.Context, d dialer) (s *session, leader uint64, err error) {
 	var failed []error
 	for _, endpoint := range d.endpoints {
-		next, status, err := askStatus(ctx, c, memberEndpoint{endpoint: endpoint, dialer: d.withEndpoint(endpoint)})
+		next, status, err := askStatus(ctx, c, d.member(endpoint))
 		if err != nil {
 			failed = append(failed, err)
 			continue

@@ -121,12 +121,7 @@ func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 // reportOutage prints and returns the reason why a command may still be waiting. It asks
 // only until the member responds: many commands run for months.
 func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
-	for {
-		select {
-		case <-ctx.Done():
-			return ""
-		case <-time.After(c.Duration("command-timeout") + time.Second): // a request with a timeout fails first
-		}
+	for sleep(ctx, c.Duration("command-timeout")+time.Second) { // a request with a timeout fails first
 		outage, timedOut := a.findOutage(ctx, c)
 		if outage != "" {
 			note(c, "%s", outage)
@@ -135,6 +130,7 @@ func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
 			return outage
 		}
 	}
+	return ""
 }
 
 // findOutage returns why one of the command's clusters serves no requests, or "".

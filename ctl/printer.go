@@ -51,6 +51,11 @@ type printable struct {
 	table   table
 }
 
+// oneLine is a simple format of one line.
+func oneLine(format string, args ...any) func(*printer) {
+	return func(p *printer) { p.linef(format, args...) }
+}
+
 // protoJSON is the JSON form of an admin message.
 type protoJSON struct{ message proto.Message }
 
@@ -170,7 +175,7 @@ type headerMessage interface {
 func (p *printer) printHeaderOnly(r headerMessage, format string, args ...any) error {
 	return p.print(printable{
 		message: r,
-		simple:  func(p *printer) { p.linef(format, args...) },
+		simple:  oneLine(format, args...),
 		fields:  func(p *printer) { p.header(r.GetHeader()) },
 	})
 }
@@ -291,4 +296,10 @@ func pad(cell string, width int, centred bool) string {
 // note prints a message to standard error.
 func note(c *cli.Context, format string, args ...any) {
 	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
+}
+
+func (p *printer) lines(all []string) {
+	for _, line := range all {
+		p.linef("%s", line)
+	}
 }

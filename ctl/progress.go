@@ -5,14 +5,12 @@ package ctl
 import (
 	"fmt"
 	"io"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 )
 
 const (
@@ -61,11 +59,6 @@ func newProgress(to io.Writer, what string, unit func(int64) string) *progress {
 		p.ended.Go(p.run)
 	}
 	return p
-}
-
-func isTerminal(to io.Writer) bool {
-	f, ok := to.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
 }
 
 // Write counts bytes that pass by.

@@ -45,7 +45,7 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 			failures = 0
 		}
 		if failures < quorumCheckAttempts {
-			sleepUntil(ctx, time.Now().Add(pause))
+			sleep(ctx, pause)
 		}
 		if failures == quorumCheckAttempts || err != nil && ctx.Err() != nil {
 			return fmt.Errorf("get the status: %w", err)

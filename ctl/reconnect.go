@@ -46,28 +46,14 @@ func openLater(c *cli.Context) (*clientv3.Client, error) {
 func reportConnection(ctx context.Context, c *cli.Context, conn *grpc.ClientConn) {
 	for ctx.Err() == nil {
 		limited, cancel := context.WithTimeout(ctx, c.Duration("command-timeout"))
-		connected := awaitReady(limited, conn)
+		connected := waitReady(limited, conn, "") == nil
 		cancel()
 		if !connected && ctx.Err() == nil {
 			note(c, "no connection to the cluster: trying again until there is one")
-			if awaitReady(ctx, conn) {
+			if waitReady(ctx, conn, "") == nil {
 				note(c, "connected to the cluster again")
 			}
 		}
 		conn.WaitForStateChange(ctx, connectivity.Ready)
-	}
-}
-
-// awaitReady waits for a connection, and reports whether there is one.
-func awaitReady(ctx context.Context, conn *grpc.ClientConn) bool {
-	for {
-		state := conn.GetState()
-		if state == connectivity.Ready {
-			return true
-		}
-		conn.Connect()
-		if !conn.WaitForStateChange(ctx, state) {
-			return false
-		}
 	}
 }

@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -82,20 +83,13 @@ func forceNewCluster(ctx context.Context, s *session) error {
 
 // waitNewCluster waits until the member serves another cluster than before.
 func waitNewCluster(ctx context.Context, calls admin.AdminClient, before uint64) (*admin.StatusResponse, error) {
-	retry := time.NewTicker(20 * time.Millisecond)
-	defer retry.Stop()
 	for {
 		s, err := calls.Status(ctx, &admin.StatusRequest{})
 		if err == nil && s.GetClusterId() != before && s.GetRaft().GetLeader() != 0 {
 			return s, nil
 		}
-		select {
-		case <-ctx.Done():
-			if err == nil {
-				err = ctx.Err()
-			}
-			return nil, err
-		case <-retry.C:
+		if !sleep(ctx, 20*time.Millisecond) {
+			return nil, cmp.Or(err, ctx.Err())
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -188,11 +189,9 @@ func renderAlways(c *cli.Context, files []render.File, read func() ([]render.Fil
 	r := newRenderer(c, store, out)
 	for ctx.Err() == nil {
 		running, restart := context.WithCancel(ctx)
-		ended := make(chan struct{})
-		go func() {
-			defer close(ended)
-			r.Run(running, files, func() { notifySystemd(c, daemon.SdNotifyReady) })
-		}()
+		var rendering sync.WaitGroup
+		current := files
+		rendering.Go(func() { r.Run(running, current, func() { notifySystemd(c, daemon.SdNotifyReady) }) })
 		select {
 		case <-ctx.Done():
 		case <-hangup:
@@ -200,7 +199,7 @@ func renderAlways(c *cli.Context, files []render.File, read func() ([]render.Fil
 			files = reread(c, files, read)
 		}
 		restart()
-		<-ended
+		rendering.Wait()
 	}
 	return nil
 }
@@ -213,12 +212,8 @@ func reread(c *cli.Context, old []render.File, read func() ([]render.File, error
 		return files
 	}
 	printError(c.App.ErrWriter, err)
-	known := map[string]bool{}
-	for _, f := range files {
-		known[f.Path] = true
-	}
 	for _, f := range old {
-		if !known[f.Path] {
+		if !slices.ContainsFunc(files, func(read render.File) bool { return read.Path == f.Path }) {
 			files = append(files, f)
 		}
 	}

@@ -3,7 +3,6 @@
 package ctl
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -137,7 +136,7 @@ func (r renewRun) runDaemon() error {
 				note(r.c, "%v", explainRenewError(nameOf[b], err))
 			}
 		})
-		sleepUntil(ctx, next)
+		sleep(ctx, time.Until(next))
 	}
 	return nil
 }
@@ -159,15 +158,6 @@ func (r renewRun) load(names []string, broken map[string]string) ([]*client.Bund
 		bundles, nameOf[b] = append(bundles, b), name
 	}
 	return bundles, nameOf
-}
-
-func sleepUntil(ctx context.Context, until time.Time) {
-	timer := time.NewTimer(time.Until(until))
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
 }
 
 // explainRenewError adds what to do if only a new login helps.

@@ -167,11 +167,7 @@ func roleList(ctx context.Context, s *session) error {
 	r := (*pb.AuthRoleListResponse)(reply)
 	return s.out.print(printable{
 		message: r,
-		simple: func(p *printer) {
-			for _, name := range r.GetRoles() {
-				p.linef("%s", name)
-			}
-		},
+		simple:  func(p *printer) { p.lines(r.GetRoles()) },
 		fields: func(p *printer) {
 			p.header(r.GetHeader())
 			text := `"Roles" :`
@@ -258,26 +254,10 @@ func roleRevokePermission(c *cli.Context) error {
 	})
 }
 
-// permissionRange is KEY, KEY RANGE_END, --prefix or --from-key. An empty key
-// stands for the first of all.
+// permissionRange is parseRange, except that an empty key always stands for the first of all.
 func permissionRange(c *cli.Context, args []string) (key, end string, err error) {
-	prefix, fromKey := c.Bool("prefix"), c.Bool("from-key")
-	key = args[0]
-	switch {
-	case prefix && fromKey:
-		return "", "", usageErrorf("--prefix and --from-key cannot be combined")
-	case len(args) == 2 && (prefix || fromKey):
-		return "", "", usageErrorf("--prefix and --from-key take KEY without RANGE_END")
-	case key == "" && (prefix || fromKey):
-		return "\x00", "\x00", nil
-	case key == "":
+	if key, end, err = parseRange(c, args); err == nil && key == "" {
 		return "\x00", "", nil
-	case prefix:
-		return key, clientv3.GetPrefixRangeEnd(key), nil
-	case fromKey:
-		return key, "\x00", nil
-	case len(args) == 2:
-		return key, args[1], nil
 	}
-	return key, "", nil
+	return key, end, err
 }

@@ -105,12 +105,6 @@ func (p *printer) clusterStatus(s *admin.StatusResponse, advice doctor.Findings,
 	}
 }
 
-func (p *printer) lines(all []string) {
-	for _, line := range all {
-		p.linef("%s", line)
-	}
-}
-
 func (p *printer) memberTable(s *admin.StatusResponse, width int) {
 	if len(s.GetMembers()) == 0 { // the member is older than this program
 		return

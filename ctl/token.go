@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/urfave/cli/v2"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -115,7 +114,7 @@ func tokenRevoke(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("revoke the token: %w", err)
 		}
-		return s.out.printOutcome(protoJSON{reply}, "token %s revoked", shortID(reply.GetToken().GetId()))
+		return s.out.print(printable{json: protoJSON{reply}, simple: oneLine("token %s revoked", shortID(reply.GetToken().GetId()))})
 	})
 }
 
@@ -164,7 +163,7 @@ func tokenCreate(c *cli.Context) error {
 			address = "HOST:" + caPort
 			note(c, "this member has no CA listener (setting listen-ca): replace HOST with a member that has one")
 		}
-		if err := s.out.printOutcome(protoJSON{made}, "cleatctl login --token %s %s", made.GetToken(), address); err != nil {
+		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("cleatctl login --token %s %s", made.GetToken(), address)}); err != nil {
 			return err
 		}
 		info := made.GetInfo()
@@ -265,7 +264,7 @@ func tokenStep(c *cli.Context) error {
 			return fmt.Errorf("create a token for %s: %w", request.GetName(), err)
 		}
 		file := fileName(request.GetName())
-		if err := s.out.printOutcome(protoJSON{made}, "step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file); err != nil {
+		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file)}); err != nil {
 			return err
 		}
 		note(c, "valid for one %s certificate for %s at https://%s until %s; the token is secret",
@@ -277,7 +276,7 @@ func tokenStep(c *cli.Context) error {
 // stepTokenRequest checks the flags before anything is sent.
 func stepTokenRequest(c *cli.Context) (*admin.CreateStepTokenRequest, error) {
 	client := c.String("client")
-	servers := strings.FieldsFunc(c.String("server"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	servers := splitList(c.String("server"))
 	if err := checkNewName(client); err != nil {
 		return nil, err
 	}

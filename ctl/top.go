@@ -54,9 +54,9 @@ func showTop(c *cli.Context) error {
 	defer s.Close()
 	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	defer stop()
-	in, isFile := c.App.Reader.(*os.File)
+	in, _ := c.App.Reader.(*os.File)
 	out, _ := c.App.Writer.(*os.File)
-	if c.Bool("once") || s.out.format == jsonFormat || !isFile || !isTerminal(in) || !isTerminal(c.App.Writer) {
+	if c.Bool("once") || s.out.format == jsonFormat || !isTerminal(c.App.Reader) || !isTerminal(c.App.Writer) {
 		return s.reports(ctx, s.printReport)
 	}
 	screen, err := top.OpenScreen(ctx, in, out, stop)

@@ -48,7 +48,7 @@ Examples:
 }
 
 func runUndo(c *cli.Context) error {
-	key, options, err := keyRange(c)
+	key, end, err := keyRange(c)
 	if err != nil {
 		return err
 	}
@@ -74,9 +74,8 @@ func runUndo(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	op := clientv3.OpGet(key, options...)
 	u := &undo.Undo{
-		Client: s.Client, Range: undo.Range{Key: string(op.KeyBytes()), End: string(op.RangeBytes())},
+		Client: s.Client, Range: undo.Range{Key: key, End: end},
 		To: at.Revision, Timeout: c.Duration("command-timeout"),
 	}
 	s.noteDelete(c.Context, u)

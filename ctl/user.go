@@ -6,13 +6,11 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/term"
 )
 
 func userCommand() *cli.Command {
@@ -155,7 +153,7 @@ func userGet(c *cli.Context) error {
 		}
 		return s.out.print(printable{message: r, simple: func(p *printer) {
 			p.linef("User: %s", name)
-			p.linef("Roles:%s", joinRoles(r.GetRoles()))
+			p.linef("%s", strings.Join(append([]string{"Roles:"}, r.GetRoles()...), " "))
 		}})
 	})
 }
@@ -181,13 +179,6 @@ func (s *session) userDetail(ctx context.Context, name string, roles []string) e
 	return nil
 }
 
-func joinRoles(words []string) string {
-	if len(words) == 0 {
-		return ""
-	}
-	return " " + strings.Join(words, " ")
-}
-
 func userListCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "list",
@@ -205,9 +196,7 @@ func userList(ctx context.Context, s *session) error {
 	}
 	r := (*pb.AuthUserListResponse)(reply)
 	return s.out.print(printable{message: r, simple: func(p *printer) {
-		for _, name := range r.GetUsers() {
-			p.linef("%s", name)
-		}
+		p.lines(r.GetUsers())
 	}})
 }
 
@@ -285,8 +274,8 @@ func nameArgument(c *cli.Context) (string, error) {
 }
 
 // readNewPassword prompts twice for a password, or reads the first line of
-// standard input that is not empty; etcdctl would take only its first word. It refuses an empty one, with which anybody who knows the name could
-// log in.
+// standard input that is not empty; etcdctl would take only its first word. It refuses
+// an empty one, with which anybody who knows the name could log in.
 func readNewPassword(c *cli.Context, name string) (string, error) {
 	if !c.Bool("interactive") {
 		lines := bufio.NewScanner(&textInput{input: c.App.Reader})
@@ -300,24 +289,18 @@ func readNewPassword(c *cli.Context, name string) (string, error) {
 		}
 		return "", usageErrorf("%s: no password on standard input", commandPath(c))
 	}
-	input, ok := c.App.Reader.(*os.File)
-	if !ok || !term.IsTerminal(int(input.Fd())) {
+	if !isTerminal(c.App.Reader) {
 		return "", usageErrorf("%s prompts for the password, which needs a terminal: use --interactive=false and standard input", commandPath(c))
 	}
-	ask := func(prompt string) (string, error) {
-		_, _ = fmt.Fprint(c.App.ErrWriter, prompt)
-		typed, err := term.ReadPassword(int(input.Fd()))
-		_, _ = fmt.Fprintln(c.App.ErrWriter)
-		return string(typed), err
-	}
-	first, err := ask("Password for " + name + ": ")
+
+	first, err := promptPassword(c, "Password for "+name+": ")
 	if err != nil {
 		return "", err
 	}
 	if first == "" {
 		return "", usageErrorf("the password is empty; to add a user without one, use --no-password")
 	}
-	again, err := ask("Repeat the password for " + name + ": ")
+	again, err := promptPassword(c, "Repeat the password for "+name+": ")
 	if err == nil && first != again {
 		return "", usageErrorf("the passwords do not match")
 	}

@@ -36,18 +36,14 @@ CLEATCTL_WATCH_RANGE_END. With -i, each line of standard input starts a watch
 Examples:
   cleatctl watch /dc/ --prefix
   cleatctl watch config --rev=1 -- systemctl reload nginx`,
-		Flags:  watchFlags(),
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prefix", Usage: "Watch all keys that begin with KEY"},
+			&cli.Int64Flag{Name: "rev", DefaultText: "new changes only", Usage: "Start with the changes of revision `REV`"},
+			&cli.BoolFlag{Name: "prev-kv", Usage: "Print the previous key and value of each change"},
+			&cli.BoolFlag{Name: "progress-notify", Usage: "Print progress notifications"},
+			&cli.BoolFlag{Name: "interactive", Aliases: []string{"i"}, Usage: "Read watch requests from standard input"},
+		},
 		Action: watch,
-	}
-}
-
-func watchFlags() []cli.Flag {
-	return []cli.Flag{
-		&cli.BoolFlag{Name: "prefix", Usage: "Watch all keys that begin with KEY"},
-		&cli.Int64Flag{Name: "rev", DefaultText: "new changes only", Usage: "Start with the changes of revision `REV`"},
-		&cli.BoolFlag{Name: "prev-kv", Usage: "Print the previous key and value of each change"},
-		&cli.BoolFlag{Name: "progress-notify", Usage: "Print progress notifications"},
-		&cli.BoolFlag{Name: "interactive", Aliases: []string{"i"}, Usage: "Read watch requests from standard input"},
 	}
 }
 
