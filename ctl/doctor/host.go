@@ -200,10 +200,10 @@ func (e *examination) memory() {
 	}
 }
 
-// cgroupMemory is the lowest limit of the member's control group and its
+// cgroupMemory is the lowest limit of the member's cgroup and its
 // parents, zero if there is none.
 func (e *examination) cgroupMemory() (limit int64) {
-	own, _ := os.ReadFile(e.proc("cgroup")) // empty without a member or control groups
+	own, _ := os.ReadFile(e.proc("cgroup")) // empty without a member or cgroups
 	for line := range strings.Lines(string(own)) {
 		path, unified := strings.CutPrefix(strings.TrimSpace(line), "0::/")
 		for unified {

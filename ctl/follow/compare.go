@@ -159,18 +159,22 @@ func (f *Follower) sourceLeases(ctx context.Context, revision int64) ([]clientv3
 	}
 }
 
-// readLeases returns the leases that the source has, and the IDs of the others.
+// readLeases returns the leases that the source has, and the IDs of the revoked ones. One
+// that has only expired counts as found: a fenced source cannot revoke it, so this cluster must.
 func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.SourceLease, gone []int64, err error) {
 	read := make([]*admin.SourceLease, len(ids))
 	requests, ctx := errgroup.WithContext(ctx)
 	requests.SetLimit(maxLeaseRequests)
 	for i, id := range ids {
 		requests.Go(func() error {
-			l, known, err := f.lease(ctx, id)
-			if known {
-				read[i] = l
+			r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
+			if err != nil {
+				return fmt.Errorf("ask the source for lease %x: %w", id, err)
 			}
-			return err
+			if r.GrantedTTL > 0 {
+				read[i] = &admin.SourceLease{Id: id, Ttl: r.GrantedTTL, Remaining: max(r.TTL, 1)}
+			}
+			return nil
 		})
 	}
 	if err := requests.Wait(); err != nil {
@@ -184,16 +188,6 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 		}
 	}
 	return found, gone, nil
-}
-
-// lease reads a lease of the source. It may have been revoked meanwhile. One that has
-// only expired is known: a fenced source cannot revoke it, so this cluster must.
-func (f *Follower) lease(ctx context.Context, id int64) (l *admin.SourceLease, known bool, err error) {
-	r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
-	if err != nil {
-		return nil, false, fmt.Errorf("ask the source for lease %x: %w", id, err)
-	}
-	return &admin.SourceLease{Id: id, Ttl: r.GrantedTTL, Remaining: max(r.TTL, 1)}, r.GrantedTTL > 0, nil
 }
 
 // compareHash compares the hashes of all keys with their history. They depend on the

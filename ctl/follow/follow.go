@@ -81,7 +81,7 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 }
 
 // Run follows the source until ctx ends, or until somebody else makes the cluster take
-// over. It returns an error only for what a retry cannot mend.
+// over. It returns an error only for what a retry cannot fix.
 func (f *Follower) Run(ctx context.Context) error {
 	state, err := f.connect(ctx)
 	if err != nil {
@@ -126,10 +126,8 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 			return err
 		}
 		f.Report("Interrupted, trying again: %v", err)
-		select {
-		case <-ctx.Done():
+		if pause(ctx, retryDelay); ctx.Err() != nil {
 			return nil
-		case <-time.After(retryDelay):
 		}
 	}
 }

@@ -78,9 +78,7 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 		return nil
 	case err != nil:
 		return fmt.Errorf("ask this cluster for its hash: %w", err)
-	case max(here.CompactRevision, 0) != max(there.CompactRevision, 0):
-		return f.compareKeys(ctx, revision)
-	case here.Hash == there.Hash:
+	case max(here.CompactRevision, 0) == max(there.CompactRevision, 0) && here.Hash == there.Hash:
 		return nil
 	}
 	return f.compareKeys(ctx, revision) // equal keys can have other hashes, see compareHash

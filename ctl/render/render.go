@@ -21,6 +21,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -172,17 +173,14 @@ func (r *Renderer) await(ctx context.Context, w *watcher, revision int64, retry 
 		case <-w.changed:
 		}
 	}
-	const longest = 10 // times Wait, if the keys never rest
-	limit, quiet := time.NewTimer(longest*r.Wait), time.NewTimer(r.Wait)
-	defer limit.Stop()
-	defer quiet.Stop()
+	const longest = 10 // maximum debounce delay, as a multiple of Wait
+	limit := time.After(longest * r.Wait)
 	for {
 		select {
 		case <-w.changed:
-			quiet.Reset(r.Wait)
-		case <-quiet.C:
+		case <-time.After(r.Wait):
 			return
-		case <-limit.C:
+		case <-limit:
 			return
 		case <-ctx.Done():
 			return
@@ -245,11 +243,7 @@ func (r *Renderer) execute(ctx context.Context, s *service) (v *view, texts map[
 
 // run runs the service's command if one of its files has changed since it last succeeded.
 func (d *rendering) run(ctx context.Context, s *service) {
-	must := false
-	for _, f := range s.files {
-		must = must || f.mustRun()
-	}
-	if !must {
+	if !slices.ContainsFunc(s.files, File.mustRun) {
 		return
 	}
 	command := s.files[0].Run

@@ -4,6 +4,7 @@ package top
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -79,11 +80,7 @@ func (m metrics) rate(before metrics, name string, f filter) float64 {
 // which has no upper one. It is zero if nothing was counted.
 func (m metrics) quantile(before metrics, name string, f filter, q float64) time.Duration {
 	now, was := m.buckets(name, f), before.buckets(name, f)
-	var bounds []float64
-	for bound := range now {
-		bounds = append(bounds, bound)
-	}
-	slices.Sort(bounds)
+	bounds := slices.Sorted(maps.Keys(now))
 	if len(bounds) == 0 {
 		return 0
 	}

@@ -17,6 +17,7 @@ package undo
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -129,7 +130,7 @@ func (u *Undo) Compare(ctx context.Context) (*Difference, error) {
 			i, j = i+1, j+1
 		}
 	}
-	if err := u.readOld(ctx, d, old, oldChanged); err != nil {
+	if err := u.walkChanges(ctx, d.Changes, old, oldChanged, u.To, func(c *Change, r *mvccpb.KeyValue) { c.Old = r }); err != nil {
 		return nil, err
 	}
 	if err := u.checkLeases(ctx, d.Changes); err != nil {
@@ -149,16 +150,18 @@ func addTo(spans []span, i int) []span {
 	return append(spans, span{i, i})
 }
 
-// readOld reads the old values.
-func (u *Undo) readOld(ctx context.Context, d *Difference, old []entry, changed []span) error {
+// walkChanges reads the spans of a list at a revision, and calls fn with each record and
+// its change.
+func (u *Undo) walkChanges(ctx context.Context, changes []Change, list []entry, spans []span, revision int64, fn func(*Change, *mvccpb.KeyValue)) error {
 	at := 0
-	for _, s := range changed {
-		_, err := u.walk(ctx, rangeOf(old, s), u.To, false, func(records []*mvccpb.KeyValue) {
+	for _, s := range spans {
+		keys := Range{Key: list[s.first].key, End: list[s.last].key + "\x00"}
+		_, err := u.walk(ctx, keys, revision, false, func(records []*mvccpb.KeyValue) {
 			for _, r := range records {
-				for d.Changes[at].Key != string(r.GetKey()) {
+				for changes[at].Key != string(r.GetKey()) {
 					at++
 				}
-				d.Changes[at].Old = r
+				fn(&changes[at], r)
 			}
 		})
 		if err != nil {
@@ -171,29 +174,17 @@ func (u *Undo) readOld(ctx context.Context, d *Difference, old []entry, changed 
 // dropEqual removes the changes of keys that have their old value again. A key
 // whose old lease is gone keeps its present one.
 func (u *Undo) dropEqual(ctx context.Context, d *Difference, now []entry, changed []span) error {
-	at, equal := 0, map[string]bool{}
-	for _, s := range changed {
-		_, err := u.walk(ctx, rangeOf(now, s), d.Seen, false, func(records []*mvccpb.KeyValue) {
-			for _, r := range records {
-				for d.Changes[at].Key != string(r.GetKey()) {
-					at++
-				}
-				c := d.Changes[at]
-				if string(c.Old.GetValue()) == string(r.GetValue()) && (c.LeaseGone || c.Old.GetLease() == r.GetLease()) {
-					equal[c.Key] = true
-				}
-			}
-		})
-		if err != nil {
-			return err
+	equal := map[string]bool{}
+	err := u.walkChanges(ctx, d.Changes, now, changed, d.Seen, func(c *Change, r *mvccpb.KeyValue) {
+		if string(c.Old.GetValue()) == string(r.GetValue()) && (c.LeaseGone || c.Old.GetLease() == r.GetLease()) {
+			equal[c.Key] = true
 		}
+	})
+	if err != nil {
+		return err
 	}
 	d.Changes = slices.DeleteFunc(d.Changes, func(c Change) bool { return equal[c.Key] })
 	return nil
-}
-
-func rangeOf(list []entry, s span) Range {
-	return Range{Key: list[s.first].key, End: list[s.last].key + "\x00"}
 }
 
 // checkLeases marks the changes whose lease no longer exists.
@@ -220,9 +211,7 @@ func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 
 // Changed returns the keys that others have changed since the comparison.
 func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
-	one, cancel := context.WithTimeout(ctx, u.Timeout)
-	defer cancel()
-	reply, err := u.Client.Get(one, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithKeysOnly(), clientv3.WithMinModRev(d.Seen+1))
+	reply, err := u.get(ctx, u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithKeysOnly(), clientv3.WithMinModRev(d.Seen+1))
 	if err != nil {
 		return nil, err
 	}
@@ -248,9 +237,7 @@ func (u *Undo) Changed(ctx context.Context, d *Difference) ([]string, error) {
 		}
 		delete(revisions, e.key)
 	}
-	for key := range revisions {
-		changed = append(changed, key)
-	}
+	changed = slices.AppendSeq(changed, maps.Keys(revisions))
 	slices.Sort(changed)
 	return changed, nil
 }
@@ -281,7 +268,7 @@ func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool,
 		if keysOnly {
 			options = append(options, clientv3.WithKeysOnly())
 		}
-		reply, err := u.get(ctx, r.Key, options)
+		reply, err := u.get(ctx, r.Key, options...)
 		if err != nil {
 			return 0, err
 		}
@@ -306,7 +293,7 @@ func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool,
 	}
 }
 
-func (u *Undo) get(ctx context.Context, key string, options []clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (u *Undo) get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, u.Timeout)
 	defer cancel()
 	return u.Client.Get(ctx, key, options...)
