@@ -4,9 +4,11 @@ package ctl
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/version"
 )
 
 // group is a heading of the program's help with its commands.
@@ -134,4 +136,26 @@ func flagLine(f cli.Flag) string {
 // commandPath is the command as it is typed, without the program's name.
 func commandPath(c *cli.Context) string {
 	return strings.TrimPrefix(c.Command.HelpName, c.App.Name+" ")
+}
+
+func versionCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "version",
+		Usage: "Print the version of cleatctl",
+		Description: `Example:
+  cleatctl version`,
+		Action: func(c *cli.Context) error {
+			out, err := newPrinter(c, anyFormat)
+			if err != nil {
+				return err
+			}
+			this := struct {
+				Cleatctl string `json:"cleatctl"`
+				API      string `json:"api"`
+				Commit   string `json:"commit"`
+				Go       string `json:"go"`
+			}{Version, version.APIVersion, Commit, runtime.Version()}
+			return out.printLine(this, "cleatctl version: %s\nAPI version: %s\nCommit: %s\nGo version: %s", this.Cleatctl, this.API, this.Commit, this.Go)
+		},
+	}
 }

@@ -5,6 +5,7 @@ package ctl
 import (
 	"context"
 	"errors"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -187,4 +188,40 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 		reasons = append(reasons, cluster.Name(s, s.GetMemberId())+" has not replayed its log since a crash, and serves data again "+until)
 	}
 	return strings.Join(reasons, "; ")
+}
+
+// readingMethods are the RPCs that commands call before their change. Any other counts as
+// a write.
+var readingMethods = []string{
+	"Authenticate", "AuthStatus", "Range", "Watch", "LeaseTimeToLive", "LeaseLeases", "MemberList",
+	"Status", "CAStatus", "HashKV", "Snapshot", "Locate", "Changes", "State",
+}
+
+// observe returns the options with which a connection records what the command sends.
+func (a *attempt) observe() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			a.record(method, request)
+			return invoke(ctx, method, request, reply, conn, options...)
+		}),
+		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+			a.record(method, nil)
+			return open(ctx, desc, conn, method, options...)
+		}),
+	}
+}
+
+func (a *attempt) record(method string, request any) {
+	txn, isTxn := request.(*pb.TxnRequest)
+	writes := func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }
+	if slices.Contains(readingMethods, path.Base(method)) || isTxn && !slices.ContainsFunc(slices.Concat(txn.GetSuccess(), txn.GetFailure()), writes) {
+		a.read.Store(true)
+		return
+	}
+	a.wrote.Store(true)
+}
+
+// mayHaveChanged is also true if nothing was recorded: not every connection is observed.
+func (a *attempt) mayHaveChanged() bool {
+	return a.wrote.Load() || !a.read.Load() && !a.unconnected.Load()
 }

@@ -260,3 +260,61 @@ func (f *Findings) voters(s *admin.StatusResponse) {
 			"%d voters tolerate the loss of %d, no more than %d would", n, (n-1)/2, n-1)
 	}
 }
+
+// adviseAgent returns the problems of an agent's connections and certificates.
+func adviseAgent(a *admin.Agent, now time.Time) Findings {
+	const logInAgain = "log in again: cleatctl login --agent, with a new token from cleatctl token create --client NAME on a member"
+	var f Findings
+	for _, u := range a.GetUsers() {
+		end := u.GetCertificate().GetNotAfter().AsTime()
+		switch {
+		case now.After(end):
+			f.add(Fault, "agent", logInAgain, "the certificate of user %s expired on %s", u.GetName(), end.Format(time.RFC3339))
+		case strings.Contains(u.GetProblem(), "login --agent"):
+			f.add(Fault, "agent", "", "%s", u.GetProblem())
+		case !u.GetConnected():
+			f.add(Fault, "agent", "check that the members run and that this machine can connect to them", "user %s is not connected: %s", u.GetName(), u.GetProblem())
+		}
+		if u.GetRenewal() != "" && now.Before(end) {
+			f.add(Warning, "agent", "cleatd tries again; if the certificate was revoked, "+logInAgain,
+				"the certificate of user %s, valid until %s, cannot be renewed: %s", u.GetName(), end.Format(time.RFC3339), u.GetRenewal())
+		}
+	}
+	return f
+}
+
+// disks reports whether the members that are stalled or below their reserve stop the
+// whole cluster's writes.
+func (f *Findings) disks(s *admin.StatusResponse) {
+	var short []string
+	var voters, roomy, down int
+	for _, m := range s.GetMembers() {
+		if m.GetLearner() || m.GetAnnounced() {
+			continue
+		}
+		voters++
+		switch {
+		case isShort(m):
+			short = append(short, cluster.Name(s, m.GetId()))
+		case m.GetStatus() == nil:
+			down++
+		default:
+			roomy++
+		}
+	}
+	if roomy > voters/2 || voters == 1 || len(short) == 0 {
+		return
+	}
+	slices.Sort(short)
+	fix := "delete keys and compact (cleatctl del, cleatctl compaction), or free space on those disks; writes then resume by themselves"
+	if down > 0 {
+		fix = "start the members that are down, or " + fix
+	}
+	f.add(Fault, "disk", fix, "all members refuse writes: %d of %d voters are reachable and have disk space, and space is short on %s",
+		roomy, voters, strings.Join(short, ", "))
+}
+
+func isShort(m *admin.MemberStatus) bool {
+	space := m.GetStatus().GetSpace()
+	return space.GetStalled() || !space.GetOk() && space.GetReserve() > 0
+}

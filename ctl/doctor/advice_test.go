@@ -135,3 +135,57 @@ func TestAdvise_RemovesNoMemberWithoutAReliableMajority(t *testing.T) {
 		}
 	}
 }
+
+func TestAdvise_JudgesAnAgentByItsConnections(t *testing.T) {
+	now := time.Now()
+	user := func(end time.Duration, connected bool, problem, renewal string) *admin.AgentUser {
+		return &admin.AgentUser{Name: "web", Connected: connected, Problem: problem, Renewal: renewal,
+			Certificate: &admin.Certificate{NotAfter: timestamppb.New(now.Add(end))}}
+	}
+	for _, c := range []struct {
+		name  string
+		user  *admin.AgentUser
+		grade Grade // "": no finding
+		want  string
+	}{
+		{"a connected user", user(time.Hour, true, "", ""), "", ""},
+		{"no connection", user(time.Hour, false, "the agent reaches no member at https://db:2379: no response yet", ""), Fault, "reaches no member at https://db:2379"},
+		{"a revoked certificate", user(time.Hour, false, "the certificate was refused: run cleatctl login --agent again", ""), Fault, "run cleatctl login --agent again"},
+		{"an expired certificate", user(-time.Hour, true, "", ""), Fault, "the certificate of user web expired on "},
+		{"a failed renewal", user(time.Hour, true, "", "nobody answers"), Warning, "cannot be renewed: nobody answers"},
+	} {
+		found := Advise(&admin.StatusResponse{Agent: &admin.Agent{Users: []*admin.AgentUser{c.user}}}, now)
+		if c.grade == "" && len(found) == 0 {
+			continue
+		}
+		if len(found) != 1 || found[0].Grade != c.grade || !strings.Contains(found[0].String(), c.want) {
+			t.Errorf("%s: %v, want a %s with %q", c.name, found, c.grade, c.want)
+		}
+	}
+}
+
+func TestDisks_NamesTheMembersThatStopAllWrites(t *testing.T) {
+	roomy := &admin.StatusResponse{Space: &admin.Space{Ok: true, Free: 9, Reserve: 5}}
+	short := &admin.StatusResponse{Space: &admin.Space{Free: 4, Reserve: 5}}
+	stalled := &admin.StatusResponse{Space: &admin.Space{Ok: true, Stalled: true, Free: 9, Reserve: 5}}
+	for name, c := range map[string]struct {
+		b, c    *admin.StatusResponse
+		learner bool // c
+		want    string
+	}{
+		"a minority is short":           {b: roomy, c: short},
+		"a majority is down":            {},
+		"a learner is short":            {b: roomy, c: short, learner: true},
+		"a majority is short":           {b: short, c: short, want: "short on b (2), c (3): delete keys and compact"},
+		"one is short, another stalled": {b: short, c: stalled, want: "short on b (2), c (3)"},
+		"one is short, another down":    {b: short, want: "short on b (2): start the members that are down"},
+	} {
+		var f Findings
+		f.disks(&admin.StatusResponse{Members: []*admin.MemberStatus{
+			{Id: 1, Name: "a", Status: roomy}, {Id: 2, Name: "b", Status: c.b}, {Id: 3, Name: "c", Status: c.c, Learner: c.learner},
+		}})
+		if (len(f) > 0) != (c.want != "") || len(f) > 0 && !strings.Contains(f[0].String(), c.want) {
+			t.Errorf("%s: %v, want %q", name, f, c.want)
+		}
+	}
+}
