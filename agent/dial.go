@@ -83,12 +83,8 @@ func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config
 
 // redial connects to one endpoint, and repeats that until ctx ends.
 func redial(ctx context.Context, c candidate, config *tls.Config, t turns, report func(error)) (dialed, error) {
-	if c.delay > 0 {
-		select {
-		case <-ctx.Done():
-			return dialed{}, ctx.Err()
-		case <-time.After(c.delay):
-		}
+	if c.delay > 0 && backoff.Sleep(ctx, c.delay) != nil {
+		return dialed{}, ctx.Err()
 	}
 	delay := backoff.Delay{Min: minRedial, Max: maxRedial}
 	for {
@@ -103,10 +99,8 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 		if refusedCertificate(err) {
 			pause, delay.Min = refusedRedial, maxRedial
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, pause) != nil {
 			return dialed{}, err
-		case <-time.After(pause):
 		}
 	}
 }

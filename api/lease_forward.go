@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/lease"
 )
 
@@ -170,12 +171,10 @@ const forwardRetryDelay = 10 * time.Millisecond
 
 // awaitKeeper waits before the next request to the leader's lease keeper.
 func awaitKeeper(ctx context.Context) error {
-	select {
-	case <-time.After(forwardRetryDelay):
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("%w: %w", lease.ErrNotLeading, ctx.Err())
+	if err := backoff.Sleep(ctx, forwardRetryDelay); err != nil {
+		return fmt.Errorf("%w: %w", lease.ErrNotLeading, err)
 	}
+	return nil
 }
 
 func (f *leaseForwarder) forwardLease(ctx context.Context, kind byte, id int64) (int64, error) {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/tlsconn"
 	"github.com/cleatd/cleat/pki"
 )
@@ -57,9 +58,7 @@ func (t *Transport) learnRemoval() {
 		case <-t.lifetime.Done():
 			return
 		}
-		select {
-		case <-time.After(removalInterval):
-		case <-t.lifetime.Done():
+		if backoff.Sleep(t.lifetime, removalInterval) != nil {
 			return
 		}
 	}

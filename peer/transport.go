@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/handoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/tlsconn"
@@ -174,9 +175,7 @@ func (t *Transport) serve(l net.Listener) {
 			return
 		case err != nil:
 			t.log.Warn("accept failed", "err", err)
-			select {
-			case <-time.After(100 * time.Millisecond):
-			case <-t.lifetime.Done():
+			if backoff.Sleep(t.lifetime, 100*time.Millisecond) != nil {
 				return
 			}
 			continue

@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Keep-alives of all programs go to the member over a few streams:
@@ -184,16 +186,6 @@ func (r *renewals) begin(lease int64, gather bool) (*renewal, error) {
 	return n, nil
 }
 
-// awaitOthers waits until the renewals of all programs are sent.
-func (r *renewals) awaitOthers() {
-	timer := time.NewTimer(gatherInterval - time.Since(r.start)%gatherInterval)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-r.proxy.lifetime.Done():
-	}
-}
-
 // awaitPrevious waits until no other renewal of the lease runs, so that there are at
 // most two of each lease, however often programs ask while there is no member.
 func (r *renewals) awaitPrevious(n *renewal) {
@@ -210,8 +202,8 @@ func (r *renewals) awaitPrevious(n *renewal) {
 }
 
 func (r *renewals) run(n *renewal, gather bool) {
-	if gather {
-		r.awaitOthers()
+	if gather { // until the renewals of all programs are sent
+		_ = backoff.Sleep(r.proxy.lifetime, gatherInterval-time.Since(r.start)%gatherInterval) // renew fails too
 	}
 	r.awaitPrevious(n)
 	ctx, cancel := context.WithTimeout(r.proxy.lifetime, renewalTimeout)

@@ -251,10 +251,5 @@ func (r *retry) failed(err error) error {
 // wait waits before the next attempt, longer each time.
 func (r *retry) wait(ctx context.Context) {
 	delay := r.delay.Next()
-	timer := time.NewTimer(delay/2 + rand.N(delay))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
+	_ = backoff.Sleep(ctx, delay/2+rand.N(delay)) // callers check ctx
 }

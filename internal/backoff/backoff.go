@@ -25,16 +25,17 @@ func (d *Delay) Next() time.Duration {
 }
 
 // Wait sleeps for the next delay. It returns ctx's error if ctx is done first.
-func (d *Delay) Wait(ctx context.Context) error {
-	timer := time.NewTimer(d.Next())
-	defer timer.Stop()
+func (d *Delay) Wait(ctx context.Context) error { return Sleep(ctx, d.Next()) }
+
+// Reset makes the next delay Min again.
+func (d *Delay) Reset() { d.last = 0 }
+
+// Sleep waits for a duration. It returns ctx's error if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) error {
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
-
-// Reset makes the next delay Min again.
-func (d *Delay) Reset() { d.last = 0 }
