@@ -28,8 +28,7 @@ const (
 	// maxIdleConns is how many connections a user of the machine may have that are
 	// refused or have sent nothing yet. Everybody may connect, so nobody may take all
 	// file descriptors.
-	maxIdleConns     = 256
-	acceptRetryDelay = 50 * time.Millisecond
+	maxIdleConns = 256
 
 	// The memory of a connection. One with HTTP/1.1 also has a request in flight, and its
 	// own connection to a member.
@@ -72,11 +71,7 @@ func (c *conn) Close() error {
 // ServeSocket serves a Unix socket. It returns nil when the listener is closed.
 func (a *Agent) ServeSocket(l net.Listener) error {
 	return a.serve(l, func(c net.Conn) (*caller, error) {
-		u, ok := c.(*net.UnixConn)
-		if !ok {
-			return nil, fmt.Errorf("agent: %T is not a connection of a Unix socket", c)
-		}
-		p, err := accept.PeerOf(u)
+		p, err := accept.PeerOf(c)
 		if err != nil {
 			return nil, err
 		}
@@ -126,21 +121,15 @@ func (a *Agent) serve(l net.Listener, identify func(net.Conn) (*caller, error)) 
 	defer l.Close()
 	unhook := context.AfterFunc(a.lifetime, func() { _ = l.Close() })
 	defer unhook()
+	warn := func(err error) { a.log.Warn("accept failed", "address", l.Addr().String(), "cause", err) }
 	for {
-		c, err := l.Accept()
-		switch {
+		switch c, err := accept.Next(a.lifetime, l, warn); {
 		case err == nil:
 			a.admit(c, identify)
 		case errors.Is(err, net.ErrClosed) || a.lifetime.Err() != nil:
 			return nil
-		case !accept.Temporary(err):
-			return fmt.Errorf("accept at %s: %w", l.Addr(), err)
 		default:
-			a.log.Warn("accept failed", "address", l.Addr().String(), "cause", err)
-			select {
-			case <-a.lifetime.Done():
-			case <-time.After(acceptRetryDelay):
-			}
+			return err
 		}
 	}
 }

@@ -18,8 +18,12 @@ type Peer struct {
 }
 
 // PeerOf asks the kernel who has connected to a Unix socket.
-func PeerOf(c *net.UnixConn) (Peer, error) {
-	raw, err := c.SyscallConn()
+func PeerOf(c net.Conn) (Peer, error) {
+	socket, ok := c.(*net.UnixConn)
+	if !ok {
+		return Peer{}, fmt.Errorf("peer credentials: %T is not a Unix socket connection", c)
+	}
+	raw, err := socket.SyscallConn()
 	if err != nil {
 		return Peer{}, fmt.Errorf("peer credentials: %w", err)
 	}

@@ -54,9 +54,6 @@ func (a *Controller) GatewayCaller(id state.Identity) *Caller {
 	return &Caller{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
 }
 
-// Refusal returns the error with which all requests of this caller fail, or nil.
-func (c *Caller) Refusal() error { return c.refusal }
-
 // AuthType makes a caller gRPC's AuthInfo of a connection.
 func (*Caller) AuthType() string { return "cleat" }
 

@@ -5,7 +5,6 @@ package listener
 import (
 	"context"
 	"crypto/x509"
-	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -80,24 +79,19 @@ func NewGroup(lifetime context.Context, c Config) *Group {
 // that a slow client delays nobody.
 func (g *Group) serve(l net.Listener, admit func(net.Conn)) error {
 	if !g.addListener(l) {
-		_ = l.Close() // it has accepted nothing yet
 		return nil
 	}
 	defer g.acceptLoops.Done()
 	defer l.Close()
 	slots := make(chan struct{}, maxHandshakes)
+	warn := func(err error) { g.config.Logger.Warn("accept failed", "address", l.Addr().String(), "err", err) }
 	for {
-		c, err := l.Accept()
+		c, err := accept.Next(g.lifetime, l, warn)
 		if err != nil {
 			if g.Closed() {
 				return nil
 			}
-			if !accept.Temporary(err) {
-				return fmt.Errorf("accept at %s: %w", l.Addr(), err)
-			}
-			g.config.Logger.Warn("accept failed", "address", l.Addr().String(), "err", err)
-			g.pause(acceptRetryDelay)
-			continue
+			return err
 		}
 		slots <- struct{}{}
 		g.handshakes.Go(func() {
@@ -113,26 +107,15 @@ const (
 	maxHandshakes = 512
 	// handshakeTimeout also limits the time until the first bytes arrive.
 	handshakeTimeout = 10 * time.Second
-	// acceptRetryDelay keeps a process without free file descriptors from
-	// spinning.
-	acceptRetryDelay = 50 * time.Millisecond
 )
 
-func (g *Group) pause(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-g.lifetime.Done():
-	}
-}
-
-// addListener registers a listener so that Close can close it. It returns false
-// after Close.
+// addListener registers a listener so that Close can close it. After Close it
+// closes the listener and returns false.
 func (g *Group) addListener(l net.Listener) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
+		_ = l.Close() // it has accepted nothing yet
 		return false
 	}
 	g.acceptLoops.Add(1)

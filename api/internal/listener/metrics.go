@@ -55,7 +55,6 @@ func (m *Metrics) Close() { m.grpc.Stop() }
 // ServeMetrics serves a metrics listener until Close, and then returns nil.
 func (g *Group) ServeMetrics(l net.Listener) error {
 	if !g.addListener(l) {
-		_ = l.Close() // it has accepted nothing yet
 		return nil
 	}
 	defer g.acceptLoops.Done()

@@ -4,7 +4,6 @@ package listener
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"time"
 
@@ -32,17 +31,21 @@ func (g *Group) ServeTrusted(l net.Listener, identity state.Identity) error {
 // acceptSocket asks the kernel who is calling. A refused caller is accepted too,
 // so that the refusal arrives in the protocol that it speaks.
 func (g *Group) acceptSocket(c net.Conn) {
-	from, err := g.socketCaller(c)
+	p, err := accept.PeerOf(c)
 	if err != nil {
 		g.config.Logger.Warn("socket: no peer credentials", "err", err)
 		_ = c.Close()
 		return
 	}
-	if from.Refusal() != nil {
+	identity, err := g.config.AuthorizeSocketUser(p.UID, p.GIDs)
+	if err != nil {
+		refusal := status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)
 		g.socketRefused.Inc()
-		g.config.Logger.Warn("socket: caller refused", "err", from.Refusal())
+		g.config.Logger.Warn("socket: caller refused", "err", refusal)
+		g.acceptPlaintext(c, g.config.Admission.RefusedCaller(refusal))
+		return
 	}
-	g.acceptPlaintext(c, from)
+	g.acceptPlaintext(c, g.config.Admission.SocketCaller(identity, int64(p.UID)))
 }
 
 // acceptPlaintext detects the protocol, and hands the connection to its server.
@@ -63,20 +66,4 @@ func (g *Group) acceptPlaintext(c net.Conn, from *admission.Caller) {
 	accepted := &admission.Conn{Conn: replayed, Caller: from}
 	g.config.Admission.AddConn(accepted)
 	g.config.HTTP.handOff(accepted)
-}
-
-func (g *Group) socketCaller(c net.Conn) (*admission.Caller, error) {
-	unixConn, ok := c.(*net.UnixConn)
-	if !ok {
-		return nil, fmt.Errorf("api: %T is not a Unix socket connection", c)
-	}
-	p, err := accept.PeerOf(unixConn)
-	if err != nil {
-		return nil, err
-	}
-	identity, err := g.config.AuthorizeSocketUser(p.UID, p.GIDs)
-	if err != nil {
-		return g.config.Admission.RefusedCaller(status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)), nil
-	}
-	return g.config.Admission.SocketCaller(identity, int64(p.UID)), nil
 }
