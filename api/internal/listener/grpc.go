@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -45,33 +44,31 @@ func ServerOptions() []grpc.ServerOption {
 // GRPC is a gRPC server that can be replaced while it serves. Its methods may be
 // called concurrently.
 type GRPC struct {
-	name    string
-	log     *slog.Logger
-	current atomic.Pointer[serverHandle] // gets new connections; written under mu
-	group   sync.WaitGroup
+	name  string
+	log   *slog.Logger
+	group sync.WaitGroup
 
 	mu       sync.Mutex      // guards the fields below
+	current  *serverHandle   // gets new connections
 	draining []*serverHandle // replaced servers that still have connections
 	stopped  bool
 }
 
 // NewGRPC returns one that is not started. The name is for the log.
 func NewGRPC(name string, server *grpc.Server, log *slog.Logger) *GRPC {
-	g := &GRPC{name: name, log: log}
-	g.current.Store(&serverHandle{Server: server, listener: handoff.New(name)})
-	return g
+	return &GRPC{name: name, log: log, current: &serverHandle{Server: server, listener: handoff.New(name)}}
 }
 
 // Start is called at most once, and before Replace.
-func (g *GRPC) Start() { g.serve(g.current.Load()) }
+func (g *GRPC) Start() { g.serve(g.current) }
 
 func (g *GRPC) serve(h *serverHandle) {
 	g.group.Go(func() {
 		err := h.Serve(h.listener)
 		g.mu.Lock()
-		stopped := g.stopped
+		expected := g.stopped || h != g.current
 		g.mu.Unlock()
-		if !stopped && !h.isDraining() {
+		if !expected {
 			g.log.Error("server exited unexpectedly", "server", g.name, "err", err)
 		}
 	})
@@ -79,8 +76,17 @@ func (g *GRPC) serve(h *serverHandle) {
 
 // HandOff passes a connection to the current server.
 func (g *GRPC) HandOff(c *admission.Conn) {
-	for !g.current.Load().handOff(c) {
+	g.mu.Lock()
+	if g.stopped {
+		g.mu.Unlock()
+		_ = c.Close() // only the gateway's own connections come this late
+		return
 	}
+	h := g.current
+	h.pending.Add(1)
+	g.mu.Unlock()
+	c.OnServed = sync.OnceFunc(h.pending.Done)
+	h.listener.Give(c)
 }
 
 // Replace sends new connections to the next server, and drains the current one.
@@ -90,9 +96,9 @@ func (g *GRPC) Replace(server *grpc.Server) {
 	if g.stopped {
 		return
 	}
-	next := &serverHandle{Server: server, listener: handoff.New(g.name)}
-	g.serve(next)
-	old := g.current.Swap(next)
+	old := g.current
+	g.current = &serverHandle{Server: server, listener: handoff.New(g.name)}
+	g.serve(g.current)
 	g.draining = append(g.draining, old)
 	g.group.Go(func() {
 		old.drain()
@@ -106,7 +112,7 @@ func (g *GRPC) Replace(server *grpc.Server) {
 func (g *GRPC) Servers() []*grpc.Server {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	servers := []*grpc.Server{g.current.Load().Server}
+	servers := []*grpc.Server{g.current.Server}
 	for _, h := range g.draining {
 		servers = append(servers, h.Server)
 	}
@@ -118,7 +124,7 @@ func (g *GRPC) Servers() []*grpc.Server {
 func (g *GRPC) Stop(ctx context.Context, interrupt func()) {
 	g.mu.Lock()
 	g.stopped = true
-	servers := append(slices.Clone(g.draining), g.current.Load())
+	servers := append(slices.Clone(g.draining), g.current)
 	g.mu.Unlock()
 	var stopping sync.WaitGroup
 	for _, h := range servers {
@@ -135,60 +141,23 @@ func (g *GRPC) Stop(ctx context.Context, interrupt func()) {
 type serverHandle struct {
 	*grpc.Server
 	listener *handoff.Listener
-
-	mu       sync.Mutex
-	draining bool           // under mu: new connections go to another server
-	closed   bool           // under mu: there is no other server
-	pending  sync.WaitGroup // connections handed off and not yet accepted by gRPC; added to under mu until draining
+	// pending counts the connections that were handed off and that gRPC has not
+	// accepted yet. It is added to under GRPC.mu, never after drain has begun.
+	pending sync.WaitGroup
 }
 
 // drain sends GOAWAY to all connections and returns when the last is closed.
 // gRPC would close connections that it has not accepted yet, so drain waits for
 // them first.
 func (h *serverHandle) drain() {
-	h.mu.Lock()
-	h.draining = true
-	h.mu.Unlock()
 	h.pending.Wait()
 	h.GracefulStop()
-}
-
-// close is drain for a server that no other one replaces.
-func (h *serverHandle) close() {
-	h.mu.Lock()
-	h.closed = true
-	h.mu.Unlock()
-	h.drain()
-}
-
-func (h *serverHandle) isDraining() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.draining
-}
-
-// handOff returns false if the connection must go to another server.
-func (h *serverHandle) handOff(c *admission.Conn) bool {
-	h.mu.Lock()
-	if h.draining {
-		closed := h.closed
-		h.mu.Unlock()
-		if closed {
-			_ = c.Close() // only the gateway's own connections come this late
-		}
-		return closed
-	}
-	h.pending.Add(1)
-	h.mu.Unlock()
-	c.OnServed = sync.OnceFunc(h.pending.Done)
-	h.listener.Give(c)
-	return true
 }
 
 func (h *serverHandle) stop(ctx context.Context, interrupt func()) {
 	done := make(chan struct{})
 	go func() {
-		h.close()
+		h.drain()
 		close(done)
 	}()
 	select {
