@@ -39,7 +39,7 @@ type Config struct {
 type Group struct {
 	config        Config
 	lifetime      context.Context
-	tlsConns      tlsConns
+	tlsConns      sync.Map // *admission.Conn to tlsConn
 	tlsRefused    *prometheus.CounterVec
 	socketRefused prometheus.Counter
 

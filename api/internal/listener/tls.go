@@ -95,7 +95,7 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	from := g.config.Admission.NetworkCaller(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
 	accepted := &admission.Conn{Conn: c, Caller: from}
 	if !g.trackTLS(accepted, raw, certificate) {
-		g.refuseTLS(raw, errRevoked)
+		g.refuseTLS(raw, revokedError{})
 		_ = accepted.Close()
 		return
 	}
