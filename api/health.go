@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/status"
 
@@ -23,32 +22,11 @@ import (
 // The health endpoints are etcd's: /health for people and old scripts, /livez
 // and /readyz for orchestrators. Each check also has a path of its own.
 
-type healthMetrics struct {
-	successes, failures prometheus.Counter
-	last                *prometheus.GaugeVec
-	checks              *prometheus.CounterVec
-}
-
-func newHealthMetrics() healthMetrics {
-	return healthMetrics{
-		successes: counter("etcd_server_health_success", "Successful responses of /health."),
-		failures:  counter("etcd_server_health_failures", "Failed responses of /health."),
-		last: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "etcd_server_healthcheck", Help: "The last result of each check.",
-		}, []string{"type", "name"}),
-		checks: counters("etcd_server_healthchecks_total", "Health checks, by result.", "type", "name", "status"),
-	}
-}
-
-func (m healthMetrics) register(r prometheus.Registerer) {
-	r.MustRegister(m.successes, m.failures, m.last, m.checks)
-}
-
 // probes serves the health endpoints.
 type probes struct {
 	*replica
 	alarms  *alarmSources
-	metrics healthMetrics
+	metrics *metrics
 	log     *slog.Logger
 }
 
@@ -62,12 +40,12 @@ func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {
 		Reason string `json:"reason"`
 	}{fmt.Sprint(reason == ""), reason})
 	if reason != "" {
-		p.metrics.failures.Inc()
+		p.metrics.unhealthy.Inc()
 		p.log.Warn("health: unhealthy", "reason", reason)
 		http.Error(w, string(text), http.StatusServiceUnavailable)
 		return
 	}
-	p.metrics.successes.Inc()
+	p.metrics.healthy.Inc()
 	_, _ = w.Write(text) // the client may have disconnected
 }
 
@@ -165,7 +143,7 @@ func (p *probes) serveProbe(w http.ResponseWriter, r *http.Request, kind string,
 		} else {
 			fmt.Fprintf(&report, "[+]%s ok\n", c.name)
 		}
-		p.metrics.last.WithLabelValues(kind, c.name).Set(value)
+		p.metrics.lastCheck.WithLabelValues(kind, c.name).Set(value)
 		p.metrics.checks.WithLabelValues(kind, c.name, result).Inc()
 	}
 	if failed {

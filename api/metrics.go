@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"google.golang.org/grpc/codes"
 )
 
@@ -20,53 +21,52 @@ type metrics struct {
 	msgSent                     *prometheus.CounterVec
 	duration                    *prometheus.HistogramVec
 	snapshots, hashes           prometheus.Histogram
-	clientRequests              *prometheus.CounterVec
 	streamFailures              *prometheus.CounterVec
 	sentBytes                   prometheus.Counter
 	receivedBytes               prometheus.Counter
-	health                      healthMetrics
 	unaryClients, streamClients clientVersions
+	healthy, unhealthy          prometheus.Counter
+	checks                      *prometheus.CounterVec
+	lastCheck                   *prometheus.GaugeVec
 }
 
 func newMetrics(r prometheus.Registerer) *metrics {
+	f := promauto.With(r)
+	counter := func(name, help string) prometheus.Counter {
+		return f.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+	}
+	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
 	rpc := []string{"grpc_service", "grpc_method", "grpc_type"}
-	m := &metrics{
+	clientRequests := counters("etcd_server_client_requests_total", "Requests, by the client's API version.", "type", "client_api_version")
+	return &metrics{
+		unaryClients:   clientVersions{counters: clientRequests, kind: "unary"},
+		streamClients:  clientVersions{counters: clientRequests, kind: "stream"},
 		started:        counters("grpc_server_started_total", "RPCs started.", rpc...),
 		handled:        counters("grpc_server_handled_total", "RPCs completed, by status code.", append(rpc, "grpc_code")...),
 		msgReceived:    counters("grpc_server_msg_received_total", "Messages received.", rpc...),
 		msgSent:        counters("grpc_server_msg_sent_total", "Messages sent.", rpc...),
-		clientRequests: counters("etcd_server_client_requests_total", "Requests, by the client's API version.", "type", "client_api_version"),
 		streamFailures: counters("etcd_network_server_stream_failures_total", "Streams that failed to send or receive.", "Type", "API"),
 		sentBytes:      counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages sent to gRPC clients."),
 		receivedBytes:  counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages received from gRPC clients."),
-		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		duration: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "etcd_server_request_duration_seconds", Help: "Request latency, by type.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 14),
 		}, []string{"type", "success"}),
-		snapshots: prometheus.NewHistogram(prometheus.HistogramOpts{
+		snapshots: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "etcd_disk_backend_snapshot_duration_seconds", Help: "Time to create and send a snapshot.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 17),
 		}),
-		hashes: prometheus.NewHistogram(prometheus.HistogramOpts{
+		hashes: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "etcd_mvcc_hash_duration_seconds", Help: "Latency of the Hash RPC.", Buckets: prometheus.ExponentialBuckets(0.01, 2, 15),
 		}),
-		health: newHealthMetrics(),
+		healthy:   counter("etcd_server_health_success", "Successful responses of /health."),
+		unhealthy: counter("etcd_server_health_failures", "Failed responses of /health."),
+		checks:    counters("etcd_server_healthchecks_total", "Health checks, by result.", "type", "name", "status"),
+		lastCheck: f.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "etcd_server_healthcheck", Help: "The last result of each check.",
+		}, []string{"type", "name"}),
 	}
-	m.unaryClients = clientVersions{counters: m.clientRequests, kind: "unary"}
-	m.streamClients = clientVersions{counters: m.clientRequests, kind: "stream"}
-	if r != nil {
-		r.MustRegister(m.started, m.handled, m.msgReceived, m.msgSent, m.duration, m.clientRequests, m.streamFailures,
-			m.sentBytes, m.receivedBytes, m.snapshots, m.hashes)
-		m.health.register(r)
-	}
-	return m
-}
-
-func counter(name, help string) prometheus.Counter {
-	return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
-}
-
-func counters(name, help string, labels ...string) *prometheus.CounterVec {
-	return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 }
 
 // rpcMetrics count the calls of one RPC.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
@@ -184,13 +185,11 @@ func New(c Config) (*Server, error) {
 	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer, log: c.Logger}
 	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, log: c.Logger}
 	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
-	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m.health, log: c.Logger}
+	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m, log: c.Logger}
 	s.services = s.newServices(m, alarms)
-	if c.Registerer != nil {
-		c.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",
-		}, func() float64 { return float64(c.Machine.Rules().Revision) }))
-	}
+	promauto.With(c.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",
+	}, func() float64 { return float64(c.Machine.Rules().Revision) })
 	s.maxMessageBytes = c.MaxRequestBytes + grpcOverheadBytes
 	s.networkGRPC = listener.NewGRPC("grpc", s.newNetworkServer(s.maxMessageBytes), c.Logger)
 	s.socketGRPC = listener.NewGRPC("grpc on the socket", s.newSocketServer(s.maxMessageBytes), c.Logger)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
 	"github.com/cleatd/cleat/internal/hexid"
@@ -21,31 +22,29 @@ type metrics struct {
 }
 
 func newMetrics(registry prometheus.Registerer, l *connSet) *metrics {
+	f := promauto.With(registry)
 	counter := func(name, help, label string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
 	m := &metrics{
 		refused:     counter("cleat_peer_refused_total", "Connections refused by the peer listeners, by reason.", "reason"),
 		sent:        counter("etcd_network_peer_sent_bytes_total", "Bytes sent to another member.", "To"),
 		received:    counter("etcd_network_peer_received_bytes_total", "Bytes received from another member.", "From"),
 		unreachable: counter("etcd_network_peer_sent_failures_total", "Failed attempts to connect to another member.", "To"),
-		roundTrips: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		roundTrips: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "etcd_network_peer_round_trip_time_seconds", Help: "Round-trip time to another member, as the kernel measures it.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16),
 		}, []string{"To"}),
 	}
-	open := func(dialed bool, direction string) prometheus.Collector {
-		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+	for direction, dialed := range map[string]bool{"out": true, "in": false} {
+		f.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "cleat_peer_connections", Help: "Open connections to and from other members.",
 			ConstLabels: prometheus.Labels{"direction": direction},
 		}, func() float64 { return float64(l.count(func(l *conn) bool { return l.outgoing == dialed })) })
 	}
-	expired := prometheus.NewCounterFunc(prometheus.CounterOpts{
+	f.NewCounterFunc(prometheus.CounterOpts{
 		Name: "cleat_peer_expired_total", Help: "Connections closed because a certificate expired before they were replaced.",
 	}, func() float64 { return float64(l.expired.Load()) })
-	if registry != nil {
-		registry.MustRegister(m.refused, expired, open(true, "out"), open(false, "in"), m.sent, m.received, m.unreachable, m.roundTrips)
-	}
 	return m
 }
 

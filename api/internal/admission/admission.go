@@ -75,13 +75,11 @@ type Controller struct {
 // New returns a controller for gRPC servers that accept messages of up to
 // maxMessageBytes. It registers its metrics with r, unless that is nil.
 func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logger) *Controller {
-	a := &Controller{slots: newSlots(0), shed: newLoadShedding(log), conns: make(map[*connUsage]*Holding)}
+	a := &Controller{slots: newSlots(0), shed: newLoadShedding(r, log), conns: make(map[*connUsage]*Holding)}
 	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)
 	a.SetLimits(l)
 	a.SetMaxMessageBytes(maxMessageBytes)
-	if r != nil {
-		a.registerMetrics(r)
-	}
+	a.registerMetrics(r)
 	return a
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
@@ -39,8 +40,8 @@ type loadShedding struct {
 	lastLogged map[string]*atomic.Int64 // Unix time in nanoseconds, by reason; the map does not change
 }
 
-func newLoadShedding(log *slog.Logger) *loadShedding {
-	counts := prometheus.NewCounterVec(prometheus.CounterOpts{
+func newLoadShedding(r prometheus.Registerer, log *slog.Logger) *loadShedding {
+	counts := promauto.With(r).NewCounterVec(prometheus.CounterOpts{
 		Name: "cleat_shed_total", Help: "Requests refused and connections closed because of load, by reason.",
 	}, []string{"reason"})
 	s := &loadShedding{log: log, counts: counts, lastLogged: make(map[string]*atomic.Int64)}

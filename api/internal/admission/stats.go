@@ -2,7 +2,10 @@
 
 package admission
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
 
 // Stats are the bytes that are reserved of the [Limits] of the same names, and the
 // requests that wait for them. The fields are not read at one instant.
@@ -46,9 +49,8 @@ func (a *Controller) TrackedCalls() (calls int, unread int64) {
 }
 
 func (a *Controller) registerMetrics(r prometheus.Registerer) {
-	r.MustRegister(a.shed.counts)
 	gauge := func(name, help string, value func() int64) {
-		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) }))
+		promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) })
 	}
 	responses := func() int64 {
 		s := a.Stats()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/internal/accept"
@@ -60,18 +61,15 @@ type Group struct {
 func NewGroup(lifetime context.Context, c Config) *Group {
 	g := &Group{
 		config: c, lifetime: lifetime,
-		tlsRefused: prometheus.NewCounterVec(prometheus.CounterOpts{
+		tlsRefused: promauto.With(c.Registerer).NewCounterVec(prometheus.CounterOpts{
 			Name: "cleat_tls_refused_total", Help: "Connections refused by the TLS listeners, by reason.",
 		}, []string{"reason"}),
-		socketRefused: prometheus.NewCounter(prometheus.CounterOpts{
+		socketRefused: promauto.With(c.Registerer).NewCounter(prometheus.CounterOpts{
 			Name: "cleat_socket_refused_total", Help: "Connections refused at the Unix socket.",
 		}),
 	}
 	g.all, g.cancelAll = context.WithCancel(lifetime)
 	g.silent, g.cancelSilent = context.WithCancel(g.all)
-	if c.Registerer != nil {
-		c.Registerer.MustRegister(g.tlsRefused, g.socketRefused)
-	}
 	return g
 }
 
