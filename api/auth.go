@@ -10,14 +10,11 @@ import (
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
-
-const authService = "etcdserverpb.Auth"
 
 // authServer is etcd's Auth service. Changes of users and roles are checked
 // when they are applied. Queries read this member's state after a sync.
@@ -28,29 +25,24 @@ type authServer struct {
 	jwt        *auth.JWT // nil: tokens are simple tokens
 }
 
-func (s *authServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: authService,
-		Methods: []grpc.MethodDesc{
-			unary(d, authService, "AuthEnable", logged(d.recorder, proposeAuth[*pb.AuthEnableRequest](s))),
-			unary(d, authService, "AuthDisable", logged(d.recorder, proposeAuth[*pb.AuthDisableRequest](s))),
-			unary(d, authService, "AuthStatus", s.authStatus),
-			unary(d, authService, "Authenticate", s.authenticate),
-			unary(d, authService, "UserAdd", logged(d.recorder, s.userAdd)),
-			unary(d, authService, "UserGet", s.userGet),
-			unary(d, authService, "UserList", s.userList),
-			unary(d, authService, "UserDelete", logged(d.recorder, proposeAuth[*pb.AuthUserDeleteRequest](s))),
-			unary(d, authService, "UserChangePassword", logged(d.recorder, s.userChangePassword)),
-			unary(d, authService, "UserGrantRole", logged(d.recorder, proposeAuth[*pb.AuthUserGrantRoleRequest](s))),
-			unary(d, authService, "UserRevokeRole", logged(d.recorder, proposeAuth[*pb.AuthUserRevokeRoleRequest](s))),
-			unary(d, authService, "RoleAdd", logged(d.recorder, proposeAuth[*pb.AuthRoleAddRequest](s))),
-			unary(d, authService, "RoleGet", s.roleGet),
-			unary(d, authService, "RoleList", s.roleList),
-			unary(d, authService, "RoleDelete", logged(d.recorder, proposeAuth[*pb.AuthRoleDeleteRequest](s))),
-			unary(d, authService, "RoleGrantPermission", logged(d.recorder, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s))),
-			unary(d, authService, "RoleRevokePermission", logged(d.recorder, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s))),
-		},
-	}
+func (s *authServer) describe(d *description) {
+	unary(d, "AuthEnable", logged(d.recorder, proposeAuth[*pb.AuthEnableRequest](s)))
+	unary(d, "AuthDisable", logged(d.recorder, proposeAuth[*pb.AuthDisableRequest](s)))
+	unary(d, "AuthStatus", s.authStatus)
+	unary(d, "Authenticate", s.authenticate)
+	unary(d, "UserAdd", logged(d.recorder, s.userAdd))
+	unary(d, "UserGet", s.userGet)
+	unary(d, "UserList", s.userList)
+	unary(d, "UserDelete", logged(d.recorder, proposeAuth[*pb.AuthUserDeleteRequest](s)))
+	unary(d, "UserChangePassword", logged(d.recorder, s.userChangePassword))
+	unary(d, "UserGrantRole", logged(d.recorder, proposeAuth[*pb.AuthUserGrantRoleRequest](s)))
+	unary(d, "UserRevokeRole", logged(d.recorder, proposeAuth[*pb.AuthUserRevokeRoleRequest](s)))
+	unary(d, "RoleAdd", logged(d.recorder, proposeAuth[*pb.AuthRoleAddRequest](s)))
+	unary(d, "RoleGet", s.roleGet)
+	unary(d, "RoleList", s.roleList)
+	unary(d, "RoleDelete", logged(d.recorder, proposeAuth[*pb.AuthRoleDeleteRequest](s)))
+	unary(d, "RoleGrantPermission", logged(d.recorder, proposeAuth[*pb.AuthRoleGrantPermissionRequest](s)))
+	unary(d, "RoleRevokePermission", logged(d.recorder, proposeAuth[*pb.AuthRoleRevokePermissionRequest](s)))
 }
 
 // proposeAuth returns a handler that proposes the request unchanged. Its

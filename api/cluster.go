@@ -8,10 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/types"
-	"google.golang.org/grpc"
 )
-
-const clusterService = "etcdserverpb.Cluster"
 
 // Members lists and changes the cluster's members. Errors that are gRPC
 // statuses reach the client unchanged; for etcd's errors the text is etcd's.
@@ -31,17 +28,12 @@ type clusterServer struct {
 	members    Members
 }
 
-func (s *clusterServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: clusterService,
-		Methods: []grpc.MethodDesc{
-			unary(d, clusterService, "MemberList", s.memberList),
-			unary(d, clusterService, "MemberAdd", logged(d.recorder, s.memberAdd)),
-			unary(d, clusterService, "MemberRemove", logged(d.recorder, s.memberRemove)),
-			unary(d, clusterService, "MemberUpdate", logged(d.recorder, s.memberUpdate)),
-			unary(d, clusterService, "MemberPromote", logged(d.recorder, s.memberPromote)),
-		},
-	}
+func (s *clusterServer) describe(d *description) {
+	unary(d, "MemberList", s.memberList)
+	unary(d, "MemberAdd", logged(d.recorder, s.memberAdd))
+	unary(d, "MemberRemove", logged(d.recorder, s.memberRemove))
+	unary(d, "MemberUpdate", logged(d.recorder, s.memberUpdate))
+	unary(d, "MemberPromote", logged(d.recorder, s.memberPromote))
 }
 
 // As in etcd, the responses of this service have no revision in their header.

@@ -9,7 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -32,17 +31,12 @@ var (
 
 func unknownError(text string) error { return status.Error(codes.Unknown, text) }
 
-func (s *recipeServer) describeElection(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: electionService,
-		Methods: []grpc.MethodDesc{
-			unary(d, electionService, "Campaign", s.campaign),
-			unary(d, electionService, "Proclaim", s.proclaim),
-			unary(d, electionService, "Leader", s.leader),
-			unary(d, electionService, "Resign", s.resign),
-		},
-		Streams: []grpc.StreamDesc{d.stream(electionService, "Observe", false, true, s.observe)},
-	}
+func (s *recipeServer) describeElection(d *description) {
+	unary(d, "Campaign", s.campaign)
+	unary(d, "Proclaim", s.proclaim)
+	unary(d, "Leader", s.leader)
+	unary(d, "Resign", s.resign)
+	d.stream("Observe", serverStream, s.observe)
 }
 
 func (s *recipeServer) campaign(ctx context.Context, c call, r *recipe.CampaignRequest) (any, error) {

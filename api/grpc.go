@@ -49,7 +49,6 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 		grpc.StreamInterceptor(s.dispatcher.interceptStream),
 	)...)
 	for _, service := range s.services.describe(s.dispatcher) {
-		service.HandlerType = (*any)(nil)
 		g.RegisterService(service, nil)
 		methods.Add(service)
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -30,12 +29,9 @@ type historyServer struct {
 	authorizer *authorizer
 }
 
-func (s *historyServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: historyService,
-		Methods:     []grpc.MethodDesc{unary(d, historyService, "Locate", s.locate)},
-		Streams:     []grpc.StreamDesc{d.stream(historyService, "Changes", false, true, s.changes)},
-	}
+func (s *historyServer) describe(d *description) {
+	unary(d, "Locate", s.locate)
+	d.stream("Changes", serverStream, s.changes)
 }
 
 // locate needs no permission for keys: a time says nothing about them.

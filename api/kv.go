@@ -7,15 +7,12 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/wire"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
-
-const kvService = "etcdserverpb.KV"
 
 // kvServer is etcd's KV service.
 type kvServer struct {
@@ -25,18 +22,13 @@ type kvServer struct {
 	writer     *writer
 }
 
-func (s *kvServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: kvService,
-		Methods: []grpc.MethodDesc{
-			unary(d, kvService, "Range", s.rangeKeys),
-			unary(d, kvService, "Put", s.put),
-			unary(d, kvService, "DeleteRange", s.deleteRange),
-			unary(d, kvService, "Txn", s.txn),
-			unary(d, kvService, "Compact", logged(d.recorder, s.compact)),
-		},
-		Streams: []grpc.StreamDesc{d.stream(kvService, "RangeStream", false, true, s.rangeStream)},
-	}
+func (s *kvServer) describe(d *description) {
+	unary(d, "Range", s.rangeKeys)
+	unary(d, "Put", s.put)
+	unary(d, "DeleteRange", s.deleteRange)
+	unary(d, "Txn", s.txn)
+	unary(d, "Compact", logged(d.recorder, s.compact))
+	d.stream("RangeStream", serverStream, s.rangeStream)
 }
 
 func (s *kvServer) rangeKeys(ctx context.Context, c call, r *pb.RangeRequest) (any, error) {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/accesslog"
@@ -19,8 +18,6 @@ import (
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
-
-const leaseService = "etcdserverpb.Lease"
 
 // leaseServer is etcd's Lease service.
 type leaseServer struct {
@@ -34,17 +31,12 @@ type leaseServer struct {
 	minTTL     int64           // seconds
 }
 
-func (s *leaseServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: leaseService,
-		Methods: []grpc.MethodDesc{
-			unary(d, leaseService, "LeaseGrant", s.leaseGrant),
-			unary(d, leaseService, "LeaseRevoke", s.leaseRevoke),
-			unary(d, leaseService, "LeaseTimeToLive", s.leaseTimeToLive),
-			unary(d, leaseService, "LeaseLeases", s.leaseLeases),
-		},
-		Streams: []grpc.StreamDesc{d.stream(leaseService, "LeaseKeepAlive", true, true, s.leaseKeepAlive)},
-	}
+func (s *leaseServer) describe(d *description) {
+	unary(d, "LeaseGrant", s.leaseGrant)
+	unary(d, "LeaseRevoke", s.leaseRevoke)
+	unary(d, "LeaseTimeToLive", s.leaseTimeToLive)
+	unary(d, "LeaseLeases", s.leaseLeases)
+	d.stream("LeaseKeepAlive", bidiStream, s.leaseKeepAlive)
 }
 
 // leaseGrant chooses the ID and raises the TTL before the proposal: applying a

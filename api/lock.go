@@ -7,25 +7,17 @@ import (
 	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/api/recipe"
 )
-
-const lockService = "v3lockpb.Lock"
 
 // errSessionExpired means that the lease expired while its owner waited for the
 // lock. The text is that of etcd's client library.
 var errSessionExpired = unknownError("mutex: session is expired")
 
-func (s *recipeServer) describeLock(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: lockService,
-		Methods: []grpc.MethodDesc{
-			unary(d, lockService, "Lock", s.handleLock),
-			unary(d, lockService, "Unlock", s.handleUnlock),
-		},
-	}
+func (s *recipeServer) describeLock(d *description) {
+	unary(d, "Lock", s.handleLock)
+	unary(d, "Unlock", s.handleUnlock)
 }
 
 func (s *recipeServer) handleLock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {

@@ -16,15 +16,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
-
-const maintenanceService = "etcdserverpb.Maintenance"
 
 // maintenanceServer is etcd's Maintenance service.
 type maintenanceServer struct {
@@ -38,20 +35,15 @@ type maintenanceServer struct {
 	log         *slog.Logger
 }
 
-func (s *maintenanceServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: maintenanceService,
-		Methods: []grpc.MethodDesc{
-			unary(d, maintenanceService, "Status", s.status),
-			unary(d, maintenanceService, "Alarm", logged(d.recorder, s.alarm)),
-			unary(d, maintenanceService, "Defragment", logged(d.recorder, adminOnly(s.authorizer, s.defragment))),
-			unary(d, maintenanceService, "Hash", adminOnly(s.authorizer, s.hash)),
-			unary(d, maintenanceService, "HashKV", adminOnly(s.authorizer, s.hashKV)),
-			unary(d, maintenanceService, "MoveLeader", logged(d.recorder, adminOnly(s.authorizer, s.moveLeader))),
-			unary(d, maintenanceService, "Downgrade", logged(d.recorder, adminOnly(s.authorizer, s.downgrade))),
-		},
-		Streams: []grpc.StreamDesc{d.stream(maintenanceService, "Snapshot", false, true, d.recorder.loggedStream(s.authorizer.adminOnlyStream(s.snapshot)))},
-	}
+func (s *maintenanceServer) describe(d *description) {
+	unary(d, "Status", s.status)
+	unary(d, "Alarm", logged(d.recorder, s.alarm))
+	unary(d, "Defragment", logged(d.recorder, adminOnly(s.authorizer, s.defragment)))
+	unary(d, "Hash", adminOnly(s.authorizer, s.hash))
+	unary(d, "HashKV", adminOnly(s.authorizer, s.hashKV))
+	unary(d, "MoveLeader", logged(d.recorder, adminOnly(s.authorizer, s.moveLeader)))
+	unary(d, "Downgrade", logged(d.recorder, adminOnly(s.authorizer, s.downgrade)))
+	d.stream("Snapshot", serverStream, d.recorder.loggedStream(s.authorizer.adminOnlyStream(s.snapshot)))
 }
 
 // status reads only this member's state, so that it works without a quorum,

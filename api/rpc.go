@@ -37,6 +37,19 @@ type dispatcher struct {
 	log       *slog.Logger
 }
 
+// description collects the RPCs of one service.
+type description struct {
+	*dispatcher
+	service grpc.ServiceDesc
+}
+
+// describe returns the service of that name, with the RPCs that add adds.
+func (d *dispatcher) describe(name string, add func(*description)) *grpc.ServiceDesc {
+	described := &description{d, grpc.ServiceDesc{ServiceName: name, HandlerType: (*any)(nil)}}
+	add(described)
+	return &described.service
+}
+
 // request constrains a message type to one that can be decoded.
 type request[R any] interface {
 	*R
@@ -74,9 +87,10 @@ func (a *sizedRequest[R, P]) release() {
 	}
 }
 
-// unary describes an RPC with one request and one response. The handler returns
-// a proto.Message, an [wire.Message] or [wire.Buffers].
-func unary[R any, P request[R]](d *dispatcher, service, name string, handle func(context.Context, call, P) (any, error)) grpc.MethodDesc {
+// unary adds an RPC with one request and one response. The handler returns
+// a proto.Message, a [wire.Message] or [wire.Buffers].
+func unary[R any, P request[R]](to *description, name string, handle func(context.Context, call, P) (any, error)) {
+	d, service := to.dispatcher, to.service.ServiceName
 	m := d.metrics.method(service, name, "unary")
 	latency := d.metrics.durations(name)
 	handle = traced(d, service, name, handle)
@@ -105,9 +119,7 @@ func unary[R any, P request[R]](d *dispatcher, service, name string, handle func
 			reply, err = d.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
 		}
 		latency.observe(c.start, err)
-		if err != nil {
-			err = clientError(d.log, name, err)
-		}
+		err = clientError(d.log, name, err)
 		if d.recorder.accessLog.Load() != nil {
 			d.recorder.recordAccess(ctx, c.caller, c.start, name, P(&received.message), err)
 		}
@@ -120,7 +132,7 @@ func unary[R any, P request[R]](d *dispatcher, service, name string, handle func
 		tracked.Respond(reply)
 		return reply, nil
 	}
-	return grpc.MethodDesc{MethodName: name, Handler: serve}
+	to.service.Methods = append(to.service.Methods, grpc.MethodDesc{MethodName: name, Handler: serve})
 }
 
 // admitRequest calls the handler if the listener's quota has room for the
@@ -144,23 +156,22 @@ type call struct {
 // clients, not for consensus.
 func (c call) restarted() call { return call{caller: c.caller, start: time.Now()} }
 
-// stream describes an RPC with a stream in at least one direction.
-func (d *dispatcher) stream(service, name string, client, server bool, handle func(*rpcStream) error) grpc.StreamDesc {
-	kind := map[[2]bool]string{{true, false}: "client_stream", {false, true}: "server_stream", {true, true}: "bidi_stream"}
-	m := d.metrics.method(service, name, kind[[2]bool{client, server}])
-	serve := d.tracedStream(service, name, func(ss grpc.ServerStream) error {
+// The kinds of streams, as labels of gRPC's metrics.
+const serverStream, bidiStream = "server_stream", "bidi_stream"
+
+// stream adds an RPC with a stream of responses.
+func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
+	m := d.metrics.method(d.service.ServiceName, name, kind)
+	serve := d.tracedStream(d.service.ServiceName, name, func(ss grpc.ServerStream) error {
 		m.started.Inc()
-		err := d.serveStream(ss, name, m, client, handle)
-		if err != nil {
-			err = clientError(d.log, name, err)
-		}
+		err := clientError(d.log, name, d.serveStream(ss, name, m, kind == bidiStream, handle))
 		m.done(status.Code(err))
 		return err
 	})
-	return grpc.StreamDesc{
+	d.service.Streams = append(d.service.Streams, grpc.StreamDesc{
 		StreamName: name, Handler: func(_ any, ss grpc.ServerStream) error { return serve(ss) },
-		ClientStreams: client, ServerStreams: server,
-	}
+		ClientStreams: kind == bidiStream, ServerStreams: true,
+	})
 }
 
 func (d *dispatcher) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {

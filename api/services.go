@@ -47,7 +47,14 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 // describe returns the services for one gRPC server.
 func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 	return []*grpc.ServiceDesc{
-		s.kv.describe(d), s.watch.describe(d), s.lease.describe(d), s.cluster.describe(d), s.maintenance.describe(d),
-		s.auth.describe(d), s.recipe.describeLock(d), s.recipe.describeElection(d), s.history.describe(d),
+		d.describe("etcdserverpb.KV", s.kv.describe),
+		d.describe("etcdserverpb.Watch", s.watch.describe),
+		d.describe("etcdserverpb.Lease", s.lease.describe),
+		d.describe("etcdserverpb.Cluster", s.cluster.describe),
+		d.describe("etcdserverpb.Maintenance", s.maintenance.describe),
+		d.describe("etcdserverpb.Auth", s.auth.describe),
+		d.describe("v3lockpb.Lock", s.recipe.describeLock),
+		d.describe(electionService, s.recipe.describeElection),
+		d.describe(historyService, s.history.describe),
 	}
 }

@@ -49,8 +49,5 @@ func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, a *authorizer
 			return nil, ctx.Err()
 		}
 	}
-	service := admin.Admin_ServiceDesc.ServiceName
-	g.RegisterService(&grpc.ServiceDesc{
-		ServiceName: service, HandlerType: (*any)(nil), Methods: []grpc.MethodDesc{unary(d, service, "Status", handle)},
-	}, nil)
+	g.RegisterService(d.describe(admin.Admin_ServiceDesc.ServiceName, func(d *description) { unary(d, "Status", handle) }), nil)
 }

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/watch"
@@ -31,8 +30,6 @@ import (
 // events until gRPC has sent it, so a client that does not read keeps one in
 // memory. Its cursors wait in the history.
 
-const watchService = "etcdserverpb.Watch"
-
 // watchServer is etcd's Watch service.
 type watchServer struct {
 	*replica
@@ -45,11 +42,8 @@ type watchServer struct {
 	batchReads chan struct{}   // has a token for each stream that prepares a batch
 }
 
-func (s *watchServer) describe(d *dispatcher) *grpc.ServiceDesc {
-	return &grpc.ServiceDesc{
-		ServiceName: watchService,
-		Streams:     []grpc.StreamDesc{d.stream(watchService, "Watch", true, true, s.serveWatch)},
-	}
+func (s *watchServer) describe(d *description) {
+	d.stream("Watch", bidiStream, s.serveWatch)
 }
 
 // minProgressInterval is the shortest interval of progress notifications.
