@@ -5,7 +5,6 @@ package api
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -25,7 +24,6 @@ import (
 type recorder struct {
 	*replica
 	authorizer *authorizer
-	log        *slog.Logger
 	accessLog  atomic.Pointer[accesslog.Log] // nil: requests are not recorded
 }
 

@@ -22,7 +22,6 @@ type authServer struct {
 	*replica
 	authorizer *authorizer
 	passwords  *auth.Passwords
-	jwt        *auth.JWT // nil: tokens are simple tokens
 }
 
 func (s *authServer) describe(d *description) {
@@ -75,8 +74,8 @@ func (s *authServer) authenticate(ctx context.Context, c call, r *pb.Authenticat
 		if err := s.checkPassword(ctx, rules, r); err != nil {
 			return nil, err
 		}
-		if s.jwt != nil {
-			token, err := s.jwt.Token(r.Name, rules.Revision)
+		if jwt := s.authorizer.jwt; jwt != nil {
+			token, err := jwt.Token(r.Name, rules.Revision)
 			if err != nil {
 				return nil, err
 			}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -37,7 +36,6 @@ type recipeServer struct {
 	leases     *leaseServer
 	hub        *watch.Hub
 	streams    *streams
-	log        *slog.Logger
 }
 
 // recipeTTL is the TTL, in seconds, of a lease that is created for the caller.
@@ -65,17 +63,21 @@ func (s *recipeServer) newContender(ctx context.Context, c call, name []byte, le
 	return contender{prefix: prefix, key: fmt.Appendf(nil, "%s%x", prefix, lease), lease: lease}, nil
 }
 
-// waitContext returns the context of a call that waits for other clients,
-// without a time limit. It is canceled when the server stops, and for clients that
-// require a leader when there has been none for a while. It fails if there is no
-// memory for the call.
-func (s *recipeServer) waitContext(ctx context.Context, c call, r proto.Message) (context.Context, func(), error) {
-	held, err := s.admission.OpenCall(ctx, c.caller, proto.Size(r))
-	if err != nil {
-		return nil, nil, err
+// waiting wraps the handler of a call that waits for other clients, without a time
+// limit. The call is canceled when the server stops, and for clients that require a
+// leader when there has been none for a while. It fails if there is no memory for it.
+func waiting[P proto.Message](s *recipeServer, rpc string, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
+	return func(ctx context.Context, c call, r P) (any, error) {
+		held, err := s.admission.OpenCall(ctx, c.caller, proto.Size(r))
+		if err != nil {
+			return nil, err
+		}
+		defer held.Close()
+		ctx, end := s.streams.add(ctx, requiresLeader(ctx))
+		defer end()
+		reply, err := handle(ctx, c, r)
+		return reply, s.recipeError(rpc, err)
 	}
-	ctx, end := s.streams.add(ctx, requiresLeader(ctx))
-	return ctx, func() { end(); held.Close() }, nil
 }
 
 // runTxn runs a transaction with the caller's permissions.
@@ -126,15 +128,6 @@ func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Caller
 			return response, err
 		}
 	}
-}
-
-// readKeys runs one linearizable range, and returns its revision too.
-func (s *recipeServer) readKeys(ctx context.Context, c call, r *pb.RangeRequest) ([]*mvccpb.KeyValue, int64, error) {
-	response, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(r)}})
-	if err != nil {
-		return nil, 0, err
-	}
-	return response.Responses[0].GetResponseRange().Kvs, response.Header.Revision, nil
 }
 
 // oldestKey returns the request for the oldest key under a name.

@@ -32,7 +32,7 @@ var (
 func unknownError(text string) error { return status.Error(codes.Unknown, text) }
 
 func (s *recipeServer) describeElection(d *description) {
-	unary(d, "Campaign", s.campaign)
+	unary(d, "Campaign", waiting(s, "Campaign", s.campaign))
 	unary(d, "Proclaim", s.proclaim)
 	unary(d, "Leader", s.leader)
 	unary(d, "Resign", s.resign)
@@ -40,19 +40,6 @@ func (s *recipeServer) describeElection(d *description) {
 }
 
 func (s *recipeServer) campaign(ctx context.Context, c call, r *recipe.CampaignRequest) (any, error) {
-	ctx, end, err := s.waitContext(ctx, c, r)
-	if err != nil {
-		return nil, err
-	}
-	defer end()
-	reply, err := s.winElection(ctx, c, r)
-	if err != nil {
-		return nil, s.recipeError("Campaign", err)
-	}
-	return reply, nil
-}
-
-func (s *recipeServer) winElection(ctx context.Context, c call, r *recipe.CampaignRequest) (*recipe.CampaignResponse, error) {
 	own, err := s.newContender(ctx, c, r.Name, r.Lease)
 	if err != nil {
 		return nil, err
@@ -136,14 +123,15 @@ func (s *recipeServer) resign(ctx context.Context, c call, r *recipe.ResignReque
 }
 
 func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (any, error) {
-	first, revision, err := s.readKeys(ctx, c, oldestKey(string(r.Name)+"/"))
-	switch {
-	case err != nil:
+	read, err := s.runTxn(ctx, c.restarted(), &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(oldestKey(string(r.Name) + "/"))}})
+	if err != nil {
 		return nil, s.recipeError("Leader", err)
-	case len(first) == 0:
+	}
+	first := read.Responses[0].GetResponseRange().Kvs
+	if len(first) == 0 {
 		return nil, errNoLeader
 	}
-	response := &recipe.LeaderResponse{Header: s.encode.Header(revision), Kv: first[0]}
+	response := &recipe.LeaderResponse{Header: read.Header, Kv: first[0]}
 	if err := s.admission.ExpectResponse(ctx, proto.Size(response)); err != nil {
 		return nil, err
 	}

@@ -81,16 +81,10 @@ func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.S
 		return err
 	}
 	defer admission.CallOf(ss.Context()).CloseAtEnd(held)
-	ctx, end := d.streams.add(ss.Context(), false)
-	defer end()
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
 		ss = reflectionStream{ss}
 	}
-	err = handle(srv, streamWithContext{ss, ctx})
-	if cause := context.Cause(ctx); cause != nil && err != nil {
-		err = cause
-	}
-	return clientError(d.log, info.FullMethod, err)
+	return clientError(d.log, info.FullMethod, d.streams.intercept(srv, ss, info, handle))
 }
 
 func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Caller, error) {
@@ -131,15 +125,4 @@ func (s *Server) newSocketServer(maxMessageBytes int) *grpc.Server {
 	}
 	registerReflection(g)
 	return g
-}
-
-// interceptHealthStream lets Stop cancel the streams of health watches.
-func (d *dispatcher) interceptHealthStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	ctx, end := d.streams.add(ss.Context(), false)
-	defer end()
-	err := handle(srv, streamWithContext{ss, ctx})
-	if cause := context.Cause(ctx); cause != nil && err != nil {
-		return cause
-	}
-	return err
 }

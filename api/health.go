@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
@@ -27,7 +26,6 @@ type probes struct {
 	*replica
 	alarms  *alarmSources
 	metrics *metrics
-	log     *slog.Logger
 }
 
 func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {

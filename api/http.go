@@ -49,7 +49,7 @@ const maxScrapes = 4
 // newMetricsServer returns the server of the metrics listeners, which has only health
 // checks and metrics.
 func (s *Server) newMetricsServer() *listener.Metrics {
-	g := grpc.NewServer(grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(4<<10), grpc.StreamInterceptor(s.dispatcher.interceptHealthStream))
+	g := grpc.NewServer(grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(4<<10), grpc.StreamInterceptor(s.streams.intercept))
 	healthpb.RegisterHealthServer(g, s.health)
 	mux := http.NewServeMux()
 	mux.HandleFunc("/health", s.probes.serveHealth)

@@ -86,6 +86,16 @@ func (a *authorizer) requireUser(ctx context.Context, from *admission.Caller) (s
 	return id, a.machine.Rules().CheckAuthenticated(auth.Caller(id))
 }
 
+// requireUserLocally is requireUser for requests that must work without a quorum,
+// and before the replay.
+func (a *authorizer) requireUserLocally(ctx context.Context, from *admission.Caller) error {
+	id, err := a.identifyLocally(ctx, from)
+	if err != nil {
+		return err
+	}
+	return a.machine.Rules().CheckAuthenticated(auth.Caller(id))
+}
+
 // identifyAdmin is identify for administrative requests.
 func (a *authorizer) identifyAdmin(ctx context.Context, from *admission.Caller) (state.Identity, error) {
 	id, err := a.identify(ctx, from)

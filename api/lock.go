@@ -16,24 +16,11 @@ import (
 var errSessionExpired = unknownError("mutex: session is expired")
 
 func (s *recipeServer) describeLock(d *description) {
-	unary(d, "Lock", s.handleLock)
-	unary(d, "Unlock", s.handleUnlock)
+	unary(d, "Lock", waiting(s, "Lock", s.lock))
+	unary(d, "Unlock", s.unlock)
 }
 
-func (s *recipeServer) handleLock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {
-	ctx, end, err := s.waitContext(ctx, c, r)
-	if err != nil {
-		return nil, err
-	}
-	defer end()
-	reply, err := s.acquireLock(ctx, c, r)
-	if err != nil {
-		return nil, s.recipeError("Lock", err)
-	}
-	return reply, nil
-}
-
-func (s *recipeServer) acquireLock(ctx context.Context, c call, r *recipe.LockRequest) (*recipe.LockResponse, error) {
+func (s *recipeServer) lock(ctx context.Context, c call, r *recipe.LockRequest) (any, error) {
 	own, err := s.newContender(ctx, c, r.Name, r.Lease)
 	if err != nil {
 		return nil, err
@@ -67,7 +54,7 @@ func (s *recipeServer) acquireLock(ctx context.Context, c call, r *recipe.LockRe
 	return reply, nil
 }
 
-func (s *recipeServer) handleUnlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {
+func (s *recipeServer) unlock(ctx context.Context, c call, r *recipe.UnlockRequest) (any, error) {
 	response, err := s.runTxn(ctx, c, &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp(r.Key)}})
 	if err != nil {
 		return nil, s.recipeError("Unlock", err)

@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
-	"log/slog"
 	"math"
 	"regexp"
 	"strings"
@@ -19,7 +18,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -32,7 +30,6 @@ type maintenanceServer struct {
 	memberID    uint64
 	newSnapshot func(context.Context) (Snapshot, error) // may be nil
 	metrics     *metrics
-	log         *slog.Logger
 }
 
 func (s *maintenanceServer) describe(d *description) {
@@ -49,11 +46,7 @@ func (s *maintenanceServer) describe(d *description) {
 // status reads only this member's state, so that it works without a quorum,
 // and before the replay.
 func (s *maintenanceServer) status(ctx context.Context, c call, _ *pb.StatusRequest) (any, error) {
-	id, err := s.authorizer.identifyLocally(ctx, c.caller)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
+	if err := s.authorizer.requireUserLocally(ctx, c.caller); err != nil {
 		return nil, err
 	}
 	raft := s.node.Status()

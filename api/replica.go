@@ -4,6 +4,7 @@ package api
 
 import (
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,7 @@ type replica struct {
 	encode    wire.Encoder
 	deadlines *deadlines
 	tracer    trace.Tracer // may be nil
+	log       *slog.Logger
 
 	limits   atomic.Pointer[Limits] // written by Server.SetLimits
 	replayed atomic.Bool            // spares requests the node's status; see replaying
@@ -31,7 +33,7 @@ type replica struct {
 
 func newReplica(lifetime context.Context, c Config) *replica {
 	r := &replica{
-		node: c.Node, machine: c.Machine, tracer: c.Tracer,
+		node: c.Node, machine: c.Machine, tracer: c.Tracer, log: c.Logger,
 		encode:    wire.NewEncoder(c.ClusterID, c.MemberID, func() uint64 { return c.Node.Status().Term }),
 		deadlines: &deadlines{lifetime: lifetime, timeout: c.RequestTimeout},
 	}

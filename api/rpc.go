@@ -5,7 +5,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"log/slog"
 	"time"
 	"unicode/utf8"
 
@@ -34,7 +33,6 @@ type dispatcher struct {
 	recorder  *recorder
 	streams   *streams
 	metrics   *metrics
-	log       *slog.Logger
 }
 
 // description collects the RPCs of one service.

@@ -182,10 +182,10 @@ func New(c Config) (*Server, error) {
 	m := newMetrics(c.Registerer)
 	s.replica = newReplica(s.lifetime, c)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}
-	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer, log: c.Logger}
-	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, log: c.Logger}
+	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer}
+	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m}
 	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
-	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m, log: c.Logger}
+	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m}
 	s.services = s.newServices(m, alarms)
 	promauto.With(c.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",

@@ -27,18 +27,18 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 	return services{
 		kv: &kvServer{replica: r, admission: s.admission, authorizer: a, writer: w},
 		watch: &watchServer{
-			replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub, log: c.Logger,
+			replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub,
 			group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
 		},
 		lease:   leases,
 		cluster: &clusterServer{replica: r, authorizer: a, members: c.Members},
 		maintenance: &maintenanceServer{
 			replica: r, authorizer: a, alarms: alarms, members: c.Members, memberID: c.MemberID,
-			newSnapshot: c.Snapshot, metrics: m, log: c.Logger,
+			newSnapshot: c.Snapshot, metrics: m,
 		},
-		auth: &authServer{replica: r, authorizer: a, passwords: c.Passwords, jwt: c.JWT},
+		auth: &authServer{replica: r, authorizer: a, passwords: c.Passwords},
 		recipe: &recipeServer{
-			replica: r, admission: s.admission, authorizer: a, writer: w, leases: leases, hub: c.Hub, streams: &s.streams, log: c.Logger,
+			replica: r, admission: s.admission, authorizer: a, writer: w, leases: leases, hub: c.Hub, streams: &s.streams,
 		},
 		history: &historyServer{replica: r, admission: s.admission, authorizer: a},
 	}

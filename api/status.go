@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/auth"
 )
 
 // StatusFunc returns the status of a member and its cluster.
@@ -31,11 +30,7 @@ func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, a *authorizer
 	}
 	slots := make(chan struct{}, maxStatusRequests)
 	handle := func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
-		id, err := a.identifyLocally(ctx, c.caller)
-		if err != nil {
-			return nil, err
-		}
-		if err := a.machine.Rules().CheckAuthenticated(auth.Caller(id)); err != nil {
+		if err := a.requireUserLocally(ctx, c.caller); err != nil {
 			return nil, err
 		}
 		if size := proto.Size(r); size > maxStatusRequestBytes {

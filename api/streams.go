@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/cleatd/cleat/api/internal/admission"
 )
 
@@ -47,6 +49,17 @@ func (s *streams) add(parent context.Context, needsLeader bool) (context.Context
 		s.mu.Unlock()
 		cancel(nil)
 	}
+}
+
+// intercept lets stop cancel a stream of a generated service.
+func (s *streams) intercept(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	ctx, end := s.add(ss.Context(), false)
+	defer end()
+	err := handle(srv, streamWithContext{ss, ctx})
+	if cause := context.Cause(ctx); cause != nil && err != nil {
+		return cause
+	}
+	return err
 }
 
 // stop cancels all streams, and refuses new ones.

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -37,7 +36,6 @@ type watchServer struct {
 	authorizer *authorizer
 	recorder   *recorder
 	hub        *watch.Hub
-	log        *slog.Logger
 	group      *sync.WaitGroup // Stop waits for it
 	batchReads chan struct{}   // has a token for each stream that prepares a batch
 }
