@@ -13,6 +13,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/state"
@@ -32,7 +34,7 @@ func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !requireGet(w, r) {
 		return
 	}
-	reason := p.healthProblem(r.Context(), queryValues(r, "exclude"), r.URL.Query().Get("serializable") == "true")
+	reason := p.healthProblem(r.Context(), r.URL.Query()["exclude"], r.URL.Query().Get("serializable") == "true")
 	text, _ := json.Marshal(struct { // two strings always marshal
 		Health string `json:"health"`
 		Reason string `json:"reason"`
@@ -48,10 +50,10 @@ func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {
 }
 
 // healthProblem returns why the member is unhealthy, or "".
-func (p *probes) healthProblem(ctx context.Context, excluded map[string]bool, serializable bool) string {
+func (p *probes) healthProblem(ctx context.Context, excluded []string, serializable bool) string {
 	for _, a := range p.alarms.list() {
 		name := a.Alarm.String()
-		if excluded[name] {
+		if slices.Contains(excluded, name) {
 			continue
 		}
 		if _, known := pb.AlarmType_name[int32(a.Alarm)]; !known {
@@ -63,7 +65,7 @@ func (p *probes) healthProblem(ctx context.Context, excluded map[string]bool, se
 		return "RAFT NO LEADER"
 	}
 	if err := p.probeRead(ctx, serializable); err != nil {
-		return "RANGE ERROR:" + errorMessage(err)
+		return "RANGE ERROR:" + status.Convert(err).Message()
 	}
 	return ""
 }
@@ -116,8 +118,8 @@ func (p *probes) addProbes(mux *http.ServeMux) {
 
 func (p *probes) addProbe(mux *http.ServeMux, kind string, checks ...healthCheck) {
 	mux.HandleFunc("/"+kind, func(w http.ResponseWriter, r *http.Request) {
-		excluded := queryValues(r, "exclude")
-		included := slices.DeleteFunc(slices.Clone(checks), func(c healthCheck) bool { return excluded[c.name] })
+		excluded := r.URL.Query()["exclude"]
+		included := slices.DeleteFunc(slices.Clone(checks), func(c healthCheck) bool { return slices.Contains(excluded, c.name) })
 		p.serveProbe(w, r, kind, included)
 	})
 	for _, c := range checks {
@@ -137,7 +139,7 @@ func (p *probes) serveProbe(w http.ResponseWriter, r *http.Request, kind string,
 		result, value := "success", 1.0
 		if err := c.run(r.Context()); err != nil {
 			failed, result, value = true, "error", 0
-			fmt.Fprintf(&report, "[-]%s failed: %v\n", c.name, errorMessage(err))
+			fmt.Fprintf(&report, "[-]%s failed: %v\n", c.name, status.Convert(err).Message())
 		} else {
 			fmt.Fprintf(&report, "[+]%s ok\n", c.name)
 		}
@@ -157,18 +159,14 @@ func (p *probes) serveProbe(w http.ResponseWriter, r *http.Request, kind string,
 	_, _ = w.Write([]byte("ok\n")) // the client may have disconnected
 }
 
-func queryValues(r *http.Request, name string) map[string]bool {
-	set := make(map[string]bool)
-	for _, v := range r.URL.Query()[name] {
-		set[v] = true
-	}
-	return set
-}
+// healthService is gRPC's health service. Only the empty name has a status.
+type healthService struct{ *health.Server }
 
-// errorMessage is the text of an error without gRPC's prefix.
-func errorMessage(err error) string {
-	if s, ok := status.FromError(err); ok {
-		return s.Message()
+// Watch gives all unknown services one name, because gRPC keeps every name that was
+// ever watched.
+func (h healthService) Watch(r *healthpb.HealthCheckRequest, stream healthpb.Health_WatchServer) error {
+	if r.GetService() != "" {
+		r = &healthpb.HealthCheckRequest{Service: "unknown"}
 	}
-	return err.Error()
+	return h.Server.Watch(r, stream)
 }

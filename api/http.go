@@ -74,14 +74,14 @@ func (s *Server) serveVersion(w http.ResponseWriter, r *http.Request) {
 	if !requireGet(w, r) {
 		return
 	}
-	v := struct {
+	text, _ := json.Marshal(struct { // strings always marshal
 		Server  string `json:"etcdserver"`
 		Cluster string `json:"etcdcluster"`
 		Storage string `json:"storage"`
 		Cleat   string `json:"cleat,omitempty"`
-	}{version.Version, ClusterVersion, storageVersion, s.config.Version}
+	}{version.Version, ClusterVersion, storageVersion, s.config.Version})
 	w.Header().Set("Content-Type", "application/json")
-	writeJSON(w, v)
+	_, _ = w.Write(text) // the client may have disconnected
 }
 
 // requireGet responds to all other methods. As in etcd, OPTIONS succeeds: load
@@ -96,15 +96,6 @@ func requireGet(w http.ResponseWriter, r *http.Request) bool {
 	}
 	http.Error(w, "Method Not Allowed", http.StatusMethodNotAllowed)
 	return false
-}
-
-func writeJSON(w http.ResponseWriter, v any) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-		return
-	}
-	_, _ = w.Write(text) // the client may have disconnected
 }
 
 // addDebug serves Go's runtime variables to every caller, as etcd does, and

@@ -5,6 +5,8 @@ package api
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -93,18 +95,7 @@ func serviceFiles(g *grpc.Server) (*protoregistry.Files, error) {
 			return nil, err
 		}
 	}
-	for _, f := range []protoreflect.FileDescriptor{
-		reflectionpb.File_grpc_reflection_v1_reflection_proto, reflectionalpha.File_grpc_reflection_v1alpha_reflection_proto,
-	} {
-		if err := collect(all, f.Path()); err != nil {
-			return nil, err
-		}
-	}
-	set := new(descriptorpb.FileDescriptorSet)
-	for _, f := range all {
-		set.File = append(set.File, f)
-	}
-	return protodesc.NewFiles(set)
+	return protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: slices.Collect(maps.Values(all))})
 }
 
 // collect adds a file and its imports, under the names that imports use.

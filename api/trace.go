@@ -75,7 +75,7 @@ func recordError(span trace.Span, err error) {
 		return
 	}
 	translated, _ := statusOf(err)
-	span.SetStatus(codes.Error, errorMessage(translated))
+	span.SetStatus(codes.Error, status.Convert(translated).Message())
 	span.SetAttributes(attribute.Int("rpc.grpc.status_code", int(status.Code(translated))))
 }
 

@@ -118,16 +118,11 @@ func (l *Log) write() {
 		select {
 		case a := <-l.queue:
 			put(a)
-			continue
 		case <-l.quit:
-		}
-		for {
-			select {
-			case a := <-l.queue:
-				put(a)
-			default:
-				return
+			for len(l.queue) > 0 {
+				put(<-l.queue)
 			}
+			return
 		}
 	}
 }
