@@ -5,6 +5,7 @@ package admission
 import (
 	"errors"
 	"log/slog"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -158,16 +159,5 @@ func (a *Controller) WaitsForMemory() bool {
 // closeStalled closes the connections that hold memory and whose clients do not
 // read.
 func (a *Controller) closeStalled() {
-	a.mu.Lock()
-	var stalled []*connUsage
-	for u := range a.conns {
-		if u.stalled(a.limits.Load().ReadTimeout) {
-			stalled = append(stalled, u)
-		}
-	}
-	a.mu.Unlock()
-	for _, u := range stalled {
-		a.shed.count(shedStalled)
-		_ = u.conn.Load().Close() // the client has stopped reading
-	}
+	a.closeLargest(math.MaxInt64, shedStalled, func(u *connUsage) int64 { return u.stalledBytes(a.limits.Load().ReadTimeout) })
 }

@@ -38,7 +38,7 @@ type connEvents struct {
 	closed bool
 
 	// progress is when the connection began to hold memory, or a write to it
-	// finished.since; Unix time in nanoseconds. Writes set it without the lock.
+	// finished; Unix time in nanoseconds. Writes set it without the lock.
 	progress atomic.Int64
 }
 

@@ -192,10 +192,14 @@ func (u *connUsage) released() {
 	u.onRelease()
 }
 
-// stalled reports whether the client has read nothing of its responses for that
-// long.
-func (u *connUsage) stalled(d time.Duration) bool {
-	return u.large.held.Load()+u.streams.held.Load()+u.responses.unsent.Load() > 0 && time.Since(time.Unix(0, u.lastRelease.Load())) >= d
+// stalledBytes returns the memory of the responses if the client has read nothing of
+// them for that long, and otherwise zero.
+func (u *connUsage) stalledBytes(d time.Duration) int64 {
+	held := u.large.held.Load() + u.streams.held.Load() + u.responses.unsent.Load()
+	if time.Since(time.Unix(0, u.lastRelease.Load())) < d {
+		return 0
+	}
+	return held
 }
 
 // reserveSmall returns nil if the small quota has too little left.
@@ -258,9 +262,7 @@ func (r *Reservation) Adjust(p wire.Buffers) wire.Buffers {
 // finish is called when the whole response was sent.
 func (r *Reservation) finish() {
 	r.cleanup.Stop()
-	if r.slot != nil {
-		r.slot.release()
-	}
+	r.slot.release()
 }
 
 // cancel releases everything: no response will be sent.

@@ -21,6 +21,7 @@ func (a *Controller) Read(ctx context.Context, from *Caller, do func(step func(i
 	size, err := do(r.step)
 	if errors.Is(err, errNeedsSlot) || err == nil && r.slot == nil && !r.reserveResponse(size) {
 		if err = r.waitForSlot(); err == nil {
+			r.bytes, r.steps = 0, 0
 			_, err = do(r.step)
 		}
 	}
@@ -65,7 +66,10 @@ func (r *readAdmission) step(bytes int) error {
 			return err
 		}
 		if a := r.admission; r.bytes <= yieldBytes && a.slots.waiting.Load() > 0 && time.Since(r.slot.started) >= a.limits.Load().slotTurn {
-			return r.yieldSlot()
+			if err := r.waitForSlot(); err != nil {
+				return err
+			}
+			return r.reserveLarge(int64(r.bytes))
 		}
 		return r.reserveLarge(int64(bytes))
 	}
@@ -133,19 +137,9 @@ func (r *readAdmission) reserveResponse(size int) bool {
 	return r.reservation != nil
 }
 
-// waitForSlot waits for a slot, to read from the beginning.
+// waitForSlot queues for a slot, behind the reads that wait. It gives up its slot and
+// its reservation meanwhile, because they may wait for those.
 func (r *readAdmission) waitForSlot() error {
-	r.cancel()
-	if err := r.admission.slots.acquire(r.waitContext(), r.usage); err != nil {
-		return err
-	}
-	r.slot, r.bytes, r.steps = r.admission.slots.newSlot(), 0, 0
-	return nil
-}
-
-// yieldSlot lets the waiting reads go first, and then continues. It gives up its
-// reservation meanwhile, because they may wait for that.
-func (r *readAdmission) yieldSlot() error {
 	r.cancel()
 	r.slot.release()
 	r.slot = nil
@@ -153,7 +147,7 @@ func (r *readAdmission) yieldSlot() error {
 		return err
 	}
 	r.slot = r.admission.slots.newSlot()
-	return r.reserveLarge(int64(r.bytes))
+	return nil
 }
 
 // waitContext is the request's context, limited to the time that a read may
@@ -166,9 +160,7 @@ func (r *readAdmission) waitContext() context.Context {
 }
 
 func (r *readAdmission) end() {
-	if r.slot != nil {
-		r.slot.release()
-	}
+	r.slot.release()
 	if r.stopWait != nil {
 		r.stopWait()
 	}
@@ -209,7 +201,8 @@ func (r *ChunkedRead) BeforeNext(bytes int) error {
 	if r.bytes <= unmeteredBytes && r.steps <= unmeteredSteps {
 		return nil
 	}
-	r.releaseSlot()
+	r.slot.release()
+	r.slot = nil
 	ctx, cancel := context.WithTimeoutCause(r.ctx, r.admission.limits.Load().ReadTimeout, errReadTimeout)
 	defer cancel()
 	u := r.usage
@@ -234,16 +227,9 @@ func (r *ChunkedRead) Sending() {
 	}
 }
 
-func (r *ChunkedRead) releaseSlot() {
-	if r.slot != nil {
-		r.slot.release()
-		r.slot = nil
-	}
-}
-
 // Close releases the slot and the memory.
 func (r *ChunkedRead) Close() {
-	r.releaseSlot()
+	r.slot.release()
 	if r.large {
 		r.usage.streams.release(streamBytes)
 		r.usage.released()

@@ -169,9 +169,11 @@ func (s *slots) newSlot() *slot { return &slot{slots: s, started: time.Now()} }
 // too, but a client that reads slowly must not keep the slot.
 func (s *slot) releaseAfterSending() { time.AfterFunc(2*time.Since(s.started), s.release) }
 
-// release may be called more than once, by any goroutine.
+// release may be called more than once, by any goroutine, and on nil.
 func (s *slot) release() {
-	s.once.Do(s.slots.release)
+	if s != nil {
+		s.once.Do(s.slots.release)
+	}
 }
 
 func (s *slots) removeLocked(q *slotQueue) {
