@@ -9,11 +9,25 @@ import (
 	"sync"
 
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 )
 
 // message is a message in wire format. It may be sent more than once; whoever has
 // received it frees it.
 type message struct{ data mem.BufferSlice }
+
+func messageOf(encoded []byte) *message { return &message{mem.BufferSlice{mem.SliceBuffer(encoded)}} }
+
+func marshal(m proto.Message) (*message, error) {
+	b, err := proto.Marshal(m)
+	return messageOf(b), err
+}
+
+// unmarshal decodes a message and frees it.
+func (m *message) unmarshal(into proto.Message) error {
+	defer m.free()
+	return proto.Unmarshal(m.data.Materialize(), into)
+}
 
 func (m *message) free() {
 	m.data.Free()

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -142,7 +141,7 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 // invoke sends a unary request to the member, and its response to the client.
 func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *download, down *call) error {
 	var header, trailer metadata.MD
-	options := append(callOptions[:len(callOptions):len(callOptions)], grpc.Header(&header), grpc.Trailer(&trailer))
+	options := append(slices.Clip(callOptions), grpc.Header(&header), grpc.Trailer(&trailer))
 	isRange := t.method == pb.KV_Range_FullMethodName
 	if isRange {
 		options = append(options, grpc.MaxCallRecvMsgSize(down.connection.limit(forLarge)))
@@ -205,13 +204,12 @@ func isOversized(err error) bool {
 
 // ask sends the member a request of the proxy's own.
 func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o ...grpc.CallOption) (*message, error) {
-	b, err := proto.Marshal(request)
+	m, err := marshal(request)
 	if err != nil {
 		return nil, err
 	}
 	reply := new(message)
-	options := append(callOptions[:len(callOptions):len(callOptions)], o...)
-	return reply, p.conn.Invoke(ctx, method, &message{mem.BufferSlice{mem.SliceBuffer(b)}}, reply, options...)
+	return reply, p.conn.Invoke(ctx, method, m, reply, slices.Concat(callOptions, o)...)
 }
 
 // streamContext returns a context for a stream that ends when the proxy closes or a

@@ -13,10 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/internal/backoff"
 )
@@ -130,8 +128,7 @@ func (r *renewals) read(ctx context.Context, t *translator, down *call, asked ch
 			return err
 		}
 		request := new(pb.LeaseKeepAliveRequest)
-		err = proto.Unmarshal(m.data.Materialize(), request)
-		m.free()
+		err = m.unmarshal(request)
 		down.release(charge)
 		if err != nil {
 			return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
@@ -159,7 +156,7 @@ func (n *renewal) answer(ctx context.Context, t *translator, down *call) error {
 	if n.err != nil {
 		return n.err
 	}
-	m, err := t.response(&message{mem.BufferSlice{mem.SliceBuffer(n.reply)}})
+	m, err := t.response(messageOf(n.reply))
 	if err != nil {
 		return err
 	}
@@ -237,12 +234,12 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	}
 	// The stream outlives this request, unless that takes too long.
 	defer context.AfterFunc(ctx, s.cancel)()
-	request, err := proto.Marshal(&pb.LeaseKeepAliveRequest{ID: lease})
+	request, err := marshal(&pb.LeaseKeepAliveRequest{ID: lease})
 	if err != nil {
 		return nil, err
 	}
 	reply := new(message)
-	_ = s.SendMsg(&message{mem.BufferSlice{mem.SliceBuffer(request)}}) // receiving returns the reason
+	_ = s.SendMsg(request) // receiving returns the reason
 	if err := s.RecvMsg(reply); err != nil {
 		s.cancel()
 		r.dropIdle() // they have the same connection

@@ -12,7 +12,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -93,8 +92,7 @@ func (n namespace) translate(method string, m *message, kindOf func(protoreflect
 	if err := change(decoded); err != nil {
 		return nil, err
 	}
-	b, err := proto.Marshal(decoded)
-	return &message{mem.BufferSlice{mem.SliceBuffer(b)}}, err
+	return marshal(decoded)
 }
 
 // addTo puts the namespace before all keys of a request.

@@ -185,9 +185,8 @@ func (t *tenantLeases) inspect(ctx context.Context, id int64) (*pb.LeaseTimeToLi
 	if err != nil {
 		return nil, err
 	}
-	defer reply.free()
 	lease := new(pb.LeaseTimeToLiveResponse)
-	return lease, proto.Unmarshal(reply.data.Materialize(), lease)
+	return lease, reply.unmarshal(lease)
 }
 
 func (t *tenantLeases) hasOtherKeys(lease *pb.LeaseTimeToLiveResponse) bool {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
@@ -184,7 +183,6 @@ func (p *Proxy) authStatus(ctx context.Context) (*pb.AuthStatusResponse, error) 
 	if err != nil {
 		return nil, err
 	}
-	defer reply.free()
 	r := new(pb.AuthStatusResponse)
-	return r, proto.Unmarshal(reply.data.Materialize(), r)
+	return r, reply.unmarshal(r)
 }

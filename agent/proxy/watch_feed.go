@@ -96,12 +96,7 @@ type inbox struct {
 
 func newInbox() *inbox { return &inbox{signal: make(chan struct{}, 1)} }
 
-func (i *inbox) wake() {
-	select {
-	case i.signal <- struct{}{}:
-	default: // it is awake
-	}
-}
+func (i *inbox) wake() { signal(i.signal) }
 
 // queue tells the watcher that its cursor has something.
 func (c *cursor) queue() {

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 )
 
 // Field numbers of WatchResponse, ResponseHeader, mvccpb.Event and KeyValue.
@@ -206,7 +205,7 @@ func (r *watchResponse) encode(id int64, events []byte, fragment bool) *message 
 	}
 	number(watchFragment, protowire.EncodeBool(fragment))
 	if len(events) == 0 {
-		return &message{mem.BufferSlice{mem.SliceBuffer(head)}}
+		return messageOf(head)
 	}
 	return &message{mem.BufferSlice{mem.SliceBuffer(head), mem.SliceBuffer(events)}}
 }
@@ -233,11 +232,11 @@ func (r *watchResponse) fragments(first, limit int, send func(events []byte, mor
 
 // sendWatchRequest sends a request to the member.
 func sendWatchRequest(up grpc.ClientStream, r *pb.WatchRequest) error {
-	b, err := proto.Marshal(r)
+	m, err := marshal(r)
 	if err != nil {
 		return err
 	}
-	return up.SendMsg(&message{mem.BufferSlice{mem.SliceBuffer(b)}})
+	return up.SendMsg(m)
 }
 
 // receiveWatch receives the member's next response.

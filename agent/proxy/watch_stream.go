@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/internal/backoff"
 )
@@ -115,9 +114,7 @@ func (w *watchStream) read(requests chan<- watchRequest, broken chan<- error) {
 			return
 		}
 		r := new(pb.WatchRequest)
-		err = proto.Unmarshal(m.data.Materialize(), r)
-		m.free()
-		if err != nil {
+		if err := m.unmarshal(r); err != nil {
 			broken <- status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 			return
 		}
