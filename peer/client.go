@@ -72,7 +72,7 @@ func (t *Transport) dial(ctx context.Context, member uint64, address, protocol s
 	defer cancel()
 	stop := context.AfterFunc(t.lifetime, cancel)
 	defer stop()
-	raw, err := t.dialTCP(ctx, address)
+	raw, err := t.services.Dial(ctx, address)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", raft.ErrUnreachable, err)
 	}
@@ -108,14 +108,7 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 }
 
 // Accept returns the next raft stream that another member opened.
-func (t *Transport) Accept() (net.Conn, error) {
-	select {
-	case c := <-t.raftStreams:
-		return c, nil
-	case <-t.lifetime.Done():
-		return nil, net.ErrClosed
-	}
-}
+func (t *Transport) Accept() (net.Conn, error) { return t.raftListener.Accept() }
 
 // Call sends a request to a member's raft node.
 func (t *Transport) Call(ctx context.Context, member uint64, address string, request []byte) ([]byte, error) {

@@ -52,7 +52,7 @@ func (t *Transport) learnRemoval() {
 		select {
 		case by := <-t.refusedBy:
 			if t.removedAccordingTo(by) {
-				t.onRemoved()
+				t.services.OnRemoved()
 				return
 			}
 		case <-t.lifetime.Done():
@@ -97,7 +97,7 @@ func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	raw, err := t.dialTCP(ctx, address)
+	raw, err := t.services.Dial(ctx, address)
 	if err != nil {
 		return false
 	}
@@ -109,7 +109,7 @@ func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config
 // confirmRecovery responds to a member of the cluster from which this one was recovered.
 func (t *Transport) confirmRecovery(c *conn) {
 	cluster, member := pki.ClaimedMember(c.Conn.(*tlsconn.Conn).ConnectionState())
-	if t.supersedes == nil || !t.supersedes(cluster, member, c.raw.RemoteAddr().String()) {
+	if t.services.Supersedes == nil || !t.services.Supersedes(cluster, member, c.raw.RemoteAddr().String()) {
 		_ = c.raw.Close() // that is the refusal
 		return
 	}

@@ -84,15 +84,12 @@ type Transport struct {
 
 	started      chan struct{} // closed by Start
 	credentials  Credentials
-	dialTCP      func(ctx context.Context, address string) (net.Conn, error)
+	services     Services // Dial is not nil
 	memberServer *grpc.Server
 	joinServer   *grpc.Server
-	onRefused    func(reason, remote string, err error) // may be nil
-	onRemoved    func()
-	supersedes   func(cluster, member uint64, remote string) bool // may be nil
-	refusedBy    chan peerAddress                                 // a member that refused our certificate; buffers one
+	refusedBy    chan peerAddress // a member that refused our certificate; buffers one
 
-	raftStreams    chan net.Conn     // incoming raft streams
+	raftListener   *handoff.Listener // incoming raft streams
 	memberListener *handoff.Listener // incoming gRPC connections of members and of joining machines
 	joinListener   *handoff.Listener
 	handshakes     chan struct{} // one element for each running handshake
@@ -113,8 +110,8 @@ var _ raft.Network = (*Transport)(nil)
 // New returns a transport that neither accepts nor dials until Start.
 func New(log *slog.Logger, registry prometheus.Registerer) *Transport {
 	t := &Transport{
-		log: log, started: make(chan struct{}), conns: newConnSet(),
-		raftStreams: make(chan net.Conn), refusedBy: make(chan peerAddress, 1), memberListener: handoff.New("peer"), joinListener: handoff.New("peer"),
+		log: log, started: make(chan struct{}), conns: newConnSet(), refusedBy: make(chan peerAddress, 1),
+		raftListener: handoff.New("peer"), memberListener: handoff.New("peer"), joinListener: handoff.New("peer"),
 		handshakes: make(chan struct{}, maxHandshakes), clients: map[peerAddress]*client{},
 	}
 	t.lifetime, t.endLifetime = context.WithCancel(context.Background())
@@ -133,17 +130,16 @@ func (t *Transport) Start(credentials Credentials, s Services, listeners ...net.
 		}
 		return
 	}
-	t.credentials, t.listeners = credentials, listeners
+	t.credentials, t.services, t.listeners = credentials, s, listeners
 	t.memberServer, t.joinServer = newMemberServer(s), newJoinServer(s)
-	t.onRefused, t.supersedes = s.OnRefusedConnection, s.Supersedes
-	if t.dialTCP = s.Dial; t.dialTCP == nil {
-		t.dialTCP = dialTCP
+	if t.services.Dial == nil {
+		t.services.Dial = dialTCP
 	}
 	t.running.Go(func() { _ = t.memberServer.Serve(t.memberListener) }) // returns only that the listener was closed
 	t.running.Go(func() { _ = t.joinServer.Serve(t.joinListener) })
 	t.running.Go(t.replaceConns)
 	t.running.Go(t.measureRoundTrips)
-	if t.onRemoved = s.OnRemoved; t.onRemoved != nil {
+	if s.OnRemoved != nil {
 		t.running.Go(t.learnRemoval)
 	}
 	for _, l := range listeners {
@@ -202,24 +198,18 @@ func (t *Transport) handOff(raw net.Conn) {
 	if err != nil {
 		_ = raw.Close() // refused
 		if t.lifetime.Err() == nil {
-			reason := cmp.Or(refusalReason(err), "handshake")
-			t.metrics.refused.WithLabelValues(reason).Inc()
-			t.reportRefusal(reason, raw.RemoteAddr().String(), err)
+			t.reportRefusal(raw.RemoteAddr().String(), err)
 		}
 		return
 	}
-	switch {
-	case c.protocol == pki.RemovalProtocol:
+	switch c.protocol {
+	case pki.RemovalProtocol:
 		confirmRemoval(c.Conn)
-	case c.protocol == pki.RecoveryProtocol:
+	case pki.RecoveryProtocol:
 		t.confirmRecovery(c)
-	case c.protocol == raftProtocol:
-		select {
-		case t.raftStreams <- c:
-		case <-t.lifetime.Done():
-			_ = c.Close()
-		}
-	case c.protocol == callProtocol:
+	case raftProtocol:
+		t.raftListener.Give(c)
+	case callProtocol:
 		t.memberListener.Give(c)
 	default:
 		t.joinListener.Give(c)
@@ -282,6 +272,7 @@ func (t *Transport) close() error {
 	}
 	t.closing = true
 	t.endLifetime()
+	t.raftListener.Close()
 	var errs []error
 	for _, l := range t.listeners {
 		errs = append(errs, l.Close())
@@ -330,26 +321,17 @@ func (t *Transport) register(c *conn) error {
 	return nil
 }
 
-// errRevoked has the same reason as a refusal by the handshake itself.
-var errRevoked = revokedError{}
+var errRevoked = errors.New("peer: the certificate was revoked, or its member removed")
 
-type revokedError struct{}
-
-func (revokedError) Error() string {
-	return "peer: the certificate was revoked, or its member removed"
-}
-func (revokedError) Reason() string { return pki.ReasonRevoked }
-
-func refusalReason(err error) string {
+// reportRefusal counts and logs a failed handshake.
+func (t *Transport) reportRefusal(remote string, err error) {
+	reason := cmp.Or(pki.RefusalReason(err), "handshake")
 	if errors.Is(err, errRevoked) {
-		return errRevoked.Reason()
+		reason = pki.ReasonRevoked // as in a refusal by the handshake itself
 	}
-	return pki.RefusalReason(err)
-}
-
-func (t *Transport) reportRefusal(reason, remote string, err error) {
-	if t.onRefused != nil {
-		t.onRefused(reason, remote, err)
+	t.metrics.refused.WithLabelValues(reason).Inc()
+	if t.services.OnRefusedConnection != nil {
+		t.services.OnRefusedConnection(reason, remote, err)
 		return
 	}
 	t.log.Warn("peer connection refused", "reason", reason, "remote", remote, "err", err)
