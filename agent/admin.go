@@ -27,7 +27,7 @@ type adminService struct {
 	*grpc.ClientConn
 	server *grpc.Server
 	conns  *handoff.Listener
-	served chan struct{} // closed when the server has ended
+	served chan struct{} // closed when the server has exited
 }
 
 func newAdminService(register func(grpc.ServiceRegistrar)) (*adminService, error) {
@@ -47,7 +47,7 @@ func newAdminService(register func(grpc.ServiceRegistrar)) (*adminService, error
 	}
 	go func() {
 		defer close(s.served)
-		_ = s.server.Serve(s.conns) // it ends with close
+		_ = s.server.Serve(s.conns) // it returns after close
 	}()
 	return s, nil
 }

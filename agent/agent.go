@@ -50,7 +50,7 @@ type Agent struct {
 	limit          connLimit
 	budget         *proxy.Budget
 
-	lifetime context.Context // ended by Close
+	lifetime context.Context // canceled by Close
 	stop     context.CancelFunc
 	tasks    sync.WaitGroup
 
@@ -85,7 +85,7 @@ func Open(o Options) (*Agent, error) {
 		return nil, err
 	}
 	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry), a.newProbeServer(o.Registry)
-	a.tasks.Go(func() { _ = a.refuser.Serve(a.refused) }) // it ends with the agent
+	a.tasks.Go(func() { _ = a.refuser.Serve(a.refused) }) // it returns when the agent is closed
 	a.tasks.Go(func() { _ = a.http.Serve(a.plain) })      // likewise
 	for _, b := range bundles {
 		if _, err := a.addIdentity(b); err != nil {
@@ -96,12 +96,12 @@ func Open(o Options) (*Agent, error) {
 	return a, nil
 }
 
-// Close answers the requests that were accepted, until ctx ends, and stops the agent.
+// Close serves the requests that were accepted, until ctx is done, and stops the agent.
 // The caller has closed the listeners.
 func (a *Agent) Close(ctx context.Context) {
 	a.stop()
 	var draining sync.WaitGroup
-	draining.Go(func() { _ = a.http.Shutdown(ctx); _ = a.http.Close() }) // what is left when ctx ends is abandoned
+	draining.Go(func() { _ = a.http.Shutdown(ctx); _ = a.http.Close() }) // what is left when ctx is done is abandoned
 	draining.Go(a.refuser.Stop)
 	draining.Go(func() { _ = a.probes.Close() }) // a scraper comes again
 	a.mu.Lock()
@@ -187,7 +187,7 @@ func (a *Agent) checkCluster(token string) error {
 	return ErrCluster
 }
 
-// Remove ends the access of a user or @GROUP. An identity that nobody may use any more
+// Remove revokes the access of a user or @GROUP. An identity that nobody may use any more
 // is deleted with its key.
 func (a *Agent) Remove(who string) error {
 	a.changing.Lock()
@@ -219,7 +219,7 @@ func (a *Agent) store(change func(state) state) error {
 	return nil
 }
 
-// change stores new rules, and ends the identities that nobody uses any more. The caller
+// change stores new rules, and closes the identities that nobody uses any more. The caller
 // holds changing.
 func (a *Agent) change(rules func(state) state) error {
 	if err := a.store(rules); err != nil {

@@ -40,8 +40,8 @@ type candidate struct {
 	delay    time.Duration
 }
 
-// dialNearest connects to the member that answers first. It tries each endpoint until
-// ctx ends, so that neither a member that restarts nor one that hangs is in the way of
+// dialNearest connects to the member that responds first. It tries each endpoint until
+// ctx is done, so that neither a member that restarts nor one that hangs is in the way of
 // the others. It reports the error of each attempt, unless report is nil.
 func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config, report func(error)) (dialed, error) {
 	if len(candidates) == 0 {
@@ -81,7 +81,7 @@ func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config
 	return nearest, nil
 }
 
-// redial connects to one endpoint, and repeats that until ctx ends.
+// redial connects to one endpoint, and repeats that until ctx is done.
 func redial(ctx context.Context, c candidate, config *tls.Config, t turns, report func(error)) (dialed, error) {
 	if c.delay > 0 && backoff.Sleep(ctx, c.delay) != nil {
 		return dialed{}, ctx.Err()

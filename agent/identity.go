@@ -66,7 +66,7 @@ func (a *Agent) addIdentity(b *client.Bundle) (*identity, error) {
 	return i, nil
 }
 
-// close ends when all requests are answered, or soon after ctx.
+// close returns when all requests have finished, or soon after ctx.
 func (i *identity) close(ctx context.Context) {
 	i.stop()
 	i.mu.Lock()
@@ -97,7 +97,7 @@ func (i *identity) proxy(namespace string) *service {
 		conns: handoff.New("agent"),
 	}
 	i.proxies[namespace] = s
-	i.tasks.Go(func() { _ = s.Serve(s.conns) }) // it ends with the identity
+	i.tasks.Go(func() { _ = s.Serve(s.conns) }) // it returns when the identity is closed
 	return s
 }
 

@@ -103,7 +103,7 @@ func (a *Agent) ruleFor(c *caller) (Rule, bool) {
 }
 
 // Recheck closes the connections for which another rule holds now. Their programs connect
-// again. Administrators keep theirs: one of them waits for the answer to this change.
+// again. Administrators keep theirs: one of them waits for the response to this change.
 func (a *Agent) Recheck() {
 	a.mu.Lock()
 	open := slices.Collect(maps.Keys(a.conns))

@@ -33,7 +33,7 @@ const (
 	loginDir    = "login"
 )
 
-// ErrState means that an agent's directory is damaged, or of a newer version.
+// ErrState means that an agent's directory is corrupt, or of a newer version.
 var ErrState = errors.New("agent: cannot use the agent's directory")
 
 // state is the content of agent.json.

@@ -236,7 +236,7 @@ func (u *upstream) unreachable(l *link) error {
 	return status.Errorf(codes.Unavailable, "cleat: the agent reaches no member at %s: %s", strings.Join(u.bundle.Endpoints(), " "), why)
 }
 
-// replace makes a new connection for new requests. The old one ends when its requests
+// replace makes a new connection for new requests. The old one is closed when its requests
 // had time to finish, and before its certificate expires: a revocation closes only the
 // connections of valid certificates.
 func (u *upstream) replace() error {
@@ -266,7 +266,7 @@ func (u *upstream) drop(l *link) {
 	delete(u.old, l)
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (u *upstream) Close() error {
 	u.mu.Lock()
 	old, last := u.old, u.link

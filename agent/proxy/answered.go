@@ -28,7 +28,7 @@ type answeredState struct {
 	time     time.Time
 }
 
-// NoteUnknown is called after an answer whose revision is not known.
+// NoteUnknown is called after a response whose revision is not known.
 func (a *Answered) NoteUnknown() {
 	now := time.Now()
 	a.mu.Lock()

@@ -22,19 +22,19 @@ import (
 // Keep-alives of all programs go to the member over a few streams:
 //
 //	program ── requests ──► renewals, one for each lease ──► streams to the member
-//	program ◄─ answers, in the order of the requests ◄──────┘
+//	program ◄─ responses, in the order of the requests ◄────┘
 //
 // Each stream carries one renewal at a time, so an error belongs to one lease.
 // Renewals that reach the member together cost it a fraction: they share packets,
-// wake-ups and its round trip to the majority. So a program that renews at
+// wake-ups and its round trip to the quorum. So a program that renews at
 // intervals waits a moment for others.
 //
 // A renewal that fails for lack of a member is repeated, which harms nothing. Every
-// answer is the member's, and none is older than its request.
+// response is the member's, and none is older than its request.
 
 const (
 	// gatherInterval is how often the renewals of all programs are sent. With
-	// 1,000 leases at ten proxies, it halves the member's processor time for a
+	// 1,000 leases at ten proxies, it halves the member's CPU time for a
 	// renewal.
 	gatherInterval = 100 * time.Millisecond
 	// relaxedInterval is how far apart a program's requests are if one may wait
@@ -43,7 +43,7 @@ const (
 	// maxRenewalStreams limits the renewals that are sent at once.
 	maxRenewalStreams = 16
 	// maxQueuedRenewals is how many requests of one stream are renewed ahead of
-	// the one whose answer is next.
+	// the one whose response is next.
 	maxQueuedRenewals = 64
 	// renewalTimeout is how long a renewal is repeated before the program learns
 	// that it fails. It is the time after which a member gives up, too.
@@ -220,7 +220,7 @@ func (r *renewals) run(n *renewal, gather bool) {
 	close(n.done)
 }
 
-// renew sends one request and waits for the answer.
+// renew sends one request and waits for the response.
 func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	select {
 	case r.slots <- struct{}{}:
@@ -290,7 +290,7 @@ func (r *renewals) dropIdle() {
 }
 
 // stallTimeout is how long a renewal may take until the member is reported. It
-// hangs, or it has lost the majority.
+// hangs, or it has lost the quorum.
 const stallTimeout = 2 * time.Second
 
 // watch reports a member that renews no leases, again and again until one does.

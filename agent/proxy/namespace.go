@@ -22,7 +22,7 @@ import (
 )
 
 // A namespace is the prefix of all keys that a tenant's programs can reach. It is
-// put before the keys of their requests and taken from those of the answers, as
+// put before the keys of their requests and taken from those of the responses, as
 // etcd's client package namespace does. A method is served only if it is
 // listed here: all others concern the whole cluster.
 type namespace string

@@ -20,7 +20,7 @@ type Options struct {
 	// not see it.
 	Namespace string
 	// OnStall is called every two seconds while the member renews no leases,
-	// because it hangs or has lost the majority. conn should then lead to another
+	// because it hangs or has lost the quorum. conn should then lead to another
 	// member, before the leases expire. May be nil.
 	OnStall func()
 	// OnCachedRead is called for each read that is answered without the member. May
@@ -50,7 +50,7 @@ type Proxy struct {
 	leases    *tenantLeases
 	memory    *account
 
-	lifetime   context.Context // of streams; ended by Close
+	lifetime   context.Context // of streams; canceled by Close
 	endStreams context.CancelFunc
 	group      sync.WaitGroup // goroutines that handlers have started
 
@@ -118,8 +118,8 @@ func (p *Proxy) Reserve(bytes int) (release func(), err error) {
 	return func() { p.memory.give(forCalls, bytes) }, nil
 }
 
-// Close ends the listeners and all streams, which clients open again elsewhere,
-// and waits for running requests. When ctx ends, it cancels them.
+// Close closes the listeners and all streams, which clients open again elsewhere,
+// and waits for running requests. When ctx is done, it cancels them.
 func (p *Proxy) Close(ctx context.Context) {
 	p.endStreams()
 	defer context.AfterFunc(ctx, p.server.Stop)()

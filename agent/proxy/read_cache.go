@@ -58,7 +58,7 @@ func newReadCache(p *Proxy) *readCache {
 	return &readCache{proxy: p, seed: maphash.MakeSeed(), reads: map[uint64]int{}}
 }
 
-// answer returns the response to a Range request, or nil if the member has to answer.
+// answer returns the response to a Range request, or nil if the member has to respond.
 func (c *readCache) answer(ctx context.Context, request *message) *message {
 	// A program with a token has rights of its own, and only the member knows whether
 	// there is a leader.

@@ -12,7 +12,7 @@ import (
 )
 
 // answer returns the response to a request from the copy of its range, or nil if the
-// member has to answer. known reports whether there is a copy, open or not.
+// member has to respond. known reports whether there is a copy, open or not.
 func (s *readSession) answer(ctx context.Context, r *pb.RangeRequest) (reply *message, known bool) {
 	all, header, known := s.lend(ctx, rangeKey{string(r.Key), string(r.RangeEnd)})
 	if header == nil {
@@ -28,7 +28,7 @@ func (s *readSession) answer(ctx context.Context, r *pb.RangeRequest) (reply *me
 }
 
 // lend returns the records of a range and the header for their revision. The header is
-// nil if the member has to answer.
+// nil if the member has to respond.
 func (s *readSession) lend(ctx context.Context, key rangeKey) (all records, header *pb.ResponseHeader, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,8 +110,8 @@ func (s *readSession) wait(ctx context.Context, limit time.Duration) bool {
 	return false
 }
 
-// requestProgress asks up to which revision the member has sent all events, unless an
-// answer is on its way. It returns when that was asked.
+// requestProgress asks up to which revision the member has sent all events, unless a
+// response is in flight. It returns when that was asked.
 func (s *readSession) requestProgress(now time.Time) time.Time {
 	if s.progressAsked.IsZero() {
 		s.progressAsked = now
@@ -134,7 +134,7 @@ func (s *readSession) runChecks(ctx context.Context) error {
 	for {
 		select {
 		case <-s.checks:
-			if err := s.check(ctx); err != nil && !rpcerror.Unserved(err) { // there may be no majority
+			if err := s.check(ctx); err != nil && !rpcerror.Unserved(err) { // there may be no quorum
 				return err
 			}
 		case <-ctx.Done():

@@ -122,7 +122,7 @@ func (all records) apply(event []byte) (_ records, grown int, err error) {
 	return all, grown + changed.size(), nil
 }
 
-// answerable reports whether a range's records give the answer to a request. The
+// answerable reports whether a range's records give the response to a request. The
 // member answers what concerns the past or has options with effects of their own: a
 // target without an order sorts after the limit, and keys sorted by value keep their
 // lease.

@@ -27,7 +27,7 @@ const (
 	maxRangeBytes   = 4 << 20
 	maxSessionBytes = 32 << 20
 
-	// A copy ends if nobody reads it for maxIdle, or between maxUnreadChanges
+	// A copy is evicted if nobody reads it for maxIdle, or between maxUnreadChanges
 	// responses with changes.
 	maxIdle          = time.Minute
 	maxUnreadChanges = 100
@@ -47,9 +47,9 @@ var (
 //
 //	add ── one read of the range at revision R ── watch from R+1 ── open: reads are answered
 //
-// A copy has all changes up to its revision. Events raise that, and the answers to
+// A copy has all changes up to its revision. Events raise that, and the responses to
 // progress requests raise it for all copies. From time to time a check asks which
-// revision the cluster has reached, by a request that needs a majority, and whether
+// revision the cluster has reached, by a request that needs a quorum, and whether
 // users and roles are the same. So a copy that has this revision is as new as the
 // check. Checks and progress requests are only made for reads.
 type readSession struct {
@@ -62,7 +62,7 @@ type readSession struct {
 	recent   list.List // of copies, by their last read, the newest first
 	bytes    int
 	open     map[int64]*rangeCopy // by watch ID
-	creating []*rangeCopy         // without an answer, in the order of the requests
+	creating []*rangeCopy         // without a response, in the order of the requests
 	requests []*pb.WatchRequest
 	lastRead time.Time
 
@@ -72,14 +72,14 @@ type readSession struct {
 	revision       int64
 	checkBegan     time.Time     // of the running check; zero if there is none
 	checkFailed    time.Time     // of the last check; zero if it succeeded
-	progressAsked  time.Time     // without an answer; zero if there is none
-	progressKnown  time.Time     // the last answer was asked for then
+	progressAsked  time.Time     // without a response; zero if there is none
+	progressKnown  time.Time     // the last response was asked for then
 	changed        chan struct{} // closed at the next change of the fields above; nil if nobody waits
 	queued, checks chan struct{} // hold a value if there are requests, or if a check is due
 	fills          chan *rangeCopy
 }
 
-// rights tell by what rules the member permits reads.
+// rights identify the revision of the permissions that the member checks reads against.
 type rights struct {
 	enabled  bool
 	revision uint64
@@ -156,7 +156,7 @@ func (s *readSession) notify() {
 	}
 }
 
-// send sends requests to the member, and ends copies that nobody reads.
+// send sends requests to the member, and evicts copies that nobody reads.
 func (s *readSession) send(ctx context.Context, up grpc.ClientStream) error {
 	tick := time.NewTicker(maxIdle / 2)
 	defer tick.Stop()
@@ -392,12 +392,12 @@ func (s *readSession) close(c *rangeCopy) {
 		s.request(cancelRequest(c.id))
 	}
 	if len(s.open) == 0 {
-		s.progressAsked = time.Time{} // the member answers only if there are watchers
+		s.progressAsked = time.Time{} // the member responds only if there are watchers
 	}
 	s.notify()
 }
 
-// remove ends a copy. Its range may be copied again.
+// remove evicts a copy. Its range may be copied again.
 func (s *readSession) remove(c *rangeCopy) {
 	if s.copies[c.key] != c {
 		return

@@ -91,7 +91,7 @@ type inbox struct {
 	signal   chan struct{} // holds a value if something may be there
 	ready    []*cursor
 	progress *watchResponse // answers a progress request
-	err      error          // ends the stream
+	err      error          // closes the stream
 }
 
 func newInbox() *inbox { return &inbox{signal: make(chan struct{}, 1)} }

@@ -53,7 +53,7 @@ type historyEvent struct {
 	response *watchResponse // events, or the end of the watch
 	cursor   *cursor        // not nil: the watcher has caught up, and reads from here on
 	next     int64
-	err      error // ends the stream
+	err      error // closes the stream
 }
 
 // readHistory starts a reader for a watcher.

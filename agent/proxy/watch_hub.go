@@ -25,7 +25,7 @@ import (
 // the end, and the watcher asks the member for it (watch_history.go). No feed or
 // watcher outlives a restore of the cluster (watch_timeline.go).
 type hub struct {
-	requiresLeader bool     // the member ends the stream if there is no leader
+	requiresLeader bool     // the member closes the stream if there is no leader
 	memory         *account // for creations, which may outlive their watchers
 
 	mu       sync.Mutex // guards the fields below, feeds, cursors and inboxes
@@ -33,7 +33,7 @@ type hub struct {
 	buffer   buffer
 	inboxes  map[*inbox]bool
 	timeline *timeline   // of the feeds
-	creating []*creation // without an answer; in the order of the requests
+	creating []*creation // without a response; in the order of the requests
 
 	// Of the current stream to the member.
 	open     map[int64]*feed // by watch ID
@@ -41,9 +41,9 @@ type hub struct {
 	queued   chan struct{} // holds a value if there are requests
 	used     chan struct{} // holds a value if a stream is needed
 
-	progressAsked  bool // the member owes an answer, to those in progressFor
+	progressAsked  bool // the member owes a response, to those in progressFor
 	progressFor    []*inbox
-	progressQueued []*inbox // came later: need the next answer
+	progressQueued []*inbox // came later: need the next response
 }
 
 // creation is a request for a watch.
@@ -51,7 +51,7 @@ type creation struct {
 	feed    *feed
 	request *pb.WatchRequest
 	cursor  *cursor           // nil if the feed continues on a new stream
-	reply   chan confirmation // gets the answer, unless cursor is nil
+	reply   chan confirmation // gets the response, unless cursor is nil
 	// timeline is the one to which the watcher's start revision refers; nil if it has none.
 	// If it ends before the confirmation, the cursor is lost and the watcher is canceled.
 	timeline *timeline
@@ -95,7 +95,7 @@ func (h *hub) leave(i *inbox) {
 }
 
 // attach asks the member for a watch and attaches a paused cursor to its feed.
-// The answer says whether the watcher may begin, and at which revision. The member's
+// The response says whether the watcher may begin, and at which revision. The member's
 // watch begins now, whatever the watcher's start; only a negative one is passed on,
 // for the member to refuse.
 func (h *hub) attach(key feedKey, i *inbox, owner *watcher, start int64) (*cursor, <-chan confirmation) {
@@ -147,7 +147,7 @@ func (h *hub) removeIfUnused(f *feed) {
 func (h *hub) closeFeed(f *feed) {
 	f.open = false
 	delete(h.open, f.id)
-	if len(h.open) == 0 && h.progressAsked { // the member answers only if there are watchers
+	if len(h.open) == 0 && h.progressAsked { // the member responds only if there are watchers
 		h.progressQueued = append(h.progressFor, h.progressQueued...)
 		h.progressAsked, h.progressFor = false, nil
 	}
@@ -197,7 +197,7 @@ type delivery struct {
 	cursor   *cursor
 	batch    *batch         // nil: the cursor is lost
 	progress *watchResponse // answers a progress request
-	err      error          // ends the stream
+	err      error          // closes the stream
 }
 
 // take returns the next delivery of an inbox, or false if there is none.
@@ -279,7 +279,7 @@ func (h *hub) askProgress(i *inbox) {
 	h.sendProgress()
 }
 
-// sendProgress asks for those that wait, unless an answer is on its way, which
+// sendProgress asks for those that wait, unless a response is in flight, which
 // might be older than their request.
 func (h *hub) sendProgress() {
 	if len(h.progressQueued) > 0 {
@@ -315,7 +315,7 @@ func signal(c chan struct{}) {
 	}
 }
 
-// fail ends all watch streams.
+// fail closes all watch streams.
 func (h *hub) fail(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -20,7 +20,7 @@ import (
 // maxQueuedWatchRequests is how many requests are received ahead of the sender.
 const maxQueuedWatchRequests = 16
 
-// maxWatchKeyBytes limits the key and range end of a shared watch. A member ends the
+// maxWatchKeyBytes limits the key and range end of a shared watch. A member closes the
 // stream of all watchers if a request exceeds its limit, which is above this one with any
 // setting.
 const maxWatchKeyBytes = 512 << 10
@@ -45,7 +45,7 @@ type watchStream struct {
 	active   map[*watcher]bool // those that can still have events
 	nextID   int64
 
-	creating      *newWatcher       // waits for the member's answer; later requests wait too
+	creating      *newWatcher       // waits for the member's response; later requests wait too
 	history       chan historyEvent // from watchers that read history
 	historySlots  chan struct{}     // holds a value for each reader that has a stream to the member
 	wantsProgress bool              // the program has made a request that the hub does not know of
@@ -168,7 +168,7 @@ func (w *watchStream) close() {
 	w.hub.leave(w.inbox)
 }
 
-// stop ends a watcher.
+// stop cancels a watcher.
 func (w *watchStream) stop(target *watcher) {
 	delete(w.active, target)
 	if target.history != nil {
@@ -217,7 +217,7 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 // errDuplicateID is etcd's text.
 const errDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 
-// created passes the member's answer on, and starts the watcher.
+// created passes the member's response on, and starts the watcher.
 func (w *watchStream) created(c confirmation) error {
 	target, request := w.creating.watcher, w.creating
 	w.creating = nil
@@ -260,7 +260,7 @@ func (w *watchStream) assignID(target *watcher, wanted int64) bool {
 	return w.watchers[wanted] == nil
 }
 
-// cancel ends a watcher. An unknown ID gets no response, as in etcd.
+// cancel cancels a watcher. An unknown ID gets no response, as in etcd.
 func (w *watchStream) cancel(id int64) error {
 	target := w.watchers[id]
 	if target == nil {
@@ -293,7 +293,7 @@ func (w *watchStream) deliver() error {
 func (w *watchStream) deliverTo(d delivery) error {
 	target := d.cursor.owner
 	if !w.active[target] {
-		return nil // cancelled while the batch was on its way
+		return nil // cancelled while the batch was in flight
 	}
 	if d.batch == nil {
 		target.next = max(target.next, d.cursor.behind+1)
@@ -332,7 +332,7 @@ func (w *watchStream) sendEvents(target *watcher, r *watchResponse) error {
 	})
 }
 
-// askProgress asks the hub for the answer to a progress request. As at a member,
+// askProgress asks the hub for the response to a progress request. As at a member,
 // there is none while a watcher reads history.
 func (w *watchStream) askProgress() {
 	if !w.wantsProgress && len(w.active) > 0 {

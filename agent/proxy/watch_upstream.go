@@ -192,7 +192,7 @@ func (h *hub) receiveCreated(r *watchResponse) {
 	}
 }
 
-// receiveProgress gets an answer that holds for all feeds.
+// receiveProgress gets a response that holds for all feeds.
 func (h *hub) receiveProgress(r *watchResponse) {
 	for _, f := range h.open {
 		f.last = max(f.last, r.revision)
