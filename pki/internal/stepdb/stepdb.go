@@ -45,8 +45,7 @@ const (
 )
 
 // ledgerDatabase implements smallstep's database with the ledger. A table is a
-// bucket and need not be created. smallstep only reads records and stores certificates:
-// cleat has its own tokens, revocations and CRLs. It is safe for concurrent use.
+// bucket and need not be created. It is safe for concurrent use.
 type ledgerDatabase struct{ ledger ledger.Ledger }
 
 var _ database.DB = ledgerDatabase{}
@@ -61,9 +60,13 @@ func (s ledgerDatabase) Close() error { return nil }
 
 func (s ledgerDatabase) CreateTable([]byte) error { return nil }
 
+func (s ledgerDatabase) DeleteTable(table []byte) error {
+	return fmt.Errorf("delete table %s: %w", table, database.ErrOpNotSupported)
+}
+
 // Get returns database.ErrNotFound if there is no such key.
 func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	ctx, cancel := withLedgerTimeout()
 	defer cancel()
 	value, err := s.ledger.Get(ctx, bucket(table), key)
 	if err != nil {
@@ -75,32 +78,105 @@ func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
 	return value, nil
 }
 
-// Update applies a transaction of writes as one commit. Others are refused, since they
-// would not be atomic.
-func (s ledgerDatabase) Update(tx *database.Tx) error {
-	var ops []ledger.Op
-	for _, entry := range tx.Operations {
-		if entry.Cmd != database.Set {
-			return fmt.Errorf("%v in a transaction: %w", entry.Cmd, database.ErrOpNotSupported)
-		}
-		ops = append(ops, Set(bucket(entry.Bucket), entry.Key, entry.Value))
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+func (s ledgerDatabase) Set(table, key, value []byte) error {
+	ctx, cancel := withLedgerTimeout()
 	defer cancel()
-	_, err := s.ledger.Commit(ctx, indexMemberCertificates(expireTogether(ops))) // without conditions it is never refused
+	_, err := s.ledger.Commit(ctx, []ledger.Op{Set(bucket(table), key, value)})
 	return err
 }
 
-func (ledgerDatabase) DeleteTable([]byte) error { return database.ErrOpNotSupported }
+func (s ledgerDatabase) Del(table, key []byte) error {
+	ctx, cancel := withLedgerTimeout()
+	defer cancel()
+	_, err := s.ledger.Commit(ctx, []ledger.Op{{Bucket: bucket(table), Key: key}})
+	return err
+}
 
-func (ledgerDatabase) Set(_, _, _ []byte) error { return database.ErrOpNotSupported }
+func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
+	ctx, cancel := withLedgerTimeout()
+	defer cancel()
+	items, err := s.ledger.List(ctx, bucket(table), nil)
+	entries := make([]*database.Entry, len(items))
+	for i, item := range items {
+		entries[i] = &database.Entry{Bucket: table, Key: item.Key, Value: item.Value}
+	}
+	return entries, err
+}
 
-func (ledgerDatabase) Del(_, _ []byte) error { return database.ErrOpNotSupported }
+// CmpAndSwap replaces old by value. A nil old means that there must be no value, a
+// nil value deletes. If it does not swap, it returns the current value.
+func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool, error) {
+	ctx, cancel := withLedgerTimeout()
+	defer cancel()
+	op := ledger.Op{Bucket: bucket(table), Key: key}
+	if value != nil {
+		op = Set(bucket(table), key, value)
+	}
+	op.If, op.Old = ledger.Equals, old
+	if old == nil {
+		op.If = ledger.Absent
+	}
+	swapped, err := s.ledger.Commit(ctx, []ledger.Op{op})
+	if err != nil || swapped {
+		return value, swapped, err
+	}
+	current, err := s.ledger.Get(ctx, op.Bucket, key)
+	return current, false, err
+}
 
-func (ledgerDatabase) List([]byte) ([]*database.Entry, error) { return nil, database.ErrOpNotSupported }
+// Update applies the transaction as one commit, and retries if a value that it has
+// read changes.
+func (s ledgerDatabase) Update(tx *database.Tx) error {
+	ctx, cancel := withLedgerTimeout()
+	defer cancel()
+	for range ledger.MaxAttempts {
+		ops, err := s.conditionalOps(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if done, err := s.ledger.Commit(ctx, ops); err != nil || done {
+			return err
+		}
+	}
+	return ledger.ErrConflict
+}
 
-func (ledgerDatabase) CmpAndSwap(_, _, _, _ []byte) ([]byte, bool, error) {
-	return nil, false, database.ErrOpNotSupported
+// conditionalOps converts a transaction to conditional operations: a value that was
+// read is the condition of the write to the same key. smallstep uses transactions in
+// this way only (it reads a nonce and deletes it). Others are refused, since they
+// would not be atomic.
+func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]ledger.Op, error) {
+	read := make(map[string][]byte)
+	var ops []ledger.Op
+	for _, entry := range tx.Operations {
+		at := string(entry.Bucket) + "\x00" + string(entry.Key)
+		op := ledger.Op{Bucket: bucket(entry.Bucket), Key: entry.Key}
+		switch entry.Cmd {
+		case database.CreateTable:
+			continue
+		case database.Get:
+			value, err := s.Get(entry.Bucket, entry.Key)
+			if err != nil {
+				return nil, err
+			}
+			entry.Result, read[at] = value, value
+			continue
+		case database.Set:
+			op = Set(op.Bucket, entry.Key, entry.Value)
+		case database.Delete:
+		default:
+			return nil, fmt.Errorf("%v in a transaction: %w", entry.Cmd, database.ErrOpNotSupported)
+		}
+		if value, was := read[at]; was {
+			op.If, op.Old = ledger.Equals, value
+			delete(read, at)
+		}
+		ops = append(ops, op)
+	}
+	if len(read) != 0 {
+		return nil, fmt.Errorf("read without a write in a transaction: %w", database.ErrOpNotSupported)
+	}
+	return indexMemberCertificates(expireTogether(ops)), nil
 }
 
 // expireTogether gives the data of a certificate the same expiry as the certificate.
@@ -160,6 +236,10 @@ func Expiry(bucket string, value []byte) time.Time {
 }
 
 func bucket(table []byte) string { return ledger.Prefix + string(table) }
+
+func withLedgerTimeout() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), Timeout)
+}
 
 // WithContext returns a ledger whose calls are canceled when ctx is done, since
 // smallstep's database interface has no context.
