@@ -47,13 +47,18 @@ func (d *slowDisk) set(until chan struct{}, each time.Duration) {
 }
 
 // newSlowDiskCluster returns a cluster and its members' disks.
-func newSlowDiskCluster(t *testing.T) (*cluster, map[uint64]*slowDisk) {
+func newSlowDiskCluster(t *testing.T, with ...func(*Config)) (*cluster, map[uint64]*slowDisk) {
 	t.Helper()
 	c, drags := newCluster(t), map[uint64]*slowDisk{}
 	for id := uint64(1); id <= 3; id++ {
 		drags[id] = new(slowDisk)
 	}
-	c.with = func(o *Config) { drags[o.Member].faults(o) }
+	c.with = func(o *Config) {
+		drags[o.Member].faults(o)
+		for _, change := range with {
+			change(o)
+		}
+	}
 	c.startVoters()
 	return c, drags
 }
@@ -173,7 +178,7 @@ func TestLogWritten_TellsOfEachNextWrite(t *testing.T) {
 // The followers may have fsynced an entry, and hraft count it as committed,
 // before the leader has fsynced it.
 func TestUnsyncedEntries_AreNotAcknowledged(t *testing.T) {
-	c, drags := newSlowDiskCluster(t)
+	c, drags := newSlowDiskCluster(t, steady)
 	leader := c.leader()
 	leader.write(t, "before")
 	c.agree(t, "before")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cleatd/cleat/raft/internal/transport"
 )
@@ -69,7 +70,7 @@ func TestLeadershipTransfer_RefusesANonVoter(t *testing.T) {
 
 // hraft's own transfer would refuse all proposals after the second attempt.
 func TestLeadershipTransfer_ToAMemberWhoseDiskHangs(t *testing.T) {
-	c, disks := newSlowDiskCluster(t)
+	c, disks := newSlowDiskCluster(t, func(o *Config) { o.ElectionTimeout = 2 * time.Second }) // each attempt takes that long
 	leader := c.leader()
 	leader.write(t, "before")
 	successor := c.others(leader.config.Member)[0].config.Member

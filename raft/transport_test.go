@@ -208,7 +208,7 @@ func TestStreams_CloseAfterADamagedMessage(t *testing.T) {
 // hraft's own messages with the commit index are an hour apart here.
 func TestCommitBroadcast_ReachesFollowers(t *testing.T) {
 	c := newCluster(t)
-	c.with = func(o *Config) { o.faults.commitTimeout = time.Hour }
+	c.with = func(o *Config) { steady(o); o.faults.commitTimeout = time.Hour }
 	c.start(1)
 	c.join(2)
 	c.promote(2)
