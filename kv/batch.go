@@ -5,7 +5,6 @@ package kv
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"sync"
 	"time"
 
@@ -47,17 +46,8 @@ func (s *Store) NewBatch() *Batch {
 // returns nil if the key is missing.
 func (b *Batch) Get(table byte, key []byte) ([]byte, error) {
 	b.store.batchSteps.Add(1)
-	v, closer, err := b.tableReader().Get(tableKey(table, key))
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, nil
-	}
-	if err == nil {
-		v, err = copyValue(v, closer)
-	}
-	if err != nil {
-		return nil, b.keepError(b.store.readFailed(err))
-	}
-	return v, nil
+	v, err := b.store.copyValue(b.tableReader().Get(tableKey(table, key)))
+	return v, b.keepError(err)
 }
 
 // Scan is [Store.Scan] including the batch's own writes. fn must not change the

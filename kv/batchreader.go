@@ -268,7 +268,7 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	if err != nil {
 		return err
 	}
-	cursor := b.pendingKeys.from(r.lower(), b.pending)
+	cursor := b.pendingKeys.from(r.Key, b.pending)
 	pending, more := cursor.next(r)
 	// visit is called for each key once, with what is on disk.
 	visit := func(key []byte, newest int64, exists bool) error {
@@ -349,7 +349,7 @@ func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *at
 	if !r.unbounded() {
 		end = r.upper()
 	}
-	for ok := it.SeekGE(appendPrefix(nil, r.lower())); ok; {
+	for ok := it.SeekGE(appendPrefix(nil, r.Key)); ok; {
 		if steps != nil {
 			steps.Add(1)
 		}

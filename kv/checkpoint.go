@@ -12,6 +12,7 @@ import (
 	"io"
 
 	"github.com/cockroachdb/pebble/v2"
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // A checkpoint is a consistent copy of the store from which another member
@@ -50,17 +51,11 @@ func (s *Store) Checkpoint() (*Checkpoint, error) {
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
-	c := &Checkpoint{it: it, store: s}
-	if key := metaKey(metaApplied); it.SeekGE(key) && string(it.Key()) == string(key) {
-		v, err := it.ValueAndErr()
-		if err == nil {
-			c.applied, err = decodeNumber(v)
-		}
-		if err != nil {
-			return nil, cmp.Or(s.readFailed(err), it.Close())
-		}
+	applied, err := s.indexAt(it)
+	if err != nil {
+		return nil, cmp.Or(err, it.Close())
 	}
-	return c, nil
+	return &Checkpoint{it: it, store: s, applied: applied}, nil
 }
 
 // Index returns the log index of the newest commit in the checkpoint.
@@ -117,10 +112,8 @@ func (w *blockWriter) add(key, value []byte) {
 	if len(w.block) > 0 && len(w.block)+len(key)+len(value) > checkpointBlock {
 		w.flush()
 	}
-	w.block = binary.AppendUvarint(w.block, uint64(len(key)))
-	w.block = append(w.block, key...)
-	w.block = binary.AppendUvarint(w.block, uint64(len(value)))
-	w.block = append(w.block, value...)
+	w.block = protowire.AppendBytes(w.block, key)
+	w.block = protowire.AppendBytes(w.block, value)
 }
 
 func (w *blockWriter) flush() {
@@ -193,9 +186,6 @@ func readCheckpoint(from io.Reader, fn func(key, value []byte) error) error {
 }
 
 func cutField(b []byte) (part, rest []byte, ok bool) {
-	n, size := binary.Uvarint(b)
-	if size <= 0 || n > uint64(len(b)-size) {
-		return nil, nil, false
-	}
-	return b[size : size+int(n)], b[size+int(n):], true
+	part, n := protowire.ConsumeBytes(b)
+	return part, b[max(n, 0):], n > 0
 }

@@ -292,10 +292,7 @@ func (s *Store) readHistoryStep(from revision, rev int64) (changes []change, nex
 		}
 		changes = append(changes, c)
 	}
-	if err := it.Error(); err != nil {
-		return nil, from, s.readFailed(err)
-	}
-	return changes, revision{main: rev + 1}, nil
+	return changes, revision{main: rev + 1}, s.iteratorError(it)
 }
 
 // previousVersions returns, for each change, the version of its key before it;

@@ -127,11 +127,7 @@ func (n *corruptionNote) write(text string) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	dir, err := n.fs.OpenDir(n.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return syncOpened(n.fs.OpenDir(n.dir))
 }
 
 // failRead is fail for the error of a read, which a salvaged store survives if a

@@ -15,6 +15,14 @@ type Event struct {
 	Record Record
 }
 
+// newEvent returns the event of a change. It ignores the record of a deletion.
+func newEvent(key []byte, main int64, deleted bool, record Record) Event {
+	if deleted {
+		record = NewRecord(key, nil, 0, main, 0, 0)
+	}
+	return Event{Delete: deleted, Record: record}
+}
+
 // eventCache holds the most recent events in whole revisions, up to a size
 // limit. It always keeps the newest revision. It keeps retained revisions beyond
 // the limit: those of the newest batch, and older ones up to retainedFactor times

@@ -61,11 +61,7 @@ func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, n
 		return nil, 0, ErrCompacted
 	}
 	for _, c := range changes {
-		if c.deleted {
-			events = append(events, Event{Delete: true, Record: NewRecord(c.key, nil, 0, c.main, 0, 0)})
-		} else {
-			events = append(events, Event{Record: c.record})
-		}
+		events = append(events, newEvent(c.key, c.main, c.deleted, c.record))
 	}
 	return events, next, nil
 }
@@ -125,10 +121,7 @@ func (s *Store) history(r Range, from, to int64, maxBytes int) (changes []change
 			size += len(c.key) + estimatedRecordBytes
 		}
 	}
-	if err := it.Error(); err != nil {
-		return nil, 0, s.readFailed(err)
-	}
-	return changes, to + 1, nil
+	return changes, to + 1, s.iteratorError(it)
 }
 
 // estimatedRecordBytes is the assumed size of a record that has not been read
@@ -224,16 +217,7 @@ func splitPoint(changes []change) int {
 // compareChanges sorts by key, then newest first, which is the order of the
 // records on disk.
 func compareChanges(a, b change) int {
-	if c := bytes.Compare(a.key, b.key); c != 0 {
-		return c
-	}
-	switch {
-	case a.main > b.main:
-		return -1
-	case a.main < b.main:
-		return 1
-	}
-	return 0
+	return cmp.Or(bytes.Compare(a.key, b.key), cmp.Compare(b.main, a.main))
 }
 
 // changesOfKey is changesByRevision for a single key. It reads the versions of
@@ -268,8 +252,5 @@ func (s *Store) changesOfKey(r Range, from, to int64, maxBytes int) (changes []c
 		changes = append(changes, c)
 		size += len(key) + len(c.record)
 	}
-	if err := it.Error(); err != nil {
-		return nil, 0, s.readFailed(err)
-	}
-	return changes, to + 1, nil
+	return changes, to + 1, s.iteratorError(it)
 }

@@ -89,17 +89,25 @@ func (s *Store) flushedIndex() (uint64, error) {
 }
 
 // indexAt returns the log index up to which an iterator sees everything.
-func (s *Store) indexAt(it *pebble.Iterator) (index uint64, err error) {
-	if key := metaKey(metaApplied); it.SeekGE(key) && bytes.Equal(it.Key(), key) {
-		value, err := it.ValueAndErr()
-		if err == nil {
-			index, err = decodeNumber(value)
-		}
-		if err != nil {
-			return 0, s.readFailed(err)
-		}
+func (s *Store) indexAt(it *pebble.Iterator) (uint64, error) {
+	index, err := s.numberAt(it, metaApplied, 0)
+	return uint64(index), err
+}
+
+// numberAt is metaNumberOr for what an iterator sees.
+func (s *Store) numberAt(it *pebble.Iterator, name string, missing int64) (int64, error) {
+	if key := metaKey(name); !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
+		return missing, s.iteratorError(it)
 	}
-	return index, s.iteratorError(it)
+	value, err := it.ValueAndErr()
+	if err != nil {
+		return 0, s.readFailed(err)
+	}
+	n, err := decodeNumber(value)
+	if err != nil {
+		return 0, s.readFailed(err)
+	}
+	return int64(n), nil
 }
 
 // setDurable notes that a completed flush covers an index.

@@ -52,12 +52,9 @@ type historyChunk struct {
 
 func (c *historyChunk) full() bool { return len(c.events) >= c.limit || c.bytes >= c.maxBytes }
 
-func (c *historyChunk) add(key []byte, main int64, deleted bool, record Record) {
-	if deleted {
-		record = NewRecord(key, nil, 0, main, 0, 0)
-	}
-	c.events = append(c.events, Event{Delete: deleted, Record: record})
-	c.bytes += len(record)
+func (c *historyChunk) add(e Event) {
+	c.events = append(c.events, e)
+	c.bytes += len(e.Record)
 }
 
 // visit counts a change that was read.
@@ -111,12 +108,9 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 				return false, err
 			}
 		}
-		c.add(change.key, change.main, change.deleted, change.record)
+		c.add(newEvent(change.key, change.main, change.deleted, change.record))
 	}
-	if err := it.Error(); err != nil {
-		return false, s.readFailed(err)
-	}
-	return false, nil
+	return false, s.iteratorError(it)
 }
 
 // readKey is readRange for a single key. It reads the versions of the key, so its
@@ -153,10 +147,7 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 				return false, err
 			}
 		}
-		c.add(key, main, deleted, record)
+		c.add(newEvent(key, main, deleted, record))
 	}
-	if err := it.Error(); err != nil {
-		return false, s.readFailed(err)
-	}
-	return false, nil
+	return false, s.iteratorError(it)
 }

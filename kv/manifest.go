@@ -177,11 +177,7 @@ const manifestMarker = "marker.manifest."
 // names it. Pebble syncs the directory once, after both: a power loss could leave
 // the marker only.
 func (r *blobFS) syncManifestName() error {
-	dir, err := r.OpenDir(r.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return syncOpened(r.OpenDir(r.dir))
 }
 
 // damagedError is an ErrDamaged whose text is only the wrapped error's.

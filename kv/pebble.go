@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -65,7 +64,7 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 			},
 			FlushBegin: func(i pebble.FlushInfo) { s.noteFlush(i, int(memtable)) },
 			FlushEnd: func(i pebble.FlushInfo) {
-				s.logger().Debug(fmt.Sprintf("pebble: %s", i))
+				s.log.Debug(fmt.Sprintf("pebble: %s", i))
 				if i.Err == nil {
 					s.flushedBytes.Store(s.flushingBytes.Load())
 				}
@@ -74,7 +73,7 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 			CompactionBegin: func(pebble.CompactionInfo) { s.space.begin() },
 			CompactionEnd:   s.noteCompactionEnd,
 			BlobFileRewriteBegin: func(i pebble.BlobFileRewriteInfo) {
-				s.logger().Debug(fmt.Sprintf("pebble: %s", i))
+				s.log.Debug(fmt.Sprintf("pebble: %s", i))
 				s.blobFS.setRewriting(i.Input.DiskFileNum, true)
 				s.space.begin()
 			},
@@ -120,7 +119,7 @@ func (s *Store) noteBackgroundError(err error) {
 }
 
 func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
-	s.logger().Debug(fmt.Sprintf("pebble: %s", i))
+	s.log.Debug(fmt.Sprintf("pebble: %s", i))
 	s.batchReader.invalidate()
 	s.space.end()
 	s.pauseIfTooLarge(i.Err)
@@ -128,7 +127,7 @@ func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
 
 func (s *Store) pauseIfTooLarge(err error) {
 	if errors.Is(err, errCompactionTooLarge) {
-		s.logger().Warn("the disk has no space for a Pebble compaction; delete keys and compact, or free disk space", "retry", s.scheduler.pause())
+		s.log.Warn("the disk has no space for a Pebble compaction; delete keys and compact, or free disk space", "retry", s.scheduler.pause())
 	}
 }
 
@@ -137,11 +136,11 @@ func (s *Store) pauseIfTooLarge(err error) {
 type pebbleLogger struct{ store *Store }
 
 func (l pebbleLogger) Infof(format string, args ...any) {
-	l.store.logger().Debug(fmt.Sprintf("pebble: "+format, args...))
+	l.store.log.Debug(fmt.Sprintf("pebble: "+format, args...))
 }
 
 func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.store.logger().Warn(fmt.Sprintf("pebble: "+format, args...))
+	l.store.log.Warn(fmt.Sprintf("pebble: "+format, args...))
 }
 
 func (l pebbleLogger) Fatalf(format string, args ...any) {
@@ -179,7 +178,7 @@ func (s *Store) openPebble(o Options) (*pebble.DB, error) {
 		s.options = s.pebbleOptions(o)
 		s.options.EnsureDefaults()
 		if err := s.removeOrphans(); err != nil {
-			s.logger().Warn("cannot delete unused files of the store before opening it", "cause", err)
+			s.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
 		release := s.scheduler.holdWhileOpening()
 		db, err := pebble.Open(o.Dir, s.options)
@@ -207,13 +206,6 @@ func withFileNames(o Options, err error) error {
 		return err
 	}
 	return fmt.Errorf("with %s and %s: %w", o.FS.PathBase(desc.ManifestFilename), o.FS.PathBase(desc.OptionsFilename), err)
-}
-
-func (s *Store) logger() *slog.Logger {
-	if s.log == nil {
-		return slog.New(slog.DiscardHandler)
-	}
-	return s.log
 }
 
 // bloomFilters decides whether look-ups use the Bloom filters of L6, which

@@ -24,10 +24,6 @@ type Range struct {
 // unbounded reports whether the range has no upper bound.
 func (r Range) unbounded() bool { return len(r.End) == 1 && r.End[0] == 0 }
 
-// lower returns the inclusive lower bound. A single zero byte stands for the
-// first possible key.
-func (r Range) lower() []byte { return r.Key }
-
 // upper returns the exclusive upper bound of a range that has one.
 func (r Range) upper() []byte {
 	if len(r.End) == 0 {
@@ -386,17 +382,14 @@ func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v versi
 		}
 		return v, last, err
 	}
-	if err := it.Error(); err != nil {
-		return version{}, false, s.readFailed(err)
-	}
-	return version{main: rev}, last, nil
+	return version{main: rev}, last, s.iteratorError(it)
 }
 
 // readIter returns an iterator over the keys of r.
 func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.newIter, r) }
 
 func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error), r Range) (*pebble.Iterator, error) {
-	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.lower()), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.filters.useful()}
+	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.filters.useful()}
 	if !r.unbounded() && !r.empty() {
 		o.UpperBound = appendPrefix(nil, r.upper())
 	}
@@ -409,10 +402,7 @@ func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error
 
 func (s *Store) readOne(it *pebble.Iterator, key []byte, main int64, c *collector) error {
 	if !it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(main))) {
-		if err := it.Error(); err != nil {
-			return s.readFailed(err)
-		}
-		return nil
+		return s.iteratorError(it)
 	}
 	_, _, deleted, err := decodeVersionedKey(it.Key())
 	if err != nil {

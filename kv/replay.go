@@ -25,12 +25,8 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 	b.store.batchReader.addPending(c.Key, version{main: c.Main, record: c.Record})
 	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
 	b.incomplete = b.incomplete || !follows
-	switch {
-	case len(c.Key) == 0:
-	case c.Deleted:
-		b.events = append(b.events, Event{Delete: true, Record: NewRecord(c.Key, nil, 0, c.Main, 0, 0)})
-	default:
-		b.events = append(b.events, Event{Record: c.Record})
+	if len(c.Key) > 0 {
+		b.events = append(b.events, newEvent(c.Key, c.Main, c.Deleted, c.Record))
 	}
 	b.replayed, b.revision, b.uncountable = revision{c.Main, c.Sub}, c.Main, true
 	return previous, true

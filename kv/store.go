@@ -133,6 +133,9 @@ func Open(o Options) (*Store, error) {
 	if o.Fatal == nil {
 		o.Fatal = func(error) {}
 	}
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
 	if o.EventCacheBytes == 0 {
 		o.EventCacheBytes = 16 << 20
 	}
@@ -168,7 +171,7 @@ func Open(o Options) (*Store, error) {
 	s.batchReader.running.Go(s.batchReader.run)
 	var left []*compaction
 	if s.corruption.salvaging {
-		s.logger().Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
+		s.log.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
 			"path", s.fs.PathJoin(o.Dir, SalvageFile))
 	} else if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
 		left = append(left, newCompaction(rev, s.previousCompacted))
@@ -242,23 +245,23 @@ func (s *Store) get(key []byte) ([]byte, error) {
 	s.installing.RLock()
 	v, closer, err := s.db.Get(key)
 	s.installing.RUnlock()
+	return s.copyValue(v, closer, err)
+}
+
+// copyValue copies the result of Pebble's Get; it is nil for a missing key. Pebble
+// returns an empty value if it could not read it; only closer has the error.
+func (s *Store) copyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, nil
 	}
 	if err == nil {
-		v, err = copyValue(v, closer)
+		v = append(make([]byte, 0, len(v)), v...)
+		err = closer.Close()
 	}
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
 	return v, nil
-}
-
-// copyValue copies the result of Pebble's Get. Pebble returns an empty value if
-// it could not read it; only closer has the error.
-func copyValue(v []byte, closer io.Closer) ([]byte, error) {
-	v = append(make([]byte, 0, len(v)), v...)
-	return v, closer.Close()
 }
 
 // Revision returns the current revision; it is 1 in an empty store.
@@ -338,10 +341,7 @@ func (s *Store) scan(open func(*pebble.IterOptions) (*pebble.Iterator, error), t
 			return err
 		}
 	}
-	if err := it.Error(); err != nil {
-		return s.readFailed(err)
-	}
-	return nil
+	return s.iteratorError(it)
 }
 
 // prefixEnd returns the first key after all those with the prefix, in the form
@@ -419,7 +419,7 @@ func (s *Store) halt(cause error) {
 func (s *Store) fail(cause error) error {
 	if errors.Is(cause, ErrCorruptFile) {
 		if err := s.corruption.record(cause); err != nil {
-			s.logger().Error("cannot record the corruption; the next start will not know of it", "cause", err)
+			s.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
 		}
 	}
 	err := fmt.Errorf("%w: %w", ErrFailed, cause)

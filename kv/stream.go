@@ -26,8 +26,8 @@ const (
 // rule, up to maxChunk bytes.
 //
 // Stream ignores sort order and revision bounds; for a sorted result there is
-// [Result.Chunks]. It fails with ErrCompacted if
-// a compaction overtakes it, or with fn's error.
+// [Result.Chunks]. It fails with ErrCompacted if a compaction overtakes it, or with
+// fn's error.
 func (s *Store) Stream(r Range, o ReadOptions, fn func(Result) error) error {
 	if o.CountOnly {
 		res, err := s.Range(r, o)

@@ -41,10 +41,7 @@ func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error),
 			return Item{}, Item{}, s.readFailed(err)
 		}
 	}
-	if err := it.Error(); err != nil {
-		return Item{}, Item{}, s.readFailed(err)
-	}
-	return before, from, nil
+	return before, from, s.iteratorError(it)
 }
 
 // First returns the first key of a side table from one key up to, not including,

@@ -80,7 +80,7 @@ func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
 	if found {
 		create, version = previous.CreateRevision(), previous.Version()+1
 	}
-	t.write(key, NewRecord(key, value, create, main, version, lease), Event{})
+	t.write(key, NewRecord(key, value, create, main, version, lease))
 	return previous
 }
 
@@ -114,19 +114,16 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 		})) // Commit returns it
 	}
 	for _, record := range removed {
-		key := record.Key()
-		t.write(key, nil, Event{Delete: true, Record: NewRecord(key, nil, 0, t.base+1, 0, 0)})
+		t.write(record.Key(), nil)
 	}
 	return removed
 }
 
 // write adds a new version of a key; a nil record deletes it.
-func (t *Txn) write(key []byte, record Record, event Event) {
+func (t *Txn) write(key []byte, record Record) {
 	b := t.batch
 	deleted := record == nil
-	if !deleted {
-		event = Event{Record: record}
-	}
+	event := newEvent(key, t.base+1, deleted, record)
 	b.store.batchReader.addPending(key, version{main: t.base + 1, record: record})
 	if t.changed == nil {
 		b.storeVersion(revision{t.base + 1, t.sub}, key, record, deleted)

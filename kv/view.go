@@ -21,7 +21,7 @@ type View struct {
 }
 
 // View returns a view of the store after the newest commit.
-func (s *Store) View() (_ *View, err error) {
+func (s *Store) View() (*View, error) {
 	if err := s.err(); err != nil {
 		return nil, err
 	}
@@ -29,33 +29,16 @@ func (s *Store) View() (_ *View, err error) {
 	if err != nil {
 		return nil, s.readFailed(err)
 	}
-	v := &View{store: s, it: it, revision: 1, compacted: -1}
-	defer func() {
-		if err != nil {
-			err = cmp.Or(s.readFailed(err), it.Close())
-		}
-	}()
-	for name, set := range map[string]func(uint64){
-		metaRevision:  func(n uint64) { v.revision = int64(n) },
-		metaCompacted: func(n uint64) { v.compacted = int64(n) },
-		metaApplied:   func(n uint64) { v.applied = n },
-	} {
-		key := metaKey(name)
-		if !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
-			if err := it.Error(); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		value, err := it.ValueAndErr()
-		if err != nil {
-			return nil, err
-		}
-		n, err := decodeNumber(value)
-		if err != nil {
-			return nil, err
-		}
-		set(n)
+	v := &View{store: s, it: it}
+	v.revision, err = s.numberAt(it, metaRevision, 1)
+	if err == nil {
+		v.compacted, err = s.numberAt(it, metaCompacted, -1)
+	}
+	if err == nil {
+		v.applied, err = s.indexAt(it)
+	}
+	if err != nil {
+		return nil, cmp.Or(err, it.Close())
 	}
 	return v, nil
 }
@@ -168,8 +151,5 @@ func (v *View) Changes(fn func(Change) error) (err error) {
 			return err
 		}
 	}
-	if err := it.Error(); err != nil {
-		return s.readFailed(err)
-	}
-	return nil
+	return s.iteratorError(it)
 }
