@@ -28,11 +28,7 @@ type Table struct {
 // metrics.
 func Load(r Reader, reg prometheus.Registerer) (*Table, error) {
 	t := new(Table)
-	t.metrics = newTableMetrics(reg, func() float64 {
-		t.mu.RLock()
-		defer t.mu.RUnlock()
-		return float64(len(t.leases))
-	})
+	t.metrics = newTableMetrics(reg, func() float64 { return float64(t.Len()) })
 	if err := t.Reload(r); err != nil {
 		return nil, err
 	}

@@ -217,7 +217,7 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	case kindMemberAdd, kindMemberSet, kindMemberClaim:
 		return a.memberSet(body, k)
 	case kindMemberPromote:
-		return a.memberPromote(body)
+		return a.memberChange(body, func(m *Member) { m.Learner = false })
 	case kindMemberRemove:
 		return a.memberRemove(body)
 	case kindMemberLeave:
@@ -308,7 +308,4 @@ func (a *applier) formCluster(body []byte) (Reply, error) {
 }
 
 // revision returns the current revision including the batch's changes.
-func (a *applier) revision() int64 {
-	t := a.batch.Begin()
-	return t.End()
-}
+func (a *applier) revision() int64 { return a.batch.Revision() }

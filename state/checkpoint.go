@@ -91,16 +91,7 @@ func (p *PreparedRestore) Install() error {
 		err = m.leases.Reload(LeaseReader(m.store))
 	}
 	if err == nil {
-		err = m.reloadCluster()
-	}
-	if err == nil {
-		err = m.reloadRules()
-	}
-	if err == nil {
-		err = m.loadLastWriter()
-	}
-	if err == nil {
-		err = m.loadDigest()
+		err = m.reload()
 	}
 	if err != nil {
 		return m.failLocked(fmt.Errorf("install a checkpoint at entry %d: %w", p.Index(), err))

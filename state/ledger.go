@@ -334,18 +334,6 @@ type ledgerWaiters struct {
 	buckets map[string]chan struct{} // guarded by mu; by bucket, closed at its next change
 }
 
-func (c *ledgerWaiters) changed(bucket string) <-chan struct{} {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.buckets == nil {
-		c.buckets = make(map[string]chan struct{})
-	}
-	if c.buckets[bucket] == nil {
-		c.buckets[bucket] = make(chan struct{})
-	}
-	return c.buckets[bucket]
-}
-
 func (c *ledgerWaiters) notify(buckets map[string]bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -370,7 +358,16 @@ func (c *ledgerWaiters) notifyAll() {
 // change of the bucket, or has installed a checkpoint, which may change
 // anything. It may be called concurrently.
 func (m *Machine) LedgerChanged(bucket string) <-chan struct{} {
-	return m.ledgerWaiters.changed(bucket)
+	c := &m.ledgerWaiters
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.buckets == nil {
+		c.buckets = make(map[string]chan struct{})
+	}
+	if c.buckets[bucket] == nil {
+		c.buckets[bucket] = make(chan struct{})
+	}
+	return c.buckets[bucket]
 }
 
 // bucketChanged notes that the command changes the bucket.

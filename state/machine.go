@@ -116,20 +116,20 @@ func New(c Config) *Machine {
 	m.cluster.Store(&cluster{format: firstFormat, changed: make(chan struct{})})
 	m.rules.Store(&activeRules{Rules: auth.NewRules()})
 	m.recordRules(m.Rules())
-	err := m.reloadCluster()
-	if err == nil {
-		err = m.reloadRules()
-	}
-	if err == nil {
-		err = m.loadLastWriter()
-	}
-	if err == nil {
-		err = m.loadDigest()
-	}
-	if err != nil {
+	if err := m.reload(); err != nil {
 		_ = m.failLocked(err) // failLocked calls Fatal; nobody else has the machine yet
 	}
 	return m
+}
+
+// reload reads what the machine keeps in memory, except for the leases.
+func (m *Machine) reload() error {
+	for _, load := range []func() error{m.reloadCluster, m.reloadRules, m.loadLastWriter, m.loadDigest} {
+		if err := load(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Store returns the store, for readers.

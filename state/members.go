@@ -3,13 +3,13 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
-	"strings"
 )
 
 // The member list contains names and addresses of the members, those that were
@@ -212,10 +212,6 @@ func (a *applier) memberSet(body []byte, k kind) (Reply, error) {
 			a.batch.Set(tableMember, memberKey(row.ID), encodeMember(row))
 		}
 	})
-}
-
-func (a *applier) memberPromote(body []byte) (Reply, error) {
-	return a.memberChange(body, func(m *Member) { m.Learner = false })
 }
 
 // memberChange changes an existing row.
@@ -421,10 +417,10 @@ func (m *Machine) reloadCluster() error {
 }
 
 // Members returns the member list by ID, from memory.
-func (m *Machine) Members() []Member {
-	return slices.SortedFunc(maps.Values(m.cluster.Load().members), func(a, b Member) int {
-		return strings.Compare(string(memberKey(a.ID)), string(memberKey(b.ID)))
-	})
+func (m *Machine) Members() []Member { return m.cluster.Load().sortedMembers() }
+
+func (c *cluster) sortedMembers() []Member {
+	return slices.SortedFunc(maps.Values(c.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
 // Member returns a member, from memory.

@@ -79,9 +79,11 @@ var resultErrors = []error{
 
 // ChangedNothing reports whether err is the error of a command that was applied without
 // effect.
-func ChangedNothing(err error) bool {
-	return err != nil && !errors.Is(err, ErrNoResponse) &&
-		slices.ContainsFunc(resultErrors, func(result error) bool { return errors.Is(err, result) })
+func ChangedNothing(err error) bool { return isResult(err) && !errors.Is(err, ErrNoResponse) }
+
+// isResult reports whether an error has a result code.
+func isResult(err error) bool {
+	return err != nil && slices.ContainsFunc(resultErrors, func(result error) bool { return errors.Is(err, result) })
 }
 
 // Reply is the result of a successful command.

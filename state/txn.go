@@ -271,15 +271,7 @@ func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
 // isRequestError reports whether an error is caused by the request and the same
 // on every member. Other errors come from the disk.
 func isRequestError(err error) bool {
-	if errors.Is(err, ErrCommand) || errors.As(err, new(outdatedError)) {
-		return false
-	}
-	for _, sentinel := range resultErrors {
-		if sentinel != nil && errors.Is(err, sentinel) {
-			return true
-		}
-	}
-	return false
+	return isResult(err) && !errors.Is(err, ErrCommand) && !errors.As(err, new(outdatedError))
 }
 
 // txnFailure hides the type of an error that occurs after the checks. Such an

@@ -4,7 +4,6 @@ package state
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -51,7 +50,7 @@ func (v View) Membership() (Membership, error) {
 		return Membership{}, err
 	}
 	return Membership{
-		Members: slices.SortedFunc(maps.Values(c.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) }),
+		Members: c.sortedMembers(),
 		Removed: slices.Sorted(maps.Keys(c.removed)),
 		Alarms:  c.alarms,
 	}, nil
