@@ -141,7 +141,7 @@ func (s *externalSort) spill() error {
 // each calls fn for all pairs in order. The slices are valid only during the
 // call. An error of fn ends it. The sort cannot be used afterwards.
 func (s *externalSort) each(fn func(key, value []byte) error) error {
-	fn = s.paused(fn)
+	fn = paused(s.pause, fn)
 	if len(s.runs) == 0 {
 		s.sort()
 		for _, p := range s.index {
@@ -189,11 +189,12 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	return nil
 }
 
-func (s *externalSort) paused(fn func(key, value []byte) error) func(key, value []byte) error {
+// paused returns fn with a call of pause after every pauseEvery pairs.
+func paused(pause func() error, fn func(key, value []byte) error) func(key, value []byte) error {
 	n := 0
 	return func(key, value []byte) error {
 		if n++; n%pauseEvery == 0 {
-			if err := s.pause(); err != nil {
+			if err := pause(); err != nil {
 				return err
 			}
 		}

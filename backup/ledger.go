@@ -17,15 +17,7 @@ func (s *Source) writeLedger(w *file.Writer) error {
 	if err := w.Bucket(file.Ledger); err != nil {
 		return err
 	}
-	n := 0
-	return s.View.Ledger(func(key, value []byte) error {
-		if n++; n%pauseEvery == 0 {
-			if err := s.Pause(); err != nil {
-				return err
-			}
-		}
-		return w.Put(key, value)
-	})
+	return s.View.Ledger(paused(s.Pause, w.Put))
 }
 
 // maxLedgerSize returns the maximum size of what writeLedger writes.

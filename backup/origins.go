@@ -4,6 +4,7 @@ package backup
 
 import (
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/cleatd/cleat/backup/file"
@@ -14,20 +15,13 @@ import (
 // the ledger does. It is missing if the cluster has none.
 
 func (s *Source) writeOrigins(w *file.Writer) error {
-	n := 0
-	return s.View.Origins(time.Now(), func(key, value []byte) error {
-		if n == 0 {
-			if err := w.Bucket(file.Origins); err != nil {
-				return err
-			}
-		}
-		if n++; n%pauseEvery == 0 {
-			if err := s.Pause(); err != nil {
-				return err
-			}
+	begin := sync.OnceValue(func() error { return w.Bucket(file.Origins) })
+	return s.View.Origins(time.Now(), paused(s.Pause, func(key, value []byte) error {
+		if err := begin(); err != nil {
+			return err
 		}
 		return w.Put(key, value)
-	})
+	}))
 }
 
 // maxOriginsSize returns the maximum size of what writeOrigins writes.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -75,12 +76,8 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 }
 
 func checkBuckets(s *file.Reader) error {
-	has := map[string]bool{}
-	for _, name := range s.Buckets() {
-		has[name] = true
-	}
 	for _, name := range []string{file.Key, file.Meta} {
-		if !has[name] {
+		if !slices.Contains(s.Buckets(), name) {
 			return fmt.Errorf("%w: it has no bucket %q", file.ErrNotSnapshot, name)
 		}
 	}

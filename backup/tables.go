@@ -11,7 +11,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -80,11 +79,7 @@ func putAll(w *file.Writer, bucket string, pairs map[string][]byte) {
 func writeMembership(w *file.Writer, membership state.Membership) {
 	alarms, members, removed := map[string][]byte{}, map[string][]byte{}, map[string][]byte{}
 	for _, a := range membership.Alarms {
-		raw, err := proto.Marshal(&pb.AlarmMember{MemberID: a.Member, Alarm: a.Type})
-		if err != nil {
-			panic(fmt.Sprintf("backup: encode an alarm: %v", err)) // contains only numbers
-		}
-		alarms[string(raw)] = nil
+		alarms[string(encode(&pb.AlarmMember{MemberID: a.Member, Alarm: a.Type}))] = nil
 	}
 	for _, m := range membership.Members {
 		members[hexid.Short(m.ID)] = encodeJSON(member{
