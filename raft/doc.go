@@ -42,7 +42,8 @@
 // time or data (internal/transport).
 //
 // A [Node] consists of parts that each own their state, such as reader, forwarder,
-// membership and snapshotter. They share only core, the view of the cluster.
+// membership and snapshotter. All of these embed core: the configuration, the stores,
+// hraft and the view of the cluster. Some also use each other, as newNode shows.
 //
 // Its neighbours: package state is the Machine, package peer the Network, and
 // package daemon connects them.

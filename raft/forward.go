@@ -92,8 +92,7 @@ func (f *forwarder) withdraw(p *proposal, cause error) outcome {
 	}
 }
 
-// nextBatch returns the oldest proposals, up to maxGroupBytes or one larger
-// command, if another call to the leader is allowed.
+// nextBatch returns the oldest proposals, if another call to the leader is allowed.
 func (f *forwarder) nextBatch(leader uint64, open func() *leaderRoute) ([]*proposal, *leaderRoute) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -103,18 +102,8 @@ func (f *forwarder) nextBatch(leader uint64, open func() *leaderRoute) ([]*propo
 	if len(f.queued) == 0 || f.route.calls >= maxBatches {
 		return nil, nil
 	}
-	n, bytes := 0, 0
-	for n < len(f.queued) {
-		bytes += len(f.queued[n].command)
-		if n > 0 && bytes > maxGroupBytes {
-			break
-		}
-		n++
-	}
-	batch := slices.Clone(f.queued[:n])
-	f.queued = slices.Delete(f.queued, 0, n)
 	f.route.calls++
-	return batch, f.route
+	return takeOldest(&f.queued), f.route
 }
 
 // idleRoute returns the route to the leader, for one call, if there is no other call

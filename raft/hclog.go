@@ -5,8 +5,6 @@ package raft
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
 	"log/slog"
 
 	"github.com/hashicorp/go-hclog"
@@ -14,12 +12,13 @@ import (
 
 // newHclog returns the logger for hraft and raft-wal. Their information becomes
 // debug messages, because the Node logs what an operator needs.
-func newHclog(l *slog.Logger) hclog.Logger { return &slogAdapter{slog: l} }
+func newHclog(l *slog.Logger) hclog.Logger { return &slogAdapter{hclog.NewNullLogger(), l} }
 
+// slogAdapter implements the methods that log. The null logger supplies the others,
+// which neither library calls.
 type slogAdapter struct {
+	hclog.Logger
 	slog *slog.Logger
-	name string
-	args []any
 }
 
 // debugOnly are warnings and errors that are normal during a start or a stop,
@@ -72,50 +71,6 @@ func (a *slogAdapter) Info(msg string, args ...any)  { a.Log(hclog.Info, msg, ar
 func (a *slogAdapter) Warn(msg string, args ...any)  { a.Log(hclog.Warn, msg, args...) }
 func (a *slogAdapter) Error(msg string, args ...any) { a.Log(hclog.Error, msg, args...) }
 
-func (a *slogAdapter) enabled(level hclog.Level) bool {
-	return a.slog.Enabled(context.Background(), a.level(level, ""))
-}
-
-func (a *slogAdapter) IsTrace() bool { return a.enabled(hclog.Trace) }
-func (a *slogAdapter) IsDebug() bool { return a.enabled(hclog.Debug) }
-func (a *slogAdapter) IsInfo() bool  { return a.enabled(hclog.Info) }
-func (a *slogAdapter) IsWarn() bool  { return a.enabled(hclog.Warn) }
-func (a *slogAdapter) IsError() bool { return a.enabled(hclog.Error) }
-
-func (a *slogAdapter) ImpliedArgs() []any { return a.args }
-func (a *slogAdapter) Name() string       { return a.name }
-
-func (a *slogAdapter) With(args ...any) hclog.Logger {
-	return &slogAdapter{slog: a.slog.With(args...), name: a.name, args: append(a.args[:len(a.args):len(a.args)], args...)}
-}
-
-func (a *slogAdapter) Named(name string) hclog.Logger {
-	if a.name != "" {
-		name = a.name + "." + name
-	}
-	return a.ResetNamed(name)
-}
-
-func (a *slogAdapter) ResetNamed(name string) hclog.Logger {
-	return &slogAdapter{slog: a.slog, name: name, args: a.args}
-}
-
-// SetLevel does nothing: the slog handler decides.
-func (a *slogAdapter) SetLevel(hclog.Level) {}
-
-func (a *slogAdapter) GetLevel() hclog.Level {
-	for _, level := range []hclog.Level{hclog.Debug, hclog.Warn, hclog.Error} {
-		if a.enabled(level) {
-			return level
-		}
-	}
-	return hclog.Off
-}
-
-func (a *slogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return slog.NewLogLogger(a.slog.Handler(), slog.LevelDebug)
-}
-
-func (a *slogAdapter) StandardWriter(o *hclog.StandardLoggerOptions) io.Writer {
-	return a.StandardLogger(o).Writer()
-}
+func (a *slogAdapter) With(args ...any) hclog.Logger  { return newHclog(a.slog.With(args...)) }
+func (a *slogAdapter) Named(string) hclog.Logger      { return a }
+func (a *slogAdapter) ResetNamed(string) hclog.Logger { return a }

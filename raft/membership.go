@@ -147,7 +147,10 @@ func (m *membership) submitChange(ctx context.Context, op changeKind, member uin
 	s, known := m.server(member)
 	switch op {
 	case addLearner:
-		if err := m.checkNewMember(id, address, known); err != nil {
+		if known {
+			return nil, 0, fmt.Errorf("%w: %s is in the cluster already", ErrWrongMember, id)
+		}
+		if err := m.checkAddressUnused(address); err != nil {
 			return nil, 0, err
 		}
 		return m.raft.AddNonvoter(id, hraft.ServerAddress(address), after, enqueueTimeout(ctx)), 0, nil
@@ -199,13 +202,6 @@ func (m *membership) awaitChange(ctx context.Context, f hraft.IndexFuture) (uint
 	case <-m.stopping:
 		return 0, fmt.Errorf("%w: %w", ErrUnknown, m.stoppedError())
 	}
-}
-
-func (m *membership) checkNewMember(id hraft.ServerID, address string, known bool) error {
-	if known {
-		return fmt.Errorf("%w: %s is in the cluster already", ErrWrongMember, id)
-	}
-	return m.checkAddressUnused(address)
 }
 
 func (m *membership) checkAddressUnused(address string) error {

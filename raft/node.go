@@ -41,9 +41,8 @@ type Node struct {
 	started      atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
 	asyncWrites  atomic.Bool                // storage.Log.WriteAsync runs
 	raftStopped  chan struct{}              // closed by Shutdown when hraft has stopped
-	stopped      chan struct{}              // closed by Shutdown when everything has
 	shutdownOnce sync.Once
-	stopErr      error // what Shutdown returns; valid once stopped is closed
+	stopErr      error // what Shutdown returns; set under shutdownOnce
 }
 
 // Open starts the member from Config.Dir. It refuses a directory with which the
@@ -90,7 +89,7 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 func newNode(config Config, machine Machine) *Node {
 	n := &Node{
 		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), leaderChanges: make(chan hraft.Observation, 16),
-		raftStopped: make(chan struct{}), stopped: make(chan struct{}),
+		raftStopped: make(chan struct{}),
 	}
 	n.core = newCore(config, machine, newMetrics(n.gauges()))
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply

@@ -76,24 +76,13 @@ func newProposalQueue() *proposalQueue {
 }
 
 // enqueue adds a proposal. If it returns a group, the caller must submit that.
-func (q *proposalQueue) enqueue(p *proposal) (*group, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if err := q.refusalLocked(p.barrier); err != nil {
-		return nil, err
-	}
-	if !q.readyLocked() || len(q.queued) > 0 {
-		q.queued = append(q.queued, p)
-		return nil, nil
-	}
-	return q.newGroupLocked([]*proposal{p}), nil
-}
+func (q *proposalQueue) enqueue(p *proposal) (*group, error) { return q.enqueueAll([]*proposal{p}) }
 
-// enqueueAll is enqueue for the proposals of another member.
+// enqueueAll is enqueue for several proposals, such as another member's.
 func (q *proposalQueue) enqueueAll(ps []*proposal) (*group, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if err := q.refusalLocked(false); err != nil {
+	if err := q.refusalLocked(len(ps) == 1 && ps[0].barrier); err != nil {
 		return nil, err
 	}
 	if !q.readyLocked() || len(q.queued) > 0 {
@@ -140,27 +129,29 @@ func (q *proposalQueue) newGroupLocked(proposals []*proposal) *group {
 	return g
 }
 
-// nextGroup makes a group of the oldest queued proposals: up to maxGroupBytes,
-// or one larger command.
+// nextGroup makes a group of the oldest queued proposals.
 func (q *proposalQueue) nextGroup() *group {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !q.readyLocked() || len(q.queued) == 0 {
 		return nil
 	}
+	return q.newGroupLocked(takeOldest(&q.queued))
+}
+
+// takeOldest removes and returns the oldest proposals: up to maxGroupBytes, or one
+// larger command.
+func takeOldest(queued *[]*proposal) []*proposal {
 	n, bytes := 0, 0
-	for n < len(q.queued) {
-		bytes += len(q.queued[n].command)
-		if n > 0 && bytes > maxGroupBytes {
+	for _, p := range *queued {
+		if bytes += len(p.command); n > 0 && bytes > maxGroupBytes {
 			break
 		}
 		n++
 	}
-	first := slices.Clone(q.queued[:n])
-	rest := copy(q.queued, q.queued[n:])
-	clear(q.queued[rest:])
-	q.queued = q.queued[:rest]
-	return q.newGroupLocked(first)
+	oldest := slices.Clone((*queued)[:n])
+	*queued = slices.Delete(*queued, 0, n)
+	return oldest
 }
 
 // withdraw returns the outcome for a caller whose context is done.

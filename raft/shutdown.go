@@ -20,11 +20,7 @@ const stopTimeout = 5 * time.Second
 // closed. When Shutdown returns nil the machine is not called any more. A
 // second call waits for the first.
 func (n *Node) Shutdown(ctx context.Context) error {
-	n.shutdownOnce.Do(func() {
-		n.stopErr = n.stop(ctx)
-		close(n.stopped)
-	})
-	<-n.stopped
+	n.shutdownOnce.Do(func() { n.stopErr = n.stop(ctx) })
 	return n.stopErr
 }
 

@@ -234,17 +234,11 @@ const snapshotVersion = 1
 var errSnapshotCorrupt = errors.New("corrupt")
 
 func encodeSnapshot(m *hraft.SnapshotMeta) []byte {
-	data := []byte{snapshotVersion}
-	data = binary.AppendUvarint(data, m.Index)
-	data = binary.AppendUvarint(data, m.Term)
-	data = binary.AppendUvarint(data, m.ConfigurationIndex)
-	data = binary.AppendUvarint(data, uint64(len(m.Configuration.Servers)))
+	data := codec.AppendUvarints([]byte{snapshotVersion}, m.Index, m.Term, m.ConfigurationIndex, uint64(len(m.Configuration.Servers)))
 	for _, server := range m.Configuration.Servers {
-		data = binary.AppendUvarint(data, uint64(server.Suffrage))
-		data = binary.AppendUvarint(data, uint64(len(server.ID)))
-		data = append(data, server.ID...)
-		data = binary.AppendUvarint(data, uint64(len(server.Address)))
-		data = append(data, server.Address...)
+		data = codec.AppendUvarints(data, uint64(server.Suffrage))
+		data = codec.AppendText(data, string(server.ID))
+		data = codec.AppendText(data, string(server.Address))
 	}
 	return binary.LittleEndian.AppendUint32(data, crc32.Checksum(data, crcTable))
 }

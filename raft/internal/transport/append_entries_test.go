@@ -50,8 +50,8 @@ func TestAppendEntries_OfAnEarlierTermAreNotSent(t *testing.T) {
 	request := someEntries()
 	f := &scriptedFollower{accepts: true}
 	deposed := &Transport{
-		streams: newStreams(f, "a"), timeout: time.Minute, resolve: asConfigured,
-		store: &storage.Store{Log: new(storage.Log)}, currentTerm: func() uint64 { return request.Term + 1 },
+		streams: newStreams(f, "a"), timeout: time.Minute, currentTerm: func() uint64 { return request.Term + 1 },
+		config: Config{Resolve: asConfigured, Store: &storage.Store{Log: new(storage.Log)}},
 	}
 	defer deposed.streams.Close()
 	if err := deposed.AppendEntries("b", "b", request, new(hraft.AppendEntriesResponse)); !errors.Is(err, ErrDeposed) || len(f.got) > 0 {

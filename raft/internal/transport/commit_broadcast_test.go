@@ -65,7 +65,7 @@ func TestCommitBroadcast_DoesNotWaitForTheConfirmationIfCallersWait(t *testing.T
 		synctest.Test(t, func(t *testing.T) {
 			f := &scriptedFollower{accepts: x.arrived}
 			leader := &Transport{
-				streams: newStreams(f, "a"), timeout: time.Second, resolve: asConfigured, closed: make(chan struct{}),
+				streams: newStreams(f, "a"), timeout: time.Second, config: Config{Resolve: asConfigured}, closed: make(chan struct{}),
 				followers: map[hraft.ServerID]*follower{}, waitingCalls: map[hraft.ServerID]int{},
 				currentTerm: func() uint64 { return 2 },
 			}
@@ -102,7 +102,7 @@ func TestCommitBroadcast_CommitsNoOverwrittenEntry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := &scriptedFollower{accepts: true}
 			leader := &Transport{
-				streams: newStreams(f, "a"), timeout: time.Second, resolve: asConfigured, closed: make(chan struct{}),
+				streams: newStreams(f, "a"), timeout: time.Second, config: Config{Resolve: asConfigured}, closed: make(chan struct{}),
 				followers: map[hraft.ServerID]*follower{}, currentTerm: func() uint64 { return term },
 			}
 			defer leader.streams.Close()

@@ -24,10 +24,10 @@ import (
 // checkHistory stops this member if a request contradicts what it has applied.
 func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 	// The network closes later, and the next request may be a checkpoint that looks legitimate.
-	if err := t.failed(); err != nil {
+	if err := t.config.Failed(); err != nil {
 		return err
 	}
-	snapshot, applied := t.store.Snapshots.Newest(), t.lastApplied()
+	snapshot, applied := t.config.Store.Snapshots.Newest(), t.config.LastApplied()
 	// The term is read last, so that both were committed in it or before.
 	if term := t.currentTerm(); term == 0 || request.Term < term {
 		return nil
@@ -41,7 +41,7 @@ func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 	}
 	err := fmt.Errorf("%w: the leader has entry %d in term %d, and this member has applied another history up to entry %d in term %d",
 		storage.ErrDiverged, named.Index, named.Term, applied.Index, applied.Term)
-	t.fail(err)
+	t.config.Fail(err)
 	return err
 }
 

@@ -55,7 +55,7 @@ func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
 // leader that this member follows. A vote is sent only after the term has
 // changed, so no leader is confirmed after this member has voted for another.
 func (t *Transport) respondToHeartbeat(request *hraft.AppendEntriesRequest) *hraft.AppendEntriesResponse {
-	follower := t.raft()
+	follower := t.config.Raft()
 	if follower == nil || follower.State() != hraft.Follower {
 		return nil
 	}
@@ -76,6 +76,6 @@ func (t *Transport) leaderSilence(follower *hraft.Raft) time.Duration {
 
 // Header returns the header of this member's messages.
 func (t *Transport) Header() hraft.RPCHeader {
-	self := []byte(t.self)
+	self := []byte(t.config.Self)
 	return hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: self, Addr: self}
 }

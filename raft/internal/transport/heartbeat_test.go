@@ -67,7 +67,7 @@ func startRaft(t *testing.T, id hraft.ServerID, voter bool) (*Transport, func(*h
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Shutdown().Error() }) // always nil
-	return &Transport{self: id, raft: func() *hraft.Raft { return r }}, func(request *hraft.AppendEntriesRequest) error {
+	return &Transport{config: Config{Self: id, Raft: func() *hraft.Raft { return r }}}, func(request *hraft.AppendEntriesRequest) error {
 		return sender.AppendEntries(id, address, request, new(hraft.AppendEntriesResponse))
 	}
 }
@@ -75,13 +75,13 @@ func startRaft(t *testing.T, id hraft.ServerID, voter bool) (*Transport, func(*h
 func TestHeartbeat_IsAnsweredForTheKnownLeaderOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, _ := startRaft(t, "leader", true)
-		<-leader.raft().LeaderCh()
-		term := leader.raft().CurrentTerm()
+		<-leader.config.Raft().LeaderCh()
+		term := leader.config.Raft().CurrentTerm()
 		follower, send := startRaft(t, "follower", false)
 		if err := send(&hraft.AppendEntriesRequest{RPCHeader: leader.Header(), Term: term}); err != nil {
 			t.Fatal(err)
 		}
-		third := &Transport{self: "third"}
+		third := &Transport{config: Config{Self: "third"}}
 		for name, x := range map[string]struct {
 			at, from *Transport
 			term     uint64

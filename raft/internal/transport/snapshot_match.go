@@ -50,7 +50,7 @@ func (t *Transport) releaseLog() {
 // skipSnapshotted removes the part of a request that the snapshot covers. That part
 // is committed, so every leader that hraft accepts has the same entries.
 func (t *Transport) skipSnapshotted(request *hraft.AppendEntriesRequest) {
-	snapshot := t.store.Snapshots.Newest()
+	snapshot := t.config.Store.Snapshots.Newest()
 	if snapshot.Index == 0 || request.PrevLogEntry > snapshot.Index {
 		return
 	}
@@ -90,7 +90,7 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 		return reply, err
 	}
 	if reply.Term, reply.Success = matched.Term, matched.Success; matched.Success || matched.Term > request.Term {
-		return reply, t.store.Installation.Decline(checkpoint.Index)
+		return reply, t.config.Store.Installation.Decline(checkpoint.Index)
 	}
 	if err := t.checkReplaceable(checkpoint); err != nil {
 		return reply, err
@@ -108,12 +108,12 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 // checkReplaceable stops a sole voter that lacks a checkpoint's last entry, for the reason
 // that checkSameHistory in package raft gives.
 func (t *Transport) checkReplaceable(checkpoint storage.Position) error {
-	r := t.raft()
-	if r == nil || !storage.IsSoleVoter(r.GetConfiguration().Configuration().Servers, t.self) {
+	r := t.config.Raft()
+	if r == nil || !storage.IsSoleVoter(r.GetConfiguration().Configuration().Servers, t.config.Self) {
 		return nil
 	}
 	err := fmt.Errorf("%w: it is the only voter, but gets a checkpoint with an entry %d that it lacks", storage.ErrDiverged, checkpoint.Index)
-	t.fail(err)
+	t.config.Fail(err)
 	return err
 }
 
@@ -125,15 +125,15 @@ func (t *Transport) checkInstalled(checkpoint storage.Position, formerLast uint6
 			return err
 		}
 	}
-	stored, err := t.store.Guarded.LastIndex()
+	stored, err := t.config.Store.Guarded.LastIndex()
 	if err == nil && stored != 0 {
 		err = fmt.Errorf("the log still ends at entry %d", stored)
 	}
-	if r := t.raft(); r != nil && r.LastIndex() != checkpoint.Index {
+	if r := t.config.Raft(); r != nil && r.LastIndex() != checkpoint.Index {
 		err = fmt.Errorf("raft claims entry %d", r.LastIndex())
 	}
 	if err != nil {
-		return t.store.Guarded.FailWrite(fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.Index, err))
+		return t.config.Store.Guarded.FailWrite(fmt.Errorf("after installing a checkpoint at entry %d: %w", checkpoint.Index, err))
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (t *Transport) checkInstalled(checkpoint storage.Position, formerLast uint6
 // Until then hraft may campaign with its former last entry. It cannot win, because
 // that log lacked a committed entry.
 func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
-	t.store.Guarded.SetRewinding(true)
+	t.config.Store.Guarded.SetRewinding(true)
 	for {
 		request := &hraft.AppendEntriesRequest{
 			RPCHeader: hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax}, Term: max(t.currentTerm(), checkpoint.Term),
@@ -156,7 +156,7 @@ func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
 			return err // the member is stopping, and the entry must not be written later
 		}
 		if reply.Term <= request.Term {
-			t.store.Guarded.SetRewinding(false)
+			t.config.Store.Guarded.SetRewinding(false)
 			return nil
 		}
 	}

@@ -304,7 +304,7 @@ func (t *Transport) serveEntries(c net.Conn) {
 		}
 		request, err := decodeEntries(message)
 		if err != nil {
-			t.log.Warn("raft: closed a stream with a corrupt message", "cause", err)
+			t.config.Logger.Warn("raft: closed a stream with a corrupt message", "cause", err)
 			return
 		}
 		reply, err := t.HandleAppendEntries(request, replies)
@@ -326,7 +326,7 @@ func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, rep
 	}
 	var busy <-chan time.Time
 	if isHeartbeat(request) {
-		timer := time.NewTimer(t.leaderTimeout / heartbeatWaitFraction)
+		timer := time.NewTimer(t.config.LeaderTimeout / heartbeatWaitFraction)
 		defer timer.Stop()
 		busy = timer.C
 	} else {
@@ -338,7 +338,7 @@ func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, rep
 			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
 		}
 		t.skipSnapshotted(request)
-		if err := t.store.Guarded.CheckRoom(request); err != nil {
+		if err := t.config.Store.Guarded.CheckRoom(request); err != nil {
 			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
 		}
 	}
@@ -398,7 +398,7 @@ func (t *Transport) deliver(rpc hraft.RPC) {
 	t.acceptVoteRequest(rpc)
 	var expired <-chan time.Time
 	if _, ok := rpc.Command.(*hraft.TimeoutNowRequest); ok {
-		expired = time.After(t.leaderTimeout)
+		expired = time.After(t.config.LeaderTimeout)
 	}
 	select {
 	case t.inbox <- rpc:

@@ -68,25 +68,15 @@ type Config struct {
 // Transport is hraft's transport. All methods may be called concurrently.
 type Transport struct {
 	*hraft.NetworkTransport
-	self           hraft.ServerID
-	streams        *streams
-	timeout        time.Duration // of one message
-	leaderTimeout  time.Duration // how long a silent leader keeps this member's vote
-	silence        time.Duration // after which a follower gets a heartbeat
-	raft           func() *hraft.Raft
-	inbox          chan hraft.RPC // messages of other members, for hraft
-	store          *storage.Store
-	logSlot        chan struct{}   // holds one: hraft handles a message that may change the log
-	work           sync.WaitGroup  // receive, and the messages that it handles apart
-	mayVote        <-chan struct{} // Config.MayVote
-	resolve        func(hraft.ServerID, hraft.ServerAddress) string
-	log            *slog.Logger
-	fail           func(error)
-	failed         func() error
-	lastApplied    func() *storage.Position
-	sendCheckpoint func(id hraft.ServerID, address string, c *OutgoingCheckpoint) error
-	currentTerm    func() uint64 // 0 until hraft is started
-	lastHeartbeat  atomic.Int64  // when the transport last responded to one itself, in Unix nanoseconds
+	config        Config
+	streams       *streams
+	timeout       time.Duration  // of one message
+	silence       time.Duration  // after which a follower gets a heartbeat
+	inbox         chan hraft.RPC // messages of other members, for hraft
+	logSlot       chan struct{}  // holds one: hraft handles a message that may change the log
+	work          sync.WaitGroup // receive, and the messages that it handles apart
+	currentTerm   func() uint64  // 0 until hraft is started
+	lastHeartbeat atomic.Int64   // when the transport last responded to one itself, in Unix nanoseconds
 
 	unreachableMu sync.Mutex
 	unreachable   map[hraft.ServerID]chan struct{} // closed when a message arrives again
@@ -111,29 +101,19 @@ type Transport struct {
 func New(c Config) *Transport {
 	s := newStreams(c.Network, c.Self)
 	t := &Transport{
-		self:           c.Self,
-		streams:        s,
-		timeout:        messageTimeout(c.ElectionTimeout),
-		leaderTimeout:  c.LeaderTimeout,
-		silence:        time.Duration(silenceFactor * float64(c.CommitTimeout)),
-		raft:           c.Raft,
-		inbox:          make(chan hraft.RPC),
-		store:          c.Store,
-		logSlot:        make(chan struct{}, 1),
-		mayVote:        c.MayVote,
-		resolve:        c.Resolve,
-		sendCheckpoint: c.SendCheckpoint,
-		log:            c.Logger,
-		fail:           c.Fail,
-		failed:         c.Failed,
-		lastApplied:    c.LastApplied,
-		unreachable:    map[hraft.ServerID]chan struct{}{},
-		closed:         make(chan struct{}),
-		followers:      map[hraft.ServerID]*follower{},
-		waitingCalls:   map[hraft.ServerID]int{},
+		config:       c,
+		streams:      s,
+		timeout:      messageTimeout(c.ElectionTimeout),
+		silence:      time.Duration(silenceFactor * float64(c.CommitTimeout)),
+		inbox:        make(chan hraft.RPC),
+		logSlot:      make(chan struct{}, 1),
+		unreachable:  map[hraft.ServerID]chan struct{}{},
+		closed:       make(chan struct{}),
+		followers:    map[hraft.ServerID]*follower{},
+		waitingCalls: map[hraft.ServerID]int{},
 	}
 	t.currentTerm = func() uint64 {
-		if r := t.raft(); r != nil {
+		if r := t.config.Raft(); r != nil {
 			return r.CurrentTerm()
 		}
 		return 0
@@ -161,14 +141,14 @@ func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * e
 // heartbeats to a removed member, too, as long as entries for it wait.
 const unreachableTimeout = 5 * time.Minute
 
-func (t *Transport) LocalAddr() hraft.ServerAddress { return hraft.ServerAddress(t.self) }
+func (t *Transport) LocalAddr() hraft.ServerAddress { return hraft.ServerAddress(t.config.Self) }
 
 func (t *Transport) EncodePeer(id hraft.ServerID, _ hraft.ServerAddress) []byte { return []byte(id) }
 
 // target is the address that streams.Dial splits again. hraft's pool keeps
 // streams by target, so a member that moved gets new ones.
 func (t *Transport) target(id hraft.ServerID, address hraft.ServerAddress) hraft.ServerAddress {
-	return hraft.ServerAddress(string(id) + "@" + t.resolve(id, address))
+	return hraft.ServerAddress(string(id) + "@" + t.config.Resolve(id, address))
 }
 
 // ErrDeposed is the error of a message from an earlier term.
@@ -196,7 +176,7 @@ func fromDeposedLeader(args *hraft.AppendEntriesRequest) bool {
 
 func (t *Transport) AppendEntries(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
-	trimRequest(args, t.store.Log.FirstUnsynced())
+	trimRequest(args, t.config.Store.Log.FirstUnsynced())
 	if isHeartbeat(args) {
 		t.awaitSilence(id, args.Term)
 	}
@@ -260,13 +240,13 @@ func (t *Transport) noteReachable(id hraft.ServerID, cause error) {
 	case cause == nil && known:
 		close(reachable)
 		delete(t.unreachable, id)
-		t.log.Info("member responds again", "member", string(id))
+		t.config.Logger.Info("member responds again", "member", string(id))
 	case cause != nil && !known:
 		t.unreachable[id] = make(chan struct{})
 		select {
 		case <-t.closed: // this member is stopping
 		default:
-			t.log.Warn("member does not respond", "member", string(id), "cause", cause)
+			t.config.Logger.Warn("member does not respond", "member", string(id), "cause", cause)
 		}
 	}
 }
@@ -321,7 +301,7 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	if err := t.checkTerm(args.Term); err != nil {
 		return err
 	}
-	err := t.sendCheckpoint(id, t.resolve(id, a), c)
+	err := t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
 	if err == nil {
 		err = retryBroken(func() error {
 			c.Reset(make([]byte, TokenSize)) // each attempt reads it

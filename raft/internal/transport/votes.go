@@ -26,10 +26,10 @@ func isVoteRequest(rpc hraft.RPC) bool {
 // votes reports whether this member may take part in elections.
 func (t *Transport) votes() bool {
 	select {
-	case <-t.mayVote:
+	case <-t.config.MayVote:
 		return true
 	default:
-		return t.mayVote == nil
+		return t.config.MayVote == nil
 	}
 }
 
@@ -39,10 +39,10 @@ func (t *Transport) awaitMayVote() error {
 	if t.votes() {
 		return nil
 	}
-	timeout := time.NewTimer(t.leaderTimeout)
+	timeout := time.NewTimer(t.config.LeaderTimeout)
 	defer timeout.Stop()
 	select {
-	case <-t.mayVote:
+	case <-t.config.MayVote:
 		return nil
 	case <-timeout.C:
 	case <-t.closed:
@@ -61,7 +61,7 @@ func (t *Transport) awaitMayVote() error {
 // A candidate may have a leader, too: during a transfer it accepts entries and
 // remains a candidate. No timer of hraft ever makes it forget that leader.
 func (t *Transport) acceptVoteRequest(rpc hraft.RPC) {
-	voter := t.raft()
+	voter := t.config.Raft()
 	if voter == nil {
 		return
 	}
@@ -70,7 +70,7 @@ func (t *Transport) acceptVoteRequest(rpc hraft.RPC) {
 		return
 	}
 	leader, _ := voter.LeaderWithID()
-	if leader == "" || t.leaderSilence(voter) < t.leaderTimeout {
+	if leader == "" || t.leaderSilence(voter) < t.config.LeaderTimeout {
 		return
 	}
 	switch request := rpc.Command.(type) {
