@@ -76,6 +76,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
 		if own == founder && j.dir.Unused() && status.Code(err) != codes.Unavailable {
+			j.log.Warn("cannot join another member; this one keeps its own cluster", "address", address, "cause", err)
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
 		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))

@@ -5,10 +5,13 @@ package join
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -52,4 +55,31 @@ func TestRepeatJoin_ExitsOnADiskError(t *testing.T) {
 			t.Errorf("it exited with %v, want %q and no ErrConfig", err, errno)
 		}
 	}
+}
+
+func TestAskOneOf_ReportsTheCauseAtEachAddress(t *testing.T) {
+	err := askOneOf([]string{"denied", "down"}, func(address string) error { return status.Error(codes.Unavailable, address) })
+	if s := status.Convert(err); s.Code() != codes.Unavailable || s.Message() != "denied; down" {
+		t.Errorf("got %v, want both causes", err)
+	}
+}
+
+// Without systemd, only the log tells why a machine does not join.
+func TestRepeatJoin_LogsEachNewCauseOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		j := &Joiner{progress: new(systemd.StartProgress), log: slog.New(slog.NewTextHandler(&log, nil))}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		next := status.Error(codes.Unavailable, "connection refused")
+		_ = j.repeatJoin(ctx, nil, func(context.Context) (err error) { // it returns ctx's error
+			err, next = next, LoginError(&os.PathError{Op: "mkdir", Path: "agent.new", Err: syscall.EACCES})
+			return err
+		})
+		for _, cause := range []string{"connection refused", "mkdir agent.new: permission denied"} {
+			if n := strings.Count(log.String(), cause); n != 1 {
+				t.Errorf("%q is logged %d times:\n%s", cause, n, &log)
+			}
+		}
+	})
 }

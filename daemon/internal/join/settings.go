@@ -124,13 +124,20 @@ func (j *Joiner) CanJoinOthers() bool {
 	return err == nil && !slices.Contains(addresses, j.listeners.PeerAddress())
 }
 
-// repeatJoin repeats an attempt to join while its error is Unavailable.
+// causeLogInterval throttles the log of failed attempts, whose errors may differ only in a
+// port or a remaining time.
+const causeLogInterval = 10 * time.Second
+
+// repeatJoin repeats an attempt to join while its error is Unavailable. It logs the cause
+// whenever it changes: a member that was down at first may hide a local error.
 func (j *Joiner) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
 	defer j.progress.SetWaiting("")
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()
 	members := strings.Join(addresses, ",")
-	for logged := false; ; logged = true {
+	var logged string
+	var loggedAt time.Time
+	for {
 		err := attempt(ctx)
 		switch {
 		case err == nil:
@@ -139,7 +146,8 @@ func (j *Joiner) repeatJoin(ctx context.Context, addresses []string, attempt fun
 			return j.advisor().OnBrokenDisk(err)
 		case !rpcerror.Unserved(err):
 			return fmt.Errorf("%w: join %s: %s", settings.ErrConfig, members, status.Convert(err).Message())
-		case !logged:
+		case err.Error() != logged && time.Since(loggedAt) >= causeLogInterval:
+			logged, loggedAt = err.Error(), time.Now()
 			j.log.Warn("cannot join the cluster; retrying every second", "join", members, "cause", err)
 		}
 		waiting := diagnosis.OneLine(fmt.Errorf("waiting for %s to admit this machine: %s", members, status.Convert(err).Message()))
@@ -179,15 +187,23 @@ func askOneOf(addresses []string, ask func(address string) error) error {
 		case errors.As(err, new(outsiderError)):
 			outside = cmp.Or(outside, err)
 		case rpcerror.Unserved(err):
-			silent = err
+			silent = joinUnserved(silent, err)
 		default:
 			return err
 		}
 	}
-	if silent != nil && outside != nil {
-		return status.Errorf(codes.Unavailable, "%s; %s", status.Convert(outside).Message(), status.Convert(silent).Message())
+	if silent != nil {
+		return joinUnserved(outside, silent)
 	}
-	return cmp.Or(silent, outside)
+	return outside
+}
+
+// joinUnserved adds the message of an earlier error, if any, to one that is retried.
+func joinUnserved(earlier, err error) error {
+	if earlier == nil {
+		return err
+	}
+	return status.Errorf(codes.Unavailable, "%s; %s", status.Convert(earlier).Message(), status.Convert(err).Message())
 }
 
 func (j *Joiner) advisor() diagnosis.Advisor {
