@@ -111,15 +111,7 @@ func Open(path, raftLog string) (*Dir, error) {
 	if err := makeDir(path); err != nil {
 		return nil, dataDirError(err)
 	}
-	lock, err := lockFile(filepath.Join(path, "LOCK"))
-	if err != nil {
-		return nil, err
-	}
-	d := &Dir{path: path, lock: lock}
-	if err := d.Reopen(raftLog); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return d, nil
+	return openLocked(path, raftLog, (*Dir).Reopen)
 }
 
 // OpenAsIs locks the directory of a stopped member. Unlike Open, it finishes no join.
@@ -127,12 +119,17 @@ func OpenAsIs(path, raftLog string) (*Dir, error) {
 	if _, err := os.Stat(filepath.Join(path, "member.json")); err != nil {
 		return nil, err
 	}
+	return openLocked(path, raftLog, (*Dir).load)
+}
+
+// openLocked locks a directory, and unlocks it again if prepare fails.
+func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error) (*Dir, error) {
 	lock, err := lockFile(filepath.Join(path, "LOCK"))
 	if err != nil {
 		return nil, err
 	}
 	d := &Dir{path: path, lock: lock}
-	if err := d.load(raftLog); err != nil {
+	if err := prepare(d, raftLog); err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
 	return d, nil
@@ -293,28 +290,32 @@ func (d *Dir) create(raftLog string) error {
 				settings.ErrConfig, d.path, part)
 		}
 	}
-	d.created = true
-	d.member = memberFile{Format: dirFormat, Cluster: hexid.Padded(cluster.NewID()), Member: hexid.Padded(cluster.NewID()), RaftLog: raftLog}
+	d.newMember(raftLog)
 	return d.writeMember()
 }
 
-func (d *Dir) writeMember() error {
-	raw, err := json.MarshalIndent(d.member, "", "\t")
+// newMember chooses the IDs of a new cluster and of its first member.
+func (d *Dir) newMember(raftLog string) {
+	d.created = true
+	d.member = memberFile{Format: dirFormat, Cluster: hexid.Padded(cluster.NewID()), Member: hexid.Padded(cluster.NewID()), RaftLog: raftLog}
+}
+
+func (d *Dir) writeMember() error { return d.member.write(d.path) }
+
+// write stores member.json in dir durably.
+func (m memberFile) write(dir string) error {
+	raw, err := json.MarshalIndent(m, "", "\t")
 	if err != nil {
 		return err
 	}
-	return durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n'))
+	return durable.WriteFile(filepath.Join(dir, "member.json"), append(raw, '\n'))
 }
 
 // SetCluster changes the cluster ID in member.json.
 func (d *Dir) SetCluster(cluster uint64) error {
 	m := d.member
 	m.Cluster, m.Joined = hexid.Padded(cluster), nil
-	raw, err := json.MarshalIndent(m, "", "\t")
-	if err != nil {
-		return err
-	}
-	if err := durable.WriteFile(filepath.Join(d.path, "member.json"), append(raw, '\n')); err != nil {
+	if err := m.write(d.path); err != nil {
 		return err
 	}
 	d.member = m

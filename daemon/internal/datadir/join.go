@@ -3,7 +3,6 @@
 package datadir
 
 import (
-	"encoding/json"
 	"os"
 	"path/filepath"
 
@@ -40,11 +39,7 @@ func (d *Dir) WriteJoinedMember(clusterID, memberID uint64, raftLog, advertise s
 		Format: dirFormat, Cluster: hexid.Padded(clusterID), Member: hexid.Padded(memberID), RaftLog: raftLog,
 		Joined: &joined, Advertise: advertise,
 	}
-	raw, err := json.MarshalIndent(m, "", "\t")
-	if err != nil {
-		return err
-	}
-	return durable.WriteFile(d.joinPath("member.json"), append(raw, '\n'))
+	return m.write(d.joinPath(""))
 }
 
 // JoinPending reports whether a join is durable but not finished.

@@ -73,14 +73,16 @@ type Removal struct {
 	Recovering bool `json:"recovering,omitempty"`
 }
 
-// NoteRemoval records that the cluster has removed this member.
-func (d *Dir) NoteRemoval(r Removal) error {
-	text, err := json.Marshal(r)
+func (d *Dir) writeJSONNote(name string, content any) error {
+	text, err := json.Marshal(content)
 	if err != nil {
 		return err
 	}
-	return d.WriteNote(RemovedNote, string(text))
+	return d.WriteNote(name, string(text))
 }
+
+// NoteRemoval records that the cluster has removed this member.
+func (d *Dir) NoteRemoval(r Removal) error { return d.writeJSONNote(RemovedNote, r) }
 
 // ReadRemoval returns nil if the cluster has not removed this member.
 func (d *Dir) ReadRemoval() (*Removal, error) {
@@ -145,11 +147,7 @@ func (d *Dir) NoteRecovery(members []state.Member) error {
 			}
 		}
 	}
-	text, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	return d.WriteNote(RecoveredNote, string(text))
+	return d.writeJSONNote(RecoveredNote, r)
 }
 
 // CheckOutdated refuses to start with data that has an OutdatedNote.

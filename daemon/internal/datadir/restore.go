@@ -8,10 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/durable"
-	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // restoringFile exists from the first write of a restore until member.json does.
@@ -24,16 +22,7 @@ func OpenEmpty(path, raftLog string) (*Dir, error) {
 	if err := makeDir(path); err != nil {
 		return nil, dataDirError(err)
 	}
-	lock, err := lockFile(filepath.Join(path, "LOCK"))
-	if err != nil {
-		return nil, err
-	}
-	d := &Dir{path: path, lock: lock, created: true}
-	d.member = memberFile{Format: dirFormat, Cluster: hexid.Padded(cluster.NewID()), Member: hexid.Padded(cluster.NewID()), RaftLog: raftLog}
-	if err := d.beginRestore(); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return d, nil
+	return openLocked(path, raftLog, (*Dir).beginRestore)
 }
 
 // EnsureEmpty creates the directory of a restore, and refuses it if OpenEmpty would.
@@ -41,7 +30,8 @@ func EnsureEmpty(path string) error {
 	return errors.Join(makeDir(path), (&Dir{path: path}).checkEmpty())
 }
 
-func (d *Dir) beginRestore() error {
+func (d *Dir) beginRestore(raftLog string) error {
+	d.newMember(raftLog)
 	if d.unfinishedRestore() {
 		for _, part := range []string{"state", "raft", "pki"} {
 			if err := os.RemoveAll(filepath.Join(d.path, part)); err != nil {
