@@ -4,12 +4,15 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
+	"strings"
 
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
 // Check returns the configuration, given as to [settings.Load], and all problems
@@ -24,7 +27,7 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	}
 	add := func(setting string, err error) {
 		if err != nil {
-			found = append(found, settings.Problem{Setting: setting, Text: trimErrConfig(err)})
+			found = append(found, settings.Problem{Setting: setting, Text: strings.TrimPrefix(err.Error(), ErrConfig.Error()+": ")})
 		}
 	}
 	_, err = auth.ParseTokenSetting(c.TokenSetting())
@@ -58,11 +61,25 @@ func checkJoin(c *settings.Config) error {
 	return err
 }
 
-// trimErrConfig returns the text of an error without the prefix of ErrConfig.
-func trimErrConfig(err error) string {
-	text, prefix := err.Error(), ErrConfig.Error()+": "
-	if len(text) > len(prefix) && text[:len(prefix)] == prefix {
-		return text[len(prefix):]
+// CheckEtcdVariables refuses a first start that would found a cluster although etcd's
+// variables say that the machine is one of several. A member or an agent that has run
+// starts as before, and so does a machine with the setting join. Errors wrap ErrConfig.
+func CheckEtcdVariables(c *settings.Config, environ []string) error {
+	variable, unreadable := etcdflags.JoinVariable(environ)
+	if variable == "" {
+		return nil
 	}
-	return text
+	if addresses, err := credential.JoinAddresses(c); err != nil || len(addresses) > 0 {
+		return nil // the join reports the error
+	}
+	dir, _ := datadir.Inspect(c.DataDir) // the start reports a file that cannot be read
+	if !dir.IsNew() || dir.JoinPending() {
+		return nil
+	}
+	reason := "says that this machine belongs to a cluster"
+	if unreadable != nil {
+		reason = fmt.Sprintf("may say that this machine belongs to a cluster (%v)", unreadable)
+	}
+	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
+		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
 }

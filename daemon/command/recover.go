@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"os/signal"
 	"syscall"
 
@@ -48,9 +47,7 @@ func (b Build) recoverMember(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	level := new(slog.LevelVar)
-	level.Set(max(config.LogLevel, slog.LevelError))
-	o := daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version}
+	o := b.options(config, max(config.LogLevel, slog.LevelError))
 	if !c.Bool(forceFlag) {
 		return fmt.Errorf("%w: recover turns the member in %s into a new cluster, and writes that it has not received are lost; "+
 			"%s; if the majority is permanently lost, confirm with --%s", daemon.ErrConfig, config.DataDir, describeLog(o), forceFlag)

@@ -3,6 +3,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,13 +52,9 @@ func reload(c *cli.Context) error {
 	if c.Args().Present() {
 		return fmt.Errorf("%w: unexpected argument %q", daemon.ErrConfig, c.Args().First())
 	}
-	given := map[string]string{}
-	if c.IsSet("socket") {
-		given["socket"] = c.String("socket")
-	}
 	ctx, cancel := context.WithTimeout(c.Context, reloadTimeout)
 	defer cancel()
-	return requestReload(ctx, settings.SocketPath(c.String("config"), os.Environ(), given), c.App.Writer)
+	return requestReload(ctx, settings.SocketPath(c.String("config"), os.Environ(), map[string]string{"socket": c.String("socket")}), c.App.Writer)
 }
 
 // requestReload makes the member at the socket reload, and writes the changes to
@@ -80,10 +77,10 @@ func requestReload(ctx context.Context, socket string, w io.Writer) error {
 		return fmt.Errorf("reload: %s", s.Message())
 	}
 	for _, c := range r.Changed {
-		fmt.Fprintf(w, "%s: %s (was %s)\n", c.Name, valueOrUnset(c.New), valueOrUnset(c.Old))
+		fmt.Fprintf(w, "%s: %s (was %s)\n", c.Name, cmp.Or(c.New, "unset"), cmp.Or(c.Old, "unset"))
 	}
 	for _, c := range r.Waiting {
-		fmt.Fprintf(w, "%s: stays %s until the next restart, then %s\n", c.Name, valueOrUnset(c.Old), valueOrUnset(c.New))
+		fmt.Fprintf(w, "%s: stays %s until the next restart, then %s\n", c.Name, cmp.Or(c.Old, "unset"), cmp.Or(c.New, "unset"))
 	}
 	if len(r.Changed)+len(r.Waiting) == 0 {
 		fmt.Fprintln(w, "No setting has changed.")
@@ -103,11 +100,4 @@ func whyUnavailable(socket string, s *status.Status) string {
 		return cause.Err.Error()
 	}
 	return err.Error()
-}
-
-func valueOrUnset(value string) string {
-	if value == "" {
-		return "unset"
-	}
-	return value
 }

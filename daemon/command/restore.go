@@ -83,12 +83,9 @@ func (b Build) restore(c *cli.Context) error {
 		return err
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted restore can be repeated
-	level := new(slog.LevelVar)
-	level.Set(max(config.LogLevel, slog.LevelError))
 	options := daemon.RestoreOptions{File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, Progress: new(daemon.RestoreProgress), ClusterKey: key}
 	end := reportProgress(c.Int(progressFlag), options.Progress)
-	r, err := daemon.Restore(
-		daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version}, options)
+	r, err := daemon.Restore(b.options(config, max(config.LogLevel, slog.LevelError)), options)
 	end()
 	if err != nil {
 		return err
@@ -204,20 +201,19 @@ const maxHoldersShown = 50
 // describeCA says whether the cluster keeps its CA, and who needs a new
 // certificate.
 func describeCA(r daemon.RestoreResult) string {
-	var b strings.Builder
-	switch n := len(r.CertificateHolders); {
+	n := len(r.CertificateHolders)
+	switch {
 	case r.CAKept:
-		fmt.Fprintf(&b, "The CA is kept: the certificates of %s stay valid. Members get new ones when they join.", holders(n))
-		return b.String()
+		return fmt.Sprintf("The CA is kept: the certificates of %s stay valid. Members get new ones when they join.", holders(n))
 	case n == 0:
 		return "The new cluster creates a new CA. The snapshot lists no valid certificates of the old one."
-	default:
-		fmt.Fprintf(&b, "The new cluster creates a new CA: issue new certificates to %s (cleatctl cert issue NAME), or restore with --%s:", holders(n), clusterKeyFlag)
 	}
-	for _, name := range r.CertificateHolders[:min(len(r.CertificateHolders), maxHoldersShown)] {
+	var b strings.Builder
+	fmt.Fprintf(&b, "The new cluster creates a new CA: issue new certificates to %s (cleatctl cert issue NAME), or restore with --%s:", holders(n), clusterKeyFlag)
+	for _, name := range r.CertificateHolders[:min(n, maxHoldersShown)] {
 		fmt.Fprintf(&b, "\n  %s", name)
 	}
-	if more := len(r.CertificateHolders) - maxHoldersShown; more > 0 {
+	if more := n - maxHoldersShown; more > 0 {
 		fmt.Fprintf(&b, "\n  and %d more: --json lists all", more)
 	}
 	return b.String()

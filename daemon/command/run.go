@@ -45,6 +45,13 @@ func load(c *cli.Context) (settings.Config, error) {
 	return settings.Load(c.String("config"), os.Environ(), givenFlags(c))
 }
 
+// options returns the options of a member that logs to standard error.
+func (b Build) options(config settings.Config, logLevel slog.Level) daemon.Options {
+	level := new(slog.LevelVar)
+	level.Set(logLevel)
+	return daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version}
+}
+
 // givenFlags returns the settings on the command line.
 func givenFlags(c *cli.Context) map[string]string {
 	values := make(map[string]string)
@@ -93,9 +100,9 @@ func (b Build) run(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	level := new(slog.LevelVar)
-	level.Set(config.LogLevel)
-	log := daemon.NewLogger(os.Stderr, level)
+	o := b.options(config, config.LogLevel)
+	o.Reload = func() (settings.Config, error) { return load(c) }
+	log := o.Logger
 	logUnknownVariables(log, os.Environ())
 	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
 		return err
@@ -103,10 +110,7 @@ func (b Build) run(c *cli.Context) error {
 	if host, err := os.Hostname(); err == nil {
 		logChangedName(log, host, config.Name)
 	}
-	d, err := daemon.Open(c.Context, daemon.Options{
-		Config: config, Reload: func() (settings.Config, error) { return load(c) },
-		Level: level, Logger: log, Version: b.Version,
-	})
+	d, err := daemon.Open(c.Context, o)
 	if err != nil && c.Context.Err() != nil {
 		log.Info("stopped during startup", "cause", err)
 		return nil

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/ca"
 )
@@ -169,70 +170,57 @@ func (c *Config) problems() (found Problems) {
 	check(c.ReserveBytes < -1, "reserve-bytes", "%d is negative", c.ReserveBytes)
 	check(c.MemoryBytes != 0 && c.MemoryBytes < 128<<20, "memory-bytes", "%d is neither 0 nor at least 134217728", c.MemoryBytes)
 	check(c.AuditLog != "" && c.AuditLog != accesslog.Journal && !filepath.IsAbs(c.AuditLog), "access-log", "%q is neither %s nor an absolute path", c.AuditLog, accesslog.Journal)
-	if _, err := accesslog.ParseRules(c.AuditLogRules); err != nil {
-		check(true, "access-log-rules", "%v", err)
-	}
+	_, err := accesslog.ParseRules(c.AuditLogRules)
+	found.add("access-log-rules", err)
 	check(c.Administrators != AnyAdministrator && c.Administrators != RootAdministrator, "administrators", "%q is neither %s nor %s", c.Administrators, AnyAdministrator, RootAdministrator)
 	check(c.TracingRate < 0 || c.TracingRate > 1_000_000, "distributed-tracing-sampling-rate", "%d is not between 0 and 1000000", c.TracingRate)
 	check(c.CompactionMode != CompactPeriodic && c.CompactionMode != CompactByRevision, "auto-compaction-mode", "%q is neither %s nor %s", c.CompactionMode, CompactPeriodic, CompactByRevision)
 	check(c.BackupEvery < time.Minute, "backup-every", "%v is less than 1m", c.BackupEvery)
-	if _, err := archive.ParseKeep(c.BackupKeep); err != nil {
-		check(true, "backup-keep", "%v", err)
-	}
+	_, err = archive.ParseKeep(c.BackupKeep)
+	found.add("backup-keep", err)
 	if _, _, err := parseRetention(c.CompactionMode, c.CompactionRetention); err != nil {
 		check(c.CompactionMode == CompactPeriodic || c.CompactionMode == CompactByRevision, "auto-compaction-retention", "%v", err)
 	}
-	return slices.Concat(found, c.backupToProblems(), c.addressProblems(), c.acmeProblems())
+	found.add("backup-to", c.checkBackupTo())
+	found.add("backup-s3-endpoint", s3.CheckEndpoint(c.BackupS3Endpoint))
+	check(!slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing), "backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
+	_, acme := c.parseACME()
+	return slices.Concat(found, c.addressProblems(), acme)
 }
 
-func (c *Config) backupToProblems() (found Problems) {
-	add := func(setting, format string, args ...any) {
-		found = append(found, Problem{Setting: setting, Text: fmt.Sprintf(format, args...)})
-	}
+func (c *Config) checkBackupTo() error {
 	switch {
 	case c.BackupTo == "":
 	case s3.IsURL(c.BackupTo):
-		if _, err := s3.ParseURL(c.BackupTo); err != nil {
-			add("backup-to", "%v", err)
-		}
+		_, err := s3.ParseURL(c.BackupTo)
+		return err
 	case !filepath.IsAbs(c.BackupTo):
-		add("backup-to", "%q is neither an absolute path nor s3://BUCKET/PREFIX", c.BackupTo)
+		return fmt.Errorf("%q is neither an absolute path nor s3://BUCKET/PREFIX", c.BackupTo)
 	case strings.HasPrefix(filepath.Clean(c.BackupTo)+"/", filepath.Clean(c.DataDir)+"/"):
-		add("backup-to", "%q is inside data-dir, and would be lost with it; use another disk", c.BackupTo)
+		return fmt.Errorf("%q is inside data-dir, and would be lost with it; use another disk", c.BackupTo)
 	}
-	if err := s3.CheckEndpoint(c.BackupS3Endpoint); err != nil {
-		add("backup-s3-endpoint", "%v", err)
-	}
-	if !slices.Contains([]string{"auto", "path", "virtual-host"}, c.BackupS3Addressing) {
-		add("backup-s3-addressing", "%q is none of auto, path and virtual-host", c.BackupS3Addressing)
-	}
-	return found
+	return nil
 }
 
 func (c *Config) addressProblems() (found Problems) {
-	add := func(setting string, err error) {
-		if err != nil {
-			found = append(found, Problem{Setting: setting, Text: err.Error()})
-		}
-	}
-	add("advertise", CheckAdvertise(c.Advertise))
+	found.add("advertise", CheckAdvertise(c.Advertise))
 	if !IsHost(c.Advertise) {
 		return found // the addresses below would repeat it
 	}
 	if a := c.TracingAddress; a != "" && !isWebURL(a) && (strings.Contains(a, "://") || !isHostPort(a) && (!IsHost(a) || pki.CheckHosts("localhost", TrimBrackets(a)) != nil)) {
-		add("distributed-tracing-address", fmt.Errorf("%q is neither HOST, HOST:PORT nor an http:// or https:// URL", a))
+		found.add("distributed-tracing-address", fmt.Errorf("%q is neither HOST, HOST:PORT nor an http:// or https:// URL", a))
 	}
 	for _, a := range []struct{ setting, address, port string }{
 		{"listen-client", c.ClientAddress(c.Advertise), "2379"}, {"listen-peer", c.PeerAddress(c.Advertise), "2380"},
 		{"listen-ca", c.CAAddress(c.Advertise), "2381"}, {"listen-metrics", c.ListenMetrics, "2382"},
 	} {
 		if a.address != "" {
-			add(a.setting, checkListen(a.address, a.port))
+			found.add(a.setting, checkListen(a.address, a.port))
 		}
 	}
-	add("listen-agent", c.checkListenAgent())
+	found.add("listen-agent", c.checkListenAgent())
 	for _, member := range c.Join {
-		add("join", CheckJoin(member))
+		found.add("join", CheckJoin(member))
 	}
 	return found
 }
@@ -298,22 +286,13 @@ func (c *Config) TracingEndpoint() string {
 // ClientAddress returns the address to listen on for clients: listen-client, else
 // the advertised host, else loopback.
 func (c *Config) ClientAddress(advertise string) string {
-	if c.ListenClient != "" {
-		return c.ListenClient
-	}
-	if advertise == "" {
-		advertise = "127.0.0.1"
-	}
-	return net.JoinHostPort(TrimBrackets(advertise), "2379")
+	return listenAddress(c.ListenClient, cmp.Or(advertise, "127.0.0.1"), "2379")
 }
 
 // PeerAddress returns the address to listen on for other members: listen-peer,
 // else the advertised host. It is empty if neither is known.
 func (c *Config) PeerAddress(advertise string) string {
-	if c.ListenPeer != "" || advertise == "" {
-		return c.ListenPeer
-	}
-	return net.JoinHostPort(TrimBrackets(advertise), "2380")
+	return listenAddress(c.ListenPeer, advertise, "2380")
 }
 
 // MinLeaseTTL returns the shortest TTL of a lease in seconds. As in etcd, a lease
@@ -332,34 +311,32 @@ func (c *Config) RequestTimeout() time.Duration {
 // CAAddress returns the address on which the CA listens for clients: listen-ca,
 // else the advertised host. It is empty if neither is known.
 func (c *Config) CAAddress(advertise string) string {
-	if c.ListenCA != "" || advertise == "" {
-		return c.ListenCA
+	return listenAddress(c.ListenCA, advertise, "2381")
+}
+
+func listenAddress(setting, host, port string) string {
+	if setting != "" || host == "" {
+		return setting
 	}
-	return net.JoinHostPort(TrimBrackets(advertise), "2381")
+	return net.JoinHostPort(TrimBrackets(host), port)
 }
 
 // ACMEPolicy returns the names and networks for which ACME clients may get
 // certificates. The settings must be valid.
-func (c *Config) ACMEPolicy() (p ca.Policy) {
-	p.Names, _ = ca.ParseNames(c.ACMENames)
-	p.Allow, _ = ca.ParseNetworks(c.ACMEAllow)
-	p.Deny, _ = ca.ParseNetworks(c.ACMEDeny)
+func (c *Config) ACMEPolicy() ca.Policy {
+	p, _ := c.parseACME()
 	return p
 }
 
-func (c *Config) acmeProblems() (found Problems) {
-	_, names := ca.ParseNames(c.ACMENames)
-	_, allow := ca.ParseNetworks(c.ACMEAllow)
-	_, deny := ca.ParseNetworks(c.ACMEDeny)
-	for _, f := range []struct {
-		setting string
-		err     error
-	}{{"acme-names", names}, {"acme-allow", allow}, {"acme-deny", deny}} {
-		if f.err != nil {
-			found = append(found, Problem{Setting: f.setting, Text: f.err.Error()})
-		}
-	}
-	return found
+func (c *Config) parseACME() (p ca.Policy, found Problems) {
+	var err error
+	p.Names, err = ca.ParseNames(c.ACMENames)
+	found.add("acme-names", err)
+	p.Allow, err = ca.ParseNetworks(c.ACMEAllow)
+	found.add("acme-allow", err)
+	p.Deny, err = ca.ParseNetworks(c.ACMEDeny)
+	found.add("acme-deny", err)
+	return p, found
 }
 
 // CertificateHosts returns the names for this member's certificate.
@@ -380,11 +357,9 @@ func (c *Config) CertificateHosts(advertised string) []string {
 func TrimBrackets(host string) string { return strings.Trim(host, "[]") }
 
 func unique(values []string) []string {
-	seen := make(map[string]bool)
 	var out []string
 	for _, v := range values {
-		if !seen[v] {
-			seen[v] = true
+		if !slices.Contains(out, v) {
 			out = append(out, v)
 		}
 	}
@@ -393,3 +368,17 @@ func unique(values []string) []string {
 
 // TokenTTL returns the lifetime of a simple authentication token after its last use.
 func (c *Config) TokenTTL() time.Duration { return time.Duration(c.AuthTokenTTL) * time.Second }
+
+// TokenSetting returns auth-token in the syntax of auth.ParseTokenSetting, which
+// knows neither days nor weeks.
+func (c *Config) TokenSetting() string {
+	options := strings.Split(c.AuthToken, ",")
+	for i, option := range options {
+		if text, is := strings.CutPrefix(option, "ttl="); is {
+			if ttl, err := duration.Parse(text); err == nil {
+				options[i] = "ttl=" + ttl.String()
+			}
+		}
+	}
+	return strings.Join(options, ",")
+}

@@ -43,6 +43,13 @@ func (p Problems) Error() string {
 	return fmt.Sprintf("%s (and %d more: run cleatd check to list them)", p[0], len(p)-1)
 }
 
+// add appends err, unless it is nil, as a problem of a setting.
+func (p *Problems) add(setting string, err error) {
+	if err != nil {
+		*p = append(*p, Problem{Setting: setting, Text: err.Error()})
+	}
+}
+
 func (p Problems) ErrorOrNil() error {
 	if len(p) == 0 {
 		return nil
@@ -211,7 +218,7 @@ func tomlKind(v any) string {
 	switch v.(type) {
 	case bool:
 		return "true or false"
-	case []any, []map[string]any:
+	case []map[string]any:
 		return "a list"
 	case map[string]any:
 		return "a table"
@@ -282,10 +289,8 @@ func SocketPath(path string, environ []string, flags map[string]string) string {
 			socket = string(named[1])
 		}
 	}
-	for _, pair := range environ {
-		if v, is := strings.CutPrefix(pair, "CLEATD_SOCKET="); is {
-			socket = v
-		}
+	if v, given := variables(environ)["CLEATD_SOCKET"]; given {
+		socket = v
 	}
 	return cmp.Or(flags["socket"], socket)
 }
