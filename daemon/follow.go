@@ -30,11 +30,11 @@ func (m *member) keepLeases(ctx context.Context, term uint64) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	for ctx.Err() == nil {
-		m.awaitFollowing(ctx, false)
+		_ = m.awaitState(ctx, func() bool { return m.machine.Source() == 0 }) // the keeper returns at once if ctx is done
 		run, stop := context.WithCancel(ctx)
 		watching.Go(func() { // returns with the keeper
 			defer stop()
-			m.awaitFollowing(run, true)
+			_ = m.awaitState(run, func() bool { return m.machine.Source() != 0 }) // it stops either way
 		})
 		if err := m.keeper.Run(run, term); run.Err() == nil {
 			stop()
@@ -44,18 +44,20 @@ func (m *member) keepLeases(ctx context.Context, term uint64) error {
 	return ctx.Err()
 }
 
-// awaitFollowing waits until the cluster follows another one, or until it does not.
-func (m *member) awaitFollowing(ctx context.Context, following bool) {
+// awaitState waits for a condition on the members, the format or the source of the
+// cluster. It returns ctx's error.
+func (m *member) awaitState(ctx context.Context, holds func() bool) error {
 	for ctx.Err() == nil {
 		changed := m.machine.MembersChanged()
-		if m.machine.Source() != 0 == following {
-			return
+		if holds() {
+			break
 		}
 		select {
 		case <-ctx.Done():
 		case <-changed:
 		}
 	}
+	return ctx.Err()
 }
 
 // leaseKeeper serves requests about leases.

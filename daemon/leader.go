@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -33,18 +34,12 @@ const (
 // collectExpired deletes expired records from the ledger while this member
 // leads.
 func (m *member) collectExpired(ctx context.Context) error {
-	tick := time.NewTicker(collectInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for range backoff.Ticks(ctx, collectInterval) {
 		if err := m.collect(ctx, time.Now()); err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot delete expired ledger records; retrying", "cause", err)
 		}
 	}
+	return nil
 }
 
 // collect deletes everything that has expired at now, in several commands if
@@ -59,4 +54,27 @@ func (m *member) collect(ctx context.Context, now time.Time) error {
 			return err
 		}
 	}
+}
+
+// timeInterval is the shortest time between two records of the leader's time.
+const timeInterval = time.Second
+
+// recordTimes records when revisions were made, while this member leads in term. An
+// idle cluster writes nothing, and the first change after that gets its time at once.
+func (m *member) recordTimes(ctx context.Context, term uint64) error {
+	for m.awaitState(ctx, m.machine.RecordsTimes) == nil { // otherwise another member leads
+		last, err := m.machine.LastTimed()
+		if err != nil {
+			return err
+		}
+		if err := m.store.Wait(ctx, last+1); err != nil {
+			return nil
+		}
+		_, err = cluster.Committed(m.node.Propose(ctx, state.TimeCommand(term, time.Now())))
+		if err != nil && ctx.Err() == nil {
+			m.log.Warn("cannot record the time of changes; retrying", "cause", err)
+		}
+		_ = backoff.Sleep(ctx, timeInterval) // the loop checks ctx
+	}
+	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -31,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -260,12 +260,7 @@ func (m *member) withApplyTimeout(ctx context.Context) (context.Context, context
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		applied := func() [2]uint64 { return [2]uint64{m.machine.AppliedIndex(), m.machine.ApplySteps()} }
-		for last := applied(); ; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(cluster.StartTimeout):
-			}
+		for last := applied(); backoff.Sleep(ctx, cluster.StartTimeout) == nil; {
 			now := applied()
 			if now == last {
 				cancel(fmt.Errorf("no entry was applied for %v: %w", cluster.StartTimeout, context.DeadlineExceeded))

@@ -21,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -240,10 +241,8 @@ func (m *member) canCommit(ctx context.Context) (bool, error) {
 		case errors.Is(err, raft.ErrStopped):
 			return false, status.Error(codes.Aborted, "this member is stopping")
 		}
-		select {
-		case <-probe.Done():
+		if backoff.Sleep(probe, m.config().ElectionTimeout) != nil {
 			return false, nil
-		case <-time.After(m.config().ElectionTimeout):
 		}
 	}
 }

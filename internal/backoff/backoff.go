@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package backoff spaces the attempts of a retry loop exponentially. It adds no
-// jitter.
+// Package backoff spaces the attempts of a retry loop exponentially, and the rounds of
+// a periodic task evenly. It adds no jitter.
 package backoff
 
 import (
 	"context"
+	"iter"
 	"time"
 )
 
@@ -37,5 +38,23 @@ func Sleep(ctx context.Context, d time.Duration) error {
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+}
+
+// Ticks yields at every interval, like a time.Ticker, until ctx is done.
+func Ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
+	return func(yield func(time.Time) bool) {
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case now := <-tick.C:
+				if !yield(now) {
+					return
+				}
+			}
+		}
 	}
 }

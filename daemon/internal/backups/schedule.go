@@ -84,10 +84,7 @@ func (b *schedule) Run(ctx context.Context) error {
 		} else {
 			undeletable.Reset()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-		}
+		_ = backoff.Sleep(ctx, wait) // the loop checks ctx
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Snapshot writes a snapshot in etcd's format to a temporary file without a
@@ -103,12 +104,8 @@ func (p *pacer) pause() error {
 
 // sleep waits for pauseTime. It returns ctx's error.
 func (p *pacer) sleep() error {
-	over := time.NewTimer(pauseTime)
-	defer over.Stop()
-	select {
-	case <-p.ctx.Done():
+	if backoff.Sleep(p.ctx, pauseTime) != nil {
 		return context.Cause(p.ctx)
-	case <-over.C:
 	}
 	p.resumed = time.Now()
 	return nil

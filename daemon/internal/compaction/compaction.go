@@ -25,6 +25,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/state"
 )
@@ -66,10 +67,8 @@ func (c *compactor) runPeriodic(ctx context.Context) {
 		if len(samples) > size {
 			samples = slices.Delete(samples, 0, 1)
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, every) != nil { // after a slow compaction a ticker would sample too soon
 			return
-		case <-time.After(every): // after a slow compaction a ticker would sample too soon
 		}
 		left--
 		if old := samples[0]; left <= 0 && old != last && c.leading() && c.compactAt(ctx, old) {
@@ -79,15 +78,8 @@ func (c *compactor) runPeriodic(ctx context.Context) {
 }
 
 func (c *compactor) runByRevision(ctx context.Context) {
-	tick := time.NewTicker(revisionInterval)
-	defer tick.Stop()
 	var last int64
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range backoff.Ticks(ctx, revisionInterval) {
 		if old := c.revision() - c.revisions; old > 0 && old != last && c.leading() && c.compactAt(ctx, old) {
 			last = old
 		}

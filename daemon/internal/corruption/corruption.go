@@ -30,6 +30,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
@@ -121,15 +122,8 @@ func (c *Checker) runPeriodically(ctx context.Context, config *settings.Config) 
 	if config.HashInterval == 0 {
 		return nil
 	}
-	tick := time.NewTicker(config.HashInterval)
-	defer tick.Stop()
 	var checked string // the state at the start of the last complete comparison
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for range backoff.Ticks(ctx, config.HashInterval) {
 		members := c.MemberIDs()
 		if len(members) < 2 {
 			c.SetCompared(time.Now())
@@ -145,6 +139,7 @@ func (c *Checker) runPeriodically(ctx context.Context, config *settings.Config) 
 			checked = now
 		}
 	}
+	return nil
 }
 
 // Comparison is one round of the corruption check.
@@ -303,12 +298,7 @@ func (c *Checker) requestHash(ctx context.Context, member uint64, request []byte
 
 // throttleHashing waits so long that hashing for took stays within hashCPUShare.
 func throttleHashing(ctx context.Context, took time.Duration) error {
-	select {
-	case <-time.After(time.Duration(float64(took) * (1 - hashCPUShare) / hashCPUShare)):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return backoff.Sleep(ctx, time.Duration(float64(took)*(1-hashCPUShare)/hashCPUShare))
 }
 
 // findDivergent returns the members whose hash differs from the majority's.

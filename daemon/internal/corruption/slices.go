@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -98,9 +99,7 @@ func (c *Comparison) HashSlice(ctx context.Context, slice kv.Slice, retryTime ti
 			c.skip(ctx, failed)
 			return responses
 		}
-		select {
-		case <-time.After(sliceRetryDelay):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, sliceRetryDelay) != nil {
 			return nil
 		}
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 )
@@ -132,10 +133,8 @@ func (j *Joiner) admit(ctx context.Context, conn *tls.Conn, attempt *pki.JoinAtt
 			return m, err
 		}
 		j.log.Debug("join request failed; retrying", "by", address, "cause", err)
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, admissionRetryInterval) != nil {
 			return pki.Admission{}, err
-		case <-time.After(admissionRetryInterval):
 		}
 		next, dialErr := adminserver.DialMember(ctx, address, attempt)
 		if dialErr != nil {

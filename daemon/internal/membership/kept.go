@@ -11,6 +11,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/state"
 )
@@ -85,10 +86,8 @@ func (s *Service) awaitCaughtUp(ctx context.Context) bool {
 		if listed && (!m.Learner || record.Learner) && s.Node.AwaitReadIndex(ctx) == nil {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, s.settings.Config().ElectionTimeout) != nil {
 			return false
-		case <-time.After(s.settings.Config().ElectionTimeout):
 		}
 	}
 }

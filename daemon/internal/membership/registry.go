@@ -152,10 +152,8 @@ func (s *Service) CompleteChanges(ctx context.Context) error {
 			case <-time.After(settledInterval):
 			}
 		}
-		select { // the change takes effect after the write
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, promoteInterval) != nil { // the change takes effect after the write
 			return nil
-		case <-time.After(promoteInterval):
 		}
 	}
 }

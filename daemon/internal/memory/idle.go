@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Go keeps the memory that garbage has left: for two minutes until its next
@@ -59,18 +61,13 @@ func freeUnusedMemory() {
 
 // ReturnUnused gives unused memory back while this process is idle.
 func ReturnUnused(ctx context.Context) error {
-	tick := time.NewTicker(idleMemoryInterval)
-	defer tick.Stop()
-	for last := readHeapUse(); ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	last := readHeapUse()
+	for range backoff.Ticks(ctx, idleMemoryInterval) {
 		use := readHeapUse()
 		if use.wasted(last) {
 			freeUnusedMemory()
 		}
 		last = use
 	}
+	return nil
 }

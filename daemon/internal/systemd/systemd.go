@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -53,13 +54,18 @@ func Reloading(log *slog.Logger, reason string) {
 // arms systemd's watchdog, so nobody may send one before READY=1: a start may take
 // longer than WatchdogSec.
 func StartWatchdog(log *slog.Logger, progress func() replica.Progress, fail func(error)) (stop func()) {
-	run, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() {
-		if err := watchdog(run, log, progress); err != nil {
+	return inBackground(func(ctx context.Context) {
+		if err := watchdog(ctx, log, progress); err != nil {
 			fail(err)
 		}
 	})
+}
+
+// inBackground runs a task until stop cancels it and waits for it.
+func inBackground(task func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { task(ctx) })
 	return func() {
 		cancel()
 		running.Wait()
@@ -81,24 +87,18 @@ func watchdog(ctx context.Context, log *slog.Logger, progress func() replica.Pro
 	if interval == 0 {
 		return nil
 	}
-	tick := time.NewTicker(interval / watchdogChecks)
-	defer tick.Stop()
 	var last replica.Progress
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			now := progress()
-			if now.Stuck(last) {
-				log.Error("committed entries are not being applied: watchdog notification withheld",
-					"committed", now.Committed, "applied", now.Applied)
-				continue
-			}
-			last = now
-			notify(log, sd.SdNotifyWatchdog)
+	for range backoff.Ticks(ctx, interval/watchdogChecks) {
+		now := progress()
+		if now.Stuck(last) {
+			log.Error("committed entries are not being applied: watchdog notification withheld",
+				"committed", now.Committed, "applied", now.Applied)
+			continue
 		}
+		last = now
+		notify(log, sd.SdNotifyWatchdog)
 	}
+	return nil
 }
 
 // StartProgress tells how far a start or a restart is. It is safe for concurrent use.
@@ -133,13 +133,7 @@ func (p *StartProgress) Report(log *slog.Logger, restart bool) (end func()) {
 	if interval, err := sd.SdWatchdogEnabled(false); restart && err == nil && interval > 0 { // StartWatchdog reports the error
 		every, message = min(every, interval/watchdogChecks), message+sd.SdNotifyWatchdog+"\n"
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { p.run(ctx, log, every, message) })
-	return func() {
-		cancel()
-		running.Wait()
-	}
+	return inBackground(func(ctx context.Context) { p.run(ctx, log, every, message) })
 }
 
 // startState is what a start is doing at one moment.
@@ -185,17 +179,12 @@ const statusInterval = time.Second
 
 // ReportStatus keeps the line current that systemctl status shows.
 func ReportStatus(ctx context.Context, log *slog.Logger, line func() string) error {
-	tick := time.NewTicker(statusInterval)
-	defer tick.Stop()
-	for reported := ""; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	reported := ""
+	for range backoff.Ticks(ctx, statusInterval) {
 		if now := line(); now != reported {
 			notify(log, "STATUS="+now)
 			reported = now
 		}
 	}
+	return nil
 }
