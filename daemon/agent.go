@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -49,7 +48,7 @@ func (a *agentRole) openAgent() (err error) {
 	service := &agentAdmin{role: a, started: time.Now()}
 	a.agent, err = agent.Open(agent.Options{
 		Dir: a.dir.AgentPath(), Registry: a.registry, Logger: a.log, Loopback: a.loopbackUser, Memory: a.memoryLimit(a.config().MemoryBytes),
-		Register: func(r grpc.ServiceRegistrar) { service.register(r) }, CacheBytes: a.steps.AgentCacheBytes,
+		Register: service.register, CacheBytes: a.steps.AgentCacheBytes,
 	})
 	if errors.Is(err, agent.ErrState) {
 		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, a.dir.Path())
@@ -71,16 +70,21 @@ func (a *agentRole) serveAgent(run context.Context) error {
 	for _, l := range a.listeners.Sockets() {
 		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range a.listeners.Named(listen.Agent) {
-		a.serveLoopback(run, l)
+	a.serveListener = func(name string, l *listen.Listener) {
+		if name == listen.Metrics {
+			a.serveMetrics(run, l, a.agent.ServeMetrics)
+			return
+		}
+		a.supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.Borrow()) })
 	}
-	for _, l := range a.listeners.Named(listen.Metrics) {
-		a.serveMetrics(run, l, a.agent.ServeMetrics)
+	for _, name := range []string{listen.Agent, listen.Metrics} {
+		for _, l := range a.listeners.Named(name) {
+			a.serveListener(name, l)
+		}
 	}
 	if held := slices.Concat(a.listeners.Named(listen.Client), a.listeners.Named(listen.Peer), a.listeners.Named(listen.CA)); len(held) > 0 {
 		a.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
-	a.serveOpened(run, a.serveMoved)
 	a.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, a.log, a.statusText) })
 	attrs := []any{"role", "agent", "socket", a.listeners.SocketPath()}
 	for _, l := range a.listeners.Named(listen.Agent) {
@@ -92,20 +96,6 @@ func (a *agentRole) serveAgent(run context.Context) error {
 
 func (a *agentRole) unknownAgentUser(user string) error {
 	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows", ErrConfig, user)
-}
-
-// serveMoved serves a listener that a reload has opened.
-func (a *agentRole) serveMoved(run context.Context, o openedListener) {
-	if o.name == listen.Metrics {
-		a.serveMetrics(run, o.listener, a.agent.ServeMetrics)
-		return
-	}
-	a.serveLoopback(run, o.listener)
-}
-
-// serveLoopback serves clients over TCP, as the user that listen-agent names.
-func (a *agentRole) serveLoopback(run context.Context, l *listen.Listener) {
-	a.supervise(run, "listener "+listen.Agent, func(context.Context) error { return a.agent.ServeLoopback(l.Borrow()) })
 }
 
 const (
@@ -192,7 +182,7 @@ func (a *agentRole) reload(next settings.Config) (o reloadResult) {
 	}
 	for _, m := range moves {
 		for _, l := range m.Opened {
-			a.opened <- openedListener{m.Name, l}
+			a.serveListener(m.Name, l)
 		}
 		for _, l := range m.Closing {
 			l.Retire() // the new one is open

@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"crypto/x509"
 	"fmt"
 	"net/http"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/ca"
@@ -23,8 +21,8 @@ import (
 // needs no leader: the other members may be waiting for this one to form a
 // quorum.
 func (m *member) openExistingCertificates() error {
-	if !m.hasCertificates() {
-		return nil
+	if _, err := os.Stat(filepath.Join(m.pkiDir(), "ca.json")); err != nil {
+		return nil // no earlier start has created or loaded the CA
 	}
 	return m.openPKI(context.Background(), true)
 }
@@ -61,12 +59,6 @@ func (m *member) openCertificates(ctx context.Context) error {
 
 func (m *member) pkiDir() string { return filepath.Join(m.dir.Path(), "pki") }
 
-// hasCertificates reports whether an earlier start has created or loaded the CA.
-func (m *member) hasCertificates() bool {
-	_, err := os.Stat(filepath.Join(m.pkiDir(), "ca.json"))
-	return err == nil
-}
-
 func (m *member) openPKI(ctx context.Context, offline bool) error {
 	key, err := credential.Path(credential.ClusterKey)
 	if err != nil {
@@ -99,19 +91,10 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 func (m *member) openCA() (err error) {
 	m.ca, err = ca.New(ca.Config{
 		Authority: m.pki, Version: m.version, Policy: m.config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: m.newLoginHandler()},
+		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, m.clientEndpoints, m.log)},
 		Logger:   m.log, Registerer: m.registry,
 	})
 	return err
-}
-
-func (m *member) serveCA(run context.Context, l *listen.Listener) {
-	m.supervise(run, "listener "+listen.CA, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
-}
-
-// newLoginHandler serves the login and the certificate renewal of remote users.
-func (m *member) newLoginHandler() http.Handler {
-	return ca.NewLogin(m.pki, m.clientEndpoints, m.log)
 }
 
 // clientEndpoints returns the client URLs of all known members.
@@ -129,33 +112,20 @@ func (m *member) clientEndpoints() []string {
 func (m *member) superviseRevocation(run context.Context) {
 	m.supervise(run, "revocations", m.pki.FollowRevocations)
 	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
-	m.supervise(run, "member names in ACME certificates", func(ctx context.Context) error {
-		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.GuardMemberNames(ctx) })
-	})
-	m.supervise(run, "CRL publication", func(ctx context.Context) error {
-		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.PublishCRLs(ctx) })
-	})
-}
-
-// connectionCloser is a server that can close connections by their certificate.
-type connectionCloser interface {
-	CloseRevoked(revoked func(*x509.Certificate) bool)
+	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
+	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
 }
 
 // closeRevokedConnections closes the connections of revoked certificates and of
 // removed members as soon as this member's state contains the revocation or
 // removal.
 func (m *member) closeRevokedConnections(ctx context.Context) error {
-	servers := []connectionCloser{m.server, m.ca}
-	if m.peers != nil {
-		servers = append(servers, m.peers)
-	}
 	for {
 		revoked, removed := m.pki.RevocationsChanged(), m.machine.MembersChanged()
-		for _, s := range servers {
-			s.CloseRevoked(m.pki.Revoked)
-		}
+		m.server.CloseRevoked(m.pki.Revoked)
+		m.ca.CloseRevoked(m.pki.Revoked)
 		if m.peers != nil {
+			m.peers.CloseRevoked(m.pki.Revoked)
 			m.peers.ReleaseRemoved(m.machine.Removed)
 		}
 		select {

@@ -26,6 +26,13 @@ func (m *member) lead(ctx context.Context, term uint64) error {
 	return g.Wait()
 }
 
+// superviseAsLeader supervises a task that runs whenever this member leads.
+func (m *member) superviseAsLeader(run context.Context, name string, task func(context.Context) error) {
+	m.supervise(run, name, func(ctx context.Context) error {
+		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return task(ctx) })
+	})
+}
+
 const (
 	collectInterval = time.Minute
 	collectBatch    = 1000 // records in one command

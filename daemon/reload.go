@@ -170,15 +170,6 @@ func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
 	announce() // last: it covers all of the above
 }
 
-// serveListener starts to serve a new listener.
-func (m *member) serveListener(name string, l *listen.Listener) {
-	if name == listen.Peer {
-		m.peers.AddListener(l.Borrow())
-		return
-	}
-	m.opened <- openedListener{name, l}
-}
-
 // requestReload runs a reload for a client of the admin API.
 func (p *process) requestReload(ctx context.Context) (*admin.ReloadResponse, error) {
 	reply := make(chan reloadResult, 1)

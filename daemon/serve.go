@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 
 	"github.com/cleatd/cleat/api"
@@ -48,24 +49,21 @@ func (m *member) serve(run context.Context) error {
 	for _, l := range m.listeners.Sockets() {
 		m.supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
 	}
-	for _, l := range m.listeners.Named(listen.Client) {
-		m.serveClients(run, l)
-	}
-	for _, l := range m.listeners.Named(listen.Metrics) {
-		m.serveMetrics(run, l, m.server.ServeMetrics)
+	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
+	for _, name := range []string{listen.Client, listen.Metrics} {
+		for _, l := range m.listeners.Named(name) {
+			m.serveListener(name, l)
+		}
 	}
 	if err := m.openCA(); err != nil {
 		return err
 	}
 	m.superviseRevocation(run)
 	for _, l := range m.listeners.Named(listen.CA) {
-		m.serveCA(run, l)
+		m.serveListener(listen.CA, l)
 	}
-	m.serveOpened(run, m.serveMoved)
 	m.supervise(run, "certificate renewal", m.pki.Run)
-	m.supervise(run, "CA rotation", func(ctx context.Context) error {
-		return m.node.RunAsLeader(ctx, func(ctx context.Context, _ uint64) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
-	})
+	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
 	attrs := []any{"name", m.config().Name}
 	for _, l := range []struct{ name, address string }{{"peer", m.listeners.Status().Peer}, {"ca", m.listeners.Status().Ca}} {
 		if l.address != "" {
@@ -79,6 +77,20 @@ func (m *member) serve(run context.Context) error {
 	return nil
 }
 
+// serveOn passes a network listener to its server.
+func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
+	switch name {
+	case listen.Client:
+		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.pki.ClientListenerTLS()) })
+	case listen.Peer:
+		m.peers.AddListener(l.Borrow())
+	case listen.CA:
+		m.supervise(run, "listener "+name, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
+	case listen.Metrics:
+		m.serveMetrics(run, l, m.server.ServeMetrics)
+	}
+}
+
 // limits returns the limits of requests from the settings.
 func (m *member) limits() api.Limits {
 	c := m.config()
@@ -86,27 +98,6 @@ func (m *member) limits() api.Limits {
 		MaxRequestBytes: int(c.MaxRequestBytes), MaxTxnOps: int(c.MaxTxnOps),
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
 		MemoryBytes: m.memoryBytes,
-	}
-}
-
-func (m *member) serveClients(run context.Context, l *listen.Listener) {
-	m.supervise(run, "listener "+listen.Client, func(context.Context) error {
-		if err := m.server.ServeTLS(l.Borrow(), m.pki.ClientListenerTLS()); !l.Retired() {
-			return err
-		}
-		return nil
-	})
-}
-
-// serveMoved serves a listener that a reload has opened.
-func (m *member) serveMoved(run context.Context, o openedListener) {
-	switch o.name {
-	case listen.CA:
-		m.serveCA(run, o.listener)
-	case listen.Metrics:
-		m.serveMetrics(run, o.listener, m.server.ServeMetrics)
-	default:
-		m.serveClients(run, o.listener)
 	}
 }
 

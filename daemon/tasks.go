@@ -25,12 +25,15 @@ type tasks struct {
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	opened  chan openedListener // listeners that a reload has opened
+
+	// serveListener starts to serve a network listener. The role sets it at its start,
+	// and a reload calls it for those that it opens.
+	serveListener func(name string, l *listen.Listener)
 }
 
 // startTasks returns the context of the tasks, which only stopTasks cancels.
 func startTasks(ctx context.Context, p *process) (t *tasks, run context.Context) {
-	t = &tasks{onFailure: p.fail, logger: p.log, opened: make(chan openedListener)}
+	t = &tasks{onFailure: p.fail, logger: p.log}
 	run, t.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	t.supervise(run, "unused memory", memory.ReturnUnused)
 	return t, run
@@ -60,31 +63,16 @@ func (t *tasks) serveMetrics(run context.Context, l *listen.Listener, serve func
 		t.logger.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
 			"address", l.Addr())
 	}
-	t.supervise(run, "listener "+listen.Metrics, func(context.Context) error {
+	t.serveUntilRetired(run, listen.Metrics, l, serve)
+}
+
+// serveUntilRetired serves a listener that a reload may close.
+func (t *tasks) serveUntilRetired(run context.Context, name string, l *listen.Listener, serve func(net.Listener) error) {
+	t.supervise(run, "listener "+name, func(context.Context) error {
 		if err := serve(l.Borrow()); !l.Retired() {
 			return err
 		}
 		return nil
-	})
-}
-
-// openedListener is a listener that a reload has opened.
-type openedListener struct {
-	name     string
-	listener *listen.Listener
-}
-
-// serveOpened passes the listeners that reloads open to serve.
-func (t *tasks) serveOpened(run context.Context, serve func(context.Context, openedListener)) {
-	t.supervise(run, "listeners opened by a reload", func(ctx context.Context) error {
-		for {
-			select {
-			case <-ctx.Done():
-				return nil
-			case o := <-t.opened:
-				serve(ctx, o)
-			}
-		}
 	})
 }
 
