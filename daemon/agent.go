@@ -148,31 +148,23 @@ func clusterText(id string) string {
 var agentSettings = []string{"log-level", "listen-agent", "listen-metrics", "memory-bytes", "data-dir", "socket"}
 
 // reload is the part of a reload that differs from a member's.
-func (a *agentRole) reload(next settings.Config) (o reloadResult) {
-	old := *a.config()
-	for _, s := range settings.All() {
-		if s.Equal(&old, &next) || !slices.Contains(agentSettings, s.Name) {
-			continue
+func (a *agentRole) reload(next settings.Config) reloadResult {
+	old := a.config()
+	r := separatePending(old, &next, func(s settings.Setting) settings.TakesEffect {
+		if !slices.Contains(agentSettings, s.Name) {
+			return settings.OnFirstStart // of a member
 		}
-		c := settingChange{s.Name, s.Text(&old), s.Text(&next)}
-		if s.TakesEffect == settings.OnReload {
-			o.changed = append(o.changed, c)
-		} else {
-			o.pending = append(o.pending, c)
-			s.Copy(&next, &old)
-		}
-	}
-	if o.err = next.Validate(); o.err != nil {
-		return o
+		return s.TakesEffect
+	})
+	if err := next.Validate(); err != nil {
+		return reloadResult{err: err}
 	}
 	if user, _ := next.AgentAddress(); user != "" && !a.agent.Knows(user) {
-		o.err = a.unknownAgentUser(user)
-		return o
+		return reloadResult{err: a.unknownAgentUser(user)}
 	}
 	moves, err := a.listeners.OpenMoved(listen.AgentAddresses(&next))
 	if err != nil {
-		o.err = err
-		return o
+		return reloadResult{err: err}
 	}
 	a.listeners.CommitMoves(moves)
 	announce := a.settings.Replace(next)
@@ -190,7 +182,7 @@ func (a *agentRole) reload(next settings.Config) (o reloadResult) {
 	}
 	a.agent.Recheck() // listen-agent may name another user
 	announce()
-	return o
+	return r
 }
 
 // logOut stops the agent and deletes its identity.

@@ -68,37 +68,42 @@ func (d *Daemon) reloadSettings() reloadResult {
 	return d.role.reload(next)
 }
 
-func (m *member) reload(next settings.Config) (o reloadResult) {
-	if o.err = m.checkFixedSettings(&next); o.err != nil {
-		return o
+func (m *member) reload(next settings.Config) reloadResult {
+	if err := m.checkFixedSettings(&next); err != nil {
+		return reloadResult{err: err}
 	}
-	next, o.changed, o.pending = m.separatePending(next)
-	if o.err = next.Validate(); o.err != nil {
-		return o
+	// A peer listener can only be added or removed by a restart, because raft's network is
+	// fixed when the node opens.
+	needsRestart := (m.peers == nil) != (next.PeerAddress(m.advertisedWith(&next)) == "")
+	r := separatePending(m.config(), &next, func(s settings.Setting) settings.TakesEffect {
+		if needsRestart && (s.Name == "advertise" || s.Name == "listen-peer") {
+			return settings.OnRestart
+		}
+		return s.TakesEffect
+	})
+	if err := next.Validate(); err != nil {
+		return reloadResult{err: err}
 	}
 	advertised := m.advertisedWith(&next)
 	moves, err := m.listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
 	if err != nil {
-		o.err = err
-		return o
+		return reloadResult{err: err}
 	}
 	accesses, err := m.openAccessLog(&next)
 	if err != nil {
 		listen.AbortMoves(moves)
-		o.err = err
-		return o
+		return reloadResult{err: err}
 	}
 	install, err := m.pki.PrepareReload(next.CertificateHosts(m.listeners.CertificateHost(&next, advertised)), next.CertTTL)
 	if err != nil {
 		listen.AbortMoves(moves)
 		accesses.Close()
-		o.err = fmt.Errorf("certificates: %w", err)
-		return o
+		return reloadResult{err: fmt.Errorf("certificates: %w", err)}
 	}
 	install()
 	m.replaceAccessLog(accesses)
 	m.applyConfig(next, moves)
-	return o
+	return r
 }
 
 // checkFixedSettings refuses settings with which the next start would fail.
@@ -112,30 +117,23 @@ func (m *member) checkFixedSettings(next *settings.Config) error {
 	return nil
 }
 
-// separatePending returns the configuration to apply now, with the old values of
-// settings that need a restart. A peer listener can only be added or removed by
-// a restart, because raft's network is fixed when the node opens.
-func (m *member) separatePending(next settings.Config) (now settings.Config, changed, pending []settingChange) {
-	old, now := *m.config(), next
-	fixed := map[string]bool{}
-	if (m.peers == nil) != (next.PeerAddress(m.advertisedWith(&next)) == "") {
-		fixed["advertise"], fixed["listen-peer"] = true, true
-	}
+// separatePending lists the changes from old to next, and resets in next the settings
+// that need a restart. It omits those of a first start, which have no effect any more.
+func separatePending(old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect) (r reloadResult) {
 	for _, s := range settings.All() {
-		if s.Equal(&old, &next) || s.ReplacedBy() != "" {
+		if s.Equal(old, next) || s.ReplacedBy() != "" {
 			continue
 		}
-		c := settingChange{s.Name, s.Text(&old), s.Text(&next)}
-		switch {
-		case s.TakesEffect == settings.OnFirstStart: // has no effect any more
-		case s.TakesEffect == settings.OnReload && !fixed[s.Name]:
-			changed = append(changed, c)
-		default:
-			pending = append(pending, c)
-			s.Copy(&now, &old)
+		c := settingChange{s.Name, s.Text(old), s.Text(next)}
+		switch takesEffect(s) {
+		case settings.OnReload:
+			r.changed = append(r.changed, c)
+		case settings.OnRestart:
+			r.pending = append(r.pending, c)
+			s.Copy(next, old)
 		}
 	}
-	return now, changed, pending
+	return r
 }
 
 // applyConfig makes a configuration active. It cannot fail.
