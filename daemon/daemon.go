@@ -90,7 +90,9 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 	endReport() // or its last report could replace the reason below
 	if err != nil {
 		d.notifyStopping(ctx, err)
-		d.closeFailedStart()
+		if closing := d.Close(); closing != nil { // it mostly follows from err, and would hide it
+			d.log.Warn("cannot close cleanly after a failed start", "cause", closing)
+		}
 		return nil, err
 	}
 	return d, nil

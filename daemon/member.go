@@ -97,7 +97,7 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 		{"load the certificates", m.openExistingCertificates}, // before other members connect
 		{"open the raft log", m.openRaft},
 		{"connect to the other members", m.openExistingPeers}, // an election needs them
-		{"register metrics", m.registerMetrics},
+		{"register metrics", func() error { return m.registry.Register(memberMetrics{m}) }},
 		{"start background tasks", func() error { return m.startClusterTasks(run) }}, // before this member can lead
 		{"form the cluster", func() error { return m.formCluster(ctx) }},             // before the CA, whose keys are replicated
 		{"create the certificates", func() error { return m.openCertificates(ctx) }},
@@ -300,7 +300,11 @@ func (m *member) advisor() diagnosis.Advisor {
 // shutdown reverses start.
 func (m *member) shutdown(ctx context.Context) error {
 	var errs []error
-	m.transferLeadership(ctx) // first: clients continue at the new leader
+	if m.node != nil { // first: clients continue at the new leader
+		transfer, cancel := context.WithTimeout(ctx, m.stopTimeout/2)
+		m.node.StepDown(transfer)
+		cancel()
+	}
 	if m.server != nil {
 		m.server.Stop(ctx)
 		m.replaceAccessLog(nil)
@@ -320,14 +324,4 @@ func (m *member) shutdown(ctx context.Context) error {
 	}
 	m.server, m.ca, m.node, m.store, m.pki, m.peers = nil, nil, nil, nil, nil, nil
 	return errors.Join(errs...)
-}
-
-// transferLeadership makes another voter the leader, if there is one.
-func (m *member) transferLeadership(ctx context.Context) {
-	if m.node == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, m.stopTimeout/2)
-	defer cancel()
-	m.node.StepDown(ctx)
 }

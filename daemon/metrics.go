@@ -3,7 +3,6 @@
 package daemon
 
 import (
-	"fmt"
 	"os"
 	"runtime"
 	"syscall"
@@ -95,10 +94,6 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	}
 	send(descHashAge, m.corruption.Age().Seconds())
 	send(descHashInterval, m.config().HashInterval.Seconds())
-	m.files(send)
-}
-
-func (m memberMetrics) files(send func(*prometheus.Desc, float64, ...string)) {
 	if open, err := os.ReadDir("/proc/self/fd"); err == nil {
 		send(descFDs, float64(len(open)))
 	}
@@ -106,11 +101,4 @@ func (m memberMetrics) files(send func(*prometheus.Desc, float64, ...string)) {
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil {
 		send(descFDLimit, float64(limit.Cur))
 	}
-}
-
-func (m *member) registerMetrics() error {
-	if err := m.registry.Register(memberMetrics{m}); err != nil {
-		return fmt.Errorf("register metrics: %w", err)
-	}
-	return nil
 }

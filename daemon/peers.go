@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,10 +33,6 @@ func (m *member) openPeers() {
 	join := adminserver.NewJoinServer(m.pki, m.admission.Check, adminserver.Discovery{
 		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.admission.CheckDiscovery,
 	}, m.log)
-	listeners := make([]net.Listener, 0, len(m.listeners.Named(listen.Peer)))
-	for _, l := range m.listeners.Named(listen.Peer) {
-		listeners = append(listeners, l.Borrow())
-	}
 	m.peers.Start(m.pki, peer.Services{
 		HandleCall:          m.node.HandleCall,
 		HandleCheckpoint:    m.node.ReceiveCheckpoint,
@@ -46,7 +41,7 @@ func (m *member) openPeers() {
 		OnRefusedConnection: m.auditRefused(listen.Peer),
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,
-	}, listeners...)
+	}, m.listeners.Borrow(listen.Peer)...)
 }
 
 // peerServer serves the other members.

@@ -7,10 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
@@ -163,7 +160,7 @@ func (m *member) confirmLeadership(ctx context.Context, term uint64) error {
 }
 
 func (m *member) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
-	if slices.ContainsFunc(m.machine.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT }) {
+	if cluster.IsCorrupt(m.machine) {
 		return state.ErrCorrupt // older formats would apply it
 	}
 	refs, done, postponed := m.guard.AdmitExpiry(refs)

@@ -86,15 +86,6 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 	}
 }
 
-// closeFailedStart closes what a failed start has opened. It logs errors instead
-// of returning them, because they mostly follow from the failure and would hide
-// it.
-func (d *Daemon) closeFailedStart() {
-	if err := d.Close(); err != nil {
-		d.log.Warn("cannot close cleanly after a failed start", "cause", err)
-	}
-}
-
 // Close stops the member in the reverse order of Open: first the network, so
 // that no request arrives while the others finish. After the stop timeout it
 // returns an error and abandons what still runs.

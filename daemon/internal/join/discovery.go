@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -35,11 +34,7 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 	if err := j.listeners.Apply(listen.Addresses{Peer: j.settings.Config().PeerAddress(j.settings.Config().Advertise)}); err != nil {
 		return err
 	}
-	var listeners []net.Listener
-	for _, l := range j.listeners.Named(listen.Peer) {
-		listeners = append(listeners, l.Borrow())
-	}
-	stop, err := adminserver.ServeNewcomer(t, founder, listeners...)
+	stop, err := adminserver.ServeNewcomer(t, founder, j.listeners.Borrow(listen.Peer)...)
 	if err != nil {
 		return err
 	}

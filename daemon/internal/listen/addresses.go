@@ -18,14 +18,14 @@ import (
 )
 
 // ClientURLs returns the client URLs for the member list.
-func (ls *Set) ClientURLs() []string { return ls.advertisedURLs(ls.Named(Client)) }
+func (ls *Set) ClientURLs() []string { return ls.advertisedURLs(Client) }
 
 // PeerURLs returns the peer URLs for the member list.
-func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(ls.Named(Peer)) }
+func (ls *Set) PeerURLs() []string { return ls.advertisedURLs(Peer) }
 
-func (ls *Set) advertisedURLs(listeners []*Listener) []string {
+func (ls *Set) advertisedURLs(name string) []string {
 	var urls []string
-	for _, l := range listeners {
+	for _, l := range ls.Named(name) {
 		if address := ls.advertisedAddress(l); address != "" {
 			urls = append(urls, "https://"+address)
 		}
@@ -35,8 +35,13 @@ func (ls *Set) advertisedURLs(listeners []*Listener) []string {
 
 // PeerAddress returns the address at which other members reach this one, ""
 // without a peer listener.
-func (ls *Set) PeerAddress() string {
-	for _, l := range ls.Named(Peer) {
+func (ls *Set) PeerAddress() string { return ls.firstAddress(Peer) }
+
+// LoginAddress returns the advertised address of the CA listener, "" without one.
+func (ls *Set) LoginAddress() string { return ls.firstAddress(CA) }
+
+func (ls *Set) firstAddress(name string) string {
+	for _, l := range ls.Named(name) {
 		return ls.advertisedAddress(l)
 	}
 	return ""
@@ -154,21 +159,9 @@ func sourceAddressTo(host string) string {
 	if err != nil {
 		return ""
 	}
-	own, _, err := net.SplitHostPort(c.LocalAddr().String())
-	_ = c.Close() // nothing was sent
-	if err != nil {
-		return ""
-	}
+	defer c.Close()
+	own, _, _ := net.SplitHostPort(c.LocalAddr().String()) // a UDP address has a port
 	return own
-}
-
-// LoginAddress returns the advertised address of the CA listener, "" without
-// one.
-func (ls *Set) LoginAddress() string {
-	for _, l := range ls.Named(CA) {
-		return ls.advertisedAddress(l)
-	}
-	return ""
 }
 
 // Status returns the addresses of the open listeners, with the actual

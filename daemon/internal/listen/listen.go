@@ -61,6 +61,14 @@ func (ls *Set) Named(name string) []*Listener {
 	return ls.network[name]
 }
 
+// Borrow borrows the network listeners with a name for one server.
+func (ls *Set) Borrow(name string) (borrowed []net.Listener) {
+	for _, l := range ls.Named(name) {
+		borrowed = append(borrowed, l.Borrow())
+	}
+	return borrowed
+}
+
 // Open takes the sockets that systemd has passed, and opens the Unix
 // socket if it is not among them. advertised returns the host at which others reach
 // this machine, "" if none is known. Errors wrap ErrConfig.

@@ -34,7 +34,7 @@ func (l *Listener) Retire() {
 // underlying one. Only one may be in use at a time.
 func (l *Listener) Borrow() net.Listener {
 	l.setAcceptDeadline(time.Time{})
-	return &borrowedListener{Listener: l, closed: make(chan struct{})}
+	return &borrowedListener{Listener: l}
 }
 
 // setAcceptDeadline makes Accept return at a point in time; zero means never.
@@ -47,37 +47,27 @@ func (l *Listener) setAcceptDeadline(until time.Time) {
 
 type borrowedListener struct {
 	*Listener
-	closed chan struct{}
+	closed atomic.Bool
 	once   sync.Once
 }
 
 // Accept may return a connection that arrives while Close runs. The server must
 // serve it, because it is no longer in the kernel's queue.
 func (l *borrowedListener) Accept() (net.Conn, error) {
-	select {
-	case <-l.closed: // first, so that a closed listener accepts nothing
+	if l.closed.Load() { // first, so that a closed listener accepts nothing
 		return nil, net.ErrClosed
-	default:
 	}
 	c, err := l.Listener.Accept()
-	if err == nil {
-		return c, nil
-	}
-	select {
-	case <-l.closed: // Close has interrupted Accept
-		return nil, net.ErrClosed
-	default:
-	}
-	if errors.Is(err, net.ErrClosed) {
+	if err != nil && (l.closed.Load() || errors.Is(err, net.ErrClosed)) { // Close or Retire has interrupted it
 		return nil, net.ErrClosed
 	}
-	return nil, err
+	return c, err
 }
 
 // Close interrupts Accept. New connections wait for the next server.
 func (l *borrowedListener) Close() error {
 	l.once.Do(func() {
-		close(l.closed)
+		l.closed.Store(true)
 		l.setAcceptDeadline(time.Unix(1, 0))
 	})
 	return nil

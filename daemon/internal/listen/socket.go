@@ -69,15 +69,6 @@ func shareWithGroup(path string) error {
 	return os.Chmod(path, 0o660)
 }
 
-// socketGID returns the group of the Unix socket.
-func socketGID(path string) (uint32, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return 0, err
-	}
-	return info.Sys().(*syscall.Stat_t).Gid, nil
-}
-
 // SetSocketMode sets the permissions of the Unix socket.
 func (ls *Set) SetSocketMode(mode fs.FileMode) error {
 	var errs []error
@@ -99,10 +90,11 @@ func AuthorizeSocketUser(path string, own int) func(uid uint32, gids []uint32) (
 		if uid == 0 || uid == uint32(own) {
 			return root, nil
 		}
-		gid, err := socketGID(path)
+		info, err := os.Stat(path)
 		if err != nil {
 			return state.Identity{}, fmt.Errorf("cannot read the socket's group: %w", err)
 		}
+		gid := info.Sys().(*syscall.Stat_t).Gid
 		if slices.Contains(gids, gid) {
 			return root, nil
 		}

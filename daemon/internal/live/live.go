@@ -84,10 +84,5 @@ func (s *Settings) awaitSettingChange(ctx context.Context, old *Version, names [
 }
 
 func equalSettings(names []string, a, b *settings.Config) bool {
-	for _, s := range settings.All() {
-		if slices.Contains(names, s.Name) && !s.Equal(a, b) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return slices.Contains(names, s.Name) && !s.Equal(a, b) })
 }

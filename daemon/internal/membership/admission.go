@@ -188,14 +188,7 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 	if s, listed := cluster.FindMember(a.Node.Members(), m.ID); listed && address != "" {
 		address = s.Address // it may have announced a new one
 	}
-	running := m.ID == a.Self
-	if !running && address != "" {
-		conn, err := a.Peers.Dial(ctx, m.ID, address)
-		if running = err == nil; running {
-			_ = conn.Close() // nothing was sent
-		}
-	}
-	if running {
+	if m.ID == a.Self || address != "" && a.reachableAt(ctx, m.ID, address) {
 		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: choose another with --name", hexid.Padded(m.ID), address, m.Name)
 	}
 	if namesake {

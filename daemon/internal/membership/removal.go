@@ -69,20 +69,9 @@ func (s *Service) requestRemoval(ctx context.Context, id uint64) error {
 		}
 	}
 	response, err := s.Node.Request(ctx, 0, append(binary.BigEndian.AppendUint64([]byte{cluster.RequestRemoval}, id), at.Address...))
-	if err != nil {
-		return err
-	}
-	return removalError(response)
-}
-
-// The responses of the leader to a request for a removal.
-const (
-	removalDone byte = iota
-	removalLastQuorum
-)
-
-func removalError(response []byte) error {
 	switch {
+	case err != nil:
+		return err
 	case len(response) == 1 && response[0] == removalDone:
 		return nil
 	case len(response) == 1 && response[0] == removalLastQuorum:
@@ -90,6 +79,12 @@ func removalError(response []byte) error {
 	}
 	return fmt.Errorf("daemon: malformed response of %d bytes to a removal request", len(response))
 }
+
+// The responses of the leader to a request for a removal.
+const (
+	removalDone byte = iota
+	removalLastQuorum
+)
 
 // removalTimeout bounds what follows the removal of a member from raft's
 // configuration. The next leader finishes what is left.

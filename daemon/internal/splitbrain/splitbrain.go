@@ -74,7 +74,9 @@ type Detector struct {
 }
 
 // New returns a detector that has found nothing yet.
-func New(v cluster.View, c Config) *Detector { return &Detector{View: v, config: c} }
+func New(v cluster.View, c Config) *Detector {
+	return &Detector{View: v, config: c, others: otherClusters{running: map[string]*admin.OtherCluster{}, callers: map[uint64]otherCaller{}}}
+}
 
 // List returns the other clusters, for the status.
 func (d *Detector) List() []*admin.OtherCluster { return d.others.list() }
@@ -112,9 +114,6 @@ func (o *otherClusters) set(address string, found *admin.OtherCluster) bool {
 	if found == nil {
 		return false
 	}
-	if o.running == nil {
-		o.running = map[string]*admin.OtherCluster{}
-	}
 	o.running[address] = found
 	return before.GetClusterId() != found.ClusterId
 }
@@ -131,9 +130,6 @@ func (o *otherClusters) retain(addresses map[string]string) {
 func (o *otherClusters) noteCaller(m *admin.OtherCluster, keep time.Duration) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.callers == nil {
-		o.callers = map[uint64]otherCaller{}
-	}
 	before := o.callers[m.MemberId]
 	o.callers[m.MemberId] = otherCaller{m, time.Now().Add(keep)}
 	maps.DeleteFunc(o.running, func(_ string, r *admin.OtherCluster) bool { return r.MemberId == m.MemberId })
