@@ -92,7 +92,7 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 		c.CompareSlices(t.Context(), cost)
 		t.Logf("%d keys compared in %v under %d compactions; the leader hashed for %.2f s",
 			*comparedKeys, time.Since(began).Round(time.Millisecond), stop(), leader.metric("cleat_hash_seconds_total")-hashing)
-		divergent, incomplete := c.Result()
+		divergent, incomplete := c.Divergent, c.Incomplete
 		if alarms := leader.member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
 			t.Fatalf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}
@@ -112,7 +112,7 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 	}()
 	startMember(t, options)
 	n := <-hashed
-	if _, incomplete := c.Result(); n != 3 || incomplete {
+	if incomplete := c.Incomplete; n != 3 || incomplete {
 		t.Errorf("%d members have hashed the slice; incomplete: %v", n, incomplete)
 	}
 }

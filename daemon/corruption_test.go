@@ -196,7 +196,7 @@ func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
 		}
 		c := members[0].newComparison()
 		c.CompareHistories(testContext(t))
-		divergent, incomplete := c.Result()
+		divergent, incomplete := c.Divergent, c.Incomplete
 		if alarms := members[0].member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
 			t.Errorf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}

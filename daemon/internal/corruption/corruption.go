@@ -22,6 +22,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -59,8 +60,7 @@ type Checker struct {
 	seconds  prometheus.Counter
 	diverged prometheus.Gauge
 
-	mu       sync.Mutex
-	compared time.Time // guarded by mu; see age
+	compared atomic.Pointer[time.Time] // see age
 }
 
 // New returns a checker that hashes slices of sliceCost; zero means DefaultSliceCost.
@@ -76,26 +76,18 @@ func New(v cluster.View, s *live.Settings, sliceCost int64, r prometheus.Registe
 		diverged: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "cleat_divergent_members", Help: "Members whose data differed from the majority's in the last corruption check of this member.",
 		}),
-		compared: time.Now(),
 	}
+	c.SetCompared(time.Now())
 	r.MustRegister(c.checks, c.seconds, c.diverged)
 	return c
 }
 
 // age returns the time since the last complete comparison, by any leader. It is
 // at most the time since this member started, or since no comparison was due.
-func (c *Checker) age() time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return time.Since(c.compared)
-}
+func (c *Checker) age() time.Duration { return time.Since(*c.compared.Load()) }
 
 // SetCompared sets the time of the last complete comparison.
-func (c *Checker) SetCompared(at time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.compared = at
-}
+func (c *Checker) SetCompared(at time.Time) { c.compared.Store(&at) }
 
 // Age is the age to export: zero while no comparison is due.
 func (c *Checker) Age() time.Duration {
@@ -146,17 +138,14 @@ func (c *Checker) runPeriodically(ctx context.Context, config *settings.Config) 
 type Comparison struct {
 	*Checker
 	members    []uint64 // those that have hashed everything so far
-	divergent  []uint64 // those that have differed twice in a row
-	incomplete bool     // a member was skipped
+	Divergent  []uint64 // those that have differed twice in a row
+	Incomplete bool     // a member was skipped
 }
 
 // NewComparison begins a round with these members.
 func (c *Checker) NewComparison(members []uint64) *Comparison {
 	return &Comparison{Checker: c, members: members}
 }
-
-// Result returns the members that have differed twice in a row, and whether one was skipped.
-func (c *Comparison) Result() (divergent []uint64, incomplete bool) { return c.divergent, c.incomplete }
 
 // Compare compares the members' data. It returns true if all of them have the same.
 func (c *Comparison) Compare(ctx context.Context) (equal bool) {
@@ -170,21 +159,21 @@ func (c *Comparison) Compare(ctx context.Context) (equal bool) {
 
 // Finish records the result of a complete comparison.
 func (c *Comparison) Finish(ctx context.Context) (equal bool) {
-	if c.incomplete || len(c.members) < 2 || ctx.Err() != nil {
+	if c.Incomplete || len(c.members) < 2 || ctx.Err() != nil {
 		return false
 	}
-	c.diverged.Set(float64(len(c.divergent)))
+	c.diverged.Set(float64(len(c.Divergent)))
 	c.SetCompared(time.Now())
 	c.checks.Inc()
 	c.announceCompletion(ctx)
-	return len(c.divergent) == 0
+	return len(c.Divergent) == 0
 }
 
 // Confirm compares the hashes that hash returns. If members differ, it calls hash
 // again before it raises the alarm, because a false alarm would stop all writes.
 func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 	suspects := findDivergent(hash())
-	if !slices.ContainsFunc(suspects, func(id uint64) bool { return !slices.Contains(c.divergent, id) }) {
+	if !slices.ContainsFunc(suspects, func(id uint64) bool { return !slices.Contains(c.Divergent, id) }) {
 		return
 	}
 	c.log.Warn("data of members differs; checking again before raising an alarm", "members", hexIDs(suspects))
@@ -194,11 +183,11 @@ func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 		return
 	}
 	if !slices.Equal(wrong, suspects) {
-		c.incomplete = true // neither equal nor confirmed
+		c.Incomplete = true // neither equal nor confirmed
 		return
 	}
-	c.divergent = slices.Compact(slices.Sorted(slices.Values(append(c.divergent, wrong...))))
-	c.diverged.Set(float64(len(c.divergent)))
+	c.Divergent = slices.Compact(slices.Sorted(slices.Values(append(c.Divergent, wrong...))))
+	c.diverged.Set(float64(len(c.Divergent)))
 	if c.majorityIsSuspect(wrong) {
 		c.log.Error("data corruption: an earlier CORRUPT alarm stands, so the majority may have copied corrupt data; find out which data is right before you remove a member",
 			"minority", hexIDs(wrong), "hashes", formatHashes(hashes))
@@ -223,7 +212,7 @@ func (c *Comparison) skip(ctx context.Context, failed map[uint64]error) {
 		if !slices.Contains(c.MemberIDs(), id) {
 			continue // it was removed
 		}
-		c.incomplete = true
+		c.Incomplete = true
 		if ctx.Err() == nil && !errors.Is(err, raft.ErrUnreachable) {
 			c.log.Info("member skipped in the corruption check", "member", hexid.Padded(id), "cause", err)
 		}

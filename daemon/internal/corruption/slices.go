@@ -64,7 +64,7 @@ func (c *Comparison) CompareSlices(ctx context.Context, cost int64) {
 			return hashes
 		})
 		if !known {
-			c.incomplete = true
+			c.Incomplete = true
 			return
 		}
 		slice.From = own.next
