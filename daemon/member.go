@@ -188,7 +188,7 @@ func (m *member) assemble() {
 	v := cluster.View{ClusterID: m.dir.ClusterID(), Self: m.dir.MemberID(), Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
 	m.view = v
 	m.members = membership.New(v, membership.Config{
-		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, Format: m.newestFormat, Departure: m.departure, Logger: m.log,
+		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, NewestFormat: m.newestFormat, Departure: m.departure, Logger: m.log,
 		Revoke: func(ctx context.Context, id uint64) error { return m.pki.RevokeMember(ctx, id) }, // a new cluster creates its CA later
 	})
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.dir, m.fail, m.log)

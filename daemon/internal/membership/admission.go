@@ -195,11 +195,11 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
 			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
-	if wait := lostAfter*a.settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
+	if wait := lostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
 			hexid.Padded(m.ID), m.Name, wait.Round(time.Second))
 	}
-	a.log.Warn("removing a member that a new machine with its name replaces", "member", hexid.Padded(m.ID), "name", m.Name)
+	a.Logger.Warn("removing a member that a new machine with its name replaces", "member", hexid.Padded(m.ID), "name", m.Name)
 	if err := a.Remove(ctx, m.ID); err != nil {
 		return status.Errorf(codes.Unavailable, "cannot remove member %s, which the machine replaces: %v", hexid.Padded(m.ID), err)
 	}

@@ -25,21 +25,21 @@ import (
 // DeleteReplaced deletes the kept directories whose data this member has received from
 // its cluster.
 func (s *Service) DeleteReplaced(ctx context.Context) error {
-	if err := s.dir.FinishDeletions(); err != nil {
-		s.log.Warn("cannot finish deleting kept data", "cause", err)
+	if err := s.Dir.FinishDeletions(); err != nil {
+		s.Logger.Warn("cannot finish deleting kept data", "cause", err)
 	}
-	for _, name := range s.dir.KeptNames() {
-		path := s.dir.KeptPath(name)
-		member, receipt := s.dir.KeptReceipt(name)
+	for _, name := range s.Dir.KeptNames() {
+		path := s.Dir.KeptPath(name)
+		member, receipt := s.Dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
-			s.log.Warn("the data of a former member is kept", "path", path)
+			s.Logger.Warn("the data of a former member is kept", "path", path)
 			if receipt != nil && ctx.Err() == nil && cluster.IsCorrupt(s.Machine) {
 				s.storeReceipt(ctx, member) // voids it, so that the data outlasts the alarm
 			}
-		} else if err := s.dir.DeleteKept(name); err != nil {
-			s.log.Warn("cannot delete the data of a former member", "path", path, "cause", err)
+		} else if err := s.Dir.DeleteKept(name); err != nil {
+			s.Logger.Warn("cannot delete the data of a former member", "path", path, "cause", err)
 		} else {
-			s.log.Info("this member has caught up: the data of the member that it replaces is deleted", "path", path)
+			s.Logger.Info("this member has caught up: the data of the member that it replaces is deleted", "path", path)
 		}
 	}
 	return nil
@@ -86,7 +86,7 @@ func (s *Service) awaitCaughtUp(ctx context.Context) bool {
 		if listed && (!m.Learner || record.Learner) && s.Node.AwaitReadIndex(ctx) == nil {
 			return true
 		}
-		if backoff.Sleep(ctx, s.settings.Config().ElectionTimeout) != nil {
+		if backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) != nil {
 			return false
 		}
 	}

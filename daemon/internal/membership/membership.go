@@ -37,26 +37,20 @@ import (
 
 // Config has what a Service needs.
 type Config struct {
-	Dir       *datadir.Dir
-	Settings  *live.Settings
-	Listeners *listen.Set
-	Format    uint32 // the newest that this member reads
-	Departure *Departure
-	Revoke    func(ctx context.Context, member uint64) error // revokes a member's certificates
-	Logger    *slog.Logger
+	Dir          *datadir.Dir
+	Settings     *live.Settings
+	Listeners    *listen.Set
+	NewestFormat uint32 // that this member reads
+	Departure    *Departure
+	Revoke       func(ctx context.Context, member uint64) error // revokes a member's certificates
+	Logger       *slog.Logger
 }
 
 // Service is one member's part in the changes of membership. It implements etcd's
 // Cluster service, and is safe for concurrent use.
 type Service struct {
 	cluster.View
-	dir          *datadir.Dir
-	settings     *live.Settings
-	listeners    *listen.Set
-	newestFormat uint32
-	departure    *Departure
-	revoke       func(ctx context.Context, member uint64) error
-	log          *slog.Logger
+	Config
 
 	removalLock sync.Mutex // held by the leader while it removes a member
 }
@@ -64,12 +58,7 @@ type Service struct {
 var _ api.Members = (*Service)(nil)
 
 // New returns the service of a member whose raft log is open.
-func New(v cluster.View, c Config) *Service {
-	return &Service{
-		View: v, dir: c.Dir, settings: c.Settings, listeners: c.Listeners, newestFormat: c.Format,
-		departure: c.Departure, revoke: c.Revoke, log: c.Logger,
-	}
-}
+func New(v cluster.View, c Config) *Service { return &Service{View: v, Config: c} }
 
 // defaultPeerURL is listed for a single member without a peer listener. etcd's
 // members always have a peer URL, and clients take the first.

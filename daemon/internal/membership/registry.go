@@ -32,7 +32,7 @@ import (
 
 // OwnRecord returns this member's record as it should be.
 func (s *Service) OwnRecord() state.Member {
-	return state.Member{ID: s.Self, Name: s.settings.Config().Name, PeerURLs: s.listeners.PeerURLs(), ClientURLs: s.listeners.ClientURLs(), Format: s.newestFormat}
+	return state.Member{ID: s.Self, Name: s.Settings.Config().Name, PeerURLs: s.Listeners.PeerURLs(), ClientURLs: s.Listeners.ClientURLs(), Format: s.NewestFormat}
 }
 
 // registeredWith reports whether this member's record is up to date, and has the
@@ -45,7 +45,7 @@ func (s *Service) registeredWith(peerURLs []string) bool {
 }
 
 // registered reports whether this member's record is up to date.
-func (s *Service) registered() bool { return s.registeredWith(s.listeners.PeerURLs()) }
+func (s *Service) registered() bool { return s.registeredWith(s.Listeners.PeerURLs()) }
 
 // Register writes this member's record. It displaces another member from its address
 // once the leader has found this one there.
@@ -55,7 +55,7 @@ func (s *Service) Register(ctx context.Context) error {
 	if !errors.Is(taken, state.ErrPeerURL) {
 		return taken
 	}
-	if err := s.Node.SetAddress(ctx, self.ID, s.listeners.PeerAddress()); err != nil {
+	if err := s.Node.SetAddress(ctx, self.ID, s.Listeners.PeerAddress()); err != nil {
 		return err
 	}
 	if s.Machine.Format() >= state.ClaimFormat || s.registeredWith(nil) {
@@ -84,7 +84,7 @@ func (s *Service) KeepRegistered(ctx context.Context) error {
 	pause := time.NewTicker(time.Second)
 	defer pause.Stop()
 	for logged := false; ; {
-		config := s.settings.Current()
+		config := s.Settings.Current()
 		attempt, cancel := context.WithTimeout(ctx, cluster.StartTimeout)
 		err := s.Node.AwaitReadIndex(attempt)
 		if err == nil && s.InMemberList() && !s.registered() {
@@ -99,7 +99,7 @@ func (s *Service) KeepRegistered(ctx context.Context) error {
 		}
 		if err != nil && !errors.Is(err, raft.ErrNoLeader) && ctx.Err() == nil && !logged {
 			logged = true
-			s.log.Error("cannot register this member's name and addresses; retrying", "cause", err)
+			s.Logger.Error("cannot register this member's name and addresses; retrying", "cause", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -175,9 +175,9 @@ func (s *Service) promoteLearners(ctx context.Context) (done bool) {
 		err := s.Node.Promote(ctx, m.ID)
 		switch {
 		case err == nil:
-			s.log.Info("learner promoted to voter", "member", hexid.Padded(m.ID), "name", record.Name)
+			s.Logger.Info("learner promoted to voter", "member", hexid.Padded(m.ID), "name", record.Name)
 		case !errors.Is(err, raft.ErrLearnerNotReady) && ctx.Err() == nil:
-			s.log.Warn("cannot promote a learner; retrying", "member", hexid.Padded(m.ID), "cause", err)
+			s.Logger.Warn("cannot promote a learner; retrying", "member", hexid.Padded(m.ID), "cause", err)
 		}
 	}
 	return done
@@ -201,7 +201,7 @@ func (s *Service) finishRemovals(ctx context.Context) (done bool) {
 			continue
 		}
 		if _, err := cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, record.ID))); err != nil && ctx.Err() == nil {
-			s.log.Warn("cannot delete the record of a removed member; retrying", "member", hexid.Padded(record.ID), "cause", err)
+			s.Logger.Warn("cannot delete the record of a removed member; retrying", "member", hexid.Padded(record.ID), "cause", err)
 		}
 	}
 	return done
@@ -217,9 +217,9 @@ func (s *Service) evictRemoved(ctx context.Context) {
 		err := s.Node.Remove(ctx, m.ID)
 		switch {
 		case err == nil:
-			s.log.Info("removed member evicted from raft's configuration", "member", hexid.Padded(m.ID))
+			s.Logger.Info("removed member evicted from raft's configuration", "member", hexid.Padded(m.ID))
 		case !errors.Is(err, raft.ErrQuorumLoss) && ctx.Err() == nil:
-			s.log.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexid.Padded(m.ID), "cause", err)
+			s.Logger.Warn("cannot evict a removed member from raft's configuration; retrying", "member", hexid.Padded(m.ID), "cause", err)
 		}
 	}
 }
@@ -227,9 +227,9 @@ func (s *Service) evictRemoved(ctx context.Context) {
 // SearchAddresses returns where this member or its leader looks for missing members:
 // at the present addresses in join.
 func (s *Service) SearchAddresses(ctx context.Context) []string {
-	addresses, err := credential.JoinAddresses(s.settings.Config())
+	addresses, err := credential.JoinAddresses(s.Settings.Config())
 	if err != nil {
-		s.log.Debug("cannot search for the other members at the join addresses", "cause", err)
+		s.Logger.Debug("cannot search for the other members at the join addresses", "cause", err)
 	}
 	return listen.ResolveAll(ctx, addresses, net.DefaultResolver.LookupHost)
 }
@@ -237,18 +237,18 @@ func (s *Service) SearchAddresses(ctx context.Context) []string {
 // RequestMembership has the cluster add this member after its admission. For a
 // member of long standing it does nothing.
 func (s *Service) RequestMembership(ctx context.Context) error {
-	j := s.dir.Joined()
+	j := s.Dir.Joined()
 	if j == nil || s.Peers == nil {
 		return nil
 	}
 	pause := backoff.Delay{Min: 50 * time.Millisecond, Max: 2 * time.Second}
 	for failures := 0; !s.InMemberList(); {
-		others, _ := credential.JoinAddresses(s.settings.Config()) // the member that admitted this one may be gone
-		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == s.listeners.PeerAddress() && a != j.Address })
+		others, _ := credential.JoinAddresses(s.Settings.Config()) // the member that admitted this one may be gone
+		others = slices.DeleteFunc(slices.Concat([]string{j.Address}, others), func(a string) bool { return a == s.Listeners.PeerAddress() && a != j.Address })
 		address := others[failures%len(others)]
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
 		err := s.Peers.Invoke(attempt, 0, address, admin.Peer_Arrive_FullMethodName, &admin.ArriveRequest{
-			Name: s.settings.Config().Name, PeerUrls: s.listeners.PeerURLs(), ClientUrls: s.listeners.ClientURLs(), Format: s.newestFormat, Learner: j.Learner,
+			Name: s.Settings.Config().Name, PeerUrls: s.Listeners.PeerURLs(), ClientUrls: s.Listeners.ClientURLs(), Format: s.NewestFormat, Learner: j.Learner,
 		}, new(admin.ArriveResponse))
 		cancel()
 		switch status.Code(err) {
@@ -257,7 +257,7 @@ func (s *Service) RequestMembership(ctx context.Context) error {
 			return fmt.Errorf("%w: the cluster refuses this member: %s", settings.ErrConfig, status.Convert(err).Message())
 		default:
 			if failures++; ctx.Err() == nil {
-				s.log.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
+				s.Logger.Warn("the cluster has not added this member yet; retrying", "by", address, "cause", err)
 			}
 		}
 		if pause.Wait(ctx) != nil {
@@ -276,11 +276,11 @@ func (s *Service) RaiseFormat(ctx context.Context) error {
 		if next := s.commonFormat(); next > s.Machine.Format() {
 			_, err := cluster.Committed(s.Node.Propose(ctx, state.FormatCommand(next)))
 			switch {
-			case err == nil && s.dir.Created(): // no older version has ever run here
+			case err == nil && s.Dir.Created(): // no older version has ever run here
 			case err == nil:
-				s.log.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
+				s.Logger.Info("data format upgraded: older versions of cleatd can no longer run in this cluster", "format", next)
 			case ctx.Err() == nil:
-				s.log.Warn("cannot upgrade the data format; retrying", "format", next, "cause", err)
+				s.Logger.Warn("cannot upgrade the data format; retrying", "format", next, "cause", err)
 				retry = time.After(time.Second)
 			}
 		}

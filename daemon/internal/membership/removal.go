@@ -29,14 +29,14 @@ var errOnlyVoter = status.Error(codes.Unknown, rpctypes.ErrorDesc(rpctypes.ErrGR
 // Remove removes a member permanently. The leader does it, because a member that
 // removes itself loses its connections before the removal is complete.
 func (s *Service) Remove(ctx context.Context, id uint64) error {
-	s.departure.calls.RLock()
-	defer s.departure.calls.RUnlock()
+	s.Departure.calls.RLock()
+	defer s.Departure.calls.RUnlock()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.departure.ended, cancel)()
+	defer context.AfterFunc(s.Departure.ended, cancel)()
 	err := s.requestRemoval(ctx, id)
 	switch {
-	case id == s.Self && s.departure.removed.Load():
+	case id == s.Self && s.Departure.removed.Load():
 		return nil // the leader's response cannot reach it any more
 	case errors.Is(err, raft.ErrWrongMember): // this member, or the one that it asked, has just been removed
 		return fmt.Errorf("%w: %v", raft.ErrNoLeader, err)
@@ -131,17 +131,17 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 	}
 	// Inform the member while its certificate is still valid. A member that is down
 	// is refused when it reconnects.
-	attempt, end := context.WithTimeout(ctx, s.settings.Config().ElectionTimeout)
+	attempt, end := context.WithTimeout(ctx, s.Settings.Config().ElectionTimeout)
 	err = s.Peers.Invoke(attempt, id, address, admin.Peer_Dismiss_FullMethodName, &admin.DismissRequest{Receipt: receipt}, new(admin.DismissResponse))
 	end()
 	if err != nil {
-		s.log.Info("cannot inform the removed member", "member", hexid.Padded(id), "cause", err)
+		s.Logger.Info("cannot inform the removed member", "member", hexid.Padded(id), "cause", err)
 	}
 	if _, err := cluster.Committed(s.Node.Propose(ctx, state.MemberRemoveCommand(cluster.Root, id))); err != nil {
 		return nil, err
 	}
-	if err := s.revoke(ctx, id); err != nil {
-		s.log.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexid.Padded(id), "cause", err)
+	if err := s.Revoke(ctx, id); err != nil {
+		s.Logger.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexid.Padded(id), "cause", err)
 	}
 	return []byte{removalDone}, nil
 }

@@ -68,7 +68,7 @@ func (s *Service) Known() []*pb.Member {
 		}
 		m := &pb.Member{ID: server.ID, IsLearner: server.Learner}
 		if server.ID == s.Self {
-			m.Name = s.settings.Config().Name
+			m.Name = s.Settings.Config().Name
 		}
 		members = append(members, m)
 	}
