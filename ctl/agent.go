@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // logInAgent has the machine log in instead of the user.
@@ -50,7 +51,7 @@ func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
 		if err == nil && now.GetAgent() != nil {
 			return nil
 		}
-		if !sleep(ctx, pollInterval) {
+		if backoff.Sleep(ctx, pollInterval) != nil {
 			return fmt.Errorf("this machine has logged in, but its agent does not respond yet: check with cleatctl status (%v)", err)
 		}
 	}

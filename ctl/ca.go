@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func caCommand() *cli.Command {
@@ -237,7 +238,7 @@ func (s *session) watchRotation(now *admin.CAStatusResponse) (*admin.CAStatusRes
 		if waitsForUser(r) {
 			return now, nil
 		}
-		if !sleep(ctx, pollInterval) {
+		if backoff.Sleep(ctx, pollInterval) != nil {
 			return nil, fmt.Errorf("the rotation continues in the background (%s): cleatctl ca status shows its progress", r.GetStep())
 		}
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)

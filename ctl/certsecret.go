@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func certSecretCommand() *cli.Command {
@@ -91,7 +92,7 @@ func certSecret(c *cli.Context) error {
 			note(c, "%s; retrying every %v", text, secretRetryInterval)
 		}
 		reported = text
-		sleep(ctx, next)
+		_ = backoff.Sleep(ctx, next)
 	}
 	return nil
 }

@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 var errDeleteTooLarge = errors.New("the members have too little disk space for this delete, and nothing was deleted: " +
@@ -147,7 +149,7 @@ func (p partialDelete) run(ctx context.Context, op clientv3.Op) (*pb.DeleteRange
 			keys = tried.keys / 2
 			continue
 		case refused && time.Since(progressed) < spaceWait:
-			sleep(ctx, time.Second) // if ctx is done, the next request fails
+			_ = backoff.Sleep(ctx, time.Second) // if ctx is done, the next request fails
 			if err := p.compact(ctx, key); err != nil {
 				return nil, err
 			}

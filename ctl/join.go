@@ -21,6 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -268,7 +269,7 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 		if ctx.Err() != nil || time.Since(progressed) > joinTimeout {
 			return false, explainNotCaughtUp(status, err)
 		}
-		sleep(ctx, pollInterval)
+		_ = backoff.Sleep(ctx, pollInterval)
 	}
 }
 

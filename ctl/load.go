@@ -13,6 +13,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // workloadNames are the values of --load.
@@ -141,7 +143,7 @@ func sendAtRate(ctx context.Context, rate int, puts chan<- clientv3.Op, next fun
 	step, due := time.Second/time.Duration(rate), time.Now()
 	for {
 		if early := time.Until(due); early > 0 {
-			if !sleep(ctx, early) {
+			if backoff.Sleep(ctx, early) != nil {
 				return
 			}
 		} else if early < -100*time.Millisecond {

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func memberLeaveCommand() *cli.Command {
@@ -79,7 +80,7 @@ func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, p
 		if err == nil || attempt == quorumCheckAttempts || hasCode(err, http.StatusForbidden) {
 			return surplus, err
 		}
-		sleep(ctx, pause/4)
+		_ = backoff.Sleep(ctx, pause/4)
 	}
 }
 
@@ -105,7 +106,7 @@ func (s *session) leave(ctx context.Context) error {
 		if err == nil {
 			return s.printChanged(m, id, "removed from")
 		}
-		if !isUnavailable(err) || !sleep(ctx, leaveRetryInterval) {
+		if !isUnavailable(err) || backoff.Sleep(ctx, leaveRetryInterval) != nil {
 			return fmt.Errorf("remove member %x: %w", id, err)
 		}
 	}

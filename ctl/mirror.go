@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func makeMirrorCommand() *cli.Command {
@@ -150,7 +151,7 @@ func newMirror(c *cli.Context) (*mirrorJob, error) {
 
 // printTotals prints twice a minute how many keys were mirrored.
 func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
-	for sleep(ctx, 30*time.Second) {
+	for backoff.Sleep(ctx, 30*time.Second) == nil {
 		fmt.Fprintln(c.App.Writer, m.total.Load())
 	}
 }

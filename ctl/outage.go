@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -122,7 +123,7 @@ func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 // reportOutage prints and returns the reason why a command may still be waiting. It asks
 // only until the member responds: many commands run for months.
 func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
-	for sleep(ctx, c.Duration("command-timeout")+time.Second) { // a request with a timeout fails first
+	for backoff.Sleep(ctx, c.Duration("command-timeout")+time.Second) == nil { // a request with a timeout fails first
 		outage, timedOut := a.findOutage(ctx, c)
 		if outage != "" {
 			note(c, "%s", outage)

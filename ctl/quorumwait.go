@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -45,7 +46,7 @@ func waitWhileNeeded(ctx context.Context, member admin.AdminClient, pods func(co
 			failures = 0
 		}
 		if failures < quorumCheckAttempts {
-			sleep(ctx, pause)
+			_ = backoff.Sleep(ctx, pause)
 		}
 		if failures == quorumCheckAttempts || err != nil && ctx.Err() != nil {
 			return fmt.Errorf("get the status: %w", err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func recoverCommand() *cli.Command {
@@ -88,7 +89,7 @@ func waitNewCluster(ctx context.Context, calls admin.AdminClient, before uint64)
 		if err == nil && s.GetClusterId() != before && s.GetRaft().GetLeader() != 0 {
 			return s, nil
 		}
-		if !sleep(ctx, 20*time.Millisecond) {
+		if backoff.Sleep(ctx, 20*time.Millisecond) != nil {
 			return nil, cmp.Or(err, ctx.Err())
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 func renewCommand() *cli.Command {
@@ -136,7 +137,7 @@ func (r renewRun) runDaemon() error {
 				note(r.c, "%v", explainRenewError(nameOf[b], err))
 			}
 		})
-		sleep(ctx, time.Until(next))
+		_ = backoff.Sleep(ctx, time.Until(next))
 	}
 	return nil
 }

@@ -123,16 +123,6 @@ func interrupted(ctx context.Context, err error) error {
 	return err
 }
 
-// sleep waits for d, and returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // clientLogger is silent unless --debug is set: errors contain what matters, and
 // scripts read standard error.
 func clientLogger(c *cli.Context) *zap.Logger {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
@@ -80,7 +81,7 @@ func (c limitedConn) Invoke(ctx context.Context, method string, request, reply a
 			return err
 		}
 		if attempt%c.members == 0 {
-			pause(ctx, pollInterval)
+			_ = backoff.Sleep(ctx, pollInterval)
 		}
 	}
 }
@@ -99,12 +100,4 @@ func isSlow(request any) bool {
 // isMemberFailure reports whether another member, or the same one later, may succeed.
 func isMemberFailure(err error) bool {
 	return rpcerror.Unserved(err) || errors.Is(rpctypes.Error(err), rpctypes.ErrFutureRev)
-}
-
-// pause waits for a while, or until ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // maxLeaseRequests is how many leases are asked for at once: etcd has no request for
@@ -146,7 +147,7 @@ func (f *Follower) compareLeases(ctx context.Context, all bool) error {
 
 // sourceLeases lists the leases of a member of the source that has reached a revision.
 func (f *Follower) sourceLeases(ctx context.Context, revision int64) ([]clientv3.LeaseStatus, error) {
-	for began := time.Now(); ; pause(ctx, pollInterval) {
+	for began := time.Now(); ; _ = backoff.Sleep(ctx, pollInterval) {
 		r, err := f.source.Leases(ctx)
 		switch {
 		case err != nil:
@@ -230,7 +231,7 @@ func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Conte
 			}
 			return nil
 		}
-		pause(ctx, hashRetryDelay) // the source was compacted again
+		_ = backoff.Sleep(ctx, hashRetryDelay) // the source was compacted again
 	}
 }
 
@@ -269,7 +270,7 @@ func (f *Follower) sourceRevision(ctx context.Context) (int64, error) {
 
 // awaitRevision waits until this cluster has a revision, as long as it makes progress.
 func (f *Follower) awaitRevision(ctx context.Context, revision int64) error {
-	for reached, since := int64(0), time.Now(); ; pause(ctx, pollInterval) {
+	for reached, since := int64(0), time.Now(); ; _ = backoff.Sleep(ctx, pollInterval) {
 		state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
 		switch {
 		case err != nil:

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // sourceFence is the alarm CORRUPT at the source, with which etcd refuses all writes,
@@ -103,7 +105,7 @@ func (s *sourceFence) checkFollowing(ctx context.Context) error {
 			return fmt.Errorf("this cluster does not confirm that it still follows (%v): "+
 				"run the command again, or etcdctl alarm disarm at the source if this cluster has not taken over", err)
 		}
-		pause(ctx, retryDelay)
+		_ = backoff.Sleep(ctx, retryDelay)
 	}
 }
 

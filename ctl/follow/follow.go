@@ -27,6 +27,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -126,7 +127,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 			return err
 		}
 		f.Report("Interrupted, trying again: %v", err)
-		if pause(ctx, retryDelay); ctx.Err() != nil {
+		if backoff.Sleep(ctx, retryDelay) != nil {
 			return nil
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -142,7 +143,7 @@ func (f *Follower) checkReady(ctx context.Context) error {
 // awaitQuiet waits until the source has not changed for a while and no change is missing.
 func (f *Follower) awaitQuiet(ctx context.Context) error {
 	warned := time.Now()
-	for quiet, revision := 0, int64(0); quiet < quietChecks; pause(ctx, pollInterval) {
+	for quiet, revision := 0, int64(0); quiet < quietChecks; _ = backoff.Sleep(ctx, pollInterval) {
 		there, err := f.sourceRevision(ctx)
 		if err != nil {
 			return err

@@ -23,6 +23,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Store is what a Registration needs of etcd's client.
@@ -103,10 +105,7 @@ func (r *Registration) wait(ctx context.Context, tick <-chan time.Time, record *
 	case <-lost:
 		record.close()
 		r.Removed(errors.New("its lease has expired, or somebody has deleted it"))
-		select { // whatever removes it may do so again
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = backoff.Sleep(ctx, time.Second) // whatever removes it may do so again
 		return nil
 	}
 	return record

@@ -142,7 +142,7 @@ func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 		r.await(ctx, w, done.revision, retry)
 		switch {
 		case w.failed.Load():
-			sleep(ctx, delay)
+			_ = backoff.Sleep(ctx, delay)
 			delays.Max = lastReadRetry
 		case done.revision == 0:
 			delays.Max = lastReadRetry
@@ -151,13 +151,6 @@ func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 		default:
 			delays.Reset()
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 
