@@ -20,8 +20,6 @@ var administrators = []string{"root", "@cleat"}
 // ErrWho means that a name is neither a user nor a group of this machine.
 var ErrWho = errors.New("agent: no such user or group")
 
-// isAdministrator reports whether a process runs as root, as the agent's own user, or
-// in the group cleat.
 func isAdministrator(p accept.Peer) bool {
 	return p.UID == uint32(os.Getuid()) || slices.ContainsFunc(administrators, func(who string) bool { return is(p, who) })
 }

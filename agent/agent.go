@@ -250,7 +250,8 @@ func (a *Agent) change(rules func(state) state) error {
 	return errors.Join(errs...)
 }
 
-// endTimeout is how long the requests of a user may go on that nobody may act as any more.
+// endTimeout is how long a user's requests may continue after the last rule for that user is
+// removed.
 const endTimeout = time.Second
 
 // Status describes an agent.

@@ -27,7 +27,7 @@ const (
 )
 
 // dialed is a connection to a member. Reading from it also returns what was read to see
-// whether the member answers.
+// whether the member responds.
 type dialed struct {
 	net.Conn
 	tls      *tls.Conn
@@ -81,7 +81,6 @@ func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config
 	return nearest, nil
 }
 
-// redial connects to one endpoint, and repeats that until ctx is done.
 func redial(ctx context.Context, c candidate, config *tls.Config, t turns, report func(error)) (dialed, error) {
 	if c.delay > 0 && backoff.Sleep(ctx, c.delay) != nil {
 		return dialed{}, ctx.Err()
@@ -111,10 +110,9 @@ func refusedCertificate(err error) bool {
 	return errors.As(err, &remote) && remote.Op == "remote error"
 }
 
-// turns has a token if the next TLS handshake may start.
+// turns holds a token if the next TLS handshake may start.
 type turns chan struct{}
 
-// next lets another handshake start, unless one may already.
 func (t turns) next() {
 	select {
 	case t <- struct{}{}:
@@ -169,7 +167,6 @@ func readFirst(ctx context.Context, conn net.Conn, first []byte) error {
 	return err
 }
 
-// protocol returns the identity's TLS settings for one application protocol.
 func protocol(b *client.Bundle, name string) *tls.Config {
 	config := b.TLS()
 	config.NextProtos = []string{name}

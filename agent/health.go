@@ -66,8 +66,8 @@ func memberList(ctx context.Context, member grpc.ClientConnInterface, timeout ti
 	return list.GetMembers(), err
 }
 
-// hasQuorum tells by the error of memberList whether the member has one. A refusal comes
-// from a member that has.
+// hasQuorum infers from memberList's error whether the member has a quorum. A refusal
+// implies that it does.
 func hasQuorum(err error) bool { return !rpcerror.Unserved(err) }
 
 func (i *identity) noteMembers(list []*pb.Member) {
@@ -81,8 +81,8 @@ func (i *identity) noteMembers(list []*pb.Member) {
 	i.agent.noteCluster(i.upstream)
 }
 
-// leave changes to another member if one has a quorum. Without one elsewhere, the member
-// still answers what needs none.
+// leave switches to another member if one has a quorum. Otherwise it stays, because this
+// member still serves requests that need no quorum.
 func (u *upstream) leave(ctx context.Context) bool {
 	here := u.currentLink()
 	u.mu.Lock()

@@ -69,7 +69,7 @@ func (a *Agent) newProbeServer(r *prometheus.Registry) *http.Server {
 	}
 }
 
-// serveHealth answers in etcd's form whether all connections to members are up.
+// serveHealth reports in etcd's format whether all connections to members are up.
 func (a *Agent) serveHealth(w http.ResponseWriter, _ *http.Request) {
 	if slices.ContainsFunc(a.Status().Users, func(u UserStatus) bool { return !u.Connected }) {
 		http.Error(w, `{"health":"false","reason":"NO MEMBER REACHED"}`, http.StatusServiceUnavailable)
@@ -106,8 +106,8 @@ func (c *caller) httpRefusal() (code int, reason string) {
 	return 0, ""
 }
 
-// forLoopback refuses requests of a website whose name leads to this machine: over TCP the
-// host must be a loopback address. The Unix socket takes any.
+// forLoopback refuses requests from a website whose name resolves to this machine (DNS
+// rebinding): over TCP the host must be a loopback address. The Unix socket accepts any.
 func forLoopback(r *http.Request) bool {
 	if r.Context().Value(callerKey{}).(*caller).peer != nil {
 		return true
@@ -158,7 +158,7 @@ func (i *identity) newGateway() *httputil.ReverseProxy {
 	}
 }
 
-// answerConn notes what a member answers over HTTP, so that cached reads over gRPC are
+// answerConn records that a member has responded over HTTP, so that cached reads over gRPC are
 // not older.
 type answerConn struct {
 	net.Conn

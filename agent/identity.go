@@ -114,7 +114,6 @@ func (i *identity) reportRenewal(b *client.Bundle, err error) {
 	i.agent.log.Info("certificate renewed", "user", i.user, "expires", b.Certificate().NotAfter)
 }
 
-// noteCluster stores the cluster's ID after the first connection.
 func (a *Agent) noteCluster(u *upstream) {
 	m, _ := u.current()
 	if a.current().Cluster != "" || m.Cluster == "" {

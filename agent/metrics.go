@@ -42,7 +42,6 @@ func (m metrics) expires(b *client.Bundle) {
 	m.expiry.WithLabelValues(userOf(b)).Set(float64(b.Certificate().NotAfter.Unix()))
 }
 
-// forget deletes the series of a user that was removed.
 func (m metrics) forget(user string) {
 	m.dials.DeleteLabelValues(user)
 	m.cached.DeleteLabelValues(user)

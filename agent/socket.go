@@ -49,7 +49,6 @@ type caller struct {
 func (*caller) Network() string  { return "agent" }
 func (c *caller) String() string { return c.name }
 
-// conn is an accepted connection.
 type conn struct {
 	net.Conn
 	replay net.Conn // begins with the bytes that were read already; set before a server gets the connection
@@ -211,7 +210,6 @@ func (a *Agent) handOff(c *conn, http2 bool) bool {
 	return true
 }
 
-// refuse gives a caller its refusal in the protocol that it speaks.
 func (a *Agent) refuse(c *conn, http2 bool) {
 	if http2 {
 		a.refused.Give(c)
@@ -239,7 +237,6 @@ func newRefuser() *grpc.Server {
 	)
 }
 
-// connLimit counts the idle connections of each user of the machine.
 type connLimit struct {
 	mu    sync.Mutex
 	count map[int64]int // by uid; under mu

@@ -22,7 +22,7 @@ import (
 //
 //	agent.json     its format, the cluster, and who acts as which user
 //	users/NAME/    the identity of a user of the cluster: a bundle of package client
-//	login/         a login under way; the next one removes it
+//	login/         a login in progress; the next one removes it
 //
 // A machine becomes an agent when the directory gets its name, with everything in it.
 
@@ -158,7 +158,6 @@ func (s state) write(dir string) error {
 	return durable.WriteFile(filepath.Join(dir, stateFile), append(text, '\n'))
 }
 
-// uses reports whether somebody acts as a user of the cluster.
 func (s state) uses(user string) bool {
 	return slices.ContainsFunc(s.Rules, func(r Rule) bool { return r.User == user })
 }

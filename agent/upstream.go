@@ -30,7 +30,8 @@ const (
 	// if their own deadline is not earlier. A member restarts in less.
 	reconnectTimeout = 5 * time.Second
 
-	// A member that does not answer a ping is left. Members refuse clients that
+	// The agent disconnects from a member that does not respond to a ping.
+	// Members refuse clients that
 	// ping more often than every 5 seconds.
 	pingInterval, pingTimeout = 10 * time.Second, 5 * time.Second
 
@@ -39,8 +40,8 @@ const (
 )
 
 // upstream is the connection of one user of the cluster to a member. When the member
-// stops, the next request goes to another one. gRPC repeats only requests that were
-// provably not processed; all others end with an error.
+// stops, the next request goes to another one. gRPC retries only requests that were
+// provably not processed; all others fail.
 type upstream struct {
 	bundle *client.Bundle
 	dials  prometheus.Counter
@@ -57,7 +58,7 @@ type upstream struct {
 type link struct {
 	*grpc.ClientConn
 
-	// Under the mutex of upstream:
+	// The upstream's mutex guards the fields below.
 	endpoint string
 	member   Member    // the last one
 	expires  time.Time // when the certificate of the connection does
@@ -258,7 +259,6 @@ func (u *upstream) replace() error {
 	return nil
 }
 
-// drop closes a link that was replaced.
 func (u *upstream) drop(l *link) {
 	_ = l.Close() // its requests end with an error
 	u.mu.Lock()

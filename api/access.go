@@ -30,7 +30,8 @@ type recorder struct {
 type userKey struct{}
 
 // withUser notes the user for the access log before a call runs: by its end the token may
-// have expired, or authentication may be off. The rules before the replay do not tell it.
+// have expired, or authentication may be off. Before the replay, the rules cannot be trusted
+// to identify the user.
 func (rec *recorder) withUser(ctx context.Context, from *admission.Caller) context.Context {
 	if rec.accessLog.Load() == nil || from == nil || rec.replaying() {
 		return ctx
@@ -42,7 +43,6 @@ func (rec *recorder) withUser(ctx context.Context, from *admission.Caller) conte
 	return context.WithValue(ctx, userKey{}, id.Name)
 }
 
-// recordAccess records a request with its result.
 func (rec *recorder) recordAccess(ctx context.Context, from *admission.Caller, start time.Time, call string, request any, err error) {
 	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
 		ctx = rec.withUser(ctx, from)
@@ -53,7 +53,6 @@ func (rec *recorder) recordAccess(ctx context.Context, from *admission.Caller, s
 	}
 }
 
-// record adds the caller and the result to an access, and logs it.
 func (rec *recorder) record(ctx context.Context, from *admission.Caller, a *accesslog.Access, err error) {
 	l := rec.accessLog.Load()
 	if l == nil || from == nil {

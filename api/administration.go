@@ -38,7 +38,6 @@ func (a *authorizer) checkAdmin(rules *auth.Rules, id state.Identity) error {
 		"cleat: user %q may not administer the cluster (administrators = \"root\"): use a member's Unix socket, or a certificate of the user root", id.Name)
 }
 
-// logged wraps an administrative handler, and logs its requests unless they are queries.
 func logged[P any](rec *recorder, handle func(context.Context, call, P) (any, error)) func(context.Context, call, P) (any, error) {
 	denials := new(denialLimiter)
 	return func(ctx context.Context, c call, r P) (any, error) {
@@ -55,7 +54,6 @@ func logged[P any](rec *recorder, handle func(context.Context, call, P) (any, er
 	}
 }
 
-// loggedStream is logged for streams.
 func (rec *recorder) loggedStream(handle func(*rpcStream) error) func(*rpcStream) error {
 	denials := new(denialLimiter)
 	return func(stream *rpcStream) error {
@@ -154,7 +152,6 @@ func describeAdministration(request any) (subject string, changes bool) {
 	return "", false
 }
 
-// describeGrant returns the role or permission that a request grants or revokes.
 func describeGrant(request any) (g accesslog.Grant) {
 	switch r := request.(type) {
 	case *pb.AuthUserGrantRoleRequest:

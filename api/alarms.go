@@ -11,7 +11,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// alarmSources are the reasons for which this member reports an alarm.
 type alarmSources struct {
 	machine      *state.Machine
 	memberID     uint64

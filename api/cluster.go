@@ -21,7 +21,6 @@ type Members interface {
 	MoveLeader(ctx context.Context, to uint64) error
 }
 
-// clusterServer is etcd's Cluster service.
 type clusterServer struct {
 	*replica
 	authorizer *authorizer

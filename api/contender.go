@@ -130,7 +130,6 @@ func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Caller
 	}
 }
 
-// oldestKey returns the request for the oldest key under a name.
 func oldestKey(prefix string) *pb.RangeRequest {
 	return &pb.RangeRequest{
 		Key: []byte(prefix), RangeEnd: prefixEnd(prefix), Limit: 1,
@@ -186,7 +185,6 @@ func (s *recipeServer) awaitOlderKeys(ctx context.Context, from *admission.Calle
 	}
 }
 
-// awaitDeletion waits until a key that existed at a revision is deleted.
 func (s *recipeServer) awaitDeletion(ctx context.Context, key []byte, revision int64) error {
 	err := s.watchRange(ctx, kv.Range{Key: key}, revision+1, func(_ int64, e kv.Event) (bool, error) { return e.Delete, nil })
 	if errors.Is(err, kv.ErrCompacted) {
@@ -265,7 +263,6 @@ func (s *recipeServer) withdraw(ctx context.Context, c call, own contender) {
 	}
 }
 
-// owns reports whether a key is the contender's.
 func (own contender) owns(found *mvccpb.KeyValue) bool {
 	return found.CreateRevision == own.createRevision && bytes.HasPrefix(found.Key, []byte(own.prefix))
 }

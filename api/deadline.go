@@ -59,7 +59,7 @@ func (d *deadlines) renew(now time.Time) context.Context {
 	return ctx
 }
 
-// waitError translates the end of a wait for the client: its own deadline has
+// waitError tells the client why a wait was canceled: its own deadline has
 // passed, the cluster took too long, or the server is stopping.
 func (d *deadlines) waitError(ctx context.Context, err error) error {
 	if err == nil || !(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) {

@@ -23,7 +23,6 @@ import (
 // The health endpoints are etcd's: /health for people and old scripts, /livez
 // and /readyz for orchestrators. Each check also has a path of its own.
 
-// probes serves the health endpoints.
 type probes struct {
 	*replica
 	alarms  *alarmSources

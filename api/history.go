@@ -22,7 +22,6 @@ import (
 // tell when a revision was made and by whom.
 const historyService = "cleat.admin.v1.History"
 
-// historyServer is the History service.
 type historyServer struct {
 	*replica
 	admission  *admission.Controller

@@ -27,7 +27,6 @@ const (
 	storageVersion = "3.7.0"
 )
 
-// newHandler returns the HTTP handler of the Unix socket and the TLS listeners.
 func (s *Server) newHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/v3/", s.gateway)

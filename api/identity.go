@@ -38,7 +38,7 @@ type authorizer struct {
 }
 
 // identify returns the identity of a request. Before the replay the rules may
-// grant rights that this member had already withdrawn, so it waits for the replay
+// grant permissions that this member had already withdrawn, so it waits for the replay
 // as long as a write waits for a leader. It fails with auth.ErrToken, or with an
 // error of sync.
 func (a *authorizer) identify(ctx context.Context, from *admission.Caller) (state.Identity, error) {
@@ -50,7 +50,7 @@ func (a *authorizer) identify(ctx context.Context, from *admission.Caller) (stat
 	return a.identifyLocally(ctx, from)
 }
 
-// isLocalAdmin reports whether a request has all rights, whatever the rules are.
+// isLocalAdmin reports whether a request has all permissions, whatever the rules are.
 func isLocalAdmin(ctx context.Context, from *admission.Caller) bool {
 	if !from.Identity.Root {
 		return false
@@ -141,7 +141,6 @@ func adminOnly[P any](a *authorizer, handle func(context.Context, call, P) (any,
 	}
 }
 
-// adminOnlyStream is adminOnly for streams.
 func (a *authorizer) adminOnlyStream(handle func(*rpcStream) error) func(*rpcStream) error {
 	return func(stream *rpcStream) error {
 		if err := a.awaitRules(stream.ctx, stream.caller); err != nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// kvServer is etcd's KV service.
 type kvServer struct {
 	*replica
 	admission  *admission.Controller

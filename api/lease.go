@@ -19,7 +19,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// leaseServer is etcd's Lease service.
 type leaseServer struct {
 	*replica
 	admission  *admission.Controller

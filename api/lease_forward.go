@@ -80,8 +80,6 @@ type leaseForwarder struct {
 	toLeader func(context.Context, []byte) ([]byte, error) // nil if this is the only member
 }
 
-// renewLease resets a lease to its full TTL, on whichever member its clock
-// runs.
 func (f *leaseForwarder) renewLease(ctx context.Context, id int64) (ttl int64, err error) {
 	return f.askKeeper(ctx, forwardRenew, id, func() (int64, error) { return f.keeper.Renew(ctx, id) })
 }

@@ -21,7 +21,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// maintenanceServer is etcd's Maintenance service.
 type maintenanceServer struct {
 	*replica
 	authorizer  *authorizer

@@ -69,7 +69,6 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	}
 }
 
-// rpcMetrics count the calls of one RPC.
 type rpcMetrics struct {
 	started, received, sent prometheus.Counter
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
@@ -91,7 +90,6 @@ func (m *rpcMetrics) done(code codes.Code) {
 	m.handled[min(code, codes.Unauthenticated)].Inc()
 }
 
-// durations measure the requests of one type, by success.
 type durations struct{ succeeded, failed prometheus.Observer }
 
 func (m *metrics) durations(kind string) durations {

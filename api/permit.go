@@ -127,7 +127,7 @@ func (t *permits) revokeLocked(before, now *auth.Rules) {
 	}
 }
 
-// samePermissions spares a change the check of other users' permits.
+// samePermissions lets refresh skip the permits of users that a change does not affect.
 func samePermissions(a, b *auth.Rules, user string) bool {
 	before, _ := a.User(user)
 	after, _ := b.User(user)

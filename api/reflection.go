@@ -48,7 +48,6 @@ const maxReflectionRequestBytes = 4 << 10
 
 var errReflectionRequest = status.Errorf(codes.ResourceExhausted, "cleat: a reflection request may have at most %d bytes", maxReflectionRequestBytes)
 
-// reflectionStream refuses large requests.
 type reflectionStream struct{ grpc.ServerStream }
 
 func (r reflectionStream) RecvMsg(m any) error {
@@ -79,8 +78,6 @@ func (known resolver) FindDescriptorByName(name protoreflect.FullName) (protoref
 	return files.FindDescriptorByName(name)
 }
 
-// serviceFiles returns the files that describe a server's services, with their
-// imports.
 func serviceFiles(g *grpc.Server) (*protoregistry.Files, error) {
 	all := map[string]*descriptorpb.FileDescriptorProto{}
 	for name := range g.GetServiceInfo() {

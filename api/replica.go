@@ -41,10 +41,8 @@ func newReplica(lifetime context.Context, c Config) *replica {
 	return r
 }
 
-// revision returns the store's current revision.
 func (r *replica) revision() int64 { return r.machine.Store().Revision() }
 
-// write proposes a command and returns its reply.
 func (r *replica) write(ctx context.Context, c call, command []byte) (any, error) {
 	reply, err := r.propose(ctx, c, command)
 	if err != nil {

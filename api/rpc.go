@@ -35,13 +35,11 @@ type dispatcher struct {
 	metrics   *metrics
 }
 
-// description collects the RPCs of one service.
 type description struct {
 	*dispatcher
 	service grpc.ServiceDesc
 }
 
-// describe returns the service of that name, with the RPCs that add adds.
 func (d *dispatcher) describe(name string, add func(*description)) *grpc.ServiceDesc {
 	described := &description{d, grpc.ServiceDesc{ServiceName: name, HandlerType: (*any)(nil)}}
 	add(described)
@@ -54,7 +52,6 @@ type request[R any] interface {
 	proto.Message
 }
 
-// sizedRequest is a decoded request with its encoded size.
 type sizedRequest[R any, P request[R]] struct {
 	message R
 	bytes   int
@@ -133,8 +130,6 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 	to.service.Methods = append(to.service.Methods, grpc.MethodDesc{MethodName: name, Handler: serve})
 }
 
-// admitRequest calls the handler if the listener's quota has room for the
-// request.
 func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error)) (any, error) {
 	cost, err := d.admission.Admit(c.caller, bytes)
 	if err != nil {
@@ -144,7 +139,6 @@ func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error))
 	return handle()
 }
 
-// call is one running request.
 type call struct {
 	caller *admission.Caller
 	start  time.Time
@@ -157,7 +151,6 @@ func (c call) restarted() call { return call{caller: c.caller, start: time.Now()
 // The kinds of streams, as labels of gRPC's metrics.
 const serverStream, bidiStream = "server_stream", "bidi_stream"
 
-// stream adds an RPC with a stream of responses.
 func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 	m := d.metrics.method(d.service.ServiceName, name, kind)
 	serve := d.tracedStream(d.service.ServiceName, name, func(ss grpc.ServerStream) error {
@@ -221,7 +214,6 @@ type rpcStream struct {
 	receiving     streamRequest // the last request
 }
 
-// streamRequest is a request of a stream with its encoded size.
 type streamRequest struct {
 	message proto.Message // nil once it is decoded
 	bytes   int

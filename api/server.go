@@ -127,7 +127,6 @@ type Limits struct {
 	MemoryBytes int64
 }
 
-// defaultMemory applies if Limits.MemoryBytes is zero.
 const defaultMemory = 1 << 30
 
 // Server serves clients on any number of listeners. Its methods may be called
@@ -247,8 +246,6 @@ func (s *Server) CloseRevoked(revoked func(*x509.Certificate) bool) {
 	s.listeners.CloseRevoked(revoked)
 }
 
-// start starts the gRPC and HTTP servers that the listeners hand connections
-// to.
 func (s *Server) start() {
 	s.startOnce.Do(func() {
 		s.networkGRPC.Start()

@@ -44,7 +44,6 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 	}
 }
 
-// describe returns the services for one gRPC server.
 func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 	return []*grpc.ServiceDesc{
 		d.describe("etcdserverpb.KV", s.kv.describe),

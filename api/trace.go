@@ -43,7 +43,6 @@ func traced[P any](d *dispatcher, service, name string, handle func(context.Cont
 	}
 }
 
-// tracedStream is traced for streams.
 func (d *dispatcher) tracedStream(service, name string, serve func(grpc.ServerStream) error) func(grpc.ServerStream) error {
 	if d.tracer == nil {
 		return serve
@@ -58,7 +57,6 @@ func (d *dispatcher) tracedStream(service, name string, serve func(grpc.ServerSt
 	}
 }
 
-// spanStarter returns the function that starts an RPC's spans.
 func (d *dispatcher) spanStarter(service, name string) func(context.Context, time.Time) (context.Context, trace.Span) {
 	attributes := trace.WithAttributes(attribute.String("rpc.system", "grpc"), attribute.String("rpc.service", service), attribute.String("rpc.method", name))
 	return func(ctx context.Context, start time.Time) (context.Context, trace.Span) {
@@ -69,7 +67,6 @@ func (d *dispatcher) spanStarter(service, name string) func(context.Context, tim
 	}
 }
 
-// recordError adds the client's error to a span.
 func recordError(span trace.Span, err error) {
 	if err == nil {
 		return
@@ -79,7 +76,6 @@ func recordError(span trace.Span, err error) {
 	span.SetAttributes(attribute.Int("rpc.grpc.status_code", int(status.Code(translated))))
 }
 
-// traceStep runs a part of a request as a span.
 func (r *replica) traceStep(ctx context.Context, name string, do func(context.Context) error) error {
 	if r.tracer == nil {
 		return do(ctx)
@@ -91,7 +87,6 @@ func (r *replica) traceStep(ctx context.Context, name string, do func(context.Co
 	return err
 }
 
-// metadataCarrier reads the caller's trace from gRPC metadata.
 type metadataCarrier metadata.MD
 
 func (c metadataCarrier) Get(key string) string {

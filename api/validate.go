@@ -109,8 +109,6 @@ func checkOp(op *pb.RequestOp, budget int) error {
 // the second. The strict check has no gaps; it is for clusters whose format
 // cannot store such a transaction (see state.RepeatsFormat).
 
-// writeSet is what one branch writes: the keys it puts and the ranges it
-// deletes.
 type writeSet struct {
 	puts    map[string]struct{}
 	deletes keyRanges
@@ -214,7 +212,6 @@ func deletedRanges(ops []*pb.RequestOp, withOpen bool) keyRanges {
 // no end.
 type keyRange struct{ start, end string }
 
-// extendsPast reports whether the range ends after key.
 func (s keyRange) extendsPast(key string) bool { return s.end == "" || key < s.end }
 
 // keyRanges are sorted and do not touch, so lookups are binary searches.
@@ -265,7 +262,6 @@ func union(a, b keyRanges) keyRanges {
 	return append(append(all, a...), b...).merged()
 }
 
-// checkTxn checks a transaction against the current limits and format.
 func (r *replica) checkTxn(txn *pb.TxnRequest) error {
 	if err := checkTxn(txn, r.limits.Load().MaxTxnOps); err != nil {
 		return err

@@ -29,7 +29,6 @@ import (
 // events until gRPC has sent it, so a client that does not read keeps one in
 // memory. Its cursors wait in the history.
 
-// watchServer is etcd's Watch service.
 type watchServer struct {
 	*replica
 	admission  *admission.Controller
@@ -44,10 +43,8 @@ func (s *watchServer) describe(d *description) {
 	d.stream("Watch", bidiStream, s.serveWatch)
 }
 
-// minProgressInterval is the shortest interval of progress notifications.
 const minProgressInterval = 100 * time.Millisecond
 
-// watchStream is one stream with its watchers.
 type watchStream struct {
 	server   *watchServer
 	stream   *rpcStream

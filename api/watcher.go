@@ -128,7 +128,6 @@ func (w *watchStream) reserveWatcher(bytes int64) error {
 	return err
 }
 
-// remove releases what a watcher holds, and its ID.
 func (w *watchStream) remove(target *watcher) {
 	if target == w.claimant {
 		w.dropClaim()

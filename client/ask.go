@@ -90,7 +90,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	return a, nil
 }
 
-// retry repeats a request until it succeeds, fails permanently, or ctx is done. The
+// retry resends a request until it succeeds, fails permanently, or ctx is done. The
 // member recognizes a repeated request by its key.
 func retry(ctx context.Context, ask func() (caResponse, error)) (caResponse, error) {
 	delay := backoff.Delay{Min: 100 * time.Millisecond, Max: 2 * time.Second}

@@ -35,7 +35,6 @@ const (
 // ErrBundle means that a directory is not a bundle, or is corrupt.
 var ErrBundle = errors.New("client: not a client's bundle")
 
-// bundleInfo is the content of bundle.json.
 type bundleInfo struct {
 	Format    int       `json:"format"`
 	Endpoints []string  `json:"endpoints"`         // URLs of the client listeners

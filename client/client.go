@@ -67,7 +67,6 @@ func (c Config) TLS() (*tls.Config, error) {
 	return config, nil
 }
 
-// credentialFiles holds the last valid content of the files.
 type credentialFiles struct {
 	Config
 
@@ -108,7 +107,6 @@ func (f *credentialFiles) clientCertificate(*tls.CertificateRequestInfo) (*tls.C
 	return pair, nil
 }
 
-// config returns a tls.Config with the current content of the files.
 func (f *credentialFiles) config() *tls.Config {
 	pair, roots := f.refresh()
 	return &tls.Config{

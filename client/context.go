@@ -21,7 +21,6 @@ import (
 //
 // The configuration directory is that of [os.UserConfigDir].
 
-// Errors that callers handle.
 var (
 	// ErrNoContext means that there is no context of that name, or none at all.
 	ErrNoContext = errors.New("client: no such context")

@@ -135,7 +135,6 @@ func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trust
 	return b.write(a, encodeCertificates(roots), text)
 }
 
-// encodeIdentity puts the key and the chain into one text.
 func encodeIdentity(key *ecdsa.PrivateKey, chain []*x509.Certificate) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
@@ -152,7 +151,7 @@ func encodeCertificates(certs []*x509.Certificate) (text []byte) {
 }
 
 // reachableEndpoints removes loopback addresses unless the member was reached at
-// one. If none is left, it assumes the default port of the host that answered.
+// one. If none is left, it assumes the default port of the host that responded.
 func reachableEndpoints(endpoints []string, address string) []string {
 	host, _, _ := net.SplitHostPort(address)
 	var out []string

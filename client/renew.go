@@ -27,7 +27,6 @@ const (
 	firstRetry = 5 * time.Second
 	maxRetry   = 10 * time.Minute
 
-	// attemptTimeout is how long one attempt may take at one member.
 	attemptTimeout = 15 * time.Second
 )
 
@@ -71,7 +70,6 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	return b.save(about, got, key, newPool(roots...))
 }
 
-// callMembers tries one member after the other until one responds.
 func (b *Bundle) callMembers(ctx context.Context, a bundleInfo, path string, q *caRequest) (caResponse, string, error) {
 	var failed []error
 	for _, address := range a.caAddresses() {
@@ -236,7 +234,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 }
 
 // refresh updates the root certificates if that is due. While the certificate is not
-// due, it does not matter if no member answers.
+// due, it does not matter if no member responds.
 func (r *Renewer) refresh(ctx context.Context, b *Bundle, report func(*Bundle, error)) {
 	if time.Now().Before(r.refreshed[b.dir]) {
 		return

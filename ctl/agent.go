@@ -44,7 +44,6 @@ func logInAgent(c *cli.Context, address, token string) error {
 	})
 }
 
-// awaitAgent waits until the member has restarted as an agent.
 func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
 	for {
 		now, err := pollStatus(ctx, calls)
@@ -68,7 +67,6 @@ func logOutAgent(c *cli.Context) error {
 	})
 }
 
-// agent prints the status of an agent, one subject per line.
 func (p *printer) agent(s *admin.StatusResponse, now time.Time) {
 	of := "a cluster that it has not reached yet"
 	if s.GetClusterId() != 0 {

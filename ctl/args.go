@@ -25,7 +25,6 @@ import (
 
 const separator = "--"
 
-// parsedTokens is a command line, split into flags and arguments.
 type parsedTokens struct {
 	flags          []givenFlag
 	words          []string // command names and arguments before the separator
@@ -59,7 +58,6 @@ func switchValue(text string) string {
 	return text
 }
 
-// flagNames maps each name and alias of the flags to the flag.
 type flagNames map[string]cli.Flag
 
 // add keeps the first flag of each name.
@@ -106,7 +104,6 @@ func takesValue(f cli.Flag) bool {
 	return ok && d.TakesValue()
 }
 
-// reorder puts args in the library's order.
 func reorder(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == completionRequest {
 		return args, nil
@@ -251,7 +248,6 @@ func commandNames(levels []level) string {
 	return text.String()
 }
 
-// ownsSeparator reports whether the command's usage contains the separator.
 func ownsSeparator(command *cli.Command) bool {
 	return strings.Contains(command.ArgsUsage, "["+separator+" ")
 }

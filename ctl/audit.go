@@ -84,7 +84,6 @@ func audit(c *cli.Context) error {
 	return fmt.Errorf("read the audit log: %w", err)
 }
 
-// parseSince parses the time since which events are shown.
 func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	if text == "" {
 		return nil, nil
@@ -145,7 +144,7 @@ func eventOf(e *admin.AuditEvent) event {
 }
 
 // line formats an event for people. It quotes texts with unusual characters,
-// because some of them come from strangers.
+// because some of them are untrusted input.
 func (e event) line() string {
 	parts := []string{e.Time.UTC().Format("2006-01-02T15:04:05.000Z"), e.Member, e.Act + ":", e.What}
 	for _, field := range [][2]string{

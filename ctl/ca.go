@@ -191,7 +191,6 @@ func checkUntil(c *cli.Context) error {
 	return nil
 }
 
-// startRotation sends the request and shows the progress of the rotation.
 func startRotation(c *cli.Context, call func(context.Context, admin.AdminClient) (*admin.CAStatusResponse, error)) error {
 	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
 		reply, err := call(ctx, s.admin())
@@ -208,7 +207,7 @@ func startRotation(c *cli.Context, call func(context.Context, admin.AdminClient)
 }
 
 // explainLostAnswer adds what to do next if the called member or the leader went down
-// before it answered. The change may have been made.
+// before it responded. The change may have been made.
 func explainLostAnswer(err error, next string) error {
 	if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
 		return err

@@ -114,7 +114,7 @@ func certIssue(c *cli.Context) error {
 	})
 }
 
-// issueCertificate has a client certificate signed that is valid for --ttl.
+// issueCertificate asks the cluster CA for a client certificate that is valid for --ttl.
 func (s *session) issueCertificate(ctx context.Context, name string, request []byte) (*admin.IssueCertificateResponse, error) {
 	issued, err := s.admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
 		Csr: request, Profile: "client", TtlSeconds: int64(s.c.Duration("ttl") / time.Second),
@@ -198,7 +198,6 @@ func shellWord(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
-// certFiles are the files that a client over the network needs.
 type certFiles struct {
 	cert, key, ca string
 	config        string // for etcd's Go client

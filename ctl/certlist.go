@@ -109,7 +109,6 @@ func certificateOf(i *admin.IssuedCertificate) certificate {
 	return out
 }
 
-// state says whether the certificate is good, expired or revoked.
 func (i certificate) state() string {
 	switch {
 	case !i.Revoked.IsZero():

@@ -249,7 +249,6 @@ func pemDigests(text []byte) (digests []string) {
 	return digests
 }
 
-// callSecret sends a request for a Secret.
 func (a *kubernetesAPI) callSecret(ctx context.Context, method string, t *secretTarget, body, reply any) error {
 	path := "/api/v1/namespaces/" + url.PathEscape(t.namespace) + "/secrets/" + url.PathEscape(t.name)
 	if err := a.call(ctx, method, path, body, reply); err != nil {

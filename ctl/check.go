@@ -35,7 +35,6 @@ Example:
 	}
 }
 
-// loadTest is one run of a check command.
 type loadTest struct {
 	loadClients
 	c      *cli.Context
@@ -44,8 +43,8 @@ type loadTest struct {
 	prefix string
 }
 
-// runLoadTest connects n clients and checks that the prefix is empty. The context
-// ends with SIGINT or SIGTERM, so that the keys are deleted then.
+// runLoadTest connects n clients and checks that the prefix is empty. The context is
+// canceled by SIGINT or SIGTERM, so that the keys are deleted then.
 func runLoadTest(c *cli.Context, n int, check func(context.Context, *loadTest) error) error {
 	out, err := newPrinter(c, anyFormat)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // loginAgain is what to run when a context is no longer usable.
 const loginAgain = "cleatctl login HOST --token TOKEN, with a token from cleatctl token create --client NAME on a member"
 
-// contextDialer uses the files and endpoints of a context, except where a flag that
-// is set at least as strongly as the context overrides them.
+// contextDialer uses the files and endpoints of a context, except where a flag of at least
+// the context's precedence overrides them.
 func contextDialer(c *cli.Context, name string, files client.Config) (dialer, error) {
 	bundle, err := client.Load(name)
 	if err != nil {
@@ -63,7 +63,6 @@ func checkExpiry(c *cli.Context, name string, b *client.Bundle) error {
 	return nil
 }
 
-// explainContext adds how to list or create contexts.
 func explainContext(name string, err error) error {
 	switch {
 	case errors.Is(err, client.ErrNoContext):
@@ -231,7 +230,6 @@ func contextShow(c *cli.Context) error {
 	}})
 }
 
-// selectedContext returns the context of --context, or the current one.
 func selectedContext(c *cli.Context) (string, error) {
 	if name := c.String("context"); name != "" {
 		return name, nil

@@ -118,7 +118,6 @@ func noArguments(c *cli.Context) error {
 	return nil
 }
 
-// withoutArguments refuses arguments before it runs an action.
 func withoutArguments(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if err := noArguments(c); err != nil {

@@ -129,7 +129,6 @@ type partialDelete struct {
 	progress io.Writer
 }
 
-// part is the first keys of a range.
 type part struct {
 	keys, bytes int
 	next        string // where the rest begins; empty if there is none
@@ -171,7 +170,6 @@ func (p partialDelete) run(ctx context.Context, op clientv3.Op) (*pb.DeleteRange
 	}
 }
 
-// deletePart deletes the first keys of a range.
 func (p partialDelete) deletePart(ctx context.Context, from, end string, keys int) (_ *clientv3.DeleteResponse, tried part, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()

@@ -30,7 +30,6 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// dialer connects to a member through its Unix socket or over the network.
 type dialer struct {
 	socket      string // empty: over the network
 	endpoints   []string
@@ -41,7 +40,7 @@ type dialer struct {
 	maxAttempts uint      // of a call; 0: the default of etcd's client
 }
 
-// chooseDialer uses the strongest setting: command line, CLEATCTL_*, ETCDCTL_*.
+// chooseDialer uses the setting with the highest precedence: command line, CLEATCTL_*, ETCDCTL_*.
 // Without any it uses the current context, and otherwise the Unix socket.
 func chooseDialer(c *cli.Context) (dialer, error) {
 	socket, network, named := sourceOf(c, "socket"), max(sourceOf(c, "endpoints"), sourceOf(c, "discovery-srv")), sourceOf(c, "context")
@@ -76,7 +75,7 @@ func chooseDialer(c *cli.Context) (dialer, error) {
 	return socketDialer(c, files, "")
 }
 
-// chooseSocketDialer is for requests that are only answered through the Unix socket.
+// chooseSocketDialer is for requests that are only served through the Unix socket.
 // It ignores endpoints in the environment, which are meant for other commands.
 func chooseSocketDialer(c *cli.Context) (dialer, error) {
 	if sourceOf(c, "endpoints") == fromCommandLine {
@@ -125,7 +124,6 @@ func networkDialer(c *cli.Context, files client.Config) (dialer, error) {
 	return newDialer(endpoints, files, verificationFromFlags(c)), nil
 }
 
-// endpointsFromFlags returns the endpoints from DNS or from --endpoints.
 func endpointsFromFlags(c *cli.Context) ([]string, error) {
 	if c.String("discovery-srv") != "" {
 		return discover(c, net.DefaultResolver)
@@ -166,7 +164,6 @@ func tlsFiles(c *cli.Context) (client.Config, error) {
 	return files, nil
 }
 
-// socketPaths are the default paths of the Unix socket.
 func socketPaths() []string {
 	paths := []string{"/run/cleat/cleat.sock"}
 	if dir := os.Getenv("XDG_RUNTIME_DIR"); dir != "" {
@@ -447,7 +444,7 @@ func passwordIdentity(c *cli.Context, nameFlag, passwordFlag string) (identity, 
 	return user, err
 }
 
-// withoutRetry makes a failed send end its stream. Otherwise gRPC repeats a stream that no
+// withoutRetry makes a failed send close its stream. Otherwise gRPC retries a stream that no
 // server has seen on the next connection, after its sender has given up: etcd's client
 // would renew no lease on it any more.
 func withoutRetry(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {

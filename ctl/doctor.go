@@ -61,7 +61,7 @@ func runDoctor(c *cli.Context) error {
 	return findings.Err()
 }
 
-// doctorSubject asks the member for its status. A member that does not answer is
+// doctorSubject asks the member for its status. A member that does not respond is
 // examined, too.
 func doctorSubject(c *cli.Context) doctor.Subject {
 	s := doctor.Subject{Socket: socketPaths()[0], ConfigFile: c.String("config"), Version: Version, Timeout: c.Duration("dial-timeout")}
@@ -94,7 +94,6 @@ func doctorSubject(c *cli.Context) doctor.Subject {
 	return s
 }
 
-// findings prints a line for each finding: grade, check, text.
 func (p *printer) findings(all doctor.Findings) {
 	lines := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
 	for _, f := range all {

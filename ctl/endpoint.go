@@ -38,7 +38,6 @@ func clusterFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "cluster", Usage: "Use all endpoints from the cluster's member list"}
 }
 
-// memberEndpoint is an endpoint with the dialer that reaches it.
 type memberEndpoint struct {
 	endpoint string
 	dialer   dialer
@@ -64,7 +63,6 @@ func membersFromFlags(ctx context.Context, c *cli.Context) ([]memberEndpoint, er
 	return out, nil
 }
 
-// member returns one of the dialer's endpoints.
 func (d dialer) member(endpoint string) memberEndpoint {
 	d.endpoints = []string{endpoint}
 	return memberEndpoint{endpoint: endpoint, dialer: d}
@@ -113,7 +111,7 @@ func (p memberEndpoint) connect(c *cli.Context) (*session, error) {
 	return &session{Client: connected, c: c}, nil
 }
 
-// askMembers sends a request to all members at the same time. It returns the answers
+// askMembers sends a request to all members at the same time. It returns the responses
 // in the order of the endpoints, and the joined errors.
 func askMembers[T any](c *cli.Context, ask func(context.Context, memberEndpoint) (T, error)) ([]T, error) {
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
@@ -199,7 +197,7 @@ func check(ctx context.Context, c *cli.Context, p memberEndpoint) health {
 	start := time.Now()
 	_, err = s.Get(ctx, "health")
 	verdict.Took = time.Since(start).String()
-	// A permission error also shows that a quorum answers.
+	// A permission error also shows that a quorum responds.
 	if err != nil && !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		return verdict.failed(err)
 	}
@@ -347,7 +345,6 @@ func (m memberStatus) row() []string {
 	}
 }
 
-// status is a member in the fields form.
 func (p *printer) status(m memberStatus) {
 	r := m.Status
 	p.header(r.GetHeader())

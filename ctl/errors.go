@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// Exit codes, the same for every command. Only lock ends with that of the
+// Exit codes, the same for every command. Only lock exits with that of the
 // command it has run.
 const (
 	exitOK     = 0
@@ -49,7 +49,7 @@ func printError(stderr io.Writer, err error) int {
 		if next := unserved.hint(each); next != "" {
 			text += ": " + next
 		}
-		// A script with the line ends of Windows adds \r to its last argument.
+		// A script with CRLF line endings adds \r to its last argument.
 		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(strings.TrimSpace(text)))
 	}
 	if unserved.outage != "" && !unserved.reported {
@@ -64,7 +64,6 @@ func printError(stderr io.Writer, err error) int {
 	return exitFailed
 }
 
-// withoutGRPCCode removes the prefix with gRPC's error code.
 func withoutGRPCCode(text string) string {
 	before, after, found := strings.Cut(text, "rpc error: code = ")
 	if _, description, ok := strings.Cut(after, " desc = "); found && ok {
@@ -78,7 +77,6 @@ func withoutPackageNames(text string) string {
 	return strings.NewReplacer("pki: ", "", "raft: ", "", "client: ", "").Replace(text)
 }
 
-// memberMessage is the text of a member's error, without gRPC's code.
 func memberMessage(err error) string { return withoutPackageNames(status.Convert(err).Message()) }
 
 // unjoin returns the errors that errors.Join combined, at any depth.

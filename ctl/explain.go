@@ -138,7 +138,6 @@ func (d dialer) probeEndpoint(c *cli.Context, endpoint string, otherwise error) 
 	return otherwise
 }
 
-// dialAddress converts an endpoint to the arguments of net.Dial.
 func dialAddress(endpoint string) (network, address string) {
 	if path, ok := strings.CutPrefix(endpoint, "unix://"); ok {
 		return "unix", path

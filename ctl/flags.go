@@ -17,7 +17,7 @@ import (
 	"github.com/cleatd/cleat/internal/duration"
 )
 
-// Where each global flag's value came from, the weakest first. It decides
+// valueSource is where a global flag's value came from, lowest precedence first. It decides
 // which one is used when --socket and --endpoints are both set.
 type valueSource int
 
@@ -221,7 +221,6 @@ func expectedValue(c *cli.Context, name string) string {
 	return ""
 }
 
-// splitList splits a flag's value at commas and spaces.
 func splitList(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }

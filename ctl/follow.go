@@ -89,7 +89,7 @@ func followCluster(c *cli.Context) error {
 }
 
 // untilInterrupted returns a context that is canceled by the signals that would otherwise
-// kill the process before it lifts the fence. Ctrl-C also ends the reader of a pipe.
+// kill the process before it lifts the fence. Ctrl-C also kills the reader of a pipe.
 func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc) {
 	signal.Ignore(syscall.SIGPIPE)
 	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
@@ -99,7 +99,6 @@ func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc)
 	return signal.NotifyContext(ctx, signals...)
 }
 
-// sourceDialer connects to the other cluster.
 func sourceDialer(c *cli.Context) (dialer, error) {
 	from := splitList(usertext.Word(c.String("from")))
 	switch {

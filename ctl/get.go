@@ -153,7 +153,6 @@ func getOp(c *cli.Context) (clientv3.Op, error) {
 	return clientv3.OpGet(key, options...), nil
 }
 
-// keyRange parses the arguments KEY and KEY RANGE_END.
 func keyRange(c *cli.Context) (key, end string, err error) {
 	if c.NArg() < 1 || c.NArg() > 2 {
 		return "", "", usageErrorf("%s needs KEY, or KEY and RANGE_END", c.Command.Name)

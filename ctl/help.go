@@ -11,7 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 )
 
-// group is a heading of the program's help with its commands.
 type group struct {
 	heading  string
 	commands []*cli.Command

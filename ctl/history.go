@@ -192,7 +192,6 @@ func changeOf(c *admin.Change) keyChange {
 	}
 }
 
-// text formats a change for people.
 func (k keyChange) text(hex, values bool) string {
 	when, user, size := "-", "-", "-"
 	if !k.Time.IsZero() {

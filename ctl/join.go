@@ -210,8 +210,8 @@ func hostAndPort(text string) (host, port string, err error) {
 	return host, port, nil
 }
 
-// joinHints are what to try next, by a part of the error's text: sentinel errors do
-// not travel over gRPC.
+// joinHints are what to try next, by a part of the error's text: gRPC does not preserve
+// sentinel errors.
 var joinHints = []struct{ part, next string }{
 	{"not a join token", "run the whole command that cleatctl invite printed"},
 	{"the token is for something else", "login tokens are for cleatctl login; " + newTokenHint},
@@ -225,7 +225,6 @@ var joinHints = []struct{ part, next string }{
 
 const newTokenHint = "create a new one with cleatctl invite on a member"
 
-// explainJoinError adds what to try next.
 func explainJoinError(address string, err error) error {
 	text := status.Convert(err).Message()
 	for _, known := range joinHints {
@@ -273,7 +272,7 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 	}
 }
 
-// pollStatus has its own timeout, because a restarting member may not answer.
+// pollStatus has its own timeout, because a restarting member may not respond.
 func pollStatus(ctx context.Context, calls admin.AdminClient) (*admin.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

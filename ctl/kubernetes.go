@@ -24,7 +24,6 @@ func serviceAccountFlag() cli.Flag {
 	return &cli.StringFlag{Name: "service-account", Value: "/var/run/secrets/kubernetes.io/serviceaccount", Usage: "Read the pod's token, namespace and CA from `DIR`"}
 }
 
-// kubernetesAPI calls the API server of the cluster in which the pod runs.
 type kubernetesAPI struct {
 	server  string
 	account string // directory
@@ -50,7 +49,6 @@ func newKubernetesAPI(account string) (*kubernetesAPI, error) {
 	}, nil
 }
 
-// namespace returns the namespace of the pod.
 func (a *kubernetesAPI) namespace() (string, error) {
 	own, err := os.ReadFile(filepath.Join(a.account, "namespace"))
 	if err != nil {
@@ -59,7 +57,6 @@ func (a *kubernetesAPI) namespace() (string, error) {
 	return strings.TrimSpace(string(own)), nil
 }
 
-// apiError is a refusal of the API server.
 type apiError struct {
 	code int
 	text string
@@ -67,7 +64,6 @@ type apiError struct {
 
 func (e *apiError) Error() string { return e.text }
 
-// hasCode reports whether the API server has answered with an HTTP status.
 func hasCode(err error, code int) bool {
 	refused := new(apiError)
 	return errors.As(err, &refused) && refused.code == code

@@ -65,7 +65,6 @@ func leaseGrant(c *cli.Context) error {
 	})
 }
 
-// leaseTTL is what the fields form shows of a lease.
 func (p *printer) leaseTTL(h *pb.ResponseHeader, id clientv3.LeaseID, ttl int64) {
 	p.header(h)
 	p.linef(`"ID" : %s`, p.lease(int64(id)))

@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// workloadNames are the values of --load.
 var workloadNames = map[string]string{
 	"s": "s", "small": "s", "m": "m", "medium": "m", "l": "l", "large": "l", "xl": "xl", "xlarge": "xl",
 }
@@ -31,7 +30,6 @@ func workloadFlags(prefix string) []cli.Flag {
 	}
 }
 
-// workload returns the workload that --load selects.
 func workload[T any](c *cli.Context, loads map[string]T) (T, error) {
 	size, ok := loads[workloadNames[strings.ToLower(c.String("load"))]]
 	if !ok {
@@ -43,7 +41,7 @@ func workload[T any](c *cli.Context, loads map[string]T) (T, error) {
 // loadClients are clients with a connection each.
 type loadClients []*clientv3.Client
 
-// connectClients stops when ctx ends.
+// connectClients stops when ctx is done.
 func connectClients(ctx context.Context, c *cli.Context, d dialer, n int) (loadClients, error) {
 	user, err := d.identify(c) // once, not for each connection
 	if err != nil {
@@ -65,7 +63,7 @@ func connectClients(ctx context.Context, c *cli.Context, d dialer, n int) (loadC
 	return all, nil
 }
 
-// Close ends the connections. Errors no longer matter.
+// Close closes the connections. Errors no longer matter.
 func (all loadClients) Close() {
 	for _, each := range all {
 		_ = each.Close()
@@ -73,7 +71,7 @@ func (all loadClients) Close() {
 }
 
 // run sends the requests from the channel until it is closed. It waits for requests
-// that were sent even if ctx ends: otherwise one could arrive after the cleanup.
+// that were sent even if ctx is done: otherwise one could arrive after the cleanup.
 func (all loadClients) run(ctx context.Context, limit time.Duration, puts <-chan clientv3.Op) loadResult {
 	ctx = context.WithoutCancel(ctx)
 	took, failed := make([][]time.Duration, len(all)), make([]map[string]int, len(all))
@@ -136,7 +134,7 @@ func randomPut(prefix string, keySize, valueSize int) clientv3.Op {
 	return clientv3.OpPut(prefix+string(key), string(make([]byte, valueSize)))
 }
 
-// sendAtRate sends requests at a constant rate until ctx ends, then closes the
+// sendAtRate sends requests at a constant rate until ctx is done, then closes the
 // channel. It catches up on delays of at most 100 ms.
 func sendAtRate(ctx context.Context, rate int, puts chan<- clientv3.Op, next func() clientv3.Op) {
 	defer close(puts)

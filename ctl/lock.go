@@ -56,7 +56,6 @@ func lock(c *cli.Context) error {
 	})
 }
 
-// hold prints the key and waits for a signal.
 func (h *heldLease) hold(ctx context.Context, key string) error {
 	if err := h.printKey(ctx, key); err != nil {
 		return err
@@ -100,7 +99,7 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 }
 
 // warnWhenLost prints a warning as soon as the lock is lost. The returned function
-// ends that and reports whether it was lost.
+// stops the check and reports whether it was lost.
 func (h *heldLease) warnWhenLost(key, command string) func() (lost bool) {
 	ended := make(chan struct{})
 	var watching sync.WaitGroup
@@ -127,7 +126,7 @@ type commandFailed struct {
 
 func (e commandFailed) Error() string { return fmt.Sprintf("%s: %s", e.command, e.state) }
 
-// code is 255 for a command that was ended by a signal, as in etcdctl.
+// code is 255 for a command that was killed by a signal, as in etcdctl.
 func (e commandFailed) code() int { return e.state.ExitCode() & 0xff }
 
 // heldLease is a lease that is kept alive while lock or elect runs.
@@ -136,7 +135,7 @@ type heldLease struct {
 	lease *concurrency.Session
 }
 
-// withLease grants the lease. ctx ends with SIGINT or SIGTERM; the lease outlives
+// withLease grants the lease. ctx is canceled by SIGINT or SIGTERM; the lease outlives
 // it, so that it can be released.
 func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) error) error {
 	s, err := openSession(c, keyFormats, chooseDialer)

@@ -118,7 +118,6 @@ func logIn(c *cli.Context) error {
 		strings.Join(bundle.Endpoints(), " "), leaf.NotAfter.UTC().Format(time.RFC3339))
 }
 
-// contextName names a context after the host.
 func contextName(address string) string {
 	host, _, _ := net.SplitHostPort(address)
 	return strings.NewReplacer(":", "-", "%", "-").Replace(strings.TrimPrefix(host, "::"))

@@ -69,7 +69,6 @@ func memberList(c *cli.Context) error {
 	})
 }
 
-// memberID parses the command's only argument.
 func memberID(c *cli.Context) (uint64, error) {
 	if c.NArg() != 1 {
 		return 0, usageErrorf("%s needs one member ID from member list", commandPath(c))
@@ -272,7 +271,6 @@ func (s *session) printChanged(m memberReply, id uint64, done string) error {
 	})
 }
 
-// memberReply is the response to any member command.
 type memberReply interface {
 	headerMessage
 	GetMembers() []*pb.Member
@@ -308,7 +306,6 @@ func memberRow(m *pb.Member) []string {
 	}
 }
 
-// member prints a member in the fields format.
 func (p *printer) member(m *pb.Member) {
 	p.linef(`"ID" : %s`, p.id(m.GetID()))
 	p.linef(`"Name" : %q`, m.GetName())

@@ -84,7 +84,7 @@ func holdUnlessSurplus(ctx context.Context, member admin.AdminClient, account, p
 	}
 }
 
-// leaveRetryInterval is the pause while the cluster has no leader, for example because
+// leaveRetryInterval is the retry delay while the cluster has no leader, for example because
 // several members leave at once.
 const leaveRetryInterval = 500 * time.Millisecond
 

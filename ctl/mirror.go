@@ -75,7 +75,6 @@ func destinationDialer(c *cli.Context) (dialer, error) {
 	return d, nil
 }
 
-// mirrorJob is one run of make-mirror.
 type mirrorJob struct {
 	from, to   *clientv3.Client
 	prefix     string        // of the source's keys
@@ -149,7 +148,6 @@ func newMirror(c *cli.Context) (*mirrorJob, error) {
 	return m, nil
 }
 
-// printTotals prints twice a minute how many keys were mirrored.
 func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
 	for backoff.Sleep(ctx, 30*time.Second) == nil {
 		fmt.Fprintln(c.App.Writer, m.total.Load())
@@ -282,7 +280,6 @@ func lastOfEachKey(events []*clientv3.Event) []*clientv3.Event {
 	return kept
 }
 
-// name returns a key's name at the destination.
 func (m *mirrorJob) name(key []byte) string {
 	return m.destPrefix + strings.TrimPrefix(string(key), m.prefix)
 }

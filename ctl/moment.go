@@ -26,8 +26,8 @@ type pointInTime struct {
 	cluster  uint64    // of a backup, which has both
 }
 
-// backupName has a backup's cluster and revision. Its time is cut to the second, and so may
-// be before that revision.
+// backupName captures a backup's cluster and revision. Its time is truncated to the second,
+// and so may be before that revision.
 var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-manual)?-r([1-9]\d{0,17})(?:[^\d\s]\S*)?\s*$`)
 
 // backupSlack is how much later than the time in its name a backup's revision may be dated.

@@ -9,7 +9,7 @@ import (
 )
 
 // checkNewName refuses a new name of a user, role, certificate or file with a quote or a
-// line end around it. A word processor makes “bob” of "bob", whose quotes the shell would
+// line break around it. A word processor makes “bob” of "bob", whose quotes the shell would
 // have removed, and Windows' cmd.exe does not remove single quotes. The name of something
 // that exists is not checked.
 func checkNewName(name string) error {

@@ -99,7 +99,6 @@ func (a *attempt) connected(c *cli.Context) {
 	}
 }
 
-// explainingOutages wraps the action of a command.
 func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := commandPath(c), new(attempt)

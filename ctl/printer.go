@@ -21,7 +21,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// The forms of etcdctl's -w.
+// The formats of etcdctl's -w.
 const (
 	simpleFormat   = "simple"
 	fieldsFormat   = "fields"
@@ -30,8 +30,8 @@ const (
 	protobufFormat = "protobuf"
 )
 
-// The forms that kinds of commands offer. What a command with any form did is a
-// line, or an object in JSON.
+// The formats that each kind of command supports. A command that accepts any format prints
+// its outcome as a line, or as an object in JSON.
 var (
 	keyFormats      = []string{simpleFormat, fieldsFormat, jsonFormat, protobufFormat}
 	endpointFormats = []string{simpleFormat, fieldsFormat, jsonFormat, tableFormat}
@@ -51,12 +51,10 @@ type printable struct {
 	table   table
 }
 
-// oneLine is a simple format of one line.
 func oneLine(format string, args ...any) func(*printer) {
 	return func(p *printer) { p.linef(format, args...) }
 }
 
-// protoJSON is the JSON form of an admin message.
 type protoJSON struct{ message proto.Message }
 
 func (m protoJSON) MarshalJSON() ([]byte, error) { return protojson.Marshal(m.message) }
@@ -101,7 +99,7 @@ func newPrinter(c *cli.Context, forms []string) (*printer, error) {
 	return &printer{format: form, hex: c.Bool("hex"), alwaysJSON: c.Bool("json"), out: bufio.NewWriter(c.App.Writer)}, nil
 }
 
-// print writes one answer and flushes it.
+// print writes one result and flushes it.
 func (p *printer) print(a printable) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -140,7 +138,7 @@ func (p *printer) print(a printable) error {
 	return nil
 }
 
-// printf writes a line that is not part of an answer.
+// printf writes a line that is not part of a result.
 func (p *printer) printf(format string, args ...any) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -165,13 +163,12 @@ func (p *printer) printLine(done any, format string, args ...any) error {
 	return p.printf(format, args...)
 }
 
-// headerMessage is a response with a header.
 type headerMessage interface {
 	proto.Message
 	GetHeader() *pb.ResponseHeader
 }
 
-// printHeaderOnly prints a response that has only a header; the simple form is one line.
+// printHeaderOnly prints a response that has only a header; the simple format is one line.
 func (p *printer) printHeaderOnly(r headerMessage, format string, args ...any) error {
 	return p.print(printable{
 		message: r,
@@ -205,7 +202,6 @@ func (p *printer) bytes(b []byte) string {
 	return text.String()
 }
 
-// header prints the response header in the fields format.
 func (p *printer) header(h *pb.ResponseHeader) {
 	p.linef(`"ClusterID" : %s`, p.id(h.GetClusterId()))
 	p.linef(`"MemberID" : %s`, p.id(h.GetMemberId()))
@@ -226,7 +222,6 @@ func (p *printer) record(prefix string, r *mvccpb.KeyValue) {
 	p.linef(`"%sLease" : %s`, prefix, p.lease(r.GetLease()))
 }
 
-// id formats a cluster or member ID for the fields format.
 func (p *printer) id(id uint64) string {
 	if p.hex {
 		return hexid.Short(id)
@@ -234,7 +229,6 @@ func (p *printer) id(id uint64) string {
 	return fmt.Sprint(id)
 }
 
-// lease formats a lease ID for the fields format.
 func (p *printer) lease(id int64) string {
 	if p.hex {
 		return hexid.Padded(uint64(id))
@@ -293,7 +287,6 @@ func pad(cell string, width int, centred bool) string {
 	return strings.Repeat(" ", left) + cell + strings.Repeat(" ", space-left)
 }
 
-// note prints a message to standard error.
 func note(c *cli.Context, format string, args ...any) {
 	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
 }

@@ -28,7 +28,7 @@ const (
 // waitWhileNeeded holds a pod back from stopping while its member's stop would cost the
 // quorum. The controller of a StatefulSet with the policy Parallel deletes a pod for an
 // update although another is down, and ignores the disruption budget. The policy
-// OrderedReady is no way out: the first member is not ready before a second one runs.
+// OrderedReady does not help: the first member is not ready before a second one runs.
 //
 // A member that does not respond is not held back, and neither is one for which waiting
 // cannot help: its cluster or its StatefulSet is too small, or stops as a whole.

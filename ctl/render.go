@@ -56,7 +56,6 @@ Examples:
 	}
 }
 
-// standardOutput is the FILE that prints the result.
 const standardOutput = "-"
 
 func renderFiles(c *cli.Context) error {

@@ -65,7 +65,6 @@ type renewRun struct {
 	out *printer
 }
 
-// names returns the contexts that the flags select.
 func (r renewRun) names() ([]string, error) {
 	if r.c.Bool("all") {
 		return client.Contexts()

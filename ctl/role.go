@@ -101,7 +101,6 @@ func roleGet(c *cli.Context) error {
 	})
 }
 
-// showRole prints a role's permissions.
 func (s *session) showRole(name string, r *pb.AuthRoleGetResponse) error {
 	return s.out.print(printable{
 		message: r,
@@ -123,7 +122,6 @@ func (s *session) showRole(name string, r *pb.AuthRoleGetResponse) error {
 	})
 }
 
-// permissions prints the permissions of one kind, one per line.
 func (p *printer) permissions(all []*authpb.Permission, kind authpb.Permission_Type) {
 	for _, perm := range all {
 		if perm.GetPermType() != kind && perm.GetPermType() != authpb.Permission_READWRITE {
@@ -142,7 +140,6 @@ func (p *printer) permissions(all []*authpb.Permission, kind authpb.Permission_T
 	}
 }
 
-// formatRange formats a range of keys.
 func formatRange(key, end string) string {
 	if end == "\x00" {
 		return "[" + key + ", <open ended>"

@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
-// session is a connection with a printer for the results.
 type session struct {
 	*clientv3.Client
 	out *printer
@@ -46,12 +45,11 @@ func openSession(c *cli.Context, forms []string, choose func(*cli.Context) (dial
 	return &session{Client: connected, out: out, c: c}, nil
 }
 
-// Close ends the connection. An error no longer matters.
+// Close closes the connection. An error no longer matters.
 func (s *session) Close() { _ = s.Client.Close() }
 
 func (s *session) admin() admin.AdminClient { return admin.NewAdminClient(s.ActiveConnection()) }
 
-// sessionFunc is the part of a command that needs a connection.
 type sessionFunc func(context.Context, *session) error
 
 // withSession runs one request within --command-timeout.
@@ -59,7 +57,7 @@ func withSession(c *cli.Context, forms []string, call sessionFunc) error {
 	return runSession(c, forms, chooseDialer, c.Duration("command-timeout"), call)
 }
 
-// withSocketSession is withSession for requests that are only answered through the
+// withSocketSession is withSession for requests that are only served through the
 // Unix socket.
 func withSocketSession(c *cli.Context, forms []string, call sessionFunc) error {
 	return runSession(c, forms, chooseSocketDialer, c.Duration("command-timeout"), call)
@@ -89,12 +87,10 @@ func runSession(c *cli.Context, forms []string, choose func(*cli.Context) (diale
 	return call(ctx, s)
 }
 
-// timeoutAtLeast returns --command-timeout, but no less than least.
 func timeoutAtLeast(c *cli.Context, least time.Duration) time.Duration {
 	return max(c.Duration("command-timeout"), least)
 }
 
-// timeoutOr returns --command-timeout if the user has set it.
 func timeoutOr(c *cli.Context, otherwise time.Duration) time.Duration {
 	if sourceOf(c, "command-timeout") == fromDefault {
 		return otherwise
@@ -110,7 +106,6 @@ func withOptionalTimeout(ctx context.Context, c *cli.Context) (context.Context, 
 	return context.WithTimeout(ctx, c.Duration("command-timeout"))
 }
 
-// interruptible returns a context that SIGINT and SIGTERM cancel.
 func interruptible(c *cli.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
 }

@@ -90,7 +90,6 @@ func terminalWidth(to io.Writer) int {
 
 const standardWidth = 80
 
-// clusterStatus prints the status within width columns.
 func (p *printer) clusterStatus(s *admin.StatusResponse, advice doctor.Findings, now time.Time, width int) {
 	var text strings.Builder
 	whole := &printer{out: bufio.NewWriter(&text)}

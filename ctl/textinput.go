@@ -17,7 +17,7 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// textInput reads text as people and their programs save it: it removes a byte-order
+// textInput reads text as editors and shells save it: it removes a byte order
 // mark, and decodes UTF-16 that begins with one, as PowerShell writes it.
 type textInput struct {
 	input   io.Reader

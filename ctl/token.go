@@ -297,7 +297,6 @@ func stepTokenRequest(c *cli.Context) (*admin.CreateStepTokenRequest, error) {
 	return r, nil
 }
 
-// fileName turns the name in a certificate into a file name.
 func fileName(name string) string {
 	return strings.Map(func(r rune) rune {
 		if strings.ContainsRune("/:[]", r) {

@@ -82,7 +82,7 @@ func (s *session) printReport(r top.Report, err error) error {
 	}})
 }
 
-// reports calls show once per interval until ctx ends. If a sample fails, show
+// reports calls show once per interval until ctx is done. If a sample fails, show
 // gets the previous report with the error. The first sample must not fail.
 func (s *session) reports(ctx context.Context, show func(top.Report, error) error) error {
 	before, err := s.sample(ctx)

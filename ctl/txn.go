@@ -90,7 +90,6 @@ func readList[T any](s *txnScript, prompt string, read func(line string) (T, err
 	return list
 }
 
-// operation reads one line of put, get or del.
 func (s *txnScript) operation(line string) (clientv3.Op, error) {
 	tokens, err := splitWords(line)
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/cleatd/cleat/ctl/undo"
 )
 
-// shownChanges is the number of changes that undo lists before it asks.
 const shownChanges = 10
 
 func undoCommand() *cli.Command {
@@ -82,7 +81,7 @@ func runUndo(c *cli.Context) error {
 	return s.undo(c.Context, u, at)
 }
 
-// noteDelete helps who has copied the revision or time of a delete from the history: at
+// noteDelete helps a user who has copied the revision or time of a delete from the history: at
 // that revision, the keys are gone already.
 func (s *session) noteDelete(ctx context.Context, u *undo.Undo) {
 	if u.To < 2 {
@@ -102,7 +101,6 @@ func (s *session) noteDelete(ctx context.Context, u *undo.Undo) {
 	}
 }
 
-// undo compares, asks and writes.
 func (s *session) undo(ctx context.Context, u *undo.Undo, to moment) error {
 	difference, err := s.compare(ctx, u)
 	if err != nil {

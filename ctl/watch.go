@@ -47,7 +47,6 @@ Examples:
 	}
 }
 
-// watchRequest is one watch: where, how, and what to run on each change.
 type watchRequest struct {
 	key     string
 	options []clientv3.OpOption
@@ -131,7 +130,7 @@ func watchOptions(c *cli.Context, args []string) []clientv3.OpOption {
 	return options
 }
 
-// printChanges prints a watch's changes until the member ends it.
+// printChanges prints a watch's changes until the member cancels it.
 func (s *session) printChanges(w watchRequest) error {
 	ctx := clientv3.WithRequireLeader(s.c.Context)
 	for r := range s.Watch(ctx, w.key, w.options...) {
@@ -216,7 +215,7 @@ func watchAnswer(r *clientv3.WatchResponse) printable {
 }
 
 // watchInteractively starts a watch for each line that asks for one. All
-// share one connection, and the end of the input ends them.
+// share one connection, and the end of the input cancels them.
 func watchInteractively(c *cli.Context) error {
 	s, err := openSession(c, keyFormats, chooseDialer)
 	if err != nil {

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// chunkBytes is the largest part of a checkpoint in one message.
 const chunkBytes = 256 << 10
 
 // SendCheckpoint sends a checkpoint to a member's raft node. It uses a connection of its
@@ -46,7 +45,6 @@ func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address s
 	return err
 }
 
-// streamWriter writes to a gRPC stream, in chunks.
 type streamWriter struct{ stream grpc.ClientStream }
 
 func (s streamWriter) Write(b []byte) (int, error) {
@@ -72,7 +70,6 @@ func handleCheckpoint(to any, stream grpc.ServerStream) error {
 	return stream.SendMsg(new(wrapperspb.BytesValue))
 }
 
-// streamReader reads from a gRPC stream.
 type streamReader struct {
 	stream grpc.ServerStream
 	chunk  []byte // rest of the current chunk

@@ -123,7 +123,6 @@ func (c *conn) Close() error {
 	return c.raw.Close()
 }
 
-// connSet holds the open connections.
 type connSet struct {
 	expired atomic.Int64  // connections that were open until their certificate expired
 	added   chan struct{} // signals a new connection; buffers one
@@ -165,7 +164,6 @@ func (s *connSet) remove(c *conn) {
 	}
 }
 
-// find returns the connections that match.
 func (s *connSet) find(matches func(*conn) bool) []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,8 +199,6 @@ func (s *connSet) close(matches func(*conn) bool) {
 	}
 }
 
-// nextReplacement returns the connection that is to be replaced first, and
-// when.
 func (s *connSet) nextReplacement() (first *conn, due time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -237,7 +233,7 @@ func (t *Transport) replaceConns() {
 	}
 }
 
-// replaceConn gives up a connection without interrupting it. A gRPC connection
+// replaceConn retires a connection without interrupting it. A gRPC connection
 // gets no new calls and closes after the running ones. Raft has had time to
 // open another stream, so this one is closed once no reply is outstanding.
 func (t *Transport) replaceConn(c *conn) {

@@ -48,10 +48,8 @@ func newMetrics(registry prometheus.Registerer, l *connSet) *metrics {
 	return m
 }
 
-// roundTripInterval is the time between two measurements of a connection.
 const roundTripInterval = 10 * time.Second
 
-// measureRoundTrips records the round-trip times to other members.
 func (t *Transport) measureRoundTrips() {
 	tick := time.NewTicker(roundTripInterval)
 	defer tick.Stop()

@@ -26,11 +26,10 @@ import (
 // of an older version does not know the protocol and refuses it.
 const removalConfirmed = 1
 
-// removalInterval is the pause between two questions, because a refused member
+// removalInterval throttles the removal queries, because a refused member
 // keeps trying to connect.
 const removalInterval = time.Second
 
-// confirmRemoval responds to a removed member.
 func confirmRemoval(c net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout)) // the next line fails if this does
 	_, _ = c.Write([]byte{removalConfirmed})            // the member asks again if it is lost
@@ -75,7 +74,6 @@ func (t *Transport) removedAccordingTo(by peerAddress) bool {
 	return c.Conn.(*tlsconn.Conn).ConnectionState().NegotiatedProtocol == pki.RemovalProtocol && confirmed(c)
 }
 
-// confirmed reads the response of confirmRemoval.
 func confirmed(c net.Conn) bool {
 	_ = c.SetDeadline(time.Now().Add(dialTimeout)) // the read fails if this does
 	response := make([]byte, 1)

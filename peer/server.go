@@ -86,7 +86,6 @@ func MemberOf(ctx context.Context) (uint64, error) {
 	return 0, status.Error(codes.Unauthenticated, "peer: not a member's connection")
 }
 
-// caller is who is at the other end of a connection.
 type caller struct{ member uint64 }
 
 // AuthType makes a caller gRPC's AuthInfo of a connection.

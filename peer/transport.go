@@ -323,7 +323,6 @@ func (t *Transport) register(c *conn) error {
 
 var errRevoked = errors.New("peer: the certificate was revoked, or its member removed")
 
-// reportRefusal counts and logs a failed handshake.
 func (t *Transport) reportRefusal(remote string, err error) {
 	reason := cmp.Or(pki.RefusalReason(err), "handshake")
 	if errors.Is(err, errRevoked) {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Answered is the newest state that programs have been answered with. No cached read
+// Answered is the newest state that a response has shown to programs. No cached read
 // returns an older one, so a program sees its own writes, and all that it has seen
 // before. The proxies of a machine share one. The zero value is ready for use, and
 // methods may be called concurrently.
@@ -59,8 +59,8 @@ func (a *Answered) state() answeredState {
 	return a.newest
 }
 
-// restart forgets the revisions, because the cluster has begun a new history. What
-// was answered from that is committed by now.
+// restart forgets the revisions, because the cluster has begun a new history. Whatever
+// clients were sent from the old one is committed by now.
 func (a *Answered) restart() {
 	now := time.Now()
 	a.mu.Lock()
@@ -79,8 +79,6 @@ func (a *Answered) noteResponse(method string, m *message) {
 	a.NoteUnknown()
 }
 
-// beginsWithHeader contains the methods whose responses have a header as their first
-// field.
 var beginsWithHeader = func() map[string]bool {
 	all := map[string]bool{}
 	for name, m := range knownMethods {

@@ -157,7 +157,8 @@ func (c *call) sendStreamed(ctx context.Context, m *message) error {
 	return c.sendThen(m, func() { c.connection.give(class, weight) })
 }
 
-// resumable replaces the refusal of a response by an error that does not end a watch for good.
+// resumable replaces the refusal of a response by an error after which clients resume
+// their watches.
 func resumable(err error) error {
 	if errors.Is(err, errMessageMemory) {
 		return errStreamMemory

@@ -34,7 +34,6 @@ func (m *message) free() {
 	m.data = nil
 }
 
-// start returns the first bytes of a message, at most n.
 func (m *message) start(n int) []byte {
 	var b []byte
 	for _, part := range m.data {

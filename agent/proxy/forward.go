@@ -53,11 +53,10 @@ var callOptions = []grpc.CallOption{
 	grpc.ForceCodecV2(codec{}), grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32),
 }
 
-// forward serves a call by asking the member.
 func (p *Proxy) forward(stream grpc.ServerStream) error {
 	down := stream.Context().Value(callKey{}).(*call)
 	down.ServerStream = stream
-	// gRPC would hold a compressed copy of a response, which no account knows of.
+	// gRPC would hold a compressed copy of a response, which is charged to no account.
 	if err := grpc.SetSendCompressor(stream.Context(), encoding.Identity); err != nil {
 		return err
 	}
@@ -79,7 +78,6 @@ func (p *Proxy) forward(stream grpc.ServerStream) error {
 	return p.forwardStream(method, down)
 }
 
-// outgoing returns a context with the metadata of a program's call.
 func outgoing(ctx context.Context) context.Context {
 	received, _ := metadata.FromIncomingContext(ctx)
 	return metadata.NewOutgoingContext(ctx, received)
@@ -176,7 +174,7 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 var readMethods = methodSet("/etcdserverpb.", "KV/Range", "Lease/LeaseTimeToLive", "Lease/LeaseLeases",
 	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet")
 
-// isRead reports whether a request may be repeated.
+// isRead reports whether a request is safe to retry.
 func isRead(method string, m *message) bool {
 	switch method {
 	case pb.KV_Txn_FullMethodName:
@@ -188,7 +186,7 @@ func isRead(method string, m *message) bool {
 	return readMethods[method]
 }
 
-// maxReadTxnBytes bounds the memory for decoding a transaction, which no account knows of.
+// maxReadTxnBytes bounds the memory for decoding a transaction, which is charged to no account.
 const maxReadTxnBytes = 64 << 10
 
 func onlyReads(txn *pb.TxnRequest) bool {
@@ -202,7 +200,6 @@ func isOversized(err error) bool {
 	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
-// ask sends the member a request of the proxy's own.
 func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o ...grpc.CallOption) (*message, error) {
 	m, err := marshal(request)
 	if err != nil {
@@ -212,7 +209,7 @@ func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o
 	return reply, p.conn.Invoke(ctx, method, m, reply, slices.Concat(callOptions, o)...)
 }
 
-// streamContext returns a context for a stream that ends when the proxy closes or a
+// streamContext returns a context for a stream that is canceled when the proxy closes or a
 // request does not fit, with the error for the client as its cause.
 func (p *Proxy) streamContext(parent context.Context, down *call) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
@@ -227,8 +224,8 @@ func (p *Proxy) streamContext(parent context.Context, down *call) (context.Conte
 
 var anyStream = &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 
-// forwardStream has a goroutine for each direction. The stream ends when the
-// member ends it.
+// forwardStream has a goroutine for each direction. The stream lasts until the member closes
+// it.
 func (p *Proxy) forwardStream(method string, down *call) error {
 	if !down.memory.take(forWatchers, streamWindow) {
 		return ErrMemory

@@ -29,7 +29,7 @@ import (
 // wake-ups and its round trip to the quorum. So a program that renews at
 // intervals waits a moment for others.
 //
-// A renewal that fails for lack of a member is repeated, which harms nothing. Every
+// A renewal that fails for lack of a member is retried: it is idempotent. Every
 // response is the member's, and none is older than its request.
 
 const (
@@ -45,7 +45,7 @@ const (
 	// maxQueuedRenewals is how many requests of one stream are renewed ahead of
 	// the one whose response is next.
 	maxQueuedRenewals = 64
-	// renewalTimeout is how long a renewal is repeated before the program learns
+	// renewalTimeout is how long a renewal is retried before the program learns
 	// that it fails. It is the time after which a member gives up, too.
 	renewalTimeout = 7 * time.Second
 	// renewalBytes is the memory of a renewal, which may outlive its call.
@@ -86,7 +86,7 @@ func newRenewals(p *Proxy) *renewals {
 	return &renewals{proxy: p, start: time.Now(), slots: make(chan struct{}, maxRenewalStreams), running: map[int64]*renewal{}, waiting: map[int64]*renewal{}}
 }
 
-// serveKeepAlive gathers keep-alives. A program with a token has rights of its own,
+// serveKeepAlive gathers keep-alives. A program with a token has its own permissions,
 // so it gets its own stream to the member.
 func (p *Proxy) serveKeepAlive(down *call) error {
 	if hasToken(down.Context()) {
@@ -220,7 +220,6 @@ func (r *renewals) run(n *renewal, gather bool) {
 	close(n.done)
 }
 
-// renew sends one request and waits for the response.
 func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	select {
 	case r.slots <- struct{}{}:
@@ -293,7 +292,7 @@ func (r *renewals) dropIdle() {
 // hangs, or it has lost the quorum.
 const stallTimeout = 2 * time.Second
 
-// watch reports a member that renews no leases, again and again until one does.
+// watch reports a member that renews no leases, repeatedly until one does.
 func (r *renewals) watch() {
 	tick := time.NewTicker(stallTimeout)
 	defer tick.Stop()

@@ -116,7 +116,6 @@ var (
 	forWaiting  = &class{5, 4, nil}
 )
 
-// usage has the bytes of each class.
 type usage [6]int
 
 func (u *usage) add(c *class, n int) {

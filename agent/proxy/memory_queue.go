@@ -96,7 +96,6 @@ func (b *Budget) serve() {
 	b.serveLocked()
 }
 
-// serveLocked grants memory to the waiters whose turn it is.
 func (b *Budget) serveLocked() {
 	q := &b.queue
 	if q.blocked = nil; len(q.waiters) == 0 {

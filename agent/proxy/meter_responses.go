@@ -78,7 +78,7 @@ func (d *download) charge(size int, _ bool) error {
 }
 
 // growLocked charges the rest of the size. A read without a reservation yields to waiters.
-// A write does not, because it cannot be repeated.
+// A write does not, because it cannot be retried.
 func (d *download) growLocked() bool {
 	if !d.reserved && d.isRead != nil && d.memory.mustQueue(d.size) && d.isRead() {
 		return false

@@ -55,7 +55,6 @@ func (m methods) with(service string, names ...string) methods {
 	return m
 }
 
-// adminService begins the methods that the agent serves itself, and only to administrators.
 const adminService = "/cleat.admin.v1.Admin/"
 
 // admit refuses a method that concerns more than the namespace, or that is unknown.
@@ -70,7 +69,7 @@ func (n namespace) refuse(what string) error {
 	return status.Errorf(codes.PermissionDenied, "cleat: %s concerns the whole cluster, but you may use only the keys below %q: ask an administrator", what, string(n))
 }
 
-// response returns a response as the program gets it. The message is used up.
+// response returns a response as the program gets it. It consumes m.
 func (n namespace) response(method string, m *message) (*message, error) {
 	return n.translate(method, m, protoreflect.MethodDescriptor.Output, n.removeFrom)
 }
@@ -95,7 +94,6 @@ func (n namespace) translate(method string, m *message, kindOf func(protoreflect
 	return marshal(decoded)
 }
 
-// addTo puts the namespace before all keys of a request.
 func (n namespace) addTo(m proto.Message) error {
 	switch r := m.(type) {
 	case *pb.RangeRequest:
@@ -219,7 +217,6 @@ func (n namespace) addToOwnKey(key *[]byte) {
 	}
 }
 
-// removeFrom takes the namespace from all keys of a response.
 func (n namespace) removeFrom(m proto.Message) error {
 	switch r := m.(type) {
 	case *pb.RangeResponse:

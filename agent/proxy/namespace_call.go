@@ -31,7 +31,7 @@ func (p *Proxy) newTranslator(method string, down *call) *translator {
 // leaseMethods have one response for each request, in order, and a request names one lease.
 var leaseMethods = methodSet("/etcdserverpb.Lease/", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive")
 
-// request returns a request as the member gets it. The message is used up.
+// request returns a request as the member gets it. It consumes m.
 func (t *translator) request(ctx context.Context, m *message) (*message, error) {
 	n := t.proxy.namespace
 	if n == "" || !translated[t.method] {
@@ -66,7 +66,7 @@ func (t *translator) request(ctx context.Context, m *message) (*message, error) 
 	return m, err
 }
 
-// response returns a response as the program gets it. The message is used up.
+// response returns a response as the program gets it. It consumes m.
 func (t *translator) response(m *message) (*message, error) {
 	n := t.proxy.namespace
 	return n.translate(t.method, m, protoreflect.MethodDescriptor.Output, func(response proto.Message) error {

@@ -47,7 +47,6 @@ const (
 
 var errChosenLeases = status.Errorf(codes.ResourceExhausted, "cleat: this namespace has %d leases with IDs that clients chose: grant leases with ID 0", maxRememberedLeases)
 
-// leaseID returns the tagged ID with the given random bits.
 func (n namespace) leaseID(random int64) int64 {
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(nil, uint64(random)), n...))
 	return random<<leaseTagBits | int64(binary.BigEndian.Uint32(sum[:])>>(32-leaseTagBits))
@@ -212,7 +211,6 @@ func (t *tenantLeases) lookUp(id int64) (rememberedLease, bool) {
 	return l, time.Now().Before(l.expiry)
 }
 
-// remember notes a lease of the tenant. Times are in seconds.
 func (t *tenantLeases) remember(id, granted, remaining int64) {
 	if t.proxy.namespace.isTagged(id) {
 		return

@@ -21,10 +21,10 @@ import (
 //	                        └─────── all other reads ─────────────┴──► member
 //
 // A session is one watch stream to the member. All its copies end with it, so none
-// outlives a restart of the member, a change of the user's rights, or the restore of a
+// outlives a restart of the member, a change of the user's permissions, or the restore of a
 // backup.
 //
-// A cached read is as new as all that programs were answered with before (answered.go).
+// A cached read is as new as every earlier response to a program (answered.go).
 // It contains every change that the cluster had committed maxStaleness ago. If the
 // session cannot prove both within maxProof, the member gets the read.
 
@@ -39,7 +39,6 @@ const (
 	sessionPause = time.Second
 )
 
-// readCache answers repeated reads. Methods may be called concurrently.
 type readCache struct {
 	proxy *Proxy
 	seed  maphash.Seed
@@ -51,7 +50,6 @@ type readCache struct {
 	nextFrom time.Time // no session begins earlier
 }
 
-// rangeKey is a range as programs name it.
 type rangeKey struct{ key, end string }
 
 func newReadCache(p *Proxy) *readCache {
@@ -60,7 +58,7 @@ func newReadCache(p *Proxy) *readCache {
 
 // answer returns the response to a Range request, or nil if the member has to respond.
 func (c *readCache) answer(ctx context.Context, request *message) *message {
-	// A program with a token has rights of its own, and only the member knows whether
+	// A program with a token has its own permissions, and only the member knows whether
 	// there is a leader.
 	if hasToken(ctx) || len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) > 0 {
 		return nil

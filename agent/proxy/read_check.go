@@ -49,8 +49,8 @@ func (s *readSession) lend(ctx context.Context, key rangeKey) (all records, head
 	}, true
 }
 
-// age returns the time since the last check. While a machine sleeps, only its wall clock
-// goes on.
+// age returns the time since the last check. While a machine is suspended, only its wall
+// clock advances.
 func (s *readSession) age(now time.Time) time.Duration {
 	return max(now.Sub(s.checked), now.Round(0).Sub(s.checked.Round(0)))
 }
@@ -143,7 +143,7 @@ func (s *readSession) runChecks(ctx context.Context) error {
 	}
 }
 
-// check asks the member for the cluster's revision and for the state of the rights. The
+// check asks the member for the cluster's revision and the auth revision. The
 // member makes sure that it has all changes that are committed.
 func (s *readSession) check(ctx context.Context) error {
 	newest, began := s.proxy.answered.state(), time.Now()

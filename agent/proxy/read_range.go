@@ -68,7 +68,6 @@ func (r *record) withoutValue() ([]byte, error) {
 // records are those of a range, in the order of their keys.
 type records []*record
 
-// parseRecords returns the records of a RangeResponse.
 func parseRecords(response []byte) (all records, err error) {
 	err = eachField(response, func(number protowire.Number, _ uint64, value, _ []byte) error {
 		if number != rangeKVs {

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// maxStaleness is how old the state may be that a cached read returns. While the
-	// member is well, it is a matter of milliseconds.
+	// maxStaleness is how old the state may be that a cached read returns. With a healthy
+	// member, it is milliseconds old.
 	maxStaleness = 5 * time.Second
 	// maxProof is how long a read waits for the proof that its range is new enough.
 	maxProof = 100 * time.Millisecond
@@ -148,7 +148,6 @@ func (s *readSession) end() {
 	s.notify()
 }
 
-// notify wakes the reads that wait.
 func (s *readSession) notify() {
 	if s.changed != nil {
 		close(s.changed)
@@ -196,7 +195,6 @@ func (s *readSession) removeIdle() bool {
 	return false
 }
 
-// receive handles a response of the watch stream.
 func (s *readSession) receive(r *watchResponse) error {
 	header := headerOf(r.header)
 	s.mu.Lock()
@@ -267,7 +265,6 @@ func (s *readSession) apply(c *rangeCopy, r *watchResponse) error {
 	return nil
 }
 
-// add starts a copy, unless too many wait.
 func (s *readSession) add(key rangeKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -284,7 +281,6 @@ func (s *readSession) add(key rangeKey) {
 	}
 }
 
-// fillCopies reads one range after the other.
 func (s *readSession) fillCopies(ctx context.Context) error {
 	for {
 		select {
@@ -353,7 +349,6 @@ func (s *readSession) filled(c *rangeCopy, all records, header *pb.ResponseHeade
 	return nil
 }
 
-// isMember reports whether a response comes from the member that the session watches.
 func (s *readSession) isMember(h *pb.ResponseHeader) bool {
 	return h != nil && h.ClusterId == s.header.ClusterId && h.MemberId == s.header.MemberId
 }

@@ -108,10 +108,8 @@ func (c *cursor) queue() {
 	c.inbox.wake()
 }
 
-// unread returns the batches that the cursor has not read.
 func (c *cursor) unread() []*batch { return c.feed.batches[c.next-c.feed.firstBatch:] }
 
-// attach adds a cursor at the end of the feed.
 func (f *feed) attach(c *cursor) {
 	c.feed, c.next, c.paused = f, f.firstBatch+int64(len(f.batches)), true
 	if f.started {
@@ -136,9 +134,9 @@ type buffer struct {
 	budget  *Budget // may lower the limit
 }
 
-// add appends a response to a feed. If there is too much to keep, it drops the
-// oldest batches of any feed: their cursors have not read for long. It returns
-// the feeds that have lost cursors.
+// add appends a response to a feed. If there is too much to keep, it evicts the oldest
+// batches of any feed: their cursors have not read for long. It returns the feeds that have
+// lost cursors.
 func (b *buffer) add(f *feed, r *watchResponse) (shortened []*feed) {
 	added := &batch{watchResponse: r, feed: f, after: f.last, unread: len(f.cursors)}
 	f.last = max(f.last, r.lastRevision())
@@ -191,7 +189,7 @@ func (b *buffer) dropFirst(f *feed) {
 	}
 }
 
-// lose ends the use of a cursor. Its watcher has to ask the member for what
+// lose invalidates a cursor. Its watcher has to ask the member for what
 // follows.
 func (b *buffer) lose(c *cursor) {
 	behind := c.feed.last
@@ -203,7 +201,6 @@ func (b *buffer) lose(c *cursor) {
 	c.queue()
 }
 
-// detach removes a cursor from its feed.
 func (b *buffer) detach(c *cursor) {
 	if !c.feed.cursors[c] {
 		return

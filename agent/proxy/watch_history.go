@@ -56,7 +56,6 @@ type historyEvent struct {
 	err      error // closes the stream
 }
 
-// readHistory starts a reader for a watcher.
 func (w *watchStream) readHistory(target *watcher) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	target.history = cancel
@@ -68,7 +67,6 @@ func (w *watchStream) readHistory(target *watcher) {
 	})
 }
 
-// deliverHistory passes on what a reader has.
 func (w *watchStream) deliverHistory(e historyEvent) error {
 	if !w.active[e.target] {
 		if e.cursor != nil {
@@ -164,7 +162,6 @@ func (r *historyReader) read(ctx context.Context, retry *retry) error {
 	}
 }
 
-// readStream is read with a stream to the member.
 func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 	h := r.stream.hub
 	open, cancel := context.WithCancel(ctx)

@@ -17,7 +17,7 @@ import (
 //	                      └─ feed ── batches ──── cursor ── watcher ─┴─ streams of programs
 //
 // A feed is one watch of the member. Each new watcher asks the member for a watch
-// of its own, from now on: so the member checks the watcher's rights and tells the
+// of its own, from now on: so the member checks the watcher's permissions and tells the
 // revision at which it begins. The first such watch becomes the feed's. The others
 // are cancelled at once, because the feed has the same events.
 //
@@ -46,7 +46,6 @@ type hub struct {
 	progressQueued []*inbox // came later: need the next response
 }
 
-// creation is a request for a watch.
 type creation struct {
 	feed    *feed
 	request *pb.WatchRequest
@@ -75,7 +74,6 @@ func newHub(requiresLeader bool, memory *account) *hub {
 	}
 }
 
-// join adds the inbox of a watch stream.
 func (h *hub) join() *inbox {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -268,8 +266,8 @@ func (h *hub) read(c *cursor, until int64) (delivery, bool) {
 	return delivery{cursor: c, batch: b}, true
 }
 
-// askProgress asks the member up to which revision it has sent all events. The
-// answer comes to the inbox after these events.
+// askProgress asks the member up to which revision it has sent all events. The response
+// arrives in the inbox after these events.
 func (h *hub) askProgress(i *inbox) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -296,7 +294,6 @@ func (h *hub) refreshProgress() {
 	h.send(progressRequest())
 }
 
-// header returns the newest header that the member has sent. There must be one.
 func (h *hub) header() []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -315,7 +312,6 @@ func signal(c chan struct{}) {
 	}
 }
 
-// fail closes all watch streams.
 func (h *hub) fail(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -325,7 +321,6 @@ func (h *hub) fail(err error) {
 	}
 }
 
-// awaitUse returns when there are watchers.
 func (h *hub) awaitUse(ctx context.Context) error {
 	for {
 		h.mu.Lock()

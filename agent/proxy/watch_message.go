@@ -230,7 +230,6 @@ func (r *watchResponse) fragments(first, limit int, send func(events []byte, mor
 	return nil
 }
 
-// sendWatchRequest sends a request to the member.
 func sendWatchRequest(up grpc.ClientStream, r *pb.WatchRequest) error {
 	m, err := marshal(r)
 	if err != nil {
@@ -239,7 +238,6 @@ func sendWatchRequest(up grpc.ClientStream, r *pb.WatchRequest) error {
 	return up.SendMsg(m)
 }
 
-// receiveWatch receives the member's next response.
 func (p *Proxy) receiveWatch(up grpc.ClientStream) (*watchResponse, error) {
 	m := new(message)
 	if err := up.RecvMsg(m); err != nil {

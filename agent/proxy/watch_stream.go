@@ -27,7 +27,6 @@ const maxWatchKeyBytes = 512 << 10
 
 var errWatchKey = status.Errorf(codes.ResourceExhausted, "cleat: the key and range end of a watch through an agent may have at most %d bytes together", maxWatchKeyBytes)
 
-// watchRequest is a request with its charge.
 type watchRequest struct {
 	*pb.WatchRequest
 	charge int
@@ -67,7 +66,7 @@ type watcher struct {
 	history  context.CancelFunc
 }
 
-// isPast reports whether progress at a revision would lead the watcher back. Clients
+// isPast reports whether progress at a revision would move the watcher backwards. Clients
 // resume after the last progress, so they would get events twice, or from before their
 // start.
 func (w *watcher) isPast(revision int64) bool { return w.next > revision+1 }
@@ -80,7 +79,7 @@ type newWatcher struct {
 }
 
 // serveWatch shares the member's watches between programs. A program with a token
-// has rights of its own, so it gets its own stream to the member.
+// has its own permissions, so it gets its own stream to the member.
 func (p *Proxy) serveWatch(down *call) error {
 	if hasToken(down.Context()) {
 		return p.forwardStream(pb.Watch_Watch_FullMethodName, down)
@@ -102,8 +101,8 @@ func (p *Proxy) serveWatch(down *call) error {
 	return w.run(requests, broken)
 }
 
-// read receives requests until the program closes its side, which does not end
-// the watches.
+// read receives requests until the program closes its side, which does not cancel the
+// watches.
 func (w *watchStream) read(requests chan<- watchRequest, broken chan<- error) {
 	for {
 		m, charge, err := w.down.receive()
@@ -168,7 +167,6 @@ func (w *watchStream) close() {
 	w.hub.leave(w.inbox)
 }
 
-// stop cancels a watcher.
 func (w *watchStream) stop(target *watcher) {
 	delete(w.active, target)
 	if target.history != nil {
@@ -247,7 +245,6 @@ func (w *watchStream) created(c confirmation) error {
 	return nil
 }
 
-// assignID assigns the wanted ID, or the next free one if it is 0.
 func (w *watchStream) assignID(target *watcher, wanted int64) bool {
 	if wanted == 0 {
 		for w.watchers[w.nextID] != nil {
@@ -276,7 +273,6 @@ func (w *watchStream) cancel(id int64) error {
 	return w.send(answer.encode(id, nil, false))
 }
 
-// deliver sends what comes next from the hub.
 func (w *watchStream) deliver() error {
 	d, found := w.hub.take(w.inbox)
 	switch {

@@ -96,7 +96,6 @@ func (m *memberWatch) continues(ctx context.Context, r *watchResponse) (bool, er
 	return now.Header.GetClusterId() == m.known.cluster && now.Header.GetRevision() >= m.known.revision, nil
 }
 
-// currentTimeline returns the timeline of the hub's feeds.
 func (h *hub) currentTimeline() *timeline {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -129,7 +128,6 @@ func (t *timeline) observe(r *watchResponse) error {
 	return nil
 }
 
-// refusal returns the response to a request for a watch that is refused with an error.
 func (h *hub) refusal(err error) *watchResponse {
 	h.mu.Lock()
 	defer h.mu.Unlock()

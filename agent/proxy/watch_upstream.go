@@ -21,10 +21,9 @@ import (
 
 // progressInterval is how often a hub asks the member up to which revision its
 // watchers have all events. If the stream breaks, the feeds continue from there,
-// so that a compaction meanwhile cannot end watchers that have missed nothing.
+// so that a compaction meanwhile cannot cancel watchers that have missed nothing.
 const progressInterval = time.Minute
 
-// runHub keeps a stream to the member while there are watchers.
 func (p *Proxy) runHub(h *hub) {
 	retry := newRetry()
 	for h.awaitUse(p.lifetime) == nil {
@@ -42,7 +41,6 @@ func (p *Proxy) runHub(h *hub) {
 	}
 }
 
-// watchMember returns when the stream has ended.
 func (p *Proxy) watchMember(h *hub, retry *retry) error {
 	ctx, cancel := context.WithCancel(p.lifetime)
 	var sender sync.WaitGroup
@@ -129,7 +127,7 @@ func (h *hub) sendRequests(ctx context.Context, up grpc.ClientStream) {
 		h.mu.Unlock()
 		for _, r := range requests {
 			// Only receiving tells whether the stream has ended. If the member has not seen
-			// it, gRPC repeats it on the next connection even after an error.
+			// it, gRPC retries it on the next connection even after an error.
 			_ = sendWatchRequest(up, r)
 		}
 	}
@@ -205,7 +203,7 @@ func (h *hub) receiveProgress(r *watchResponse) {
 	h.sendProgress()
 }
 
-// retry decides what becomes of a broken watch.
+// retry decides whether and when a broken watch is retried.
 type retry struct {
 	delay      backoff.Delay
 	leaderless time.Time // of the first refusal for lack of a leader; zero if there is one
@@ -248,7 +246,6 @@ func (r *retry) failed(err error) error {
 	return nil
 }
 
-// wait waits before the next attempt, longer each time.
 func (r *retry) wait(ctx context.Context) {
 	delay := r.delay.Next()
 	_ = backoff.Sleep(ctx, delay/2+rand.N(delay)) // callers check ctx

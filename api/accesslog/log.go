@@ -41,7 +41,6 @@ type Log struct {
 	unflushed int64 // entries that are lost if the target fails now; the writer's own
 }
 
-// target is where lines go.
 type target interface {
 	io.WriteCloser
 	Flush() error
@@ -131,7 +130,6 @@ func (l *Log) write() {
 // entries have been flushed.
 const flushBytes = 32 << 10
 
-// writeEntry writes one entry, and flushes when none is waiting.
 func (l *Log) writeEntry(q *queued) error {
 	l.waiting.Add(-int64(q.bytes))
 	l.unflushed++
@@ -171,7 +169,6 @@ type logFile struct {
 	checked time.Time
 }
 
-// rotationCheckInterval is how often a file is looked for under its name.
 const rotationCheckInterval = time.Second
 
 func (f *logFile) open() error {

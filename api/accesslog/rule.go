@@ -117,5 +117,4 @@ func (r Range) touches(prefix string) bool {
 	return bytes.HasPrefix(r.Key, []byte(prefix))
 }
 
-// toLast reports whether the range goes to the last key.
 func (r Range) toLast() bool { return len(r.End) == 1 && r.End[0] == 0 }

@@ -32,7 +32,7 @@ var errTakenOver = errors.New("this cluster has taken over")
 var errDiffers = refusal{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
 	"save a snapshot of it, then follow again with an empty cluster")}
 
-// compare takes over what a watch does not report: users, leases without keys, and
+// compare copies what a watch does not report: users, leases without keys, and
 // compactions.
 func (f *Follower) compare(ctx context.Context) error {
 	if err := f.checkNotBehind(ctx); err != nil {
@@ -191,10 +191,11 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 	return found, gone, nil
 }
 
-// compareHash compares the hashes of all keys with their history. They depend on the
-// compact revision, so this cluster is compacted first. If the compact revisions still
-// differ, it compares the keys. So it does if the hashes differ: etcd's has both changes
-// of a key that one transaction puts and deletes. reach succeeds once this cluster has a revision.
+// compareHash compares the hashes of all keys with their history. They depend on the compact
+// revision, so this cluster is compacted first. If the compact revisions still differ, it
+// compares the keys. It also compares them if the hashes differ: etcd's hash includes both
+// changes of a key that one transaction puts and deletes. reach succeeds once this cluster
+// has a revision.
 func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Context, revision int64) error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -236,7 +237,7 @@ func (f *Follower) compareHash(ctx context.Context, reach func(ctx context.Conte
 }
 
 const (
-	// maxHashes is how often a hash is asked for until the compact revisions are equal.
+	// maxHashes is how many times a hash is requested until the compact revisions are equal.
 	maxHashes      = 10
 	hashRetryDelay = 200 * time.Millisecond
 )

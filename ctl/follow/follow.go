@@ -31,7 +31,6 @@ import (
 )
 
 const (
-	// compareInterval is how often leases, users and compactions are compared.
 	compareInterval = 5 * time.Second
 	// hashInterval is how often the hashes are compared: etcd reads its whole database
 	// for one.
@@ -66,7 +65,6 @@ var errNeedsSnapshot = errors.New("a snapshot must be loaded")
 // refusal is an error that no retry changes.
 type refusal struct{ error }
 
-// connect asks both clusters who they are.
 func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	f.limitCalls()
 	members, err := f.source.MemberList(ctx)
@@ -81,7 +79,7 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	return state, err
 }
 
-// Run follows the source until ctx ends, or until somebody else makes the cluster take
+// Run follows the source until ctx is done, or until somebody else makes the cluster take
 // over. It returns an error only for what a retry cannot fix.
 func (f *Follower) Run(ctx context.Context) error {
 	state, err := f.connect(ctx)
@@ -97,7 +95,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	return f.run(ctx, state, math.MaxInt)
 }
 
-// run follows until ctx ends. It gives up after maxFailures failures at one revision.
+// run follows until ctx is done. It gives up after maxFailures failures at one revision.
 func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailures int) error {
 	for failures := 0; ; {
 		err := f.follow(ctx, state.Revision)
@@ -133,7 +131,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 	}
 }
 
-// follow repeats the changes after a revision until something fails.
+// follow replays the changes after a revision until something fails.
 //
 // The check of the history holds only while the source keeps running. So the watch is
 // opened before it, and a failure of its stream cancels every request in flight.
@@ -172,7 +170,7 @@ func (f *Follower) reportCompacted() error {
 	return errNeedsSnapshot
 }
 
-// replayWatch repeats the events of a watch, and compares the rest at intervals. The caller
+// replayWatch replays the events of a watch, and compares the rest at intervals. The caller
 // cancels ctx afterwards.
 func (f *Follower) replayWatch(ctx context.Context, after int64, events clientv3.WatchChan) error {
 	tick := time.NewTicker(compareInterval)
@@ -236,7 +234,7 @@ func (f *Follower) reload(ctx context.Context) error {
 	return err
 }
 
-// load takes over a snapshot of the source. Its size is unknown, so the deadline is for
+// load imports a snapshot of the source. Its size is unknown, so the deadline is for
 // each part.
 func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 	ctx, stop := context.WithCancelCause(ctx)

@@ -19,20 +19,20 @@ import (
 )
 
 const (
-	// quietChecks is during how many checks the source must not change.
+	// quietChecks is the number of checks for which the source must stay unchanged.
 	quietChecks = 5
 	// maxTakeOverFailures is how often following may fail at one revision in a take-over.
 	maxTakeOverFailures = 3
 )
 
-// errMaybeTakenOver means that the member has not told the result of the last step.
+// errMaybeTakenOver means that the member has not reported the result of the last step.
 var errMaybeTakenOver = errors.New("this cluster may or may not have taken over")
 
 // TakeOver waits until no change is missing, compares the hash, and lets the cluster
 // accept changes. With fence the source accepts no more writes from then on: all its
 // members apply the same alarm, and no change comes after it.
 //
-// Every check runs once before the fence. If the take-over fails after all, or ctx ends,
+// Every check runs once before the fence. If the take-over fails after all, or ctx is done,
 // the fence is lifted, unless this cluster may accept writes.
 func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 	var raised *sourceFence
@@ -107,7 +107,7 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	return f.acceptWrites(ctx)
 }
 
-// whileFollowing runs do while the cluster follows the source. A failure of either ends both.
+// whileFollowing runs do while the cluster follows the source. A failure of either cancels both.
 func (f *Follower) whileFollowing(ctx context.Context, state *admin.FollowState, do func(context.Context) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
@@ -215,7 +215,7 @@ func hasUsersOrRoles(ctx context.Context, cluster clientv3.Auth) (bool, error) {
 	return len(users.Users)+len(roles.Roles) > 0, nil
 }
 
-// acceptWrites is the point of no return. It ignores the end of ctx, so as to learn the result.
+// acceptWrites is the point of no return. It ignores the cancellation of ctx, to learn the result.
 func (f *Follower) acceptWrites(ctx context.Context) (*admin.FollowState, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err

@@ -4,8 +4,8 @@
 // healthy. The etcd plugin of CoreDNS answers with it.
 //
 //	check passes ──► record under a lease ──► CoreDNS
-//	check fails, process ends ──► record removed at once
-//	machine dies ──► record ends with its lease
+//	check fails, process exits ─► record removed at once
+//	machine dies ──► record expires with its lease
 //
 // The record exists only while this process has a lease that it renews. Package ctl has
 // the command line.
@@ -51,7 +51,6 @@ type Registration struct {
 	Warned  func(string)       // optional: CoreDNS mixes the record with those of another name
 }
 
-// held is a record in the store.
 type held struct {
 	lease clientv3.LeaseID
 	lost  chan struct{} // closed when the lease has ended or somebody has deleted the record
@@ -59,7 +58,7 @@ type held struct {
 	ended sync.WaitGroup
 }
 
-// Run checks and registers the service until ctx ends, and removes the record then.
+// Run checks and registers the service until ctx is done, and removes the record then.
 func (r *Registration) Run(ctx context.Context) error {
 	tick := time.NewTicker(r.Interval)
 	defer tick.Stop()
@@ -124,8 +123,8 @@ func (r *Registration) check(ctx context.Context) error {
 	return nil
 }
 
-// add puts the record under a new lease. If the answer to a request is lost, the lease
-// ends by itself.
+// add puts the record under a new lease. If the response to a request is lost, the lease
+// expires.
 func (r *Registration) add(ctx context.Context) (*held, error) {
 	limited, cancel := context.WithTimeout(ctx, r.Request)
 	defer cancel()
@@ -150,7 +149,7 @@ func (r *Registration) add(ctx context.Context) (*held, error) {
 		}
 		lost()
 	})
-	// Also the end of an older process with the same record deletes nothing: the key
+	// An older process with the same record deletes nothing when it exits: the key
 	// belongs to the newest lease. If the user may not read the key, nobody watches it.
 	deleted := r.Store.Watch(keeping, r.Record.Key(), clientv3.WithRev(put.Header.GetRevision()+1), clientv3.WithFilterPut())
 	h.ended.Go(func() {
@@ -170,7 +169,6 @@ func (h *held) close() {
 	h.ended.Wait()
 }
 
-// remove revokes the lease, and with it the record.
 func (r *Registration) remove(h *held) error {
 	h.close()
 	ctx, cancel := context.WithTimeout(context.Background(), r.Request)
@@ -181,7 +179,7 @@ func (r *Registration) remove(h *held) error {
 	return nil
 }
 
-// end removes the record because the process ends.
+// end removes the record because the process exits.
 func (r *Registration) end(h *held) error {
 	if h == nil {
 		return nil

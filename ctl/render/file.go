@@ -19,7 +19,6 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// newFileMode is that of a file which did not exist and has no mode in its settings.
 const newFileMode = 0o644
 
 // File describes a file that is written from a template.
@@ -195,7 +194,7 @@ func (f File) hasRun() error { return durable.Remove(f.mark()) }
 // commandTimeout is longer than systemd waits for most services to reload.
 const commandTimeout = 2 * time.Minute
 
-// runCommand does not stop the command when ctx ends: half a reload could leave a service
+// runCommand does not stop the command when ctx is done: half a reload could leave a service
 // without any configuration.
 func runCommand(ctx context.Context, command string) error {
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), commandTimeout, fmt.Errorf("it was stopped after %v", commandTimeout))

@@ -72,7 +72,6 @@ type keys struct {
 	read func(keyRange) ([]Pair, error)
 }
 
-// one returns the pair of a key, or none.
 func (k keys) one(key string) ([]Pair, error) {
 	if key == "" {
 		return nil, errors.New("the key is empty")
@@ -262,7 +261,6 @@ func quoteShell(t anyText) (any, error) {
 // breaks are missing: HAProxy would copy them into HTTP headers.
 var haproxyEscapes = strings.NewReplacer(`\`, `\\`, " ", `\ `, "\t", `\t`, "#", `\#`, `"`, `\"`, "'", `\'`)
 
-// quoteHAProxy returns one word for HAProxy's configuration.
 func quoteHAProxy(text string) string {
 	if text == "" {
 		return `""`

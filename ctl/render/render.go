@@ -92,7 +92,7 @@ func (r *Renderer) Text(ctx context.Context, t *Template) ([]byte, error) {
 	return t.execute(ctx, newView(r.Store, r.Timeout))
 }
 
-// Run renders the files until ctx ends. It calls ready when each file was written or has
+// Run renders the files until ctx is done. It calls ready when each file was written or has
 // failed for the first time, and before any command runs: the service may wait for its
 // configuration.
 func (r *Renderer) Run(ctx context.Context, files []File, ready func()) {
@@ -117,7 +117,7 @@ const (
 // pollInterval is how often a template that reads DNS or the file system is rendered.
 const pollInterval = 30 * time.Second
 
-// keep renders the files of a service until ctx ends.
+// keep renders the files of a service until ctx is done.
 func (r *Renderer) keep(ctx context.Context, s *service, rendered func()) {
 	w := newWatcher(r.Store)
 	defer w.close()
@@ -181,13 +181,11 @@ func (r *Renderer) await(ctx context.Context, w *watcher, revision int64, retry 
 	}
 }
 
-// failure is an error of one file, or of the whole service.
 type failure struct {
 	file string // empty: all files
 	err  error
 }
 
-// rendering is the result for one service.
 type rendering struct {
 	revision int64 // 0: nothing was read
 	ranges   []keyRange
@@ -251,7 +249,6 @@ func (d *rendering) run(ctx context.Context, s *service) {
 	}
 }
 
-// report reports the failures that are new.
 func (r *Renderer) report(ctx context.Context, s *service, failures []failure) {
 	now := map[string]string{}
 	for _, each := range failures {

@@ -43,7 +43,6 @@ func ParseTemplate(name, text string) (*Template, error) {
 	return &Template{parsed}, nil
 }
 
-// execute returns the result for the keys of a view.
 func (t *Template) execute(ctx context.Context, v *view) ([]byte, error) {
 	var text bytes.Buffer
 	if err := t.parsed.Funcs(functions(ctx, v)).Execute(&text, nil); err != nil {

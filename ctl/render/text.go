@@ -258,7 +258,6 @@ func withoutText(value any) any {
 	return value
 }
 
-// join joins texts, also those from JSON.
 func join(list any, separator any) (any, error) {
 	if _, ok := textOf(separator); !ok {
 		return nil, fmt.Errorf("argument 2 is %s, not text", kindOf(separator))

@@ -22,7 +22,6 @@ type keyRange struct {
 	optional bool // it counts as empty if the user may not read it
 }
 
-// withPrefix is the range of all keys that begin with a prefix.
 func withPrefix(prefix string) keyRange {
 	if prefix == "" {
 		return keyRange{key: "\x00", end: "\x00"} // all keys

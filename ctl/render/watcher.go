@@ -56,7 +56,6 @@ func (w *watcher) watch(ctx context.Context, r keyRange, from int64) {
 	}
 }
 
-// note records the revision of a change.
 func (w *watcher) note(revision int64) {
 	for {
 		newest := w.newest.Load()
@@ -80,7 +79,7 @@ func (w *watcher) signal() {
 // outdated reports whether a rendering of this revision lacks a change, or may lack one.
 func (w *watcher) outdated(revision int64) bool { return w.failed.Load() || w.newest.Load() > revision }
 
-// close ends the watches. Others may follow.
+// close cancels the watches. The watcher can be reused.
 func (w *watcher) close() {
 	if w.stop != nil {
 		w.stop()

@@ -15,7 +15,7 @@ import (
 )
 
 // command runs in a process group of its own: an interrupt in the terminal does not
-// reach it, and a timeout ends all of it.
+// reach it, and a timeout kills the whole group.
 func command(ctx context.Context, text string) *exec.Cmd {
 	run := exec.CommandContext(ctx, "/bin/sh", "-c", text)
 	run.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -23,7 +23,6 @@ func command(ctx context.Context, text string) *exec.Cmd {
 	return run
 }
 
-// capture runs a command and copies its output.
 func capture(run *exec.Cmd, to io.Writer) error {
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -17,7 +17,6 @@ func command(ctx context.Context, text string) *exec.Cmd {
 	return run
 }
 
-// capture runs a command and copies its output.
 func capture(run *exec.Cmd, to io.Writer) error {
 	run.Stdout, run.Stderr, run.WaitDelay = to, to, outputDelay
 	if err := run.Run(); !errors.Is(err, exec.ErrWaitDelay) {

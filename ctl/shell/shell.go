@@ -33,7 +33,7 @@ func WithPath(command, path string) string {
 // left behind may hold the pipe open.
 const outputDelay = time.Second
 
-// Run runs a command with the system's shell, and kills it when ctx ends. What it prints
+// Run runs a command with the system's shell, and kills it when ctx is done. What it prints
 // is part of the error, and lost if it succeeds. A process that it starts in the
 // background keeps running.
 func Run(ctx context.Context, text string) error {
@@ -48,7 +48,6 @@ func Run(ctx context.Context, text string) error {
 	return errors.New(err.Error() + ": " + lastLines(string(printed)))
 }
 
-// tail keeps the end of what is written to it.
 type tail []byte
 
 func (t *tail) Write(p []byte) (int, error) {

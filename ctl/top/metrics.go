@@ -52,7 +52,6 @@ func (f filter) matches(m *dto.Metric) bool {
 	return false
 }
 
-// sum adds up the selected counters and gauges.
 func (m metrics) sum(name string, f filter) (total float64) {
 	for _, each := range m.families[name].GetMetric() {
 		if f.matches(each) {

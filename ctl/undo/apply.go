@@ -50,7 +50,7 @@ func (e *ConflictError) Error() string {
 // Apply writes the changes in one transaction of up to maxOps operations if they
 // fit, otherwise in several, in key order. It stops at the first one that fails;
 // the result says what was done. A conflict is a [ConflictError], and cannot
-// happen with force. Apply marks changes whose lease has ended meanwhile.
+// happen with force. Apply marks changes whose lease has expired or was revoked meanwhile.
 func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool) (Result, error) {
 	var done Result
 	for left := d.Changes; len(left) > 0; {
@@ -95,7 +95,6 @@ func describe(step []Change) string {
 	return fmt.Sprintf("%d keys from %q to %q", len(step), step[0].Key, step[len(step)-1].Key)
 }
 
-// write puts the keys of one transaction back.
 func (u *Undo) write(ctx context.Context, step []Change, force bool) (revision int64, err error) {
 	var unchanged []clientv3.Cmp
 	var then, otherwise []clientv3.Op

@@ -187,7 +187,6 @@ func (u *Undo) dropEqual(ctx context.Context, d *Difference, now []entry, change
 	return nil
 }
 
-// checkLeases marks the changes whose lease no longer exists.
 func (u *Undo) checkLeases(ctx context.Context, changes []Change) error {
 	gone := map[int64]bool{}
 	for i, c := range changes {
@@ -253,7 +252,7 @@ func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at in
 	return entries, at, err
 }
 
-// A page is small enough to be answered at once, but has many small values.
+// A page is small enough to be served quickly, but has many small values.
 const (
 	firstPage     = 128
 	largestPage   = 8192

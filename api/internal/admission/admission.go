@@ -29,7 +29,7 @@ const (
 	streamBytes = 8 << 20
 	// requestOverheadBytes is the fixed cost of a request.
 	requestOverheadBytes = 4 << 10
-	// requestCopies is how often a request is in memory: decoded, and as a
+	// requestCopies is the number of copies of a request in memory: decoded, and as a
 	// command.
 	requestCopies = 2
 	// largeReadTimeout is how long a large read waits for a slot and for
@@ -84,7 +84,6 @@ func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logge
 	return a
 }
 
-// newUsage returns the usage of a new connection to a listener with that quota.
 func (a *Controller) newUsage(listener *quota, copies int64) *connUsage {
 	u := &connUsage{admission: a, copies: copies, onRelease: a.slots.recheck}
 	u.requests.shared, u.small.shared, u.large.shared, u.streams.shared = listener, &a.small, &a.large, &a.streams

@@ -34,7 +34,6 @@ const (
 	maxUnannouncedBytes = 16 << 10
 )
 
-// callTable has the calls of one gRPC connection.
 type callTable struct {
 	frames frameScanner // only the connection's reader uses it
 	sent   sentFrames   // only its writer uses it

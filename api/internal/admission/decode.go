@@ -86,7 +86,7 @@ func messageFields(b []byte) func(yield func(protowire.Number, []byte) bool) {
 }
 
 const (
-	// bodyCopies is how often a JSON request is in memory: in the decoder's
+	// bodyCopies is the number of copies of a JSON request in memory: in the decoder's
 	// buffer, as a raw message, and decoded.
 	bodyCopies = 3
 	// freeBodyBytes are covered by the cost of a request or a stream.

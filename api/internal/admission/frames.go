@@ -39,7 +39,6 @@ type frameScanner struct {
 	padding     int // the end of payload; -1 until its length is read
 }
 
-// stream returns the stream of the frame that was read last.
 func (s *frameScanner) stream() uint32 { return frameStream(&s.header) }
 
 func frameStream(header *[frameHeaderBytes]byte) uint32 {

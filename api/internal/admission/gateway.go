@@ -8,7 +8,7 @@ import (
 	"github.com/cleatd/cleat/api/internal/wire"
 )
 
-// gatewayCopies is how often a response is in memory while it becomes JSON: as
+// gatewayCopies is the number of copies of a response in memory while it becomes JSON: as
 // it was read, as it was received and decoded, and as text.
 const gatewayCopies = 5
 

@@ -22,7 +22,7 @@ type messageScanner struct {
 	taking, arriving messageBatch
 }
 
-// messageBatch are consecutive messages that the handler has not taken.
+// messageBatch is a run of consecutive messages that the handler has not taken.
 type messageBatch struct {
 	count, bytes int64
 	compressed   bool // at least one is

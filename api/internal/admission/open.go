@@ -25,7 +25,7 @@ const (
 	// WatcherSlotBytes is what a watcher leaves in the maps of its stream, which
 	// never shrink.
 	WatcherSlotBytes = 128
-	// openRequestCopies is how often the request of an open call may be in memory:
+	// openRequestCopies is how many copies of an open call's request may be in memory:
 	// a lock's name is also in its key, its range and its cursor.
 	openRequestCopies = 8
 )

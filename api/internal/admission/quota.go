@@ -33,7 +33,6 @@ func (q *quota) resize(limit int64) {
 	q.release(0) // wakes the waiters
 }
 
-// tryAcquire reserves n bytes if they are free.
 func (q *quota) tryAcquire(n int64) bool {
 	for {
 		used := q.used.Load()
@@ -46,7 +45,6 @@ func (q *quota) tryAcquire(n int64) bool {
 	}
 }
 
-// acquire waits until n bytes are free, or ctx is done.
 func (q *quota) acquire(ctx context.Context, n int64) error {
 	if q.tryAcquire(n) {
 		return nil
@@ -60,8 +58,7 @@ func (q *quota) await(ctx context.Context, done func() bool) error {
 	defer q.waiting.Add(-1)
 	for {
 		released := q.nextRelease()
-		// a release before nextRelease is seen here, a later one closes the
-		// channel
+		// A release before nextRelease is seen here; a later one closes the channel.
 		if done() {
 			return nil
 		}
@@ -160,9 +157,8 @@ type connUsage struct {
 	calls     callTable
 
 	admission *Controller
-	// copies is how often a response is in memory on its way to the caller:
-	// once, but several times for the gateway, which decodes it and encodes it
-	// as JSON.
+	// copies is the number of copies of a response in memory on its way to the caller: one, but
+	// several for the gateway, which decodes it and encodes it as JSON.
 	copies int64
 	// onRelease is called when memory was released: the connection may be under
 	// its limit again.
@@ -265,7 +261,6 @@ func (r *Reservation) finish() {
 	r.slot.release()
 }
 
-// cancel releases everything: no response will be sent.
 func (r *Reservation) cancel() {
 	r.quota.release(r.reserved)
 	r.usage.released()
@@ -280,7 +275,6 @@ func (r *Reservation) Put(b *[]byte) {
 	r.sent(n)
 }
 
-// sent releases bytes of the response that were sent.
 func (r *Reservation) sent(bytes int) {
 	n := int64(bytes) * r.usage.copies
 	r.quota.release(n)

@@ -43,7 +43,6 @@ func (a *Controller) ReserveSmall(from *Caller, bytes int) *Reservation {
 	return from.usage.reserveSmall(bytes)
 }
 
-// readAdmission is the admission of one running read.
 type readAdmission struct {
 	admission *Controller
 	request   context.Context
@@ -102,7 +101,6 @@ func (r *readAdmission) growSmall(bytes int) bool {
 	return true
 }
 
-// cancel releases what was reserved.
 func (r *readAdmission) cancel() {
 	if r.reservation != nil {
 		r.reservation.cancel()

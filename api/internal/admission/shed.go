@@ -29,8 +29,6 @@ const (
 // are not applied. Clients back off on it.
 var errTooManyRequests = rpctypes.ErrGRPCRequestTooManyRequests
 
-// shedLogInterval is the shortest time between two log lines with the same
-// reason.
 const shedLogInterval = 10 * time.Second
 
 // loadShedding counts refused requests and logs them at a limited rate.
@@ -52,7 +50,6 @@ func newLoadShedding(r prometheus.Registerer, log *slog.Logger) *loadShedding {
 	return s
 }
 
-// refuse counts a refusal and returns its error.
 func (s *loadShedding) refuse(reason string, err error) error {
 	s.count(reason)
 	return err

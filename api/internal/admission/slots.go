@@ -24,7 +24,6 @@ type slots struct {
 	byConn map[*connUsage]*slotQueue
 }
 
-// slotQueue holds the waiting requests of one connection.
 type slotQueue struct {
 	usage   *connUsage
 	waiters []chan struct{} // each is closed when its request gets a slot
@@ -51,7 +50,6 @@ func (s *slots) resize(n int) {
 	s.dispatchLocked()
 }
 
-// tryAcquire takes a slot if one is free and nobody waits.
 func (s *slots) tryAcquire(u *connUsage) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +60,6 @@ func (s *slots) tryAcquire(u *connUsage) bool {
 	return true
 }
 
-// acquire waits for a slot until ctx is done.
 func (s *slots) acquire(ctx context.Context, u *connUsage) error {
 	granted, err := s.enqueue(u)
 	if err != nil {
@@ -136,7 +133,6 @@ func (s *slots) recheck() {
 	s.dispatchLocked()
 }
 
-// dispatchLocked gives free slots to waiting requests.
 func (s *slots) dispatchLocked() {
 	for s.free > 0 {
 		i := slices.IndexFunc(s.queues, func(q *slotQueue) bool { return !q.usage.overLimit() })

@@ -36,7 +36,6 @@ const (
 	manyRecords = maxUnmeasured / 2
 )
 
-// writeAdmission is the admission of writes that read.
 type writeAdmission struct {
 	// Costly writes up to smallBytes do not queue behind heavier ones.
 	moderate, heavy *semaphore.Weighted

@@ -52,7 +52,6 @@ type Gateway struct {
 	closed bool
 }
 
-// identityConn is the connection of one identity.
 type identityConn struct {
 	*grpc.ClientConn
 	requests int // running HTTP requests; guarded by Gateway.mu
@@ -61,7 +60,6 @@ type identityConn struct {
 // streamWindow is what the gateway buffers of a stream whose client does not read.
 const streamWindow = 64 << 10
 
-// maxIdleConns is how many connections without requests are kept.
 const maxIdleConns = 64
 
 // New returns a gateway that connects to the gRPC server through

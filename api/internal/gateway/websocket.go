@@ -139,7 +139,6 @@ func (f *messageWriter) Write(text []byte) (int, error) {
 	}
 }
 
-// send sends the current line, unless it is empty.
 func (f *messageWriter) send() error {
 	line := f.line
 	f.line = nil

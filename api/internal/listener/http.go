@@ -115,7 +115,6 @@ func shutdown(ctx context.Context, h *http.Server) {
 	}
 }
 
-// plainProtocols are HTTP/1.1 and HTTP/2 without TLS, detected by the preface.
 func plainProtocols() *http.Protocols {
 	p := new(http.Protocols)
 	p.SetHTTP1(true)
@@ -164,7 +163,6 @@ type activeRequests struct {
 	idle  chan struct{} // closed when no connection is left; nil: nobody waits
 }
 
-// track is the HTTP server's ConnState hook.
 func (a *activeRequests) track(c net.Conn, state http.ConnState) {
 	a.mu.Lock()
 	if state == http.StateNew || state == http.StateActive {
@@ -185,7 +183,6 @@ func (a *activeRequests) track(c net.Conn, state http.ConnState) {
 	}
 }
 
-// wait returns when no request is running, or after the timeout.
 func (a *activeRequests) wait(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -48,7 +48,6 @@ func (g *Group) acceptSocket(c net.Conn) {
 	g.acceptPlaintext(c, g.config.Admission.SocketCaller(identity, int64(p.UID)))
 }
 
-// acceptPlaintext detects the protocol, and hands the connection to its server.
 func (g *Group) acceptPlaintext(c net.Conn, from *admission.Caller) {
 	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
 	unhook := context.AfterFunc(g.silent, func() { _ = c.Close() })

@@ -50,7 +50,6 @@ func NewEncoder(cluster, member uint64, term func() uint64) Encoder {
 	return Encoder{cluster, member, appendVarintField(fixed, tagHeaderMember, member), newTermCache(term).current}
 }
 
-// appendHeader appends the header as field 1 of a response.
 func (e Encoder) appendHeader(b []byte, revision int64) []byte {
 	at := len(b)
 	b = append(b, tagHeader, 0)
