@@ -122,10 +122,8 @@ func (b *Bundle) Keep(ctx context.Context, report func(*Bundle, error)) error {
 	var r Renewer
 	for {
 		next := r.Round(ctx, []*Bundle{b}, report)
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, time.Until(next)) != nil {
 			return nil
-		case <-time.After(time.Until(next)):
 		}
 	}
 }
