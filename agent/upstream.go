@@ -31,8 +31,7 @@ const (
 	reconnectTimeout = 5 * time.Second
 
 	// The agent disconnects from a member that does not respond to a ping.
-	// Members refuse clients that
-	// ping more often than every 5 seconds.
+	// Members refuse clients that ping more often than every 5 seconds.
 	pingInterval, pingTimeout = 10 * time.Second, 5 * time.Second
 
 	// maxDrain is how long requests may go on after their connection was replaced.
