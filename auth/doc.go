@@ -9,7 +9,7 @@
 // authenticated at an older revision is refused with [ErrOldRevision], and the
 // client logs in again.
 //
-// [Passwords] hashes and checks passwords, and limits how many processors that
+// [Passwords] hashes and checks passwords, and limits how many cores that
 // uses. [Tokens] contains the simple tokens; they are replicated but kept only
 // in memory, as in etcd. [JWT] creates and verifies signed tokens.
 //

@@ -26,7 +26,6 @@ func newKeyRange(key, end []byte) keyRange {
 
 func unboundedEnd(end []byte) bool { return len(end) == 1 && end[0] == 0 }
 
-// compareEnds compares upper bounds.
 func compareEnds(a, b []byte) int {
 	switch {
 	case a == nil && b == nil:
@@ -59,7 +58,6 @@ func mergeRanges(all []keyRange) rangeSet {
 	return out
 }
 
-// contains reports whether the set contains a whole range.
 func (s rangeSet) contains(wanted keyRange) bool {
 	after := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].from, wanted.from) > 0 })
 	if after == 0 {

@@ -145,7 +145,6 @@ func (t *Tokens) User(d Digest, index uint64) (name string, ok bool) {
 	return known.user, true
 }
 
-// expired reports whether a token has not been used for its TTL.
 func (t *token) expired(now time.Time, ttl time.Duration) bool {
 	return !t.used.IsZero() && now.Sub(t.used) > ttl
 }

@@ -19,7 +19,6 @@ import (
 // Users, their bcrypt hashes and roles are the same in etcd and here, so users
 // can still log in after moving to or from etcd.
 
-// authBuckets returns the contents of the buckets for users and roles.
 func authBuckets(c auth.Content) map[string]map[string][]byte {
 	users, roles := map[string][]byte{}, map[string][]byte{}
 	for _, u := range c.Users {
@@ -143,7 +142,6 @@ func decodeRole(key, value []byte) (auth.Role, error) {
 	return role, nil
 }
 
-// checkName compares the key of a record with the name in it.
 func checkName(key, name []byte) error {
 	switch {
 	case len(key) == 0:

@@ -139,7 +139,7 @@ func (s *externalSort) spill() error {
 }
 
 // each calls fn for all pairs in order. The slices are valid only during the
-// call. An error of fn ends it. The sort cannot be used afterwards.
+// call. An error from fn stops it. The sort cannot be used afterwards.
 func (s *externalSort) each(fn func(key, value []byte) error) error {
 	fn = paused(s.pause, fn)
 	if len(s.runs) == 0 {
@@ -189,7 +189,6 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	return nil
 }
 
-// paused returns fn with a call of pause after every pauseEvery pairs.
 func paused(pause func() error, fn func(key, value []byte) error) func(key, value []byte) error {
 	n := 0
 	return func(key, value []byte) error {
@@ -234,7 +233,6 @@ func readField(r *bufio.Reader, into []byte) ([]byte, error) {
 	return into, unexpectedEOF(err)
 }
 
-// unexpectedEOF converts an io.EOF in the middle of a pair.
 func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

@@ -20,7 +20,6 @@ func (s *Source) writeLedger(w *file.Writer) error {
 	return s.View.Ledger(paused(s.Pause, w.Put))
 }
 
-// maxLedgerSize returns the maximum size of what writeLedger writes.
 func (s *Source) maxLedgerSize() (size int64, err error) {
 	err = s.View.Ledger(func(key, value []byte) error {
 		size += file.MaxEntrySize(int64(len(key)+len(value))) + file.MaxEntrySize(int64(len(key)))
@@ -30,7 +29,7 @@ func (s *Source) maxLedgerSize() (size int64, err error) {
 }
 
 // WalkLedger calls fn for each ledger item in a snapshot; one from etcd has
-// none. The slices are valid only during the call. An error of fn ends it;
+// none. The slices are valid only during the call. An error from fn stops it;
 // other errors are [file.ErrDamaged].
 func WalkLedger(s *file.Reader, fn func(state.LedgerItem) error) error {
 	return s.Walk(file.Ledger, func(key, value []byte) error {

@@ -24,7 +24,6 @@ func (s *Source) writeOrigins(w *file.Writer) error {
 	}))
 }
 
-// maxOriginsSize returns the maximum size of what writeOrigins writes.
 func (s *Source) maxOriginsSize() (size int64, err error) {
 	err = s.View.Origins(time.Now(), func(key, value []byte) error {
 		size += file.MaxEntrySize(int64(len(key) + len(value)))

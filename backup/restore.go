@@ -105,7 +105,6 @@ func (f *Contents) readMeta(s *file.Reader) error {
 	})
 }
 
-// checkVersion refuses storage versions that are newer than StorageVersion.
 func checkVersion(version string) error {
 	parse := func(text string) (major, minor int, ok bool) {
 		first, rest, _ := strings.Cut(text, ".")

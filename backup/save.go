@@ -20,7 +20,7 @@ import (
 // StorageVersion is the storage version of etcd whose file format Save writes.
 const StorageVersion = "3.7.0"
 
-// ErrNoSpace: the disk has not enough space for a snapshot and its temporary
+// ErrNoSpace: the disk does not have enough space for a snapshot and its temporary
 // files.
 var ErrNoSpace = errors.New("backup: not enough disk space")
 
@@ -32,12 +32,12 @@ type Source struct {
 	Dir  string                // for temporary files, including the snapshot
 	Free func() (int64, error) // returns how many bytes may be used there
 
-	// Pause is called after every few records. Its error ends Save.
+	// Pause is called after every few records. Its error aborts Save.
 	Pause func() error
 }
 
 // Snapshot is a saved snapshot in an unlinked file. Its disk space is freed
-// when it is closed or the process ends.
+// when it is closed or the process exits.
 type Snapshot struct {
 	file *os.File
 	size int64
@@ -92,7 +92,6 @@ func (s *Snapshot) ReadAt(b []byte, at int64) (int, error) { return s.file.ReadA
 // Close frees the disk space.
 func (s *Snapshot) Close() error { return s.file.Close() }
 
-// createUnlinked creates a temporary file and removes its name.
 func createUnlinked(dir string) (*os.File, error) {
 	f, err := os.CreateTemp(dir, "backup-*.tmp")
 	if err != nil {
@@ -178,7 +177,6 @@ const (
 	maxTablesSize  = 1 << 20 // upper limit for leases, members, alarms and settings
 )
 
-// walkChanges calls fn for each change in the view, and Pause in between.
 func (s *Source) walkChanges(fn func(kv.Change) error) error {
 	n := 0
 	return s.View.Changes(func(c kv.Change) error {

@@ -68,7 +68,6 @@ func encodeJSON(v any) []byte {
 	return raw
 }
 
-// putAll writes a bucket in key order.
 func putAll(w *file.Writer, bucket string, pairs map[string][]byte) {
 	_ = w.Bucket(bucket) // the writer keeps its first error until Close
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {

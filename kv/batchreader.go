@@ -91,7 +91,7 @@ func (b *batchReader) run() {
 // files that Pebble has not loaded yet.
 const statisticsDelay = 200 * time.Millisecond
 
-// stop ends run and closes the iterators.
+// stop makes run return and closes the iterators.
 func (b *batchReader) stop() {
 	close(b.quit)
 	b.running.Wait()
@@ -100,7 +100,6 @@ func (b *batchReader) stop() {
 	b.closeItersLocked()
 }
 
-// begin prepares for a batch.
 func (b *batchReader) begin() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -138,7 +137,6 @@ func (b *batchReader) closeCommittedIterLocked() {
 	b.behind = false
 }
 
-// committedIterLocked returns the iterator over all committed data.
 func (b *batchReader) committedIterLocked() (*pebble.Iterator, error) {
 	if b.committedIter != nil {
 		return b.committedIter, nil
@@ -154,7 +152,6 @@ func (b *batchReader) committedIterLocked() (*pebble.Iterator, error) {
 	return it, nil
 }
 
-// flushedIterLocked returns the iterator over flushed data.
 func (b *batchReader) flushedIterLocked() (*pebble.Iterator, error) {
 	if b.flushedIter != nil {
 		return b.flushedIter, nil
@@ -214,7 +211,6 @@ func (b *batchReader) latest(key []byte, headOnly bool) (Record, error) {
 	return record.withLeaseOnly(), nil
 }
 
-// addPending adds a version that the open batch has written.
 func (b *batchReader) addPending(key []byte, v version) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -238,7 +234,6 @@ func (b *batchReader) committed(index uint64) {
 	b.discardLocked()
 }
 
-// discard drops the batch's versions.
 func (b *batchReader) discard() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -308,7 +303,6 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	return flush(nil)
 }
 
-// iteratorError returns the error that ended an iteration, if any.
 func (s *Store) iteratorError(it *pebble.Iterator) error {
 	if err := it.Error(); err != nil {
 		return s.readFailed(err)

@@ -25,8 +25,8 @@ import (
 // directory.
 //
 // Pebble panics without naming the file if the footer of a blob file is
-// damaged, if a write fails, or if a block is unreadable while the file is
-// rewritten. blobFS reports a damaged footer as a disk error. In the other two
+// corrupt, if a write fails, or if a block is unreadable while the file is
+// rewritten. blobFS reports a corrupt footer as a disk error. In the other two
 // cases it calls halt, and Pebble never sees the error. It does the same if the
 // directory cannot be synced, which makes Pebble panic, too.
 type blobFS struct {
@@ -37,7 +37,6 @@ type blobFS struct {
 	rewriting sync.Map // names of the blob files being rewritten
 }
 
-// setRewriting notes whether a file is being rewritten.
 func (r *blobFS) setRewriting(file fmt.Stringer, begins bool) {
 	if name := file.String() + ".blob"; begins {
 		r.rewriting.Store(name, true)
@@ -121,7 +120,6 @@ func (f blobReader) ReadAt(p []byte, at int64) (int, error) {
 	return n, err
 }
 
-// verifyBlock checks the checksum of a block.
 func (f blobReader) verifyBlock(p []byte, at int64) error {
 	info, err := f.Stat()
 	if err != nil || at+int64(len(p)) == info.Size() {

@@ -126,7 +126,7 @@ func (w *blockWriter) flush() {
 	w.block = w.block[:0]
 }
 
-// ErrDamagedCheckpoint: a checkpoint is truncated or damaged.
+// ErrDamagedCheckpoint: a checkpoint is truncated or corrupt.
 var ErrDamagedCheckpoint = errors.New("kv: corrupt checkpoint")
 
 // readCheckpoint calls fn with each pair. The slices are valid only during the

@@ -70,7 +70,7 @@ func (s *compactionScheduler) Unregister() {
 	s.closed = true
 	s.check.Stop()
 	s.mu.Unlock()
-	s.starting.Lock() // startWaiting has ended, and later calls do nothing
+	s.starting.Lock() // startWaiting has returned, and later calls do nothing
 	defer s.starting.Unlock()
 }
 
@@ -107,7 +107,6 @@ func (s *compactionScheduler) paused() bool {
 	return time.Now().Before(s.pausedUntil)
 }
 
-// resume ends a pause.
 func (s *compactionScheduler) resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,7 +138,6 @@ func (s *compactionScheduler) UpdateGetAllowedWithoutPermission() {
 	}
 }
 
-// startWaiting starts the compactions that wait and may start.
 func (s *compactionScheduler) startWaiting() {
 	s.starting.Lock()
 	defer s.starting.Unlock()

@@ -160,9 +160,9 @@ func (c *compactor) compact(next *compaction) error {
 }
 
 // reclaimSpace makes Pebble free the disk space of deleted versions. Pebble
-// frees it when it merges a deletion with the files below, but deletions are
+// frees it when it compacts a deletion with the files below, but deletions are
 // small and could stay in the memtable or in L0 forever. So it flushes them,
-// and adds tiny files that span the whole key range until Pebble has to merge
+// and adds tiny files that span the whole key range until Pebble has to compact
 // L0.
 func (c *compactor) reclaimSpace() error {
 	db := c.store.db
@@ -195,7 +195,7 @@ const maxMergeWait = 3 * time.Second
 
 // awaitMerges waits for Pebble's compactions while the disk is short. More deletes are
 // admitted once a history compaction is done. If they outran Pebble, their tombstones
-// would take the space that it needs to merge them, and nothing would ever be freed.
+// would take the space that it needs to compact them, and nothing would ever be freed.
 func (c *compactor) awaitMerges() error {
 	c.mu.Lock()
 	last := len(c.queue) == 1
@@ -256,7 +256,6 @@ func (c *compactor) step(from revision, rev int64) (next revision, err error) {
 	return next, nil
 }
 
-// oldVersion is a version of a key that is no longer needed.
 type oldVersion struct {
 	revision
 	deleted bool
@@ -265,7 +264,7 @@ type oldVersion struct {
 
 // deleteVersion tells Pebble the size of the deleted record. With separated
 // values Pebble sees only small tables of keys, and would not consider them
-// worth merging.
+// worth compacting.
 func deleteVersion(b *pebble.Batch, key []byte, v oldVersion) error {
 	k := appendVersionedKey(nil, key, encodeVersion(v.main, v.deleted))
 	if v.size == 0 {

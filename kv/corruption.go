@@ -45,7 +45,7 @@ func (corruptFileError) Is(target error) bool {
 }
 
 // asCorruptFile turns an error of reading a table or blob file into an
-// ErrCorruptFile, unless it is an I/O error, which may pass.
+// ErrCorruptFile, unless it is an I/O error, which may be transient.
 func asCorruptFile(err error) error {
 	if !errors.Is(asDamaged(err), ErrDamaged) {
 		return err

@@ -79,7 +79,6 @@ func appendVersionedValue(dst []byte, sub uint32, r Record) []byte {
 	return append(binary.AppendUvarint(append(dst, format), uint64(sub)), r...)
 }
 
-// versionedValueSize is the number of bytes that appendVersionedValue appends.
 func versionedValueSize(sub uint32, r Record) int {
 	return 1 + protowire.SizeVarint(uint64(sub)) + len(r)
 }

@@ -17,7 +17,7 @@ type Hash struct {
 	HashRevision    int64 // the hash covers the history up to it
 }
 
-// maxHashAttempts ends a hash of the current revision that takes longer than the time
+// maxHashAttempts aborts a hash of the current revision that takes longer than the time
 // between two compactions. Nothing else would, not even the caller's deadline.
 const maxHashAttempts = 8
 
@@ -157,7 +157,6 @@ var everything = Range{Key: []byte{0}, End: []byte{0}}
 // Its record marks a revision that a restore skipped to.
 var everythingAndEmptyKey = Range{End: []byte{0}}
 
-// splitAtRevision splits sorted changes after a revision.
 func splitAtRevision(changes []change, main int64) (old, recent []change) {
 	for i, c := range changes {
 		if c.main > main {

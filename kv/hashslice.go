@@ -175,7 +175,6 @@ func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
 	return Cursor{Stage: StageDone}, it.Error()
 }
 
-// addVersion adds the version under the iterator.
 func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, deleted bool) error {
 	h.add(key, int64(encodeVersion(main, deleted)))
 	h.spent++

@@ -26,7 +26,7 @@ func (s *Store) History(r Range, since int64) *History {
 
 // Next returns the next changes: at most limit, and about maxBytes of them. It
 // returns none at the end. check is called after every few hundred changes that
-// were read, those of other keys included; its error ends the call.
+// were read, those of other keys included; its error aborts the call.
 func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error) {
 	if h.ended || h.keys.empty() {
 		return nil, nil
@@ -57,7 +57,6 @@ func (c *historyChunk) add(e Event) {
 	c.bytes += len(e.Record)
 }
 
-// visit counts a change that was read.
 func (c *historyChunk) visit() error {
 	if c.seen++; c.seen%keysPerCheck != 0 || c.check == nil {
 		return nil

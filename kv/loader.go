@@ -12,7 +12,6 @@ import (
 // ErrNotEmpty: history can only be loaded into an empty store.
 var ErrNotEmpty = errors.New("kv: the store is not empty")
 
-// loadBatchBytes is the size at which a Loader commits a batch.
 const loadBatchBytes = 4 << 20
 
 // Loader fills an empty store with the history of another one. One goroutine

@@ -20,12 +20,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 )
 
-// checkFiles detects damage that Pebble would mistake for an older or an empty
+// checkFiles detects corruption that Pebble would mistake for an older or an empty
 // database.
 //
 // Pebble reads its manifest, the list of table files, up to the first record
 // with a wrong checksum, because a crash may have torn the last one. If that
-// record is damaged instead, Pebble would open the store with an old list of
+// record is corrupt instead, Pebble would open the store with an old list of
 // tables, and delete the newer ones. Without the marker file that names the
 // manifest, Pebble would create a new database over the existing tables.
 func checkFiles(disk vfs.FS, dir string) error {
@@ -188,7 +188,7 @@ func (d damagedError) Unwrap() error { return d.error }
 func (damagedError) Is(target error) bool { return target == ErrDamaged }
 
 // asDamaged turns an error of reading the files into an ErrDamaged, unless the
-// disk failed or a newer program wrote them.
+// disk failed or a newer version wrote them.
 func asDamaged(err error) error {
 	var errno syscall.Errno
 	if err == nil || errors.As(err, &errno) && errno != syscall.ENOENT || errors.Is(err, ErrFormat) {

@@ -71,7 +71,6 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 	return m
 }
 
-// observeRead records the time of a read.
 func (m *metrics) observeRead(start time.Time, err error) {
 	if err != nil {
 		m.readFailed.Observe(time.Since(start).Seconds())
@@ -80,7 +79,6 @@ func (m *metrics) observeRead(start time.Time, err error) {
 	m.read.Observe(time.Since(start).Seconds())
 }
 
-// observeCommit records the time of a commit.
 func (m *metrics) observeCommit(start time.Time) {
 	took := time.Since(start)
 	m.commit.Observe(took.Seconds())
@@ -89,7 +87,6 @@ func (m *metrics) observeCommit(start time.Time) {
 	}
 }
 
-// countEvents counts the changes of a commit.
 func (m *metrics) countEvents(events []Event) {
 	deleted, bytes := 0, 0
 	for _, e := range events {

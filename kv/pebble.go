@@ -217,7 +217,6 @@ type bloomFilters struct {
 	tooLarge atomic.Bool
 }
 
-// filterBitsPerKey is the size of a Bloom filter for each key.
 const filterBitsPerKey = 10
 
 // update is called after files were added or removed. It returns false if it

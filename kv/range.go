@@ -21,7 +21,6 @@ type Range struct {
 	Key, End []byte
 }
 
-// unbounded reports whether the range has no upper bound.
 func (r Range) unbounded() bool { return len(r.End) == 1 && r.End[0] == 0 }
 
 // upper returns the exclusive upper bound of a range that has one.
@@ -56,7 +55,7 @@ type ReadOptions struct {
 	FramesOnly bool
 
 	// Reserve is called before the read allocates a block of memory, with the
-	// block's size, and with zero after every few hundred keys. Its error ends
+	// block's size, and with zero after every few hundred keys. Its error aborts
 	// the read. A read that has to start again reserves its memory again. Nil
 	// means no limit.
 	Reserve func(bytes int) error
@@ -75,7 +74,6 @@ type Result struct {
 	Frames [][]byte
 }
 
-// readRevision returns the revision to read at.
 func (o ReadOptions) readRevision(current, compacted int64) (int64, error) {
 	switch {
 	case o.Revision > current:
@@ -126,7 +124,6 @@ func (o ReadOptions) readLimit() int64 {
 	return 0
 }
 
-// inBounds applies the revision bounds.
 func (o ReadOptions) inBounds(r Record) bool {
 	mod, create := r.ModRevision(), r.CreateRevision()
 	return (o.MinMod == 0 || mod >= o.MinMod) && (o.MaxMod == 0 || mod <= o.MaxMod) &&
@@ -161,7 +158,6 @@ func newCollector(o ReadOptions) *collector {
 // whether to continue.
 const keysPerCheck = 256
 
-// visit counts a key and calls Reserve from time to time.
 func (c *collector) visit() error {
 	if c.visited++; c.visited < keysPerCheck || c.options.Reserve == nil {
 		return nil
@@ -172,7 +168,6 @@ func (c *collector) visit() error {
 
 var errChunkFull = errors.New("kv: chunk full")
 
-// full reports whether the result takes no more records.
 func (c *collector) full() bool {
 	return c.options.CountOnly || c.limit > 0 && c.taken >= c.limit || c.chunkBytes > 0 && c.bytes >= c.chunkBytes
 }
@@ -385,7 +380,6 @@ func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v versi
 	return version{main: rev}, last, s.iteratorError(it)
 }
 
-// readIter returns an iterator over the keys of r.
 func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.newIter, r) }
 
 func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error), r Range) (*pebble.Iterator, error) {

@@ -44,7 +44,7 @@ type PreparedRestore struct {
 // during the call.
 //
 // The error is ErrDamagedCheckpoint, ErrFormat for a checkpoint of a newer
-// program, or ErrOldCheckpoint if the store is newer.
+// version, or ErrOldCheckpoint if the store is newer.
 func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, value []byte) error) (_ *PreparedRestore, err error) {
 	if err := s.err(); err != nil {
 		return nil, err
@@ -81,7 +81,6 @@ func (p *PreparedRestore) Index() uint64 { return p.tables.numbers[metaApplied] 
 // Close deletes the tables if they were not installed.
 func (p *PreparedRestore) Close() error { return p.store.fs.RemoveAll(p.store.restorePath()) }
 
-// validate checks the format and the index of the checkpoint.
 func (p *PreparedRestore) validate() error {
 	switch f, known := p.tables.numbers[metaFormat]; {
 	case !known:

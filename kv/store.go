@@ -26,10 +26,10 @@ var (
 	ErrClosed = errors.New("kv: closed")
 	// ErrFailed: the disk has failed; Options.Fatal got the cause.
 	ErrFailed = errors.New("kv: failed")
-	// ErrDamaged: a file of the store is missing or damaged. Opening the store
+	// ErrDamaged: a file of the store is missing or corrupt. Opening the store
 	// again fails the same way.
 	ErrDamaged = errors.New("kv: corrupt")
-	// ErrFormat: the directory was written by a newer program.
+	// ErrFormat: the directory was written by a newer version.
 	ErrFormat = errors.New("kv: unknown format")
 )
 
@@ -57,7 +57,6 @@ type Options struct {
 
 const defaultCacheBytes = 96 << 20
 
-// Names of the meta keys.
 const (
 	metaFormat    = "format"
 	metaRevision  = "revision"
@@ -127,7 +126,7 @@ type Store struct {
 }
 
 // Open opens the store in a directory and creates it if it is missing. The
-// error names a damaged file. It is ErrFormat if a newer program wrote the
+// error names a corrupt file. It is ErrFormat if a newer version wrote the
 // directory.
 func Open(o Options) (*Store, error) {
 	if o.Fatal == nil {
@@ -221,7 +220,6 @@ func formatError(newer uint64) error {
 	return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, newer, format)
 }
 
-// metaNumberOr is metaNumber with a default.
 func (s *Store) metaNumberOr(name string, missing int64) (int64, error) {
 	n, found, err := s.metaNumber(name)
 	if !found {
@@ -230,7 +228,6 @@ func (s *Store) metaNumberOr(name string, missing int64) (int64, error) {
 	return int64(n), err
 }
 
-// metaNumber reads a number from a meta key.
 func (s *Store) metaNumber(name string) (n uint64, found bool, err error) {
 	v, err := s.get(metaKey(name))
 	if err != nil || v == nil {
@@ -296,7 +293,6 @@ func (s *Store) Wait(ctx context.Context, rev int64) error {
 	}
 }
 
-// wakeWaiters wakes the callers of Wait.
 func (s *Store) wakeWaiters() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -311,7 +307,7 @@ func (s *Store) wakeWaiters() {
 func (s *Store) Get(table byte, key []byte) ([]byte, error) { return s.get(tableKey(table, key)) }
 
 // Scan calls fn in order for each key of a side table that has the prefix. The
-// slices are valid only during the call. An error of fn ends the scan.
+// slices are valid only during the call. An error from fn stops the scan.
 func (s *Store) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
 	return s.scan(s.newIter, table, prefix, fn)
 }
@@ -438,7 +434,7 @@ func (s *Store) err() error {
 }
 
 // readFailed handles an error of a read. The member stops if the disk returns
-// wrong data, because it could not answer correctly. The Close of an iterator
+// wrong data, because it could not respond correctly. The Close of an iterator
 // repeats the raw cause, so callers do not join its error to this one.
 func (s *Store) readFailed(cause error) error {
 	if errors.Is(cause, pebble.ErrClosed) {

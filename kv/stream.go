@@ -100,7 +100,6 @@ func (r Result) Chunks() iter.Seq2[Result, bool] {
 	}
 }
 
-// rangeAfter returns the part of a range after the last record.
 func rangeAfter(r Range, records []Record) Range {
 	last := records[len(records)-1].Key()
 	return Range{Key: append(bytes.Clone(last), 0), End: r.End}

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// throttle slows writers down to the rate at which Pebble merges files.
+// throttle slows writers down to the rate at which Pebble compacts.
 //
 // Pebble's own limit lets writers run at full speed until twelve L0 sublevels
 // exist, and then blocks them until a compaction has finished: ten seconds with
@@ -34,13 +34,11 @@ const (
 // update is called after files were added or removed.
 func (t *throttle) update(db *pebble.DB) { t.sublevels.Store(int64(db.Metrics().Levels[0].Sublevels)) }
 
-// delay returns how long to wait after a commit of the given size.
 func (t *throttle) delay(bytes int) time.Duration {
 	over := max(t.sublevels.Load()-throttleSublevels, 0)
 	return min(time.Duration(over)*throttleDelay*time.Duration(bytes>>10)/1024, maxThrottleDelay)
 }
 
-// wait delays the writer and counts the seconds.
 func (t *throttle) wait(bytes int, m *metrics) {
 	if delay := t.delay(bytes); delay > 0 {
 		time.Sleep(delay)

@@ -112,7 +112,7 @@ type Change struct {
 // Changes calls fn for the history since the compaction: all later changes, and
 // the newest version of each key before it, as a compaction keeps them. The
 // order is by key, newest first. The slices are valid only during the call. An
-// error of fn ends it.
+// error from fn stops it.
 func (v *View) Changes(fn func(Change) error) (err error) {
 	s := v.store
 	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})

@@ -82,7 +82,7 @@ func NewKeeper(t *Table, o KeeperOptions) *Keeper {
 	return &Keeper{table: t, options: o, log: log, metrics: newKeeperMetrics(o.Registerer), epoch: time.Now()}
 }
 
-// Run measures time and revokes expired leases until ctx ends; it returns ctx's
+// Run measures time and revokes expired leases until ctx is done; it returns ctx's
 // error. Call it only while this member leads in term and after the state
 // contains everything committed before. Every lease starts with the time of its
 // last checkpoint, or with its whole TTL.

@@ -23,7 +23,7 @@ type Table struct {
 	changes *changeQueue // nil without a keeper
 }
 
-// Load returns a table with the records of r. The error names a damaged record;
+// Load returns a table with the records of r. The error names a corrupt record;
 // it is [ErrFormat] for one of a newer version. A nil registerer registers no
 // metrics.
 func Load(r Reader, reg prometheus.Registerer) (*Table, error) {
@@ -210,8 +210,8 @@ func (t *Table) Len() int {
 
 // changeQueue passes the table's changes to the keeper, in order. The table
 // does not call the keeper; it only wakes it. The keeper takes the changes when
-// it wakes and before it answers a request, so it knows every lease whose grant
-// was answered.
+// it wakes and before it serves a request, so it knows every lease whose grant
+// was acknowledged.
 type changeQueue struct {
 	wake chan struct{} // holds a token while there may be changes
 
@@ -262,7 +262,6 @@ func (q *changeQueue) push(c change) {
 	}
 }
 
-// drain returns the changes and empties the queue.
 func (q *changeQueue) drain() []change {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -13,7 +13,6 @@ import (
 
 const auditBucket = ledger.Prefix + "audit"
 
-// auditLedger stores the audit log in a bucket of its own.
 type auditLedger struct{ Ledger }
 
 func (l auditLedger) Write(ctx context.Context, entries []audit.Entry) error {

@@ -68,7 +68,6 @@ func (r generationRecord) generation() (generation, error) {
 	return g, nil
 }
 
-// issued reports whether this generation signed the leaf.
 func (g generation) issued(leaf *x509.Certificate) bool {
 	return leaf.CheckSignatureFrom(g.intermediate) == nil
 }
@@ -81,7 +80,6 @@ func (i *issuer) trusts(leaf *x509.Certificate) bool {
 	})
 }
 
-// rootsOf returns the roots of the generations without duplicates.
 func rootsOf(generations []generation) []*x509.Certificate {
 	var roots []*x509.Certificate
 	for _, g := range generations {

@@ -225,7 +225,6 @@ func decodeCA(raw []byte) (caRecord, error) {
 	return record, nil
 }
 
-// keyMatches reports whether the key belongs to the certificate.
 func keyMatches(cert *x509.Certificate, key crypto.Signer) bool {
 	public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
 	return ok && public.Equal(cert.PublicKey)

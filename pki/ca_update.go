@@ -24,7 +24,6 @@ import (
 //
 // A handshake or a signature loads the pointer once.
 
-// ca returns the current CA.
 func (a *Authority) ca() *issuer { return a.issuer.Load() }
 
 // followCA applies changes of the CA's record in this member's replica until ctx

@@ -56,6 +56,6 @@
 //
 // Package daemon provides the replicated state as a [Ledger] and passes
 // [Authority.ClientListenerTLS] to api, which counts refusals by their reason;
-// admin/server calls the Authority for administrators. Only packages below pki
-// import smallstep's library.
+// admin/server calls the Authority for administrators. Only pki and its
+// subpackages import smallstep's library.
 package pki

@@ -89,7 +89,6 @@ func CheckHosts(name string, hosts ...string) error {
 	return err
 }
 
-// memberHosts returns the hosts of a member's certificate without duplicates.
 func memberHosts(name string, more []string) ([]string, error) {
 	return profile.CheckHosts(append([]string{name, "localhost", "127.0.0.1", "::1"}, more...))
 }

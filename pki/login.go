@@ -76,7 +76,6 @@ func requestedTTL(leaf *x509.Certificate) time.Duration {
 	return min(max(leaf.NotAfter.Sub(issuedAt(leaf))-time.Second, profile.MinTTL), profile.MaxTTL)
 }
 
-// checkRequestedName checks that the request contains this name or none.
 func checkRequestedName(csr *x509.CertificateRequest, name string) error {
 	if requested := csr.Subject.CommonName; requested != "" && requested != name {
 		return fmt.Errorf("%w: requested %s, only %q is allowed", ErrName, profile.QuoteName(requested), name)
@@ -84,7 +83,6 @@ func checkRequestedName(csr *x509.CertificateRequest, name string) error {
 	return nil
 }
 
-// issueClient issues a client certificate and records it in the audit log.
 func (a *Authority) issueClient(ctx context.Context, csr *x509.CertificateRequest, name string, ttl time.Duration, event audit.Event) ([]*x509.Certificate, error) {
 	chain, err := a.ca().sign(ctx, csr, Client, profile.Subject{Name: name}, ttl)
 	if err != nil {

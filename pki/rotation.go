@@ -217,7 +217,6 @@ func decodeConfirmation(raw []byte) (c confirmation, err error) {
 	return c, err
 }
 
-// fingerprint identifies a CA certificate in the ledger.
 func fingerprint(c *x509.Certificate) string {
 	sum := sha256.Sum256(c.Raw)
 	return hex.EncodeToString(sum[:])

@@ -25,14 +25,11 @@ import (
 // network refuses any other member there.
 const displacedMark = "#"
 
-// lastAddress returns an address of the configuration without the mark of a
-// displaced member.
 func lastAddress(configured hraft.ServerAddress) string {
 	address, _, _ := strings.Cut(string(configured), displacedMark)
 	return address
 }
 
-// holderOf returns the member that has an address in the configuration.
 func (m *membership) holderOf(address string) (hraft.Server, bool) {
 	for _, s := range m.servers() {
 		if string(s.Address) == address {

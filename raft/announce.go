@@ -81,7 +81,6 @@ func (d *discovery) renewLeaderAddress() {
 // announced in the background until the cluster knows it.
 func (n *Node) Advertise(address string) { n.discovery.advertised.Store(&address) }
 
-// address returns the address at which other members reach this one.
 func (d *discovery) address() string {
 	if advertised := d.advertised.Load(); advertised != nil {
 		return *advertised
@@ -107,7 +106,6 @@ func (d *discovery) announce() {
 	d.announceToOthers(ctx)
 }
 
-// announceToOthers calls all other members at once.
 func (d *discovery) announceToOthers(ctx context.Context) {
 	var calls sync.WaitGroup
 	for _, s := range d.servers() {

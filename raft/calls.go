@@ -74,7 +74,6 @@ func encodeError(err error) byte {
 	return codeOther
 }
 
-// decodeError returns the error that another member has replied with.
 func decodeError(code byte, text string) error {
 	switch {
 	case code == 0:
@@ -140,7 +139,6 @@ func (c *core) callAt(ctx context.Context, member uint64, address string, kind b
 	return decodeReply(reply)
 }
 
-// callNumber is a call whose reply is one number.
 func (c *core) callNumber(ctx context.Context, member uint64, kind byte, body []byte) (uint64, error) {
 	reply, err := c.call(ctx, member, kind, body)
 	if err != nil {

@@ -92,7 +92,6 @@ func abortable(from io.Reader) (_ io.Reader, abort func()) {
 	return r, func() { _ = w.CloseWithError(errSuperseded) }
 }
 
-// install installs the checkpoint that hraft has begun to install.
 func (n *Node) install() (*hraft.SnapshotMeta, error) {
 	meta, err := n.store.Install(n.machine.AppliedIndex())
 	if err != nil {

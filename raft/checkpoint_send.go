@@ -17,11 +17,11 @@ import (
 
 // How a member that is far behind catches up.
 //
-// When the leader's log has no longer what a member lacks, hraft sends its
+// When the leader's log no longer has what a member lacks, hraft sends its
 // newest snapshot with InstallSnapshot. The receiver's main loop reads all of
 // it, and hears nothing else meanwhile. That does not suit a state of
 // gigabytes. So hraft sends only a token, and the checkpoint is sent before it
-// on another way:
+// by another route:
 //
 //	leader                                     member
 //	openCheckpoint takes a checkpoint
@@ -129,7 +129,7 @@ type stallWatch struct {
 	to         io.Writer
 	timer      *time.Timer
 	bytes      int64
-	yield      func(took time.Duration) // leaves time to others after each write
+	yield      func(took time.Duration) // throttles the sender after each write
 	began      time.Time                // of the work for the next write
 }
 

@@ -98,7 +98,7 @@ func (c *core) commitIndex() uint64 { return min(c.raft.CommitIndex(), c.store.L
 
 // awaitLeader returns this member's leadership once it is ready, or nil if
 // another member leads. It fails once the node is stopping: whoever repeats a
-// request would otherwise do so without a pause.
+// request would otherwise do so without backing off.
 func (c *core) awaitLeader(ctx context.Context) (*leadership, error) {
 	for {
 		if err := c.checkRunning(); err != nil {

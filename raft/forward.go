@@ -146,7 +146,6 @@ func (f *forwarder) follow(leader uint64, timeout time.Duration) {
 	}
 }
 
-// failQueued fails all waiting proposals.
 func (f *forwarder) failQueued(reason error) {
 	f.mu.Lock()
 	queued := f.queued
@@ -164,7 +163,6 @@ func (f *forwarder) close(reason error) {
 	f.failQueued(reason)
 }
 
-// forward proposes a command through the leader.
 func (f *forwarder) forward(ctx context.Context, command []byte) outcome {
 	p := &proposal{command: command, done: make(chan outcome, 1)}
 	if route := f.idleRoute(f.leader()); route != nil {
@@ -183,7 +181,6 @@ func (f *forwarder) forward(ctx context.Context, command []byte) outcome {
 
 var errLeadsItself = fmt.Errorf("%w: this member has become the leader", ErrNoLeader)
 
-// forwardQueued sends waiting proposals to the leader until the node stops.
 func (f *forwarder) forwardQueued() {
 	for {
 		_, changed := f.leadership.current()

@@ -65,7 +65,6 @@ type sentBatch struct {
 	keepAll  bool            // under forwarder.mu: results were left out since it was sent
 }
 
-// containsLocked reports whether the batch has such a command.
 func (s *sentBatch) containsLocked(command []byte) bool {
 	if s.commands == nil {
 		commands, _ := appendGroup(nil, s.group) // cannot fail: this member has encoded it

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// newHclog returns the logger for hraft and raft-wal. Their information becomes
+// newHclog returns the logger for hraft and raft-wal. Their info messages become
 // debug messages, because the Node logs what an operator needs.
 func newHclog(l *slog.Logger) hclog.Logger { return &slogAdapter{hclog.NewNullLogger(), l} }
 

@@ -36,7 +36,6 @@ func (l *leadership) isReady() bool {
 	}
 }
 
-// leadershipTracker holds this member's current leadership.
 type leadershipTracker struct {
 	mu      sync.Mutex
 	held    *leadership   // nil while this member does not lead
@@ -81,7 +80,6 @@ func (t *leadershipTracker) end() {
 	t.notifyLocked()
 }
 
-// notify wakes those who wait for a change of the leader.
 func (t *leadershipTracker) notify() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -254,7 +254,6 @@ func (n *Node) fail(err error) {
 	go n.config.Fatal(err)
 }
 
-// closeNetwork closes the connections to other members.
 func (n *Node) closeNetwork() error {
 	switch {
 	case n.transport != nil:

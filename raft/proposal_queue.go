@@ -129,7 +129,6 @@ func (q *proposalQueue) newGroupLocked(proposals []*proposal) *group {
 	return g
 }
 
-// nextGroup makes a group of the oldest queued proposals.
 func (q *proposalQueue) nextGroup() *group {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -266,14 +265,12 @@ func (q *proposalQueue) abort(reason error) {
 	}
 }
 
-// hasQueued reports whether proposals wait for the next entry.
 func (q *proposalQueue) hasQueued() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.queued) > 0
 }
 
-// pending counts the proposals that are not completed yet.
 func (q *proposalQueue) pending() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -97,7 +97,6 @@ func enqueueTimeout(ctx context.Context) time.Duration {
 	return max(time.Until(deadline), 1)
 }
 
-// submit passes a group to hraft.
 func (n *Node) submit(g *group, timeout time.Duration) {
 	n.metrics.groups.Observe(float64(len(g.proposals)))
 	data := encodeGroup(g.proposals)
@@ -146,7 +145,6 @@ func (n *Node) failIfRefused(s submission) {
 	}
 }
 
-// submitQueued submits the waiting proposals whenever the queue is ready.
 func (n *Node) submitQueued() {
 	for {
 		select {

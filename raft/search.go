@@ -94,7 +94,6 @@ func (d *discovery) search(body []byte) {
 	calls.Wait()
 }
 
-// knownAddresses returns the configured and the announced addresses of all members.
 func (d *discovery) knownAddresses() []string {
 	var addresses []string
 	for _, s := range d.servers() {

@@ -36,8 +36,8 @@ func (n *Node) stop(ctx context.Context) error {
 	case <-n.queue.drained:
 	case <-ctx.Done():
 	}
-	// A stopped hraft completes no futures, so the remaining proposals fail
-	// before.
+	// A stopped hraft completes no futures, so the remaining proposals are failed
+	// first.
 	n.queue.abort(n.stoppedError())
 	if err := withTimeout(stopTimeout, func() error { n.calls.Wait(); return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)

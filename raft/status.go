@@ -29,7 +29,7 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// status returns all but Replaying.
+// status returns every field except Replaying.
 func (c *core) status() Status {
 	_, leader := c.raft.LeaderWithID()
 	s := Status{

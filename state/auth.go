@@ -94,7 +94,6 @@ func (a *applier) authenticate(body []byte) (Reply, error) {
 	return Reply{Revision: a.revision(), Payload: binary.AppendUvarint(nil, a.index)}, nil
 }
 
-// authTable writes to the auth table of the current batch.
 type authTable struct{ batch *kv.Batch }
 
 func (t authTable) Set(key, value []byte) { t.batch.Set(tableAuth, key, value) }

@@ -56,7 +56,7 @@ const (
 	// builds no more responses. Only a member that catches up can reach it.
 	maxResultBytes = 4 * MaxReadCost
 
-	// stepCost is the cost after which a read tells admission that it goes on.
+	// stepCost is the cost after which a read calls reserve to ask whether it may continue.
 	stepCost = 256 * keyCost
 )
 

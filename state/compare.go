@@ -115,7 +115,6 @@ func (e *comparer) read(c *pb.Compare) (bool, error) {
 	return found || c.Target != pb.Compare_VALUE && compareRecord(c, nil), err
 }
 
-// operand returns the number that a compare's target is compared with.
 func operand(c *pb.Compare) int64 {
 	switch c.Target {
 	case pb.Compare_CREATE:

@@ -99,7 +99,6 @@ func (a *applier) digestCommand(command []byte) {
 	m.digest = crc32.Update(crc32.Update(m.digest, digestTable, a.scratch[:]), digestTable, command)
 }
 
-// storeDigest adds the digest to the batch.
 func (a *applier) storeDigest() {
 	if digest := a.machine.digest; a.format >= digestFormat {
 		a.batch.Set(tableMeta, metaDigest, binary.BigEndian.AppendUint32(nil, digest))

@@ -47,7 +47,7 @@ func followCommand(k kind) []byte {
 }
 
 // FollowCommand returns the command that makes an empty cluster follow the source.
-// Repeating it is harmless. The result may be ErrNotEmpty, or ErrFollowing for
+// The command is idempotent. The result may be ErrNotEmpty, or ErrFollowing for
 // another source.
 func FollowCommand(source uint64) []byte {
 	return binary.BigEndian.AppendUint64(followCommand(kindFollow), source)

@@ -21,7 +21,7 @@ type HistoryRequest struct {
 	Limit int64 // zero: no limit
 
 	// Check is called after every few hundred changes that were read. Its error
-	// ends the request.
+	// aborts the request.
 	Check func() error
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/cleatd/cleat/lease"
 )
 
-// leaseTable reads and writes the lease table of the current batch.
 type leaseTable struct{ batch *kv.Batch }
 
 func (t leaseTable) Set(key, value []byte) { t.batch.Set(tableLease, key, value) }

@@ -277,7 +277,6 @@ func (a *applier) ledgerExpire(body []byte) (Reply, error) {
 	return Reply{Revision: a.revision()}, nil
 }
 
-// errStopScan ends a scan early.
 var errStopScan = errors.New("state: stop")
 
 // LedgerHasExpired reports whether the ledger contains items that have expired
@@ -370,7 +369,6 @@ func (m *Machine) LedgerChanged(bucket string) <-chan struct{} {
 	return c.buckets[bucket]
 }
 
-// bucketChanged notes that the command changes the bucket.
 func (a *applier) bucketChanged(bucket string) {
 	if a.changedBuckets == nil {
 		a.changedBuckets = make(map[string]bool)
@@ -378,7 +376,6 @@ func (a *applier) bucketChanged(bucket string) {
 	a.changedBuckets[bucket] = true
 }
 
-// bucketOf returns the bucket of an item's key.
 func bucketOf(item []byte) string {
 	bucket, _, _ := bytes.Cut(item, []byte{0})
 	return string(bucket)

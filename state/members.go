@@ -214,7 +214,6 @@ func (a *applier) memberSet(body []byte, k kind) (Reply, error) {
 	})
 }
 
-// memberChange changes an existing row.
 func (a *applier) memberChange(body []byte, change func(*Member)) (Reply, error) {
 	id, _, err := cutMemberID(body)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatd/cleat/kv"
 )
 
-// The state tells of each revision that the store keeps when it was made, and by
+// For each revision that the store keeps, the state records when it was made, and by
 // whom. The members have no common clock, so the leader proposes its time: at most
 // once a second, and only after a change. Users come with the commands.
 //
@@ -124,7 +124,6 @@ func (a *applier) endUsers() {
 	}
 }
 
-// userRun is a decoded run.
 type userRun struct {
 	first int64
 	writer
@@ -145,7 +144,6 @@ func decodeUsers(i kv.Item) (runs []userRun, err error) {
 	return runs, nil
 }
 
-// loadLastWriter reads who made the newest revision.
 func (m *Machine) loadLastWriter() error {
 	m.lastWriter = writer{}
 	last, _, err := m.store.Around(tableUser, revisionKey(math.MaxInt64))
@@ -159,7 +157,7 @@ func (m *Machine) loadLastWriter() error {
 	return err
 }
 
-// compactOrigins removes what tells only of compacted revisions.
+// compactOrigins removes the records that cover only compacted revisions.
 func (a *applier) compactOrigins(revision int64) error {
 	for _, table := range []byte{tableTime, tableUser} {
 		needed, _, err := a.batch.Around(table, revisionKey(revision))

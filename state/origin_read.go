@@ -22,7 +22,7 @@ type Origin struct {
 
 // Origins calls fn for each record of times and users in encoded form, in key order.
 // [Machine.LoadOrigins] takes them. If the newest revisions have no time yet, they get
-// now. An error of fn ends the iteration.
+// now. An error from fn stops the iteration.
 func (v View) Origins(now time.Time, fn func(key, value []byte) error) error {
 	last, timed := int64(0), false
 	for _, table := range []byte{tableTime, tableUser} {
@@ -77,7 +77,7 @@ type span struct{ first, end int64 }
 func (s span) contains(revision int64) bool { return revision >= s.first && revision < s.end }
 
 // Origins returns a reader. now is the time of revisions that are so new that the
-// leader has not told theirs.
+// leader has not recorded theirs.
 func (m *Machine) Origins(now time.Time) *Origins { return &Origins{store: m.store, now: now} }
 
 // Of returns the origin of a revision.

@@ -25,7 +25,6 @@ import (
 // tokenTTL is the default lifetime of an unused simple token.
 const tokenTTL = 5 * time.Minute
 
-// activeRules are the rules that apply now.
 type activeRules struct {
 	*auth.Rules
 	replaced chan struct{} // closed when new rules apply; nil unless a commit replaces these
@@ -42,7 +41,6 @@ func (m *Machine) currentRules() *activeRules {
 	}
 }
 
-// rulesUnchanged reports whether the rules still apply.
 func (m *Machine) rulesUnchanged(rules *activeRules) bool { return m.rules.Load() == rules }
 
 // beginRulesChange makes readers wait until finish is called, once, with the
@@ -63,7 +61,6 @@ func (m *Machine) beginRulesChange() (finish func(*auth.Rules)) {
 	}
 }
 
-// reloadRules reads users and roles from the store.
 func (m *Machine) reloadRules() error {
 	r, err := auth.Load(authReader{m.store})
 	if err != nil {

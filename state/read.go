@@ -36,7 +36,6 @@ func (v txnView) LatestHead(key []byte) (kv.Record, bool, error) {
 	return record, found, nil
 }
 
-// revisionView reads the store at one revision.
 type revisionView struct {
 	store    keyReader
 	revision int64
@@ -97,7 +96,7 @@ func readOptions(r *pb.RangeRequest) kv.ReadOptions {
 }
 
 // Range reads keys from this member's state. For a linearizable read the caller
-// first calls raft's Sync. Records are left out if Frames contain the same.
+// first calls raft's AwaitReadIndex. Records are left out if Frames contain the same.
 // Range fails with kv.ErrCompacted, kv.ErrFuture, an error of
 // [auth.Rules.CheckRead], or the error of reserve (see [kv.ReadOptions]; it may
 // be nil).
@@ -238,7 +237,7 @@ func onlyRanges(ops []*pb.RequestOp) bool {
 }
 
 // Serializable reports whether every range of a read-only transaction is
-// serializable, so that any member may answer it from its own state. Like in
+// serializable, so that any member may serve it from its own state. Like in
 // etcd, one with a nested transaction is linearizable.
 func Serializable(r *pb.TxnRequest) bool {
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {

@@ -99,7 +99,6 @@ func appendReply(b []byte, r Reply) []byte {
 	return append(b, r.Payload...)
 }
 
-// errorResult encodes the error of a request.
 func errorResult(err error) []byte {
 	for code, sentinel := range resultErrors {
 		if sentinel != nil && errors.Is(err, sentinel) {

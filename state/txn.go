@@ -50,7 +50,6 @@ func (e *comparer) choose(r *pb.TxnRequest) (branches, error) {
 	return b, nil
 }
 
-// ops returns the requests of the chosen branch.
 func (b branches) ops(r *pb.TxnRequest) []*pb.RequestOp {
 	if b.succeeded {
 		return r.GetSuccess()
@@ -249,7 +248,6 @@ func (w txnWriter) put(r *pb.PutRequest) error {
 	return nil
 }
 
-// deleteRange deletes keys and adds the DeleteRangeResponse.
 func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
 	previous := r.PrevKv && w.response != nil
 	var removed []kv.Record

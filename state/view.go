@@ -65,7 +65,7 @@ type LedgerItem struct {
 
 // Ledger calls fn for each item in encoded form, in key order;
 // [DecodeLedgerItem] decodes it. The slices are valid only during the call. An
-// error of fn ends the iteration.
+// error from fn stops the iteration.
 func (v View) Ledger(fn func(key, value []byte) error) error { return v.Scan(tableLedger, nil, fn) }
 
 // DecodeLedgerItem decodes an item from [View.Ledger]. The result shares the

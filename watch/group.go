@@ -180,7 +180,6 @@ func (g *Group) err() error {
 	return g.ended
 }
 
-// enqueueLocked adds a cursor to the queue unless it is there.
 func (g *Group) enqueueLocked(c *Cursor) {
 	if c.queued {
 		return

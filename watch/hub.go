@@ -66,7 +66,7 @@ func NewHub(source Source, o Options) *Hub {
 	return h
 }
 
-// Run follows the history until ctx ends or the source fails, and returns the
+// Run follows the history until ctx is done or the source fails, and returns the
 // reason. Then all cursors fail with [ErrStopped].
 func (h *Hub) Run(ctx context.Context) error {
 	err := h.follow(ctx)

@@ -52,7 +52,6 @@ func (x *index) remove(c *Cursor) {
 	}
 }
 
-// match appends the cursor sets that contain key.
 func (x *index) match(matches []*cursorSet, key []byte) []*cursorSet {
 	if s := x.keys[string(key)]; s != nil {
 		matches = append(matches, s)
@@ -70,7 +69,6 @@ func rangeEnd(r kv.Range) []byte {
 	return r.End
 }
 
-// emptyRange reports whether a range cannot contain any key.
 func emptyRange(r kv.Range) bool {
 	end := rangeEnd(r)
 	return !single(r) && end != nil && bytes.Compare(r.Key, end) >= 0
@@ -127,7 +125,6 @@ func (t *rangeTree) remove(start, end []byte) *rangeTree {
 	return t
 }
 
-// match appends the cursor sets of all ranges that contain key.
 func (t *rangeTree) match(matches []*cursorSet, key []byte) []*cursorSet {
 	if t == nil || !before(key, t.maxEnd) {
 		return matches
@@ -182,7 +179,6 @@ func (t *rangeTree) updateMaxEnd() {
 	}
 }
 
-// compare compares a range with that of t.
 func (t *rangeTree) compare(start, end []byte) int {
 	if order := bytes.Compare(start, t.start); order != 0 {
 		return order

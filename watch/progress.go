@@ -50,7 +50,6 @@ func (g *Group) reconsiderProgressLocked() {
 	}
 }
 
-// enqueueProgressLocked adds the progress notification to the queue.
 func (g *Group) enqueueProgressLocked() {
 	g.queue = append(g.queue, nil)
 	g.wake()

@@ -111,7 +111,6 @@ const (
 	MaxBatchBytes = 512 << 10
 )
 
-// limits are the limits of a hub.
 type limits struct {
 	events         int   // pending events of one cursor
 	bytes          int   // bytes of one cursor's pending events

@@ -302,7 +302,6 @@ func readBack(f *os.File, want []byte, pause func() error) error {
 	return nil
 }
 
-// explain adds what an administrator can do.
 func explain(dir string, err error) error {
 	switch {
 	case err == nil:

@@ -15,7 +15,7 @@
 // little-endian.
 //
 // The package does not use bbolt, which trusts its input and crashes on a
-// damaged page, while snapshots come from any backup. bbolt also writes trees
+// corrupt page, while snapshots come from any backup. bbolt also writes trees
 // by inserting into them. A snapshot is written in key order, so here each page
 // is written once, when it is full, with one page of each level in memory.
 //

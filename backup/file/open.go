@@ -26,7 +26,6 @@ type Snapshot struct {
 	file *os.File
 }
 
-// countingFile counts the bytes read.
 type countingFile struct {
 	*os.File
 	read *atomic.Int64

@@ -30,7 +30,6 @@ const (
 
 var byteOrder = binary.LittleEndian
 
-// meta is the content of a meta page.
 type meta struct {
 	pageSize uint32
 	root     uint64 // page with the names of the buckets
@@ -39,7 +38,6 @@ type meta struct {
 	tx       uint64 // the higher one of the two meta pages is newer
 }
 
-// encodePageHeader encodes the header of a page.
 func encodePageHeader(b []byte, id uint64, kind, count uint16, overflow uint32) {
 	byteOrder.PutUint64(b, id)
 	byteOrder.PutUint16(b[8:], kind)
@@ -62,7 +60,7 @@ func (m meta) encode(id uint64) []byte {
 	return b
 }
 
-// decodeMeta decodes a meta page. ok is false if it is damaged.
+// decodeMeta decodes a meta page. ok is false if it is corrupt.
 func decodeMeta(page []byte) (m meta, ok bool) {
 	if len(page) < pageHeader+metaSize {
 		return m, false

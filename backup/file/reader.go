@@ -12,7 +12,7 @@ import (
 var (
 	// ErrNotSnapshot: the file has another format.
 	ErrNotSnapshot = errors.New("not an etcd snapshot")
-	// ErrDamaged: the file is truncated or damaged.
+	// ErrDamaged: the file is truncated or corrupt.
 	ErrDamaged = errors.New("corrupt snapshot")
 )
 
@@ -126,7 +126,7 @@ func (r *Reader) Buckets() []string {
 }
 
 // Walk calls fn for each key of a bucket in order; a missing bucket has none.
-// The slices are valid only during the call. An error of fn ends it; other
+// The slices are valid only during the call. An error from fn stops it; other
 // errors are ErrDamaged.
 func (r *Reader) Walk(name string, fn func(key, value []byte) error) error {
 	for _, b := range r.buckets {
@@ -209,7 +209,6 @@ func (r *Reader) page(id uint64, memory int64) (parsedPage, error) {
 	return parsePage(b, id)
 }
 
-// parsedPage is a page that was read.
 type parsedPage struct {
 	id    uint64
 	kind  uint16

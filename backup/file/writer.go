@@ -14,7 +14,6 @@ import (
 // ErrOrder: keys were not written in order.
 var ErrOrder = errors.New("file: keys out of order")
 
-// writeBufferSize is the size of a write to the disk.
 const writeBufferSize = 1 << 20
 
 // Writer writes a file bucket by bucket, each in key order. All methods return

@@ -33,7 +33,7 @@ import (
 // Server says how to reach a bucket.
 type Server struct {
 	Endpoint string // URL; empty: Amazon's
-	Region   string // empty: the server tells it
+	Region   string // empty: the server reports it
 	CAFile   string // certificates in PEM; empty: the system's
 	Keys     Keys
 	// Addressing says where a request names the bucket: "path", "virtual-host", or "auto"
@@ -53,7 +53,7 @@ var _ archive.MarkingStore = (*Bucket)(nil)
 
 const amazon = "https://s3.amazonaws.com"
 
-// attempts is how often a request is made that fails for a reason that may pass, within
+// attempts is how often a request is tried while it fails with a transient error, within
 // about five seconds.
 const attempts = 8
 
@@ -99,7 +99,6 @@ func New(s Server, at Location, cluster uint64) (*Bucket, error) {
 	return &Bucket{at, cluster, *client}, nil
 }
 
-// bucketLookup translates [Server.Addressing].
 func bucketLookup(addressing string, endpoint *url.URL) (minio.BucketLookupType, error) {
 	switch addressing {
 	case "", "auto":
@@ -146,7 +145,6 @@ func (b *Bucket) namePrefix() string {
 	return fmt.Sprintf("cleat-%016x-", b.cluster)
 }
 
-// list returns the objects whose names begin with prefix.
 func (b *Bucket) list(ctx context.Context, prefix string) (listing, error) {
 	l := listing{marks: map[string]time.Time{}, verified: map[string]bool{}}
 	var found []archive.Backup
@@ -257,7 +255,7 @@ type summed struct {
 	from  io.Reader
 	sum   hash.Hash
 	pause func() error
-	last  *bytes.Reader // the checksum, once from has ended
+	last  *bytes.Reader // the checksum, once from is at EOF
 	block int           // bytes since the last pause
 }
 
@@ -376,7 +374,7 @@ func (b *Bucket) removeIncomplete(ctx context.Context, name string) error {
 	return b.remove(ctx, key+mark)
 }
 
-// discard removes a backup that has failed, also when ctx has ended, and returns the
+// discard removes a backup that has failed, also when ctx is done, and returns the
 // reason. What it cannot remove stays marked.
 func (b *Bucket) discard(ctx context.Context, name string, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)

@@ -9,7 +9,7 @@
 //
 // The mark .part is there before the upload begins, and goes after the backup was read back and
 // had the right checksum. A backup counts only without its mark, so a crash at any moment
-// leaves none that is not whole. The next backup deletes what is a day old and still marked.
+// leaves none that is not complete. The next backup deletes what is a day old and still marked.
 //
 // The package takes its keys from the caller, and never asks the metadata address of a
 // cloud for them. Package backup/archive has the names and says what is kept; package

@@ -57,7 +57,6 @@ func (l Location) SplitFile() (folder Location, name string) {
 	return Location{l.Bucket, strings.TrimSuffix(dir, "/")}, name
 }
 
-// key returns the full name of a file.
 func (l Location) key(name string) string { return strings.TrimPrefix(l.Prefix+"/"+name, "/") }
 
 // CheckEndpoint refuses what is not the URL of a server. It accepts an empty text.

@@ -13,8 +13,8 @@ import (
 	"github.com/cleatd/cleat/backup/archive"
 )
 
-// read copies a file, and returns its size. After a broken connection it goes on where it
-// was, as long as there is progress.
+// read copies a file, and returns its size. After a broken connection it resumes at the
+// same offset, as long as there is progress.
 func (b *Bucket) read(ctx context.Context, key string, to io.Writer, pause func() error) (done int64, err error) {
 	version, size := "", int64(0)
 	for {
@@ -44,7 +44,7 @@ func (b *Bucket) read(ctx context.Context, key string, to io.Writer, pause func(
 	}
 }
 
-// source remembers why it has ended.
+// source records the error of its last read.
 type source struct {
 	from io.Reader
 	err  error
@@ -56,12 +56,12 @@ func (s *source) Read(to []byte) (n int, err error) {
 	return n, err
 }
 
-// stallTimeout ends a transfer without progress. A part of an upload must take less.
+// stallTimeout aborts a transfer without progress. A part of an upload must take less.
 const stallTimeout = 5 * time.Minute
 
 var errStalled = errors.New("the transfer has stalled for five minutes: check the network")
 
-// endStalled returns a context that ends when pause is not called for stallTimeout.
+// endStalled returns a context that is canceled when pause is not called for stallTimeout.
 func endStalled(ctx context.Context, pause func() error) (_ context.Context, _ func() error, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package buildinfo tells the version and the commit of the running program. Releases
+// Package buildinfo reports the version and the commit of the running program. Releases
 // have both from the linker; "go install" and "go build" leave them in Go's build
 // information.
 package buildinfo

@@ -4,7 +4,7 @@
 // power loss leaves the old contents or the new ones, never a part.
 //
 // A function that has returned without an error has also synced the directory:
-// what it did lasts. Files are readable by their owner alone.
+// what it did is durable. Files are readable by their owner alone.
 package durable
 
 import (
@@ -65,7 +65,7 @@ func Remove(path string) error {
 	return err
 }
 
-// SyncDir makes the names in a directory last. Windows cannot open a directory
+// SyncDir makes the names in a directory durable. Windows cannot open a directory
 // for that, and keeps names itself.
 func SyncDir(path string) error {
 	if runtime.GOOS == "windows" {

@@ -94,7 +94,7 @@ func (f *File) Finish() error {
 // in containers.
 var ErrMountPoint = errors.New("it is a mount point and cannot be replaced: mount its directory instead")
 
-// Commit makes the file last under its name and closes it.
+// Commit makes the file durable under its name and closes it.
 func (f *File) Commit() error {
 	if f.direct {
 		return f.Close()

@@ -74,7 +74,6 @@ func JoinVariable(environ []string) (string, error) {
 // unquote removes the quotes that docker run --env-file keeps.
 func unquote(value string) string { return strings.Trim(value, `"' `) }
 
-// joins reports whether a flag's value refers to other members.
 func joins(flag, value string) bool {
 	value = unquote(value)
 	switch flag {
@@ -95,7 +94,6 @@ func joins(flag, value string) bool {
 	return false
 }
 
-// fileJoins reports whether etcd's configuration file refers to other members.
 func fileJoins(path string) (bool, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a pipe would block
 		return false, fmt.Errorf("%s is not a regular file", path)

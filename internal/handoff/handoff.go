@@ -14,7 +14,7 @@ import (
 type Listener struct {
 	name  string
 	conns chan net.Conn
-	// closed ends Accept and Give; closed once, by Close.
+	// closed unblocks Accept and Give; closed once, by Close.
 	closed chan struct{}
 	once   sync.Once
 }
@@ -44,7 +44,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends Accept. Connections that were accepted stay open.
+// Close unblocks Accept. Connections that were accepted stay open.
 func (l *Listener) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return nil

@@ -36,7 +36,6 @@ func Main(m *testing.M, prepare func() error) {
 	os.Exit(m.Run())
 }
 
-// again runs this program once more, in new namespaces.
 func again() int {
 	c := exec.Command("/proc/self/exe", os.Args[1:]...)
 	c.Env = append(os.Environ(), inside+"=1")

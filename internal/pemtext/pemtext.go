@@ -65,7 +65,6 @@ func Blocks(text []byte) ([]*pem.Block, error) {
 	return blocks, nil
 }
 
-// missing returns why a text has no PEM block.
 func missing(text []byte) error {
 	plain := bytes.TrimSpace(Normalize(text))
 	switch {

@@ -71,7 +71,7 @@ func (m *Memory) SetQuota(bytes int) {
 	m.quota = bytes
 }
 
-// Damage changes a bit in what the server returns from now on.
+// Damage flips a bit in what the server returns from now on.
 func (m *Memory) Damage() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -138,7 +138,7 @@ func fail(w http.ResponseWriter, status int, code, text string) {
 	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, text)
 }
 
-// list answers requests for the region, the objects and the incomplete uploads.
+// list serves requests for the region, the objects and the incomplete uploads.
 func (m *Memory) list(w http.ResponseWriter, r *http.Request) {
 	type item struct {
 		Key, UploadID           string

@@ -2,7 +2,7 @@
 
 // Package testprocess runs built programs for the tests below test/. It finds a
 // program, gives it an address and a directory, collects what it prints, waits for
-// what it does, and ends it with the test.
+// what it does, and stops it with the test.
 package testprocess
 
 import (
@@ -27,7 +27,7 @@ const Timeout = 2 * time.Minute
 type Process struct {
 	command *exec.Cmd
 	output  Output
-	ended   chan struct{} // closed when the program has ended
+	ended   chan struct{} // closed when the program has exited
 }
 
 // Start runs a command until the test ends. Streams that the command does not set
@@ -65,7 +65,7 @@ func Start(t testing.TB, command *exec.Cmd) *Process {
 func (p *Process) String() string { return p.output.String() }
 
 // Await waits until a pattern matches the output n times, and returns the last of
-// these matches with its groups. It fails the test as soon as the program ends
+// these matches with its groups. It fails the test as soon as the program exits
 // without them.
 func (p *Process) Await(t testing.TB, pattern string, n int) (match []string) {
 	t.Helper()
@@ -96,7 +96,7 @@ func (p *Process) hasEnded() bool {
 // PID returns the program's process ID.
 func (p *Process) PID() int { return p.command.Process.Pid }
 
-// Signal sends a signal. A program that has ended is no error.
+// Signal sends a signal. A program that has exited is no error.
 func (p *Process) Signal(t testing.TB, signal os.Signal) {
 	t.Helper()
 	if err := p.command.Process.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -104,16 +104,16 @@ func (p *Process) Signal(t testing.TB, signal os.Signal) {
 	}
 }
 
-// Wait waits until the program has ended, and returns its exit code.
+// Wait waits until the program has exited, and returns its exit code.
 func (p *Process) Wait() int {
 	<-p.ended
 	return p.command.ProcessState.ExitCode()
 }
 
-// Stop ends the program with SIGTERM, or with SIGKILL if it does not react, and
+// Stop terminates the program with SIGTERM, or with SIGKILL if it does not react, and
 // returns its exit code. It may be called again.
 func (p *Process) Stop() int {
-	_ = p.command.Process.Signal(syscall.SIGTERM) // it may have ended
+	_ = p.command.Process.Signal(syscall.SIGTERM) // it may have exited
 	select {
 	case <-p.ended:
 	case <-time.After(Timeout):

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Strangers can cause any number of refusals, so in each interval, for each
+// Unauthenticated clients can cause any number of refusals, so in each interval, for each
 // listener and reason, the first is stored, the first few are logged, and the
 // others are only counted.
 const (
@@ -35,7 +35,6 @@ type refusalKey struct {
 	logOnly          bool
 }
 
-// refusals counts the refusals of the current interval.
 type refusals struct {
 	mu    sync.Mutex
 	count map[refusalKey]int // under mu

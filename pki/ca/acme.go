@@ -129,7 +129,6 @@ func malformed(format string, args ...any) error {
 	return acme.NewDetailedError(acme.ErrorMalformedType, format, args...)
 }
 
-// writeACMEError responds with an ACME problem document.
 func (s *Server) writeACMEError(w http.ResponseWriter, r *http.Request, err error) {
 	setCause(w, err)
 	var problem *acme.Error

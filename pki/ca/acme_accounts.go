@@ -28,7 +28,7 @@ const (
 	accountTTL  = 400 * 24 * time.Hour
 	maxContacts = 10
 
-	// Strangers can create accounts. When maxUnusedAccounts have no certificate, a new
+	// Unauthenticated clients can create accounts. When maxUnusedAccounts have no certificate, a new
 	// one replaces the oldest, which must be older than minUnusedAccountAge.
 	maxUnusedAccounts   = 1000
 	minUnusedAccountAge = time.Hour

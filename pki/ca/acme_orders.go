@@ -119,7 +119,6 @@ func (t *acmeDatabase) CreateAuthorization(_ context.Context, az *acme.Authoriza
 	return nil
 }
 
-// checkMemberNames refuses the names and addresses of members.
 func (t *acmeDatabase) checkMemberNames(ctx context.Context, ids []acme.Identifier) error {
 	members, err := t.authority.MemberNames(ctx)
 	if err != nil {

@@ -61,7 +61,6 @@ type network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// systemNetwork is the network of this machine.
 type systemNetwork struct {
 	*net.Resolver
 	*net.Dialer
@@ -73,7 +72,6 @@ type requestClient func(url string) (*http.Response, error)
 
 var _ acme.Client = requestClient(nil)
 
-// withContext returns a client whose requests are canceled with ctx.
 func (v *validator) withContext(ctx context.Context) requestClient {
 	return func(url string) (*http.Response, error) { return v.fetch(ctx, url) }
 }

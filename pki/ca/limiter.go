@@ -35,7 +35,6 @@ func newBucket(perSecond, seconds int) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(perSecond), perSecond*seconds)
 }
 
-// clientUsage is the state of one client.
 type clientUsage struct {
 	connections                  int
 	handshakes, requests, writes *rate.Limiter
@@ -85,7 +84,6 @@ func (l *limiter) clientLocked(from netip.Addr, now time.Time) *clientUsage {
 	return usage
 }
 
-// admit reports whether the client may connect now.
 func (l *limiter) admit(from netip.Addr, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -112,7 +110,6 @@ func (l *limiter) release(from netip.Addr) {
 	}
 }
 
-// allowRequest reports whether the client may send a request now.
 func (l *limiter) allowRequest(from netip.Addr, writes bool, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,7 +135,6 @@ func addressOf(text string) netip.Addr {
 	return address
 }
 
-// limitRate refuses requests over the client's rate.
 func (s *Server) limitRate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !s.limiter.allowRequest(addressOf(r.RemoteAddr), r.Method == http.MethodPost, time.Now()) {
@@ -150,5 +146,4 @@ func (s *Server) limitRate(next http.Handler) http.Handler {
 	})
 }
 
-// cores returns the number of CPUs that the process can use.
 func cores() int { return min(runtime.GOMAXPROCS(0), runtime.NumCPU()) }

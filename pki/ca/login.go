@@ -75,7 +75,6 @@ func (l *login) roots(w http.ResponseWriter, _ *http.Request) {
 	writeLoginResponse(w, http.StatusOK, loginResponse{Roots: string(l.authority.Bundle())})
 }
 
-// handle decodes the request and writes the response.
 func (l *login) handle(issue func(*http.Request, loginRequest) (string, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var q loginRequest

@@ -79,7 +79,6 @@ func parseNetwork(text string) (netip.Prefix, error) {
 
 func (n Names) empty() bool { return len(n.exact)+len(n.suffixes)+len(n.networks) == 0 }
 
-// allowed reports whether the set contains a name or an address.
 func (n Names) allowed(name string) bool {
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	if address, err := netip.ParseAddr(name); err == nil {

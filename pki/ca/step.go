@@ -87,7 +87,6 @@ func (s *Server) intermediates() (found []*x509.Certificate) {
 	return found
 }
 
-// root responds with the root that has the requested digest.
 func (s *Server) root(w http.ResponseWriter, r *http.Request) {
 	digest := strings.ToLower(strings.ReplaceAll(chi.URLParam(r, "sha"), "-", ""))
 	for _, root := range s.roots() {
@@ -99,7 +98,6 @@ func (s *Server) root(w http.ResponseWriter, r *http.Request) {
 	writeError(w, http.StatusNotFound, fmt.Sprintf("this cluster has no root with the fingerprint %q", digest))
 }
 
-// provisioners lists the provisioners with their public keys.
 func (s *Server) provisioners(w http.ResponseWriter, _ *http.Request) {
 	var list provisioner.List
 	for _, p := range []pki.Profile{pki.Client, pki.Server} {
@@ -320,7 +318,6 @@ func writeChain(w http.ResponseWriter, chain []*x509.Certificate) {
 
 var errForbidden = errors.New("ca: not allowed")
 
-// statusCodes are the status codes of errors.
 var statusCodes = []struct {
 	cause error
 	code  int

@@ -120,7 +120,6 @@ func checkBuckets(tx *bbolt.Tx, names []string) error {
 	return nil
 }
 
-// verify compares the stored checksum with the current one.
 func (f *boltFile) verify(current boltChecksum) error {
 	data, _ := os.ReadFile(f.path + checksumSuffix) // an unreadable checksum lapses
 	switch stored, intact := decodeChecksum(data); {
@@ -134,7 +133,6 @@ func (f *boltFile) verify(current boltChecksum) error {
 	return nil
 }
 
-// write runs a commit, and then stores the checksum.
 func (f *boltFile) write(commit func() error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -165,7 +163,6 @@ func (f *boltFile) close(store io.Closer) error {
 	return store.Close()
 }
 
-// read passes the bolt file to a function.
 func (f *boltFile) read(use func(file io.ReaderAt, size int64, pageSize int) error) (err error) {
 	file, err := os.Open(f.path)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // dataFile is a segment whose syncs write little else than its data. A file system needs
 // a second write to the disk, or a commit of its journal, for each change of metadata.
 //
-// The first Sync is the whole one, which also makes the file's size and name last. Later
-// ones leave out the time of the last write.
+// The first Sync is a full fsync, which also makes the file's size and name durable. Later
+// ones skip the modification time.
 //
 // The first write to a preallocated block changes metadata, too. So a series of small
 // writes fills the blocks ahead of it with zeros, many for one sync.

@@ -24,12 +24,12 @@ type Disk interface {
 	Size(path string) (int64, error)
 	ReadFile(path string) ([]byte, error)
 
-	// WriteFile, Rename and Remove are atomic, and last when they return. Remove
+	// WriteFile, Rename and Remove are atomic, and durable when they return. Remove
 	// accepts a missing file.
 	WriteFile(path string, data []byte) error
 	Rename(from, to string) error
 	Remove(path string) error
-	// SyncDir makes the names in a directory last.
+	// SyncDir makes the names in a directory durable.
 	SyncDir(path string) error
 
 	// OpenStable opens the store for term and vote.

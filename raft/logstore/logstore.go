@@ -84,7 +84,6 @@ func boltOptions() *bbolt.Options {
 	return &bbolt.Options{Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoFreelistSync: true}
 }
 
-// openError names the bolt file that could not be opened.
 func openError(path string, err error) error {
 	switch {
 	case err == nil:

@@ -123,7 +123,6 @@ func (s segmentData) readBatch(start int, first uint64) batch {
 	}
 }
 
-// indexAt returns the raft index in an entry frame, or 0.
 func (s segmentData) indexAt(frame int) uint64 {
 	index, _ := binary.Uvarint(s.data[frame+frameHeaderBytes:])
 	return index
@@ -222,7 +221,6 @@ func placeHash(base uint64, offset int64) int {
 	return int(((base*golden ^ uint64(offset)) * golden >> 32) % maxStamp)
 }
 
-// zeroSectors counts the sectors in which b, at an offset of a file, has only zeros.
 func zeroSectors(b []byte, offset int64) (count int) {
 	for n := sectorBytes - int(offset%sectorBytes); len(b) > 0; n = sectorBytes {
 		n = min(n, len(b))

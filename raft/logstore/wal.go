@@ -237,7 +237,7 @@ func (s segmentFiles) isEmpty(name string) (bool, error) {
 }
 
 // sealed reports whether raft-wal takes a segment for sealed, and which of its
-// entries is the last that is whole.
+// entries is the last that is intact.
 func (s segmentFiles) sealed(info types.SegmentInfo) (sealed bool, last uint64, err error) {
 	w, err := s.Filer.RecoverTail(info)
 	if err != nil {

@@ -89,7 +89,6 @@ func (k Key) Seal(role string, private crypto.PrivateKey) ([]byte, error) {
 	return k.sealBytes(role, der), nil
 }
 
-// sealBytes encrypts a secret.
 func (k Key) sealBytes(role string, secret []byte) []byte {
 	header := append([]byte{sealVersion}, k.id[:]...)
 	return k.aead.Seal(header, nil, secret, additionalData(header, role))

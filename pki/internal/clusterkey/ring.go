@@ -50,7 +50,6 @@ func (r Ring) IDs() []string {
 	return ids
 }
 
-// with returns the ring with further keys, without duplicates.
 func (r Ring) with(more ...Key) Ring {
 	out := append(Ring{}, r...)
 	for _, k := range more {
@@ -61,7 +60,6 @@ func (r Ring) with(more ...Key) Ring {
 	return out
 }
 
-// only returns the keys with these ids.
 func (r Ring) only(ids ...string) Ring {
 	var out Ring
 	for _, id := range ids {

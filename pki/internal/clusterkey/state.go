@@ -48,7 +48,6 @@ type keyExport struct {
 	By  string    `json:"by,omitempty"` // member id
 }
 
-// keyHolder lists the keys that a member has.
 type keyHolder struct {
 	Format int      `json:"format"`
 	Keys   []string `json:"keys"`
@@ -73,7 +72,6 @@ func (k *Keeper) keyState(ctx context.Context) (keyState, []byte, error) {
 	return s, raw, err
 }
 
-// keyHolders returns the recorded keys of each member.
 func (k *Keeper) keyHolders(ctx context.Context) (map[uint64]keyHolder, error) {
 	items, err := k.config.Ledger.List(ctx, Bucket, []byte(keyHolderPrefix))
 	if err != nil {
@@ -104,7 +102,6 @@ func (k *Keeper) lacking(ctx context.Context, key string) ([]uint64, error) {
 	return membersWithoutKey(key, k.memberIDs(), holders), err
 }
 
-// membersWithoutKey returns the members that have not recorded the key.
 func membersWithoutKey(key string, members []uint64, holders map[uint64]keyHolder) []uint64 {
 	var missing []uint64
 	for _, m := range members {

@@ -61,7 +61,6 @@ func lockedState() *storeState {
 	return &storeState{locked: true, err: fmt.Errorf("%w: an administrator has locked it (cleatctl ca lock)", ErrLocked)}
 }
 
-// load reads the keys from the disk.
 func (s *Store) load() *storeState {
 	h, err := s.readKeys()
 	switch {

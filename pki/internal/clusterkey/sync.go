@@ -90,7 +90,6 @@ func (k *Keeper) ensure(ctx context.Context, id string) error {
 	return nil
 }
 
-// wake makes Run synchronize again.
 func (k *Keeper) wake() {
 	select {
 	case k.syncPending <- struct{}{}:
@@ -168,7 +167,6 @@ func (k *Keeper) fetchMissingKeys(ctx context.Context, s keyState) error {
 	return errors.Join(k.config.CA.Refresh(ctx), k.config.CA.Reopen())
 }
 
-// recordHeldKeys records which keys this member has, if that has changed.
 func (k *Keeper) recordHeldKeys(ctx context.Context) error {
 	key := []byte(keyHolderPrefix + hexid.Padded(k.config.MemberID))
 	raw, err := k.config.Ledger.Get(ctx, Bucket, key)

@@ -151,8 +151,6 @@ func ParseRequest(der []byte) (*x509.CertificateRequest, error) {
 	return csr, checkProofOfPossession(csr)
 }
 
-// checkProofOfPossession checks the request's key, and that the request is signed
-// with it.
 func checkProofOfPossession(csr *x509.CertificateRequest) error {
 	if csr == nil || csr.PublicKey == nil {
 		return fmt.Errorf("%w: it has no public key", ErrCertificateRequest)
@@ -284,7 +282,6 @@ func Of(leaf *x509.Certificate) Profile {
 	return Client
 }
 
-// memberURI is the URI that identifies a member in its certificate.
 func memberURI(cluster, member uint64) *url.URL {
 	return &url.URL{Scheme: "spiffe", Host: hexid.Padded(cluster), Path: "/member/" + hexid.Padded(member)}
 }

@@ -177,7 +177,6 @@ func checkClientToken(i TokenRequest) error {
 	return nil
 }
 
-// purpose describes what the token can be used for.
 func (r tokenRecord) purpose() string {
 	if r.Client != "" {
 		return fmt.Sprintf("client %q", r.Client)
@@ -192,7 +191,6 @@ func (r tokenRecord) op(id string, old []byte) ledger.Op {
 	return op
 }
 
-// recordExpiry returns when the record may be deleted.
 func (r tokenRecord) recordExpiry() time.Time {
 	end := r.Expires
 	if r.Revoked.After(end) {

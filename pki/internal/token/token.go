@@ -132,7 +132,6 @@ func newToken(root *x509.Certificate) Token {
 	return t
 }
 
-// rootDigest is the digest of a root in tokens.
 func rootDigest(root *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(root.Raw) }
 
 // RootIndex returns the index of the root that the token names, or -1.

@@ -66,7 +66,6 @@ func (p Position) Contradicts(q Position) bool {
 	return p.Index <= q.Index && p.Term > q.Term || p.Index >= q.Index && p.Term < q.Term
 }
 
-// openLog opens the log store that the configuration names.
 func openLog(c *Config) (logstore.Store, error) {
 	s, err := logstore.Open(logstore.Options{
 		Kind: c.LogStore, Path: logPath(c), SegmentSize: c.SegmentBytes, Disk: c.Disk, Logger: c.LibraryLogger,

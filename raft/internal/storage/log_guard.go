@@ -13,7 +13,7 @@ import (
 // GuardedLog is the log as hraft sees it. It stops the member instead of
 // carrying out a write that raft never makes:
 //
-//   - The entries after the snapshot have no gaps, and their terms do not fall.
+//   - The entries after the snapshot have no gaps, and their terms do not decrease.
 //   - An applied entry is not overwritten.
 type GuardedLog struct {
 	*Log

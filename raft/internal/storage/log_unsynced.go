@@ -83,7 +83,6 @@ func (e *newestEntries) trimLocked() {
 	e.entries = slices.Delete(e.entries, 0, from)
 }
 
-// unsyncedEntries returns the entries that WriteAsync must write.
 func (e *newestEntries) unsyncedEntries() []*hraft.Log {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -94,7 +93,6 @@ func (e *newestEntries) unsyncedEntries() []*hraft.Log {
 	return slices.Clone(e.entries[first-e.entries[0].Index:])
 }
 
-// markSynced records that the entries up to index are fsynced.
 func (e *newestEntries) markSynced(index uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -139,7 +137,6 @@ func (e *newestEntries) synced() <-chan struct{} {
 	return e.progress
 }
 
-// get copies an entry, if it is among the newest.
 func (e *newestEntries) get(index uint64, to *hraft.Log) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()

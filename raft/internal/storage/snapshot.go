@@ -119,7 +119,6 @@ func (s *SnapshotStore) read(name string) (*hraft.SnapshotMeta, error) {
 	return m, err
 }
 
-// writeIfNewer writes a snapshot unless there is a newer one.
 func (s *SnapshotStore) writeIfNewer(m *hraft.SnapshotMeta) error {
 	newest, err := s.List()
 	if err != nil || len(newest) > 0 && newest[0].Index >= m.Index {

@@ -149,7 +149,6 @@ func (t *Transport) noteReplicated(id hraft.ServerID, at hraft.ServerAddress, ar
 	}
 }
 
-// noteSent records entries that are on their way to a follower.
 func (t *Transport) noteSent(id hraft.ServerID, args *hraft.AppendEntriesRequest) {
 	t.followersMu.Lock()
 	defer t.followersMu.Unlock()

@@ -13,7 +13,7 @@ import (
 // How a follower notices a leader that lacks what it has applied.
 //
 // The leader of the current term has every committed entry, and the terms in its log do
-// not fall. So each entry that it names fits on one log with the follower's snapshot and
+// not decrease. So each entry that it names fits on one log with the follower's snapshot and
 // last applied entry. If one does not, a majority has lost entries, as after a start from
 // old disk images, and the follower may have their last copy. It stops before the leader
 // replaces its log, or sends a checkpoint.

@@ -69,7 +69,6 @@ func (t *Transport) respondToHeartbeat(request *hraft.AppendEntriesRequest) *hra
 	}
 }
 
-// leaderSilence returns how long this member has not heard from its leader.
 func (t *Transport) leaderSilence(follower *hraft.Raft) time.Duration {
 	return min(time.Since(follower.LastContact()), time.Since(time.Unix(0, t.lastHeartbeat.Load())))
 }

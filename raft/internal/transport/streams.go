@@ -166,7 +166,6 @@ func (s *streams) openEntryStream(target hraft.ServerAddress, timeout time.Durat
 	return &entryStream{Conn: c, replies: bufio.NewReader(c), buffer: []byte{entriesMark}}, nil
 }
 
-// takeIdle returns an idle stream to a target, or nil.
 func (s *streams) takeIdle(target hraft.ServerAddress) *entryStream {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -293,7 +292,6 @@ const (
 	maxReplyBytes  = 1 << 16 // only an error's text varies in length
 )
 
-// serveEntries serves the requests on a stream of entries until it is closed.
 func (t *Transport) serveEntries(c net.Conn) {
 	from, replies := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
 	var out []byte

@@ -259,7 +259,6 @@ func (t *Transport) IsUnreachable(s hraft.Server) bool {
 	return known
 }
 
-// awaitReachable waits until a member responds again.
 func (t *Transport) awaitReachable(id hraft.ServerID) {
 	t.unreachableMu.Lock()
 	reachable, known := t.unreachable[id]
