@@ -157,10 +157,7 @@ func (l *Log) Run(ctx context.Context) error {
 		if ctx.Err() == nil {
 			l.log.Debug("audit events not written; retrying", "cause", err, "retry_in", delay)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(delay):
-		}
+		_ = backoff.Sleep(ctx, delay) // the next round checks ctx
 	}
 }
 

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/acme"
+
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 const (
@@ -99,10 +101,7 @@ func (v *validator) fetch(client context.Context, url string) (*http.Response, e
 		if attempt >= len(v.delays) || errors.Is(err, errAddressNotAllowed) {
 			return nil, cmp.Or(client.Err(), validationProblem(url, failed))
 		}
-		select {
-		case <-time.After(v.delays[attempt]):
-		case <-ctx.Done():
-		}
+		_ = backoff.Sleep(ctx, v.delays[attempt]) // the next attempt checks ctx
 	}
 }
 
