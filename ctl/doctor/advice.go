@@ -85,8 +85,7 @@ func (f *Findings) alarms(s *admin.StatusResponse) {
 				continue
 			}
 			advice = "the member's data differs from the others': remove it (cleatctl member remove), move its data directory away and let it join again (cleatctl invite); " +
-				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader and cleat_divergent_members is 0 there, " +
-				"or cleatctl endpoint hashkv --cluster shows one hash"
+				"run cleatctl alarm disarm once cleat_hash_comparisons_total has risen on the leader and cleat_divergent_members is 0 there"
 			if slices.ContainsFunc(s.GetAlarms(), func(a *admin.Alarm) bool { return a.GetType() == "CORRUPT" && a.GetMember() == 0 }) {
 				advice = "find out which data is right before you remove a member: the majority may be wrong"
 			}

@@ -35,16 +35,21 @@ func (e *examination) configuration(ctx context.Context) {
 	var stdout, stderr bytes.Buffer
 	run.Stdout, run.Stderr = &stdout, &stderr
 	err := run.Run()
-	problems := e.configurationWarnings(stderr.String())
+	file := configFile(args, environ)
+	check := "cleatd check"
+	if file != "" {
+		check += " --config " + file // it reads no file by default
+	}
+	problems := e.configurationWarnings(stderr.String(), check)
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
 		if len(problems) == 0 {
 			problems = []string{exit.String()}
 		}
 		more := ""
 		if n := len(problems) - 1; n > 0 {
-			more = fmt.Sprintf(" (and %d more, which cleatd check lists)", n)
+			more = fmt.Sprintf(" (and %d more, which %s lists)", n, check)
 		}
-		e.add(Fault, "configuration", "correct the setting, then verify it with cleatd check", "cleatd rejects its settings (%s): %s%s", from, problems[0], more)
+		e.add(Fault, "configuration", "correct the setting, then verify it with "+check, "cleatd rejects its settings (%s): %s%s", from, problems[0], more)
 		return
 	}
 	if err == nil {
@@ -58,17 +63,17 @@ func (e *examination) configuration(ctx context.Context) {
 		e.dataDir = e.settings["data-dir"]
 	}
 	e.add(OK, "configuration", "", "the settings are valid (%s)", from)
-	e.configFileMode(args)
+	e.configFileMode(configFile(args, nil))
 }
 
 // configurationWarnings adds the warnings that cleatd check printed, and returns the
 // other lines.
-func (e *examination) configurationWarnings(printed string) (problems []string) {
+func (e *examination) configurationWarnings(printed, check string) (problems []string) {
 	for line := range strings.Lines(printed) {
 		line = strings.TrimPrefix(strings.TrimSpace(line), "cleatd: ")
 		if warning, is := strings.CutPrefix(line, "warning: "); is {
 			what, next, _ := strings.Cut(warning, "; ")
-			e.add(Warning, "configuration", cmp.Or(next, "see cleatd check"), "%s", what)
+			e.add(Warning, "configuration", cmp.Or(next, "see "+check), "%s", what)
 		} else if line != "" {
 			problems = append(problems, line)
 		}
@@ -76,15 +81,25 @@ func (e *examination) configurationWarnings(printed string) (problems []string) 
 	return problems
 }
 
-func (e *examination) configFileMode(args []string) {
+// configFile returns "" if cleatd reads no file.
+func configFile(args, environ []string) string {
 	at := slices.IndexFunc(args, func(a string) bool { return strings.HasPrefix(a, "--config") })
 	if at < 0 {
-		return
+		for _, pair := range environ {
+			if path, is := strings.CutPrefix(pair, "CLEATD_CONFIG="); is {
+				return path
+			}
+		}
+		return ""
 	}
 	_, path, attached := strings.Cut(args[at], "=")
 	if !attached && at+1 < len(args) {
 		path = args[at+1]
 	}
+	return path
+}
+
+func (e *examination) configFileMode(path string) {
 	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o022 != 0 {
 		e.add(Warning, "configuration", "chmod go-w "+path, "other users can change %s (mode %04o)", path, info.Mode().Perm())
 	}

@@ -24,7 +24,17 @@ func TestConfiguration_ReportsWhatCleatdCheckPrints(t *testing.T) {
 	p.expect(t, "valid with a warning",
 		"warning configuration: unknown variable CLEATD_NMAE is ignored: cleatd --help lists all settings", "ok configuration: the settings are valid")
 	p = examineSettings(t, `echo "cleatd: warning: x; y" >&2; echo "cleatd: a: b" >&2; echo "cleatd: configuration: c: d" >&2; exit 2`)
-	p.expect(t, "invalid", "warning configuration: x: y", "cleatd rejects its settings (/none): a: b (and 1 more, which cleatd check lists)")
+	p.expect(t, "invalid", "warning configuration: x: y", "cleatd rejects its settings (/none): a: b (and 1 more, which cleatd check --config /none lists)",
+		"verify it with cleatd check --config /none")
 	p = examineSettings(t, `exit 2`)
 	p.expect(t, "without a reason", "cleatd rejects its settings (/none): exit status 2")
+}
+
+func TestConfigFile_FlagOverridesVariable(t *testing.T) {
+	environ := []string{"HOME=/root", "CLEATD_CONFIG=/variable"}
+	for want, args := range map[string][]string{"/separate": {"--config", "/separate"}, "/attached": {"--config=/attached"}, "/variable": {"--name", "a"}} {
+		if got := configFile(args, environ); got != want {
+			t.Errorf("%q: %q, want %q", args, got, want)
+		}
+	}
 }

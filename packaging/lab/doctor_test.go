@@ -67,7 +67,7 @@ func TestDoctor_FindsFaultsAndItsAdviceHelps(t *testing.T) {
 			{"chown root /var/lib/cleat/LOCK", "directory", "files in the data directory that do not belong to", ""},
 			{"chmod o+r /var/lib/cleat/pki/cluster.key", "certificates", "/var/lib/cleat/pki/cluster.key (mode 0604)", "chmod 0600 /var/lib/cleat/pki/cluster.key"},
 			{"chmod g+w /etc/cleat/cleatd.toml", "configuration", "other users can change /etc/cleat/cleatd.toml", ""},
-			{"echo 'quota = 7' >> /etc/cleat/cleatd.toml", "configuration", "cleatd rejects its settings", "sed -i '$d' /etc/cleat/cleatd.toml; cleatd check"},
+			{"echo 'quota = 7' >> /etc/cleat/cleatd.toml", "configuration", "cleatd rejects its settings", "sed -i '$d' /etc/cleat/cleatd.toml; cleatd check --config /etc/cleat/cleatd.toml"},
 			{writeFileCommand(dropIn, "[Service]\nType=exec\n") + "; systemctl daemon-reload", "systemd", "cleatd.service has type exec", "rm " + dropIn + "; systemctl daemon-reload"},
 			{writeFileCommand(dropIn, "[Service]\nWatchdogSec=0\n") + "; systemctl daemon-reload; systemctl restart cleatd", "systemd", "cleatd.service has no watchdog", "rm " + dropIn + "; systemctl daemon-reload; systemctl restart cleatd"},
 			{writeFileCommand(dropIn, "[Service]\nLimitNOFILE=1000\n") + "; systemctl daemon-reload; systemctl restart cleatd", "files", "of at most 1000 files", "rm " + dropIn + "; systemctl daemon-reload; systemctl restart cleatd"},
