@@ -36,12 +36,23 @@ func (p Problem) String() string {
 // Problems are all problems of a configuration. As an error they show the first.
 type Problems []Problem
 
-func (p Problems) Error() string {
+func (p Problems) Error() string { return p.summary("cleatd check with the same flags and variables") }
+
+func (p Problems) summary(check string) string {
 	if len(p) == 1 {
 		return p[0].String()
 	}
-	return fmt.Sprintf("%s (and %d more: run cleatd check to list them)", p[0], len(p)-1)
+	return fmt.Sprintf("%s (and %d more: run %s to list them)", p[0], len(p)-1, check)
 }
+
+// fileProblems name the file in their advice, because cleatd check reads none by default.
+type fileProblems struct {
+	problems Problems
+	path     string
+}
+
+func (p fileProblems) Error() string { return p.problems.summary("cleatd check --config " + p.path) }
+func (p fileProblems) Unwrap() error { return p.problems }
 
 // add appends err, unless it is nil, as a problem of a setting.
 func (p *Problems) add(setting string, err error) {
@@ -83,6 +94,9 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 			f.Setting = "" // Source names it
 		}
 		l.problems = append(l.problems, f)
+	}
+	if path != "" && len(l.problems) > 0 {
+		return l.config, fmt.Errorf("%w: %w", ErrConfig, fileProblems{l.problems, path})
 	}
 	return l.config, l.problems.ErrorOrNil()
 }

@@ -326,3 +326,15 @@ func FuzzLoad(f *testing.F) {
 		}
 	})
 }
+
+func TestLoad_AdviceNamesTheFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "cleatd.toml")
+	if err := os.WriteFile(path, []byte("a = 1\nb = 2\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := Load(path, nil, nil)
+	var problems Problems
+	if !errors.Is(err, ErrConfig) || !errors.As(err, &problems) || len(problems) != 2 || !strings.Contains(err.Error(), "run cleatd check --config "+path+" ") {
+		t.Error(err)
+	}
+}
