@@ -58,8 +58,8 @@ groups:
         expr: max by (job, server_id) (etcd_debugging_server_alarms{job="cleat", alarm_type="CORRUPT"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: "The data of cleat member {{ $labels.server_id }} differs from the other members: writes are refused."
-          description: "Replace the member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed."
+          summary: "The CORRUPT alarm is raised for cleat member {{ $labels.server_id }}: writes are refused."
+          description: "If cleatctl alarm list names member 0, remove no member: a take-over has fenced the cluster, or it is unknown whose data is intact. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"
       - alert: CleatCorruptionCheckStale
         # The leader's setting decides whether the check runs. The age is 0 for a sole

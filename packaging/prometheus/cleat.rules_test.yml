@@ -179,7 +179,7 @@ tests:
         alertname: CleatCorrupt
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "8", severity: critical}
-            exp_annotations: {summary: "The data of cleat member 8 differs from the other members: writes are refused.", description: "Replace the member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"}
+            exp_annotations: {summary: "The CORRUPT alarm is raised for cleat member 8: writes are refused.", description: "If cleatctl alarm list names member 0, remove no member: a take-over has fenced the cluster, or it is unknown whose data is intact. Otherwise replace the named member and keep its data directory; run cleatctl alarm disarm only after the next comparison has passed.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorrupt"}
       - eval_time: 50m
         alertname: CleatRefusedStart
         exp_alerts:
