@@ -210,16 +210,20 @@ func snapshotRestoreCommand() *cli.Command {
 		Name:      "restore",
 		Usage:     "Restore a snapshot to an empty data directory",
 		ArgsUsage: "FILE",
-		Description: `Runs "cleatd restore" on this machine, as the user that cleatd runs as. Stop cleatd
-first; its data directory must be empty. The restored data starts a new cluster with
+		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
 one member. Snapshots of etcd can be restored, too.
+
+Stop cleatd.service and cleatd.socket first; the data directory must be empty. The
+command does not switch users: run it as cleatd's user, who must be able to read the
+files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
 
 To keep the cluster's CA, give the file that "cleatctl ca key export" wrote as
 --cluster-key.
 
 Examples:
-  cleatctl snapshot restore backup.db --cluster-key cluster-key.age
-  cleatctl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted`,
+  export CLEATD_CONFIG=/etc/cleat/cleatd.toml
+  runuser -u cleat -- cleatctl snapshot restore backup.db --cluster-key cluster-key.age
+  runuser -u cleat -- cleatctl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted`,
 		Flags: append(ignoredRestoreFlags(),
 			&cli.StringFlag{Name: "data-dir", Usage: "Restore to the empty directory `DIR`"},
 			&cli.Int64Flag{Name: "bump-revision", DefaultText: "none", Usage: "Start `N` revisions after the snapshot's revision"},

@@ -25,7 +25,8 @@ func checkCommand() *cli.Command {
 		ArgsUsage: " ",
 		Description: `Reads the configuration file, variables and flags as cleatd does, and prints one
 line for each problem, with its source and what to write instead. The exit code
-is 2 if there is any. The command starts nothing and writes nothing.
+is 2 if there is any. The command starts nothing and writes nothing. Like
+cleatd, it reads a file only if --config or CLEATD_CONFIG names one.
 
 Example:
   cleatd check --config /etc/cleat/cleatd.toml`,

@@ -24,15 +24,21 @@ func (b Build) recoverCommand() *cli.Command {
 		Description: `A cluster that has permanently lost its majority accepts no writes any more. This
 command turns one of the remaining members, which must be stopped, into the only
 member of a new cluster with all of its data. Writes that this member had not
-received are lost. The new cluster refuses the old members: empty their data
-directories and invite them again.
+received are lost. The new cluster refuses the old members: invite them again, and
+add --discard to the printed command, which moves their data aside. If cleatd does
+not start on one of them, empty its data directory first.
 
 Choose the member with the newest log: the highest term, and within that term the
 highest index. Without --force-new-cluster the command shows both and changes
 nothing; cleatctl status shows them for running members.
 
+Run the command as the user of cleatd, with the member's settings. Stop the socket
+unit too, or a client starts the member again.
+
 Example:
-  systemctl stop cleatd; cleatd recover --force-new-cluster; systemctl start cleatd`,
+  systemctl stop cleatd.service cleatd.socket
+  runuser -u cleat -- cleatd recover --force-new-cluster --config /etc/cleat/cleatd.toml
+  systemctl start cleatd.socket cleatd.service`,
 		Flags:        append(flags(), &cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"}),
 		OnUsageError: usageError,
 		Action:       b.recoverMember,
@@ -81,7 +87,7 @@ func printRecovered(w io.Writer, r daemon.RecoverResult) {
 	if len(r.Removed) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "Writes that it had not received are lost. These members are no longer part of the cluster;\nempty their data directories before they join again:")
+	fmt.Fprintln(w, "Writes that it had not received are lost. These members are no longer part of the cluster;\ninvite them again (cleatctl invite), and add --discard to the printed command:")
 	for _, m := range r.Removed {
 		fmt.Fprintf(w, "  %016x  %s\n", m.ID, m.Name)
 	}

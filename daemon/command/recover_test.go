@@ -16,7 +16,7 @@ func TestPrintRecovered_NamesPossibleLoss(t *testing.T) {
 Its log ended at term 3, index 9.
 It applied the last 2 entries of its log, which may not have been committed.
 Writes that it had not received are lost. These members are no longer part of the cluster;
-empty their data directories before they join again:
+invite them again (cleatctl invite), and add --discard to the printed command:
   0000000000000001  one
   0000000000000002  two
 `

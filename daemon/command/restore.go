@@ -39,18 +39,23 @@ func (b Build) restoreCommand() *cli.Command {
 		ArgsUsage: "FILE|DIRECTORY|s3://BUCKET/PREFIX",
 		Description: `Restores a snapshot that cleatctl or etcdctl has saved, from cleat or etcd 3.4 to
 3.7, into an empty data directory. The new cluster has a new ID and one member;
-others join it as usual. The whole file is checked before anything is written. Run
-the command as the user of cleatd. Clients that remember revisions, such as
-Kubernetes, must not see one twice: bump the revision by more than was written
-since the snapshot, and mark the earlier revisions as compacted.
+others join it as usual. The whole file is checked before anything is written.
+Clients that remember revisions, such as Kubernetes, must not see one twice: bump
+the revision by more than was written since the snapshot, and mark the earlier
+revisions as compacted.
+
+Stop cleatd.service and cleatd.socket first. Run the command with the member's
+settings and as the user of cleatd, who must be able to read the files.
 
 Of a directory or a bucket with backups that members have made (backup-to), the one
 with the highest revision is restored. To choose another, append its name. The keys
 for a bucket come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 
 Examples:
-  cleatd restore backup.db --bump-revision 1000000000 --mark-compacted
-  cleatd restore s3://backups/cleat --cluster-key cluster-key.age`,
+  runuser -u cleat -- cleatd restore backup.db --config /etc/cleat/cleatd.toml \
+    --bump-revision 1000000000 --mark-compacted
+  runuser -u cleat -- cleatd restore s3://backups/cleat --config /etc/cleat/cleatd.toml \
+    --cluster-key cluster-key.age`,
 		Flags: append(flags(),
 			&cli.Int64Flag{Name: bumpFlag, Usage: "raise the revision of the snapshot by `N`"},
 			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},

@@ -24,8 +24,8 @@ func (m *markdown) block(text string) { m.blocks = append(m.blocks, text) }
 
 func (m *markdown) heading(level int, text string) { m.block(strings.Repeat("#", level) + " " + text) }
 
-// helpBlock matches a series of indented lines, or a paragraph.
-var helpBlock = regexp.MustCompile(`(?m)(^  .*\n)+|(^\S.*\n)+`)
+// helpBlock matches a series of indented lines, with the empty lines between them, or a paragraph.
+var helpBlock = regexp.MustCompile(`(?m)^  .*\n(\n*  .*\n)*|(^\S.*\n)+`)
 
 // words adds plain text in the form that [page.words] takes.
 func (m *markdown) words(text string) {

@@ -80,9 +80,9 @@ func TestServices_MatchTheirDescriptors(t *testing.T) {
 
 func TestMarkdown_EscapesTextButNotExamples(t *testing.T) {
 	var m markdown
-	m.words("Matches *.DOMAIN\nand <name>.\n\nExample:\n  get a* <b\n    more\nDone.")
+	m.words("Matches *.DOMAIN\nand <name>.\n\nExample:\n  get a* <b\n\n    more\n\nDone.")
 	m.table([]string{"A"}, [][]string{{"x|y"}})
-	want := "Matches \\*.DOMAIN and \\<name>.\n\nExample:\n\n```\nget a* <b\n  more\n```\n\nDone.\n\n| A |\n|---|\n| x\\|y |\n"
+	want := "Matches \\*.DOMAIN and \\<name>.\n\nExample:\n\n```\nget a* <b\n\n  more\n```\n\nDone.\n\n| A |\n|---|\n| x\\|y |\n"
 	if got := string(m.bytes()); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

@@ -141,8 +141,8 @@ of members are always refused. Use the same value on all members: each applies i
 	"acme-allow": `For example ["127.0.0.0/8"]. To validate a name, the member fetches a page from it. By default it does not connect to
 such addresses, because an ACME client could then reach services that only listen locally.`,
 	"acme-deny": `For example ["10.9.0.0/16"]. Takes precedence over acme-allow.`,
-	"join": `Applies only to the first start. A machine that belongs to a cluster stays a member whatever this setting is. To join
-manually, use cleatctl join.`,
+	"join": `A machine that has data or other members stays in its cluster whatever this setting is. Keep the setting after the
+first start, and list all members or at least three. To join manually, use cleatctl join.`,
 	"cluster-token-file": `Make it with "openssl rand -base64 32". A new member asks those in join for their cluster; the token proves to
 each side that the other belongs to it, and is never sent. The first in join, as its own advertise setting names it, founds the
 cluster when all others have responded that they are new. A machine that lost its data replaces the member of its name. The file is
