@@ -56,7 +56,6 @@ func (a *agentRole) openAgent() (err error) {
 	return err
 }
 
-// loopbackUser returns the user of the cluster that listen-agent names.
 func (a *agentRole) loopbackUser() string {
 	user, _ := a.config().AgentAddress()
 	return user
@@ -185,7 +184,6 @@ func (a *agentRole) reload(next settings.Config) reloadResult {
 	return r
 }
 
-// logOut stops the agent and deletes its identity.
 func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
 	if err := a.lockOwner(); err != nil {
 		return nil, err

@@ -22,8 +22,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/membership"
 )
 
-// agentAdmin is the part of the admin API that an agent has. The rest names the members
-// that have it.
+// agentAdmin is the part of the admin API that an agent serves. The other methods
+// fail with an error that points to the members.
 type agentAdmin struct {
 	admin.UnimplementedAdminServer
 

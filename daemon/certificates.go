@@ -97,7 +97,6 @@ func (m *member) openCA() (err error) {
 	return err
 }
 
-// clientEndpoints returns the client URLs of all known members.
 func (m *member) clientEndpoints() []string {
 	var urls []string
 	for _, record := range m.machine.Members() {
@@ -108,7 +107,6 @@ func (m *member) clientEndpoints() []string {
 	return urls
 }
 
-// superviseRevocation starts the tasks that enforce and publish revocations.
 func (m *member) superviseRevocation(run context.Context) {
 	m.supervise(run, "revocations", m.pki.FollowRevocations)
 	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
@@ -137,8 +135,6 @@ func (m *member) closeRevokedConnections(ctx context.Context) error {
 	}
 }
 
-// auditRefused returns a callback that records refused connections in the audit
-// log.
 func (m *member) auditRefused(listener string) func(reason, remote string, err error) {
 	authority := m.pki // shutdown clears m.pki
 	return func(reason, remote string, err error) {

@@ -47,7 +47,6 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	return c, found.ErrorOrNil()
 }
 
-// checkJoin returns why a new member cannot join as the settings say.
 func checkJoin(c *settings.Config) error {
 	_, err := credential.ClusterToken(c)
 	if err != nil && !errors.Is(err, credential.ErrNoClusterToken) {

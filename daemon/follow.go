@@ -15,7 +15,7 @@ import (
 )
 
 // While the cluster follows another one, that one decides when leases expire and what
-// is compacted. So nobody measures their time here.
+// is compacted. This one then runs no lease keeper.
 
 // registerAdmin adds the services of the Unix socket that are for root only.
 func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
@@ -25,7 +25,7 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	m.backups.Admin().Register(r)
 }
 
-// keepLeases measures the time of leases while this member leads in term.
+// keepLeases runs the lease keeper while this member leads in term.
 func (m *member) keepLeases(ctx context.Context, term uint64) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()

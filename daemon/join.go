@@ -57,7 +57,6 @@ func (p *process) failIfReplaced(action string, err error) {
 	}
 }
 
-// join makes this member join another cluster.
 func (m *member) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	return m.switchCluster(ctx, r, func() (func() error, error) {
 		if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
@@ -90,7 +89,6 @@ func (m *member) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*
 	return agentLogin(m.dir.AgentPath())
 }
 
-// agentLogin describes the login of a new agent.
 func agentLogin(dir string) (*admin.LogInAgentResponse, error) {
 	users, err := agent.Users(dir)
 	if err != nil {

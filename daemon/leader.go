@@ -13,7 +13,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// lead runs the tasks of the leader while this member leads in term.
 func (m *member) lead(ctx context.Context, term uint64) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.keepLeases(ctx, term) })
@@ -38,8 +37,6 @@ const (
 	collectBatch    = 1000 // records in one command
 )
 
-// collectExpired deletes expired records from the ledger while this member
-// leads.
 func (m *member) collectExpired(ctx context.Context) error {
 	for range backoff.Ticks(ctx, collectInterval) {
 		if err := m.collect(ctx, time.Now()); err != nil && ctx.Err() == nil {

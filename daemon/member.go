@@ -201,7 +201,6 @@ func (m *member) assemble() {
 	m.backups = backups.New(v, m.dir.Path(), m.reserve, m.settings, m.log)
 }
 
-// startClusterTasks starts the background tasks, those of the leader included.
 func (m *member) startClusterTasks(run context.Context) error {
 	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.log, Registerer: m.registry, PendingBytes: m.steps.PendingBytes})
 	m.supervise(run, "watch", m.hub.Run)

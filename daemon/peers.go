@@ -44,7 +44,6 @@ func (m *member) openPeers() {
 	}, m.listeners.Borrow(listen.Peer)...)
 }
 
-// peerServer serves the other members.
 type peerServer struct {
 	admin.UnimplementedPeerServer
 	*member
@@ -73,7 +72,6 @@ func (s peerServer) Dismiss(ctx context.Context, r *admin.DismissRequest) (*admi
 	return new(admin.DismissResponse), nil
 }
 
-// onRemoved stops this member after the cluster has removed it.
 func (m *member) onRemoved(receipt []byte) {
 	if !m.faults.ignoreRemoval {
 		m.departure.Begin(receipt)

@@ -149,7 +149,6 @@ func (p *process) fail(err error) {
 	}
 }
 
-// takeFatal removes and returns the error that fail has stored, or nil.
 func (p *process) takeFatal() error {
 	select {
 	case err := <-p.fatal:
@@ -205,7 +204,6 @@ func (p *process) requestRestart(next restart) (queued bool) {
 	}
 }
 
-// deleteKept deletes a kept directory for an administrator.
 func (p *process) deleteKept(name string) error {
 	if !slices.Contains(p.dir.KeptNames(), name) {
 		return status.Errorf(codes.NotFound, "this machine keeps no data with the name %q; cleatctl status shows what it keeps", name)

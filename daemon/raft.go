@@ -124,7 +124,6 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 	return nil, fmt.Errorf("daemon: unknown request type %d from a member; it may run a newer cleatd", request[0])
 }
 
-// forwardLeaseRequest sends a request about a lease to the leader.
 func (m *member) forwardLeaseRequest(ctx context.Context, request []byte) ([]byte, error) {
 	return m.node.Request(ctx, 0, append([]byte{cluster.RequestLease}, request...))
 }

@@ -168,7 +168,6 @@ func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
 	announce() // last: it covers all of the above
 }
 
-// requestReload runs a reload for a client of the admin API.
 func (p *process) requestReload(ctx context.Context) (*admin.ReloadResponse, error) {
 	reply := make(chan reloadResult, 1)
 	select {

@@ -109,7 +109,6 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	}, nil
 }
 
-// adviseOnSnapshot adds to an error about the snapshot what to do about it.
 func adviseOnSnapshot(err error) error {
 	for _, known := range []struct {
 		err    error

@@ -119,7 +119,6 @@ func (d *Daemon) closeInOrder(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// notifyStopping reports a stop and its reason to systemd.
 func (d *Daemon) notifyStopping(ctx context.Context, err error) {
 	reason := "stopping"
 	if err != nil && ctx.Err() == nil {

@@ -16,7 +16,6 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
-// serve starts the servers on the Unix socket and on the network listeners.
 func (m *member) serve(run context.Context) error {
 	tokens, err := auth.ParseTokenSetting(m.config().TokenSetting())
 	if err != nil {
@@ -78,7 +77,6 @@ func (m *member) serve(run context.Context) error {
 	return nil
 }
 
-// serveOn passes a network listener to its server.
 func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	switch name {
 	case listen.Client:
@@ -92,7 +90,6 @@ func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
 	}
 }
 
-// limits returns the limits of requests from the settings.
 func (m *member) limits() api.Limits {
 	c := m.config()
 	return api.Limits{

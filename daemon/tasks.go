@@ -50,7 +50,6 @@ func (t *tasks) supervise(run context.Context, name string, task func(context.Co
 	})
 }
 
-// stopTasks cancels all tasks and waits for them.
 func (t *tasks) stopTasks() {
 	t.cancel()
 	t.running.Wait()
@@ -76,7 +75,6 @@ func (t *tasks) serveUntilRetired(run context.Context, name string, l *listen.Li
 	})
 }
 
-// newRegistry returns a registry with the metrics of the process.
 func newRegistry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

@@ -43,7 +43,6 @@ func (s *Server) Audit(r *admin.AuditRequest, out grpc.ServerStreamingServer[adm
 	}
 }
 
-// awaitEvents waits for new events, at least for auditInterval.
 func awaitEvents(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-ctx.Done():

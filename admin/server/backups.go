@@ -57,7 +57,6 @@ func (b *Backups) settings() (BackupSettings, error) {
 	return s, nil
 }
 
-// list returns the backups in this member's folder or bucket.
 func (b *Backups) list(ctx context.Context) ([]archive.Backup, error) {
 	store, err := b.Store()
 	if err != nil {
@@ -150,7 +149,7 @@ func (b *Backups) verify(ctx context.Context, found archive.Backup, done *atomic
 	return nil
 }
 
-// withProgress does something that may take minutes, and reports how far it is.
+// withProgress runs an operation that may take minutes, and streams its progress.
 func withProgress(stream grpc.ServerStreamingServer[admin.BackupProgress], do func(ctx context.Context, done, total *atomic.Int64) (archive.Backup, error)) error {
 	var done, total atomic.Int64
 	var result archive.Backup

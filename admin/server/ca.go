@@ -84,7 +84,6 @@ func parseStep(name string) (pki.RotationStep, error) {
 	return pki.ParseRotationStep(name)
 }
 
-// caStatus returns the CA's status after a call, or the call's error.
 func (s *Server) caStatus(ctx context.Context, call string, err error) (*admin.CAStatusResponse, error) {
 	var now pki.CAStatus
 	if err == nil {

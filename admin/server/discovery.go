@@ -119,7 +119,7 @@ func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener
 	}, nil
 }
 
-// discoveryTimeout bounds one question to one machine.
+// discoveryTimeout bounds one request to one machine.
 const discoveryTimeout = 5 * time.Second
 
 // Discover asks the machine at address for a join token. It returns nil if the machine
@@ -166,7 +166,6 @@ func Probe(ctx context.Context, address string) (cluster, member uint64, err err
 	return cluster, member, nil
 }
 
-// dialTLS connects to a member's peer listener.
 func dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	raw, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {

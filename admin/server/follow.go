@@ -29,7 +29,7 @@ type Follower struct {
 	admin.UnimplementedFollowServer
 
 	Machine *state.Machine
-	// Propose carries out a command and returns its result.
+	// Propose replicates a command and returns its result.
 	Propose func(ctx context.Context, command []byte) (result []byte, err error)
 	// Dir is where a snapshot is stored while it is loaded. Free returns how many
 	// bytes may be used there.
@@ -141,7 +141,7 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 	return stream.SendAndClose(reached)
 }
 
-// receive stores the file of a snapshot, whose name is gone when it returns.
+// receive writes a snapshot to a file, which is unlinked when it returns.
 func (f *Follower) receive(stream grpc.ClientStreamingServer[admin.LoadRequest, admin.FollowState], data []byte) (_ *file.Snapshot, err error) {
 	to, err := os.CreateTemp(f.Dir, "source-*.tmp")
 	if err != nil {
@@ -173,7 +173,7 @@ func (f *Follower) receive(stream grpc.ClientStreamingServer[admin.LoadRequest, 
 	return snapshot, nil
 }
 
-// followErrors are the results of commands that have a cause for the user.
+// followErrors are the failures of commands that can be explained to the user.
 var followErrors = []struct {
 	cause error
 	code  codes.Code

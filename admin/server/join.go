@@ -91,7 +91,6 @@ func (s *JoinServer) refuse(ctx context.Context, err error, token string) error 
 	return statusError(s.log, "Admit", err)
 }
 
-// newMemberID returns a random ID for a member.
 func newMemberID() uint64 {
 	var b [8]byte
 	for {

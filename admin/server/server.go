@@ -153,7 +153,6 @@ func (s *Server) issue(ctx context.Context, r *admin.IssueCertificateRequest) ([
 	return s.config.Authority.Issue(ctx, csr, profile, time.Duration(r.TtlSeconds)*time.Second)
 }
 
-// optional calls a function of the Config, or returns the zero value if it is nil.
 func optional[T any](f func() T) (value T) {
 	if f != nil {
 		value = f()

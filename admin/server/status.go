@@ -79,7 +79,6 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 	return own, nil
 }
 
-// metrics returns the metrics with these names.
 func (s *Server) metrics(names []string) ([][]byte, error) {
 	if len(names) == 0 || s.config.Metrics == nil {
 		return nil, nil

@@ -15,7 +15,7 @@ func (s *Server) PartialStatus(ctx context.Context, r *admin.StatusRequest) (*ad
 	return partial(full), err
 }
 
-// partial copies what it names, so that a new field is private.
+// partial copies only the fields that it lists, so that a new field is private by default.
 func partial(s *admin.StatusResponse) *admin.StatusResponse {
 	if s == nil {
 		return nil

@@ -17,7 +17,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
-// administrators warns if ordinary clients may administer the cluster.
 func (e *examination) administrators(ctx context.Context) {
 	if e.settings["administrators"] != "any" || e.Status.GetRaft().GetLeader() == 0 { // the queries need a leader
 		return

@@ -221,8 +221,8 @@ func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
 	}
 }
 
-// rotation is a warning because a rotation may wait for a person, and old
-// certificates and tokens end with it.
+// rotation is a warning because a rotation may wait for a person, and invalidates
+// old certificates and tokens.
 func (f *Findings) rotation(s *admin.StatusResponse) {
 	if step := s.GetRotation(); step != "" {
 		f.add(Warning, "ca", "cleatctl ca status shows what it waits for", "a CA rotation is in progress (%s)", step)
@@ -260,7 +260,6 @@ func (f *Findings) voters(s *admin.StatusResponse) {
 	}
 }
 
-// adviseAgent returns the problems of an agent's connections and certificates.
 func adviseAgent(a *admin.Agent, now time.Time) Findings {
 	const logInAgain = "log in again: cleatctl login --agent, with a new token from cleatctl token create --client NAME on a member"
 	var f Findings

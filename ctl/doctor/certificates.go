@@ -58,7 +58,6 @@ func (e *examination) certificates() {
 	}
 }
 
-// verifyMember verifies the member's certificate with the cluster's CA.
 func verifyMember(dir string, now time.Time) (*x509.Certificate, error) {
 	text, err := os.ReadFile(filepath.Join(dir, "member.pem"))
 	if err != nil {

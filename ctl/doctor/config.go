@@ -126,7 +126,6 @@ func (e *examination) commandLine() (args, environ []string, from string) {
 	return nil, own, "defaults, as " + DefaultConfigFile + " does not exist"
 }
 
-// proc is the path of a file of the member's process.
 func (e *examination) proc(name string) string {
 	return filepath.Join(e.root, "proc", fmt.Sprint(e.pid), name)
 }

@@ -84,7 +84,6 @@ func (e *examination) members() {
 	e.Findings = append(e.Findings, advice...)
 }
 
-// noPermission skips a check that needs another user's rights.
 func (e *examination) noPermission(check string, err error) {
 	e.add(Skipped, check, "", "%v: run as root", err)
 }

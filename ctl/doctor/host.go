@@ -29,7 +29,6 @@ const (
 	minMemory    = 256 << 20
 )
 
-// directory checks who owns the data directory and who can read it.
 func (e *examination) directory() {
 	if e.dataDir == "" {
 		e.add(Skipped, "directory", "", "the data directory is unknown")
@@ -100,7 +99,6 @@ func (e *examination) foreignFiles(owner uint32) error {
 
 func ownerOf(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid }
 
-// memberUID is the user that the member runs as.
 func (e *examination) memberUID() (uint32, bool) {
 	info, err := os.Stat(e.proc(""))
 	if e.pid == 0 || err != nil {
@@ -109,7 +107,6 @@ func (e *examination) memberUID() (uint32, bool) {
 	return ownerOf(info), true
 }
 
-// disk measures free space and the latency of fsync.
 func (e *examination) disk() {
 	if e.dataDir == "" {
 		e.add(Skipped, "disk", "", "the data directory is unknown")
@@ -166,7 +163,7 @@ func measureFsync(dir string) (took []time.Duration, err error) {
 	return took, nil
 }
 
-// roundDuration keeps three digits.
+// roundDuration keeps three significant digits.
 func roundDuration(d time.Duration) time.Duration {
 	unit := time.Duration(1)
 	for d/unit >= 1000 {
@@ -175,8 +172,6 @@ func roundDuration(d time.Duration) time.Duration {
 	return d.Round(unit)
 }
 
-// memory compares the setting memory-bytes with what the machine or the control
-// group allows.
 func (e *examination) memory() {
 	machine := e.readNumber("proc/meminfo", "MemTotal:") << 10
 	limit, source := machine, "the machine has"
@@ -233,7 +228,6 @@ func (e *examination) readNumber(path, word string) int64 {
 	return 0
 }
 
-// openFiles compares the member's open files and connections with their limit.
 func (e *examination) openFiles() {
 	if e.pid == 0 {
 		e.add(Skipped, "files", "", "the limit of open files is only known while the member runs")

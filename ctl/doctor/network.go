@@ -28,8 +28,6 @@ import (
 // cluster.
 const socketGroup = "cleat"
 
-// clock compares the clock with the other members', and asks the kernel whether
-// it is synchronized.
 func (e *examination) clock() {
 	widest, compared := time.Duration(0), 0
 	for _, m := range e.Status.GetMembers() {
@@ -60,7 +58,6 @@ type listener struct {
 	member, kind, address string
 }
 
-// ports connects to the listeners of this member and of the others.
 func (e *examination) ports(ctx context.Context) {
 	if e.Status == nil {
 		e.add(Skipped, "ports", "", "the addresses of the members are unknown while this member is down")
@@ -144,7 +141,6 @@ func localAddress(address string) string {
 	return address
 }
 
-// socketFile checks who has access to the Unix socket.
 func (e *examination) socketFile() {
 	info, err := os.Stat(e.Socket)
 	switch {

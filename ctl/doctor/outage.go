@@ -110,7 +110,7 @@ func leaderOfOthers(s *admin.StatusResponse) uint64 {
 	return 0
 }
 
-// newestLog names the reachable member that a recovery loses least with.
+// newestLog names the reachable member whose recovery loses the fewest writes.
 func newestLog(s *admin.StatusResponse) string {
 	return cluster.Name(s, slices.MaxFunc(s.GetMembers(), func(a, b *admin.MemberStatus) int {
 		x, y := a.GetStatus().GetRaft(), b.GetStatus().GetRaft()

@@ -18,7 +18,6 @@ const (
 	socketUnit  = "cleatd.socket"
 )
 
-// systemd checks that the units start the member at boot and supervise it.
 func (e *examination) systemd(ctx context.Context) {
 	if _, err := os.Stat(filepath.Join(e.root, "run/systemd/system")); err != nil {
 		e.add(Skipped, "systemd", "", "this machine does not run systemd")

@@ -35,7 +35,7 @@ func (e *examination) findVolume(dir fs.FileInfo) *volume {
 	return nil
 }
 
-// memberInGroup takes this process for the member while that is down.
+// memberInGroup uses this process's groups while the member is down.
 func (e *examination) memberInGroup(gid uint32) bool {
 	path := "/proc/self/status"
 	if e.pid != 0 {

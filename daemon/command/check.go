@@ -78,8 +78,6 @@ func warnings(config settings.Config, environ []string, host string) (list []str
 	return list
 }
 
-// printValid reports a valid configuration, with all settings if JSON is
-// requested.
 func printValid(c *cli.Context, config settings.Config) error {
 	if !c.Bool(jsonFlag) {
 		_, err := fmt.Fprintln(c.App.Writer, "The configuration is valid.")

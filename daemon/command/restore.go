@@ -200,11 +200,8 @@ func readClusterKey(c *cli.Context) ([]byte, error) {
 	return key, nil
 }
 
-// maxHoldersShown limits the certificate holders in the output for people.
 const maxHoldersShown = 50
 
-// describeCA says whether the cluster keeps its CA, and who needs a new
-// certificate.
 func describeCA(r daemon.RestoreResult) string {
 	n := len(r.CertificateHolders)
 	switch {

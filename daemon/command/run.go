@@ -29,8 +29,8 @@ func configFlag() cli.Flag {
 	return &cli.StringFlag{Name: "config", EnvVars: []string{"CLEATD_CONFIG"}, Usage: "read settings from `FILE` (TOML)", Action: refuseEmpty("config")}
 }
 
-// refuseEmpty refuses a flag whose value is an empty variable of a script. An empty
-// CLEATD_CONFIG, which the library takes for the flag, counts as none.
+// refuseEmpty refuses an empty value, which is usually an unset variable in a script.
+// An empty CLEATD_CONFIG, which the library reports as the flag, counts as unset.
 func refuseEmpty(flag string) func(*cli.Context, string) error {
 	return func(_ *cli.Context, value string) error {
 		if variable, set := os.LookupEnv("CLEATD_CONFIG"); value == "" && (flag != "config" || !set || variable != "") {
@@ -40,19 +40,16 @@ func refuseEmpty(flag string) func(*cli.Context, string) error {
 	}
 }
 
-// load reads the settings from all sources.
 func load(c *cli.Context) (settings.Config, error) {
 	return settings.Load(c.String("config"), os.Environ(), givenFlags(c))
 }
 
-// options returns the options of a member that logs to standard error.
 func (b Build) options(config settings.Config, logLevel slog.Level) daemon.Options {
 	level := new(slog.LevelVar)
 	level.Set(logLevel)
 	return daemon.Options{Config: config, Level: level, Logger: daemon.NewLogger(os.Stderr, level), Version: b.Version}
 }
 
-// givenFlags returns the settings on the command line.
 func givenFlags(c *cli.Context) map[string]string {
 	values := make(map[string]string)
 	for _, s := range settings.All() {
@@ -83,7 +80,6 @@ func variableAdvice(name string) string {
 	return etcdflags.Advice(name)
 }
 
-// logChangedName explains a default name that is not the host name.
 func logChangedName(log *slog.Logger, host, name string) {
 	if changedName(host, name) {
 		log.Warn("the host name cannot be a member's name; to choose another, set name", "host", host, "name", name)

@@ -50,7 +50,7 @@ func CheckJoin(text string) error {
 	return checkListen(text, "2380")
 }
 
-// exampleAddress makes an address of a port alone, or of a host.
+// exampleAddress completes a lone port or host to HOST:PORT.
 func exampleAddress(host, port string) string {
 	if strings.Trim(host, "0123456789") == "" {
 		return ":" + host

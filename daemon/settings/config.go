@@ -255,7 +255,6 @@ func IsHost(text string) bool {
 	return !strings.ContainsAny(text, " /") && strings.Count(text, ":") != 1
 }
 
-// isHostPort reports whether text has the form HOST:PORT.
 func isHostPort(text string) bool {
 	_, _, err := net.SplitHostPort(text)
 	return err == nil

@@ -54,7 +54,6 @@ type fileProblems struct {
 func (p fileProblems) Error() string { return p.problems.summary("cleatd check --config " + p.path) }
 func (p fileProblems) Unwrap() error { return p.problems }
 
-// add appends err, unless it is nil, as a problem of a setting.
 func (p *Problems) add(setting string, err error) {
 	if err != nil {
 		*p = append(*p, Problem{Setting: setting, Text: err.Error()})
@@ -101,7 +100,6 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 	return l.config, l.problems.ErrorOrNil()
 }
 
-// loader reads one source after the other.
 type loader struct {
 	config   Config
 	layer    int               // counts the file, the environment and the flags
@@ -109,7 +107,6 @@ type loader struct {
 	problems Problems
 }
 
-// origin tells where a setting got its value.
 type origin struct {
 	layer  int
 	source string // as in Problem
@@ -136,7 +133,6 @@ func (l *loader) set(s Setting, value, source, name string) {
 	l.origins[current] = origin{l.layer, source, s.Name}
 }
 
-// setList sets a setting from a TOML array.
 func (l *loader) setList(s Setting, values []any, source, name string) {
 	if _, is := s.field(&l.config).(*[]string); !is {
 		l.report(source, name, "use text or a number, not a list")
@@ -205,16 +201,16 @@ func (l *loader) file(path string) {
 
 var fence = regexp.MustCompile("(?m)^[ \t]*```.*$")
 
-// withoutCopyMarks returns a file that is no TOML without what copying from a page or a
-// chat has added: blanks that are other characters, fences, the line ends of an old Mac.
-// Lines keep their numbers.
+// withoutCopyMarks removes what pasting from a web page or a chat adds to a file:
+// non-breaking and zero-width spaces, Markdown fences and CR line endings. Lines
+// keep their numbers.
 func withoutCopyMarks(raw []byte) []byte {
 	text := strings.NewReplacer("\u00a0", " ", "\u200b", "", "\r\n", "\n", "\r", "\n").Replace(string(raw))
 	return fence.ReplaceAll([]byte(text), nil)
 }
 
-// explainUnknown recognizes a setting in the spelling of other programs, and a title
-// above the settings.
+// explainUnknown recognizes a setting in the spelling of other programs, and a TOML
+// table header above the settings.
 func explainUnknown(known map[string]Setting, name string, value any) string {
 	if _, table := value.(map[string]any); table {
 		return fmt.Sprintf("unknown table %q; the settings stand in the file without one: remove the line", name)
@@ -260,7 +256,6 @@ func (l *loader) environ(environ []string) {
 	}
 }
 
-// variables returns the CLEATD_* variables.
 func variables(environ []string) map[string]string {
 	values := make(map[string]string)
 	for _, pair := range environ {

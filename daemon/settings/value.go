@@ -80,7 +80,7 @@ func (s Setting) parseNumber(v string) (int64, error) {
 	return 0, fmt.Errorf("%q is not a whole number%s", v, withoutSeparators(v))
 }
 
-// withoutSeparators is what to do about 1,000, which is 1 elsewhere.
+// withoutSeparators advises on a number such as 1,000, which is 1 in some locales.
 func withoutSeparators(v string) string {
 	if strings.Trim(v, "0123456789") == v || strings.Trim(v, "0123456789.,' ") != "" {
 		return ""

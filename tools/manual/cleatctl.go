@@ -52,7 +52,6 @@ func commandReference(above string, c *cli.Command) string {
 
 func pageName(above string, c *cli.Command) string { return above + "-" + c.Name }
 
-// commandPages are the pages of a command and its subcommands.
 func commandPages(above string, c *cli.Command) []page {
 	p := page{name: pageName(above, c), section: 1, what: c.Usage}
 	typed := strings.ReplaceAll(above, "-", " ") + " " + c.Name
@@ -82,7 +81,6 @@ func commandPages(above string, c *cli.Command) []page {
 	return append([]page{p}, below...)
 }
 
-// synopsis is the command with its arguments.
 func (p *page) synopsis(typed string, c *cli.Command) {
 	p.body.WriteString(bold(typed))
 	if len(c.VisibleFlags()) > 0 {

@@ -110,7 +110,6 @@ func daemonCommandPage(above string, c *cli.Command) page {
 	return p
 }
 
-// daemonCompletion completes cleatd's flags and commands in bash.
 func daemonCompletion() string {
 	words := []string{"recover", "restore", "--config", "--help", "--version"}
 	for _, s := range settings.All() {

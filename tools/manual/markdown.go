@@ -54,7 +54,6 @@ func (m *markdown) table(header []string, rows [][]string) {
 	m.block(strings.Join(lines, "\n"))
 }
 
-// escape keeps Markdown from interpreting plain text.
 func escape(text string) string {
 	return strings.NewReplacer(`\`, `\\`, "*", `\*`, "<", `\<`, "`", "\\`", "](", `]\(`, "$", `\$`).Replace(text)
 }

@@ -66,7 +66,6 @@ func findMetrics(checkout fs.FS) (metrics []metric, err error) {
 	return slices.CompactFunc(metrics, func(a, b metric) bool { return a.name == b.name }), err
 }
 
-// declaredMetric reads a call as the declaration of a metric.
 func declaredMetric(file *ast.File, call *ast.CallExpr) metric {
 	m := metric{kind: "gauge"}
 	for _, kind := range []string{"counter", "histogram"} {

@@ -16,7 +16,6 @@ type page struct {
 	headed  bool // the last heading has no text yet
 }
 
-// roff returns the page in the format of man.
 func (p *page) roff(b build) string {
 	return fmt.Sprintf(".\\\" Made of the program's own words; SPDX-License-Identifier: Apache-2.0\n.TH %s %d %s \"cleat %s\" \"cleat\"\n.SH NAME\n%s \\- %s\n",
 		quoted(strings.ToUpper(p.name)), p.section, b.date.Format("2006-01-02"), strings.Trim(quoted(b.version), `"`),

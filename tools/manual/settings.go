@@ -45,7 +45,6 @@ func configFile() string {
 // values are descriptions that begin with a value, which keeps its case.
 var values = []string{"wal or ", "debug, ", "simple, ", "periodic or "}
 
-// sentence turns a flag's description into a sentence.
 func sentence(usage string) string {
 	if !slices.ContainsFunc(values, func(v string) bool { return strings.HasPrefix(usage, v) }) {
 		usage = strings.ToUpper(usage[:1]) + usage[1:]
@@ -53,7 +52,6 @@ func sentence(usage string) string {
 	return usage + "."
 }
 
-// wrapped breaks a text into lines of at most width characters.
 func wrapped(text string, width int) []string {
 	var lines []string
 	line := ""

@@ -124,7 +124,6 @@ func (s *Service) Schedule() *admin.BackupSchedule {
 	return reply
 }
 
-// noteBackupFailure keeps the reason for the status.
 func (s *Service) noteBackupFailure(err error) {
 	if err == nil {
 		s.failure.Store(nil)

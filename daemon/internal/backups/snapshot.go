@@ -102,7 +102,6 @@ func (p *pacer) pause() error {
 	return p.sleep()
 }
 
-// sleep waits for pauseTime. It returns ctx's error.
 func (p *pacer) sleep() error {
 	if backoff.Sleep(p.ctx, pauseTime) != nil {
 		return context.Cause(p.ctx)

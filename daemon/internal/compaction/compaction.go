@@ -30,7 +30,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// compactor applies the rules to one configuration.
 type compactor struct {
 	retention time.Duration // periodic mode, else zero
 	revisions int64         // revision mode, else zero

@@ -285,7 +285,7 @@ func (c *Checker) requestHash(ctx context.Context, member uint64, request []byte
 	return response, err
 }
 
-// throttleHashing waits so long that hashing for took stays within hashCPUShare.
+// throttleHashing sleeps long enough that hashing for took stays within hashCPUShare.
 func throttleHashing(ctx context.Context, took time.Duration) error {
 	return backoff.Sleep(ctx, time.Duration(float64(took)*(1-hashCPUShare)/hashCPUShare))
 }

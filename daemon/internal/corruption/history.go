@@ -33,9 +33,9 @@ func (c *Comparison) CompareHistories(ctx context.Context) {
 	})
 }
 
-// hashHistory has one member hash its history in parts, with pauses between them.
-// One call for the whole history could exceed the timeout of the connection. It
-// fails with kv.ErrCompacted if the revision has been compacted meanwhile.
+// hashHistory has one member hash its history in throttled parts. One call for the
+// whole history could exceed the timeout of the connection. It fails with
+// kv.ErrCompacted if the revision has been compacted meanwhile.
 func (c *Checker) hashHistory(ctx context.Context, member uint64, revision int64) (Hash, error) {
 	var so hashState
 	for !so.Done {

@@ -161,7 +161,6 @@ func (c *Checker) handleSlice(ctx context.Context, request []byte) ([]byte, erro
 	return sliceHash{hash, took, next}.append(nil), nil
 }
 
-// sliceHash is a member's response for one slice.
 type sliceHash struct {
 	hash uint32
 	took time.Duration

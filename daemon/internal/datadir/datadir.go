@@ -122,7 +122,6 @@ func OpenAsIs(path, raftLog string) (*Dir, error) {
 	return openLocked(path, raftLog, (*Dir).load)
 }
 
-// openLocked locks a directory, and unlocks it again if prepare fails.
 func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error) (*Dir, error) {
 	lock, err := lockFile(filepath.Join(path, "LOCK"))
 	if err != nil {
@@ -168,7 +167,7 @@ func (d *Dir) Reopen(raftLog string) error {
 	return d.load(raftLog)
 }
 
-// agentDir has the identity of an agent. When it gets its name, it replaces the
+// agentDir holds the identity of an agent. The rename that creates it replaces the
 // machine's member; see package agent.
 const agentDir = "agent"
 
@@ -239,7 +238,6 @@ func (d *Dir) load(raftLog string) error {
 	return d.CheckRaftLog(raftLog)
 }
 
-// readMember reads and checks member.json.
 func (d *Dir) readMember() error {
 	path := filepath.Join(d.path, "member.json")
 	raw, err := os.ReadFile(path)

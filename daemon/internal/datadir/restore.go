@@ -66,7 +66,6 @@ func (d *Dir) checkEmpty() error {
 	return nil
 }
 
-// unfinishedRestore reports whether the directory has an interrupted restore.
 func (d *Dir) unfinishedRestore() bool {
 	_, begun := os.Stat(filepath.Join(d.path, restoringFile))
 	_, ended := os.Stat(filepath.Join(d.path, "member.json"))

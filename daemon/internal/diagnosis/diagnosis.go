@@ -98,7 +98,6 @@ func (a Advisor) recoverySteps(cause error) string {
 		a.salvageSteps(cause), steps)
 }
 
-// salvageSteps tells how to save what a corrupt data directory still has.
 func (a Advisor) salvageSteps(cause error) string {
 	const guide = `see "Salvage a last copy" in /usr/share/doc/cleat/docs/operate/corruption.md`
 	note := filepath.Join(a.Path, "state", kv.CorruptFile)

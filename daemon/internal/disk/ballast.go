@@ -18,7 +18,6 @@ type ballast string
 // maxBallast holds a flush and a Pebble compaction in each half.
 const maxBallast = 128 << 20
 
-// ballastBytes returns the full size of the ballast for a reserve.
 func ballastBytes(reserve int64) int64 { return min(reserve/2, maxBallast) &^ (1<<16 - 1) }
 
 // size returns the bytes that the file holds. A copy of it may be sparse.

@@ -107,7 +107,6 @@ func (c *clusterDisks) record(id uint64, r diskReport) {
 	delete(c.polling, id)
 }
 
-// diskVerdict is what follows from the reports for one member.
 type diskVerdict struct {
 	blocking    []uint64 // see clusterDisks.blocking
 	dispensable bool     // it is exhausted, and the voters that are not are a majority

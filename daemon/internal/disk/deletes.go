@@ -139,7 +139,6 @@ func (r *deleteRoom) compacted() int64 {
 	}
 }
 
-// refreshDeleteQuota derives the share from this member's disk and the reports of the others.
 func (g *Guard) refreshDeleteQuota() {
 	own, err := g.reserve.measure()
 	if err != nil {

@@ -89,8 +89,6 @@ func (q *Quota) refresh() (exceeded, spare bool) {
 	return exceeded, spare
 }
 
-// hasSpare reports whether a store of this size leaves enough of the quota free
-// to disarm the alarm.
 func (q *Quota) hasSpare(size int64) bool {
 	limit := q.limit.Load()
 	return limit <= 0 || size <= limit-limit/spareFraction

@@ -62,7 +62,7 @@ type Table struct {
 }
 
 const (
-	// maxIncarnations are remembered of each member.
+	// maxIncarnations limits the incarnations that are remembered per member.
 	maxIncarnations = 8
 	// KeepRefused is how long the status shows a refused incarnation.
 	KeepRefused = 24 * time.Hour
@@ -281,7 +281,6 @@ func (i *Table) Silence(member uint64) time.Duration {
 	return time.Since(i.opened)
 }
 
-// mustStop reports whether judge has found that this incarnation must stop.
 func (i *Table) mustStop() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()

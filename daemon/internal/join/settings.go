@@ -128,8 +128,8 @@ func (j *Joiner) CanJoinOthers() bool {
 // port or a remaining time.
 const causeLogInterval = 10 * time.Second
 
-// repeatJoin repeats an attempt to join while its error is Unavailable. It logs the cause
-// whenever it changes: a member that was down at first may hide a local error.
+// repeatJoin retries an attempt to join while its error is Unavailable. It logs the
+// cause whenever it changes: a member that was down at first may hide a local error.
 func (j *Joiner) repeatJoin(ctx context.Context, addresses []string, attempt func(context.Context) error) error {
 	defer j.progress.SetWaiting("")
 	retry := time.NewTicker(time.Second)

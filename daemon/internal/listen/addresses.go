@@ -47,7 +47,6 @@ func (ls *Set) firstAddress(name string) string {
 	return ""
 }
 
-// advertisedAddress returns the host and port at which others reach a listener.
 func (ls *Set) advertisedAddress(l net.Listener) string {
 	host, port, err := net.SplitHostPort(l.Addr().String())
 	if err != nil {

@@ -104,8 +104,6 @@ func Open(socket string, advertised func() string) (*Set, error) {
 	return d, nil
 }
 
-// nameNetworkSockets replaces the name listenersNet by those of the single
-// listeners.
 func nameNetworkSockets(inherited map[string][]net.Listener) error {
 	listeners := inherited[listenersNet]
 	if len(listeners) > 3 {

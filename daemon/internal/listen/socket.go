@@ -19,7 +19,6 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// socketGroup is the group whose members may use the Unix socket.
 const socketGroup = "cleat"
 
 // listenUnix opens the Unix socket. It replaces a socket file that a killed
@@ -58,8 +57,6 @@ func listenUnix(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// shareWithGroup gives the socket to the group cleat, if it exists, and lets the
-// group use it.
 func shareWithGroup(path string) error {
 	if g, err := user.LookupGroup(socketGroup); err == nil {
 		if gid, err := strconv.Atoi(g.Gid); err == nil {

@@ -59,7 +59,6 @@ func (d *Departure) stopAfterRemoval() {
 	d.fail(d.dir.RemovedError())
 }
 
-// otherAddresses returns the peer addresses of the members except this one.
 func (d *Departure) otherAddresses() []string {
 	var addresses []string
 	for _, m := range d.machine.Members() {

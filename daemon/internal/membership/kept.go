@@ -65,7 +65,6 @@ func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 	return receipt
 }
 
-// receiptOf returns the receipt that this member's state has, or nil.
 func receiptOf(machine *state.Machine, member uint64) []byte {
 	receipt, _ := machine.LedgerGet(time.Now(), receiptBucket, []byte(hexid.Padded(member))) // nil keeps the data
 	return receipt

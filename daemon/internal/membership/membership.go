@@ -108,7 +108,6 @@ func (s *Service) Add(ctx context.Context, peerURLs []string, learner bool) (*pb
 	return &pb.Member{ID: record.ID, PeerURLs: peerURLs, IsLearner: learner}, nil
 }
 
-// propose changes the member registry and translates errors into etcd's.
 func (s *Service) propose(ctx context.Context, command []byte) error {
 	_, err := cluster.Committed(s.Node.Propose(ctx, command))
 	switch {
@@ -175,7 +174,6 @@ func (s *Service) notFoundOr(ctx context.Context, id uint64, refusal error) erro
 	return refusal
 }
 
-// reachableAt reports whether a member accepts connections at an address.
 func (s *Service) reachableAt(ctx context.Context, id uint64, address string) bool {
 	if s.Peers == nil {
 		return false

@@ -44,7 +44,6 @@ func (s *Service) registeredWith(peerURLs []string) bool {
 		slices.Equal(record.PeerURLs, peerURLs) && slices.Equal(record.ClientURLs, self.ClientURLs)
 }
 
-// registered reports whether this member's record is up to date.
 func (s *Service) registered() bool { return s.registeredWith(s.Listeners.PeerURLs()) }
 
 // Register writes this member's record. It displaces another member from its address
@@ -304,7 +303,6 @@ func (s *Service) commonFormat() uint32 {
 	return s.Machine.CommonFormat()
 }
 
-// checkFormat refuses a member that cannot read the cluster's data format.
 func (s *Service) checkFormat(newest uint32) error {
 	if format := s.Machine.Format(); format > newest {
 		return status.Errorf(codes.OutOfRange,

@@ -18,8 +18,8 @@ import (
 // system.
 
 const (
-	// idleMemoryInterval is how long a member allocates next to nothing before it
-	// counts as idle.
+	// idleMemoryInterval is how long allocations must stay within idleAllocation before
+	// a member counts as idle.
 	idleMemoryInterval = 10 * time.Second
 	// idleAllocation is what an idle member allocates in this time at most: for
 	// heartbeats, metrics and a few requests.
@@ -46,8 +46,8 @@ func readHeapUse() heapUse {
 	return heapUse{allocated: value(0), live: value(1), resident: value(2) + value(3)}
 }
 
-// wasted reports whether a member that last used the heap as before is idle and holds
-// much unused memory.
+// wasted reports whether the member has been idle since before was measured, and
+// holds much unused memory.
 func (u heapUse) wasted(before heapUse) bool {
 	return u.allocated-before.allocated <= idleAllocation && u.resident > u.live+max(minUnusedMemory, u.live/16)
 }

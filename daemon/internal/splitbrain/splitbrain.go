@@ -93,7 +93,6 @@ func (d *Detector) NoteCopy(member uint64, address string) bool {
 	return d.others.noteCaller(caller, maxProbeInterval)
 }
 
-// otherClusters holds what this member has seen of other clusters.
 type otherClusters struct {
 	mu      sync.Mutex
 	running map[string]*admin.OtherCluster // by address, as of the last probe

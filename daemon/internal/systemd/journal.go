@@ -108,8 +108,6 @@ func appendFlattened(attrs []slog.Attr, prefix string, a slog.Attr) []slog.Attr 
 	return attrs
 }
 
-// groupPrefix returns the prefix of a group's keys. A group without a name adds
-// none.
 func groupPrefix(prefix, group string) string {
 	if group == "" {
 		return prefix

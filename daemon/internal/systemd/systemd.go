@@ -61,7 +61,6 @@ func StartWatchdog(log *slog.Logger, progress func() replica.Progress, fail func
 	})
 }
 
-// inBackground runs a task until stop cancels it and waits for it.
 func inBackground(task func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -136,7 +135,6 @@ func (p *StartProgress) Report(log *slog.Logger, restart bool) (end func()) {
 	return inBackground(func(ctx context.Context) { p.run(ctx, log, every, message) })
 }
 
-// startState is what a start is doing at one moment.
 type startState struct {
 	text    string // for systemctl status
 	steps   uint64 // rises within an entry that is being applied
@@ -174,7 +172,6 @@ func (p *StartProgress) state() (now startState) {
 	return now
 }
 
-// statusInterval is how often the status line is updated.
 const statusInterval = time.Second
 
 // ReportStatus keeps the line current that systemctl status shows.
