@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"hash/crc32"
+	"log/slog"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -56,7 +57,7 @@ func BenchmarkLayout(b *testing.B) {
 }
 
 func measureLayout(b *testing.B, l layout) {
-	s := &Store{failed: make(chan struct{}), fatal: func(err error) { b.Error(err) }}
+	s := &Store{log: slog.New(slog.DiscardHandler), failed: make(chan struct{}), fatal: func(err error) { b.Error(err) }}
 	s.batchReader = &batchReader{store: s}
 	db, err := pebble.Open(b.TempDir(), s.pebbleOptions(Options{}))
 	if err != nil {
@@ -160,7 +161,7 @@ func (byKey) put(b *pebble.Batch, key []byte, main int64, record Record) {
 func (byKey) get(it *pebble.Iterator, _ *pebble.DB, key []byte) []byte { return newest(it, key) }
 
 func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
-	s := &Store{db: db, fatal: func(error) {}, failed: make(chan struct{})}
+	s := &Store{db: db, log: slog.New(slog.DiscardHandler), fatal: func(error) {}, failed: make(chan struct{})}
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceHistory, 0}, UpperBound: []byte{spaceHistory + 1, 0}})
 	if err != nil {
 		panic(err)
