@@ -32,6 +32,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/internal/durable"
 )
@@ -135,6 +137,8 @@ type Store interface {
 	// Open returns a backup as a file. If it must be fetched, the file is a temporary
 	// one in dir, which is deleted when it is closed.
 	Open(ctx context.Context, b Backup, dir string, pause func() error) (*os.File, error)
+	// Remove deletes a backup. If it has a Version, and the name now has another, the
+	// backup is gone already. The comparison and the deletion are not atomic.
 	Remove(context.Context, Backup) error
 }
 
@@ -230,12 +234,20 @@ func (f Folder) commit(to *durable.File, b Backup) (Backup, error) {
 	}
 }
 
-// renameNoReplace fails with fs.ErrExist if the name is taken. It is atomic, also on NFS,
-// unless the file system lacks hard links.
+// renameNoReplace fails with fs.ErrExist if the name is taken. It is atomic unless the
+// file system has neither RENAME_NOREPLACE (NFS) nor hard links. The rename comes first
+// because a link raises no IN_MOVED_TO, and needs a permission of its own in AppArmor.
 func renameNoReplace(from, to string) error {
-	if os.Link(from, to) == nil {
+	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if err = os.Link(from, to); err == nil {
 		_ = os.Remove(from) // otherwise prepare removes it
 		return nil
+	}
+	if errors.Is(err, fs.ErrExist) {
+		return err
 	}
 	if _, err := os.Lstat(to); !errors.Is(err, fs.ErrNotExist) {
 		return cmp.Or(err, fs.ErrExist)
@@ -334,5 +346,15 @@ func (f Folder) MarkDiverged(_ context.Context, b Backup) error {
 
 // Remove implements Store.
 func (f Folder) Remove(_ context.Context, b Backup) error {
-	return durable.Remove(filepath.Join(f.Path, b.Name()))
+	path := filepath.Join(f.Path, b.Name())
+	if b.Version != "" {
+		info, err := os.Lstat(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err != nil || version(info) != b.Version {
+			return err
+		}
+	}
+	return durable.Remove(path)
 }

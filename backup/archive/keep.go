@@ -80,8 +80,9 @@ func (k Keep) Surplus(all []Backup) []Backup {
 // returns their number. before is what s listed before the snapshot of saved was taken.
 //
 // Only a backup that saved supersedes is deleted: one that is in before, with the same
-// version, and has no higher revision. So members that prune at the same time never delete
-// each other's new backups, even under an old name.
+// version, and has no higher revision. So members that prune at the same time keep each
+// other's new backups. The exception is a name that is pruned and reused between the two
+// steps of [Store.Remove].
 // Manual, diverged and truncated backups are neither deleted nor counted as kept. A manual
 // backup supersedes none: it may have been requested after an accident.
 func PruneAfter(ctx context.Context, s Store, k Keep, before []Backup, saved Backup) (deleted int, err error) {

@@ -173,6 +173,49 @@ func TestName_OfAManualBackupHasAFourthPart(t *testing.T) {
 	}
 }
 
+// stalledRemove lets others act before it deletes.
+type stalledRemove struct {
+	Folder
+	meanwhile func()
+}
+
+func (s stalledRemove) Remove(ctx context.Context, b Backup) error {
+	s.meanwhile()
+	return s.Folder.Remove(ctx, b)
+}
+
+func TestPruneAfter_KeepsANameReusedAfterItsListing(t *testing.T) {
+	f, k := Folder{t.TempDir(), 1}, Keep{Hourly: 1}
+	// Modification times are coarser than this test is fast.
+	if err := os.Chtimes(filepath.Join(f.Path, save(t, f, 0, 2).Name()), noon, noon); err != nil {
+		t.Fatal(err)
+	}
+	before := list(t, f)
+	others := func() {
+		for _, at := range []time.Duration{2 * time.Minute, 0} { // the second clock is behind
+			before := list(t, f)
+			prune(t, f, k, before, save(t, f, at, 2))
+		}
+	}
+	if _, err := PruneAfter(t.Context(), stalledRemove{f, others}, k, before, save(t, f, time.Minute, 2)); err != nil {
+		t.Fatal(err)
+	}
+	if len(list(t, f)) == 0 {
+		t.Error("no backup is left")
+	}
+}
+
+func TestPruneAfter_FrozenClockDoesNotFillTheFolder(t *testing.T) {
+	f := Folder{t.TempDir(), 1}
+	for range 10 {
+		before := list(t, f)
+		prune(t, f, Keep{24, 7, 4}, before, save(t, f, 0, 2))
+		if n := len(list(t, f)); n != 1 {
+			t.Fatalf("%d backups", n)
+		}
+	}
+}
+
 // failingRemove fails to delete the backups with some revisions.
 type failingRemove struct {
 	Folder

@@ -57,6 +57,9 @@ const amazon = "https://s3.amazonaws.com"
 // about five seconds.
 const attempts = 8
 
+// cleanupTimeout limits the requests that continue after their context is done.
+const cleanupTimeout = 10 * time.Second
+
 // New returns the backups of a cluster, or of any if it is 0. It reads the file of
 // certificates, and does not connect.
 func New(s Server, at Location, cluster uint64) (*Bucket, error) {
@@ -122,7 +125,8 @@ const (
 
 // listing is what a bucket has. The maps are by the name of the backup.
 type listing struct {
-	backups  []archive.Backup // the complete ones
+	backups  []archive.Backup  // the complete ones
+	versions map[string]string // also of the incomplete ones
 	marks    map[string]time.Time
 	verified map[string]bool
 }
@@ -146,7 +150,7 @@ func (b *Bucket) namePrefix() string {
 }
 
 func (b *Bucket) list(ctx context.Context, prefix string) (listing, error) {
-	l := listing{marks: map[string]time.Time{}, verified: map[string]bool{}}
+	l := listing{versions: map[string]string{}, marks: map[string]time.Time{}, verified: map[string]bool{}}
 	var found []archive.Backup
 	diverged := map[string]bool{}
 	for object := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.at.key(prefix)}) {
@@ -162,6 +166,7 @@ func (b *Bucket) list(ctx context.Context, prefix string) (listing, error) {
 			diverged[whole] = true
 		} else if each, is := archive.ParseName(name); is {
 			each.Size, each.Version = object.Size, object.ETag
+			l.versions[name] = object.ETag
 			found = append(found, each)
 		}
 	}
@@ -190,22 +195,51 @@ func (b *Bucket) Save(ctx context.Context, backup archive.Backup, snapshot archi
 	}
 	b.clean(ctx, l)
 	backup.Cluster, backup.Time = b.cluster, backup.Time.UTC().Truncate(time.Second)
-	sameName := func(other archive.Backup) bool { return other.Name() == backup.Name() }
-	for l.incomplete(backup.Name()) || l.verified[backup.Name()] || slices.ContainsFunc(l.backups, sameName) {
+	for {
+		claimed, err := b.claim(ctx, l, backup.Name())
+		if err != nil {
+			return backup, b.explain(ctx, err)
+		}
+		if claimed {
+			break
+		}
 		backup.Time = backup.Time.Add(time.Second)
 	}
 	backup.Size = snapshot.Size() + sha256.Size
 	key := b.at.key(backup.Name())
-	if err := b.putEmpty(ctx, key+mark); err != nil {
-		return backup, b.explain(ctx, err)
-	}
 	if backup.Version, err = b.saveMarked(ctx, key, snapshot, pause); err != nil {
 		return backup, b.discard(ctx, backup.Name(), b.explain(ctx, err))
 	}
-	if err = b.remove(ctx, key+mark); errors.Is(err, archive.ErrUndeletable) {
-		err = b.putEmpty(ctx, key+verifiedMark)
+	return backup, b.explain(ctx, b.unmark(ctx, key))
+}
+
+// claim marks a name as incomplete, unless it is taken. Another member may have saved under
+// it since l was listed, and the mark would hide that backup and get it deleted. So claim
+// lists again. Not all servers support a conditional put.
+func (b *Bucket) claim(ctx context.Context, l listing, name string) (claimed bool, err error) {
+	if _, taken := l.versions[name]; taken || l.incomplete(name) || l.verified[name] {
+		return false, nil
 	}
-	return backup, b.explain(ctx, err)
+	key := b.at.key(name)
+	if err := b.putEmpty(ctx, key+mark); err != nil {
+		return false, err
+	}
+	l, err = b.list(ctx, name)
+	if _, taken := l.versions[name]; err == nil && !taken {
+		return true, nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	return false, cmp.Or(err, b.unmark(ctx, key))
+}
+
+// unmark removes the mark of a backup, or overrides it if the keys cannot delete.
+func (b *Bucket) unmark(ctx context.Context, key string) error {
+	err := b.remove(ctx, key+mark)
+	if errors.Is(err, archive.ErrUndeletable) {
+		return b.putEmpty(ctx, key+verifiedMark)
+	}
+	return err
 }
 
 // putEmpty creates an empty object. Object Lock requires a checksum even of that.
@@ -329,6 +363,11 @@ func (b *Bucket) MarkDiverged(ctx context.Context, backup archive.Backup) error 
 
 // Remove implements archive.Store.
 func (b *Bucket) Remove(ctx context.Context, backup archive.Backup) error {
+	if backup.Version != "" { // from a listing, so compare it with one
+		if l, err := b.list(ctx, backup.Name()); err != nil || l.versions[backup.Name()] != backup.Version {
+			return b.explain(ctx, err)
+		}
+	}
 	return b.explain(ctx, b.remove(ctx, b.at.key(backup.Name())))
 }
 
@@ -377,7 +416,7 @@ func (b *Bucket) removeIncomplete(ctx context.Context, name string) error {
 // discard removes a backup that has failed, also when ctx is done, and returns the
 // reason. What it cannot remove stays marked.
 func (b *Bucket) discard(ctx context.Context, name string, why error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	switch err := b.removeIncomplete(ctx, name); {
 	case errors.Is(err, archive.ErrUndeletable):

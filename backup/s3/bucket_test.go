@@ -8,8 +8,11 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -94,6 +97,51 @@ func TestBucket_PruneKeepsALaterBackupOfTheSameName(t *testing.T) {
 	save(noon, 2)
 	if deleted, err := archive.PruneAfter(t.Context(), b, archive.Keep{Hourly: 1}, before, save(noon.Add(time.Minute), 1)); deleted != 0 || err != nil {
 		t.Errorf("deleted %d, %v", deleted, err)
+	}
+	err = b.Remove(t.Context(), first) // as a member that has stalled since its listing
+	if all, listErr := b.List(t.Context()); err != nil || len(all) != 2 {
+		t.Errorf("after %v the bucket has %v, %v", err, all, listErr)
+	}
+}
+
+// While one member's mark is delayed, another saves under the same name.
+func TestBucket_DelayedMarkKeepsABackupOfTheSameName(t *testing.T) {
+	for name, c := range map[string]struct {
+		refused string // the method that fails after the mark
+		backups int
+	}{
+		"the upload succeeds":    {"", 2},
+		"the upload fails":       {http.MethodPost, 1},
+		"the listing fails":      {http.MethodGet, 1},
+		"the keys cannot delete": {http.MethodDelete, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := s3server.StartMemory(t)
+			b := open(t, m.Server, keys, 1)
+			var overtaken atomic.Bool
+			overtake := sync.OnceValues(func() (archive.Backup, error) {
+				overtaken.Store(true)
+				return b.Save(t.Context(), archive.Backup{Time: noon}, strings.NewReader("good"), never)
+			})
+			front := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if overtaken.Load() && r.Method == c.refused {
+					w.WriteHeader(http.StatusForbidden)
+					return
+				}
+				if r.Method == http.MethodPut {
+					_, _ = overtake() // checked below
+				}
+				m.ServeHTTP(w, r)
+			}))
+			defer front.Close()
+			slow := open(t, s3server.Server{URL: front.URL, CAFile: m.CAFile}, keys, 1)
+			_, slowErr := slow.Save(t.Context(), archive.Backup{Time: noon}, strings.NewReader("stale"), never)
+			good, err := overtake()
+			all, listErr := b.List(t.Context())
+			if err := errors.Join(err, listErr); err != nil || len(all) != c.backups || all[0] != good {
+				t.Errorf("after %v the bucket has %v, %v", slowErr, m.Keys(), err)
+			}
+		})
 	}
 }
 
