@@ -50,7 +50,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 	if err != nil {
 		return err
 	}
-	var problems []error
+	var problems, refusals []error
 	for _, address := range addresses {
 		if address == own {
 			continue
@@ -71,7 +71,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
 		if own == founder && j.dir.Unused() && status.Code(err) != codes.Unavailable {
-			j.log.Warn("cannot join another member; this one keeps its own cluster", "address", address, "cause", err)
+			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
 		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
@@ -84,6 +84,9 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 			"run cleatd recover --force-new-cluster; to give the data up, empty %s", j.dir.PathExceptKept())
 	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
+	}
+	if len(refusals) > 0 {
+		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
 	}
 	j.log.Info("no member has data: founding a cluster", "members", addresses)
 	return nil
