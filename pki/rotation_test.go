@@ -141,7 +141,8 @@ func opensslVerify(t *testing.T, what string, root, leaf *x509.Certificate, betw
 	t.Helper()
 	openssl, err := exec.LookPath("openssl")
 	if err != nil {
-		t.Skip("there is no openssl: apt-get install openssl")
+		t.Run("openssl", func(t *testing.T) { t.Skip("there is no openssl: apt-get install openssl") })
+		return // the caller's other checks need none
 	}
 	dir := t.TempDir()
 	write := func(name string, certs ...*x509.Certificate) string {
