@@ -223,7 +223,8 @@ lint-packages: setup deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on 
 .PHONY: fuzz
 fuzz: toolchain ## fuzz each decoder for FUZZTIME (10s)
 	@for package in $$(go list ./...); do \
-		for target in $$(go test -list '^Fuzz' $$package | grep '^Fuzz'); do \
+		listed=$$(go test -list '^Fuzz' $$package) || exit; \
+		for target in $$(grep '^Fuzz' <<<"$$listed"); do \
 			echo "$$package $$target"; \
 			go test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10s) -fuzzminimizetime 1x $$package || exit; \
 		done; \

@@ -24,11 +24,11 @@ run() {
 # The packages, with the race detector. The slowest start first, so that none runs
 # alone at the end.
 packages() {
-	local skipped=.build/skipped.packages code=0 again names overlay
+	local skipped=.build/skipped.packages code=0 again names overlay package name
 	: >$skipped
 	# shellcheck disable=SC2046,SC2086 # lists of words
 	[ -z "$race" ] || export CGO_ENABLED=1
-	run $race ./daemon ./cmd/cleatd ./api ./ctl $(go list ./... | grep -v -e /test/ -e '/packaging/lab$' -e '/daemon$' -e '/cmd/cleatd$' -e '/api$' -e '/ctl$') || code=1
+	run $race ./daemon ./cmd/cleatd ./api ./ctl $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|cmd/cleatd|api|ctl)$') || code=1
 	export CGO_ENABLED=0 # as in the released programs
 	# Tests that skip themselves under the race detector (internal/unraced) run here
 	# without it.
@@ -40,7 +40,9 @@ packages() {
 	fi
 	# These show that a broken rule is noticed, and are built with it.
 	overlay=$(sh test/mutants/overlay.sh broken_apply broken_seal) || return
-	run -overlay "$overlay" -tags "$tags,mutant" -run '^(TestWatchdog_NotNotifiedByAHungMember|TestSecrets_AreFoundIfNotSealed)$' ./cmd/cleatd ./daemon || code=1
+	while read -r _ package name; do
+		bash packaging/dev/named.sh -vet=off -timeout 10m -overlay "$overlay" -tags "$tags,mutant" -run "^$name\$" "$package" </dev/null || code=1
+	done < <(grep -h '^Test: ' test/mutants/programs/broken_{apply,seal}.patch)
 	return $code
 }
 
@@ -50,7 +52,7 @@ programs() {
 	: >$skipped
 	export CGO_ENABLED=0
 	# shellcheck disable=SC2046 # a list of words
-	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -v -e '/compat$' -e '/session$' -e '/crash$') || code=1
+	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	return $code
 }
