@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
@@ -128,4 +130,42 @@ func TestCorruptionCheck_RepeatsWhileTheAlarmStands(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// The alarm stands at the rejoin, and is disarmed while the new member catches up.
+func TestKept_OutlastsAnAlarmThatIsDisarmedDuringTheCatchUp(t *testing.T) {
+	for _, stop := range []bool{false, true} {
+		t.Run(map[bool]string{false: "running", true: "restarted"}[stop], func(t *testing.T) {
+			token := writeClusterToken(t)
+			members := startThreeWithKey(t, func(o *Options) {
+				o.Config.ClusterTokenFile, o.Config.OnRemoval, o.Config.HashInterval = token, settings.RejoinOnRemoval, 0
+			})
+			o := anyPortOptions(t, "three")
+			o.Config = *members[2].d.config()
+			o.Config.Join = []string{members[0].d.listeners.PeerAddress()}
+			members[0].remove(members[2])
+			blameLast(t, members[:2])
+
+			again := startMember(t, o)
+			if stop {
+				must(t, again.shutdown())
+			}
+			_, err := members[0].client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
+			must(t, err)
+			if stop {
+				again = startMember(t, o)
+			}
+			again.awaitVoter()
+			var kept []*admin.KeptData
+			again.awaitStatus(func(s *admin.StatusResponse) error {
+				if kept = s.Kept; len(kept) > 0 && kept[0].Temporary {
+					return errors.New("the directory is about to be deleted")
+				}
+				return nil
+			})
+			if len(kept) != 1 {
+				t.Error("its former data is deleted, although a CORRUPT alarm stood at the rejoin")
+			}
+		})
+	}
 }

@@ -55,6 +55,10 @@ func (a *Admission) Check(ctx context.Context, r *admin.AdmitRequest, info pki.T
 	if others := a.otherLearners(info.Member); limited && len(others) >= state.MaxLearners {
 		return errTooManyLearners(codes.FailedPrecondition, others)
 	}
+	// The alarm may be disarmed before the machine has caught up and could see it.
+	if err := a.voidReceiptsIfCorrupt(ctx); err != nil {
+		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
+	}
 	return nil
 }
 

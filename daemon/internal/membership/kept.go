@@ -33,8 +33,8 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 		member, receipt := s.Dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
 			s.Logger.Warn("the data of a former member is kept", "path", path)
-			if receipt != nil && ctx.Err() == nil && cluster.IsCorrupt(s.Machine) {
-				s.storeReceipt(ctx, member) // voids it, so that the data outlasts the alarm
+			for receipt != nil && ctx.Err() == nil && s.voidReceiptsIfCorrupt(ctx) != nil {
+				_ = backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) // the loop checks ctx
 			}
 		} else if err := s.Dir.DeleteKept(name); err != nil {
 			s.Logger.Warn("cannot delete the data of a former member", "path", path, "cause", err)
@@ -63,6 +63,24 @@ func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 		return nil
 	}
 	return receipt
+}
+
+// voidReceiptsIfCorrupt deletes all receipts during a CORRUPT alarm, so that the data of
+// removed members outlasts the alarm.
+func (s *Service) voidReceiptsIfCorrupt(ctx context.Context) error {
+	if !cluster.IsCorrupt(s.Machine) {
+		return nil
+	}
+	receipts, err := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
+	if err != nil || len(receipts) == 0 {
+		return err
+	}
+	var deletes []state.Op
+	for _, r := range receipts {
+		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: r.Key})
+	}
+	_, err = cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), deletes)))
+	return err
 }
 
 func receiptOf(machine *state.Machine, member uint64) []byte {
