@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -205,4 +206,16 @@ func rangeOverHTTP(t *testing.T, address, host, origin string) (code int, text s
 		t.Fatal(err)
 	}
 	return reply.StatusCode, string(body)
+}
+
+// awaitKept waits until the status shows n kept directories, none of them temporary.
+func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
+	m.t.Helper()
+	m.awaitStatus(func(s *admin.StatusResponse) error {
+		if kept = s.Kept; len(kept) != n || slices.ContainsFunc(kept, (*admin.KeptData).GetTemporary) {
+			return fmt.Errorf("kept are %v", kept)
+		}
+		return nil
+	})
+	return kept
 }

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
@@ -241,14 +243,6 @@ func (c caClients) checkRefused(t *testing.T, members []*testMember, before map[
 			t.Error(err)
 		}
 	}
-}
-
-// currentOptions returns the member's settings with its current addresses.
-func (m *testMember) currentOptions() Options {
-	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, stopTimeout: testTimeout}
-	addresses := m.d.listeners.Status()
-	o.Config.ListenPeer, o.Config.ListenClient = addresses.Peer, addresses.Client
-	return o
 }
 
 // restart stops the member and starts it again.

@@ -309,3 +309,18 @@ func TestOpen_AdvisesToCopyAMissingCA(t *testing.T) {
 	must(t, os.WriteFile(path, record, 0o600))
 	startMember(t, o).awaitVoter()
 }
+
+// currentOptions returns the member's settings with its current addresses.
+func (m *testMember) currentOptions() Options {
+	o := Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log, stopTimeout: testTimeout}
+	addresses := m.d.listeners.Status()
+	o.Config.ListenPeer, o.Config.ListenClient = addresses.Peer, addresses.Client
+	return o
+}
+
+// restartOptions are those of a member that starts again at the same addresses.
+func (m *testMember) restartOptions() Options {
+	o := Options{Config: *m.d.config(), Logger: m.d.log, Level: m.d.level, stopTimeout: testTimeout}
+	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String()
+	return o
+}

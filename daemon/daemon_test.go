@@ -448,3 +448,11 @@ func exists(path string) bool {
 
 // member returns the member that runs now, or ran last.
 func (m *testMember) member() *member { return m.d.role.(*member) }
+
+// must ends the test at the first error.
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}

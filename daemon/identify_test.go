@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
@@ -12,16 +14,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
-	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
 )
-
-// restartOptions are those of a member that starts again at the same addresses.
-func (m *testMember) restartOptions() Options {
-	o := Options{Config: *m.d.config(), Logger: m.d.log, Level: m.d.level, stopTimeout: testTimeout}
-	o.Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String()
-	return o
-}
 
 // copyData copies the data directory of a stopped member.
 func copyData(t *testing.T, from, to string) {

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,32 +25,12 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// must ends the test at the first error.
-func must(t *testing.T, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // has checks that a linearizable read finds a key.
 func (m *testMember) has(key string) {
 	m.t.Helper()
 	if got, err := m.client.Get(testContext(m.t), key); err != nil || len(got.Kvs) != 1 {
 		m.t.Fatalf("get %s: %v, %v", key, got, err)
 	}
-}
-
-// awaitKept waits until the status shows n kept directories, none of them temporary.
-func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
-	m.t.Helper()
-	m.awaitStatus(func(s *admin.StatusResponse) error {
-		if kept = s.Kept; len(kept) != n || slices.ContainsFunc(kept, (*admin.KeptData).GetTemporary) {
-			return fmt.Errorf("kept are %v", kept)
-		}
-		return nil
-	})
-	return kept
 }
 
 // recoverAt recovers a data directory in place, and starts it.

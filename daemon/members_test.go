@@ -458,3 +458,9 @@ func markLeaving(ctx context.Context, node *raft.Node, id uint64) error {
 	_, err := cluster.Committed(node.Propose(ctx, state.MemberLeaveCommand(cluster.Root, id, true)))
 	return err
 }
+
+// awaitWrite waits until a write is acknowledged.
+func (m *testMember) awaitWrite() {
+	m.t.Helper()
+	m.awaitStatus(func(*admin.StatusResponse) error { return m.put("k", 1) })
+}

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
@@ -67,12 +69,6 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 		}
 		return nil
 	})
-}
-
-// awaitWrite waits until a write is acknowledged.
-func (m *testMember) awaitWrite() {
-	m.t.Helper()
-	m.awaitStatus(func(*admin.StatusResponse) error { return m.put("k", 1) })
 }
 
 func TestRegistry_TwoMembersSwapAddresses(t *testing.T) {
