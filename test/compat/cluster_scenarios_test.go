@@ -41,7 +41,7 @@ func TestCluster_MembersTogether(t *testing.T) {
 	} {
 		t.Run(b.name, func(t *testing.T) {
 			cs.compare(t, memberRoles[0], func(s *server) {
-				m := &allMembers{server: s, cluster: cs.clusterOf(s)}
+				m := &allMembers{server: s, cluster: s.cluster}
 				leader := m.cluster.leader()
 				for i := range clusterSize {
 					m.members[i] = m.cluster.connect(t, (leader+i)%clusterSize, overTLS)

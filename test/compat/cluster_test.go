@@ -60,7 +60,7 @@ func (c *cluster) connect(t testing.TB, index, listener int) *server {
 	t.Helper()
 	m := c.members[index]
 	s := connect(t, c.name, m.endpoints[min(listener, len(m.endpoints)-1)])
-	s.baseRevision = c.baseRevision
+	s.cluster, s.baseRevision = c, c.baseRevision
 	return s
 }
 

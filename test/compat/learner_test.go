@@ -54,7 +54,7 @@ func (cs *clusters) askLearner(s *server) {
 	s.recordSnapshotEnd()
 	s.expectDifference("requests to a learner", func() {
 		if s.sendOne(put("a", "1")) == nil { // keep the histories equal
-			if _, err := call(s.Context(), cs.clusterOf(s).members[0].control.conn, put("a", "1")); err != nil {
+			if _, err := call(s.Context(), s.cluster.members[0].control.conn, put("a", "1")); err != nil {
 				s.Fatal(err)
 			}
 		}
@@ -95,7 +95,7 @@ func (s *server) recordSnapshotEnd() {
 
 // changeLearner sends the other members requests about the learner.
 func (cs *clusters) changeLearner(s *server) {
-	c := cs.clusterOf(s)
+	c := s.cluster
 	learner, voter := c.members[clusterSize], c.members[0]
 	s.recordMembers(c)
 	s.recordErrors(&pb.MoveLeaderRequest{TargetID: learner.id})
@@ -114,7 +114,7 @@ func (cs *clusters) changeLearner(s *server) {
 
 // promoteLearner promotes the learner and adds another one that never starts.
 func (cs *clusters) promoteLearner(s *server) {
-	c := cs.clusterOf(s)
+	c := s.cluster
 	learner := c.members[clusterSize]
 	testprocess.Eventually(s, "the learner has caught up", func() error {
 		_, err := call(s.Context(), s.conn, &pb.MemberPromoteRequest{ID: learner.id})
@@ -132,17 +132,11 @@ func (cs *clusters) promoteLearner(s *server) {
 	s.recordMembers(c)
 }
 
-func (cs *clusters) clusterOf(s *server) *cluster {
-	if s.name == cs.etcd.name {
-		return cs.etcd
-	}
-	return cs.cleat
-}
-
 // sendAs sends a membership request and records only its error, as a step whose name
 // has no member IDs.
 func (s *server) sendAs(step string, r proto.Message) proto.Message {
 	s.Helper()
+	s.cluster.awaitReconfiguration(s)
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	reply, err := call(s.withToken(ctx), s.conn, r)

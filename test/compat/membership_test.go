@@ -94,16 +94,34 @@ func (cs *clusters) awaitMemberAdd(t *testing.T) {
 			r, err = call(t.Context(), control.conn, &pb.MemberAddRequest{PeerURLs: []string{closedURL(t, "127.0.0.1", 9)}, IsLearner: true})
 			return err
 		})
+		c.awaitReconfiguration(t)
 		if _, err := call(t.Context(), control.conn, &pb.MemberRemoveRequest{ID: r.(*pb.MemberAddResponse).Member.ID}); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
+// awaitReconfiguration waits until etcd accepts the next membership change. Its leader
+// drops one without a response until its raft loop has finished the previous one, which
+// can be later than a follower's response. An entry that the leader commits afterwards
+// shows that it has, and a list of alarms is an entry that changes nothing.
+func (c *cluster) awaitReconfiguration(t testing.TB) {
+	t.Helper()
+	if c.name != etcdPlaintext.name {
+		return
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	if _, err := call(ctx, c.members[c.leader()].control.conn, &pb.AlarmRequest{}); err != nil {
+		t.Fatalf("%s: list alarms: %v", c.name, err)
+	}
+	c.leader() // etcd gives another reason for not promoting a voter that is an entry behind
+}
+
 // addMembers adds members that never start, sends good and malformed requests about
 // them, and removes them.
 func (cs *clusters) addMembers(s *server) {
-	c := cs.clusterOf(s)
+	c := s.cluster
 	s.recordMembers(c)
 	for _, m := range c.members {
 		for _, learner := range []bool{true, false} {
@@ -133,17 +151,19 @@ func (cs *clusters) addMembers(s *server) {
 		s.recordMembers(c)
 	}
 	for _, m := range c.members {
-		c.leader() // etcd gives another reason for a voter that is a few entries behind
 		s.sendAs("promote a voter", &pb.MemberPromoteRequest{ID: m.id})
 		s.sendAs("update a voter to its own URL", &pb.MemberUpdateRequest{ID: m.id, PeerURLs: c.peerURLs(s, m.id)})
 	}
-	s.send(&pb.MemberRemoveRequest{ID: unknownID}, &pb.MemberPromoteRequest{ID: unknownID}, &pb.MemberUpdateRequest{ID: unknownID, PeerURLs: []string{closedURL(s, "127.0.0.1", 3)}}, &pb.MemberRemoveRequest{})
+	s.sendAs("remove an unknown member", &pb.MemberRemoveRequest{ID: unknownID})
+	s.sendAs("promote an unknown member", &pb.MemberPromoteRequest{ID: unknownID})
+	s.sendAs("update an unknown member", &pb.MemberUpdateRequest{ID: unknownID, PeerURLs: []string{closedURL(s, "127.0.0.1", 3)}})
+	s.sendAs("remove the member with ID 0", &pb.MemberRemoveRequest{})
 	s.recordMembers(c)
 }
 
 // moveLeadership transfers the leadership to another member.
 func (cs *clusters) moveLeadership(s *server) {
-	c := cs.clusterOf(s)
+	c := s.cluster
 	leader := c.leader()
 	s.send(&pb.MoveLeaderRequest{TargetID: unknownID}, &pb.MoveLeaderRequest{})
 	s.sendAs("transfer to the leader", &pb.MoveLeaderRequest{TargetID: c.members[leader].id})
@@ -161,7 +181,7 @@ func (cs *clusters) moveLeadership(s *server) {
 // responseHeaders compares the header's cluster, member, term and revision at every
 // member.
 func (cs *clusters) responseHeaders(s *server) {
-	c := cs.clusterOf(s)
+	c := s.cluster
 	var first *pb.ResponseHeader
 	for i := range c.members {
 		s.send(put("a", fmt.Sprint(i)))

@@ -40,10 +40,11 @@ type server struct {
 	name string
 	conn *grpc.ClientConn
 
-	baseRevision  int64  // what the scenario calls revision 1 is baseRevision+1
-	token         string // sent with requests over gRPC, unless empty
-	authorization string // sent with requests over HTTP, unless empty
-	clientUser    string // user and password of etcd's client, unless empty
+	cluster       *cluster // nil for a single member
+	baseRevision  int64    // what the scenario calls revision 1 is baseRevision+1
+	token         string   // sent with requests over gRPC, unless empty
+	authorization string   // sent with requests over HTTP, unless empty
+	clientUser    string   // user and password of etcd's client, unless empty
 	transcript    []entry
 }
 
