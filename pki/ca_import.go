@@ -182,7 +182,7 @@ func checkIntermediate(c *x509.Certificate, signer crypto.Signer, now *issuer) e
 	case c.KeyUsage != 0 && c.KeyUsage&x509.KeyUsageCertSign == 0:
 		return fmt.Errorf("%q may not sign certificates (key usage keyCertSign)", name)
 	case c.KeyUsage&x509.KeyUsageCRLSign == 0:
-		return fmt.Errorf("%q may not sign revocation lists (key usage cRLSign), of which there is one for each issuer", name)
+		return fmt.Errorf("%q may not sign revocation lists (key usage cRLSign), and each issuer publishes its own", name)
 	case bytes.Equal(c.RawSubject, c.RawIssuer) && c.CheckSignatureFrom(c) == nil:
 		return fmt.Errorf("%q is a root; import an intermediate, so that the root's key can stay outside the cluster", name)
 	case len(c.SubjectKeyId) == 0:

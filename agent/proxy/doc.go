@@ -15,8 +15,8 @@
 // make the proxy hold counts against a [Budget].
 //
 // The invariant: the proxy answers nothing that a member would not, or has not done in
-// the last seconds if any state is good enough. It never repeats a request, because it
-// cannot know what became of the first attempt.
+// the last seconds if any state is good enough. It retries reads and lease renewals,
+// but never a write, whose first attempt may have been applied.
 //
 // Neighbours: package agent finds out who is calling, chooses the member, and
 // keeps a Proxy for each user of the cluster.

@@ -216,7 +216,7 @@ func (r *Registration) warn(ctx context.Context) {
 			outer, inner = inner, outer
 		}
 		if strings.HasPrefix(inner, outer+"/") {
-			r.Warned(fmt.Sprintf("CoreDNS resolves %q also to the instances of %q: if they are different services, use names of which neither ends with the other", r.Record.nameOf(outer), r.Record.nameOf(inner)))
+			r.Warned(fmt.Sprintf("CoreDNS resolves %q also to the instances of %q: if they are different services, rename one so that neither name ends with the other", r.Record.nameOf(outer), r.Record.nameOf(inner)))
 			return
 		}
 	}
