@@ -24,7 +24,8 @@
 // leader (membership.go). A member announces its address when it has changed
 // (announce.go), and searches for members that have moved (search.go).
 // A leader transfers leadership before it stops, without losing a proposal
-// (transfer.go).
+// (transfer.go), and when its disk is slow (slow_disk.go). After the loss of a
+// quorum, recover.go makes one member the only voter.
 //
 // Assertions stop a member whose log would get a gap (internal/storage), or that
 // has applied other commands than the majority (digest.go).

@@ -1,17 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package logstore opens the files in which package raft keeps its log, its
-// term and its vote.
+// Package logstore opens the files of the raft log, the term and the vote.
 //
-//	raft → Open       → raft-wal (wal.go) or raft-boltdb (bolt.go) → segments or one bolt file
-//	     → OpenStable → raft-boltdb                                → term and vote
+//	Open       → raft-wal (wal.go) or raft-boltdb (bolt.go) → segments or one bolt file
+//	OpenStable → raft-boltdb                                → term and vote
 //
 // The invariant: an entry whose write returned nil is on the disk, and is read
 // again after any crash. Both libraries break it in places, or stop the process
 // instead of returning an error. This package corrects that, with the reason
 // beside each correction. A corrupt file is refused and left as it is (segment.go,
-// boltfile.go). Package raft adds the checksums of entries, and stops the member
-// after a failed write.
+// boltfile.go). Package raft/internal/storage adds the checksums of entries, and stops
+// the member after a failed write.
 package logstore
 
 import (

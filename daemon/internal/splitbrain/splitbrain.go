@@ -7,7 +7,8 @@
 // after a recovery. So a member reads the certificates at the addresses where it expects
 // its own cluster, and its status reports a fault if one names another.
 //
-// One case is resolved without an administrator; see superseded.go.
+// One case is resolved without an administrator: the members of a cluster that was
+// declared lost yield to the one recovered out of it (superseded.go).
 // Package incarnation handles copies of a single member.
 package splitbrain
 
