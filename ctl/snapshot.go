@@ -213,7 +213,7 @@ func snapshotRestoreCommand() *cli.Command {
 		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
 one member. Snapshots of etcd can be restored, too.
 
-Stop cleatd.service and cleatd.socket first; the data directory must be empty. The
+Stop cleatd.service and its socket units first; the data directory must be empty. The
 command does not switch users: run it as cleatd's user, who must be able to read the
 files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
 

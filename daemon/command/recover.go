@@ -33,10 +33,11 @@ highest index. Without --force-new-cluster the command shows both and changes
 nothing; cleatctl status shows them for running members.
 
 Run the command as the user of cleatd, with the member's settings. Stop the socket
-unit too, or a client starts the member again.
+units too, or a client starts the member again. If you use cleatd-net.socket, start it
+again before the service.
 
 Example:
-  systemctl stop cleatd.service cleatd.socket
+  systemctl stop cleatd.service 'cleatd*.socket'
   runuser -u cleat -- cleatd recover --force-new-cluster --config /etc/cleat/cleatd.toml
   systemctl start cleatd.socket cleatd.service`,
 		Flags:        append(flags(), &cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"}),

@@ -44,7 +44,7 @@ Clients that remember revisions, such as Kubernetes, must not see one twice: bum
 the revision by more than was written since the snapshot, and mark the earlier
 revisions as compacted.
 
-Stop cleatd.service and cleatd.socket first. Run the command with the member's
+Stop cleatd.service and its socket units first. Run the command with the member's
 settings and as the user of cleatd, who must be able to read the files.
 
 Of a directory or a bucket with backups that members have made (backup-to), the one
