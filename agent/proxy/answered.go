@@ -60,7 +60,7 @@ func (a *Answered) state() answeredState {
 }
 
 // restart forgets the revisions, because the cluster has begun a new history. Whatever
-// clients were sent from the old one is committed by now.
+// clients were already sent from the new one is committed by now, so the time covers it.
 func (a *Answered) restart() {
 	now := time.Now()
 	a.mu.Lock()

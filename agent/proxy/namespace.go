@@ -55,6 +55,8 @@ func (m methods) with(service string, names ...string) methods {
 	return m
 }
 
+// adminService is the prefix of the methods that the agent serves itself, and only to
+// administrators.
 const adminService = "/cleat.admin.v1.Admin/"
 
 // admit refuses a method that concerns more than the namespace, or that is unknown.

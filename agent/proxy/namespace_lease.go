@@ -211,6 +211,7 @@ func (t *tenantLeases) lookUp(id int64) (rememberedLease, bool) {
 	return l, time.Now().Before(l.expiry)
 }
 
+// remember records a lease of the tenant. granted and remaining are in seconds.
 func (t *tenantLeases) remember(id, granted, remaining int64) {
 	if t.proxy.namespace.isTagged(id) {
 		return

@@ -294,6 +294,7 @@ func (h *hub) refreshProgress() {
 	h.send(progressRequest())
 }
 
+// header returns the newest header that the member has sent. There must be one.
 func (h *hub) header() []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
