@@ -222,7 +222,7 @@ lint-packages: setup deb rpm ## lintian, rpmlint, mandoc and systemd-analyze on 
 # Minimization gets one try, because with large seeds it takes nearly all of the time.
 .PHONY: fuzz
 fuzz: toolchain ## fuzz each decoder for FUZZTIME (10s)
-	@for package in $$(go list ./...); do \
+	@packages=$$(go list ./...) || exit; for package in $$packages; do \
 		listed=$$(go test -list '^Fuzz' $$package) || exit; \
 		for target in $$(grep '^Fuzz' <<<"$$listed"); do \
 			echo "$$package $$target"; \

@@ -51,7 +51,10 @@ type fileProblems struct {
 	path     string
 }
 
-func (p fileProblems) Error() string { return p.problems.summary("cleatd check --config " + p.path) }
+func (p fileProblems) Error() string {
+	return p.problems.summary("cleatd check --config " + p.path + " with the same flags and variables")
+}
+
 func (p fileProblems) Unwrap() error { return p.problems }
 
 func (p *Problems) add(setting string, err error) {
