@@ -33,7 +33,7 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 		member, receipt := s.Dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
 			s.Logger.Warn("the data of a former member is kept", "path", path)
-			for receipt != nil && ctx.Err() == nil && s.voidReceiptsIfCorrupt(ctx) != nil {
+			for receipt != nil && ctx.Err() == nil && s.voidReceiptsIfCorrupt(ctx, member) != nil {
 				_ = backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) // the loop checks ctx
 			}
 		} else if err := s.Dir.DeleteKept(name); err != nil {
@@ -66,16 +66,20 @@ func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 }
 
 // voidReceiptsIfCorrupt deletes all receipts during a CORRUPT alarm, so that the data of
-// removed members outlasts the alarm.
-func (s *Service) voidReceiptsIfCorrupt(ctx context.Context) error {
+// removed members outlasts the alarm. The local ledger may be the corrupt one, so the
+// caller adds the members that it knows to have a receipt.
+func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) error {
 	if !cluster.IsCorrupt(s.Machine) {
 		return nil
 	}
 	receipts, err := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
-	if err != nil || len(receipts) == 0 {
+	if err != nil || len(receipts)+len(known) == 0 {
 		return err
 	}
 	var deletes []state.Op
+	for _, member := range known {
+		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: []byte(hexid.Padded(member))})
+	}
 	for _, r := range receipts {
 		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: r.Key})
 	}
