@@ -74,6 +74,24 @@ func TestJoin_UnusedFounderJoinsTheMemberWithData(t *testing.T) {
 	startMember(t, options[0]).has("k")
 }
 
+// A member without a leader responds only at the caller's deadline.
+func TestJoin_UnusedFounderWaitsForAClusterWithoutALeader(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "two", "three")
+	runAlone(t, options[:1])
+	others := slices.Clone(options[1:])
+	for i := range others {
+		others[i].Config.Join = options[0].Config.Join[1:]
+	}
+	members := startTogether(t, others)
+	members[1].awaitVoter()
+	must(t, members[0].put("k", 10))
+	must(t, members[1].shutdown())
+	startUntilLogged(t, options[0], "cannot join the cluster; retrying", options[1].Config.ListenPeer)
+	startMember(t, others[1])
+	startMember(t, options[0]).has("k")
+}
+
 func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
 	t.Parallel()
 	options := equalOptions(t, "one", "two")

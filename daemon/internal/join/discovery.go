@@ -15,6 +15,7 @@ import (
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -70,7 +71,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		if own == founder && j.dir.Unused() && status.Code(err) != codes.Unavailable {
+		if own == founder && j.dir.Unused() && !rpcerror.Unserved(err) {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
@@ -78,16 +79,16 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 	}
 	switch {
 	case len(problems) > 0:
-		return status.Error(codes.Unavailable, errors.Join(problems...).Error())
+		return status.Error(codes.Unavailable, errors.Join(append(problems, refusals...)...).Error())
 	case founder == "":
 		return status.Errorf(codes.Unavailable, "no member is in a cluster; if the cluster is lost, this member may have the last copy of its data: "+
 			"run cleatd recover --force-new-cluster; to give the data up, empty %s", j.dir.PathExceptKept())
 	case own != founder:
 		return status.Errorf(codes.Unavailable, "%s has not founded the cluster yet; it does when that is its advertised address, and all members in join are started", addresses[0])
-	}
-	if len(refusals) > 0 {
+	case len(refusals) > 0:
 		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
+	default:
+		j.log.Info("no member has data: founding a cluster", "members", addresses)
 	}
-	j.log.Info("no member has data: founding a cluster", "members", addresses)
 	return nil
 }
