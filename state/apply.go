@@ -115,9 +115,8 @@ type applier struct {
 	source         uint64          // the cluster that this one follows, or zero
 	alarms         alarmState
 	caller         auth.Caller
-	rules          *auth.Rules   // including the changes by the batch's commands so far
-	putRequest     pb.PutRequest // the current one, which nothing keeps
-	scratch        [4]byte       // of digestCommand
+	rules          *auth.Rules // including the changes by the batch's commands so far
+	scratch        [4]byte     // of digestCommand
 
 	command     []byte                    // the current one
 	response    *response                 // its payload, if the reply has none yet
@@ -185,10 +184,8 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	switch k {
 	case kindPut:
-		if err := decodePut(body, &a.putRequest); err != nil {
-			return Reply{}, fmt.Errorf("state: decode a put: %w", err)
-		}
-		return a.put(&a.putRequest)
+		var r pb.PutRequest
+		return with(body, &r, a.put)
 	case kindTxn:
 		var r pb.TxnRequest
 		return with(body, &r, a.txn)
