@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -35,7 +34,6 @@ type tasks struct {
 func startTasks(ctx context.Context, p *process) (t *tasks, run context.Context) {
 	t = &tasks{onFailure: p.fail, logger: p.log}
 	run, t.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	t.supervise(run, "unused memory", memory.ReturnUnused)
 	return t, run
 }
 

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package memory finds out how much memory the process may use, divides it among the
-// caches, and returns what an idle process does not need. Package daemon passes the
-// limit on to packages api, agent and kv.
+// Package memory finds out how much memory the process may use, and divides it among
+// the caches. Package daemon passes the limit on to packages api, agent and kv.
 package memory
 
 import (
