@@ -18,29 +18,13 @@ import (
 //
 // The first Sync is a full fsync, which also makes the file's size and name durable. Later
 // ones skip the modification time.
-//
-// The first write to a preallocated block changes metadata, too. So a series of small
-// writes fills the blocks ahead of it with zeros, many for one sync.
 type dataFile struct {
 	types.WritableFile
 	path   string
 	size   int64 // as preallocated; a larger segment counts as full
 	raw    syscall.RawConn
 	synced atomic.Bool
-
-	// Only one goroutine writes at a time.
-	smallWrites int   // since the last one of more than a block
-	filled      int64 // where the zeros end
 }
-
-const (
-	blockBytes = 4 << 10
-	// fillBlocks are filled at once, and only after as many small writes: large ones
-	// would write each block twice and save little.
-	fillBlocks = 64
-)
-
-var zeroBlock [blockBytes]byte
 
 // osFile is what raft-wal's files have of an [os.File].
 type osFile interface {
@@ -59,33 +43,6 @@ func newDataFile(f types.WritableFile, path string) (types.WritableFile, error) 
 	}
 	raw, err := file.SyscallConn()
 	return &dataFile{WritableFile: f, path: path, size: info.Size(), raw: raw}, err
-}
-
-// WriteAt appends to the log: what follows b in the file may be overwritten.
-func (f *dataFile) WriteAt(b []byte, offset int64) (int, error) {
-	f.smallWrites++
-	if len(b) > blockBytes {
-		f.smallWrites = 0
-	}
-	if end := offset + int64(len(b)); end > f.filled && f.smallWrites >= fillBlocks {
-		if err := f.fillAfter(end); err != nil {
-			return 0, err
-		}
-	}
-	return f.WritableFile.WriteAt(b, offset)
-}
-
-// fillAfter writes block by block. For one large write the kernel would use a large
-// folio, and go through all of it with each sync.
-func (f *dataFile) fillAfter(end int64) error {
-	f.filled = (end + blockBytes - 1) / blockBytes * blockBytes
-	for range min(fillBlocks, (f.size-f.filled)/blockBytes) {
-		if _, err := f.WritableFile.WriteAt(zeroBlock[:], f.filled); err != nil {
-			return err
-		}
-		f.filled += blockBytes
-	}
-	return nil
 }
 
 func (f *dataFile) Sync() error {

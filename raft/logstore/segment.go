@@ -232,6 +232,10 @@ func zeroSectors(b []byte, offset int64) (count int) {
 	return count
 }
 
+const blockBytes = 4 << 10
+
+var zeroBlock [blockBytes]byte
+
 func isZero(b []byte) bool {
 	for len(b) > blockBytes && bytes.Equal(b[:blockBytes], zeroBlock[:]) {
 		b = b[blockBytes:]
