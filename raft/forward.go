@@ -106,18 +106,6 @@ func (f *forwarder) nextBatch(leader uint64, open func() *leaderRoute) ([]*propo
 	return takeOldest(&f.queued), f.route
 }
 
-// idleRoute returns the route to the leader, for one call, if there is no other call
-// and no proposal waits for one.
-func (f *forwarder) idleRoute(leader uint64) *leaderRoute {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.closed != nil || f.route == nil || f.route.leader != leader || f.route.expiry != nil || f.route.calls > 0 || len(f.queued) > 0 {
-		return nil
-	}
-	f.route.calls++
-	return f.route
-}
-
 func (f *forwarder) callDone(route *leaderRoute) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -165,9 +153,6 @@ func (f *forwarder) close(reason error) {
 
 func (f *forwarder) forward(ctx context.Context, command []byte) outcome {
 	p := &proposal{command: command, done: make(chan outcome, 1)}
-	if route := f.idleRoute(f.leader()); route != nil {
-		return f.forwardAlone(ctx, route, p)
-	}
 	if err := f.enqueue(p); err != nil {
 		return outcome{err: err}
 	}
@@ -213,35 +198,18 @@ func (f *forwarder) forwardTo(leader uint64) {
 		if batch == nil {
 			return
 		}
-		f.calls.Go(func() { f.forwardBatch(route.ctx, f.callCtx, route, batch) })
+		f.calls.Go(func() { f.forwardBatch(route, batch) })
 	}
-}
-
-// forwardAlone sends a single proposal from its caller's goroutine, which saves three
-// hand-offs between goroutines. The call is canceled with the caller's context.
-func (f *forwarder) forwardAlone(caller context.Context, route *leaderRoute, p *proposal) outcome {
-	calling, endCall := context.WithCancel(route.ctx)
-	defer endCall()
-	defer context.AfterFunc(caller, endCall)()
-	waiting, endWait := context.WithCancel(f.callCtx)
-	defer endWait()
-	defer context.AfterFunc(caller, endWait)()
-	f.forwardBatch(calling, waiting, route, []*proposal{p})
-	out := <-p.done
-	if caller.Err() != nil && errors.Is(out.err, ErrUnknown) {
-		out.err = fmt.Errorf("%w: %w", ErrUnknown, caller.Err())
-	}
-	return out
 }
 
 // forwardBatch sends a batch, and completes each proposal once this member has
-// applied it, too. The contexts limit the call, and the wait after it.
-func (f *forwarder) forwardBatch(calling, waiting context.Context, route *leaderRoute, batch []*proposal) {
+// applied it, too.
+func (f *forwarder) forwardBatch(route *leaderRoute, batch []*proposal) {
 	f.metrics.batches.Observe(float64(len(batch)))
 	body := encodeGroup(batch)
 	sent := f.noteSent(body)
 	defer f.forget(sent)
-	calling, cancel := context.WithTimeout(calling, batchTimeout)
+	calling, cancel := context.WithTimeout(route.ctx, batchTimeout)
 	reply, err := f.call(calling, route.leader, callPropose, acceptIndexes(body))
 	cancel()
 	f.callDone(route)
@@ -260,7 +228,7 @@ func (f *forwarder) forwardBatch(calling, waiting context.Context, route *leader
 			p.done <- outcome{err: err}
 			continue
 		}
-		p.done <- f.awaitResult(waiting, outs[i], sent)
+		p.done <- f.awaitResult(f.callCtx, outs[i], sent)
 	}
 }
 
