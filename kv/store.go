@@ -147,7 +147,7 @@ func Open(o Options) (*Store, error) {
 	s.space.fs, s.space.dir = o.FS, o.Dir
 	s.SetSpace(o.Space)
 	s.space.becameShort = make(chan struct{}, 1) // only now: Pebble looks for garbage when it opens
-	s.blobFS = &blobFS{FS: stepFS{guardedFS{bufferedFS{o.FS}, &s.space}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
+	s.blobFS = &blobFS{FS: stepFS{guardedFS{o.FS, &s.space}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
 	o.FS = s.blobFS
 	if err := cmp.Or(checkFiles(o.FS, o.Dir), s.corruption.check()); err != nil {
 		return nil, asDamaged(fmt.Errorf("open the store in %s: %w", o.Dir, err))
