@@ -148,7 +148,7 @@ func (b *Batch) Commit(applied uint64) error {
 	}
 	b.committed = true
 	s.committedBytes.Add(int64(b.batch.Len()))
-	s.batchReader.committed(applied)
+	s.batchReader.committed()
 	s.applied.Store(applied)
 	if s.Salvaging() {
 		b.compactions = nil // the old versions stay

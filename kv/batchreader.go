@@ -20,28 +20,24 @@ import (
 //	iterator      the committed data at the time the iterator was created
 //
 // The first source that has the key wins. If the record cache may have dropped
-// something that was committed since, the iterator is replaced. A second
-// iterator reads only flushed data: it is faster, and enough for keys that no
-// memtable contains (see memtableIndex).
+// something that was committed since, the iterator is replaced.
 //
 // An iterator keeps the files that it reads on the disk after Pebble has
-// replaced them. So both are closed as soon as that happens: the next batch may
+// replaced them. So it is closed as soon as that happens: the next batch may
 // never come, if it waits for free disk space.
 type batchReader struct {
 	store   *Store
-	stale   chan struct{} // capacity 1; has a token when the iterators keep old files on the disk
+	stale   chan struct{} // capacity 1; has a token when the iterator keeps old files on the disk
 	quit    chan struct{} // closed by stop
 	running sync.WaitGroup
 
-	mu            sync.Mutex       // guards the fields below
-	committedIter *pebble.Iterator // over all committed data; nil until the first look-up
-	flushedIter   *pebble.Iterator // over flushed data; nil until the first look-up
-	generation    uint64           // of the record cache when the iterator was created
-	behind        bool             // something was committed after the iterator was created
-	pending       map[string]pendingVersions
-	pendingKeys   pendingKeys    // of pending
-	mostPending   int            // the most keys that this map has held
-	memtable      *memtableIndex // of the keys committed since flushedIter was created, and possibly more
+	mu          sync.Mutex       // guards the fields below
+	iter        *pebble.Iterator // over all committed data; nil until the first look-up
+	generation  uint64           // of the record cache when the iterator was created
+	behind      bool             // something was committed after the iterator was created
+	pending     map[string]pendingVersions
+	pendingKeys pendingKeys // of pending
+	mostPending int         // the most keys that this map has held
 
 	seek []byte // buffer for keys
 }
@@ -54,10 +50,10 @@ const (
 )
 
 func newBatchReader(s *Store) *batchReader {
-	return &batchReader{store: s, stale: make(chan struct{}, 1), quit: make(chan struct{}), memtable: newMemtableIndex()}
+	return &batchReader{store: s, stale: make(chan struct{}, 1), quit: make(chan struct{})}
 }
 
-// invalidate asks run to close the iterators. It does not block, because Pebble
+// invalidate asks run to close the iterator. It does not block, because Pebble
 // calls it with locks held.
 func (b *batchReader) invalidate() {
 	select {
@@ -66,7 +62,7 @@ func (b *batchReader) invalidate() {
 	}
 }
 
-// run closes the iterators when Pebble has replaced files, and updates what
+// run closes the iterator when Pebble has replaced files, and updates what
 // depends on the files, until stop.
 func (b *batchReader) run() {
 	for {
@@ -77,7 +73,7 @@ func (b *batchReader) run() {
 		if !b.store.filters.update(b.store.db) {
 			again = time.After(statisticsDelay)
 		}
-		b.releaseFlushed()
+		b.closeIter()
 		select {
 		case <-b.stale:
 		case <-again:
@@ -91,13 +87,11 @@ func (b *batchReader) run() {
 // files that Pebble has not loaded yet.
 const statisticsDelay = 200 * time.Millisecond
 
-// stop makes run return and closes the iterators.
+// stop makes run return and closes the iterator.
 func (b *batchReader) stop() {
 	close(b.quit)
 	b.running.Wait()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.closeItersLocked()
+	b.closeIter()
 }
 
 func (b *batchReader) begin() {
@@ -108,38 +102,33 @@ func (b *batchReader) begin() {
 	}
 }
 
-// reset drops everything after the store's content was replaced. The new
-// content is flushed.
+// reset drops everything after the store's content was replaced.
 func (b *batchReader) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.closeItersLocked()
+	b.closeIterLocked()
 	clear(b.pending)
 	b.pendingKeys = pendingKeys{}
-	b.memtable = newMemtableIndex()
 }
 
-func (b *batchReader) closeItersLocked() {
-	b.closeCommittedIterLocked()
-	if b.flushedIter != nil {
-		_ = b.flushedIter.Close() // see below
-		b.flushedIter = nil
-	}
+func (b *batchReader) closeIter() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closeIterLocked()
 }
 
-// closeCommittedIterLocked closes the iterator over all data. The next one
-// includes everything committed.
-func (b *batchReader) closeCommittedIterLocked() {
-	if b.committedIter != nil {
-		_ = b.committedIter.Close() // errors were checked while reading
-		b.committedIter = nil
+// closeIterLocked closes the iterator. The next one includes everything committed.
+func (b *batchReader) closeIterLocked() {
+	if b.iter != nil {
+		_ = b.iter.Close() // errors were checked while reading
+		b.iter = nil
 	}
 	b.behind = false
 }
 
-func (b *batchReader) committedIterLocked() (*pebble.Iterator, error) {
-	if b.committedIter != nil {
-		return b.committedIter, nil
+func (b *batchReader) iterLocked() (*pebble.Iterator, error) {
+	if b.iter != nil {
+		return b.iter, nil
 	}
 	_, _, b.generation = b.store.recordCache.find(nil, false)
 	it, err := b.store.db.NewIter(&pebble.IterOptions{
@@ -148,22 +137,8 @@ func (b *batchReader) committedIterLocked() (*pebble.Iterator, error) {
 	if err != nil {
 		return nil, b.store.readFailed(err)
 	}
-	b.committedIter = it
+	b.iter = it
 	return it, nil
-}
-
-func (b *batchReader) flushedIterLocked() (*pebble.Iterator, error) {
-	if b.flushedIter != nil {
-		return b.flushedIter, nil
-	}
-	it, err := b.store.db.NewIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true, UseL6Filters: b.store.filters.useful()})
-	if err != nil {
-		return nil, b.store.readFailed(err)
-	}
-	b.flushedIter = it
-	index, err := b.store.indexAt(it)
-	b.memtable.dropFlushed(index)
-	return it, err
 }
 
 // latest returns the newest record of a key, nil if there is none. With headOnly it
@@ -180,13 +155,9 @@ func (b *batchReader) latest(key []byte, headOnly bool) (Record, error) {
 		return v.record, nil
 	}
 	if generation > b.generation+1 {
-		b.closeCommittedIterLocked()
+		b.closeIterLocked()
 	}
-	iterator := b.flushedIterLocked
-	if b.memtable.mayContain(key) {
-		iterator = b.committedIterLocked
-	}
-	it, err := iterator()
+	it, err := b.iterLocked()
 	if err != nil {
 		return nil, err
 	}
@@ -221,14 +192,12 @@ func (b *batchReader) addPending(key []byte, v version) {
 	b.pending[string(key)] = p.with(v)
 }
 
-// committed moves the batch's versions to the record cache; index is the
-// batch's newest log entry.
-func (b *batchReader) committed(index uint64) {
+// committed moves the batch's versions to the record cache.
+func (b *batchReader) committed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.pending) > 0 {
 		b.store.recordCache.addCommitted(b.pending)
-		b.memtable.add(b.pending, index)
 		b.behind = true
 	}
 	b.discardLocked()
@@ -257,9 +226,9 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.behind {
-		b.closeCommittedIterLocked() // so that it includes everything committed
+		b.closeIterLocked() // so that it includes everything committed
 	}
-	it, err := b.committedIterLocked()
+	it, err := b.iterLocked()
 	if err != nil {
 		return err
 	}
