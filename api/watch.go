@@ -160,19 +160,13 @@ func (w *watchStream) close() {
 }
 
 func (w *watchStream) handle(r *pb.WatchRequest) error {
-	switch request := r.GetRequestUnion().(type) {
-	case *pb.WatchRequest_CreateRequest:
-		if request.CreateRequest != nil {
-			return w.create(request.CreateRequest)
-		}
-	case *pb.WatchRequest_CancelRequest:
-		if request.CancelRequest != nil {
-			return w.cancel(request.CancelRequest.WatchId)
-		}
-	case *pb.WatchRequest_ProgressRequest:
-		if request.ProgressRequest != nil && len(w.active) > 0 {
-			w.group.RequestProgress()
-		}
+	switch {
+	case r.GetCreateRequest() != nil:
+		return w.create(r.GetCreateRequest())
+	case r.GetCancelRequest() != nil:
+		return w.cancel(r.GetCancelRequest().WatchId)
+	case r.GetProgressRequest() != nil && len(w.active) > 0:
+		w.group.RequestProgress()
 	}
 	return nil // etcd ignores unknown requests too
 }

@@ -177,20 +177,14 @@ func (w *watchStream) stop(target *watcher) {
 }
 
 func (w *watchStream) handle(r *pb.WatchRequest) error {
-	switch request := r.GetRequestUnion().(type) {
-	case *pb.WatchRequest_CreateRequest:
-		if request.CreateRequest != nil {
-			return w.create(request.CreateRequest)
-		}
-	case *pb.WatchRequest_CancelRequest:
-		if request.CancelRequest != nil {
-			return w.cancel(request.CancelRequest.WatchId)
-		}
-	case *pb.WatchRequest_ProgressRequest:
-		if request.ProgressRequest != nil {
-			w.wantsProgress = true
-			w.askProgress()
-		}
+	switch {
+	case r.GetCreateRequest() != nil:
+		return w.create(r.GetCreateRequest())
+	case r.GetCancelRequest() != nil:
+		return w.cancel(r.GetCancelRequest().WatchId)
+	case r.GetProgressRequest() != nil:
+		w.wantsProgress = true
+		w.askProgress()
 	}
 	return nil // etcd ignores unknown requests too
 }
