@@ -172,7 +172,7 @@ func (b *Batch) Commit(applied uint64) error {
 }
 
 // cacheEvents keeps the batch's events for watchers, unless some are missing.
-// Cached ranges and counts do not rely on replayed changes, because a compacted
+// Cached counts do not rely on replayed changes, because a compacted
 // history does not begin with the creation of its keys, nor on a transaction that
 // has changed a key twice.
 func (s *Store) cacheEvents(b *Batch) {
