@@ -153,6 +153,10 @@ func TestRestart_RefusesNoClient(t *testing.T) {
 		if output := m.run("cleatctl", "get", "foo"); output != "foo\nbar" {
 			t.Errorf("got %q", output)
 		}
+
+		// After the manual's command, no client can start the service again.
+		m.run("systemctl", "stop", "cleatd.service", "cleatd*.socket")
+		m.mustFail("systemctl", "is-active", "cleatd.service", "cleatd.socket", "cleatd-net.socket")
 	})
 }
 
