@@ -9,11 +9,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -87,8 +89,22 @@ func TestJoin_UnusedFounderWaitsForAClusterWithoutALeader(t *testing.T) {
 	members[1].awaitVoter()
 	must(t, members[0].put("k", 10))
 	must(t, members[1].shutdown())
-	startUntilLogged(t, options[0], "cannot join the cluster; retrying", options[1].Config.ListenPeer)
-	startMember(t, others[1])
+	stop := startWaiting(t, options[0], "cannot join the cluster; retrying", options[1].Config.ListenPeer)
+
+	// It keeps waiting while that member is down, as for a recovery.
+	must(t, members[0].shutdown())
+	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
+	must(t, err)
+	must(t, l.(*net.TCPListener).SetDeadline(time.Now().Add(time.Minute)))
+	for range 3 {
+		conn, err := l.Accept()
+		must(t, err)
+		must(t, conn.Close())
+	}
+	must(t, l.Close())
+	stop()
+
+	startTogether(t, others)
 	startMember(t, options[0]).has("k")
 }
 

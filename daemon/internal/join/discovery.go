@@ -40,12 +40,13 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 		return err
 	}
 	defer stop()
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder) })
+	awaited := map[string]bool{}
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder, awaited) })
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
-// again.
-func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
+// again. awaited has the addresses that could not serve an earlier call: they may restart.
+func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string, awaited map[string]bool) error {
 	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
 	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
 	if err != nil {
@@ -71,7 +72,8 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		if own == founder && j.dir.Unused() && !rpcerror.Unserved(err) {
+		awaited[address] = awaited[address] || rpcerror.Unserved(err) || ctx.Err() != nil
+		if own == founder && j.dir.Unused() && !awaited[address] {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
