@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"errors"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
@@ -72,9 +73,9 @@ func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) er
 	if !cluster.IsCorrupt(s.Machine) {
 		return nil
 	}
-	receipts, err := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
-	if err != nil || len(receipts)+len(known) == 0 {
-		return err
+	receipts, listErr := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
+	if len(receipts)+len(known) == 0 {
+		return listErr
 	}
 	var deletes []state.Op
 	for _, member := range known {
@@ -83,8 +84,8 @@ func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) er
 	for _, r := range receipts {
 		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: r.Key})
 	}
-	_, err = cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), deletes)))
-	return err
+	_, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), deletes)))
+	return errors.Join(listErr, err)
 }
 
 func receiptOf(machine *state.Machine, member uint64) []byte {
