@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dataFile is a segment whose syncs write little else than its data. A file system needs
+// dataFile is a segment whose syncs avoid metadata where they can. A file system needs
 // a second write to the disk, or a commit of its journal, for each change of metadata.
 //
 // The first Sync is a full fsync, which also makes the file's size and name durable. Later
@@ -62,7 +62,7 @@ func (f *dataFile) Sync() error {
 }
 
 // dataEnd returns an offset after which the file has only holes. Reading those would
-// fill the page cache with large folios.
+// fill the page cache with large folios, which the kernel scans at each sync.
 func (f *dataFile) dataEnd() int64 {
 	end := f.size
 	_ = f.raw.Control(func(fd uintptr) { // after any error the whole file is read
