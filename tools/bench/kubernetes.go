@@ -44,10 +44,11 @@ const (
 	kubernetesWorkload = "control plane"
 	kubernetesMembers  = 3
 	apiservers         = 3
-	publishedNodes     = 10_000
+	publishedNodes     = 5_000 // the most that Kubernetes supports
 	podsPerNode        = 15
 	renewInterval      = 10 * time.Second // of a kubelet's lease
 	podInterval        = 10               // renewals of a node between two changes of its pods
+	overloadTimeout    = 10 * time.Minute // an overloaded store never finishes the list of all pods
 
 	// Sizes of objects in the form that the apiserver stores.
 	leaseBytes, eventBytes, podBytes, nodeBytes = 350, 800, 3000, 6000
@@ -105,11 +106,14 @@ func (b bench) measureKubernetes(ctx context.Context, c contender) (k kubernetes
 		return k, err
 	}
 	defer func() { err = errors.Join(err, kubelets.close()) }()
-	within, stop := context.WithCancel(ctx)
+	within, stop := context.WithTimeout(ctx, b.window+overloadTimeout)
 	defer stop()
 	running, within := errgroup.WithContext(within)
 	running.Go(func() error { return p.run(within) })
 	if k, err = p.measure(within, b.window); err != nil {
+		if errors.Is(context.Cause(within), context.DeadlineExceeded) {
+			err = fmt.Errorf("overloaded for %v; use fewer -nodes: %w", overloadTimeout, err)
+		}
 		stop()
 		return k, errors.Join(err, running.Wait())
 	}
