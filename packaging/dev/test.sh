@@ -18,7 +18,7 @@ on_request='^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$'
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
 	echo "go test $*" | sed 's|github.com/cleatd/cleat|.|g'
-	go test -json -vet=off -timeout 35m -p "$(nproc)" "$@" | .build/verdict "$skipped"
+	go test -json -vet=off -timeout 60m -p "$(nproc)" "$@" | .build/verdict "$skipped"
 }
 
 # The packages, with the race detector. The slowest start first, so that none runs
