@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -102,6 +103,7 @@ func TestClusterDisks_ShortMajorityStopsGrowthEverywhere(t *testing.T) {
 
 // The default trailing log is larger than these disks.
 func TestClusterDisks_DeletingFreesSmallDisks(t *testing.T) {
+	unraced.Skip(t, "filling the disks takes ten times as long")
 	members, _ := startOnFakeDisks(t, "wal", fakeDiskBytes, fakeDiskBytes, fakeDiskBytes)
 	for range 3 {
 		n := members[1].fillDisk(fakeValue)
@@ -158,6 +160,7 @@ func TestClusterDisks_DeletingATenthFreesSpace(t *testing.T) {
 
 // The founder has the small disk, and leads at first.
 func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
+	unraced.Skip(t, "filling the disks takes ten times as long")
 	members, _ := startOnFakeDisks(t, "wal", fakeDiskBytes, 1<<40, 1<<40)
 	small, other := members[0], members[1]
 	n := 0

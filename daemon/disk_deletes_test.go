@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/lease"
 )
 
@@ -36,6 +37,7 @@ func (m *testMember) putSmallKeys(lease clientv3.LeaseID) {
 }
 
 func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
+	unraced.Skip(t, "filling the disks takes ten times as long")
 	members, disks := startOnFakeDisks(t, "wal", 1<<40, 1<<40, 1<<40)
 	m, ctx := members[0], testContext(t)
 	granted, err := m.client.Grant(ctx, 3600)
