@@ -3,8 +3,8 @@
 // Verdict reads the output of `go test -json` and prints what `go test` would: the
 // packages and the output of failed tests. It also appends the skipped tests with
 // their reasons to a file, because a test that did not run must not be mistaken for
-// one that passed. The slowest tests come last, and then the names of those that
-// failed or did not finish, which a dump of all goroutines would bury.
+// one that passed. The slowest tests come last, and then those that failed or did not
+// finish, with their messages, which logs or a dump of all goroutines would bury.
 //
 //	go test -json ./... | verdict FILE
 //
@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -134,7 +135,7 @@ func (r *reader) track(t test, action string) {
 	case "fail":
 		delete(r.running, t)
 		if t.name != "" {
-			r.failures = append(r.failures, fmt.Sprintf("FAIL\t%s\t%s\n", t.pkg, t.name))
+			r.failures = append(r.failures, fmt.Sprintf("FAIL\t%s\t%s\n%s", t.pkg, t.name, r.messages(t)))
 			return
 		}
 		for other := range r.running {
@@ -143,6 +144,24 @@ func (r *reader) track(t test, action string) {
 			}
 		}
 	}
+}
+
+// messageStart matches the first line of what t.Error or t.Log prints.
+var messageStart = regexp.MustCompile(`^ +\w+\.go:\d+: `)
+
+// mostMessages limits the messages of one test in the summary.
+const mostMessages = 8
+
+// messages returns the first line of each of a test's last messages.
+func (r *reader) messages(t test) string {
+	var starts []string
+	for _, text := range r.lines[t] {
+		if messageStart.MatchString(text) {
+			starts = append(starts, fmt.Sprintf("\t%.400s\n", strings.TrimSpace(text)))
+		}
+	}
+	starts = slices.Compact(starts)
+	return strings.Join(starts[max(0, len(starts)-mostMessages):], "")
 }
 
 // output keeps a test's output until its result is known.

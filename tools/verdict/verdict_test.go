@@ -71,6 +71,17 @@ func TestVerdict_ShowsFailuresWhole(t *testing.T) {
 	}
 }
 
+func TestVerdict_RepeatsMessagesWithoutLogs(t *testing.T) {
+	const log = `{"Action":"output","Package":"m/b","Test":"TestBad","Output":"    b_test.go:9: log:\n"}
+{"Action":"output","Package":"m/b","Test":"TestBad","Output":"        level=INFO\n"}
+`
+	shown, _, _ := verdict(t, `{"Action":"output","Package":"m/b","Test":"TestBad","Output":"    b_test.go:5: got 1, want 2\n"}
+`+strings.Repeat(log, 2*mostMessages)+`{"Action":"fail","Package":"m/b","Test":"TestBad"}`)
+	if want := "FAIL\tm/b\tTestBad\n\tb_test.go:5: got 1, want 2\n\tb_test.go:9: log:\n"; !strings.HasSuffix(shown, want) {
+		t.Errorf("got %q, want %q at the end", shown, want)
+	}
+}
+
 func TestVerdict_NamesTheTestThatHung(t *testing.T) {
 	shown, _, _ := verdict(t, `{"Action":"run","Package":"m/a","Test":"TestWaitsForItsTurn"}
 {"Action":"pause","Package":"m/a","Test":"TestWaitsForItsTurn"}
