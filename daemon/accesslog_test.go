@@ -28,9 +28,7 @@ func TestAccessLog_FollowsReloads(t *testing.T) {
 	}
 	put := func(key string) {
 		t.Helper()
-		if _, err := m.client.Put(testContext(t), key, "the value"); err != nil {
-			t.Fatal(err)
-		}
+		m.mustPut(key, "the value")
 	}
 	reload := func(file string, rules ...string) error {
 		next.AuditLog, next.AuditLogRules = file, rules

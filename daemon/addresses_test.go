@@ -80,9 +80,7 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	}
 	for range 20 {
 		for _, l := range members {
-			if _, err := l.client.Put(testContext(t), "k", l.d.config().Name); err != nil {
-				t.Fatal(err)
-			}
+			l.mustPut("k", l.d.config().Name)
 			if m := l.list()[moved.d.config().Name]; !slices.Equal(m.peer, urls) || m.learner {
 				t.Fatalf("%s lists it as %+v", l.d.config().Name, m)
 			}
@@ -100,9 +98,7 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	if err := members[2].shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := members[0].client.Put(testContext(t), "k", "by two"); err != nil { // needs the vote of the moved member
-		t.Fatal(err)
-	}
+	members[0].mustPut("k", "by two") // needs the vote of the moved member
 	if m := moved.list()[o.Config.Name]; !slices.Equal(m.peer, urls) {
 		t.Errorf("it lists itself as %+v", m)
 	}

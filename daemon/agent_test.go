@@ -96,9 +96,7 @@ func TestAgent_LogsInWithACredential(t *testing.T) {
 	}
 	for range 2 { // the second start needs no token
 		two := startMember(t, o)
-		if _, err := two.client.Put(testContext(t), "k", "v"); err != nil {
-			t.Fatal(err)
-		}
+		two.mustPut("k", "v")
 		if _, err := two.adminClient().LogOutAgent(testContext(t), new(admin.LogOutAgentRequest)); status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("logout, although the next start would log in again: %v", err)
 		}

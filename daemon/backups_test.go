@@ -36,9 +36,7 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 	o.Config.BackupTo, o.Config.BackupKeep = filepath.Join(dir, "backups"), "1 hourly"
 	m := startMember(t, o)
 	for i := range 3 {
-		if _, err := m.client.Put(testContext(t), "k", fmt.Sprint(i)); err != nil {
-			t.Fatal(err)
-		}
+		m.mustPut("k", fmt.Sprint(i))
 		if _, err := m.member().backups.Save(testContext(t), m.d.config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
 			t.Fatal(err)
 		}

@@ -106,9 +106,7 @@ func TestCertificateRenewal_AfterTheWholeClusterExpired(t *testing.T) {
 	if err := members[0].checkRequests("before", "x"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := members[0].client.Put(testContext(t), "kept", "x"); err != nil {
-		t.Fatal(err)
-	}
+	members[0].mustPut("kept", "x")
 	client := caClients{map[string]*tls.Config{"of before": members[0].issue()}, members[0].roots()}
 	var off []Options
 	for _, m := range members {

@@ -171,9 +171,7 @@ func TestRevocation_ClosesClientConnections(t *testing.T) {
 	for _, m := range members {
 		m.checkRefusedAsRevoked(alice)
 	}
-	if _, err := members[0].client.Put(testContext(t), "w", "x"); err != nil {
-		t.Fatal(err)
-	}
+	members[0].mustPut("w", "x")
 	for i, g := range others {
 		if r := nextResponse(t, g.watch); len(r.Events) != 1 {
 			t.Errorf("the watch of another client at %s: %+v", members[i].d.config().Name, r)
@@ -291,9 +289,7 @@ func TestRevocation_OfAnAbsentMember(t *testing.T) {
 	}
 	members[0].revoke(serial)
 	three = startMember(t, o)
-	if _, err := three.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	three.mustPut("k", "v")
 	if three.serial() == serial {
 		t.Error("it still has the revoked certificate")
 	}
@@ -311,9 +307,7 @@ func TestRevocation_OfARemovedMember(t *testing.T) {
 	}
 	defer conn.Close()
 	serial := removed.serial()
-	if _, err := other.client.MemberRemove(testContext(t), removed.d.dir.MemberID()); err != nil {
-		t.Fatal(err)
-	}
+	other.removeID(removed.d.dir.MemberID())
 	_ = conn.SetReadDeadline(time.Now().Add(testTimeout))
 	if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("its connection is still open: %v", err)

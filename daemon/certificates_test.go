@@ -161,9 +161,7 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	if err := ask(); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a member that has no key to seal it with: %v", err)
 	}
-	if _, err := members[0].client.MemberRemove(testContext(t), removed.d.dir.MemberID()); err != nil {
-		t.Fatal(err)
-	}
+	members[0].removeID(removed.d.dir.MemberID())
 	if err := ask(); err == nil || status.Code(err) == codes.FailedPrecondition {
 		t.Errorf("a member that was removed: %v", err)
 	}
@@ -182,9 +180,7 @@ func TestClusterKey_MissingOneLocksTheCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	m = startMember(t, o)
-	if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	m.mustPut("k", "v")
 	c, err := clientv3.New(clientv3.Config{Endpoints: m.d.listeners.ClientURLs(), TLS: alice, DialTimeout: testTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
@@ -231,9 +227,7 @@ func TestClusterKey_MissingWithTheCertificate(t *testing.T) {
 	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "remove the member and let it join again") {
 		t.Fatalf("it starts, or does not say what to do: %v", err)
 	}
-	if _, err := members[0].client.MemberRemove(testContext(t), id); err != nil {
-		t.Fatal(err)
-	}
+	members[0].removeID(id)
 	if err := os.RemoveAll(o.Config.DataDir); err != nil {
 		t.Fatal(err)
 	}

@@ -5,13 +5,11 @@ package daemon
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -167,35 +165,6 @@ func (m *testMember) awaitRun() error {
 	}
 }
 
-// put writes a random value of size bytes.
-func (m *testMember) put(key string, size int) error {
-	ctx, cancel := context.WithTimeout(m.t.Context(), testTimeout)
-	defer cancel()
-	_, err := m.client.Put(ctx, key, randomValue(key, size))
-	return err
-}
-
-// randomValue returns size bytes that depend on key and do not compress.
-func randomValue(key string, size int) string {
-	b := make([]byte, size)
-	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(key))).Read(b) // never fails
-	return string(b)
-}
-
-// checkKeys checks that the keys 0 to n-1 have the values from put.
-func (m *testMember) checkKeys(n, size int) {
-	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), testTimeout)
-	defer cancel()
-	for i := range n {
-		key := fmt.Sprint(i)
-		r, err := m.client.Get(ctx, key)
-		if err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != randomValue(key, size) {
-			m.t.Fatalf("key %s, which was acknowledged: %v, %v", key, r, err)
-		}
-	}
-}
-
 // shortDir returns a temporary directory with a name short enough for a socket.
 func shortDir(t *testing.T) string {
 	t.Helper()
@@ -347,9 +316,7 @@ func TestCluster_ReplicatesToThreeMembers(t *testing.T) {
 	members := startThree(t)
 	for i, m := range members {
 		key := fmt.Sprint("from ", i)
-		if _, err := m.client.Put(testContext(t), key, "x"); err != nil {
-			t.Fatalf("put at member %d: %v", i, err)
-		}
+		m.mustPut(key, "x")
 		for j, other := range members {
 			got, err := other.client.Get(testContext(t), key)
 			if err != nil || len(got.Kvs) != 1 {
@@ -364,18 +331,14 @@ func TestCluster_ReplicatesToThreeMembers(t *testing.T) {
 
 func TestCluster_SurvivesRestarts(t *testing.T) {
 	members := startThree(t)
-	if _, err := members[0].client.Put(testContext(t), "k", "1"); err != nil {
-		t.Fatal(err)
-	}
+	members[0].mustPut("k", "1")
 	options := make([]Options, len(members))
 	for i, m := range members {
 		options[i] = Options{Config: *m.d.config(), Level: m.d.level, Logger: m.d.log}
 		options[i].Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	}
 	members[0].shutdown()
-	if _, err := members[1].client.Put(testContext(t), "k", "2"); err != nil {
-		t.Fatalf("put with one member down: %v", err)
-	}
+	members[1].mustPut("k", "2")
 	members[0] = startMember(t, options[0])
 	if got, err := members[0].client.Get(testContext(t), "k"); err != nil || string(got.Kvs[0].Value) != "2" {
 		t.Fatalf("%v, %v", got, err)
@@ -386,9 +349,7 @@ func TestCluster_SurvivesRestarts(t *testing.T) {
 	for i := range members {
 		members[i] = startMember(t, options[i]) // none waits for the others
 	}
-	if _, err := members[2].client.Put(testContext(t), "k", "3"); err != nil {
-		t.Fatal(err)
-	}
+	members[2].mustPut("k", "3")
 }
 
 // forward returns a proxy to an address.

@@ -112,7 +112,7 @@ func TestDiskFault_LogWriteStopsTheMember(t *testing.T) {
 			}
 			file := onlyMatch(t, o.Config.DataDir, "raft", c.file)
 			breakDisk(t, file, c.device)
-			if err := m.put("lost", 100); err == nil {
+			if _, err := m.client.Put(testContext(t), "lost", "v"); err == nil {
 				t.Error("an acknowledged write is lost")
 			}
 			checkDiskError(t, m.awaitExit(), file, c.cause)
@@ -230,9 +230,9 @@ func TestDiskFault_SnapshotWriteStopsTheMember(t *testing.T) {
 func (m *testMember) fillDisk(size int) int {
 	m.t.Helper()
 	for i := range 1 << 30 / size {
-		err := m.put(fmt.Sprint(i), size)
-		for errors.Is(err, rpctypes.ErrTimeout) { // on a busy machine; it may have been applied
-			err = m.put(fmt.Sprint(i), size)
+		key, err := fmt.Sprint(i), rpctypes.ErrTimeout
+		for errors.Is(err, rpctypes.ErrTimeout) { // m.put would also wait for a member that has stopped
+			_, err = m.client.Put(testContext(m.t), key, randomValue(key, size))
 		}
 		if err != nil {
 			return i

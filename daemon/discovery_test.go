@@ -118,9 +118,7 @@ func TestDiscovery_FoundsOneClusterOnce(t *testing.T) {
 	for _, m := range members {
 		m.awaitVoter()
 	}
-	if _, err := members[2].client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	members[2].mustPut("k", "v")
 	founder := members[0]
 	id := founder.d.dir.MemberID()
 	if err := founder.shutdown(); err != nil {
@@ -147,9 +145,7 @@ func TestDiscovery_RemovedMemberJoinsAgainIfSet(t *testing.T) {
 	}
 	leaver := members[0] // the founder: it must not found another cluster
 	id := leaver.d.dir.MemberID()
-	if _, err := members[1].client.MemberRemove(testContext(t), id); err != nil {
-		t.Fatal(err)
-	}
+	members[1].removeID(id)
 	if err := leaver.awaitExit(); !errors.Is(err, ErrConfig) {
 		t.Fatalf("the removed member ended with %v", err)
 	}

@@ -117,9 +117,7 @@ func TestIdentify_RestoredMemberEnds(t *testing.T) {
 	restart()
 	copyData(t, again.Config.DataDir, saved+"/joined")
 	one = startMember(t, again)
-	if _, err := one.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	one.mustPut("k", "v")
 	one.awaitKnown(two, three)
 	restart()
 

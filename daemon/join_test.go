@@ -40,9 +40,7 @@ func TestJoin_FromSettings(t *testing.T) {
 	})
 	two.shutdown()
 	two = startMember(t, o) // the token is used up, and not needed any more
-	if _, err := two.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	two.mustPut("k", "v")
 	two.shutdown()
 	for _, dir := range []string{"raft", "state", datadir.StartedNote} { // as after a crash before the first entry arrived
 		if err := os.RemoveAll(filepath.Join(o.Config.DataDir, dir)); err != nil {
@@ -115,9 +113,7 @@ func TestJoin_RefusalChangesNothing(t *testing.T) {
 	}
 	namesake := startMember(t, advertisedOptions(t, "one"))
 	used := startMember(t, advertisedOptions(t, "three"))
-	if _, err := used.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	used.mustPut("k", "v")
 	closed := testprocess.ClosedAddress(t)
 	for name, c := range map[string]struct {
 		who            *testMember

@@ -73,19 +73,6 @@ func (m *testMember) remove(other *testMember) {
 	}
 }
 
-// removeID repeats the request if a change of leader has refused it, or left its outcome unknown.
-func (m *testMember) removeID(id uint64) {
-	m.t.Helper()
-	ctx := testContext(m.t)
-	_, err := m.client.MemberRemove(ctx, id)
-	for errors.Is(err, rpctypes.ErrTimeout) || errors.Is(err, rpctypes.ErrNoLeader) {
-		if _, err = m.client.MemberRemove(ctx, id); errors.Is(err, rpctypes.ErrMemberNotFound) {
-			err = nil
-		}
-	}
-	must(m.t, err)
-}
-
 func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 	t.Parallel()
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
@@ -140,8 +127,8 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 	// Nothing proves that a member that was away has no other history.
 	away := members[2].d.dir.MemberID()
 	must(t, members[2].shutdown())
-	_, err := members[0].client.MemberRemove(testContext(t), away)
-	must(t, err, members[0].shutdown(), following.shutdown()) // or the leader still sends it entries
+	members[0].removeID(away)
+	must(t, members[0].shutdown(), following.shutdown()) // or the leader still sends it entries
 	startTogether(t, options[:2])
 	if err := startMember(t, options[2]).awaitExit(); !errors.Is(err, ErrConfig) {
 		t.Fatalf("the removed member ended with %v", err)

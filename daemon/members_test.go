@@ -422,9 +422,7 @@ func TestMember_ReplacedUnderTheSameName(t *testing.T) {
 	if err := dead.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := members[1].client.MemberRemove(testContext(t), id); err != nil {
-		t.Fatal(err)
-	}
+	members[1].removeID(id)
 	fresh := startMember(t, advertisedOptions(t, "three"))
 	fresh.join(members[1].invite(&admin.InviteRequest{}))
 	fresh.awaitVoter()

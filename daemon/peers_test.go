@@ -44,13 +44,9 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 			}
 			links = append(links, link)
 		}
-		if _, err := other.client.Put(testContext(t), "k", "v"); err != nil {
-			t.Fatal(err)
-		}
+		other.mustPut("k", "v")
 	}
-	if _, err := target.client.Put(testContext(t), "k", "v"); err != nil { // makes it call the leader
-		t.Fatal(err)
-	}
+	target.mustPut("k", "v") // makes it call the leader
 
 	began := time.Now()
 	if _, err := others[0].client.MemberRemove(testContext(t), target.d.dir.MemberID()); err != nil {
@@ -167,9 +163,7 @@ func TestMemberRemoval_LearnedAtTheNextStart(t *testing.T) {
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := other.client.MemberRemove(testContext(t), id); err != nil {
-		t.Fatal(err)
-	}
+	other.removeID(id)
 	again := startMember(t, o)
 	const want = "was removed from cluster"
 	if err := again.awaitExit(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), want) {

@@ -32,9 +32,7 @@ func TestDivergence_StopsTheMemberBeforeALinearizableRead(t *testing.T) {
 		applied = results[0] != nil
 	}
 	for range 2 {
-		if _, err := leader.client.Put(testContext(t), "other", "v"); err != nil {
-			t.Fatal(err)
-		}
+		leader.mustPut("other", "v")
 	}
 	again := odd.restartOptions()
 	if err := odd.member().node.AwaitReadIndex(testContext(t)); err == nil {

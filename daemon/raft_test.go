@@ -40,9 +40,7 @@ func withShortLog(o Options) Options {
 func (m *testMember) cutLog(past uint64) {
 	m.t.Helper()
 	for i := 0; m.member().node.Status().First <= past+1; i++ {
-		if _, err := m.client.Put(testContext(m.t), fmt.Sprint("filler ", i%50), strings.Repeat("x", 1000)); err != nil {
-			m.t.Fatal(err)
-		}
+		m.mustPut(fmt.Sprint("filler ", i%50), strings.Repeat("x", 1000))
 	}
 }
 
@@ -78,9 +76,7 @@ func TestCheckpoint_CatchesUpAnAbsentMember(t *testing.T) {
 		m.awaitVoter()
 	}
 	one, three := members[0], members[2]
-	if _, err := three.client.Put(testContext(t), "k", "old"); err != nil {
-		t.Fatal(err)
-	}
+	three.mustPut("k", "old")
 	revoked, err := three.client.Grant(testContext(t), 1000)
 	if err != nil {
 		t.Fatal(err)
@@ -124,17 +120,13 @@ func TestCheckpoint_CatchesUpAnAbsentMember(t *testing.T) {
 	if len(w.Events) != 1 || string(w.Events[0].Kv.Value) != "new" {
 		t.Errorf("a watch from the compaction: %+v", w)
 	}
-	if _, err := three.client.Put(testContext(t), "k", "newest"); err != nil {
-		t.Fatal(err)
-	}
+	three.mustPut("k", "newest")
 	sameHistory(t, members[0], members[1], three)
 }
 
 func TestCheckpoint_StartsANewMember(t *testing.T) {
 	one := startMember(t, withShortLog(advertisedOptions(t, "one")))
-	if _, err := one.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	one.mustPut("k", "v")
 	one.cutLog(1)
 	two := startMember(t, withShortLog(advertisedOptions(t, "two")))
 	two.join(one.invite(&admin.InviteRequest{}))
@@ -173,9 +165,7 @@ func TestLearner_ServesAllRequests(t *testing.T) {
 	if r := nextResponse(t, watched); !r.Created {
 		t.Fatalf("watch: %+v", r)
 	}
-	if _, err := one.client.Put(testContext(t), "k", "1"); err != nil {
-		t.Fatal(err)
-	}
+	one.mustPut("k", "1")
 	for _, options := range [][]clientv3.OpOption{nil, {clientv3.WithSerializable()}} { // the linearizable get waits until the member has applied the put
 		if r, err := c.Get(testContext(t), "k", options...); err != nil || len(r.Kvs) != 1 || r.Header.MemberId != two.d.dir.MemberID() || r.Header.RaftTerm == 0 {
 			t.Errorf("get with %d options: %v, %v", len(options), r, err)

@@ -48,18 +48,14 @@ func (m *testMember) goesOn(before uint64) {
 	if r, err := m.client.MemberList(testContext(m.t)); err != nil || len(r.Members) != 1 || r.Members[0].IsLearner {
 		m.t.Errorf("its members: %v, %v", r, err)
 	}
-	if _, err := m.client.Put(testContext(m.t), "k", "alone"); err != nil {
-		m.t.Fatal(err)
-	}
+	m.mustPut("k", "alone")
 }
 
 func TestRecover_RunningMember(t *testing.T) {
 	members := startThree(t)
 	one, two, three := members[0], members[1], members[2]
 	cluster := three.d.dir.ClusterID()
-	if _, err := one.client.Put(testContext(t), "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	one.mustPut("k", "v")
 	if _, err := three.client.Get(testContext(t), "k"); err != nil {
 		t.Fatal(err)
 	}

@@ -97,9 +97,7 @@ func TestRestore_AllDataAlsoForNewMembers(t *testing.T) {
 	joined.join(restored.invite(&admin.InviteRequest{}))
 	joined.awaitVoter()
 	for _, m := range []*testMember{restored, joined} { // both get new writes
-		if _, err := m.client.Put(testContext(t), "after", "the restore"); err != nil {
-			t.Fatal(err)
-		}
+		m.mustPut("after", "the restore")
 	}
 	if _, err := joined.client.Get(testContext(t), "after"); err != nil {
 		t.Fatal(err)

@@ -41,9 +41,7 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 	began := time.Now()
 	members := startThree(t)
 	for range 3 {
-		if _, err := members[2].client.Put(testContext(t), "k", "v"); err != nil {
-			t.Fatal(err)
-		}
+		members[2].mustPut("k", "v")
 		want := members[2].awaitTimed()
 		if newest := want[len(want)-1]; newest.Time.Before(began.Truncate(time.Millisecond)) || newest.User != "root" {
 			t.Errorf("the newest revision is of %+v", newest)
