@@ -50,6 +50,16 @@ func blameLast(t *testing.T, members []*testMember) {
 	}
 }
 
+func (m *testMember) awaitNoReceipt(removed uint64) {
+	m.t.Helper()
+	m.awaitStatus(func(*admin.StatusResponse) error {
+		if receipt, _ := m.member().machine.LedgerGet(time.Now(), "members/receipts", []byte(hexid.Padded(removed))); receipt != nil {
+			return errors.New("the receipt would allow the deletion after the alarm")
+		}
+		return nil
+	})
+}
+
 // The majority may be wrong, so a removed member may have the last intact copy. It
 // restarts, for example at a reboot, before anybody moves its directory away.
 func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
@@ -61,6 +71,13 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 		"the alarm follows the removal": func(t *testing.T, members []*testMember) {
 			members[0].remove(members[2])
 			blameLast(t, members[:2])
+		},
+		"the alarm follows the removal, and is disarmed": func(t *testing.T, members []*testMember) {
+			members[0].remove(members[2])
+			blameLast(t, members[:2])
+			members[0].awaitNoReceipt(members[2].d.dir.MemberID())
+			_, err := members[0].client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
+			must(t, err)
 		},
 		"an earlier removal was refused, and the alarm is disarmed": func(t *testing.T, members []*testMember) {
 			leader, third := members[0], members[2].d.dir.MemberID()
@@ -103,12 +120,7 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 			if len(kept) != 1 {
 				t.Fatal("its former data is deleted")
 			}
-			again.awaitStatus(func(*admin.StatusResponse) error {
-				if receipt, _ := again.member().machine.LedgerGet(time.Now(), "members/receipts", []byte(hexid.Padded(former))); receipt != nil {
-					return errors.New("the receipt would allow the deletion after the alarm")
-				}
-				return nil
-			})
+			again.awaitNoReceipt(former)
 		})
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"errors"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
@@ -68,14 +67,14 @@ func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 
 // voidReceiptsIfCorrupt deletes all receipts during a CORRUPT alarm, so that the data of
 // removed members outlasts the alarm. The local ledger may be the corrupt one, so the
-// caller adds the members that it knows to have a receipt.
+// caller adds the members that it knows to have a receipt; the error is then about those.
 func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) error {
 	if !cluster.IsCorrupt(s.Machine) {
 		return nil
 	}
-	receipts, listErr := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
-	if len(receipts)+len(known) == 0 {
-		return listErr
+	receipts, err := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
+	if len(known) == 0 && (err != nil || len(receipts) == 0) {
+		return err
 	}
 	var deletes []state.Op
 	for _, member := range known {
@@ -84,8 +83,8 @@ func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) er
 	for _, r := range receipts {
 		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: r.Key})
 	}
-	_, err := cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), deletes)))
-	return errors.Join(listErr, err)
+	_, err = cluster.Committed(s.Node.Propose(ctx, state.LedgerCommand(time.Now(), deletes)))
+	return err
 }
 
 func receiptOf(machine *state.Machine, member uint64) []byte {
