@@ -161,6 +161,25 @@ func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
 	recoverAt(t, kept.Path).has("precious")
 }
 
+func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "two")
+	members, o := startRejoining(t, options), options[1]
+	members[0].remove(members[1])
+	d := &Daemon{process: newProcess(o), sighup: make(chan os.Signal, 1)}
+	must(t, d.openDataDir(), d.openListeners())
+	must(t, d.joiner.AtStart(testContext(t))) // it stops between the admission and the catch-up
+	path := d.dir.KeptPath(d.dir.KeptNames()[0])
+	must(t, d.Close())
+	kept, err := datadir.Open(path, o.Config.RaftLog)
+	must(t, err)
+	must(t, kept.SuspendRemoval(), kept.Close()) // the first step of a recovery
+	must(t, startMember(t, o).member().members.DeleteReplaced(testContext(t)))
+	if !exists(path) {
+		t.Error("the directory is deleted")
+	}
+}
+
 func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
 	t.Parallel()
 	options := equalOptions(t, "one", "two")

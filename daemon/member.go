@@ -215,6 +215,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 	m.supervise(run, "compaction", func(ctx context.Context) error { return compaction.Run(ctx, m.view, m.settings, m.log) })
 	m.supervise(run, "join", m.members.RequestMembership)
 	m.supervise(run, "kept data", m.members.DeleteReplaced)
+	m.supervise(run, "removal receipts", m.members.VoidReceipts)
 	m.supervise(run, "token expiry", m.machine.Tokens().Run)
 	m.supervise(run, "member registration", m.members.KeepRegistered)
 	m.supervise(run, "leader tasks", func(ctx context.Context) error { return m.node.RunAsLeader(ctx, m.lead) })

@@ -179,7 +179,7 @@ func (d *Dir) KeptReceipt(name string) (member uint64, receipt []byte) {
 	if d.isAgent || kept.readMember() != nil || kept.member.Cluster != d.member.Cluster {
 		return 0, nil
 	}
-	if r, _ := kept.ReadRemoval(); r != nil { // without it the directory stays
+	if r, _ := kept.ReadRemoval(); r != nil && !r.Recovering { // otherwise the directory stays
 		return kept.MemberID(), r.Receipt
 	}
 	return 0, nil

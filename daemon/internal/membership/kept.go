@@ -33,9 +33,6 @@ func (s *Service) DeleteReplaced(ctx context.Context) error {
 		member, receipt := s.Dir.KeptReceipt(name)
 		if receipt == nil || !s.awaitCaughtUp(ctx) || !hasReceipt(s.Machine, member, receipt) {
 			s.Logger.Warn("the data of a former member is kept", "path", path)
-			for receipt != nil && ctx.Err() == nil && s.voidReceiptsIfCorrupt(ctx, member) != nil {
-				_ = backoff.Sleep(ctx, s.Settings.Config().ElectionTimeout) // the loop checks ctx
-			}
 		} else if err := s.Dir.DeleteKept(name); err != nil {
 			s.Logger.Warn("cannot delete the data of a former member", "path", path, "cause", err)
 		} else {
@@ -65,21 +62,34 @@ func (s *Service) storeReceipt(ctx context.Context, member uint64) []byte {
 	return receipt
 }
 
-// voidReceiptsIfCorrupt deletes all receipts during a CORRUPT alarm, so that the data of
-// removed members outlasts the alarm. The local ledger may be the corrupt one, so the
-// caller adds the members that it knows to have a receipt; the error is then about those.
-func (s *Service) voidReceiptsIfCorrupt(ctx context.Context, known ...uint64) error {
+// VoidReceipts deletes all receipts during a CORRUPT alarm, so that the data of removed
+// members outlasts the alarm. Every member runs it, because any ledger may be the corrupt one.
+func (s *Service) VoidReceipts(ctx context.Context) error {
+	for ctx.Err() == nil {
+		changed := s.Machine.MembersChanged() // or the alarms
+		var retry <-chan time.Time
+		if err := s.voidReceiptsIfCorrupt(ctx); err != nil && ctx.Err() == nil {
+			s.Logger.Warn("cannot record that removed members must keep their data; retrying", "cause", err)
+			retry = time.After(s.Settings.Config().RequestTimeout())
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-retry:
+		}
+	}
+	return nil
+}
+
+func (s *Service) voidReceiptsIfCorrupt(ctx context.Context) error {
 	if !cluster.IsCorrupt(s.Machine) {
 		return nil
 	}
 	receipts, err := s.Machine.LedgerList(time.Now(), receiptBucket, nil)
-	if len(known) == 0 && (err != nil || len(receipts) == 0) {
+	if err != nil || len(receipts) == 0 {
 		return err
 	}
 	var deletes []state.Op
-	for _, member := range known {
-		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: []byte(hexid.Padded(member))})
-	}
 	for _, r := range receipts {
 		deletes = append(deletes, state.Op{Bucket: receiptBucket, Key: r.Key})
 	}

@@ -136,13 +136,12 @@ const (
 	settledInterval = time.Second
 )
 
-// CompleteChanges promotes learners, finishes removals and voids their receipts while
-// this member leads. Every change of the members or alarms is an entry in the log.
+// CompleteChanges promotes learners and finishes removals while this member
+// leads. Every change of the members is an entry in the log.
 func (s *Service) CompleteChanges(ctx context.Context) error {
 	for {
 		written := s.Node.LogWritten()
 		s.evictRemoved(ctx)
-		_ = s.voidReceiptsIfCorrupt(ctx) // the next round retries
 		promoted, removed := s.promoteLearners(ctx), s.finishRemovals(ctx)
 		if promoted && removed {
 			select {
