@@ -287,3 +287,15 @@ func TestIdentify_OldFounderEndsAndExpelsNobody(t *testing.T) {
 	}
 	recoverAt(t, image).has("alone")
 }
+
+func TestJoin_UnusedFounderWaitsForAClusterOfANewerFormat(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options[:1])
+	options[1].Config.Join = options[1].Config.Join[1:]
+	newer := startMember(t, options[1])
+	newer.mustPut("k", "v")
+	newer = newer.restartWithFormat(newerFormat)
+	newer.awaitStatus(func(*admin.StatusResponse) error { return want(newer.member().machine.Format(), newerFormat) })
+	startUntilLogged(t, options[0], "cannot join the cluster; retrying", "install a newer cleatd")
+}

@@ -45,7 +45,7 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
-// again. awaited has the addresses that could not serve an earlier call: they may restart.
+// again. awaited has the addresses of clusters that were unavailable or had a newer format.
 func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string, awaited map[string]bool) error {
 	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
 	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
@@ -72,7 +72,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		awaited[address] = awaited[address] || rpcerror.Unserved(err) || ctx.Err() != nil
+		awaited[address] = awaited[address] || rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || ctx.Err() != nil
 		if own == founder && j.dir.Unused() && !awaited[address] {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
