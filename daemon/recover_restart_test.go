@@ -6,9 +6,12 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // startWithoutQuorum returns a member that has lost its quorum and whose restarts the test
@@ -60,4 +63,24 @@ func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
 	if cluster := one.d.dir.ClusterID(); err != nil || cluster != joined.ClusterId {
 		t.Errorf("it joined cluster %x, and is in %x: %v", joined.ClusterId, cluster, err)
 	}
+}
+
+// The new cluster has another ID, so the member would not start with its certificate.
+func TestRecover_RefusesALockedMember(t *testing.T) {
+	t.Parallel()
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
+	two.join(one.invite(&admin.InviteRequest{}))
+	two.awaitVoter()
+	must(t, one.member().pki.Lock(testContext(t), false), two.shutdown())
+	force := func() error {
+		return second(one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true}))
+	}
+	testprocess.Eventually(t, "the recovery is refused", func() error {
+		if err := force(); err == nil || !strings.Contains(err.Error(), "cleatctl ca unlock") {
+			return fmt.Errorf("got %v", err)
+		}
+		return nil
+	})
+	must(t, second(one.adminClient().UnlockCA(testContext(t), new(admin.UnlockCARequest))), force())
+	testprocess.Eventually(t, "the member writes", func() error { return one.put("k", 10) })
 }

@@ -166,7 +166,7 @@ func withKeyAdvice(err error) error {
 		return err
 	}
 	return fmt.Errorf("%w; put the file cluster.key (mode 0600) of this member, from its backup or from another member of the cluster, "+
-		"into the directory pki of its data directory, or remove the member and let it join again", err)
+		"into the directory pki of its data directory, and delete ca.locked if it is there; or, if other members have its data, remove the member and let it join again", err)
 }
 
 // createCA creates a CA and returns the record that is in the ledger afterwards;

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/ledger"
@@ -86,7 +87,9 @@ func (k *Keeper) Unlock(ctx context.Context, keys []byte) error {
 		}
 	}
 	// The CA may have been sealed with another key while this member was locked.
-	// Without a quorum the record that this member has must do.
+	// Without a quorum the record that this member has must do, before the caller gives up.
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
 	record, _ := k.config.CA.Current() // the CA is expected to be locked
 	if raw, err := k.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey)); err == nil && raw != nil {
 		if newest, err := k.config.CA.Decode(raw); err == nil {
