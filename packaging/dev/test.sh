@@ -52,8 +52,20 @@ programs() {
 	: >$skipped
 	export CGO_ENABLED=0
 	# shellcheck disable=SC2046 # a list of words
-	run -skip "$on_request" ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash)$') || code=1
+	run ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|simulation|model)$') || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
+	return $code
+}
+
+# What only computes gets the CPU time that the other tests leave, because their members
+# hold elections when they are starved.
+computations() {
+	local skipped=.build/skipped.computations code=0
+	: >$skipped
+	export CGO_ENABLED=0
+	renice -n 19 -p $BASHPID >/dev/null
+	make --no-print-directory check || code=1
+	run -skip "$on_request" ./test/simulation ./test/model || code=1
 	return $code
 }
 
@@ -67,11 +79,12 @@ go build -o .build/verdict ./tools/verdict || exit 1
 failed=0
 packages >.build/packages 2>&1 &
 packages=$!
-CGO_ENABLED=0 nice -n 19 make --no-print-directory check >.build/check 2>&1 &
-check=$!
+computations >.build/computations 2>&1 &
+computations=$!
 programs || failed=1
 wait $packages || failed=1
 cat .build/packages
-wait $check || { cat .build/check; failed=1; }
-cat .build/skipped.packages .build/skipped.programs >"$skipped"
+wait $computations || failed=1
+cat .build/computations
+cat .build/skipped.{packages,programs,computations} >"$skipped"
 exit $failed
