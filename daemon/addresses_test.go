@@ -80,7 +80,7 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	}
 	for range 20 {
 		for _, l := range members {
-			l.mustPut("k", l.d.config().Name)
+			must(t, second(l.client.Put(testContext(t), "k", l.d.config().Name))) // none may fail
 			if m := l.list()[moved.d.config().Name]; !slices.Equal(m.peer, urls) || m.learner {
 				t.Fatalf("%s lists it as %+v", l.d.config().Name, m)
 			}
