@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 func TestEnvironment_CLEATCTLOverridesETCDCTL(t *testing.T) {
@@ -96,6 +98,7 @@ func TestSecondsFlags_AcceptDurations(t *testing.T) {
 }
 
 func TestDurationFlags_AcceptDaysAndWeeks(t *testing.T) {
+	unraced.Skip(t, "a long sequential sweep")
 	app := newApp(nil, io.Discard, io.Discard)
 	for name, command := range leaves(app.Commands) {
 		for _, f := range slices.Concat(app.Flags, command.Flags) {

@@ -16,6 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 const storedKeys = 2000
@@ -115,6 +117,7 @@ func TestCorruption_IsNotAnIOError(t *testing.T) {
 }
 
 func TestSalvage_ReadsAroundACorruptBlock(t *testing.T) {
+	unraced.Skip(t, "a long sequential sweep")
 	for _, kind := range []string{".sst", ".blob"} {
 		fs := storedFiles(t)
 		damageOnly(t, fs, kind, 100)

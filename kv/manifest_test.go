@@ -17,6 +17,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // fullDisk makes writes to files whose name contains name fail while full is
@@ -222,6 +224,7 @@ func manifestOf(t *testing.T, sizes ...int) (manifest []byte, last int) {
 }
 
 func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
+	unraced.Skip(t, "a long sequential sweep")
 	for name, sizes := range map[string][]int{
 		"within a sector":          {100, 100},
 		"length in another sector": {sectorBytes - chunkHeader - 5, 700},

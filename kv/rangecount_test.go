@@ -9,10 +9,13 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // A read with a limit returns the count of the whole range, cached or not.
 func TestRangeCount_IncludesKeysBeyondTheLimit(t *testing.T) {
+	unraced.Skip(t, "a long sequential sweep")
 	const keys, first = 1500, 200
 	name := func(i int) []byte { return fmt.Appendf(nil, "key%05d", i) }
 	s := newStore(t)

@@ -7,11 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // interruptEachRecovery crashes a recovery of member 3 at each write, and calls check
 // with the end that its log had before. The member has voted in a later term.
 func interruptEachRecovery(t *testing.T, check func(steps int, o Config, before LogEnd)) {
+	unraced.Skip(t, "a long sequential sweep")
 	c, _ := uncommittedTail(t, logStores[0])
 	dir, original := filepath.Join(c.dir, address(3)), t.TempDir()
 	o := config(dir)

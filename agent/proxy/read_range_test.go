@@ -10,6 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // randomRead returns a read of one of few ranges, with any options.
@@ -54,6 +56,7 @@ func randomWrite(r *rand.Rand, lease int64) *pb.TxnRequest {
 // Every answer is the member's at the revision of its header, and no answer is older
 // than one before it.
 func TestRangeCopy_AnswersAsTheMember(t *testing.T) {
+	unraced.Skip(t, "a long sequential sweep")
 	for _, namespace := range []string{"", "tenants/a"} {
 		t.Run("namespace "+namespace, func(t *testing.T) {
 			m := startMember(t)

@@ -40,7 +40,8 @@ func TestRestore_EndsWithASignal(t *testing.T) {
 	defer signal.Stop(interrupts)
 	data := filepath.Join(t.TempDir(), "data")
 	for _, end := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
-		p := launch(t, nil, os.Args[0], "restore", path, "--data-dir", data)
+		// Only root sees the open files of a process that has disabled core dumps.
+		p := launch(t, []string{"GOTRACEBACK=crash"}, os.Args[0], "restore", path, "--data-dir", data)
 		testprocess.Eventually(t, "the restore opens the file", func() error {
 			select {
 			case <-p.exited:

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 // Package upgrade opens what released versions have written with the present
 // programs: data directories with either kind of raft log, a backup, a client's
 // context, an exported cluster key and a configuration file.

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package upgrade
 
 import (
@@ -14,6 +16,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -155,8 +158,13 @@ func (h *host) start(t *testing.T) (stop func()) {
 	}
 }
 
+// oneCommand serializes ctl.Main, because urfave/cli writes to its global help flag.
+var oneCommand sync.Mutex
+
 // ctl runs cleatctl at the member's socket.
 func (h *host) ctl(args ...string) (string, error) {
+	oneCommand.Lock()
+	defer oneCommand.Unlock()
 	var out, complaint bytes.Buffer
 	line := append([]string{"cleatctl", "--socket=" + h.socket(), "--command-timeout=1m"}, args...)
 	if code := ctl.Main(line, strings.NewReader(""), &out, &complaint); code != 0 {
