@@ -157,7 +157,7 @@ func caKeyRotate(c *cli.Context) error {
 			err = explainLostAnswer(err, "run the command again to continue the rotation")
 			return fmt.Errorf("rotate the cluster key: %s", memberMessage(err))
 		}
-		done := keyResult{Key: reply.GetNew(), Old: reply.GetOld(), Missing: hexIDs(reply.GetMissing())}
+		done := keyResult{Key: reply.GetNew(), Old: reply.GetOld(), Missing: hexid.Each(hexid.Short, reply.GetMissing())}
 		text := fmt.Sprintf("Rotated the cluster key to %s; ", done.Key)
 		if len(done.Missing) == 0 {
 			text += "all members have it and delete " + done.Old
@@ -259,12 +259,4 @@ type keyResult struct {
 	Old     string   `json:"old,omitempty"`
 	File    string   `json:"file,omitempty"`
 	Missing []string `json:"missing,omitempty"`
-}
-
-func hexIDs(ids []uint64) []string {
-	out := make([]string, len(ids))
-	for i, id := range ids {
-		out[i] = hexid.Short(id)
-	}
-	return out
 }

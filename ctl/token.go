@@ -70,7 +70,7 @@ func tokenRow(t *admin.Token) []string {
 	}
 	return []string{
 		shortID(t.GetId()), tokenState(t), role, fmt.Sprint(t.GetUsesLeft()),
-		t.GetExpires().AsTime().Format(time.RFC3339), t.GetCreatedBy(), reserved, strings.Join(hexIDs(t.GetJoined()), " "),
+		t.GetExpires().AsTime().Format(time.RFC3339), t.GetCreatedBy(), reserved, strings.Join(hexid.Each(hexid.Short, t.GetJoined()), " "),
 	}
 }
 

@@ -176,7 +176,7 @@ func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 	if !slices.ContainsFunc(suspects, func(id uint64) bool { return !slices.Contains(c.Divergent, id) }) {
 		return
 	}
-	c.log.Warn("data of members differs; checking again before raising an alarm", "members", hexIDs(suspects))
+	c.log.Warn("data of members differs; checking again before raising an alarm", "members", hexid.Each(hexid.Padded, suspects))
 	hashes := hash()
 	wrong := findDivergent(hashes)
 	if len(wrong) == 0 || ctx.Err() != nil {
@@ -190,7 +190,7 @@ func (c *Comparison) Confirm(ctx context.Context, hash func() map[uint64]Hash) {
 	c.diverged.Set(float64(len(c.Divergent)))
 	if c.majorityIsSuspect(wrong) {
 		c.log.Error("data corruption: an earlier CORRUPT alarm stands, so the majority may have copied corrupt data; find out which data is right before you remove a member",
-			"minority", hexIDs(wrong), "hashes", formatHashes(hashes))
+			"minority", hexid.Each(hexid.Padded, wrong), "hashes", formatHashes(hashes))
 		wrong = []uint64{0}
 	}
 	c.raiseCorrupt(ctx, wrong, hashes)
@@ -240,14 +240,6 @@ func formatHashes(hashes map[uint64]Hash) []string {
 	var out []string
 	for _, id := range slices.Sorted(maps.Keys(hashes)) {
 		out = append(out, fmt.Sprintf("%s=%08x", hexid.Padded(id), hashes[id].Sum))
-	}
-	return out
-}
-
-func hexIDs(ids []uint64) []string {
-	var out []string
-	for _, id := range ids {
-		out = append(out, hexid.Padded(id))
 	}
 	return out
 }

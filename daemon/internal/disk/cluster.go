@@ -154,11 +154,7 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 	c.blockers.Store(&blocking)
 	switch {
 	case !blocked && len(blocking) > 0:
-		var ids []string
-		for _, id := range blocking {
-			ids = append(ids, hexid.Padded(id))
-		}
-		log.Warn("the voters with disk space are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", ids)
+		log.Warn("the voters with disk space are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", hexid.Each(hexid.Padded, blocking))
 	case blocked && len(blocking) == 0:
 		log.Info("the voters with disk space are a majority again")
 	}

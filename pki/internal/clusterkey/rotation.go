@@ -193,11 +193,7 @@ func (k *Keeper) resealOps(ctx context.Context, id string) ([]ledger.Op, error) 
 }
 
 func hexIDs(members []uint64) string {
-	var ids []string
-	for _, m := range members {
-		ids = append(ids, hexid.Padded(m))
-	}
-	return strings.Join(slices.Compact(ids), ", ")
+	return strings.Join(slices.Compact(hexid.Each(hexid.Padded, members)), ", ")
 }
 
 // sealedRoles are the roles of the keys in the CA's bucket.
