@@ -5,6 +5,7 @@
 package daemon
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -50,6 +51,11 @@ func blameLast(t *testing.T, members []*testMember) {
 	}
 }
 
+func (m *testMember) disarmAll() {
+	m.t.Helper()
+	must(m.t, m.repeat(func(ctx context.Context) error { return second(m.client.AlarmDisarm(ctx, &clientv3.AlarmMember{})) }))
+}
+
 func (m *testMember) awaitNoReceipt(removed uint64) {
 	m.t.Helper()
 	m.awaitStatus(func(*admin.StatusResponse) error {
@@ -76,8 +82,7 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 			members[0].remove(members[2])
 			blameLast(t, members[:2])
 			members[0].awaitNoReceipt(members[2].d.dir.MemberID())
-			_, err := members[0].client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
-			must(t, err)
+			members[0].disarmAll()
 		},
 		"an earlier removal was refused, and the alarm is disarmed": func(t *testing.T, members []*testMember) {
 			leader, third := members[0], members[2].d.dir.MemberID()
@@ -93,8 +98,7 @@ func TestKept_RejoinKeepsTheDataDuringACorruptAlarm(t *testing.T) {
 			members[1].has("k2")
 			blameLast(t, members)
 			leader.remove(members[2])
-			_, err := leader.client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
-			must(t, err)
+			leader.disarmAll()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -162,8 +166,7 @@ func TestKept_OutlastsAnAlarmThatIsDisarmedDuringTheCatchUp(t *testing.T) {
 			if stop {
 				must(t, again.shutdown())
 			}
-			_, err := members[0].client.AlarmDisarm(testContext(t), &clientv3.AlarmMember{})
-			must(t, err)
+			members[0].disarmAll()
 			if stop {
 				again = startMember(t, o)
 			}
