@@ -171,9 +171,6 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexid.Padded(s.Leader))
 	}
-	if why := m.pki.Locked(); why != nil {
-		return nil, status.Errorf(codes.FailedPrecondition, "a recovered member needs a new certificate, and this one cannot issue it: %v; run cleatctl ca unlock first", why)
-	}
 	end, err := m.node.LogEnd()
 	if err != nil {
 		return nil, err
@@ -197,6 +194,9 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 			record, _ := m.machine.Member(other.ID) // zero if only the log knows the member
 			reply.Removed = append(reply.Removed, &admin.Member{Id: other.ID, Name: other.Name, PeerUrls: other.PeerURLs, ClientUrls: other.ClientURLs, Learner: record.Learner})
 		}
+	}
+	if why := m.pki.Locked(); why != nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "a recovered member needs a new certificate, and this one cannot issue it: %v; run cleatctl ca unlock first", why)
 	}
 	if err := m.lockOwner(); err != nil {
 		return nil, err

@@ -165,8 +165,8 @@ func withKeyAdvice(err error) error {
 	if !errors.Is(err, ErrClusterKey) && !errors.Is(err, ErrLocked) {
 		return err
 	}
-	return fmt.Errorf("%w; put the file cluster.key (mode 0600) of this member, from its backup or from another member of the cluster, "+
-		"into the directory pki of its data directory, and delete ca.locked if it is there; or, if other members have its data, remove the member and let it join again", err)
+	return fmt.Errorf("%w; delete pki/ca.locked if the data directory has it; if that is not enough, put the file cluster.key (mode 0600) of this member, from its backup or from another member of the cluster, "+
+		"into the directory pki, and keep any file that it replaces; or, if other members have its data, remove the member and let it join again", err)
 }
 
 // createCA creates a CA and returns the record that is in the ledger afterwards;
