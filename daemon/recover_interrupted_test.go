@@ -5,6 +5,7 @@
 package daemon
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -60,8 +61,11 @@ func TestRecover_RunningMemberExitsWithAdviceOnAFullDisk(t *testing.T) {
 	}
 }
 
-// The machine reports a failure to Fatal, and raft only sees that results are missing.
-func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
+// withUncommittedDelete returns a member without a quorum whose recovery has to read
+// values, and cannot. It returns nil if the delete has missed the log: it may wait behind
+// one of the member's own proposals until the leadership is lost.
+func withUncommittedDelete(t *testing.T) *testMember {
+	t.Helper()
 	o := advertisedOptions(t, "one")
 	o.faults.state = duringRecovery(o.Config.DataDir, func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileReadAt {
@@ -76,9 +80,25 @@ func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
 		must(t, one.put(fmt.Sprint("k", i), 4<<10))
 	}
 	must(t, two.shutdown())
-	request := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true} // the recovery applies it, and reads the values
+	request := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("last of the range"), PrevKv: true} // the recovery applies it, and reads the values
 	if _, err := pb.NewKVClient(one.grpcConn()).DeleteRange(testContext(t), request); err == nil {
 		t.Fatal("a write succeeded without a quorum")
+	}
+	log, err := os.ReadFile(onlyMatch(t, o.Config.DataDir, "raft", "wal/*.wal"))
+	if must(t, err); !bytes.Contains(log, request.RangeEnd) {
+		return nil
+	}
+	return one
+}
+
+// The machine reports a failure to Fatal, and raft only sees that results are missing.
+func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
+	var one *testMember
+	for attempt := 0; one == nil; attempt++ {
+		if attempt == 10 {
+			t.Fatal("the delete never reaches the log")
+		}
+		one = withUncommittedDelete(t)
 	}
 	_, err := one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true})
 	must(t, err)
