@@ -338,7 +338,9 @@ func TestCluster_SurvivesRestarts(t *testing.T) {
 		options[i].Config.ListenPeer = m.d.listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	}
 	members[0].shutdown()
-	members[1].mustPut("k", "2")
+	if _, err := members[1].client.Put(testContext(t), "k", "2"); err != nil {
+		t.Fatalf("put with one member down: %v", err)
+	}
 	members[0] = startMember(t, options[0])
 	if got, err := members[0].client.Get(testContext(t), "k"); err != nil || string(got.Kvs[0].Value) != "2" {
 		t.Fatalf("%v, %v", got, err)

@@ -301,7 +301,9 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 	for i := range members {
 		members[i] = members[i].restartWithFormat(newerFormat)
 		for j, m := range members {
-			m.mustPut(fmt.Sprint(i, j), "v")
+			if _, err := m.client.Put(testContext(t), fmt.Sprint(i, j), "v"); err != nil {
+				t.Fatalf("put at %d after %d members were upgraded: %v", j, i+1, err)
+			}
 			// A linearizable read: the member has applied all committed entries.
 			if got, err := m.client.Get(testContext(t), fmt.Sprint(i, j)); err != nil || len(got.Kvs) != 1 {
 				t.Fatalf("get at %d after %d members were upgraded: %v, %v", j, i+1, got, err)

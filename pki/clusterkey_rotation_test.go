@@ -16,7 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
@@ -238,7 +237,6 @@ func TestClusterKeyRotation_ChangesNothingWithoutAMajority(t *testing.T) {
 // it took effect, all members can start with the keys that they have and continue
 // it.
 func TestClusterKeyRotation_ContinuesAfterAnInterruptionAnywhere(t *testing.T) {
-	unraced.Skip(t, "a long sequential sweep")
 	calls := rotateInterrupted(t, 0, false) // without an interruption
 	if calls < 10 {
 		t.Fatalf("a rotation makes %d calls", calls)

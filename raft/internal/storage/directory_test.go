@@ -14,15 +14,12 @@ import (
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
-
-	"github.com/cleatd/cleat/internal/unraced"
 )
 
 var everyBit = flag.Bool("every-bit", false, "flip each bit of the raft directory's used bytes, and one bit of each unused byte")
 
 // The state has applied nothing, so it cannot tell that entries are missing.
 func TestDirectory_IsRefusedOrWholeAfterAFlippedBit(t *testing.T) {
-	unraced.Skip(t, "a long sequential sweep")
 	for _, kind := range logStores {
 		t.Run(kind, func(t *testing.T) {
 			d := smallDirectory(t, kind)
