@@ -26,8 +26,8 @@ and keeps all of its data.
 
 If several members are left, choose the one with the newest log, which "cleatctl status"
 shows: the highest term, then the highest index. The command refuses if it reaches a
-member with a newer log, or knows that another member was recovered already. Writes that
-only the other members have stored are lost.
+member with a newer log, knows that another member was recovered already, or finds the CA
+locked. Writes that only the other members have stored are lost.
 
 Members of the old cluster must join again with "cleatctl join --discard". If cleatd
 does not run, use "cleatd recover" instead.
