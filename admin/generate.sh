@@ -13,4 +13,4 @@ GOBIN=$bin GOFLAGS= go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.
 PATH=$bin:$PATH protoc \
 	--go_out=. --go_opt=paths=source_relative \
 	--go-grpc_out=. --go-grpc_opt=paths=source_relative \
-	admin.proto backup.proto follow.proto
+	*.proto

@@ -69,7 +69,7 @@ func (d *dispatcher) interceptUnary(ctx context.Context, r any, info *grpc.Unary
 }
 
 func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService {
+	if service, _, _ := strings.Cut(strings.TrimPrefix(info.FullMethod, "/"), "/"); strings.HasPrefix(service, "etcdserverpb.") || service == electionService || service == historyService || service == browseService {
 		return handle(srv, ss)
 	}
 	from, err := authorizeIntercepted(ss.Context(), info.FullMethod)

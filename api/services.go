@@ -14,6 +14,7 @@ type services struct {
 	auth        *authServer
 	recipe      *recipeServer
 	history     *historyServer
+	browse      *browseServer
 }
 
 // newServices gives each service the parts of the server that it needs.
@@ -41,6 +42,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 			replica: r, admission: s.admission, authorizer: a, writer: w, leases: leases, hub: c.Hub, streams: &s.streams,
 		},
 		history: &historyServer{replica: r, admission: s.admission, authorizer: a},
+		browse:  &browseServer{replica: r, admission: s.admission, authorizer: a},
 	}
 }
 
@@ -55,5 +57,6 @@ func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 		d.describe("v3lockpb.Lock", s.recipe.describeLock),
 		d.describe(electionService, s.recipe.describeElection),
 		d.describe(historyService, s.history.describe),
+		d.describe(browseService, s.browse.describe),
 	}
 }

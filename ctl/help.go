@@ -21,6 +21,8 @@ func commandGroups() []group {
 		{"Key-value commands", []*cli.Command{
 			putCommand(), getCommand(), delCommand(), txnCommand(), watchCommand(), historyCommand(), undoCommand(), leaseCommand(), lockCommand(), electCommand(),
 		}},
+		{"Inspection commands", append(browseCommands(), activityCommands()...)},
+		{"File commands", fileCommands()},
 		{"Service commands", []*cli.Command{
 			renderCommand(), registerCommand(),
 		}},

@@ -28,7 +28,7 @@ import (
 // knownMethods are those of etcd's services and of cleat's own.
 var knownMethods = func() map[string]protoreflect.MethodDescriptor {
 	known := map[string]protoreflect.MethodDescriptor{}
-	for _, file := range []protoreflect.FileDescriptor{pb.File_rpc_proto, recipe.File_lock_proto, recipe.File_election_proto, admin.File_admin_proto} {
+	for _, file := range []protoreflect.FileDescriptor{pb.File_rpc_proto, recipe.File_lock_proto, recipe.File_election_proto, admin.File_admin_proto, admin.File_browse_proto, admin.File_activity_proto} {
 		for i := range file.Services().Len() {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {

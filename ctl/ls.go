@@ -1,0 +1,7 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import "github.com/urfave/cli/v2"
+
+func browseCommands() []*cli.Command { return nil }
