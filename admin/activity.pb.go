@@ -11,6 +11,8 @@ package admin
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -25,6 +27,9 @@ const (
 
 type ReportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Counters      bool                   `protobuf:"varint,1,opt,name=counters,proto3" json:"counters,omitempty"`                               // return clients, prefixes and slow requests
+	WatcherLimit  int64                  `protobuf:"varint,2,opt,name=watcher_limit,json=watcherLimit,proto3" json:"watcher_limit,omitempty"`   // for each member; those with the most lag come first
+	WatcherPrefix []byte                 `protobuf:"bytes,3,opt,name=watcher_prefix,json=watcherPrefix,proto3" json:"watcher_prefix,omitempty"` // only watchers whose key has this prefix
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -59,8 +64,31 @@ func (*ReportRequest) Descriptor() ([]byte, []int) {
 	return file_activity_proto_rawDescGZIP(), []int{0}
 }
 
+func (x *ReportRequest) GetCounters() bool {
+	if x != nil {
+		return x.Counters
+	}
+	return false
+}
+
+func (x *ReportRequest) GetWatcherLimit() int64 {
+	if x != nil {
+		return x.WatcherLimit
+	}
+	return 0
+}
+
+func (x *ReportRequest) GetWatcherPrefix() []byte {
+	if x != nil {
+		return x.WatcherPrefix
+	}
+	return nil
+}
+
 type ReportResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Members       []*MemberActivity      `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Missing       []*MissingMember       `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -95,15 +123,1290 @@ func (*ReportResponse) Descriptor() ([]byte, []int) {
 	return file_activity_proto_rawDescGZIP(), []int{1}
 }
 
+func (x *ReportResponse) GetMembers() []*MemberActivity {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *ReportResponse) GetMissing() []*MissingMember {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+type OwnReportRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Report        *ReportRequest         `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	Leases        []int64                `protobuf:"varint,2,rep,packed,name=leases,proto3" json:"leases,omitempty"` // return what the member knows of these
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OwnReportRequest) Reset() {
+	*x = OwnReportRequest{}
+	mi := &file_activity_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OwnReportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OwnReportRequest) ProtoMessage() {}
+
+func (x *OwnReportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OwnReportRequest.ProtoReflect.Descriptor instead.
+func (*OwnReportRequest) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *OwnReportRequest) GetReport() *ReportRequest {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+func (x *OwnReportRequest) GetLeases() []int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+// MissingMember is a member whose activity a response lacks.
+type MissingMember struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingMember) Reset() {
+	*x = MissingMember{}
+	mi := &file_activity_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingMember) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingMember) ProtoMessage() {}
+
+func (x *MissingMember) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingMember.ProtoReflect.Descriptor instead.
+func (*MissingMember) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MissingMember) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MissingMember) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MissingMember) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type MemberActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"` // on the clock of the other times in this message
+	Clients       []*ClientActivity      `protobuf:"bytes,4,rep,name=clients,proto3" json:"clients,omitempty"`
+	Writes        []*PrefixActivity      `protobuf:"bytes,5,rep,name=writes,proto3" json:"writes,omitempty"`
+	Reads         []*PrefixActivity      `protobuf:"bytes,6,rep,name=reads,proto3" json:"reads,omitempty"`
+	Slow          []*SlowRequest         `protobuf:"bytes,7,rep,name=slow,proto3" json:"slow,omitempty"`
+	Watchers      []*Watcher             `protobuf:"bytes,8,rep,name=watchers,proto3" json:"watchers,omitempty"`
+	WatcherCount  int64                  `protobuf:"varint,9,opt,name=watcher_count,json=watcherCount,proto3" json:"watcher_count,omitempty"` // with the prefix, before the limit
+	Leases        []*LeaseActivity       `protobuf:"bytes,10,rep,name=leases,proto3" json:"leases,omitempty"`                                 // only between members
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberActivity) Reset() {
+	*x = MemberActivity{}
+	mi := &file_activity_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberActivity) ProtoMessage() {}
+
+func (x *MemberActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
+func (*MemberActivity) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MemberActivity) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MemberActivity) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MemberActivity) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetClients() []*ClientActivity {
+	if x != nil {
+		return x.Clients
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetWrites() []*PrefixActivity {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetReads() []*PrefixActivity {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetSlow() []*SlowRequest {
+	if x != nil {
+		return x.Slow
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetWatchers() []*Watcher {
+	if x != nil {
+		return x.Watchers
+	}
+	return nil
+}
+
+func (x *MemberActivity) GetWatcherCount() int64 {
+	if x != nil {
+		return x.WatcherCount
+	}
+	return 0
+}
+
+func (x *MemberActivity) GetLeases() []*LeaseActivity {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+// Requester stands for all connections of one user from one host.
+type Requester struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"` // an IP address, "uid N" at the Unix socket, or "other"
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Requester) Reset() {
+	*x = Requester{}
+	mi := &file_activity_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Requester) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Requester) ProtoMessage() {}
+
+func (x *Requester) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Requester.ProtoReflect.Descriptor instead.
+func (*Requester) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Requester) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Requester) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// Traffic has counters that only grow while "since" stays the same.
+type Traffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Since         *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
+	Last          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"` // of the last message, to a second
+	Requests      int64                  `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
+	ReceivedBytes int64                  `protobuf:"varint,4,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
+	SentBytes     int64                  `protobuf:"varint,5,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Traffic) Reset() {
+	*x = Traffic{}
+	mi := &file_activity_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Traffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Traffic) ProtoMessage() {}
+
+func (x *Traffic) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
+func (*Traffic) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Traffic) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Traffic) GetLast() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *Traffic) GetRequests() int64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *Traffic) GetReceivedBytes() int64 {
+	if x != nil {
+		return x.ReceivedBytes
+	}
+	return 0
+}
+
+func (x *Traffic) GetSentBytes() int64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
+type ClientActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *Requester             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Traffic       *Traffic               `protobuf:"bytes,2,opt,name=traffic,proto3" json:"traffic,omitempty"` // absent if its counters were evicted
+	Watchers      int64                  `protobuf:"varint,3,opt,name=watchers,proto3" json:"watchers,omitempty"`
+	Leases        int64                  `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"` // that it has granted or renewed here within their TTL
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientActivity) Reset() {
+	*x = ClientActivity{}
+	mi := &file_activity_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientActivity) ProtoMessage() {}
+
+func (x *ClientActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientActivity.ProtoReflect.Descriptor instead.
+func (*ClientActivity) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ClientActivity) GetClient() *Requester {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ClientActivity) GetTraffic() *Traffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *ClientActivity) GetWatchers() int64 {
+	if x != nil {
+		return x.Watchers
+	}
+	return 0
+}
+
+func (x *ClientActivity) GetLeases() int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+// PrefixActivity counts the operations that no longer prefix counts.
+type PrefixActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Traffic       *Traffic               `protobuf:"bytes,2,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrefixActivity) Reset() {
+	*x = PrefixActivity{}
+	mi := &file_activity_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrefixActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrefixActivity) ProtoMessage() {}
+
+func (x *PrefixActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrefixActivity.ProtoReflect.Descriptor instead.
+func (*PrefixActivity) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *PrefixActivity) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *PrefixActivity) GetTraffic() *Traffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+type SlowRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"` // of its start
+	Duration      *durationpb.Duration   `protobuf:"bytes,2,opt,name=duration,proto3" json:"duration,omitempty"`
+	Client        *Requester             `protobuf:"bytes,3,opt,name=client,proto3" json:"client,omitempty"`
+	Call          string                 `protobuf:"bytes,4,opt,name=call,proto3" json:"call,omitempty"`
+	Key           []byte                 `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`       // the first one, if it has any
+	Result        string                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"` // the name of a gRPC code
+	SentBytes     int64                  `protobuf:"varint,7,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlowRequest) Reset() {
+	*x = SlowRequest{}
+	mi := &file_activity_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlowRequest) ProtoMessage() {}
+
+func (x *SlowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
+func (*SlowRequest) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SlowRequest) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *SlowRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+func (x *SlowRequest) GetClient() *Requester {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *SlowRequest) GetCall() string {
+	if x != nil {
+		return x.Call
+	}
+	return ""
+}
+
+func (x *SlowRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *SlowRequest) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *SlowRequest) GetSentBytes() int64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
+type Watcher struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *Requester             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd      []byte                 `protobuf:"bytes,3,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	StartRevision int64                  `protobuf:"varint,4,opt,name=start_revision,json=startRevision,proto3" json:"start_revision,omitempty"`
+	Lag           int64                  `protobuf:"varint,5,opt,name=lag,proto3" json:"lag,omitempty"` // revisions that its member has yet to send or skip
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Watcher) Reset() {
+	*x = Watcher{}
+	mi := &file_activity_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Watcher) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Watcher) ProtoMessage() {}
+
+func (x *Watcher) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Watcher.ProtoReflect.Descriptor instead.
+func (*Watcher) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Watcher) GetClient() *Requester {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *Watcher) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Watcher) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
+}
+
+func (x *Watcher) GetStartRevision() int64 {
+	if x != nil {
+		return x.StartRevision
+	}
+	return 0
+}
+
+func (x *Watcher) GetLag() int64 {
+	if x != nil {
+		return x.Lag
+	}
+	return 0
+}
+
+type LeaseActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Owner         *Requester             `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`         // who has last granted or renewed it at this member
+	Idle          *durationpb.Duration   `protobuf:"bytes,3,opt,name=idle,proto3" json:"idle,omitempty"`           // since then
+	Remaining     *durationpb.Duration   `protobuf:"bytes,4,opt,name=remaining,proto3" json:"remaining,omitempty"` // only from the leader
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseActivity) Reset() {
+	*x = LeaseActivity{}
+	mi := &file_activity_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseActivity) ProtoMessage() {}
+
+func (x *LeaseActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseActivity.ProtoReflect.Descriptor instead.
+func (*LeaseActivity) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *LeaseActivity) GetId() int64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LeaseActivity) GetOwner() *Requester {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *LeaseActivity) GetIdle() *durationpb.Duration {
+	if x != nil {
+		return x.Idle
+	}
+	return nil
+}
+
+func (x *LeaseActivity) GetRemaining() *durationpb.Duration {
+	if x != nil {
+		return x.Remaining
+	}
+	return nil
+}
+
+type LeasesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Limit         int64                  `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	After         int64                  `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"` // the last ID of the previous page; 0 for the first page
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesRequest) Reset() {
+	*x = LeasesRequest{}
+	mi := &file_activity_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesRequest) ProtoMessage() {}
+
+func (x *LeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesRequest.ProtoReflect.Descriptor instead.
+func (*LeasesRequest) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *LeasesRequest) GetLimit() int64 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *LeasesRequest) GetAfter() int64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+type LeasesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Leases        []*LeaseDetail         `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
+	Count         int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"` // of all pages
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	Missing       []*MissingMember       `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesResponse) Reset() {
+	*x = LeasesResponse{}
+	mi := &file_activity_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesResponse) ProtoMessage() {}
+
+func (x *LeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesResponse.ProtoReflect.Descriptor instead.
+func (*LeasesResponse) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *LeasesResponse) GetLeases() []*LeaseDetail {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+func (x *LeasesResponse) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *LeasesResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *LeasesResponse) GetMissing() []*MissingMember {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+type LeaseDetail struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Ttl           int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`                           // as granted, in seconds
+	Remaining     *durationpb.Duration   `protobuf:"bytes,3,opt,name=remaining,proto3" json:"remaining,omitempty"`                // absent if the leader is missing
+	Owner         *Requester             `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`                        // absent if no member remembers its grant or a renewal
+	KeyCount      int64                  `protobuf:"varint,5,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"` // not in a Contender
+	Keys          [][]byte               `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`                          // the first three; not in a Contender
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseDetail) Reset() {
+	*x = LeaseDetail{}
+	mi := &file_activity_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseDetail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseDetail) ProtoMessage() {}
+
+func (x *LeaseDetail) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseDetail.ProtoReflect.Descriptor instead.
+func (*LeaseDetail) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *LeaseDetail) GetId() int64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LeaseDetail) GetTtl() int64 {
+	if x != nil {
+		return x.Ttl
+	}
+	return 0
+}
+
+func (x *LeaseDetail) GetRemaining() *durationpb.Duration {
+	if x != nil {
+		return x.Remaining
+	}
+	return nil
+}
+
+func (x *LeaseDetail) GetOwner() *Requester {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *LeaseDetail) GetKeyCount() int64 {
+	if x != nil {
+		return x.KeyCount
+	}
+	return 0
+}
+
+func (x *LeaseDetail) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+type LocksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Limit         int64                  `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"` // of the names
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocksRequest) Reset() {
+	*x = LocksRequest{}
+	mi := &file_activity_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocksRequest) ProtoMessage() {}
+
+func (x *LocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocksRequest.ProtoReflect.Descriptor instead.
+func (*LocksRequest) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LocksRequest) GetLimit() int64 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *LocksRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+type LocksResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Locks         []*LockQueue           `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
+	Count         int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"` // before the limit
+	Missing       []*MissingMember       `protobuf:"bytes,3,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocksResponse) Reset() {
+	*x = LocksResponse{}
+	mi := &file_activity_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocksResponse) ProtoMessage() {}
+
+func (x *LocksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocksResponse.ProtoReflect.Descriptor instead.
+func (*LocksResponse) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *LocksResponse) GetLocks() []*LockQueue {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
+func (x *LocksResponse) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *LocksResponse) GetMissing() []*MissingMember {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+// LockQueue is a lock or an election: the keys NAME/LEASE that are attached to
+// the lease which they name in hexadecimal.
+type LockQueue struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Contenders    []*Contender           `protobuf:"bytes,2,rep,name=contenders,proto3" json:"contenders,omitempty"` // the holder and the first waiters, in order
+	Waiters       int64                  `protobuf:"varint,3,opt,name=waiters,proto3" json:"waiters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockQueue) Reset() {
+	*x = LockQueue{}
+	mi := &file_activity_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockQueue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockQueue) ProtoMessage() {}
+
+func (x *LockQueue) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
+func (*LockQueue) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *LockQueue) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *LockQueue) GetContenders() []*Contender {
+	if x != nil {
+		return x.Contenders
+	}
+	return nil
+}
+
+func (x *LockQueue) GetWaiters() int64 {
+	if x != nil {
+		return x.Waiters
+	}
+	return 0
+}
+
+type Contender struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Lease          *LeaseDetail           `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Value          []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"` // a candidate's proposal; empty for a lock
+	CreateRevision int64                  `protobuf:"varint,3,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	Age            *durationpb.Duration   `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"` // of its key; absent if unknown
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Contender) Reset() {
+	*x = Contender{}
+	mi := &file_activity_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Contender) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Contender) ProtoMessage() {}
+
+func (x *Contender) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Contender.ProtoReflect.Descriptor instead.
+func (*Contender) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Contender) GetLease() *LeaseDetail {
+	if x != nil {
+		return x.Lease
+	}
+	return nil
+}
+
+func (x *Contender) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Contender) GetCreateRevision() int64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *Contender) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
 var File_activity_proto protoreflect.FileDescriptor
 
 const file_activity_proto_rawDesc = "" +
 	"\n" +
-	"\x0eactivity.proto\x12\x0ecleat.admin.v1\"\x0f\n" +
-	"\rReportRequest\"\x10\n" +
-	"\x0eReportResponse2S\n" +
+	"\x0eactivity.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"w\n" +
+	"\rReportRequest\x12\x1a\n" +
+	"\bcounters\x18\x01 \x01(\bR\bcounters\x12#\n" +
+	"\rwatcher_limit\x18\x02 \x01(\x03R\fwatcherLimit\x12%\n" +
+	"\x0ewatcher_prefix\x18\x03 \x01(\fR\rwatcherPrefix\"\x83\x01\n" +
+	"\x0eReportResponse\x128\n" +
+	"\amembers\x18\x01 \x03(\v2\x1e.cleat.admin.v1.MemberActivityR\amembers\x127\n" +
+	"\amissing\x18\x02 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"a\n" +
+	"\x10OwnReportRequest\x125\n" +
+	"\x06report\x18\x01 \x01(\v2\x1d.cleat.admin.v1.ReportRequestR\x06report\x12\x16\n" +
+	"\x06leases\x18\x02 \x03(\x03R\x06leases\"K\n" +
+	"\rMissingMember\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xce\x03\n" +
+	"\x0eMemberActivity\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x128\n" +
+	"\aclients\x18\x04 \x03(\v2\x1e.cleat.admin.v1.ClientActivityR\aclients\x126\n" +
+	"\x06writes\x18\x05 \x03(\v2\x1e.cleat.admin.v1.PrefixActivityR\x06writes\x124\n" +
+	"\x05reads\x18\x06 \x03(\v2\x1e.cleat.admin.v1.PrefixActivityR\x05reads\x12/\n" +
+	"\x04slow\x18\a \x03(\v2\x1b.cleat.admin.v1.SlowRequestR\x04slow\x123\n" +
+	"\bwatchers\x18\b \x03(\v2\x17.cleat.admin.v1.WatcherR\bwatchers\x12#\n" +
+	"\rwatcher_count\x18\t \x01(\x03R\fwatcherCount\x125\n" +
+	"\x06leases\x18\n" +
+	" \x03(\v2\x1d.cleat.admin.v1.LeaseActivityR\x06leases\"9\n" +
+	"\tRequester\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xcd\x01\n" +
+	"\aTraffic\x120\n" +
+	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12.\n" +
+	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x1a\n" +
+	"\brequests\x18\x03 \x01(\x03R\brequests\x12%\n" +
+	"\x0ereceived_bytes\x18\x04 \x01(\x03R\rreceivedBytes\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x05 \x01(\x03R\tsentBytes\"\xaa\x01\n" +
+	"\x0eClientActivity\x121\n" +
+	"\x06client\x18\x01 \x01(\v2\x19.cleat.admin.v1.RequesterR\x06client\x121\n" +
+	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\x12\x1a\n" +
+	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12\x16\n" +
+	"\x06leases\x18\x04 \x01(\x03R\x06leases\"[\n" +
+	"\x0ePrefixActivity\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x121\n" +
+	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\"\x84\x02\n" +
+	"\vSlowRequest\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
+	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\x121\n" +
+	"\x06client\x18\x03 \x01(\v2\x19.cleat.admin.v1.RequesterR\x06client\x12\x12\n" +
+	"\x04call\x18\x04 \x01(\tR\x04call\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\fR\x03key\x12\x16\n" +
+	"\x06result\x18\x06 \x01(\tR\x06result\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\a \x01(\x03R\tsentBytes\"\xa4\x01\n" +
+	"\aWatcher\x121\n" +
+	"\x06client\x18\x01 \x01(\v2\x19.cleat.admin.v1.RequesterR\x06client\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x03 \x01(\fR\brangeEnd\x12%\n" +
+	"\x0estart_revision\x18\x04 \x01(\x03R\rstartRevision\x12\x10\n" +
+	"\x03lag\x18\x05 \x01(\x03R\x03lag\"\xb8\x01\n" +
+	"\rLeaseActivity\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x03R\x02id\x12/\n" +
+	"\x05owner\x18\x02 \x01(\v2\x19.cleat.admin.v1.RequesterR\x05owner\x12-\n" +
+	"\x04idle\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04idle\x127\n" +
+	"\tremaining\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tremaining\";\n" +
+	"\rLeasesRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\x03R\x05limit\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\x03R\x05after\"\xa8\x01\n" +
+	"\x0eLeasesResponse\x123\n" +
+	"\x06leases\x18\x01 \x03(\v2\x1b.cleat.admin.v1.LeaseDetailR\x06leases\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x127\n" +
+	"\amissing\x18\x04 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"\xca\x01\n" +
+	"\vLeaseDetail\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
+	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x127\n" +
+	"\tremaining\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\tremaining\x12/\n" +
+	"\x05owner\x18\x04 \x01(\v2\x19.cleat.admin.v1.RequesterR\x05owner\x12\x1b\n" +
+	"\tkey_count\x18\x05 \x01(\x03R\bkeyCount\x12\x12\n" +
+	"\x04keys\x18\x06 \x03(\fR\x04keys\"<\n" +
+	"\fLocksRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\x03R\x05limit\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\x8f\x01\n" +
+	"\rLocksResponse\x12/\n" +
+	"\x05locks\x18\x01 \x03(\v2\x19.cleat.admin.v1.LockQueueR\x05locks\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x127\n" +
+	"\amissing\x18\x03 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"t\n" +
+	"\tLockQueue\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x129\n" +
+	"\n" +
+	"contenders\x18\x02 \x03(\v2\x19.cleat.admin.v1.ContenderR\n" +
+	"contenders\x12\x18\n" +
+	"\awaiters\x18\x03 \x01(\x03R\awaiters\"\xaa\x01\n" +
+	"\tContender\x121\n" +
+	"\x05lease\x18\x01 \x01(\v2\x1b.cleat.admin.v1.LeaseDetailR\x05lease\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
+	"\x0fcreate_revision\x18\x03 \x01(\x03R\x0ecreateRevision\x12+\n" +
+	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age2\xe2\x01\n" +
 	"\bActivity\x12G\n" +
-	"\x06Report\x12\x1d.cleat.admin.v1.ReportRequest\x1a\x1e.cleat.admin.v1.ReportResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
+	"\x06Report\x12\x1d.cleat.admin.v1.ReportRequest\x1a\x1e.cleat.admin.v1.ReportResponse\x12G\n" +
+	"\x06Leases\x12\x1d.cleat.admin.v1.LeasesRequest\x1a\x1e.cleat.admin.v1.LeasesResponse\x12D\n" +
+	"\x05Locks\x12\x1c.cleat.admin.v1.LocksRequest\x1a\x1d.cleat.admin.v1.LocksResponse2]\n" +
+	"\fPeerActivity\x12M\n" +
+	"\tOwnReport\x12 .cleat.admin.v1.OwnReportRequest\x1a\x1e.cleat.admin.v1.MemberActivityB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
 	file_activity_proto_rawDescOnce sync.Once
@@ -117,19 +1420,75 @@ func file_activity_proto_rawDescGZIP() []byte {
 	return file_activity_proto_rawDescData
 }
 
-var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_activity_proto_goTypes = []any{
-	(*ReportRequest)(nil),  // 0: cleat.admin.v1.ReportRequest
-	(*ReportResponse)(nil), // 1: cleat.admin.v1.ReportResponse
+	(*ReportRequest)(nil),         // 0: cleat.admin.v1.ReportRequest
+	(*ReportResponse)(nil),        // 1: cleat.admin.v1.ReportResponse
+	(*OwnReportRequest)(nil),      // 2: cleat.admin.v1.OwnReportRequest
+	(*MissingMember)(nil),         // 3: cleat.admin.v1.MissingMember
+	(*MemberActivity)(nil),        // 4: cleat.admin.v1.MemberActivity
+	(*Requester)(nil),             // 5: cleat.admin.v1.Requester
+	(*Traffic)(nil),               // 6: cleat.admin.v1.Traffic
+	(*ClientActivity)(nil),        // 7: cleat.admin.v1.ClientActivity
+	(*PrefixActivity)(nil),        // 8: cleat.admin.v1.PrefixActivity
+	(*SlowRequest)(nil),           // 9: cleat.admin.v1.SlowRequest
+	(*Watcher)(nil),               // 10: cleat.admin.v1.Watcher
+	(*LeaseActivity)(nil),         // 11: cleat.admin.v1.LeaseActivity
+	(*LeasesRequest)(nil),         // 12: cleat.admin.v1.LeasesRequest
+	(*LeasesResponse)(nil),        // 13: cleat.admin.v1.LeasesResponse
+	(*LeaseDetail)(nil),           // 14: cleat.admin.v1.LeaseDetail
+	(*LocksRequest)(nil),          // 15: cleat.admin.v1.LocksRequest
+	(*LocksResponse)(nil),         // 16: cleat.admin.v1.LocksResponse
+	(*LockQueue)(nil),             // 17: cleat.admin.v1.LockQueue
+	(*Contender)(nil),             // 18: cleat.admin.v1.Contender
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
 }
 var file_activity_proto_depIdxs = []int32{
-	0, // 0: cleat.admin.v1.Activity.Report:input_type -> cleat.admin.v1.ReportRequest
-	1, // 1: cleat.admin.v1.Activity.Report:output_type -> cleat.admin.v1.ReportResponse
-	1, // [1:2] is the sub-list for method output_type
-	0, // [0:1] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	4,  // 0: cleat.admin.v1.ReportResponse.members:type_name -> cleat.admin.v1.MemberActivity
+	3,  // 1: cleat.admin.v1.ReportResponse.missing:type_name -> cleat.admin.v1.MissingMember
+	0,  // 2: cleat.admin.v1.OwnReportRequest.report:type_name -> cleat.admin.v1.ReportRequest
+	19, // 3: cleat.admin.v1.MemberActivity.time:type_name -> google.protobuf.Timestamp
+	7,  // 4: cleat.admin.v1.MemberActivity.clients:type_name -> cleat.admin.v1.ClientActivity
+	8,  // 5: cleat.admin.v1.MemberActivity.writes:type_name -> cleat.admin.v1.PrefixActivity
+	8,  // 6: cleat.admin.v1.MemberActivity.reads:type_name -> cleat.admin.v1.PrefixActivity
+	9,  // 7: cleat.admin.v1.MemberActivity.slow:type_name -> cleat.admin.v1.SlowRequest
+	10, // 8: cleat.admin.v1.MemberActivity.watchers:type_name -> cleat.admin.v1.Watcher
+	11, // 9: cleat.admin.v1.MemberActivity.leases:type_name -> cleat.admin.v1.LeaseActivity
+	19, // 10: cleat.admin.v1.Traffic.since:type_name -> google.protobuf.Timestamp
+	19, // 11: cleat.admin.v1.Traffic.last:type_name -> google.protobuf.Timestamp
+	5,  // 12: cleat.admin.v1.ClientActivity.client:type_name -> cleat.admin.v1.Requester
+	6,  // 13: cleat.admin.v1.ClientActivity.traffic:type_name -> cleat.admin.v1.Traffic
+	6,  // 14: cleat.admin.v1.PrefixActivity.traffic:type_name -> cleat.admin.v1.Traffic
+	19, // 15: cleat.admin.v1.SlowRequest.time:type_name -> google.protobuf.Timestamp
+	20, // 16: cleat.admin.v1.SlowRequest.duration:type_name -> google.protobuf.Duration
+	5,  // 17: cleat.admin.v1.SlowRequest.client:type_name -> cleat.admin.v1.Requester
+	5,  // 18: cleat.admin.v1.Watcher.client:type_name -> cleat.admin.v1.Requester
+	5,  // 19: cleat.admin.v1.LeaseActivity.owner:type_name -> cleat.admin.v1.Requester
+	20, // 20: cleat.admin.v1.LeaseActivity.idle:type_name -> google.protobuf.Duration
+	20, // 21: cleat.admin.v1.LeaseActivity.remaining:type_name -> google.protobuf.Duration
+	14, // 22: cleat.admin.v1.LeasesResponse.leases:type_name -> cleat.admin.v1.LeaseDetail
+	3,  // 23: cleat.admin.v1.LeasesResponse.missing:type_name -> cleat.admin.v1.MissingMember
+	20, // 24: cleat.admin.v1.LeaseDetail.remaining:type_name -> google.protobuf.Duration
+	5,  // 25: cleat.admin.v1.LeaseDetail.owner:type_name -> cleat.admin.v1.Requester
+	17, // 26: cleat.admin.v1.LocksResponse.locks:type_name -> cleat.admin.v1.LockQueue
+	3,  // 27: cleat.admin.v1.LocksResponse.missing:type_name -> cleat.admin.v1.MissingMember
+	18, // 28: cleat.admin.v1.LockQueue.contenders:type_name -> cleat.admin.v1.Contender
+	14, // 29: cleat.admin.v1.Contender.lease:type_name -> cleat.admin.v1.LeaseDetail
+	20, // 30: cleat.admin.v1.Contender.age:type_name -> google.protobuf.Duration
+	0,  // 31: cleat.admin.v1.Activity.Report:input_type -> cleat.admin.v1.ReportRequest
+	12, // 32: cleat.admin.v1.Activity.Leases:input_type -> cleat.admin.v1.LeasesRequest
+	15, // 33: cleat.admin.v1.Activity.Locks:input_type -> cleat.admin.v1.LocksRequest
+	2,  // 34: cleat.admin.v1.PeerActivity.OwnReport:input_type -> cleat.admin.v1.OwnReportRequest
+	1,  // 35: cleat.admin.v1.Activity.Report:output_type -> cleat.admin.v1.ReportResponse
+	13, // 36: cleat.admin.v1.Activity.Leases:output_type -> cleat.admin.v1.LeasesResponse
+	16, // 37: cleat.admin.v1.Activity.Locks:output_type -> cleat.admin.v1.LocksResponse
+	4,  // 38: cleat.admin.v1.PeerActivity.OwnReport:output_type -> cleat.admin.v1.MemberActivity
+	35, // [35:39] is the sub-list for method output_type
+	31, // [31:35] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_activity_proto_init() }
@@ -143,9 +1502,9 @@ func file_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_activity_proto_rawDesc), len(file_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   19,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_activity_proto_goTypes,
 		DependencyIndexes: file_activity_proto_depIdxs,

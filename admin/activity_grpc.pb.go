@@ -22,16 +22,24 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Activity_Report_FullMethodName = "/cleat.admin.v1.Activity/Report"
+	Activity_Leases_FullMethodName = "/cleat.admin.v1.Activity/Leases"
+	Activity_Locks_FullMethodName  = "/cleat.admin.v1.Activity/Locks"
 )
 
 // ActivityClient is the client API for Activity service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Activity tells who uses a member.
+// Activity tells administrators who uses the cluster. It is available on the Unix
+// socket and on the client listener. The called member asks the others. Keys and
+// values are truncated to 256 bytes, and a limit is at most 10,000.
 type ActivityClient interface {
-	// Report returns the member's counters.
+	// Report returns the counters and watchers of every member. It needs no quorum.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
+	// Leases lists leases by ID, with their keys and owners.
+	Leases(ctx context.Context, in *LeasesRequest, opts ...grpc.CallOption) (*LeasesResponse, error)
+	// Locks lists locks and elections by name.
+	Locks(ctx context.Context, in *LocksRequest, opts ...grpc.CallOption) (*LocksResponse, error)
 }
 
 type activityClient struct {
@@ -52,14 +60,40 @@ func (c *activityClient) Report(ctx context.Context, in *ReportRequest, opts ...
 	return out, nil
 }
 
+func (c *activityClient) Leases(ctx context.Context, in *LeasesRequest, opts ...grpc.CallOption) (*LeasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeasesResponse)
+	err := c.cc.Invoke(ctx, Activity_Leases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *activityClient) Locks(ctx context.Context, in *LocksRequest, opts ...grpc.CallOption) (*LocksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LocksResponse)
+	err := c.cc.Invoke(ctx, Activity_Locks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ActivityServer is the server API for Activity service.
 // All implementations must embed UnimplementedActivityServer
 // for forward compatibility.
 //
-// Activity tells who uses a member.
+// Activity tells administrators who uses the cluster. It is available on the Unix
+// socket and on the client listener. The called member asks the others. Keys and
+// values are truncated to 256 bytes, and a limit is at most 10,000.
 type ActivityServer interface {
-	// Report returns the member's counters.
+	// Report returns the counters and watchers of every member. It needs no quorum.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
+	// Leases lists leases by ID, with their keys and owners.
+	Leases(context.Context, *LeasesRequest) (*LeasesResponse, error)
+	// Locks lists locks and elections by name.
+	Locks(context.Context, *LocksRequest) (*LocksResponse, error)
 	mustEmbedUnimplementedActivityServer()
 }
 
@@ -72,6 +106,12 @@ type UnimplementedActivityServer struct{}
 
 func (UnimplementedActivityServer) Report(context.Context, *ReportRequest) (*ReportResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
+}
+func (UnimplementedActivityServer) Leases(context.Context, *LeasesRequest) (*LeasesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Leases not implemented")
+}
+func (UnimplementedActivityServer) Locks(context.Context, *LocksRequest) (*LocksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Locks not implemented")
 }
 func (UnimplementedActivityServer) mustEmbedUnimplementedActivityServer() {}
 func (UnimplementedActivityServer) testEmbeddedByValue()                  {}
@@ -112,6 +152,42 @@ func _Activity_Report_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Activity_Leases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LeasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ActivityServer).Leases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Activity_Leases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ActivityServer).Leases(ctx, req.(*LeasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Activity_Locks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LocksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ActivityServer).Locks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Activity_Locks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ActivityServer).Locks(ctx, req.(*LocksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Activity_ServiceDesc is the grpc.ServiceDesc for Activity service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -122,6 +198,122 @@ var Activity_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Report",
 			Handler:    _Activity_Report_Handler,
+		},
+		{
+			MethodName: "Leases",
+			Handler:    _Activity_Leases_Handler,
+		},
+		{
+			MethodName: "Locks",
+			Handler:    _Activity_Locks_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "activity.proto",
+}
+
+const (
+	PeerActivity_OwnReport_FullMethodName = "/cleat.admin.v1.PeerActivity/OwnReport"
+)
+
+// PeerActivityClient is the client API for PeerActivity service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// PeerActivity is available to members, on the peer listener.
+type PeerActivityClient interface {
+	// OwnReport returns this member's activity, never that of others.
+	OwnReport(ctx context.Context, in *OwnReportRequest, opts ...grpc.CallOption) (*MemberActivity, error)
+}
+
+type peerActivityClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPeerActivityClient(cc grpc.ClientConnInterface) PeerActivityClient {
+	return &peerActivityClient{cc}
+}
+
+func (c *peerActivityClient) OwnReport(ctx context.Context, in *OwnReportRequest, opts ...grpc.CallOption) (*MemberActivity, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MemberActivity)
+	err := c.cc.Invoke(ctx, PeerActivity_OwnReport_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// PeerActivityServer is the server API for PeerActivity service.
+// All implementations must embed UnimplementedPeerActivityServer
+// for forward compatibility.
+//
+// PeerActivity is available to members, on the peer listener.
+type PeerActivityServer interface {
+	// OwnReport returns this member's activity, never that of others.
+	OwnReport(context.Context, *OwnReportRequest) (*MemberActivity, error)
+	mustEmbedUnimplementedPeerActivityServer()
+}
+
+// UnimplementedPeerActivityServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPeerActivityServer struct{}
+
+func (UnimplementedPeerActivityServer) OwnReport(context.Context, *OwnReportRequest) (*MemberActivity, error) {
+	return nil, status.Error(codes.Unimplemented, "method OwnReport not implemented")
+}
+func (UnimplementedPeerActivityServer) mustEmbedUnimplementedPeerActivityServer() {}
+func (UnimplementedPeerActivityServer) testEmbeddedByValue()                      {}
+
+// UnsafePeerActivityServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PeerActivityServer will
+// result in compilation errors.
+type UnsafePeerActivityServer interface {
+	mustEmbedUnimplementedPeerActivityServer()
+}
+
+func RegisterPeerActivityServer(s grpc.ServiceRegistrar, srv PeerActivityServer) {
+	// If the following call panics, it indicates UnimplementedPeerActivityServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&PeerActivity_ServiceDesc, srv)
+}
+
+func _PeerActivity_OwnReport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OwnReportRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerActivityServer).OwnReport(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerActivity_OwnReport_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerActivityServer).OwnReport(ctx, req.(*OwnReportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// PeerActivity_ServiceDesc is the grpc.ServiceDesc for PeerActivity service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var PeerActivity_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "cleat.admin.v1.PeerActivity",
+	HandlerType: (*PeerActivityServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "OwnReport",
+			Handler:    _PeerActivity_OwnReport_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

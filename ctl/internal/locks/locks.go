@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package locks lists the locks and elections of a cluster, for cleatctl and its web page.
+//
+// The Lock and Election services and etcd's package concurrency all queue with keys
+// NAME/LEASE. The member finds these among the keys of its leases, and reads no others.
+// Names and values have passed through usertext.Printable. Lists are never nil.
+package locks
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/activity"
+	"github.com/cleatd/cleat/internal/usertext"
+)
+
+// Listing has locks and elections by name.
+type Listing struct {
+	Locks   []Lock             `json:"locks"`
+	Count   int64              `json:"count"` // before the limit
+	Missing []activity.Missing `json:"missing"`
+}
+
+// Lock is a lock or an election.
+type Lock struct {
+	Name        string      `json:"name"`
+	Kind        string      `json:"kind"` // "election" if the holder has a value, otherwise "lock"
+	Holder      Contender   `json:"holder"`
+	Waiters     []Contender `json:"waiters"` // the first ones, in order
+	WaiterCount int64       `json:"waiter_count"`
+}
+
+// Contender is a client that holds a lock or waits for it.
+type Contender struct {
+	activity.Client
+	Lease     string `json:"lease"`
+	Remaining int64  `json:"remaining_seconds"` // of the lease; -1: unknown
+	Age       int64  `json:"age_seconds"`       // since it asked for the lock; -1: unknown
+	Revision  int64  `json:"create_revision"`
+	Value     string `json:"value"`
+}
+
+// List lists the locks whose name has the prefix. The limit is from 1 to [activity.MaxLimit].
+func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, limit int) (Listing, error) {
+	response, err := admin.NewActivityClient(conn).Locks(ctx, &admin.LocksRequest{Prefix: []byte(prefix), Limit: int64(limit)})
+	if err != nil {
+		return Listing{}, activity.Explain("list the locks", err)
+	}
+	list := Listing{Locks: []Lock{}, Count: response.Count, Missing: activity.MissingOf(response.Missing)}
+	for _, queue := range response.Locks {
+		l := Lock{Name: usertext.Printable(string(queue.Name)), Kind: "lock", Waiters: []Contender{}, WaiterCount: queue.Waiters}
+		for i, c := range queue.Contenders {
+			if i == 0 {
+				l.Holder = contenderOf(c)
+			} else {
+				l.Waiters = append(l.Waiters, contenderOf(c))
+			}
+		}
+		if l.Holder.Value != "" {
+			l.Kind = "election"
+		}
+		list.Locks = append(list.Locks, l)
+	}
+	return list, nil
+}
+
+func contenderOf(from *admin.Contender) Contender {
+	lease := activity.LeaseOf(from.Lease)
+	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Revision: from.CreateRevision}
+	if from.Age != nil {
+		c.Age = from.Age.Seconds
+	}
+	if len(from.Value) > 0 {
+		c.Value = usertext.Printable(string(from.Value))
+	}
+	return c
+}
