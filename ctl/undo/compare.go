@@ -23,6 +23,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/ctl/internal/guarded"
 )
 
 // Client is the part of etcd's client that an undo needs.
@@ -252,44 +254,18 @@ func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at in
 	return entries, at, err
 }
 
-// A page is small enough to be served quickly, but has many small values.
-const (
-	firstPage     = 128
-	largestPage   = 8192
-	pageBytes     = 1 << 20
-	keyBytesGuess = 64
-)
-
 // walk calls fn with the records of a range, in pages, all at one revision.
 func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool, fn func([]*mvccpb.KeyValue)) (int64, error) {
-	for limit := int64(firstPage); ; {
-		options := []clientv3.OpOption{clientv3.WithRange(r.End), clientv3.WithRev(revision), clientv3.WithLimit(limit)}
-		if keysOnly {
-			options = append(options, clientv3.WithKeysOnly())
-		}
-		reply, err := u.get(ctx, r.Key, options...)
+	pages := guarded.Pager{Client: u.Client, Timeout: u.Timeout, Key: r.Key, End: r.End, Revision: revision, KeysOnly: keysOnly}
+	for !pages.Done {
+		records, err := pages.Next(ctx)
 		if err != nil {
 			return 0, err
 		}
-		if revision == 0 {
-			revision = reply.Header.GetRevision()
-		}
-		fn(reply.Kvs)
-		u.Progress(len(reply.Kvs))
-		if !reply.More || len(reply.Kvs) == 0 {
-			return revision, nil
-		}
-		size := 0
-		for _, record := range reply.Kvs {
-			size += len(record.GetKey()) + len(record.GetValue()) + keyBytesGuess
-		}
-		if size < pageBytes/2 {
-			limit = min(2*limit, largestPage)
-		} else if size > 2*pageBytes {
-			limit = max(limit*pageBytes/int64(size), 1)
-		}
-		r.Key = string(reply.Kvs[len(reply.Kvs)-1].GetKey()) + "\x00"
+		fn(records)
+		u.Progress(len(records))
 	}
+	return pages.Revision, nil
 }
 
 func (u *Undo) get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
