@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package linediff compares two texts by line, for cleatctl's output and its web page.
+//
+// It uses the Go project's anchored diff, which takes O(n log n) time for any input. The
+// result always turns one text into the other, but is not minimal if few lines are unique.
+package linediff
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/rogpeppe/go-internal/diff"
+)
+
+// Op says which text has a line.
+type Op string
+
+// The operations, as a unified diff prints them.
+const (
+	Same    Op = " "
+	Removed Op = "-"
+	Added   Op = "+"
+)
+
+// Line is a line of either text, or of both.
+type Line struct {
+	Op        Op     `json:"op"`
+	Text      string `json:"text"`                 // without the newline
+	Old       int    `json:"old,omitempty"`        // its number, from 1; zero if it was added
+	New       int    `json:"new,omitempty"`        // zero if it was removed
+	NoNewline bool   `json:"no_newline,omitempty"` // only a text's last line
+}
+
+// Hunk is a run of changes with three lines of context.
+type Hunk []Line
+
+// IsText reports whether a value is UTF-8 without NUL bytes.
+func IsText(value []byte) bool { return utf8.Valid(value) && bytes.IndexByte(value, 0) < 0 }
+
+// Compare returns the differences, or nil for equal texts.
+func Compare(before, after []byte) []Hunk {
+	var hunks []Hunk
+	_, unified, _ := strings.Cut(string(diff.Diff("", before, "", after)), "\n@@ ")
+	if unified == "" {
+		return nil
+	}
+	for text := range strings.SplitSeq(unified, "\n@@ ") {
+		hunks = append(hunks, parseHunk(text))
+	}
+	return hunks
+}
+
+func parseHunk(text string) Hunk {
+	var hunk Hunk
+	var before, after, count int
+	header, body, _ := strings.Cut(text, "\n")
+	_, _ = fmt.Sscanf(header, "-%d,%d +%d", &before, &count, &after) // the library wrote it
+	for text := range strings.Lines(body) {
+		if text[0] == '\\' {
+			hunk[len(hunk)-1].NoNewline = true
+			continue
+		}
+		line := Line{Op: Op(text[:1]), Text: strings.TrimSuffix(text[1:], "\n")}
+		if line.Op != Added {
+			line.Old = before
+			before++
+		}
+		if line.Op != Removed {
+			line.New = after
+			after++
+		}
+		hunk = append(hunk, line)
+	}
+	return hunk
+}
