@@ -49,6 +49,27 @@ func contextDialer(c *cli.Context, name string, files client.Config) (dialer, er
 	return d, nil
 }
 
+// openContext connects to a second cluster as the user of a context. The global flags'
+// endpoints, certificates and passwords are for the first cluster, and are not sent to it.
+// The caller closes the session.
+func (s *session) openContext(name string) (*session, error) {
+	bundle, err := client.Load(name)
+	if err != nil {
+		return nil, explainContext(name, err)
+	}
+	if err := checkExpiry(s.c, name, bundle); err != nil {
+		return nil, err
+	}
+	d := newDialer(bundle.Endpoints(), bundle.Files(), verification{bundle: bundle})
+	d.context, d.identity = name, &identity{}
+	d.rememberAs(s.c, "other cluster")
+	connected, err := d.connect(s.c)
+	if err != nil {
+		return nil, fmt.Errorf("connect to context %s: %w", name, err)
+	}
+	return &session{Client: connected, out: s.out, c: s.c}, nil
+}
+
 // checkExpiry fails for an expired certificate, and warns if the renewal is overdue.
 func checkExpiry(c *cli.Context, name string, b *client.Bundle) error {
 	leaf, due := b.Certificate(), b.RenewAt()

@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keyfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const (
+	maxImplicitKey = 1000 // YAML allows 1,024 characters before a colon
+	noAliases      = "anchors and aliases are not supported: repeat the value, or quote text that begins with & or *"
+)
+
+// YAML returns the file as YAML. It does not use the library's encoder, because values must
+// also survive editors that trim lines or convert line endings, and YAML 1.1 tools.
+func (f *File) YAML() []byte {
+	var out []byte
+	if f.HasPrefix {
+		out = fmt.Appendf(out, "prefix: %s\n", yamlScalar(f.Prefix))
+	}
+	if f.Cluster != 0 {
+		out = fmt.Appendf(out, "cluster: \"%x\"\n", f.Cluster)
+	}
+	if f.Revision != 0 {
+		out = fmt.Appendf(out, "revision: %d\n", f.Revision)
+	}
+	out = append(out, "keys:"...)
+	if len(f.Entries) == 0 {
+		out = append(out, " {}"...)
+	}
+	for _, entry := range f.Entries {
+		name := yamlScalar(entry.Name)
+		if len(name) > maxImplicitKey {
+			name = "? " + name + "\n  "
+		}
+		out = fmt.Appendf(out, "\n  %s: %s", name, yamlValue(string(entry.Value)))
+	}
+	if f.Revision != 0 {
+		out = append(out, "\nend: true"...)
+	}
+	return append(out, '\n')
+}
+
+// yamlValue uses a literal block for multi-line text in which everything is visible.
+func yamlValue(text string) string {
+	body, newline := strings.CutSuffix(text, "\n")
+	if !strings.Contains(text, "\n") || body == "" || body != strings.TrimSpace(body) || !utf8.ValidString(body) {
+		return yamlScalar(text)
+	}
+	block := []byte("|")
+	if !newline {
+		block = append(block, '-')
+	}
+	for line := range strings.SplitSeq(body, "\n") {
+		if line != strings.TrimRight(line, " \t") || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && invisible(r) }) {
+			return yamlScalar(text)
+		}
+		if block = append(block, '\n'); line != "" {
+			block = append(append(block, "    "...), line...)
+		}
+	}
+	return string(block)
+}
+
+func yamlScalar(text string) string {
+	switch {
+	case !utf8.ValidString(text):
+		return "!!binary " + encodeBase64(text)
+	case isPlain(text):
+		return text
+	case strings.ContainsAny(text, `"\`) && !strings.ContainsFunc(text, invisible):
+		return "'" + strings.ReplaceAll(text, "'", "''") + "'"
+	}
+	return strconv.Quote(text) // for UTF-8, Go's escapes are a subset of YAML's
+}
+
+func invisible(r rune) bool { return !strconv.IsPrint(r) }
+
+var yamlWords = strings.Fields("y n yes no on off true false null")
+
+// isPlain reports whether every version of YAML reads the unquoted text as this string.
+func isPlain(text string) bool {
+	first, _ := utf8.DecodeRuneInString(text)
+	special := func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("/_-.:@=+, ", r)
+	}
+	return (unicode.IsLetter(first) || first == '/') && !strings.ContainsFunc(text, special) &&
+		!strings.Contains(text, ": ") && text == strings.TrimRight(text, ": ") && !slices.Contains(yamlWords, strings.ToLower(text))
+}
+
+func decodeYAML(data []byte) (*yaml.Node, error) {
+	// The library reports these without a line, or takes them for line breaks.
+	if at := bytes.IndexFunc(data, func(r rune) bool {
+		return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' || r == '\u2028' || r == '\u2029'
+	}); at >= 0 {
+		r, _ := utf8.DecodeRune(data[at:])
+		return nil, errorAt(lineAt(data, at), "control character: remove it, or write it in double quotes as %q", string(r))
+	}
+	var root *yaml.Node
+	for decoder := yaml.NewDecoder(bytes.NewReader(data)); ; {
+		var document yaml.Node
+		switch err := decoder.Decode(&document); {
+		case errors.Is(err, io.EOF) && root == nil:
+			return nil, errorAt(1, "the file is empty")
+		case errors.Is(err, io.EOF):
+			return root, nil
+		case err != nil:
+			return nil, yamlError(data, err)
+		case document.Content[0].Tag == "!!null": // a stray ---
+		case root != nil:
+			return nil, errorAt(document.Line, "a second YAML document: use one file for each prefix")
+		default:
+			root = document.Content[0]
+		}
+	}
+}
+
+var (
+	yamlMessage   = regexp.MustCompile(`(?s)^(?:yaml: )?(?:line (\d+): )?(.*)`)
+	unknownAnchor = regexp.MustCompile(`unknown anchor '(.*)'`)
+)
+
+// yamlError finds the line of a syntax error, which the library has only as text.
+func yamlError(data []byte, err error) error {
+	if found := unknownAnchor.FindStringSubmatch(err.Error()); found != nil {
+		return errorAt(lineAt(data, bytes.Index(data, []byte("*"+found[1]))), noAliases)
+	}
+	found := yamlMessage.FindStringSubmatch(err.Error())
+	line, _ := strconv.Atoi(found[1]) // the first line has no number
+	if strings.Contains(found[2], "expected key") || strings.Contains(found[2], "tab character") {
+		line = failingLine(data, err) // the library names the start of the mapping or of the previous value
+	}
+	return errorAt(line, `%s: indent keys equally with spaces, above "end", and quote values with special characters`, found[2])
+}
+
+// failingLine parses again to see how far the library reads, and then steps back over its
+// lookahead for as long as the error stays the same.
+func failingLine(data []byte, failure error) int {
+	const lookahead = 4 // lines
+	r := &lineReader{data}
+	_ = yaml.NewDecoder(r).Decode(new(yaml.Node)) // the caller has the error
+	end := len(data) - len(r.left)
+	for range lookahead {
+		start := bytes.LastIndexByte(bytes.TrimRight(data[:end], " \r\n"), '\n') + 1
+		if err := yaml.Unmarshal(data[:start], new(yaml.Node)); err == nil || err.Error() != failure.Error() {
+			break
+		}
+		end = start
+	}
+	return lineAt(data, len(bytes.TrimRight(data[:end], " \r\n")))
+}
+
+// lineReader returns at most one line from each Read.
+type lineReader struct{ left []byte }
+
+func (r *lineReader) Read(p []byte) (int, error) {
+	if len(r.left) == 0 {
+		return 0, io.EOF
+	}
+	n := copy(p, r.left)
+	if at := bytes.IndexByte(p[:n], '\n'); at >= 0 {
+		n = at + 1
+	}
+	r.left = r.left[n:]
+	return n, nil
+}

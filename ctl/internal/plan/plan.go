@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package plan
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+)
+
+// Kind says what a change does to its key.
+type Kind string
+
+// The kinds of changes.
+const (
+	Added   Kind = "added"
+	Changed Kind = "changed"
+	Deleted Kind = "deleted"
+)
+
+// Change is the difference of one key.
+type Change struct {
+	Kind     Kind
+	Key      string
+	Old, New []byte
+	Seen     int64 // the mod revision of Old; zero if the key is added
+	Lease    int64 // of Old
+}
+
+func changeOf(kind Kind, old *mvccpb.KeyValue, value []byte) Change {
+	return Change{kind, string(old.GetKey()), old.GetValue(), value, old.GetModRevision(), old.GetLease()}
+}
+
+// Diff calls fn, in key order, with the changes that turn one source into the other. It
+// holds one page of each, and stops at fn's first error. If the prefixes differ, the
+// changes have the first one.
+func Diff(ctx context.Context, from, to Source, fn func(Change) error) error {
+	for left, right := from.cursor(), to.cursor(); ; {
+		a, err := left.peek(ctx)
+		if err != nil {
+			return err
+		}
+		b, err := right.peek(ctx)
+		if err != nil || a == nil && b == nil {
+			return err
+		}
+		order := 0
+		if a != nil && b != nil {
+			order = bytes.Compare(a.Key[len(from.Prefix):], b.Key[len(to.Prefix):])
+		}
+		switch {
+		case b == nil || order < 0:
+			err = fn(changeOf(Deleted, a, nil))
+			left.advance()
+		case a == nil || order > 0:
+			err = fn(Change{Kind: Added, Key: from.Prefix + string(b.Key[len(to.Prefix):]), New: b.Value})
+			right.advance()
+		default:
+			if !bytes.Equal(a.Value, b.Value) {
+				err = fn(changeOf(Changed, a, b.Value))
+			}
+			left.advance()
+			right.advance()
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Plan turns a snapshot into the content of a file.
+type Plan struct {
+	Changes []Change // in key order
+	Kept    int      // keys that only pruning would delete
+	Leased  int      // keys on leases that the file does not have
+}
+
+// Plan compares the snapshot with a file's entries, which it places below its own prefix.
+// With prune, it deletes the keys that the file does not have.
+func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
+	p, records := new(Plan), s.Records
+	for _, entry := range f.Entries {
+		key := s.Prefix + entry.Name
+		if key == "" {
+			return nil, errors.New("an empty name below an empty prefix is not a valid key")
+		}
+		for ; len(records) > 0 && string(records[0].Key) < key; records = records[1:] {
+			p.addUnlisted(records[0], prune)
+		}
+		if len(records) == 0 || string(records[0].Key) != key {
+			p.Changes = append(p.Changes, Change{Kind: Added, Key: key, New: entry.Value})
+			continue
+		}
+		if !bytes.Equal(records[0].Value, entry.Value) {
+			p.Changes = append(p.Changes, changeOf(Changed, records[0], entry.Value))
+		}
+		records = records[1:]
+	}
+	for _, record := range records {
+		p.addUnlisted(record, prune)
+	}
+	return p, nil
+}
+
+func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
+	switch {
+	case record.GetLease() != 0:
+		p.Leased++
+	case prune:
+		p.Changes = append(p.Changes, changeOf(Deleted, record, nil))
+	default:
+		p.Kept++
+	}
+}
+
+// ChangedSince returns the keys of the plan that were written or deleted after the revision
+// of base. If the plan adds keys it reads that revision; should this fail, it returns the
+// written keys with the error.
+func (p *Plan) ChangedSince(ctx context.Context, base Source) ([]string, error) {
+	var keys []string
+	added := map[string]bool{}
+	for _, c := range p.Changes {
+		if c.Kind == Added {
+			added[c.Key] = true
+		} else if c.Seen > base.Revision {
+			keys = append(keys, c.Key)
+		}
+	}
+	if len(added) == 0 {
+		return keys, nil
+	}
+	c := base.cursor()
+	for c.pages.KeysOnly = true; ; c.advance() {
+		record, err := c.peek(ctx)
+		if record == nil {
+			slices.Sort(keys)
+			return keys, err
+		}
+		if added[string(record.Key)] {
+			keys = append(keys, string(record.Key))
+		}
+	}
+}
+
+// Writes returns the puts and then the deletes, each in key order. So a renamed key is not
+// lost if only the first of several transactions succeed.
+func (p *Plan) Writes() []guarded.Write {
+	var puts, deletes []guarded.Write
+	for _, c := range p.Changes {
+		if c.Kind == Deleted {
+			deletes = append(deletes, guarded.Write{Key: c.Key, Delete: true, Seen: c.Seen})
+		} else {
+			puts = append(puts, guarded.Write{Key: c.Key, Value: c.New, Lease: clientv3.LeaseID(c.Lease), Seen: c.Seen})
+		}
+	}
+	return append(puts, deletes...)
+}
