@@ -104,6 +104,9 @@ func TestJoin_UnusedFounderWaitsForAClusterWithoutALeader(t *testing.T) {
 	must(t, l.Close())
 	stop()
 
+	// And after its own restart.
+	startWaiting(t, options[0], "cannot join the cluster; retrying", options[1].Config.ListenPeer)()
+
 	startTogether(t, others)
 	startMember(t, options[0]).has("k")
 }

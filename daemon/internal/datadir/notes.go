@@ -29,9 +29,10 @@ const (
 	SupersededNote = "superseded" // another member was recovered without it; the text says which
 	RecoveredNote  = "recovered"  // it has been recovered; see Recovery
 	NamesakeNote   = "namesake"   // a running member had its name, which is the text
+	AwaitedNote    = "awaited"    // it is an unused founder and has seen clusters, whose addresses are the text
 )
 
-var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, RecoveredNote, NamesakeNote}
+var notes = []string{StartedNote, RemovedNote, OutdatedNote, SupersededNote, RecoveredNote, NamesakeNote, AwaitedNote}
 
 func (d *Dir) noteHeading(name string) string {
 	if name == RecoveredNote {

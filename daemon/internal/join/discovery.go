@@ -7,6 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -40,7 +42,14 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 		return err
 	}
 	defer stop()
+	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
+	if err != nil {
+		return err
+	}
 	awaited := map[string]bool{}
+	for _, address := range strings.Fields(noted) {
+		awaited[address] = true
+	}
 	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder, awaited) })
 }
 
@@ -72,7 +81,13 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		awaited[address] = awaited[address] || rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || ctx.Err() != nil
+		seen := rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange
+		if seen && own == founder && j.dir.Unused() {
+			if err := j.noteAwaited(address); err != nil {
+				return err
+			}
+		}
+		awaited[address] = awaited[address] || seen || ctx.Err() != nil
 		if own == founder && j.dir.Unused() && !awaited[address] {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
@@ -93,4 +108,14 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		j.log.Info("no member has data: founding a cluster", "members", addresses)
 	}
 	return nil
+}
+
+// noteAwaited records a cluster's address, so that this member also waits for it after a
+// restart, instead of serving a second cluster.
+func (j *Joiner) noteAwaited(address string) error {
+	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
+	if err != nil || slices.Contains(strings.Fields(noted), address) {
+		return err
+	}
+	return j.dir.WriteNote(datadir.AwaitedNote, strings.TrimSpace(noted+" "+address))
 }
