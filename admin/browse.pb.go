@@ -24,12 +24,15 @@ const (
 )
 
 type ListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"` // empty: all keys
-	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`   // the `next` of an earlier response; empty: the first child
-	Limit         int64                  `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`  // zero: all children
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"` // empty: all keys
+	Start  []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`   // the `next` of an earlier response; empty: the first child
+	Limit  int64                  `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`  // zero: all children
+	// An agent sets this to the length of the namespace that it has put before the prefix.
+	// The key that equals the namespace is left out, and patterns do not see the namespace.
+	NamespaceLength uint32 `protobuf:"varint,4,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListRequest) Reset() {
@@ -83,6 +86,14 @@ func (x *ListRequest) GetLimit() int64 {
 	return 0
 }
 
+func (x *ListRequest) GetNamespaceLength() uint32 {
+	if x != nil {
+		return x.NamespaceLength
+	}
+	return 0
+}
+
+// ListResponse has children, or only shows that the member is making progress.
 type ListResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -221,12 +232,13 @@ func (x *Child) GetLease() int64 {
 }
 
 type UsageRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	Depth         int32                  `protobuf:"varint,2,opt,name=depth,proto3" json:"depth,omitempty"` // levels below the prefix; zero: only the total
-	Limit         int64                  `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"` // how many of the largest entries to return; zero: the member's default
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Prefix          []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Depth           int32                  `protobuf:"varint,2,opt,name=depth,proto3" json:"depth,omitempty"`                                            // levels below the prefix; zero: only the total
+	Limit           int64                  `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`                                            // how many of the largest entries to return; zero: the member's default
+	NamespaceLength uint32                 `protobuf:"varint,4,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"` // as in ListRequest
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *UsageRequest) Reset() {
@@ -276,6 +288,13 @@ func (x *UsageRequest) GetDepth() int32 {
 func (x *UsageRequest) GetLimit() int64 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *UsageRequest) GetNamespaceLength() uint32 {
+	if x != nil {
+		return x.NamespaceLength
 	}
 	return 0
 }
@@ -435,14 +454,15 @@ func (x *UsageEntry) GetHistoryBytes() int64 {
 }
 
 type SearchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	Pattern       string                 `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"` // RE2
-	Keys          bool                   `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`      // search the names
-	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`  // search the values
-	Limit         int64                  `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`    // zero: all matches
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Prefix          []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Pattern         string                 `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`                                         // RE2
+	Keys            bool                   `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`                                              // search the names
+	Values          bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`                                          // search the values
+	Limit           int64                  `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`                                            // zero: all matches
+	NamespaceLength uint32                 `protobuf:"varint,6,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"` // as in ListRequest
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SearchRequest) Reset() {
@@ -506,6 +526,13 @@ func (x *SearchRequest) GetValues() bool {
 func (x *SearchRequest) GetLimit() int64 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *SearchRequest) GetNamespaceLength() uint32 {
+	if x != nil {
+		return x.NamespaceLength
 	}
 	return 0
 }
@@ -635,11 +662,12 @@ var File_browse_proto protoreflect.FileDescriptor
 
 const file_browse_proto_rawDesc = "" +
 	"\n" +
-	"\fbrowse.proto\x12\x0ecleat.admin.v1\"Q\n" +
+	"\fbrowse.proto\x12\x0ecleat.admin.v1\"|\n" +
 	"\vListRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\x03R\x05limit\"q\n" +
+	"\x05limit\x18\x03 \x01(\x03R\x05limit\x12)\n" +
+	"\x10namespace_length\x18\x04 \x01(\rR\x0fnamespaceLength\"q\n" +
 	"\fListResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x121\n" +
 	"\bchildren\x18\x02 \x03(\v2\x15.cleat.admin.v1.ChildR\bchildren\x12\x12\n" +
@@ -650,11 +678,12 @@ const file_browse_proto_rawDesc = "" +
 	"\vvalue_bytes\x18\x03 \x01(\x03R\n" +
 	"valueBytes\x12!\n" +
 	"\fmod_revision\x18\x04 \x01(\x03R\vmodRevision\x12\x14\n" +
-	"\x05lease\x18\x05 \x01(\x03R\x05lease\"R\n" +
+	"\x05lease\x18\x05 \x01(\x03R\x05lease\"}\n" +
 	"\fUsageRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05depth\x18\x02 \x01(\x05R\x05depth\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\x03R\x05limit\"\xd0\x01\n" +
+	"\x05limit\x18\x03 \x01(\x03R\x05limit\x12)\n" +
+	"\x10namespace_length\x18\x04 \x01(\rR\x0fnamespaceLength\"\xd0\x01\n" +
 	"\rUsageResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12!\n" +
 	"\fscanned_keys\x18\x02 \x01(\x03R\vscannedKeys\x120\n" +
@@ -668,13 +697,14 @@ const file_browse_proto_rawDesc = "" +
 	"\x04keys\x18\x03 \x01(\x03R\x04keys\x12\x1d\n" +
 	"\n" +
 	"live_bytes\x18\x04 \x01(\x03R\tliveBytes\x12#\n" +
-	"\rhistory_bytes\x18\x05 \x01(\x03R\fhistoryBytes\"\x83\x01\n" +
+	"\rhistory_bytes\x18\x05 \x01(\x03R\fhistoryBytes\"\xae\x01\n" +
 	"\rSearchRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x18\n" +
 	"\apattern\x18\x02 \x01(\tR\apattern\x12\x12\n" +
 	"\x04keys\x18\x03 \x01(\bR\x04keys\x12\x16\n" +
 	"\x06values\x18\x04 \x01(\bR\x06values\x12\x14\n" +
-	"\x05limit\x18\x05 \x01(\x03R\x05limit\"\x94\x01\n" +
+	"\x05limit\x18\x05 \x01(\x03R\x05limit\x12)\n" +
+	"\x10namespace_length\x18\x06 \x01(\rR\x0fnamespaceLength\"\x94\x01\n" +
 	"\x0eSearchResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12!\n" +
 	"\fscanned_keys\x18\x02 \x01(\x03R\vscannedKeys\x12/\n" +

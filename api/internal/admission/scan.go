@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package admission
+
+import (
+	"context"
+	"runtime"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// A scan runs without a slot for firstScanTurn, and then queues for one after
+	// each scanTurn.
+	firstScanTurn, scanTurn = 10 * time.Millisecond, 100 * time.Millisecond
+
+	// scanBurst is how long a scan runs before it yields the CPU. That is about the
+	// delay which it adds to another request.
+	scanBurst = 200 * time.Microsecond
+	// Until scanQuiet after the last write, a scan sleeps for scanDelay after each burst.
+	scanQuiet, scanDelay = 20 * time.Millisecond, 3 * scanBurst
+)
+
+var errScanStalled = status.Error(codes.Aborted,
+	"cleat: the scan was canceled because its results were not read: read them faster, or redirect them to a file")
+
+// Scan is the admission of a stream that may read much more than it sends. It takes
+// turns with large reads, and is throttled while the member applies writes.
+type Scan struct {
+	read     *ChunkedRead
+	revision func() int64
+
+	lastRevision                int64
+	lastWrite, burstAt, turnEnd time.Time
+}
+
+// Scan returns the admission of a scan. revision returns the store's current one. The
+// caller closes the scan, and passes its errors through [Controller.Refusal].
+func (a *Controller) Scan(ctx context.Context, from *Caller, revision func() int64) *Scan {
+	now := time.Now()
+	return &Scan{read: a.ReadChunks(ctx, from), revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}
+}
+
+// Step is called after every few microseconds of work. If the turn is over, the caller
+// must call NextTurn.
+func (s *Scan) Step() (turnOver bool, err error) {
+	if time.Since(s.burstAt) < scanBurst {
+		return false, nil
+	}
+	if revision := s.revision(); revision != s.lastRevision {
+		s.lastRevision, s.lastWrite = revision, time.Now()
+	}
+	if s.read.large && time.Since(s.lastWrite) < scanQuiet {
+		time.Sleep(scanDelay) // with the slot, so that many scans take no more CPU time
+	} else {
+		runtime.Gosched()
+	}
+	s.burstAt = time.Now()
+	return s.burstAt.After(s.turnEnd), context.Cause(s.read.ctx)
+}
+
+// Send releases the slot and calls send. If that blocks for the read timeout, another
+// goroutine calls release, and Send fails once both have returned.
+func (s *Scan) Send(send func() error, release func()) error {
+	s.read.slot.release()
+	released := make(chan struct{})
+	stalled := time.AfterFunc(s.read.admission.Limits().ReadTimeout, func() {
+		defer close(released)
+		release()
+	})
+	err := send()
+	if !stalled.Stop() {
+		<-released
+		return errScanStalled
+	}
+	return err
+}
+
+// NextTurn reserves the memory of a stream, and waits for a slot.
+func (s *Scan) NextTurn() error {
+	s.read.bytes = unmeteredBytes + 1
+	err := s.read.BeforeNext(0)
+	s.burstAt = time.Now()
+	s.turnEnd = s.burstAt.Add(scanTurn)
+	return err
+}
+
+// SendLast releases the slot and calls send. A large response first reserves the memory
+// of a stream.
+func (s *Scan) SendLast(bytes int, send func() error) error {
+	if !s.read.large {
+		if err := s.read.BeforeNext(bytes); err != nil {
+			return err
+		}
+	}
+	s.read.slot.release()
+	return send()
+}
+
+// Close releases the slot and the memory.
+func (s *Scan) Close() { s.read.Close() }

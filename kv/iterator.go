@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"cmp"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Iterator reads the stored versions of a view's keys: in key order, and newest first
+// within a key. That includes tombstones, and compacted versions that are not deleted
+// yet. A move returns false at the end or after an error; see [Iterator.Err]. One
+// goroutine uses it at a time, and closes it.
+type Iterator struct {
+	store *Store
+	it    *pebble.Iterator
+	seek  []byte
+	err   error
+
+	key      []byte
+	revision int64
+	deleted  bool
+}
+
+// Iterator returns an iterator over a range that is not empty. Its first move must be SeekGE.
+func (v *View) Iterator(r Range) (*Iterator, error) {
+	it, err := v.store.keysIter(v.clone, r)
+	if err != nil {
+		return nil, err
+	}
+	return &Iterator{store: v.store, it: it}, nil
+}
+
+// SeekGE moves to the newest version of the first key at or after key.
+func (i *Iterator) SeekGE(key []byte) bool {
+	i.seek = appendPrefix(i.seek[:0], key)
+	return i.decode(i.it.SeekGE(i.seek))
+}
+
+// Next moves to the next older version, or else to the next key.
+func (i *Iterator) Next() bool { return i.decode(i.it.Next()) }
+
+// NextKey moves to the newest version of the next key.
+func (i *Iterator) NextKey() bool { return i.decode(i.it.NextPrefix()) }
+
+// Version describes the current version. The key is valid until the next move.
+func (i *Iterator) Version() (key []byte, revision int64, deleted bool) {
+	return i.key, i.revision, i.deleted
+}
+
+// Record reads the current version. It is valid until the next move.
+func (i *Iterator) Record() (Record, error) { return i.store.recordViewAt(i.it) }
+
+// Err returns the first error of a move.
+func (i *Iterator) Err() error { return i.err }
+
+// Close releases the iterator, but not its view.
+func (i *Iterator) Close() error { return i.it.Close() }
+
+func (i *Iterator) decode(found bool) bool {
+	if !found {
+		i.err = cmp.Or(i.err, i.store.iteratorError(i.it))
+		return false
+	}
+	var err error
+	if i.key, i.revision, i.deleted, err = decodeVersionedKey(i.it.Key()); err != nil {
+		i.err = i.store.readFailed(err)
+	}
+	return i.err == nil
+}
