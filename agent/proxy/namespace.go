@@ -33,6 +33,7 @@ var translated = methodSet("/etcdserverpb.KV/", "Range", "RangeStream", "Put", "
 	with("/etcdserverpb.Watch/", "Watch").
 	with("/etcdserverpb.Lease/", "LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive").
 	with("/cleat.admin.v1.History/", "Changes").
+	with("/cleat.admin.v1.Browse/", "List", "Usage", "Search").
 	with("/etcdserverpb.Maintenance/", "Alarm").
 	with("/v3lockpb.Lock/", "Lock", "Unlock").
 	with("/v3electionpb.Election/", "Campaign", "Proclaim", "Leader", "Observe", "Resign")
@@ -112,6 +113,12 @@ func (n namespace) addTo(m proto.Message) error {
 		}
 	case *admin.ChangesRequest:
 		return n.addToRange(&r.Key, &r.RangeEnd)
+	case *admin.ListRequest:
+		r.Prefix, r.Start, r.NamespaceLength = n.add(r.Prefix), n.add(r.Start), uint32(len(n))
+	case *admin.UsageRequest:
+		r.Prefix, r.NamespaceLength = n.add(r.Prefix), uint32(len(n))
+	case *admin.SearchRequest:
+		r.Prefix, r.NamespaceLength = n.add(r.Prefix), uint32(len(n))
 	case *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.LeaseKeepAliveRequest, *pb.LeaseTimeToLiveRequest:
 	case *pb.AlarmRequest:
 		if r.Action != pb.AlarmRequest_GET {
@@ -243,6 +250,8 @@ func (n namespace) removeFrom(m proto.Message) error {
 				return err
 			}
 		}
+	case *admin.ListResponse, *admin.UsageResponse, *admin.SearchResponse:
+		return n.removeFromScan(r)
 	case *pb.LeaseTimeToLiveResponse:
 		r.Keys = slices.DeleteFunc(r.Keys, func(key []byte) bool { return !n.has(key) })
 		for i := range r.Keys {

@@ -138,7 +138,7 @@ func TestNamespace_RefusesWhatConcernsTheCluster(t *testing.T) {
 // isKey takes all bytes for keys unless they are known to be values, so that a new field
 // fails the test until it is translated.
 func isKey(f protoreflect.FieldDescriptor) bool {
-	return f.Kind() == protoreflect.BytesKind && f.Name() != "value"
+	return f.Kind() == protoreflect.BytesKind && f.Name() != "value" && f.Name() != "excerpt"
 }
 
 // isLease is true for a field with which a request may use a lease.
