@@ -29,7 +29,10 @@ type progress struct {
 
 	done, total atomic.Int64 // total is 0 while it is not known
 
-	drawn []sample      // the last samples; owned by the drawing goroutine, after its end by Close
+	screen  sync.Mutex // held while the line or other output is written
+	visible bool       // under screen
+
+	drawn []sample      // the last samples; owned by the drawing goroutine
 	end   chan struct{} // closed by Close
 	ended sync.WaitGroup
 }
@@ -77,7 +80,20 @@ func (p *progress) set(done, total int64) {
 func (p *progress) Close() {
 	close(p.end)
 	p.ended.Wait()
-	if len(p.drawn) > 0 {
+	p.erase()
+}
+
+// hideDuring clears the line while write prints other output.
+func (p *progress) hideDuring(write func() error) error {
+	p.screen.Lock()
+	defer p.screen.Unlock()
+	p.erase()
+	return write()
+}
+
+func (p *progress) erase() {
+	if p.visible {
+		p.visible = false
 		_, _ = io.WriteString(p.out, "\r\x1b[K") // a failure leaves only an old progress line
 	}
 }
@@ -97,6 +113,9 @@ func (p *progress) run() {
 }
 
 func (p *progress) draw(now time.Time) {
+	p.screen.Lock()
+	defer p.screen.Unlock()
+	p.visible = true
 	if len(p.drawn) == 0 {
 		p.drawn = append(p.drawn, sample{at: p.started})
 	}

@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"fmt"
+
+	"github.com/dustin/go-humanize"
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// maxUsageDepth is the limit of members.
+const maxUsageDepth = 64
+
+func duCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "du",
+		Usage:     "Show which keys and folders take the most space",
+		ArgsUsage: "[PREFIX]",
+		Description: `Prints the largest folders and keys below PREFIX, and the total. LIVE is the size of the
+current keys and values. HISTORY is that of old versions and deleted keys, which a
+compaction removes. Sizes are uncompressed. Only keys that you may read count.
+
+Examples:
+  cleatctl du
+  cleatctl du /registry/ --depth 2 --limit 20`,
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "depth", DefaultText: "down to the first level that branches", Usage: "Show `N` levels below PREFIX; 0 shows only the total"},
+			&cli.Int64Flag{Name: "limit", Value: 40, Usage: "Print the `N` largest entries, at most 10000"},
+		},
+		Action: func(c *cli.Context) error {
+			if depth := c.Int("depth"); depth < 0 || depth > maxUsageDepth {
+				return usageErrorf("invalid --depth %d: use a number from 0 to %d", depth, maxUsageDepth)
+			}
+			return withPrefix(c, c.Args().Slice(), printSpaceUsage)
+		},
+	}
+}
+
+func printSpaceUsage(s *session, prefix []byte) error {
+	reply, err := s.measureKeys(prefix)
+	if err != nil {
+		return fmt.Errorf("measure the keys: %w", err)
+	}
+	u := spaceUsage{Revision: reply.Revision, Total: spaceEntryOf(reply.Total), Entries: []spaceEntry{}, Omitted: reply.Omitted}
+	for _, e := range reply.Entries {
+		u.Entries = append(u.Entries, spaceEntryOf(e))
+	}
+	if err := s.out.print(printable{json: u, simple: u.print}); err != nil {
+		return err
+	}
+	if u.Omitted > 0 && s.out.format != jsonFormat {
+		note(s.c, "the total includes %s more: raise --limit, or use a longer prefix", humanize.Comma(u.Omitted))
+	}
+	return nil
+}
+
+func (s *session) measureKeys(prefix []byte) (*admin.UsageResponse, error) {
+	shown := startProgress(s.c, "measuring", formatScanned)
+	defer shown.Close()
+	depth, err := s.usageDepth(prefix)
+	if err != nil {
+		return nil, err
+	}
+	r := &admin.UsageRequest{Prefix: prefix, Depth: int32(depth), Limit: s.c.Int64("limit")}
+	return receiveScan(s, s.browse().Usage, r, func(reply *admin.UsageResponse) error {
+		shown.set(reply.ScannedKeys, 0)
+		return nil
+	})
+}
+
+// usageDepth returns --depth, or else the first level that is not just a single folder.
+func (s *session) usageDepth(prefix []byte) (int, error) {
+	if s.c.IsSet("depth") {
+		return s.c.Int("depth"), nil
+	}
+	for depth := 1; ; depth++ {
+		var children []*admin.Child
+		_, err := receiveScan(s, s.browse().List, &admin.ListRequest{Prefix: prefix, Limit: 2}, func(reply *admin.ListResponse) error {
+			children = append(children, reply.Children...)
+			return nil
+		})
+		if err != nil || len(children) != 1 || !children[0].Folder || depth == maxUsageDepth {
+			return depth, err
+		}
+		prefix = children[0].Key
+	}
+}
+
+// spaceUsage is the JSON form of du's result.
+type spaceUsage struct {
+	Revision int64        `json:"revision"`
+	Total    spaceEntry   `json:"total"`
+	Entries  []spaceEntry `json:"entries"`
+	Omitted  int64        `json:"omitted"`
+}
+
+type spaceEntry struct {
+	Key     []byte `json:"key,omitempty"`
+	Folder  bool   `json:"folder"`
+	Keys    int64  `json:"keys"`
+	Live    int64  `json:"live_bytes"`
+	History int64  `json:"history_bytes"`
+}
+
+func spaceEntryOf(e *admin.UsageEntry) spaceEntry {
+	return spaceEntry{e.GetKey(), e.GetFolder(), e.GetKeys(), e.GetLiveBytes(), e.GetHistoryBytes()}
+}
+
+func (u spaceUsage) print(p *printer) {
+	const columns = "%11s %8s %8s  %s"
+	row := func(e spaceEntry, name string) {
+		p.linef(columns, humanize.Comma(e.Keys), formatBytes(e.Live), formatBytes(e.History), name)
+	}
+	p.linef(columns, "KEYS", "LIVE", "HISTORY", "NAME")
+	for _, e := range u.Entries {
+		row(e, p.escaped(e.Key))
+	}
+	row(u.Total, "(total)")
+}
