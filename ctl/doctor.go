@@ -49,7 +49,7 @@ func runDoctor(c *cli.Context) error {
 	if _, err := chooseSocketDialer(c); err != nil && sourceOf(c, "endpoints") == fromCommandLine {
 		return err
 	}
-	findings := doctor.Examine(c.Context, doctorSubject(c))
+	findings := examiner(c)(c.Context)
 	if err := out.print(printable{
 		json: struct {
 			Findings doctor.Findings `json:"findings"`
@@ -59,6 +59,10 @@ func runDoctor(c *cli.Context) error {
 		return err
 	}
 	return findings.Err()
+}
+
+func examiner(c *cli.Context) func(context.Context) doctor.Findings {
+	return func(ctx context.Context) doctor.Findings { return doctor.Examine(ctx, doctorSubject(c)) }
 }
 
 // doctorSubject asks the member for its status. A member that does not respond is

@@ -17,8 +17,8 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// Exit codes, the same for every command. Only lock exits with that of the
-// command it has run.
+// Exit codes, the same for every command. Only lock and exec exit with that of the
+// command they have run.
 const (
 	exitOK     = 0
 	exitFailed = 1
@@ -45,12 +45,7 @@ func printError(stderr io.Writer, err error) int {
 		all = unserved.error
 	}
 	for _, each := range unjoin(all) {
-		text := withoutGRPCCode(each.Error())
-		if next := unserved.hint(each); next != "" {
-			text += ": " + next
-		}
-		// A script with CRLF line endings adds \r to its last argument.
-		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(strings.TrimSpace(text)))
+		fmt.Fprintf(stderr, "cleatctl: %s\n", unserved.message(each))
 	}
 	if unserved.outage != "" && !unserved.reported {
 		fmt.Fprintf(stderr, "cleatctl: %s\n", usertext.Line(unserved.outage))
@@ -143,6 +138,15 @@ var hints = []struct {
 type explainedError struct{ error }
 
 func (e explainedError) Unwrap() error { return e.error }
+
+// message returns one of the command's errors as a line with its hint.
+func (e unservedError) message(err error) string {
+	text := withoutGRPCCode(err.Error())
+	if next := e.hint(err); next != "" {
+		text += ": " + next
+	}
+	return usertext.Line(strings.TrimSpace(text)) // a script with CRLF line endings adds \r to its last argument
+}
 
 // hint returns what to try after one of the command's errors. The reason of an outage
 // replaces the guesses.

@@ -27,7 +27,7 @@ func commandGroups() []group {
 			renderCommand(), registerCommand(),
 		}},
 		{"Cluster commands", []*cli.Command{
-			statusCommand(), topCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
+			statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
 			moveLeaderCommand(), recoverCommand(), keptCommand(),
 		}},
 		{"Maintenance commands", []*cli.Command{

@@ -5,9 +5,12 @@
 package ctl
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/doctor"
 )
 
 // On other systems, where no member runs, the commands that need one only say so.
@@ -15,6 +18,8 @@ import (
 func doctorCommand() *cli.Command {
 	return linuxOnly("doctor", "Diagnose problems of this machine and its member (Linux only)")
 }
+
+func examiner(*cli.Context) func(context.Context) doctor.Findings { return nil }
 
 func topCommand() *cli.Command {
 	return linuxOnly("top", "Show live request rates and resource use of all members (Linux only)")

@@ -33,21 +33,25 @@ var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-man
 // backupSlack is how much later than the time in its name a backup's revision may be dated.
 const backupSlack = time.Minute
 
-// pointFromFlag reads a flag. A number is a revision.
 func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
-	text, now := c.String(name), time.Now()
-	if text == "" {
+	if c.String(name) == "" {
 		return pointInTime{}, errEmptyFlag(name)
 	}
+	return parsePoint("--"+name, c.String(name))
+}
+
+// parsePoint reads the text of a named flag or field. A number is a revision.
+func parsePoint(name, text string) (pointInTime, error) {
+	now := time.Now()
 	if revision, err := strconv.ParseInt(text, 10, 64); err == nil {
 		if revision < 1 {
-			return pointInTime{}, usageErrorf("--%s %d is not a revision: the first one is 1", name, revision)
+			return pointInTime{}, usageErrorf("%s %d is not a revision: the first one is 1", name, revision)
 		}
 		return pointInTime{revision: revision}, nil
 	}
 	when, err := parseTime(text, now)
 	if err != nil {
-		return pointInTime{}, usageErrorf("invalid --%s: %v, or a revision", name, err)
+		return pointInTime{}, usageErrorf("invalid %s: %v, or a revision", name, err)
 	}
 	if found := backupName.FindStringSubmatch(text); found != nil {
 		cluster, _ := strconv.ParseUint(found[1], 16, 64) // the pattern allows only numbers that fit
@@ -55,7 +59,7 @@ func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
 		return pointInTime{revision, when, cluster}, nil
 	}
 	if when.After(now) {
-		return pointInTime{}, usageErrorf("--%s %s is in the future", name, formatTime(when))
+		return pointInTime{}, usageErrorf("%s %s is in the future", name, formatTime(when))
 	}
 	return pointInTime{time: when}, nil
 }

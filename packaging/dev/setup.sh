@@ -24,7 +24,7 @@ portable='age certbot haproxy lego mandoc spin strace zip'
 system='cc:gcc git curl etcdctl:etcd-client systemd-socket-activate:systemd ip:iproute2
 	nft:nftables nsenter:util-linux pod2usage:perl zsh fish apparmor_parser:apparmor
 	node:nodejs npm rpm createrepo_c:createrepo-c apt-ftparchive:apt-utils gpg:gnupg gpgv
-	groff:groff-base patroni'
+	groff:groff-base patroni chromium'
 
 has() { command -v "$1" >/dev/null 2>&1; }
 

@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// The pages about who uses the cluster.
+
+import { live } from "./api.js";
+import { badge, card, field, folderLink, h, keyLink, muted, notice, query, table } from "./dom.js";
+import { bytes, count, seconds, time } from "./format.js";
+
+const maxRows = 20;
+const client = (c) => (c.user || c.address ? [c.user, " ", h("span.muted", c.address)] : "unknown");
+const known = (n) => (n < 0 ? "unknown" : seconds(n));
+const missing = (list) => list.missing.map((m) => notice(`The clients of ${m.member} are missing: ${m.reason}`, "warning"));
+const rest = (shown, all, command) => all > shown.length && muted(`${count(shown.length)} of ${count(all)} are shown. ${command} lists more.`);
+
+// These keys arrive as the commands print them: in quotes unless they are plain text.
+const printed = (key, link) => (/^"|\\x|…$/.test(key) ? h("span.key", key) : link(key));
+
+export function clients(_, signal) {
+  const prefixes = (title, rows = [], traffic) => card(title, table(rows.slice(0, maxRows / 2), {
+    Prefix: (p) => (p.prefix ? printed(p.prefix, folderLink) : "other keys"),
+    "#Requests/s": (p) => count(p.requests_per_second),
+    "#Bytes/s": (p) => bytes(p[traffic]),
+  }, "None yet."));
+  return h(".stack",
+    live("clients", {}, signal, (report) => [
+      missing(report),
+      card("Busiest clients", table(report.clients?.slice(0, maxRows), {
+        Client: client,
+        Members: (c) => c.members.join(", "),
+        "#Requests/s": (c) => count(c.requests_per_second),
+        "#In/s": (c) => bytes(c.received_bytes_per_second),
+        "#Out/s": (c) => bytes(c.sent_bytes_per_second),
+        "#Requests": (c) => count(c.requests),
+        "#Watches": (c) => count(c.watchers),
+        "#Leases": (c) => count(c.leases),
+      }, "None yet.")),
+      h(".columns", prefixes("Most written", report.writes, "received_bytes_per_second"), prefixes("Most read", report.reads, "sent_bytes_per_second")),
+      card("Recent slow requests", table(report.slow?.slice(0, maxRows), {
+        Time: (r) => time(r.time), Client: client, Call: (r) => r.call, Key: (r) => h("span.key", r.key), Result: (r) => r.result, "#Took": (r) => seconds(r.seconds),
+      }, "None took 100 ms or more.")),
+    ]),
+    card("Watches, by lag", live("watchers", {}, signal, (list) => [
+      table(list.watchers, {
+        Keys: (w) => [printed(w.key, w.prefix ? folderLink : keyLink), w.range_end && [" to ", h("span.key", w.range_end)]],
+        Client: client, Member: (w) => w.member, "#Revisions behind": (w) => count(w.lag),
+      }, "No watches."),
+      rest(list.watchers, list.count, "cleatctl watchers"),
+    ])));
+}
+
+export function locks({ prefix = "" }, signal) {
+  return card("Locks and elections",
+    query("locks", "Filter", field("Prefix", "prefix", prefix, { placeholder: "all names" })),
+    live("locks", { prefix }, signal, (list) => [
+      missing(list),
+      table(list.locks, {
+        Name: (l) => printed(`${l.name}/`, folderLink),
+        Kind: (l) => badge(l.kind),
+        Holder: (l) => [client(l.holder), h(".key", l.holder.value)],
+        Waiters: (l) => [l.waiters.map((w) => h("div", client(w))), l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`)],
+        Lease: (l) => h("span.key", l.holder.lease),
+        "#Age": (l) => known(l.holder.age_seconds),
+        "#Expires in": (l) => known(l.holder.remaining_seconds),
+      }, "No lock is held."),
+      rest(list.locks, list.count, "cleatctl locks"),
+    ]));
+}
+
+export function leases(_, signal) {
+  return card("Leases", live("leases", {}, signal, (list) => [
+    missing(list),
+    table(list.leases, {
+      ID: (l) => h("span.key", l.id),
+      Owner: (l) => client(l.owner),
+      Keys: (l) => [l.keys.map((key) => h("div", printed(key, keyLink))), l.key_count > l.keys.length && muted(`${count(l.key_count)} in all`)],
+      "#TTL": (l) => seconds(l.ttl_seconds),
+      "#Expires in": (l) => known(l.remaining_seconds),
+    }, "No leases."),
+    rest(list.leases, list.count, "cleatctl lease list --long"),
+  ]));
+}

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Requests to cleatctl, and the ways in which pages wait for them.
+
+import { fill, h, muted, notice } from "./dom.js";
+
+// takeToken moves the token from the address to the storage of this origin, which unlike a
+// cookie is not shared with other ports.
+export function takeToken() {
+  const [, token] = location.hash.match(/^#token=(\w+)/) ?? [];
+  if (!token) return false;
+  localStorage.setItem("token", token);
+  history.replaceState(null, "", "#overview");
+  return true;
+}
+
+export async function call(method, request, signal) {
+  const response = await fetch(`api/${method}`, {
+    method: "POST",
+    headers: { Authorization: `Bearer ${localStorage.getItem("token")}` },
+    body: JSON.stringify(request),
+    signal,
+  }).catch(() => {
+    throw new Error("cleatctl ui does not respond. If it has exited, start it again and open the address that it prints.");
+  });
+  if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { conflict: response.status === 409 });
+  return response.json();
+}
+
+// show fills an element with the result of some work, or with its error. It ignores the
+// call while the element waits for earlier work, so that a double click writes once.
+export async function show(element, waiting, work) {
+  if (element.ariaBusy) return;
+  element.ariaBusy = true;
+  fill(element, muted(waiting));
+  try {
+    fill(element, await work());
+  } catch (error) {
+    fill(element, notice(error.message, "fault"));
+  }
+  element.ariaBusy = null;
+}
+
+// once returns an element for the result of some work.
+export function once(waiting, work) {
+  const element = h(".stack");
+  show(element, waiting, work);
+  return element;
+}
+
+// poll repeats work while the tab is visible. Slow work is repeated less often.
+export async function poll(signal, work) {
+  while (!signal.aborted) {
+    const start = performance.now();
+    if (!document.hidden) await work();
+    const pause = Math.min(Math.max(1000, 3 * (performance.now() - start)), 10000);
+    await new Promise((resolve) => setTimeout(resolve, pause));
+  }
+}
+
+// live returns an element that follows the response to a request. It keeps text that the
+// user has selected. After an error it shows the last response dimmed.
+export function live(method, request, signal, render) {
+  const failure = notice("", "fault");
+  const content = h(".stack", muted("Loading…"));
+  let shown;
+  poll(signal, async () => {
+    try {
+      const response = await call(method, request, signal);
+      const text = JSON.stringify(response);
+      const selecting = !getSelection().isCollapsed && content.contains(getSelection().anchorNode);
+      if (text !== shown && !selecting) {
+        fill(content, render(response));
+        shown = text;
+      }
+      fill(failure);
+      content.classList.toggle("stale", text !== shown);
+    } catch (error) {
+      if (failure.textContent !== error.message) fill(failure, error.message);
+      if (!shown) fill(content);
+      content.classList.add("stale");
+    }
+  });
+  return h(".stack", failure, content);
+}

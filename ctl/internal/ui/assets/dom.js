@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// The elements that pages are made of. A string always becomes a text node.
+
+// h creates an element from "tag.class.class", optional attributes and children.
+export function h(selector, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const element = document.createElement(tag || "div");
+  element.classList.add(...classes);
+  const attributes = children[0]?.constructor === Object ? children.shift() : {};
+  for (const [name, value] of Object.entries(attributes)) {
+    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    else if (name === "style") Object.entries(value).forEach((pair) => element.style.setProperty(...pair));
+    else if (value !== undefined) element.setAttribute(name, value);
+  }
+  element.append(...nodes(children));
+  return element;
+}
+
+const nodes = (children) => children.flat(Infinity).filter((child) => child || child === 0);
+
+// fill replaces the children, and moves the focus to the successor of the element that had it.
+export function fill(parent, ...children) {
+  const focused = parent.contains(document.activeElement) && document.activeElement;
+  parent.replaceChildren(...nodes(children));
+  if (focused) [...parent.querySelectorAll(focused.tagName)].find((e) => e.isEqualNode(focused))?.focus({ preventScroll: true });
+}
+
+export const address = (page, parameters) => `#${page}?${new URLSearchParams(parameters)}`;
+export const keyLink = (key) => h("a.key", { href: address("keys", { key }) }, key);
+export const folderLink = (prefix) => h("a.key", { href: address("keys", { prefix }) }, prefix || "all keys");
+export const card = (title, ...children) => h("section.card", title && h("h2", title), children);
+export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
+export const notice = (text, tone = "plain") => h(`p.notice.${tone}`, { role: tone === "fault" ? "alert" : "status" }, text);
+export const muted = (...text) => h("p.muted", text);
+export const button = (text, onclick, kind = "plain") => h(`button.${kind}`, { type: "button", onclick }, text);
+export const field = (label, name, value, attributes) =>
+  h("label.grow", label, h("input", { name, value, spellcheck: false, autocomplete: "off", ...attributes }));
+export const choice = (label, name, value, options) =>
+  h("label", label, h("select", { name }, Object.entries(options).map(([id, text]) => h("option", { value: id, selected: id === value ? "" : undefined }, text))));
+
+// go shows an address, also if it is the current one.
+export function go(hash) {
+  if (hash === location.hash) dispatchEvent(new Event("hashchange"));
+  else location.hash = hash;
+}
+
+// query is a form whose fields become the parameters of a page.
+export function query(page, verb, ...fields) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    go(address(page, new FormData(event.target)));
+  };
+  return h("form.row", { onsubmit }, fields, h("button.primary", verb));
+}
+
+// table maps headings to the functions that make their cells. "#" marks a column of numbers.
+export function table(rows, columns, empty) {
+  if (!rows?.length) return muted(empty);
+  const cells = (tag, content) =>
+    h("tr", Object.keys(columns).map((heading) => h(heading.startsWith("#") ? `${tag}.number` : tag, content(heading))));
+  return h(".table", h("table",
+    h("thead", cells("th", (heading) => heading.replace(/^#/, ""))),
+    h("tbody", rows.map((row, i) => cells("td", (heading) => columns[heading](row, i))))));
+}
+
+// difference shows the lines of a unified diff.
+export function difference(lines) {
+  const kinds = { "+": ".added", "-": ".removed", " ": "div" };
+  return h("pre", { tabindex: 0 }, lines.map((line) => h(kinds[line[0]] ?? ".muted", line)));
+}
+
+// textEditor is a text area that counts as unsaved while it differs from its first text.
+export const textEditor = (label, text) => h("textarea", { "aria-label": label, spellcheck: false }, text);
+export const hasUnsavedText = () => [...document.querySelectorAll("textarea")].some((area) => area.value !== area.defaultValue);
+export const mayDiscard = () => !hasUnsavedText() || confirm("Discard your changes?");

@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// One key: its value, its editor and its history. Every write names the revision that the
+// user saw, and fails if the key has changed since.
+
+import { call, live, once, show } from "./api.js";
+import { badge, button, card, difference, fill, h, mayDiscard, muted, notice, table, textEditor } from "./dom.js";
+import { bytes, time } from "./format.js";
+
+export function keyDetails(key, signal, about) {
+  const outcome = h(".stack"), editing = h(".stack"), changes = h(".stack");
+  let format; // that the user chose
+
+  const write = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
+    notice(`Done, at revision ${await call(method, { key, ...request })}.`, "ok"));
+
+  function edit(current) {
+    if (!mayDiscard()) return;
+    fill(outcome);
+    fill(editing, editor(key, current, (message) => {
+      fill(editing);
+      fill(outcome, notice(message, "ok"));
+    }));
+    editing.querySelector("textarea").focus();
+  }
+
+  function value(current) {
+    const actions = about.write && [
+      button(current.revision ? "Edit" : "Create", () => edit(current)),
+      current.revision > 0 && button("Delete", () => write(`Delete ${key}?`, "delete", { seen: current.revision })),
+    ];
+    const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
+    if (!current.revision) return card("", heading, muted("This key does not exist."));
+    return card("", heading,
+      muted(`${bytes(current.bytes)} · revision ${current.revision} · version ${current.version}`, current.lease && ` · lease ${current.lease}`),
+      notice(current.note, "warning"),
+      formats(current.formats, format, (name) => (format = name)));
+  }
+
+  function history({ versions, more, oldest }, seen) {
+    const compare = (v, older) => show(changes, "Comparing…", async () => card(
+      older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
+      difference(await call("versions", { key, from: older?.revision, to: v.revision }, signal)),
+    )).then(() => changes.scrollIntoView({ block: "nearest" }));
+    return [
+      table(versions, {
+        Revision: (v) => v.revision,
+        Time: (v) => time(v.time),
+        User: (v) => v.user,
+        "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
+        "#": (v, i) => [
+          about.write && !v.deleted && v.revision < (seen || Infinity) &&
+            button("Restore this version", () => write(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
+          " ", button(versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
+        ],
+      }, "No versions are kept."),
+      more ? muted("cleatctl history lists the older versions.") : oldest > 1 && muted(`The history before revision ${oldest} was compacted.`),
+    ];
+  }
+
+  const past = h(".stack");
+  const present = live("key", { key }, signal, (current) => {
+    const loading = call("history", { key }, signal);
+    const shown = card("History", once("Loading…", async () => history(await loading, current.revision)));
+    loading.catch(() => {}).then(() => fill(past, shown));
+    return value(current);
+  });
+  return [outcome, editing, present, past, changes];
+}
+
+// formats shows a value in the format of a name, or else in the first.
+function formats(all, name, remember) {
+  const text = h("pre", { tabindex: 0 });
+  const buttons = all.map((format, i) => button(format.name, () => {
+    remember(format.name);
+    select(i);
+  }));
+  function select(chosen) {
+    buttons.forEach((each, i) => (each.ariaPressed = i === chosen));
+    fill(text, all[chosen].text);
+  }
+  select(Math.max(0, all.findIndex((format) => format.name === name)));
+  return [h(".row", buttons), text];
+}
+
+function editor(key, { revision, editable, escaped }, close) {
+  const area = textEditor("Value", editable);
+  const problem = h(".stack");
+  const save = (seen) => show(problem, "Saving…", async () => {
+    area.readOnly = true;
+    try {
+      close(`Saved, at revision ${await call("put", { key, text: area.value, escaped, seen })}.`);
+    } catch (error) {
+      if (!error.conflict) throw error;
+      const theirs = await call("key", { key });
+      const lines = await call("versions", { key, from: revision, to: theirs.revision }).catch(() => call("versions", { key, to: theirs.revision }));
+      return [
+        notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"),
+        difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision))),
+      ];
+    } finally {
+      area.readOnly = false;
+    }
+  });
+  return card("Edit the value",
+    escaped && muted("This value is not plain text. \\xNN stands for a byte."),
+    area, h(".row", button("Save", () => save(revision), "primary"), button("Cancel", () => mayDiscard() && close())), problem);
+}

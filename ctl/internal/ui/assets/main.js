@@ -1,0 +1,50 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Shows the page that the address names. A page is a function of its parameters, a signal
+// that aborts when the user leaves it, and the facts about this cleatctl.
+
+import { clients, leases, locks } from "./activity.js";
+import { call, takeToken } from "./api.js";
+import { fill, h, hasUnsavedText, mayDiscard, notice } from "./dom.js";
+import { compare, edit } from "./files.js";
+import { keys } from "./keys.js";
+import { overview } from "./overview.js";
+import { search } from "./search.js";
+import { space } from "./space.js";
+
+const pages = { overview, keys, search, space, edit, compare, clients, locks, leases };
+const main = document.querySelector("main");
+const title = (name) => name[0].toUpperCase() + name.slice(1);
+const links = Object.keys(pages).map((name) => h("a", { href: `#${name}` }, title(name)));
+let about, leaving, current;
+
+function route() {
+  if (takeToken() || !about) return location.reload();
+  if (!mayDiscard()) return history.replaceState(null, "", current);
+  current = location.hash;
+  const [, wanted, parameters] = current.match(/^#?([^?]*)(.*)/);
+  const name = Object.hasOwn(pages, wanted) ? wanted : "overview";
+  leaving?.abort();
+  leaving = new AbortController();
+  for (const link of links) link.ariaCurrent = link.hash === `#${name}` ? "page" : null;
+  document.title = `${title(name)} · ${about.name} · cleat`;
+  const page = pages[name](Object.fromEntries(new URLSearchParams(parameters)), leaving.signal, about);
+  if (page.isConnected) return; // it has updated itself
+  fill(main, page);
+  scrollTo(0, 0);
+  main.querySelector("[autofocus]")?.focus();
+}
+
+takeToken();
+addEventListener("hashchange", route);
+addEventListener("beforeunload", (event) => hasUnsavedText() && event.preventDefault());
+try {
+  about = await call("about", {});
+  fill(document.querySelector("nav"), links);
+  fill(document.getElementById("connection"), about.name);
+  fill(document.getElementById("mode"), about.write ? "writable" : "read-only");
+  document.getElementById("mode").classList.toggle("warning", about.write);
+  route();
+} catch (error) {
+  fill(main, notice(error.message, "fault"));
+}

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// The page about the cluster's health.
+
+import { call, live, show } from "./api.js";
+import { chart } from "./chart.js";
+import { badge, button, card, h, muted, notice, table } from "./dom.js";
+import { bytes, count, plural, relative, seconds, time } from "./format.js";
+
+// The charts keep their points while another page is shown.
+const requests = chart("Requests per second", ["reads", "writes"], count);
+const latency = chart("Latency, 99th percentile", ["reads", "writes"], seconds);
+const size = chart("Database size", ["on disk", "in use"], bytes);
+
+export function overview(_, signal, about) {
+  const checks = h(".stack");
+  const examine = () => show(checks, "Checking…", async () => findings(await call("doctor", {}, signal)));
+  return h(".stack",
+    live("overview", {}, signal, (o) => (o.agent ? agent(o) : cluster(o))),
+    about.doctor && card("", h(".row", h("h2.grow", "This machine"), button("Run doctor", examine)), checks));
+}
+
+const agent = (o) => [notice("This machine is an agent. To see the members, start cleatctl ui with --context, or on a member."), advice(o)];
+
+function cluster(o) {
+  const sum = (name) => o.members.reduce((total, m) => total + m[name], 0);
+  const most = (name) => Math.max(0, ...o.members.map((m) => m[name]));
+  if (o.rated) {
+    requests.add(sum("reads_per_second"), sum("writes_per_second"));
+    latency.add(most("read_p99_seconds") || null, most("write_p99_seconds") || null);
+  }
+  size.add(most("size"), most("inUse"));
+  const reached = o.members.filter((m) => !m.unreached).length;
+  const leader = o.members.find((m) => m.role === "leader" && !m.unreached);
+  return [
+    o.outage && notice(o.outage, "fault"),
+    h(".columns",
+      figure("Members reachable", `${reached} of ${o.members.length}`, reached < o.members.length ? "fault" : "ok"),
+      figure("Leader", leader?.name ?? "no leader", leader ? "plain" : "fault"),
+      figure("Revision", count(most("revision"))),
+      figure("Database", bytes(most("size"))),
+      figure("Alarms", o.alarms ? plural(o.alarms.length, "alarm") : "none", o.alarms ? "fault" : "plain")),
+    o.alarms?.map((alarm) => notice(alarm, "fault")),
+    h(".columns", requests.element, latency.element, size.element),
+    card("Members", members(o.members)),
+    h(".columns", advice(o), h(".stack",
+      card("Certificates", table(o.certificates, {
+        Kind: (c) => c.kind, "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
+      }, "None reported.")),
+      card("Backups", table(o.backups, {
+        Member: (b) => b.member, To: (b) => h("span.key", b.to), "#Every": (b) => seconds(b.every), "#Newest": (b) => (b.newest ? relative(b.newest) : "none yet"),
+      }, "No reachable member makes backups. Set backup-to.")))),
+  ];
+}
+
+const figure = (label, text, tone = "plain") => h(`.card.figure.${tone}`, muted(label), h("strong", text));
+const advice = (o) => card("Advice", o.advice ? findings(o.advice) : muted("No problems found."));
+const findings = (all) => all.map((f) => h(".finding", badge(f.grade, f.grade), h("div", f.what, muted(f.mend))));
+
+function members(all) {
+  const known = (name, format) => (m) => (m.unreached ? "–" : format(m[name]));
+  return table(all, {
+    Name: (m) => m.name || m.id,
+    Role: (m) => (m.unreached ? badge("unreachable", "fault") : badge(m.role, m.role)),
+    Address: (m) => m.address,
+    Version: (m) => m.version,
+    "#Lag": known("behind", count),
+    "#Reads/s": known("reads_per_second", count),
+    "#Writes/s": known("writes_per_second", count),
+    "#Watches": known("watchers", count),
+    "#Memory": known("memory_bytes", bytes),
+    "#Disk free": known("free", bytes),
+  }, "This member has not joined a cluster yet.");
+}

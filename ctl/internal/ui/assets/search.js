@@ -1,0 +1,22 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// The page that searches names and values.
+
+import { call, once } from "./api.js";
+import { card, choice, field, h, keyLink, muted, query, table } from "./dom.js";
+import { plural } from "./format.js";
+
+export function search({ pattern = "", prefix = "", where = "both" }, signal) {
+  const results = async () => {
+    const found = await call("search", { pattern, prefix, keys: where !== "values", values: where !== "keys" }, signal);
+    return card(`${plural(found.matches?.length, "match", "matches")} in ${plural(found.scanned, "key")}`,
+      found.more && muted("There are more. Narrow the search, or use cleatctl grep."),
+      table(found.matches, { Key: (m) => keyLink(m.key), Value: (m) => h("span.key", m.excerpt) }, "Begin the pattern with (?i) to ignore case."));
+  };
+  return h(".stack",
+    card("", query("search", "Search",
+      field("Pattern", "pattern", pattern, { placeholder: "regular expression", required: "", autofocus: "" }),
+      field("Prefix", "prefix", prefix, { placeholder: "all keys" }),
+      choice("In", "where", where, { both: "keys and values", keys: "keys", values: "values" }))),
+    pattern && once("Searching…", results));
+}

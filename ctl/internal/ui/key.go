@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/internal/hexid"
+)
+
+func (s store) key(ctx context.Context, r struct{ Key escaped }) (any, error) {
+	record, err := s.get(ctx, r.Key, 0)
+	if err != nil {
+		return nil, err
+	}
+	v := present(record.GetValue())
+	response := object{
+		"revision": record.GetModRevision(), "version": record.GetVersion(), "bytes": len(record.GetValue()),
+		"kind": escaped(v.kind), "note": v.note, "formats": v.formats,
+	}
+	response["editable"], response["escaped"] = editable(record.GetValue())
+	if record.GetLease() != 0 {
+		response["lease"] = hexid.Padded(uint64(record.GetLease()))
+	}
+	return response, nil
+}
+
+// versionsRequest names two versions of a key. Zero stands for none.
+type versionsRequest struct {
+	Key      escaped
+	From, To int64
+}
+
+func (s store) versions(ctx context.Context, r versionsRequest) (any, error) {
+	from, err := s.version(ctx, r.Key, r.From)
+	if err != nil {
+		return nil, err
+	}
+	to, err := s.version(ctx, r.Key, r.To)
+	return difference(from.GetValue(), to.GetValue()), err
+}
+
+// writeRequest changes a key if its mod revision is still Seen.
+type writeRequest struct {
+	Key      escaped
+	Seen     int64
+	Text     string // to put
+	Escaped  bool   // see editable
+	Revision int64  // to restore
+}
+
+func (s store) put(ctx context.Context, r writeRequest) (any, error) {
+	if r.Escaped {
+		r.Text = unescape(r.Text)
+	}
+	return s.replace(ctx, r, []byte(r.Text), 0)
+}
+
+func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
+	old, err := s.version(ctx, r.Key, r.Revision)
+	if err != nil {
+		return nil, err
+	}
+	if old == nil {
+		return nil, fmt.Errorf("the key did not exist at revision %d", r.Revision)
+	}
+	return s.replace(ctx, r, old.GetValue(), old.GetLease())
+}
+
+func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
+	return s.write(ctx, guarded.Write{Key: string(r.Key), Seen: r.Seen, Delete: true})
+}
+
+// replace keeps the lease of an existing key, and gives a new one the given lease. Without
+// its lease, the restored key of a lock would hold the lock forever.
+func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease int64) (any, error) {
+	current, err := s.get(ctx, r.Key, 0)
+	if err != nil {
+		return nil, err
+	}
+	if current != nil {
+		lease = current.GetLease()
+	}
+	return s.write(ctx, guarded.Write{Key: string(r.Key), Seen: r.Seen, Value: value, Lease: clientv3.LeaseID(lease)})
+}
+
+// write returns the new revision.
+func (s store) write(ctx context.Context, writes ...guarded.Write) (int64, error) {
+	result, err := guarded.Writer{Client: s.cluster}.Apply(ctx, writes)
+	switch {
+	case err == nil:
+		return result.Revisions[len(result.Revisions)-1], nil
+	case result.Unknown > 0:
+		return 0, fmt.Errorf("the change may or may not have been made, so check before you repeat it: %w", err)
+	case result.Keys > 0:
+		return 0, fmt.Errorf("the members' limits split the transaction, and only %d of %d keys were written: %w", result.Keys, len(writes), err)
+	}
+	return 0, fmt.Errorf("nothing was written: %w", err)
+}
+
+// get returns nil if the key does not exist. Revision zero is the current one.
+func (s store) get(ctx context.Context, key escaped, revision int64) (*mvccpb.KeyValue, error) {
+	response, err := s.cluster.Get(ctx, string(key), clientv3.WithRev(revision))
+	if err != nil || len(response.Kvs) == 0 {
+		return nil, err
+	}
+	return response.Kvs[0], nil
+}
+
+// version returns what a revision wrote, or nil. A compaction keeps the version that was
+// current at its revision, though it may be much older.
+func (s store) version(ctx context.Context, key escaped, revision int64) (*mvccpb.KeyValue, error) {
+	if revision <= 0 {
+		return nil, nil
+	}
+	record, err := s.get(ctx, key, revision)
+	if !errors.Is(err, rpctypes.ErrCompacted) {
+		return record, err
+	}
+	kept, err := admin.NewHistoryClient(s.cluster.ActiveConnection()).Locate(ctx, new(admin.LocateRequest))
+	if err != nil {
+		return nil, err
+	}
+	if record, err = s.get(ctx, key, kept.GetOldest().GetRevision()); err == nil && record.GetModRevision() != revision {
+		return nil, rpctypes.ErrCompacted
+	}
+	return record, err
+}
