@@ -20,8 +20,8 @@ import (
 //
 // A flag that takes a value does so in every command, so that values and arguments can
 // be distinguished before the command is known. A test checks this. The exception is
-// --prefix, which takes a value only in make-mirror and check: there it stands
-// after the command, or has the form --prefix=VALUE.
+// --prefix, which takes a value only in some commands, such as make-mirror and exec: there
+// it stands after the command, or has the form --prefix=VALUE.
 
 const separator = "--"
 

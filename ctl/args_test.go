@@ -204,7 +204,7 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 	check := func(where string, flags []cli.Flag) {
 		for _, flag := range flags {
 			for _, name := range flag.Names() {
-				if name == "prefix" && takesValue(flag) && (where == "make-mirror" || strings.HasPrefix(where, "check ")) {
+				if name == "prefix" && takesValue(flag) && (slices.Contains([]string{"make-mirror", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
 					continue // covered by the next test
 				}
 				kind := fmt.Sprintf("%s %v", flag.Names()[0], takesValue(flag))

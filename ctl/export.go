@@ -2,6 +2,176 @@
 
 package ctl
 
-import "github.com/urfave/cli/v2"
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 
-func fileCommands() []*cli.Command { return nil }
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+)
+
+const (
+	yamlFormat = "yaml"
+	treeFormat = "tree"
+)
+
+func fileCommands() []*cli.Command {
+	return []*cli.Command{exportCommand(), diffCommand(), applyCommand(), editCommand(), execCommand()}
+}
+
+func exportCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "export",
+		Usage:     "Write a prefix as YAML, JSON or a directory tree",
+		ArgsUsage: "PREFIX",
+		Description: `Writes the keys below PREFIX in the form that diff and apply read, with the cluster and
+revision that they come from. Only you can read the files that --out creates.
+
+The default format is JSON if --out ends in .json, a tree if it is a directory or ends
+in a slash, and otherwise YAML. A tree needs a new or empty directory.
+
+Examples:
+  cleatctl export /app/ --out app.yaml
+  cleatctl export /app/ --out app/
+  cleatctl export /app/ --at '1 hour ago' -w json`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "out", Usage: "Write to `PATH` instead of standard output"},
+			&cli.StringFlag{Name: "format", Usage: "Write `FORMAT`: yaml, json or tree"},
+			&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision"},
+			&cli.BoolFlag{Name: "leased", Usage: "Include keys on leases; the file does not record the leases"},
+			&cli.BoolFlag{Name: "force", Usage: "Replace an existing file"},
+		},
+		Action: runExport,
+	}
+}
+
+func runExport(c *cli.Context) error {
+	if c.NArg() != 1 {
+		return usageErrorf("export needs one PREFIX; use --out to name a file")
+	}
+	path := cmp.Or(c.String("out"), "-")
+	format, err := exportFormat(c, path)
+	if err != nil {
+		return err
+	}
+	if info, err := os.Stat(path); err == nil && !isStdout(path) && info.Mode().IsRegular() && info.Size() > 0 && !c.Bool("force") {
+		return fmt.Errorf("%s exists and may have edits: use another name, or --force to replace it", path)
+	}
+	s, revision, err := openSessionAt(c, "at")
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	snapshot, err := s.readPrefix(c.Args().First(), revision, plan.Limit{})
+	if err != nil {
+		return err
+	}
+	f := snapshot.File(c.Bool("leased"))
+	if omitted := len(snapshot.Records) - len(f.Entries); omitted > 0 {
+		note(c, "omitted %s on leases: use --leased to include them", formatKeys(int64(omitted)))
+	} else if len(f.Entries) == 0 {
+		note(c, "no key begins with %q", f.Prefix)
+	}
+	if err := writeKeyFile(c, f, format, path); err != nil || isStdout(path) {
+		return err
+	}
+	return s.out.printOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": f.Revision},
+		"Exported %s at revision %d to %s", formatKeys(int64(len(f.Entries))), f.Revision, path)
+}
+
+func exportFormat(c *cli.Context, path string) (string, error) {
+	output, err := outputFormat(c)
+	switch format := strings.ToLower(c.String("format")); {
+	case err != nil:
+		return "", err
+	case c.IsSet("out") && c.String("out") == "":
+		return "", errEmptyFlag("out")
+	case format == treeFormat && isStdout(path):
+		return "", usageErrorf("--format tree needs --out DIRECTORY")
+	case format == yamlFormat || format == jsonFormat || format == treeFormat:
+		return format, nil
+	case format != "":
+		return "", usageErrorf("invalid --format %q: use yaml, json or tree", format)
+	case namesDirectory(path):
+		return treeFormat, nil
+	case strings.EqualFold(filepath.Ext(path), ".json") || isStdout(path) && output == jsonFormat:
+		return jsonFormat, nil
+	}
+	return yamlFormat, nil
+}
+
+func namesDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return path != "-" && err == nil && info.IsDir() || strings.HasSuffix(filepath.ToSlash(path), "/")
+}
+
+func writeKeyFile(c *cli.Context, f *keyfile.File, format, path string) error {
+	if format == treeFormat {
+		return exportTree(c, f, path)
+	}
+	encode := f.YAML
+	if format == jsonFormat {
+		encode = f.JSON
+	}
+	text := encode()
+	if len(text) > keyfile.MaxBytes {
+		return keyfile.ErrTooLarge
+	}
+	return writeOutputFile(c.App.Writer, path, text, 0o600)
+}
+
+func exportTree(c *cli.Context, f *keyfile.File, dir string) error {
+	if err := checkNewPath(dir); err != nil {
+		return err
+	}
+	if n := len(f.Entries); n > 0 && strings.HasPrefix(f.Entries[0].Name, "/") && strings.HasPrefix(f.Entries[n-1].Name, "/") {
+		return fmt.Errorf("a file name cannot begin with a slash: use the prefix %q", f.Prefix+"/")
+	}
+	shown := startProgress(c, "Writing", formatKeys)
+	shown.set(0, int64(len(f.Entries)))
+	indexed, err := f.WriteTree(dir, func() { shown.done.Add(1) })
+	shown.Close()
+	if err == nil && indexed > 0 {
+		note(c, "%s has %s without a portable file name", filepath.Join(dir, keyfile.Index), formatKeys(int64(indexed)))
+	}
+	return err
+}
+
+// openSessionAt also returns the revision that a flag names, or zero if it is not set.
+func openSessionAt(c *cli.Context, flag string) (s *session, revision int64, err error) {
+	var point pointInTime
+	if c.IsSet(flag) {
+		if point, err = pointFromFlag(c, flag); err != nil {
+			return nil, 0, err
+		}
+	}
+	if s, err = openSession(c, adminFormats, chooseDialer); err != nil || !c.IsSet(flag) {
+		return s, 0, err
+	}
+	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	defer cancel()
+	at, err := s.locate(ctx, point)
+	if err != nil {
+		s.Close()
+		return nil, 0, err
+	}
+	return s, at.Revision, nil
+}
+
+func (s *session) prefixAt(prefix string, revision int64) plan.Source {
+	return plan.Source{Client: s.Client, Prefix: prefix, Revision: revision, Timeout: s.c.Duration("command-timeout")}
+}
+
+func (s *session) readPrefix(prefix string, revision int64, limit plan.Limit) (*plan.Snapshot, error) {
+	shown := startProgress(s.c, "Reading", formatKeys)
+	defer shown.Close()
+	source := s.prefixAt(prefix, revision)
+	source.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	return source.Read(s.c.Context, limit)
+}

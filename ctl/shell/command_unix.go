@@ -23,6 +23,11 @@ func command(ctx context.Context, text string) *exec.Cmd {
 	return run
 }
 
+// foreground sets a trap, so that the shell survives a Ctrl-C that the command handles.
+func foreground(text, path string) *exec.Cmd {
+	return exec.Command("/bin/sh", "-c", "trap : INT; "+text+` "$1"`, "sh", path)
+}
+
 func capture(run *exec.Cmd, to io.Writer) error {
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -17,6 +17,10 @@ func command(ctx context.Context, text string) *exec.Cmd {
 	return run
 }
 
+func foreground(text, path string) *exec.Cmd {
+	return command(context.Background(), text+` "`+path+`"`)
+}
+
 func capture(run *exec.Cmd, to io.Writer) error {
 	run.Stdout, run.Stderr, run.WaitDelay = to, to, outputDelay
 	if err := run.Run(); !errors.Is(err, exec.ErrWaitDelay) {

@@ -8,6 +8,7 @@ package shell
 import (
 	"context"
 	"errors"
+	"os/exec"
 	"regexp"
 	"strings"
 	"time"
@@ -46,6 +47,15 @@ func Run(ctx context.Context, text string) error {
 		err = context.Cause(ctx)
 	}
 	return errors.New(err.Error() + ": " + lastLines(string(printed)))
+}
+
+// Foreground returns a command that may use the terminal, such as an editor, with a path
+// as its last argument.
+func Foreground(text, path string) *exec.Cmd {
+	if _, err := exec.LookPath(text); err == nil { // a program, whose path may have spaces
+		return exec.Command(text, path)
+	}
+	return foreground(text, path)
 }
 
 type tail []byte

@@ -35,8 +35,8 @@ var (
 
 // WriteTree writes a file for each key, which only the user can read, and returns how many
 // keys are in the [Index] instead. The directory must be new or have only ignored files,
-// such as .git: nothing is overwritten or deleted.
-func (f *File) WriteTree(dir string) (indexed int, err error) {
+// such as .git: nothing is overwritten or deleted. It calls progress after each file.
+func (f *File) WriteTree(dir string, progress func()) (indexed int, err error) {
 	index, files, size := *f, []Entry(nil), 0
 	index.Entries = nil
 	for i, fits := range fitTree(f.Entries) {
@@ -60,6 +60,7 @@ func (f *File) WriteTree(dir string) (indexed int, err error) {
 		if err := create(root, entry); err != nil {
 			return 0, fmt.Errorf("%s is incomplete: %w", dir, err)
 		}
+		progress()
 	}
 	return len(index.Entries), root.WriteFile(Index, text, 0o600)
 }

@@ -36,9 +36,17 @@ var ErrTooLarge = errors.New("the prefix is too large")
 type Source struct {
 	Client   guarded.Client
 	Prefix   string
+	Context  string         // if set, errors name it
 	Revision int64          // zero: the current one
 	Timeout  time.Duration  // of each request; zero: none
 	Progress func(keys int) // if set, it is called after each page
+}
+
+func (s Source) String() string {
+	if s.Context == "" {
+		return fmt.Sprintf("%q", s.Prefix)
+	}
+	return fmt.Sprintf("%q in context %s", s.Prefix, s.Context)
 }
 
 // Limit bounds what is read into memory. A zero field stands for the limit of a file.
@@ -102,7 +110,7 @@ func (s Source) cursor() *cursor {
 func (c *cursor) peek(ctx context.Context) (_ *mvccpb.KeyValue, err error) {
 	if len(c.page) == 0 && !c.pages.Done {
 		if c.page, err = c.pages.Next(ctx); err != nil {
-			return nil, fmt.Errorf("read %q: %w", c.source.Prefix, err)
+			return nil, fmt.Errorf("read %v: %w", c.source, err)
 		}
 		if c.source.Progress != nil {
 			c.source.Progress(len(c.page))

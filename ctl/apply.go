@@ -1,0 +1,276 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+)
+
+func applyCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "apply",
+		Usage:     "Write the keys of a file that differ from the store",
+		ArgsUsage: "FILE",
+		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is YAML, JSON or
+a directory as export writes them, or - for standard input. The command refuses to
+overwrite what has changed since the export, and to apply another cluster's export.
+
+Examples:
+  cleatctl apply app.yaml --prune --dry-run
+  cleatctl apply staging.yaml --context prod --force`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prune", Usage: "Delete the keys that the file does not have, except those on leases"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference and check for conflicts"},
+			&cli.StringFlag{Name: "prefix", Usage: "Write below `PREFIX` instead of the file's own"},
+			&cli.StringFlag{Name: "since", Usage: "Protect the changes after `TIME` or a revision, instead of after the export"},
+			&cli.BoolFlag{Name: "force", Usage: "Ignore the cluster and revision of the export"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most keys, or with an empty prefix"},
+			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			&cli.IntFlag{Name: "max-txn-ops", Value: guarded.DefaultMaxOps, Usage: "Change at most `N` keys in one transaction"},
+		},
+		Action: runApply,
+	}
+}
+
+func runApply(c *cli.Context) error {
+	switch {
+	case c.NArg() != 1:
+		return usageErrorf("apply needs one FILE or directory, or - for standard input")
+	case c.Int("max-txn-ops") < 1:
+		return usageErrorf("invalid --max-txn-ops %d: use a positive number", c.Int("max-txn-ops"))
+	case c.Bool("force") && c.IsSet("since"):
+		return usageErrorf("--force and --since cannot be combined")
+	}
+	f, err := readKeyFile(c)
+	if err != nil {
+		return err
+	}
+	liftRequestLimit(c)
+	s, since, err := openSessionAt(c, "since")
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if since != 0 || c.Bool("force") {
+		f.Cluster, f.Revision = 0, since
+	}
+	return s.applyFile(f)
+}
+
+// readKeyFile reads the command's argument, and moves its keys to --prefix.
+func readKeyFile(c *cli.Context) (*keyfile.File, error) {
+	path, prefix := c.Args().First(), c.String("prefix")
+	if c.IsSet("prefix") && prefix == "" {
+		return nil, errEmptyFlag("prefix")
+	}
+	f, err := parseKeyFile(c, path)
+	switch {
+	case errors.Is(err, os.ErrNotExist) && commandPath(c) == "diff":
+		return nil, fmt.Errorf("%w: if it is a prefix, add --at TIME or --with CONTEXT", err)
+	case err != nil:
+		return nil, err
+	case prefix == "" && !f.HasPrefix:
+		return nil, usageErrorf("%s does not name its prefix: use --prefix PREFIX", path)
+	case f.HasPrefix && prefix != "" && prefix != f.Prefix:
+		f.Revision = 0 // it says nothing about the other prefix
+	}
+	if strings.HasPrefix(prefix, "/") && !strings.HasSuffix(prefix, "/") && (!f.HasPrefix || strings.HasSuffix(f.Prefix, "/")) {
+		return nil, usageErrorf("names would follow %q without a slash: use --prefix %q, or set the prefix in the file", prefix, prefix+"/")
+	}
+	f.Prefix = cmp.Or(prefix, f.Prefix)
+	return f, nil
+}
+
+func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
+	if path == "-" {
+		return keyfile.Read("standard input", c.App.Reader)
+	}
+	if namesDirectory(path) {
+		f, skipped, err := keyfile.ReadTree(path)
+		if len(skipped) > 0 {
+			note(c, "ignored hidden and backup files: %s", guarded.Quote(skipped))
+		}
+		return f, err
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return keyfile.Read(path, file)
+}
+
+func (s *session) planFile(f *keyfile.File, prune bool) (*plan.Snapshot, *plan.Plan, error) {
+	now, err := s.readPrefix(f.Prefix, 0, plan.Limit{})
+	if err != nil {
+		return nil, nil, err
+	}
+	p, err := now.Plan(f, prune)
+	if err == nil && prune && p.Leased > 0 {
+		note(s.c, "ignored %s on leases that the file does not have", formatKeys(int64(p.Leased)))
+	}
+	return now, p, err
+}
+
+func (s *session) applyFile(f *keyfile.File) error {
+	now, p, err := s.planFile(f, s.c.Bool("prune"))
+	if err != nil {
+		return err
+	}
+	if err := s.showPlan(p); err != nil {
+		return err
+	}
+	if p.Kept > 0 {
+		note(s.c, "the store has %s that the file does not, which --prune would delete", formatKeys(int64(p.Kept)))
+	}
+	if err := s.checkOrigin(f, now, p); err != nil {
+		return err
+	}
+	done, err := s.writePlan(now, p)
+	if errors.As(err, new(*guarded.ConflictError)) {
+		return fmt.Errorf("%w: run the command with --dry-run to see the new difference", err)
+	}
+	if err != nil && done.Keys+done.Unknown > 0 {
+		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
+	}
+	if err == nil && f.Revision != 0 && done.Keys > 0 {
+		s.noteNextApply(f, now.Revision, done.Revisions)
+	}
+	return err
+}
+
+// checkOrigin refuses a plan that overwrites what the file's author has not seen.
+func (s *session) checkOrigin(f *keyfile.File, now *plan.Snapshot, p *plan.Plan) error {
+	refuse := func(format string, args ...any) error {
+		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
+	}
+	switch {
+	case len(p.Changes) == 0:
+		return nil
+	case f.Cluster != 0 && f.Cluster != now.Cluster:
+		return refuse("the file is from cluster %x, and this is cluster %x", f.Cluster, now.Cluster)
+	case f.Revision > now.Revision:
+		return refuse("the cluster has not reached revision %d, so it may have been restored", f.Revision)
+	case f.Revision == 0 || f.Revision == now.Revision:
+		return nil
+	}
+	keys, err := p.ChangedSince(s.c.Context, s.prefixAt(f.Prefix, f.Revision))
+	switch {
+	case len(keys) > 0:
+		return refuse("another client or an earlier apply changed %s after revision %d", guarded.Quote(keys), f.Revision)
+	case errors.Is(err, rpctypes.ErrCompacted):
+		return refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", f.Revision)
+	}
+	return err
+}
+
+// noteNextApply names the revision that the file now matches, unless that would hide what
+// others wrote during the command.
+func (s *session) noteNextApply(f *keyfile.File, read int64, written []int64) {
+	last := written[len(written)-1]
+	if last != read+int64(len(written)) {
+		after, err := s.readPrefix(f.Prefix, last, plan.Limit{})
+		if err != nil {
+			return // the keys are written, and only the advice is missing
+		}
+		if p, err := after.Plan(f, s.c.Bool("prune")); err != nil || len(p.Changes) > 0 {
+			return
+		}
+	}
+	note(s.c, "to apply further edits of this file, use --since %d", last)
+}
+
+// showPlan prints nothing in JSON, where the only object is the result.
+func (s *session) showPlan(p *plan.Plan) (err error) {
+	if s.out.format != jsonFormat {
+		_, err = s.printDifferences(p.Changes)
+	}
+	return err
+}
+
+// applyReport is the JSON form of what apply and edit do.
+type applyReport struct {
+	changeCounts
+	Changes   []keyDifference `json:"changes"`
+	From      int64           `json:"from"`                // the revision that was compared
+	Revisions []int64         `json:"revisions,omitempty"` // of the transactions; empty if nothing was written
+}
+
+// writePlan makes the changes, unless --dry-run is set, and prints the result.
+func (s *session) writePlan(from *plan.Snapshot, p *plan.Plan) (done guarded.Result, err error) {
+	report := applyReport{From: from.Revision, Changes: []keyDifference{}}
+	report.add(p.Changes...)
+	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.c.Duration("command-timeout"), MaxOps: s.c.Int("max-txn-ops")}, p.Writes()
+	if !writer.Atomic(writes) {
+		note(s.c, "this change is not atomic: %d keys do not fit into one transaction", len(writes))
+	}
+	if !s.c.Bool("dry-run") {
+		if err := s.confirmPrune(from.Prefix, report.Deleted, len(from.Records)-p.Leased); err != nil {
+			return done, err
+		}
+		if done, err = s.sendWrites(writer, writes); err != nil {
+			return done, err
+		}
+	}
+	switch n := len(done.Revisions); {
+	case s.out.format == jsonFormat:
+		report.Revisions = done.Revisions
+		for _, change := range p.Changes {
+			report.Changes = append(report.Changes, s.differenceOf(change))
+		}
+		err = s.out.print(printable{json: report})
+	case n > 0:
+		err = s.out.printf("Wrote %s in %s, at revision %d", formatKeys(int64(done.Keys)), english.Plural(n, "transaction", ""), done.Revisions[n-1])
+	}
+	return done, err
+}
+
+// confirmPrune asks if the deletes suggest a wrong prefix or an incomplete file.
+func (s *session) confirmPrune(prefix string, deleted, all int) error {
+	if deleted == 0 || s.c.Bool("yes") || prefix != "" && 2*deleted <= all {
+		return nil
+	}
+	what := fmt.Sprintf("%d of %s below %q", deleted, formatKeys(int64(all)), prefix)
+	if !isTerminal(s.c.App.Reader) {
+		return fmt.Errorf("nothing was written: this deletes %s: confirm it with --yes", what)
+	}
+	return confirm(s.c, "Delete "+what)
+}
+
+// sendWrites says in its error what was written, also after an interrupt.
+func (s *session) sendWrites(writer guarded.Writer, writes []guarded.Write) (guarded.Result, error) {
+	ctx, stop := interruptible(s.c)
+	defer stop()
+	shown := startProgress(s.c, "Writing", formatKeys)
+	defer shown.Close()
+	shown.set(0, int64(len(writes)))
+	writer.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	done, err := writer.Apply(ctx, writes)
+	if err != nil {
+		err = fmt.Errorf("%s: %w", describeWritten(done, writes), interrupted(ctx, fmt.Errorf("write %w", err)))
+	}
+	return done, err
+}
+
+func describeWritten(done guarded.Result, writes []guarded.Write) string {
+	var parts []string
+	if done.Keys > 0 {
+		parts = append(parts, fmt.Sprintf("wrote %d of %d keys (puts before deletes, up to %q)", done.Keys, len(writes), writes[done.Keys-1].Key))
+	}
+	if done.Unknown > 0 {
+		parts = append(parts, fmt.Sprintf("the outcome of a transaction with %s is unknown", formatKeys(int64(done.Unknown))))
+	}
+	return cmp.Or(strings.Join(parts, ", and "), "nothing was written")
+}

@@ -1,0 +1,205 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/internal/linediff"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+	"github.com/cleatd/cleat/internal/usertext"
+)
+
+func diffCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "diff",
+		Usage:     "Compare a prefix with a file, another context or an earlier time",
+		ArgsUsage: "FILE | PREFIX",
+		Description: `Prints the keys that differ, with the changed lines of their values:
+
+  diff FILE                    - the store, + the file: what apply --prune would change
+  diff PREFIX --at TIME        - then, + now
+  diff PREFIX --with CONTEXT   - this cluster (at --at, if set), + the other one
+
+With -w json, it prints one object for each key, with key and values in base64.
+
+Examples:
+  cleatctl diff app.yaml
+  cleatctl diff /app/ --at '10 minutes ago'
+  cleatctl diff /app/ --context prod --with staging`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "with", Usage: "Compare with the cluster of `CONTEXT`"},
+			&cli.StringFlag{Name: "at", Usage: "Compare with the state at `TIME` or a revision"},
+			&cli.StringFlag{Name: "prefix", Usage: "Compare `PREFIX` instead of the file's own"},
+			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			&cli.BoolFlag{Name: "exit-code", Usage: "Exit with 1 if anything differs"},
+		},
+		Action: runDiff,
+	}
+}
+
+func runDiff(c *cli.Context) error {
+	compare := diffFile
+	if c.IsSet("with") || c.IsSet("at") {
+		compare = diffStores
+	}
+	counts, err := compare(c)
+	if err == nil && counts.total() > 0 && c.Bool("exit-code") {
+		return errors.New("the keys differ")
+	}
+	return err
+}
+
+func diffFile(c *cli.Context) (counts changeCounts, err error) {
+	if c.NArg() != 1 {
+		return counts, usageErrorf("diff needs FILE, or PREFIX with --at TIME or --with CONTEXT")
+	}
+	f, err := readKeyFile(c)
+	if err != nil {
+		return counts, err
+	}
+	s, err := openSession(c, adminFormats, chooseDialer)
+	if err != nil {
+		return counts, err
+	}
+	defer s.Close()
+	_, p, err := s.planFile(f, true)
+	if err != nil {
+		return counts, err
+	}
+	return s.printDifferences(p.Changes)
+}
+
+func diffStores(c *cli.Context) (counts changeCounts, err error) {
+	if c.NArg() > 1 || c.IsSet("prefix") == (c.NArg() == 1) {
+		return counts, usageErrorf("diff needs one PREFIX, and no file, with --at or --with")
+	}
+	if c.IsSet("with") && c.String("with") == "" {
+		return counts, errEmptyFlag("with")
+	}
+	s, revision, err := openSessionAt(c, "at")
+	if err != nil {
+		return counts, err
+	}
+	defer s.Close()
+	other := s
+	if c.IsSet("with") {
+		if other, err = s.openContext(c.String("with")); err != nil {
+			return counts, err
+		}
+		defer other.Close()
+	}
+	prefix, read := cmp.Or(c.Args().First(), c.String("prefix")), 0
+	from, to := s.prefixAt(prefix, revision), other.prefixAt(prefix, 0)
+	to.Context = c.String("with")
+	to.Progress = func(keys int) { read += keys }
+	err = plan.Diff(c.Context, from, to, func(change plan.Change) error {
+		counts.add(change)
+		return s.printDifference(change)
+	})
+	if err != nil {
+		return counts, err
+	}
+	if read+counts.total() == 0 {
+		note(c, "no key begins with %q on either side", prefix)
+	}
+	return counts, s.printCounts(counts)
+}
+
+type changeCounts struct {
+	Added   int `json:"added"`
+	Changed int `json:"changed"`
+	Deleted int `json:"deleted"`
+}
+
+func (n *changeCounts) add(changes ...plan.Change) {
+	for _, change := range changes {
+		switch change.Kind {
+		case plan.Added:
+			n.Added++
+		case plan.Changed:
+			n.Changed++
+		case plan.Deleted:
+			n.Deleted++
+		}
+	}
+}
+
+func (n *changeCounts) total() int { return n.Added + n.Changed + n.Deleted }
+
+func (s *session) printDifferences(changes []plan.Change) (counts changeCounts, err error) {
+	for _, change := range changes {
+		if err := s.printDifference(change); err != nil {
+			return counts, err
+		}
+	}
+	counts.add(changes...)
+	return counts, s.printCounts(counts)
+}
+
+func (s *session) printCounts(n changeCounts) error {
+	switch {
+	case s.out.format == jsonFormat:
+		return nil
+	case n.total() == 0:
+		return s.out.printf("No changes")
+	}
+	return s.out.printf("%d added, %d changed, %d deleted", n.Added, n.Changed, n.Deleted)
+}
+
+// keyDifference is the JSON form of a change.
+type keyDifference struct {
+	Kind plan.Kind `json:"kind"`
+	Key  []byte    `json:"key"`
+	Old  []byte    `json:"old,omitempty"`
+	New  []byte    `json:"new,omitempty"`
+}
+
+func (s *session) differenceOf(change plan.Change) keyDifference {
+	if s.c.Bool("keys-only") {
+		change.Old, change.New = nil, nil
+	}
+	return keyDifference{change.Kind, []byte(change.Key), change.Old, change.New}
+}
+
+func (s *session) printDifference(change plan.Change) error {
+	d := s.differenceOf(change)
+	return s.out.print(printable{json: d, simple: d.print})
+}
+
+func (d keyDifference) print(p *printer) {
+	p.linef("%s %s", d.Kind, usertext.Printable(string(d.Key)))
+	if !linediff.IsText(d.Old) || !linediff.IsText(d.New) {
+		p.linef("  binary, from %d to %d bytes", len(d.Old), len(d.New))
+		return
+	}
+	// Most values have no final newline, so only a difference is worth a mention.
+	newlineDiffers := len(d.Old) > 0 && len(d.New) > 0 && (d.Old[len(d.Old)-1] == '\n') != (d.New[len(d.New)-1] == '\n')
+	for _, hunk := range linediff.Compare(d.Old, d.New) {
+		if hunk[0].Old > 1 {
+			p.linef("  @ line %d", hunk[0].Old)
+		}
+		for _, line := range hunk {
+			p.linef("  %s", formatDiffLine(line))
+			if line.NoNewline && newlineDiffers {
+				p.linef(`  \ no newline at the end`)
+			}
+		}
+	}
+}
+
+// formatDiffLine quotes a line with invisible characters. Unlike usertext.Printable, it
+// leaves indentation and the quotes of JSON as they are.
+func formatDiffLine(line linediff.Line) string {
+	invisible := func(r rune) bool { return r != '\t' && !strconv.IsPrint(r) }
+	if strings.ContainsFunc(line.Text, invisible) || line.Text != strings.TrimRight(line.Text, " \t") {
+		return fmt.Sprintf("%s %q", line.Op, line.Text)
+	}
+	return string(line.Op) + " " + line.Text
+}

@@ -1,0 +1,230 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ctl
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"runtime"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+	"github.com/cleatd/cleat/ctl/internal/linediff"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+	"github.com/cleatd/cleat/ctl/shell"
+	"github.com/cleatd/cleat/internal/usertext"
+)
+
+func editCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "edit",
+		Usage:     "Edit a key or a prefix in your editor",
+		ArgsUsage: "KEY",
+		Description: `Opens the value in $VISUAL or $EDITOR, and writes it back unless the key has changed
+meanwhile. If anything fails, the error names the file that keeps your edit.
+
+A key keeps its lease. A final newline, CRLF or byte order mark that the value did not
+have is removed. An empty file cancels the edit.
+
+Examples:
+  cleatctl edit /app/config.json
+  EDITOR='code --wait' cleatctl edit --prefix /app/`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prefix", Usage: "Edit all keys that begin with KEY as YAML; removing one deletes it"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before deleting most keys"},
+			&cli.BoolFlag{Name: "keys-only", Usage: "Print the changed keys without their values"},
+		},
+		Action: runEdit,
+	}
+}
+
+// draft is what a user edits.
+type draft struct {
+	from  *plan.Snapshot
+	name  string // of the file, whose extension selects the editor's syntax
+	text  []byte
+	parse func(path string, edited []byte) (*keyfile.File, error)
+	retry string // the command that writes the kept file, without the path
+}
+
+func runEdit(c *cli.Context) error {
+	if c.NArg() != 1 || c.Args().First() == "" && !c.Bool("prefix") {
+		return usageErrorf("edit needs one KEY")
+	}
+	editor, err := chooseEditor(c)
+	if err != nil {
+		return err
+	}
+	liftRequestLimit(c)
+	s, err := openSession(c, adminFormats, chooseDialer)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	read := s.draftOfKey
+	if c.Bool("prefix") {
+		read = s.draftOfPrefix
+	}
+	d, err := read(c.Args().First())
+	if err != nil {
+		return err
+	}
+	return s.editDraft(editor, d)
+}
+
+func chooseEditor(c *cli.Context) (string, error) {
+	switch editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR")); {
+	case editor != "":
+		return editor, nil
+	case runtime.GOOS == "windows":
+		return "notepad", nil
+	case !isTerminal(c.App.Reader):
+		return "", usageErrorf("edit needs a terminal or $EDITOR: in a script, use put or apply")
+	}
+	return "vi", nil
+}
+
+var keyExtension = regexp.MustCompile(`\.\w{1,10}$`)
+
+func (s *session) draftOfKey(key string) (*draft, error) {
+	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("command-timeout"))
+	defer cancel()
+	reply, err := s.Get(ctx, key)
+	if err != nil {
+		return nil, fmt.Errorf("read %q: %w", key, err)
+	}
+	var value []byte
+	if len(reply.Kvs) > 0 {
+		value = reply.Kvs[0].GetValue()
+	} else {
+		note(s.c, "%q does not exist yet", key)
+	}
+	if !linediff.IsText(value) {
+		return nil, fmt.Errorf("the value of %q is binary: use --prefix to edit it in base64", key)
+	}
+	return &draft{
+		from: &plan.Snapshot{Prefix: key, Revision: reply.Header.GetRevision(), Records: reply.Kvs},
+		name: "value" + cmp.Or(keyExtension.FindString(key), ".txt"), text: value, retry: "put KEY <",
+		parse: func(path string, edited []byte) (*keyfile.File, error) {
+			if edited = withoutEditorChanges(value, edited); !linediff.IsText(edited) {
+				return nil, fmt.Errorf("%s is not UTF-8 text: save it in UTF-8", path)
+			}
+			return &keyfile.File{Entries: []keyfile.Entry{{Value: edited}}}, nil
+		},
+	}, nil
+}
+
+// withoutEditorChanges removes what editors add on saving, unless the original had it.
+func withoutEditorChanges(original, edited []byte) []byte {
+	if !bytes.HasPrefix(original, []byte("\ufeff")) {
+		edited = usertext.Decode(edited)
+	}
+	if !bytes.Contains(original, []byte("\r")) {
+		edited = bytes.ReplaceAll(edited, []byte("\r\n"), []byte("\n"))
+	}
+	if bytes.HasSuffix(original, []byte("\n")) {
+		return edited
+	}
+	if !bytes.HasSuffix(original, []byte("\r")) && bytes.HasSuffix(edited, []byte("\r\n")) {
+		return edited[:len(edited)-2]
+	}
+	return bytes.TrimSuffix(edited, []byte("\n"))
+}
+
+func (s *session) draftOfPrefix(prefix string) (*draft, error) {
+	from, err := s.readPrefix(prefix, 0, plan.Limit{})
+	if err != nil {
+		return nil, err
+	}
+	exported := from.File(false)
+	text := exported.YAML()
+	if omitted := len(from.Records) - len(exported.Entries); omitted > 0 {
+		text = fmt.Appendf(nil, "# Not shown: %s on leases.\n%s", formatKeys(int64(omitted)), text)
+	}
+	if len(text) > keyfile.MaxBytes {
+		return nil, keyfile.ErrTooLarge
+	}
+	return &draft{
+		from: from, name: "keys.yaml", text: text, retry: "apply --prune",
+		parse: func(path string, edited []byte) (*keyfile.File, error) {
+			f, err := keyfile.Parse(path, edited)
+			if err == nil && f.HasPrefix && f.Prefix != prefix {
+				return nil, fmt.Errorf("edit cannot change the prefix from %q to %q", prefix, f.Prefix)
+			}
+			return f, err
+		},
+	}, nil
+}
+
+// editDraft removes the file only if it has no edit, or the edit is in the store.
+func (s *session) editDraft(editor string, d *draft) error {
+	dir, err := os.MkdirTemp("", "cleatctl-edit-") // private, also for the editor's swap files
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(dir, d.name)
+	if err := os.WriteFile(path, d.text, 0o600); err != nil {
+		return errors.Join(err, os.RemoveAll(dir))
+	}
+	err = runEditor(s.c, editor, path)
+	edited, unreadable := os.ReadFile(path)
+	switch unchanged := bytes.Equal(edited, d.text); {
+	case unreadable != nil:
+		return errors.Join(err, unreadable)
+	case unchanged && err == nil:
+		note(s.c, "the file was not changed; a graphical editor must wait, as in EDITOR='code --wait'")
+		_, err = s.writePlan(d.from, new(plan.Plan))
+	case unchanged || len(edited) == 0:
+		err = cmp.Or(err, errors.New("canceled, because the file is empty: use put or del to clear a key"))
+	default:
+		if err == nil {
+			err = s.saveDraft(d, path, edited)
+		}
+		if err != nil {
+			return errors.Join(err, fmt.Errorf("your edit is in %[1]s: check it, and write it with cleatctl %[2]s %[1]s", path, d.retry))
+		}
+		return os.RemoveAll(dir)
+	}
+	if os.Remove(path) != nil || os.Remove(dir) != nil { // such as the swap file of an editor that crashed
+		note(s.c, "the editor left files in %s", dir)
+	}
+	return err
+}
+
+func runEditor(c *cli.Context, editor, path string) error {
+	_, stop := signal.NotifyContext(c.Context, os.Interrupt) // Ctrl-C is meant for the editor
+	defer stop()
+	run := shell.Foreground(editor, path)
+	run.Stdin, run.Stdout, run.Stderr = c.App.Reader, c.App.Writer, c.App.ErrWriter
+	if !isTerminal(run.Stdout) {
+		run.Stdout = run.Stderr // keeps the screen out of a piped result
+	}
+	if err := run.Run(); err != nil {
+		return fmt.Errorf("nothing was written: editor %q: %w", editor, err)
+	}
+	return nil
+}
+
+func (s *session) saveDraft(d *draft, path string, edited []byte) error {
+	f, err := d.parse(path, edited)
+	if err != nil {
+		return err
+	}
+	p, err := d.from.Plan(f, true)
+	if err != nil {
+		return err
+	}
+	if err := s.showPlan(p); err != nil {
+		return err
+	}
+	_, err = s.writePlan(d.from, p)
+	return err
+}

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package guarded
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+)
+
+// failingKV fails the second transaction.
+type failingKV struct {
+	pb.KVClient
+	err   error
+	sizes []int
+}
+
+func (kv *failingKV) Txn(_ context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if kv.sizes = append(kv.sizes, len(r.Success)); len(kv.sizes) == 2 {
+		return nil, kv.err
+	}
+	return &pb.TxnResponse{Succeeded: true}, nil
+}
+
+func TestWriter_RepeatsOnlyWhatWasTooLarge(t *testing.T) {
+	for _, want := range []struct {
+		err           error
+		keys, unknown int
+		sizes         []int
+	}{
+		{rpctypes.ErrGRPCTimeout, 2, 2, []int{2, 2}},
+		{context.Canceled, 2, 2, []int{2, 2}},
+		{rpctypes.ErrGRPCPermissionDenied, 2, 0, []int{2, 2}},
+		{rpctypes.ErrGRPCRequestTooLarge, 5, 0, []int{2, 2, 1, 1, 1}},
+	} {
+		kv := &failingKV{err: want.err}
+		done, err := Writer{Client: clientv3.NewKVFromKVClient(kv, nil), MaxOps: 2}.Apply(t.Context(), make([]Write, 5))
+		if done.Keys != want.keys || done.Unknown != want.unknown || !slices.Equal(kv.sizes, want.sizes) || (err == nil) != (want.keys == 5) {
+			t.Errorf("after %v: %+v, %v, with transactions of %v", want.err, done, err, kv.sizes)
+		}
+	}
+}

@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package linediff
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// The hunks turn one text into the other, and have the line numbers of both.
+func FuzzCompare(f *testing.F) {
+	const middle = "1\n2\n3\n4\n5\n6\n7\n8\n9\n"
+	texts := []string{"", "a", "a\n", "\n\n", "@@ -1\n\\ x\n", "a\n" + middle + "b", middle + "c\n"}
+	for _, before := range texts {
+		for _, after := range texts {
+			f.Add(before, after)
+		}
+	}
+	f.Fuzz(func(t *testing.T, before, after string) {
+		old, next := slices.Collect(strings.Lines(before)), 0
+		var got []string
+		for _, line := range slices.Concat(Compare([]byte(before), []byte(after))...) {
+			if !line.NoNewline {
+				line.Text += "\n"
+			}
+			if line.Op != Added {
+				if got, next = append(got, old[next:line.Old-1]...), line.Old; old[next-1] != line.Text {
+					t.Fatalf("not in the old text: %+v", line)
+				}
+			}
+			if line.Op != Removed {
+				if got = append(got, line.Text); line.New != len(got) {
+					t.Fatalf("line %d is %+v", len(got), line)
+				}
+			}
+		}
+		if patched := strings.Join(append(got, old[next:]...), ""); patched != after {
+			t.Errorf("got %q, want %q", patched, after)
+		}
+	})
+}
