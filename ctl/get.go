@@ -24,7 +24,8 @@ Examples:
   cleatctl get foo
   cleatctl get /home/ --prefix --keys-only
   cleatctl get foo --print-value-only --rev=4
-  cleatctl get foo --at '10 minutes ago'`,
+  cleatctl get foo --at '10 minutes ago'
+  cleatctl get /registry/pods/default/web --decode`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Get all keys that begin with KEY"},
 			&cli.BoolFlag{Name: "from-key", Usage: "Get all keys from KEY on"},
@@ -41,6 +42,7 @@ Examples:
 			&cli.Int64Flag{Name: "max-create-rev", DefaultText: "any", Usage: "Only keys created at revision `REV` or earlier"},
 			&cli.Int64Flag{Name: "min-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or later"},
 			&cli.Int64Flag{Name: "max-mod-rev", DefaultText: "any", Usage: "Only keys last modified at revision `REV` or earlier"},
+			&cli.BoolFlag{Name: "decode", Usage: "Print Kubernetes objects as YAML, or with -w json as JSON"},
 			&cli.BoolFlag{Name: "stream", Usage: "Receive a large range in chunks"},
 		},
 		Action: get,
@@ -62,6 +64,9 @@ func get(c *cli.Context) error {
 	if c.Bool("print-value-only") && form != simpleFormat {
 		return usageErrorf("--print-value-only needs -w simple")
 	}
+	if c.Bool("decode") && (form != simpleFormat && form != jsonFormat || c.Bool("hex") || c.Bool("keys-only") || c.Bool("count-only")) {
+		return usageErrorf("--decode needs -w simple or json, and cannot be combined with --hex, --keys-only or --count-only")
+	}
 	var point pointInTime
 	if c.IsSet("at") {
 		if c.IsSet("rev") {
@@ -79,6 +84,9 @@ func get(c *cli.Context) error {
 		reply, err := s.fetch(ctx, op)
 		if err != nil {
 			return err
+		}
+		if c.Bool("decode") {
+			return s.out.print(decodedRange(reply, nil))
 		}
 		return s.out.print(getAnswer(reply))
 	})
@@ -100,6 +108,9 @@ func (s *session) getAt(ctx context.Context, op clientv3.Op, point pointInTime) 
 		*pb.RangeResponse
 		At moment `json:"at"`
 	}{reply, at}
+	if s.c.Bool("decode") {
+		shown = decodedRange(reply, &at)
+	}
 	if s.out.format != jsonFormat {
 		note(s.c, "at %v", at)
 	}

@@ -80,7 +80,7 @@ func (d *decoder) list(typ string, found fields, depth int) (list []any, ok bool
 	return list, true
 }
 
-// entries decodes a map: a repeated message with a key and an optional value.
+// entries decodes a map: a repeated message with a key and a value, which is zero if absent.
 func (d *decoder) entries(typ string, found fields, depth int) (object, bool) {
 	o, seen := make(object, len(found)), map[string]bool{}
 	for i, f := range found {
@@ -90,10 +90,12 @@ func (d *decoder) entries(typ string, found fields, depth int) (object, bool) {
 			return nil, false
 		}
 		o[i].name, seen[key] = key, true
-		for _, value := range entry.numbered(2) {
-			if o[i].value, ok = d.value(typ, value, depth); !ok {
-				return nil, false
-			}
+		value := entry.first(2)
+		if value.number == 0 {
+			value = field{wire: wireType(typ), bytes: []byte{}}
+		}
+		if o[i].value, ok = d.value(typ, value, depth); !ok {
+			return nil, false
 		}
 	}
 	return o, true
@@ -141,8 +143,6 @@ func builtin(typ string, all fields) (any, bool) {
 			layout = "2006-01-02T15:04:05.000000Z07:00"
 		}
 		return time.Unix(int64(one.integer), int64(two.integer)).UTC().Format(layout), all.match(varint, varint)
-	case "duration":
-		return time.Duration(one.integer).String(), all.match(varint)
 	case "quantity":
 		return string(one.bytes), all.match(bytes)
 	case "intorstring":

@@ -39,7 +39,7 @@ var unstored = []string{
 
 // builtin names the types that have their own JSON encoding, which kubevalue implements.
 var builtin = map[string]string{
-	"meta/v1.Time": "time", "meta/v1.MicroTime": "microtime", "meta/v1.Duration": "duration",
+	"meta/v1.Time": "time", "meta/v1.MicroTime": "microtime",
 	"meta/v1.FieldsV1": "json", "pkg/runtime.RawExtension": "json",
 	"api/resource.Quantity": "quantity", "util/intstr.IntOrString": "intorstring",
 }
