@@ -19,7 +19,6 @@ import (
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -84,7 +83,7 @@ func (a *agentRole) serveAgent(run context.Context) error {
 	if held := slices.Concat(a.listeners.Named(listen.Client), a.listeners.Named(listen.Peer), a.listeners.Named(listen.CA)); len(held) > 0 {
 		a.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
-	a.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, a.log, a.statusText) })
+	a.supervise(run, "status", func(ctx context.Context) error { return a.systemd.ReportStatus(ctx, a.statusText) })
 	attrs := []any{"role", "agent", "socket", a.listeners.SocketPath()}
 	for _, l := range a.listeners.Named(listen.Agent) {
 		attrs = append(attrs, "agent", l.Addr())

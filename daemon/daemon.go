@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/replica"
@@ -29,6 +30,9 @@ var ErrConfig = settings.ErrConfig
 // defaultStopTimeout bounds an orderly stop. What takes longer is abandoned.
 const defaultStopTimeout = 2 * time.Second
 
+// embeddedStopTimeout is longer, because no exit cleans up after an embedded member.
+const embeddedStopTimeout = time.Minute
+
 // Options is the configuration of a Daemon.
 type Options struct {
 	Config  settings.Config
@@ -36,8 +40,13 @@ type Options struct {
 	Level   *slog.LevelVar                  // the level of Logger, which a reload changes
 	Logger  *slog.Logger
 	Version string
-	Probe   probe.Probe // for the simulator only
+	Probe   probe.Probe // for the simulator and cleattest only
 	Steps   probe.Steps // for the simulator only
+
+	// Embedded says that the process belongs to another program, as with cleattest. The member
+	// leaves its signals, umask and memory limit alone, and ignores systemd's sockets,
+	// notifications and credentials. The socket's directory must exist and be private.
+	Embedded bool
 
 	newestFormat uint32        // zero: state.Format
 	stopTimeout  time.Duration // zero: defaultStopTimeout
@@ -59,6 +68,8 @@ type Daemon struct {
 	role       role // nil before the first start; each restart replaces it
 	loadConfig func() (settings.Config, error)
 	sighup     chan os.Signal
+
+	restoreCredentials func() // set if embedded
 }
 
 // role is a member or an agent. The data directory says which of the two runs. A login or
@@ -76,8 +87,12 @@ type role interface {
 // opened. Errors that the administrator can fix wrap ErrConfig.
 func Open(ctx context.Context, o Options) (*Daemon, error) {
 	d := &Daemon{process: newProcess(o), loadConfig: o.Reload, sighup: make(chan os.Signal, 1)}
-	signal.Notify(d.sighup, syscall.SIGHUP) // now, because an unhandled SIGHUP terminates the process
-	endReport := d.startProgress.Report(o.Logger, false)
+	if o.Embedded {
+		d.restoreCredentials = credential.Ignore()
+	} else {
+		signal.Notify(d.sighup, syscall.SIGHUP) // now, because an unhandled SIGHUP terminates the process
+	}
+	endReport := d.startProgress.Report(d.systemd, false)
 	err := d.runSteps(d.advisor, []step{
 		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
 		{"open the Unix socket", d.openListeners},  // early: clients wait instead of being refused

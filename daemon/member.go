@@ -28,7 +28,6 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -204,7 +203,7 @@ func (m *member) assemble() {
 func (m *member) startClusterTasks(run context.Context) error {
 	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.log, Registerer: m.registry, PendingBytes: m.steps.PendingBytes})
 	m.supervise(run, "watch", m.hub.Run)
-	m.supervise(run, "status", func(ctx context.Context) error { return systemd.ReportStatus(ctx, m.log, m.statusText) })
+	m.supervise(run, "status", func(ctx context.Context) error { return m.systemd.ReportStatus(ctx, m.statusText) })
 	if m.store.Salvaging() || m.superseded != "" {
 		return nil
 	}

@@ -34,12 +34,14 @@ type process struct {
 	settings     *live.Settings
 	level        *slog.LevelVar
 	log          *slog.Logger
+	systemd      systemd.Notifier
+	embedded     bool
 	version      string
 	newestFormat uint32 // of the replicated data, that this version reads
 	stopTimeout  time.Duration
 	goMemLimit   int64 // GOMEMLIMIT
 	faults       faults
-	probe        probe.Probe // nil outside the simulator
+	probe        probe.Probe // nil in cleatd
 	steps        probe.Steps
 
 	// The first steps of Open set these.
@@ -62,6 +64,7 @@ type process struct {
 func newProcess(o Options) *process {
 	p := &process{
 		settings: live.New(o.Config), level: o.Level, log: o.Logger, version: o.Version,
+		systemd: systemd.Notifier{Log: o.Logger, Disabled: o.Embedded}, embedded: o.Embedded,
 		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout),
 		goMemLimit: debug.SetMemoryLimit(-1), faults: o.faults, probe: o.Probe, steps: o.Steps,
 		fatal: make(chan error, 1), restarts: make(chan restart, 1), reloadRequests: make(chan chan<- reloadResult),
@@ -109,7 +112,11 @@ func (p *process) openDataDir() error {
 }
 
 func (p *process) openListeners() (err error) {
-	p.listeners, err = listen.Open(p.config().Socket, func() string { return p.advertisedWith(p.config()) })
+	open := listen.Open
+	if p.embedded {
+		open = listen.OpenPrivate
+	}
+	p.listeners, err = open(p.config().Socket, func() string { return p.advertisedWith(p.config()) })
 	p.joiner = join.New(p.dir, p.reserve, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
 	return err
 }
@@ -122,7 +129,7 @@ func (p *process) advertisedWith(c *settings.Config) string {
 // memoryLimit returns how much memory the process may use, and tells the garbage collector.
 func (p *process) memoryLimit(setting int64) int64 {
 	setGoLimit := debug.SetMemoryLimit
-	if p.probe != nil { // all simulated machines share one runtime
+	if p.embedded || p.probe != nil { // the runtime is shared
 		setGoLimit = func(int64) int64 { return p.goMemLimit }
 	}
 	return memory.Limit(setting, p.goMemLimit, setGoLimit, p.log)

@@ -13,7 +13,6 @@ import (
 	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -37,7 +36,7 @@ type reloadResult struct {
 // reload applies a changed configuration, and reports the result to the log, to
 // systemd and to the caller.
 func (d *Daemon) reload() reloadResult {
-	systemd.Reloading(d.log, "reloading")
+	d.systemd.Reloading("reloading")
 	r := d.reloadSettings()
 	if r.err != nil {
 		text := diagnosis.OneLine(r.err)
@@ -53,7 +52,7 @@ func (d *Daemon) reload() reloadResult {
 		}
 		d.log.Info("configuration reloaded", "log_level", d.config().LogLevel, "changed", len(r.changed), "pending", len(r.pending))
 	}
-	systemd.Ready(d.log, d.role.statusText())
+	d.systemd.Ready(d.role.statusText())
 	return r
 }
 

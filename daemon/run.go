@@ -9,7 +9,6 @@ import (
 	"os/signal"
 
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -18,8 +17,8 @@ import (
 // cluster or is recovered restarts within Run, with the same listeners.
 func (d *Daemon) Run(ctx context.Context) error {
 	for {
-		systemd.Ready(d.log, d.role.statusText())
-		stopWatchdog := systemd.StartWatchdog(d.log, d.role.applyProgress, d.fail)
+		d.systemd.Ready(d.role.statusText())
+		stopWatchdog := d.systemd.StartWatchdog(d.role.applyProgress, d.fail)
 		next, err := d.awaitEnd(ctx)
 		stopWatchdog()
 		if next.prepare != nil {
@@ -39,8 +38,8 @@ type restart struct {
 }
 
 func (d *Daemon) restart(ctx context.Context, next restart) error {
-	systemd.Reloading(d.log, next.reason)
-	defer d.startProgress.Report(d.log, true)()
+	d.systemd.Reloading(next.reason)
+	defer d.startProgress.Report(d.systemd, true)()
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, next.reason); err != nil {
@@ -90,7 +89,11 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 // that no request arrives while the others finish. After the stop timeout it
 // returns an error and abandons what still runs.
 func (d *Daemon) Close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), d.stopTimeout)
+	timeout := d.stopTimeout
+	if d.embedded {
+		timeout = embeddedStopTimeout
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { done <- d.closeInOrder(ctx) }()
@@ -98,12 +101,15 @@ func (d *Daemon) Close() error {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", d.stopTimeout)
+		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout)
 	}
 }
 
 func (d *Daemon) closeInOrder(ctx context.Context) error {
 	signal.Stop(d.sighup)
+	if d.embedded {
+		defer d.restoreCredentials()
+	}
 	var errs []error
 	if d.role != nil {
 		if err := d.role.shutdown(ctx); !errors.Is(err, kv.ErrFailed) { // the store reports that to fail
@@ -124,5 +130,5 @@ func (d *Daemon) notifyStopping(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		reason = diagnosis.OneLine(err)
 	}
-	systemd.Stopping(d.log, reason)
+	d.systemd.Stopping(reason)
 }

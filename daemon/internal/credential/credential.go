@@ -12,6 +12,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"unicode"
 
 	"github.com/cleatd/cleat/backup/s3"
@@ -33,9 +35,26 @@ const (
 	Prefix                 = "cleatd."
 )
 
+// ignoring counts the embedded members. Like the credentials, it describes the process.
+var ignoring atomic.Int64
+
+// Ignore hides systemd's credentials from this package until stop is called. In a program
+// that embeds a member they belong to that program.
+func Ignore() (stop func()) {
+	ignoring.Add(1)
+	return sync.OnceFunc(func() { ignoring.Add(-1) })
+}
+
+func directory() string {
+	if ignoring.Load() > 0 {
+		return ""
+	}
+	return os.Getenv("CREDENTIALS_DIRECTORY")
+}
+
 // Path returns the path of a credential, "" if there is none.
 func Path(name string) (string, error) {
-	dir := os.Getenv("CREDENTIALS_DIRECTORY")
+	dir := directory()
 	if dir == "" {
 		return "", nil
 	}
@@ -134,7 +153,7 @@ func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
 		if path, err = Path(tokenCredential); err != nil {
 			return pki.Token{}, err
 		}
-		if dir := os.Getenv("CREDENTIALS_DIRECTORY"); path == "" && dir != "" {
+		if dir := directory(); path == "" && dir != "" {
 			path = filepath.Join(dir, tokenCredential) // for the error below
 		}
 	}

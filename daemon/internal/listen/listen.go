@@ -77,7 +77,7 @@ func Open(socket string, advertised func() string) (*Set, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: inherited sockets: %v", settings.ErrConfig, err)
 	}
-	d := &Set{advertised: advertised, network: map[string][]*Listener{}, addresses: map[string]string{}}
+	d := newSet(advertised)
 	if err := nameNetworkSockets(inherited); err != nil {
 		return nil, err
 	}
@@ -102,6 +102,22 @@ func Open(socket string, advertised func() string) (*Set, error) {
 		d.socket = []*Listener{reusable(l)}
 	}
 	return d, nil
+}
+
+// OpenPrivate is Open for a member inside another program: it inherits no sockets and does
+// not change the umask. The socket's directory must keep other users out.
+func OpenPrivate(socket string, advertised func() string) (*Set, error) {
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+	}
+	ls := newSet(advertised)
+	ls.socket = []*Listener{reusable(l)}
+	return ls, nil
+}
+
+func newSet(advertised func() string) *Set {
+	return &Set{advertised: advertised, network: map[string][]*Listener{}, addresses: map[string]string{}}
 }
 
 func nameNetworkSockets(inherited map[string][]net.Listener) error {

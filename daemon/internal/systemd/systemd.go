@@ -25,37 +25,46 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
+// Notifier sends notifications to the service manager that the environment names.
+type Notifier struct {
+	Log      *slog.Logger
+	Disabled bool // the unit belongs to another program, which embeds this member
+}
+
 // notify sends a state to systemd. Outside a systemd service it does
 // nothing.
-func notify(log *slog.Logger, state string) {
+func (n Notifier) notify(state string) {
+	if n.Disabled {
+		return
+	}
 	if _, err := sd.SdNotify(false, state); err != nil {
-		log.Warn("cannot notify systemd", "state", state, "cause", err)
+		n.Log.Warn("cannot notify systemd", "state", state, "cause", err)
 	}
 }
 
 // Ready reports that the process serves requests, with the line for systemctl status.
-func Ready(log *slog.Logger, line string) { notify(log, sd.SdNotifyReady+"\nSTATUS="+line) }
+func (n Notifier) Ready(line string) { n.notify(sd.SdNotifyReady + "\nSTATUS=" + line) }
 
 // Stopping reports a stop and its reason.
-func Stopping(log *slog.Logger, reason string) { notify(log, sd.SdNotifyStopping+"\nSTATUS="+reason) }
+func (n Notifier) Stopping(reason string) { n.notify(sd.SdNotifyStopping + "\nSTATUS=" + reason) }
 
 // Reloading reports a reload or a restart. Units of Type=notify-reload
 // need the monotonic time with it.
-func Reloading(log *slog.Logger, reason string) {
+func (n Notifier) Reloading(reason string) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
-		log.Warn("cannot read the monotonic clock", "cause", err)
+		n.Log.Warn("cannot read the monotonic clock", "cause", err)
 		return
 	}
-	notify(log, fmt.Sprintf("%s\nMONOTONIC_USEC=%d\nSTATUS=%s", sd.SdNotifyReloading, now.Nano()/1000, reason))
+	n.notify(fmt.Sprintf("%s\nMONOTONIC_USEC=%d\nSTATUS=%s", sd.SdNotifyReloading, now.Nano()/1000, reason))
 }
 
 // StartWatchdog sends watchdog notifications until stop is called. The first one
 // arms systemd's watchdog, so nobody may send one before READY=1: a start may take
 // longer than WatchdogSec.
-func StartWatchdog(log *slog.Logger, progress func() replica.Progress, fail func(error)) (stop func()) {
+func (n Notifier) StartWatchdog(progress func() replica.Progress, fail func(error)) (stop func()) {
 	return inBackground(func(ctx context.Context) {
-		if err := watchdog(ctx, log, progress); err != nil {
+		if err := n.watchdog(ctx, progress); err != nil {
 			fail(err)
 		}
 	})
@@ -78,7 +87,10 @@ const watchdogChecks = 4
 // watchdog sends watchdog notifications while committed entries are being
 // applied, so that systemd restarts a member that hangs. It returns at once if
 // the unit has no watchdog.
-func watchdog(ctx context.Context, log *slog.Logger, progress func() replica.Progress) error {
+func (n Notifier) watchdog(ctx context.Context, progress func() replica.Progress) error {
+	if n.Disabled {
+		return nil
+	}
 	interval, err := sd.SdWatchdogEnabled(false)
 	if err != nil {
 		return fmt.Errorf("watchdog: %w", err)
@@ -90,12 +102,12 @@ func watchdog(ctx context.Context, log *slog.Logger, progress func() replica.Pro
 	for range backoff.Ticks(ctx, interval/watchdogChecks) {
 		now := progress()
 		if now.Stuck(last) {
-			log.Error("committed entries are not being applied: watchdog notification withheld",
+			n.Log.Error("committed entries are not being applied: watchdog notification withheld",
 				"committed", now.Committed, "applied", now.Applied)
 			continue
 		}
 		last = now
-		notify(log, sd.SdNotifyWatchdog)
+		n.notify(sd.SdNotifyWatchdog)
 	}
 	return nil
 }
@@ -127,12 +139,12 @@ func (p *StartProgress) Follow(machine *state.Machine) { p.machine.Store(machine
 // the next step, applies entries, or waits for another member. A start that
 // hangs runs into the timeout. In a restart the watchdog is armed and gets its
 // notifications from here. The caller must call end.
-func (p *StartProgress) Report(log *slog.Logger, restart bool) (end func()) {
+func (p *StartProgress) Report(n Notifier, restart bool) (end func()) {
 	every, message := progressInterval, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\n", timeoutExtension.Microseconds())
 	if interval, err := sd.SdWatchdogEnabled(false); restart && err == nil && interval > 0 { // StartWatchdog reports the error
 		every, message = min(every, interval/watchdogChecks), message+sd.SdNotifyWatchdog+"\n"
 	}
-	return inBackground(func(ctx context.Context) { p.run(ctx, log, every, message) })
+	return inBackground(func(ctx context.Context) { p.run(ctx, n, every, message) })
 }
 
 type startState struct {
@@ -141,13 +153,13 @@ type startState struct {
 	waiting bool   // for another member, which counts as progress
 }
 
-func (p *StartProgress) run(ctx context.Context, log *slog.Logger, every time.Duration, message string) {
+func (p *StartProgress) run(ctx context.Context, n Notifier, every time.Duration, message string) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for last := (startState{}); ; {
 		now := p.state()
 		if now.waiting || now != last {
-			notify(log, message+"STATUS=starting: "+now.text)
+			n.notify(message + "STATUS=starting: " + now.text)
 		}
 		last = now
 		select {
@@ -175,11 +187,11 @@ func (p *StartProgress) state() (now startState) {
 const statusInterval = time.Second
 
 // ReportStatus keeps the line current that systemctl status shows.
-func ReportStatus(ctx context.Context, log *slog.Logger, line func() string) error {
+func (n Notifier) ReportStatus(ctx context.Context, line func() string) error {
 	reported := ""
 	for range backoff.Ticks(ctx, statusInterval) {
 		if now := line(); now != reported {
-			notify(log, "STATUS="+now)
+			n.notify("STATUS=" + now)
 			reported = now
 		}
 	}

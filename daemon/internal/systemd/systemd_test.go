@@ -41,7 +41,7 @@ func TestWatchdog_NotifiedOnlyWhileEntriesAreApplied(t *testing.T) {
 	}
 	var logged strings.Builder
 	ended := make(chan error, 1)
-	go func() { ended <- watchdog(ctx, slog.New(slog.NewTextHandler(&logged, nil)), progress) }()
+	go func() { ended <- Notifier{Log: slog.New(slog.NewTextHandler(&logged, nil))}.watchdog(ctx, progress) }()
 	fed := func() {
 		t.Helper()
 		buf := make([]byte, 100)
