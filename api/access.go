@@ -120,7 +120,7 @@ func describeAccess(request any) (a accesslog.Access, isAccess bool) {
 		a.Keys = []accesslog.Range{{Key: r.Key, End: r.RangeEnd}}
 	case *admin.ChangesRequest:
 		a.Keys = []accesslog.Range{{Key: r.Key, End: r.RangeEnd}}
-	case *pb.SnapshotRequest:
+	case *pb.SnapshotRequest, *admin.LeasesRequest, *admin.LocksRequest:
 		a.Keys = []accesslog.Range{{Key: []byte{0}, End: []byte{0}}}
 	case *recipe.LeaderRequest:
 		a.Keys = contenders(r.Name)

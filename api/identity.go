@@ -67,7 +67,11 @@ func (a *authorizer) identifyLocally(ctx context.Context, from *admission.Caller
 		return from.Identity, nil
 	}
 	if token, given := requestToken(ctx); given {
-		return a.tokenIdentity(ctx, token, rules)
+		id, err := a.tokenIdentity(ctx, token, rules)
+		if err == nil {
+			noteTokenUser(ctx, id.Name)
+		}
+		return id, err
 	}
 	id := from.Identity
 	if !id.Root {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
@@ -26,6 +27,7 @@ type leaseServer struct {
 	recorder   *recorder
 	writer     *writer
 	forwarder  *leaseForwarder
+	owners     *activity.Owners
 	group      *sync.WaitGroup // Stop waits for it
 	minTTL     int64           // seconds
 }
@@ -57,7 +59,11 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 		r.ID = rand.Int64()
 	}
 	r.TTL = max(r.TTL, s.minTTL)
-	return s.write(ctx, c, state.LeaseGrantCommand(id, r))
+	reply, err := s.write(ctx, c, state.LeaseGrantCommand(id, r))
+	if err == nil {
+		s.owners.Note(r.ID, activity.Client{User: id.Name, Address: c.caller.Host(ctx)}, c.start)
+	}
+	return reply, err
 }
 
 func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
@@ -210,12 +216,15 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 		if err := s.mayRenew(stream, r.ID); err != nil {
 			return err
 		}
-		ttl, err := s.forwarder.renewLease(s.deadlines.context(stream.ctx, time.Now()), r.ID)
+		now := time.Now()
+		ttl, err := s.forwarder.renewLease(s.deadlines.context(stream.ctx, now), r.ID)
 		switch {
 		case errors.Is(err, lease.ErrNotFound):
 			ttl = 0
 		case err != nil:
 			return s.deadlines.leaderWaitError(stream.ctx, err)
+		default:
+			s.owners.Note(r.ID, stream.meter.client(), now)
 		}
 		reply.TTL = ttl
 		if err := stream.send(reply); err != nil {

@@ -96,12 +96,12 @@ func (m *metrics) durations(kind string) durations {
 	return durations{m.duration.WithLabelValues(kind, "true"), m.duration.WithLabelValues(kind, "false")}
 }
 
-func (d durations) observe(start time.Time, err error) {
+func (d durations) observe(took time.Duration, err error) {
 	if err != nil {
-		d.failed.Observe(time.Since(start).Seconds())
+		d.failed.Observe(took.Seconds())
 		return
 	}
-	d.succeeded.Observe(time.Since(start).Seconds())
+	d.succeeded.Observe(took.Seconds())
 }
 
 // clientVersions count requests by the API version that the client sends. A

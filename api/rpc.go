@@ -17,7 +17,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/api/internal/wire"
 )
 
 // The services are registered with our own descriptions instead of the
@@ -33,6 +35,7 @@ type dispatcher struct {
 	recorder  *recorder
 	streams   *streams
 	metrics   *metrics
+	tracker   *activity.Tracker
 }
 
 type description struct {
@@ -55,6 +58,7 @@ type request[R any] interface {
 type sizedRequest[R any, P request[R]] struct {
 	message R
 	bytes   int
+	meter   meter // here, to spare an allocation
 
 	// A transaction reserves memory before it is decoded.
 	admission *admission.Controller
@@ -90,6 +94,7 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 	latency := d.metrics.durations(name)
 	handle = traced(d, service, name, handle)
 	_, isTxn := any(P(nil)).(*pb.TxnRequest)
+	waits := waitsByDesign(service, name)
 	serve := func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		c := call{start: time.Now()}
 		m.started.Inc()
@@ -106,15 +111,20 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 			return nil, err
 		}
 		m.received.Inc()
-		ctx = d.recorder.withUser(ctx, from)
+		ctx = d.recorder.withUser(received.meter.start(ctx, d.tracker, from, d.machine.Rules().Enabled), from)
 		tracked := admission.CallOf(ctx)
 		tracked.Received(received.bytes)
 		var reply any
 		if err = cmp.Or(err, received.refusal); err == nil {
 			reply, err = d.admitRequest(c, received.bytes, func() (any, error) { return handle(ctx, c, P(&received.message)) })
 		}
-		latency.observe(c.start, err)
+		took := time.Since(c.start)
+		latency.observe(took, err)
 		err = clientError(d.log, name, err)
+		received.meter.finish(&finishedCall{
+			name: name, request: P(&received.message), waits: waits, start: c.start, took: took,
+			traffic: activity.Traffic{Requests: 1, Received: int64(received.bytes)}, err: err,
+		}, reply)
 		if d.recorder.accessLog.Load() != nil {
 			d.recorder.recordAccess(ctx, c.caller, c.start, name, P(&received.message), err)
 		}
@@ -165,7 +175,7 @@ func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 	})
 }
 
-func (d *dispatcher) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
+func (d *description) serveStream(ss grpc.ServerStream, name string, m *rpcMetrics, clientStreams bool, handle func(*rpcStream) error) error {
 	start := time.Now()
 	from, err := d.checkCall(ss.Context(), &d.metrics.streamClients)
 	if err != nil {
@@ -182,13 +192,21 @@ func (d *dispatcher) serveStream(ss grpc.ServerStream, name string, m *rpcMetric
 	}
 	tracked := admission.CallOf(ss.Context())
 	defer tracked.CloseAtEnd(held)
-	ctx, end := d.streams.add(d.recorder.withUser(ss.Context(), from), requiresLeader(ss.Context()))
+	meter := new(streamMeter)
+	ctx, end := d.streams.add(d.recorder.withUser(meter.start(ss.Context(), d.tracker, from, true), from), requiresLeader(ss.Context()))
 	defer end()
 	stream := &rpcStream{
 		ss: ss, ctx: ctx, caller: from, method: m, failures: d.metrics.streamFailures,
-		held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams,
+		held: held, tracked: tracked, body: admission.BodyOf(ctx), clientStreams: clientStreams, meter: meter,
 	}
 	err = handle(stream)
+	meter.count(0)
+	if stream.first != nil {
+		meter.countRequest(&finishedCall{
+			name: name, request: stream.first, waits: waitsByDesign(d.service.ServiceName, name), start: start, took: time.Since(start),
+			traffic: activity.Traffic{Requests: 1, Received: int64(stream.receiving.bytes), Sent: meter.sent.Load()}, err: err,
+		}, time.Now())
+	}
 	if d.recorder.accessLog.Load() != nil {
 		d.recorder.recordAccess(ctx, from, start, name, stream.first, err)
 	}
@@ -204,6 +222,7 @@ type rpcStream struct {
 	ctx      context.Context // canceled with the stream; has a cause if the server cancels it
 	caller   *admission.Caller
 	method   *rpcMetrics
+	meter    *streamMeter
 	failures *prometheus.CounterVec
 	held     *admission.Holding // closed when the stream has finished
 	tracked  *admission.Call
@@ -231,6 +250,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 		return err
 	}
 	r.method.received.Inc()
+	r.meter.receive(r.receiving.bytes)
 	r.tracked.Received(r.receiving.bytes)
 	r.body.Received(r.receiving.bytes)
 	if r.clientStreams {
@@ -241,6 +261,7 @@ func (r *rpcStream) receive(m proto.Message) error {
 }
 
 func (r *rpcStream) send(m any) error {
+	r.meter.count(wire.Size(m)) // first: gRPC frees the buffers
 	if err := r.ss.SendMsg(m); err != nil {
 		return err
 	}

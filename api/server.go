@@ -21,7 +21,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/accesslog"
+	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/api/internal/gateway"
 	"github.com/cleatd/cleat/api/internal/listener"
@@ -102,6 +104,12 @@ type Config struct {
 	RegisterAdmin func(grpc.ServiceRegistrar)
 	// PartialStatus serves the admin API's Status to users on the network. May be nil.
 	PartialStatus StatusFunc
+	// OtherActivity asks the other members, whose daemons respond with OwnActivity. Nil
+	// if this is the only member.
+	OtherActivity func(context.Context, *admin.OwnReportRequest) *admin.ReportResponse
+	// EstimateRemaining returns the remaining time of a lease without waiting, if this
+	// member knows it. May be nil.
+	EstimateRemaining func(lease int64) (time.Duration, bool)
 
 	// StreamWorkers is how many goroutines each gRPC server keeps for requests.
 	// Zero means enough for a loaded server.
@@ -125,6 +133,10 @@ type Limits struct {
 	// MemoryBytes is the memory that the process may use. It decides how many
 	// requests run at once. Zero means 1 GiB.
 	MemoryBytes int64
+
+	// MetricsUsers is how many users have series of their own in the metrics by user.
+	// Zero means that there are no such metrics.
+	MetricsUsers int
 }
 
 const defaultMemory = 1 << 30
@@ -182,7 +194,12 @@ func New(c Config) (*Server, error) {
 	s.replica = newReplica(s.lifetime, c)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine.LastRulesChange)}
 	s.recorder = &recorder{replica: s.replica, authorizer: s.authorizer}
-	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m}
+	tracker := activity.New(c.Machine.Leases())
+	tracker.Users.Export(c.MetricsUsers)
+	if c.Registerer != nil {
+		c.Registerer.MustRegister(&tracker.Users)
+	}
+	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, tracker: tracker}
 	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
 	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m}
 	s.services = s.newServices(m, alarms)
@@ -290,6 +307,7 @@ func (s *Server) SetLimits(l Limits) {
 	s.limitsMu.Lock()
 	defer s.limitsMu.Unlock()
 	old := s.replica.limits.Swap(&l)
+	s.dispatcher.tracker.Users.Export(l.MetricsUsers)
 	if old.MemoryBytes != l.MemoryBytes {
 		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
 	}

@@ -15,6 +15,7 @@ type services struct {
 	recipe      *recipeServer
 	history     *historyServer
 	browse      *browseServer
+	activity    *activityServer
 }
 
 // newServices gives each service the parts of the server that it needs.
@@ -23,13 +24,18 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 	w := &writer{replica: r, admission: s.admission, deletes: c.Deletes, reserve: c.ReserveSpace}
 	leases := &leaseServer{
 		replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, writer: w, group: &s.group, minTTL: c.MinLeaseTTL,
-		forwarder: &leaseForwarder{replica: r, keeper: c.LeaseKeeper, toLeader: c.ForwardToLeader},
+		forwarder: &leaseForwarder{replica: r, keeper: c.LeaseKeeper, toLeader: c.ForwardToLeader}, owners: &s.dispatcher.tracker.Owners,
+	}
+	watches := &watchServer{
+		replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub,
+		group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
 	}
 	return services{
-		kv: &kvServer{replica: r, admission: s.admission, authorizer: a, writer: w},
-		watch: &watchServer{
-			replica: r, admission: s.admission, authorizer: a, recorder: s.recorder, hub: c.Hub,
-			group: &s.group, batchReads: make(chan struct{}, 4*s.cores),
+		kv:    &kvServer{replica: r, admission: s.admission, authorizer: a, writer: w},
+		watch: watches,
+		activity: &activityServer{
+			replica: r, admission: s.admission, authorizer: a, tracker: s.dispatcher.tracker, watches: watches,
+			slots: make(chan struct{}, maxActivityRequests), memberID: c.MemberID, others: c.OtherActivity, remaining: c.EstimateRemaining,
 		},
 		lease:   leases,
 		cluster: &clusterServer{replica: r, authorizer: a, members: c.Members},
@@ -58,5 +64,6 @@ func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 		d.describe(electionService, s.recipe.describeElection),
 		d.describe(historyService, s.history.describe),
 		d.describe(browseService, s.browse.describe),
+		d.describe(activityService, s.activity.describe),
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/api/internal/activity"
 	"github.com/cleatd/cleat/api/internal/admission"
 	"github.com/cleatd/cleat/watch"
 )
@@ -37,10 +38,19 @@ type watchServer struct {
 	hub        *watch.Hub
 	group      *sync.WaitGroup // Stop waits for it
 	batchReads chan struct{}   // has a token for each stream that prepares a batch
+	open       sync.Map        // its keys are the running *watchStream
 }
 
 func (s *watchServer) describe(d *description) {
 	d.stream("Watch", bidiStream, s.serveWatch)
+}
+
+// groups yields the client and the cursors of each running stream.
+func (s *watchServer) groups(yield func(activity.Client, *watch.Group) bool) {
+	s.open.Range(func(key, _ any) bool {
+		w := key.(*watchStream)
+		return yield(w.stream.meter.client(), w.group)
+	})
 }
 
 const minProgressInterval = 100 * time.Millisecond
@@ -81,6 +91,8 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 		}
 	}
 	defer w.close()
+	s.open.Store(w, nil)
+	defer s.open.Delete(w)
 	requests := make(chan *pb.WatchRequest)
 	broken := make(chan error, 1)
 	s.group.Go(func() { w.read(requests, broken) })

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -80,6 +81,8 @@ type member struct {
 	server      *api.Server
 	accessLog   *accesslog.Log // nil: none
 	ca          *ca.Server
+
+	serverForPeers atomic.Pointer[api.Server] // other members may call before server is set
 }
 
 // start runs the member on the data directory, which is open. If mayServe is not nil,

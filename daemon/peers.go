@@ -34,9 +34,12 @@ func (m *member) openPeers() {
 		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.config()) }, Check: m.admission.CheckDiscovery,
 	}, m.log)
 	m.peers.Start(m.pki, peer.Services{
-		HandleCall:          m.node.HandleCall,
-		HandleCheckpoint:    m.node.ReceiveCheckpoint,
-		RegisterMember:      func(r grpc.ServiceRegistrar) { admin.RegisterPeerServer(r, peerServer{member: m}) },
+		HandleCall:       m.node.HandleCall,
+		HandleCheckpoint: m.node.ReceiveCheckpoint,
+		RegisterMember: func(r grpc.ServiceRegistrar) {
+			admin.RegisterPeerServer(r, peerServer{member: m})
+			admin.RegisterPeerActivityServer(r, peerActivityServer{member: m})
+		},
 		RegisterJoin:        join.Register,
 		OnRefusedConnection: m.auditRefused(listen.Peer),
 		OnRemoved:           func() { m.onRemoved(nil) },

@@ -25,7 +25,7 @@ func (m *member) serve(run context.Context) error {
 	m.server, err = api.New(api.Config{
 		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: leaseKeeper{m.keeper, m.machine},
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
-		Members: m.members, ForwardToLeader: m.forwardLeaseRequest,
+		Members: m.members, ForwardToLeader: m.forwardLeaseRequest, OtherActivity: m.otherActivity, EstimateRemaining: m.estimateRemaining,
 		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes,
 		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
@@ -40,6 +40,7 @@ func (m *member) serve(run context.Context) error {
 	if err != nil {
 		return err
 	}
+	m.serverForPeers.Store(m.server)
 	accesses, err := m.openAccessLog(m.config())
 	if err != nil {
 		return err
@@ -95,7 +96,7 @@ func (m *member) limits() api.Limits {
 	return api.Limits{
 		MaxRequestBytes: int(c.MaxRequestBytes), MaxTxnOps: int(c.MaxTxnOps),
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
-		MemoryBytes: m.memoryBytes,
+		MemoryBytes: m.memoryBytes, MetricsUsers: int(c.MetricsUsers),
 	}
 }
 

@@ -167,6 +167,12 @@ func (k *Keeper) Remaining(id int64) (time.Duration, error) {
 	return left, nil
 }
 
+// Estimate is Remaining for display: it does not confirm the leadership.
+func (k *Keeper) Estimate(id int64) (left time.Duration, known bool) {
+	left, _, err := k.remaining(id)
+	return left, err == nil
+}
+
 func (k *Keeper) remaining(id int64) (left time.Duration, term uint64, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -5,6 +5,7 @@ package lease
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"maps"
 	"slices"
 	"sync"
@@ -176,6 +177,18 @@ func (t *Table) Keys(r Reader, id int64) ([][]byte, error) {
 		return nil
 	})
 	return keys, err
+}
+
+// ScanKeys calls fn for each key of a lease in order, or of all leases for the ID zero,
+// until it returns an error. The key is valid only during the call.
+func ScanKeys(r Reader, id int64, fn func(id int64, key []byte) error) error {
+	within := []byte{kindAttachment}
+	if id != 0 {
+		within = prefix(kindAttachment, id)
+	}
+	return r.Scan(within, func(key, _ []byte) error {
+		return fn(int64(binary.BigEndian.Uint64(key[1:])), key[prefixLen:])
+	})
 }
 
 // FirstKey returns the first key attached to a lease from one key up to, not

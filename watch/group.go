@@ -152,6 +152,31 @@ func (g *Group) Next(ctx context.Context) (Delivery, error) {
 	return Delivery{}, ctx.Err()
 }
 
+// Len returns the number of cursors.
+func (g *Group) Len() int {
+	g.hub.mu.Lock()
+	defer g.hub.mu.Unlock()
+	return len(g.cursors)
+}
+
+// Position describes a cursor to an observer, who must not change its keys.
+type Position struct {
+	Keys  kv.Range
+	Start int64
+	Lag   int64 // revisions that the hub has dispatched and the cursor has not passed
+}
+
+// Positions describes the cursors, in no order. It does not affect their progress.
+func (g *Group) Positions() []Position {
+	h, all := g.hub, make([]Position, 0, g.Len())
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for c := range g.cursors {
+		all = append(all, Position{c.keys, c.start, max(0, h.next-1-h.progressLocked(c))})
+	}
+	return all
+}
+
 // Close closes the group and its cursors. A second call does nothing.
 func (g *Group) Close() {
 	h := g.hub

@@ -68,6 +68,7 @@ type Config struct {
 	AuditLog              string   // access-log: accesslog.Journal or the path of a file; empty: none
 	AuditLogRules         []string // access-log-rules
 	Administrators        string   // AnyAdministrator or RootAdministrator
+	MetricsUsers          int64    // zero: no metrics by user
 	BackupTo              string   // a directory, or the URL of a bucket; empty: no backups
 	BackupEvery           time.Duration
 	BackupKeep            string // see archive.ParseKeep
@@ -173,6 +174,7 @@ func (c *Config) problems() (found Problems) {
 	_, err := accesslog.ParseRules(c.AuditLogRules)
 	found.add("access-log-rules", err)
 	check(c.Administrators != AnyAdministrator && c.Administrators != RootAdministrator, "administrators", "%q is neither %s nor %s", c.Administrators, AnyAdministrator, RootAdministrator)
+	check(c.MetricsUsers < 0 || c.MetricsUsers > 1000, "metrics-users", "%d is not between 0 and 1000", c.MetricsUsers)
 	check(c.TracingRate < 0 || c.TracingRate > 1_000_000, "distributed-tracing-sampling-rate", "%d is not between 0 and 1000000", c.TracingRate)
 	check(c.CompactionMode != CompactPeriodic && c.CompactionMode != CompactByRevision, "auto-compaction-mode", "%q is neither %s nor %s", c.CompactionMode, CompactPeriodic, CompactByRevision)
 	check(c.BackupEvery < time.Minute, "backup-every", "%v is less than 1m", c.BackupEvery)

@@ -30,17 +30,18 @@ type Caller struct {
 	remote  string
 	uid     int64
 	gateway bool
+	host    string // see Host
 }
 
 // NetworkCaller returns the caller of a new TLS connection.
 func (a *Controller) NetworkCaller(id state.Identity, remote string) *Caller {
-	return &Caller{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1}
+	return &Caller{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1, host: hostOf(remote, -1)}
 }
 
 // SocketCaller returns the caller of a new connection to the Unix socket. uid is -1
 // for a caller in this process.
 func (a *Controller) SocketCaller(id state.Identity, uid int64) *Caller {
-	return &Caller{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid}
+	return &Caller{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid, host: hostOf("", uid)}
 }
 
 // RefusedCaller returns a caller at the Unix socket whose requests all fail with refusal.
@@ -117,4 +118,23 @@ func (c *Caller) Origin(ctx context.Context) (remote string, uid int64) {
 		uid = -1
 	}
 	return last(forwardedRemote), uid
+}
+
+// Host returns the origin without what changes from one connection to the next: an IP
+// address, or "uid N". It is empty for a caller in this process.
+func (c *Caller) Host(ctx context.Context) string {
+	if c.gateway {
+		return hostOf(c.Origin(ctx))
+	}
+	return c.host
+}
+
+func hostOf(remote string, uid int64) string {
+	if uid >= 0 {
+		return "uid " + strconv.FormatInt(uid, 10)
+	}
+	if host, _, err := net.SplitHostPort(remote); err == nil {
+		return host
+	}
+	return remote
 }

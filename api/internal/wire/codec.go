@@ -18,6 +18,19 @@ type Message []byte
 // gRPC returns pooled buffers to their pool after sending them.
 type Buffers mem.BufferSlice
 
+// Size returns the encoded size of a response that [Codec] has yet to marshal.
+func Size(response any) int {
+	switch r := response.(type) {
+	case Message:
+		return len(r)
+	case Buffers:
+		return mem.BufferSlice(r).Len()
+	case proto.Message:
+		return proto.Size(r)
+	}
+	return 0
+}
+
 // Codec is protobuf, and passes encoded messages through. Only our servers use
 // it; it is not registered, so clients in this process keep gRPC's codec.
 type Codec struct {

@@ -29,6 +29,8 @@ const (
 	tagRangeMore   = 3<<3 | byte(protowire.VarintType)
 	tagRangeCount  = 4<<3 | byte(protowire.VarintType)
 
+	tagTxnSucceeded = 2<<3 | byte(protowire.VarintType)
+
 	tagStreamRange = 1<<3 | byte(protowire.BytesType)
 )
 
@@ -75,6 +77,19 @@ func (e Encoder) Reply(r state.Reply) Message {
 func (e Encoder) SharedReply(r state.Reply, reserved mem.BufferPool) Buffers {
 	front := mem.SliceBuffer(e.appendHeader(make([]byte, 0, maxHeaderBytes), r.Revision))
 	return Buffers{front, mem.NewBuffer(&r.Payload, reserved)}
+}
+
+// Succeeded returns that field of a TxnResponse from Reply or SharedReply. It follows the
+// header, and is omitted if it is false.
+func Succeeded(response any) bool {
+	var payload []byte
+	switch r := response.(type) {
+	case Message:
+		payload = r[2+r[1]:]
+	case Buffers:
+		payload = r[len(r)-1].ReadOnlyData()
+	}
+	return len(payload) > 0 && payload[0] == tagTxnSucceeded
 }
 
 // Pools receive the buffers of a response once gRPC has sent them. The zero value is

@@ -1,0 +1,230 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/state"
+)
+
+const (
+	listedLeaseKeys = 3
+	// Waiters are listed up to these numbers, for one lock and for a response.
+	listedWaiters, allListedWaiters = 100, 10_000
+
+	// These estimate the memory of a lease or a contender in a response, and of one that
+	// is only sorted.
+	detailBytes, sortedBytes = 512, 64
+)
+
+func (s *activityServer) leases(ctx context.Context, c call, r *admin.LeasesRequest) (any, error) {
+	if err := checkListing(r.Limit, nil); err != nil {
+		return nil, err
+	}
+	var reply *admin.LeasesResponse
+	err := s.read(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
+		reply, err = s.leasePage(r, reserve)
+		return reply, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	reply.Missing = s.completeLeases(ctx, reply.Leases)
+	return reply, nil
+}
+
+// read admits a linearizable read by an administrator. list calls reserve for each item
+// that it visits, and may be called again. The read is over before other members are
+// asked, so that one which is down holds up no other reads.
+func (s *activityServer) read(ctx context.Context, c call, list func(reserve func(bytes int) error) (proto.Message, error)) error {
+	if err := s.sync(ctx, c.start); err != nil {
+		return err
+	}
+	if _, err := s.authorizer.identifyAdmin(ctx, c.caller); err != nil { // the rules may have changed
+		return err
+	}
+	const itemsPerStep, bytesPerStep = 256, 64 << 10
+	reserved, err := s.admission.Read(ctx, c.caller, func(step func(int) error) (int, error) {
+		var items, unreserved int
+		reply, err := list(func(bytes int) error {
+			if items, unreserved = items+1, unreserved+bytes; items < itemsPerStep && unreserved < bytesPerStep {
+				return nil
+			}
+			bytes, items, unreserved = unreserved, 0, 0
+			return step(bytes)
+		})
+		return proto.Size(reply), err
+	})
+	reserved.Adjust(nil)
+	return err
+}
+
+func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) error) (*admin.LeasesResponse, error) {
+	if err := reserve(s.machine.Leases().Len() * sortedBytes); err != nil {
+		return nil, err
+	}
+	all := s.machine.Leases().All()
+	reply := &admin.LeasesResponse{Count: int64(len(all))}
+	all = slices.DeleteFunc(all, func(l lease.Lease) bool { return r.After != 0 && l.ID <= r.After })
+	reply.More = len(all) > int(r.Limit)
+	for _, l := range all[:min(len(all), int(r.Limit))] {
+		detail := &admin.LeaseDetail{Id: l.ID, Ttl: l.TTL}
+		err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), l.ID, func(_ int64, key []byte) error {
+			if detail.KeyCount++; detail.KeyCount > listedLeaseKeys {
+				return reserve(0)
+			}
+			key = activity.Truncate(key)
+			detail.Keys = append(detail.Keys, key)
+			return reserve(len(key))
+		})
+		if err = cmp.Or(err, reserve(detailBytes)); err != nil {
+			return nil, err
+		}
+		reply.Leases = append(reply.Leases, detail)
+	}
+	return reply, nil
+}
+
+// completeLeases adds what only the members' memory has: the remaining times, and the
+// owners that were seen last.
+func (s *activityServer) completeLeases(ctx context.Context, leases []*admin.LeaseDetail) []*admin.MissingMember {
+	if len(leases) == 0 {
+		return nil
+	}
+	r := new(admin.OwnReportRequest)
+	for _, l := range leases {
+		r.Leases = append(r.Leases, l.Id)
+	}
+	all := s.askAll(ctx, r)
+	latest, remaining := map[int64]*admin.LeaseActivity{}, map[int64]*durationpb.Duration{}
+	for _, m := range all.Members {
+		for _, l := range m.Leases {
+			if known := latest[l.Id]; l.Owner != nil && (known == nil || l.Idle.AsDuration() < known.Idle.AsDuration()) {
+				latest[l.Id] = l
+			}
+			if l.Remaining != nil && l.Remaining.AsDuration() >= remaining[l.Id].AsDuration() { // a deposed leader has less
+				remaining[l.Id] = l.Remaining
+			}
+		}
+	}
+	for _, l := range leases {
+		l.Owner, l.Remaining = cmp.Or(latest[l.Id].GetOwner(), l.Owner), remaining[l.Id]
+	}
+	return all.Missing
+}
+
+func (s *activityServer) locks(ctx context.Context, c call, r *admin.LocksRequest) (any, error) {
+	if err := checkListing(r.Limit, r.Prefix); err != nil {
+		return nil, err
+	}
+	var reply *admin.LocksResponse
+	err := s.read(ctx, c, func(reserve func(int) error) (_ proto.Message, err error) {
+		reply, err = s.findLocks(r, reserve)
+		return reply, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var leases []*admin.LeaseDetail
+	for _, queue := range reply.Locks {
+		for _, contender := range queue.Contenders {
+			leases = append(leases, contender.Lease)
+		}
+	}
+	reply.Missing = s.completeLeases(ctx, leases)
+	return reply, nil
+}
+
+func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) error) (*admin.LocksResponse, error) {
+	queues := map[string][]int64{} // the leases by name
+	err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), 0, func(id int64, key []byte) error {
+		var suffix [18]byte
+		name, queued := bytes.CutSuffix(key, appendContender(suffix[:0], id))
+		if !queued || !bytes.HasPrefix(name, r.Prefix) {
+			return reserve(0)
+		}
+		queues[string(name)] = append(queues[string(name)], id)
+		return reserve(sortedBytes + len(name))
+	})
+	if err != nil {
+		return nil, err
+	}
+	reply, room := &admin.LocksResponse{Count: int64(len(queues))}, allListedWaiters
+	for _, name := range slices.Sorted(maps.Keys(queues)) {
+		if len(reply.Locks) == int(r.Limit) {
+			break
+		}
+		queue, err := s.readQueue(name, queues[name], reserve)
+		if err != nil {
+			return nil, err
+		}
+		if len(queue) == 0 {
+			reply.Count--
+			continue
+		}
+		waiters := min(len(queue)-1, listedWaiters, room)
+		room -= waiters
+		listed := slices.Clone(queue[:1+waiters])
+		if err := s.addOrigins(listed); err != nil {
+			return nil, err
+		}
+		reply.Locks = append(reply.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1)})
+	}
+	return reply, nil
+}
+
+// appendContender turns the name of a lock into the key of a lease in its queue.
+func appendContender(name []byte, lease int64) []byte {
+	return strconv.AppendInt(append(name, '/'), lease, 16)
+}
+
+// readQueue returns the contenders that still exist, the holder first.
+func (s *activityServer) readQueue(name string, leases []int64, reserve func(int) error) (queue []*admin.Contender, _ error) {
+	for _, id := range leases {
+		found, err := s.machine.Store().Range(kv.Range{Key: appendContender([]byte(name), id)}, kv.ReadOptions{})
+		if err = cmp.Or(err, reserve(detailBytes)); err != nil {
+			return nil, err
+		}
+		if l, live := s.machine.Leases().Lookup(id); live && len(found.Records) == 1 {
+			record := found.Records[0]
+			queue = append(queue, &admin.Contender{
+				Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, Value: activity.Truncate(record.Value()), CreateRevision: record.CreateRevision(),
+			})
+		}
+	}
+	slices.SortFunc(queue, func(a, b *admin.Contender) int { return cmp.Compare(a.CreateRevision, b.CreateRevision) })
+	return queue, nil
+}
+
+// addOrigins adds when each key was created, and by whom in case its lease has no known owner.
+func (s *activityServer) addOrigins(queue []*admin.Contender) error {
+	now := time.Now()
+	origins := s.machine.Origins(now)
+	for _, c := range queue {
+		origin, err := origins.Of(c.CreateRevision)
+		if err != nil {
+			return err
+		}
+		if !origin.Time.IsZero() {
+			c.Age = durationpb.New(max(0, now.Sub(origin.Time)))
+		}
+		if origin.User != "" {
+			c.Lease.Owner = activity.Client{User: origin.User}.Proto()
+		}
+	}
+	return nil
+}
