@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -13,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/ctl/internal/activity"
 	"github.com/cleatd/cleat/internal/duration"
 )
 
@@ -162,9 +164,19 @@ func leaseListCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "list",
 		Usage: "List active leases",
-		Description: `Example:
-  cleatctl lease list`,
-		Action: sessionAction(keyFormats, chooseDialer, leaseList),
+		Description: `With --long, which is for administrators, USER and ADDRESS name the client that has
+last granted or renewed the lease.
+
+Examples:
+  cleatctl lease list
+  cleatctl lease list --long`,
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "long", Usage: "Show the TTL, the owner and the keys of each lease"}},
+		Action: withoutArguments(func(c *cli.Context) error {
+			if c.Bool("long") {
+				return runSession(c, listFormats, chooseDialer, timeoutOr(c, listingTimeout), leaseListLong)
+			}
+			return withSession(c, keyFormats, leaseList)
+		}),
 	}
 }
 
@@ -189,6 +201,18 @@ func leaseList(ctx context.Context, s *session) error {
 			}
 		},
 	})
+}
+
+func leaseListLong(ctx context.Context, s *session) error {
+	list, err := activity.Leases(ctx, s.ActiveConnection(), 0)
+	if err != nil {
+		return err
+	}
+	rows := table{{"ID", "TTL", "REMAINING", "USER", "ADDRESS", "KEYS", "FIRST KEYS"}}
+	for _, l := range list.Leases {
+		rows = append(rows, []string{l.ID, secondsCell(l.TTL), secondsCell(l.Remaining), l.Owner.User, l.Owner.Address, fmt.Sprint(l.KeyCount), strings.Join(l.Keys, " ")})
+	}
+	return s.printListing("leases", list, rows, 0, list.Missing)
 }
 
 func leaseKeepAliveCommand() *cli.Command {

@@ -22,6 +22,7 @@ type Screen struct {
 	state   *term.State // of the terminal before
 	reading sync.WaitGroup
 	stop    context.CancelFunc
+	keys    chan byte // never closed
 }
 
 const (
@@ -38,7 +39,7 @@ func OpenScreen(ctx context.Context, in, out *os.File, quit func()) (*Screen, er
 		return nil, fmt.Errorf("switch the terminal to raw mode: %w", err)
 	}
 	ctx, stop := context.WithCancel(ctx)
-	s := &Screen{in: in, out: out, state: state, stop: stop}
+	s := &Screen{in: in, out: out, state: state, stop: stop, keys: make(chan byte, 16)}
 	_, _ = io.WriteString(out, enterScreen) // Draw reports a failure
 	s.reading.Go(func() { s.readKeys(ctx, quit) })
 	return s, nil
@@ -58,8 +59,15 @@ func (s *Screen) readKeys(ctx context.Context, quit func()) {
 			quit()
 			return
 		}
+		select {
+		case s.keys <- key[0]:
+		default:
+		}
 	}
 }
+
+// Keys returns the pressed keys other than those that quit. It buffers only a few.
+func (s *Screen) Keys() <-chan byte { return s.keys }
 
 // Draw replaces what is shown, cut to the size of the terminal.
 func (s *Screen) Draw(lines []string) error {

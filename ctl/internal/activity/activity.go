@@ -72,9 +72,4 @@ func (m Missing) String() string {
 
 func memberName(name string, id uint64) string { return cmp.Or(text(name), hexid.Short(id)) }
 
-func text[T string | []byte](raw T) string {
-	if len(raw) == 0 {
-		return ""
-	}
-	return usertext.Printable(string(raw))
-}
+func text[T string | []byte](raw T) string { return usertext.Printable(string(raw)) }

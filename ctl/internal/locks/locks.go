@@ -69,12 +69,9 @@ func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, lim
 
 func contenderOf(from *admin.Contender) Contender {
 	lease := activity.LeaseOf(from.Lease)
-	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Revision: from.CreateRevision}
+	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Revision: from.CreateRevision, Value: usertext.Printable(string(from.Value))}
 	if from.Age != nil {
 		c.Age = from.Age.Seconds
-	}
-	if len(from.Value) > 0 {
-		c.Value = usertext.Printable(string(from.Value))
 	}
 	return c
 }
