@@ -97,3 +97,17 @@ func TestProgress_IsHiddenWhenShortOrWithoutATerminal(t *testing.T) {
 		}
 	}
 }
+
+func TestProgress_IsErasedBeforeOtherOutput(t *testing.T) {
+	var screen strings.Builder
+	p := &progress{what: "searching", out: &screen}
+	p.draw(p.started)
+	for range 2 {
+		if err := p.hideDuring(func() error { return screen.WriteByte('k') }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := screen.String(); got != "\r\x1b[Ksearching: 0s\r\x1b[Kkk" {
+		t.Errorf("got %q", got)
+	}
+}
