@@ -172,7 +172,8 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 
 // readMethods are the unary methods that change nothing and may have large responses.
 var readMethods = methodSet("/etcdserverpb.", "KV/Range", "Lease/LeaseTimeToLive", "Lease/LeaseLeases",
-	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet")
+	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet").
+	with("/cleat.admin.v1.Activity/", "Report", "Leases", "Locks")
 
 // isRead reports whether a request is safe to retry.
 func isRead(method string, m *message) bool {

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
@@ -44,6 +46,16 @@ func TestNamespace_ScansAreRelativeToIt(t *testing.T) {
 		}
 		if !errors.Is(err, io.EOF) || !proto.Equal(got, c.want) {
 			t.Errorf("%s %v: got %v, %v", c.method, c.request, got, err)
+		}
+	}
+}
+
+func TestNamespace_RefusesActivityThatOthersGet(t *testing.T) {
+	m := startMember(t)
+	for n, want := range map[string]codes.Code{"": codes.OK, "t/": codes.PermissionDenied} {
+		r, err := admin.NewActivityClient(startProxy(t, m.conn, Options{Namespace: n})).Report(t.Context(), new(admin.ReportRequest))
+		if status.Code(err) != want || err == nil && len(r.Members) != 1 {
+			t.Errorf("namespace %q: got %v, %v", n, r, err)
 		}
 	}
 }
