@@ -258,6 +258,9 @@ func (s *session) sendWrites(writer guarded.Writer, writes []guarded.Write) (gua
 	shown.set(0, int64(len(writes)))
 	writer.Progress = func(keys int) { shown.done.Add(int64(keys)) }
 	done, err := writer.Apply(ctx, writes)
+	if conflict, ok := errors.AsType[*guarded.ConflictError](err); ok {
+		return done, fmt.Errorf("%s: %w", describeWritten(done, writes), conflict)
+	}
 	if err != nil {
 		err = fmt.Errorf("%s: %w", describeWritten(done, writes), interrupted(ctx, fmt.Errorf("write %w", err)))
 	}

@@ -123,6 +123,9 @@ func parse(data []byte) (*File, error) {
 	if p.fields["revision"] && !p.fields["end"] {
 		return nil, errorAt(number, `the file seems truncated: an export's last field is "end: true"`)
 	}
+	if p.blank != 0 && !p.fields["end"] {
+		return nil, errorAt(p.blank, needsEntries)
+	}
 	p.file.sort()
 	return &p.file, nil
 }
@@ -136,7 +139,10 @@ type parser struct {
 	file   File
 	fields map[string]bool
 	lines  map[string]int // of each name
+	blank  int            // the line of a "keys" with nothing below it, as in a truncated file
 }
+
+const needsEntries = `"keys" needs indented lines of the form "name: value", or {} for none`
 
 func (p *parser) field(name, value *yaml.Node) (err error) {
 	if p.fields[name.Value] {
@@ -168,8 +174,12 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 }
 
 func (p *parser) entries(keys *yaml.Node, encoded bool) error {
+	if keys.Tag == "!!null" && keys.Kind == yaml.ScalarNode {
+		p.blank = keys.Line
+		return nil
+	}
 	if keys.Kind != yaml.MappingNode {
-		return errorAt(keys.Line, `"keys" needs indented lines of the form "name: value", or {} for none`)
+		return errorAt(keys.Line, needsEntries)
 	}
 	if len(p.lines)+len(keys.Content)/2 > MaxKeys {
 		return ErrTooLarge

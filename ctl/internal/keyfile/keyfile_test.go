@@ -81,6 +81,14 @@ func TestYAML_HasOnlyStringsForOtherTools(t *testing.T) {
 	}
 }
 
+func TestYAML_KeysCanBeAddedToAnEmptyExport(t *testing.T) {
+	checkRoundTrip(t, fileOf(nil))
+	text := bytes.Replace(fileOf(nil).YAML(), []byte("end:"), []byte("  a: b\nend:"), 1)
+	if f, err := Parse("f", text); dump(f) != dump(fileOf(map[string]string{"a": "b"})) {
+		t.Errorf("%s, %v", dump(f), err)
+	}
+}
+
 func TestParse_ScalarsAreText(t *testing.T) {
 	for _, text := range []string{"keys:\n  010: 1e3\n  no: true\n  x: 1.10", `{"keys": {"no": true, "010": 1e3, "x": 1.10}}`} {
 		if f, err := Parse("f", []byte(text)); !strings.HasSuffix(dump(f), `[{"010" "1e3"} {"no" "true"} {"x" "1.10"}]`) {
@@ -103,6 +111,9 @@ func TestParse_RefusesEveryTruncatedExport(t *testing.T) {
 const head = "keys:\n  a: b\n"
 
 var mistakes = map[string]string{
+	"```yaml\n" + head:                    "f:1: a Markdown fence",
+	"// note\n{\n\"keys\": {}}":           "f:1: invalid comment",
+	"prefix:\u00a0/\n" + head:             "f:1: a no-break space",
 	"# nothing\n":                         "f:1: the file is empty",
 	"keys:\n":                             `f:1: "keys" needs`,
 	head + "  'a': c":                     `f:3: duplicate key "a", first in line 2`,

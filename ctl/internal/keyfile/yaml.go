@@ -36,7 +36,7 @@ func (f *File) YAML() []byte {
 		out = fmt.Appendf(out, "revision: %d\n", f.Revision)
 	}
 	out = append(out, "keys:"...)
-	if len(f.Entries) == 0 {
+	if len(f.Entries) == 0 && f.Revision == 0 {
 		out = append(out, " {}"...)
 	}
 	for _, entry := range f.Entries {
@@ -131,12 +131,27 @@ var (
 	unknownAnchor = regexp.MustCompile(`unknown anchor '(.*)'`)
 )
 
+// pastedText are causes of syntax errors that the library's messages do not name.
+var pastedText = []struct {
+	pattern *regexp.Regexp
+	advice  string
+}{
+	{regexp.MustCompile("(?m)^```"), "a Markdown fence: remove it"},
+	{regexp.MustCompile(`(?m)^/[/*]`), "invalid comment: YAML uses #, and JSON has none"},
+	{regexp.MustCompile(`(?m)^ {0,2}([^\s:]+:)?\x{a0}`), "a no-break space: replace it with a space"},
+}
+
 // yamlError finds the line of a syntax error, which the library has only as text.
 func yamlError(data []byte, err error) error {
 	if found := unknownAnchor.FindStringSubmatch(err.Error()); found != nil {
 		return errorAt(lineAt(data, bytes.Index(data, []byte("*"+found[1]))), noAliases)
 	}
 	found := yamlMessage.FindStringSubmatch(err.Error())
+	for _, pasted := range pastedText {
+		if at := pasted.pattern.FindIndex(data); at != nil {
+			return errorAt(lineAt(data, at[0]), "%s", pasted.advice)
+		}
+	}
 	line, _ := strconv.Atoi(found[1]) // the first line has no number
 	if strings.Contains(found[2], "expected key") || strings.Contains(found[2], "tab character") {
 		line = failingLine(data, err) // the library names the start of the mapping or of the previous value
