@@ -1236,7 +1236,8 @@ type Contender struct {
 	Lease          *LeaseDetail           `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	Value          []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"` // a candidate's proposal; empty for a lock
 	CreateRevision int64                  `protobuf:"varint,3,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
-	Age            *durationpb.Duration   `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"` // of its key; absent if unknown
+	Age            *durationpb.Duration   `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`      // of its key; absent if unknown
+	Older          bool                   `protobuf:"varint,5,opt,name=older,proto3" json:"older,omitempty"` // than age, which is that of the oldest history
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1297,6 +1298,13 @@ func (x *Contender) GetAge() *durationpb.Duration {
 		return x.Age
 	}
 	return nil
+}
+
+func (x *Contender) GetOlder() bool {
+	if x != nil {
+		return x.Older
+	}
+	return false
 }
 
 var File_activity_proto protoreflect.FileDescriptor
@@ -1395,12 +1403,13 @@ const file_activity_proto_rawDesc = "" +
 	"\n" +
 	"contenders\x18\x02 \x03(\v2\x19.cleat.admin.v1.ContenderR\n" +
 	"contenders\x12\x18\n" +
-	"\awaiters\x18\x03 \x01(\x03R\awaiters\"\xaa\x01\n" +
+	"\awaiters\x18\x03 \x01(\x03R\awaiters\"\xc0\x01\n" +
 	"\tContender\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x1b.cleat.admin.v1.LeaseDetailR\x05lease\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
 	"\x0fcreate_revision\x18\x03 \x01(\x03R\x0ecreateRevision\x12+\n" +
-	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age2\xe2\x01\n" +
+	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x14\n" +
+	"\x05older\x18\x05 \x01(\bR\x05older2\xe2\x01\n" +
 	"\bActivity\x12G\n" +
 	"\x06Report\x12\x1d.cleat.admin.v1.ReportRequest\x1a\x1e.cleat.admin.v1.ReportResponse\x12G\n" +
 	"\x06Leases\x12\x1d.cleat.admin.v1.LeasesRequest\x1a\x1e.cleat.admin.v1.LeasesResponse\x12D\n" +

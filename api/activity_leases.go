@@ -214,7 +214,15 @@ func (s *activityServer) readQueue(name string, leases []int64, reserve func(int
 func (s *activityServer) addOrigins(queue []*admin.Contender) error {
 	now := time.Now()
 	origins := s.machine.Origins(now)
+	first, firstTime, err := s.machine.FirstTimed()
+	if err != nil || first == 0 {
+		return err
+	}
 	for _, c := range queue {
+		if c.CreateRevision < first {
+			c.Age, c.Older = durationpb.New(max(0, now.Sub(firstTime))), true
+			continue
+		}
 		origin, err := origins.Of(c.CreateRevision)
 		if err != nil {
 			return err

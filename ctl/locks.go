@@ -44,7 +44,11 @@ func listLocks(ctx context.Context, s *session) error {
 	rows := table{{"NAME", "STATE", "USER", "ADDRESS", "AGE", "LEASE", "EXPIRES", "WAITERS", "VALUE"}}
 	for _, l := range list.Locks {
 		add := func(state string, c locks.Contender, waiters string) {
-			rows = append(rows, []string{l.Name, state, c.User, c.Address, secondsCell(c.Age), c.Lease, secondsCell(c.Remaining), waiters, c.Value})
+			age := secondsCell(c.Age)
+			if c.Older {
+				age = ">" + age
+			}
+			rows = append(rows, []string{l.Name, state, c.User, c.Address, age, c.Lease, secondsCell(c.Remaining), waiters, c.Value})
 		}
 		state := "holds"
 		if l.Kind == "election" {

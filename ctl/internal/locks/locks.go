@@ -39,6 +39,7 @@ type Contender struct {
 	Lease     string `json:"lease"`
 	Remaining int64  `json:"remaining_seconds"` // of the lease; -1: unknown
 	Age       int64  `json:"age_seconds"`       // since it asked for the lock; -1: unknown
+	Older     bool   `json:"older"`             // than Age: a compaction has removed the time
 	Revision  int64  `json:"create_revision"`
 	Value     string `json:"value"`
 }
@@ -69,7 +70,7 @@ func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, lim
 
 func contenderOf(from *admin.Contender) Contender {
 	lease := activity.LeaseOf(from.Lease)
-	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Revision: from.CreateRevision, Value: usertext.Printable(string(from.Value))}
+	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Older: from.Older, Revision: from.CreateRevision, Value: usertext.Printable(string(from.Value))}
 	if from.Age != nil {
 		c.Age = from.Age.Seconds
 	}
