@@ -1,0 +1,217 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api/internal/activity"
+	"github.com/cleatd/cleat/api/internal/wire"
+	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/state"
+)
+
+func (s *testServer) activity() *admin.MemberActivity {
+	return s.OwnActivity(&admin.OwnReportRequest{Report: &admin.ReportRequest{Counters: true, WatcherLimit: 1}})
+}
+
+func TestActivity_CountsForTheUserOfAToken(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	alice := s.asAlice(t)
+	for range 2 {
+		wantStatus(t, "put", putKey(alice, s.dial(t), "a/1"), nil)
+	}
+	_, err := pb.NewLeaseClient(s.dial(t)).LeaseGrant(alice, &pb.LeaseGrantRequest{TTL: 600})
+	wantStatus(t, "grant", err, nil)
+	s.watchAs(t, alice).create(key("a"))
+	var got *admin.ClientActivity
+	for _, c := range s.activity().Clients {
+		if c.Client.User == "alice" {
+			got = c
+		}
+	}
+	if got.GetTraffic().GetRequests() != 4 || got.Traffic.ReceivedBytes == 0 || got.Traffic.SentBytes == 0 || got.Watchers != 1 || got.Leases != 1 {
+		t.Errorf("alice has %v", got)
+	}
+	if _, text := s.get(t, "/metrics"); strings.Contains(text, "alice") {
+		t.Error("the metrics name a user by default")
+	}
+	limits := s.config.Limits
+	limits.MetricsUsers = 10
+	s.SetLimits(limits)
+	if _, text := s.get(t, "/metrics"); !strings.Contains(text, `cleat_user_requests_total{user="alice"} 4`) {
+		t.Error("the metrics lack alice's requests")
+	}
+}
+
+func TestActivity_RefusesUsersAndLargeLimits(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	for method, request := range map[string]any{
+		admin.Activity_Report_FullMethodName: &admin.ReportRequest{WatcherLimit: maxActivityLimit + 1},
+		admin.Activity_Leases_FullMethodName: &admin.LeasesRequest{Limit: -1},
+		admin.Activity_Locks_FullMethodName:  &admin.LocksRequest{Prefix: make([]byte, maxActivityPrefixBytes+1)},
+	} {
+		wantStatus(t, method, s.dial(t).Invoke(s.asAlice(t), method, request, nil), rpctypes.ErrGRPCPermissionDenied)
+		if err := s.dial(t).Invoke(t.Context(), method, request, nil); status.Code(err) != codes.InvalidArgument {
+			t.Errorf("%s: %v", method, err)
+		}
+	}
+}
+
+func TestActivity_CountsTheGatewayAndTheTakenBranch(t *testing.T) {
+	s := startServer(t, nil)
+	s.post(t, "/v3/kv/put", `{"key":"Zy9r"}`)
+	for name, size := range map[string]int{"small": 1, "large": 2 * wire.MaxCopiedBytes} {
+		k := name + "/k"
+		for range 3 {
+			_, err := s.client(t).Txn(t.Context()).If(clientv3.Compare(clientv3.Version(k), "=", 0)).
+				Then(clientv3.OpPut(k, strings.Repeat("v", size)), clientv3.OpGet(k)).Else(clientv3.OpGet(k)).Commit()
+			wantStatus(t, "txn", err, nil)
+		}
+	}
+	r, got := s.activity(), map[string]int64{}
+	for kind, prefixes := range map[string][]*admin.PrefixActivity{"write ": r.Writes, "read ": r.Reads} {
+		for _, p := range prefixes {
+			got[kind+string(p.Prefix)] = p.Traffic.Requests
+		}
+	}
+	if want := map[string]int64{"write g/": 1, "write small/": 1, "write large/": 1, "read small/": 3, "read large/": 3}; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	if len(r.Clients) != 1 || r.Clients[0].Traffic.Requests != 7 {
+		t.Errorf("one user at the socket appears as %v", r.Clients)
+	}
+}
+
+func TestActivity_APutIsSlowButALockIsNot(t *testing.T) {
+	s := startServer(t, nil)
+	s.node.fail(nodeFaults{hold: func(ctx context.Context) error { return backoff.Sleep(ctx, activity.SlowAfter) }})
+	_, err := recipe.NewLockClient(s.dial(t)).Lock(t.Context(), &recipe.LockRequest{Name: []byte("l")})
+	wantStatus(t, "lock", err, nil)
+	_, err = s.client(t).Put(t.Context(), "k", "secret")
+	wantStatus(t, "put", err, nil)
+	if r := s.activity(); len(r.Slow) != 1 || r.Slow[0].Call != "Put" || string(r.Slow[0].Key) != "k" || strings.Contains(r.String(), "secret") {
+		t.Errorf("got %v", r)
+	}
+}
+
+func TestActivity_ListsAStalledWatcherFirst(t *testing.T) {
+	s := startServer(t, nil)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for _, k := range []string{"a", "stalled", "z"} {
+		s.watchAs(t, ctx).create(key(k))
+	}
+	eventually(t, func() error {
+		s.put(t, "stalled", strings.Repeat("v", 256<<10))
+		if r := s.activity(); r.WatcherCount != 3 || len(r.Watchers) != 1 || string(r.Watchers[0].Key) != "stalled" || r.Watchers[0].Lag < 3 {
+			return fmt.Errorf("got %v of %d", r.Watchers, r.WatcherCount)
+		}
+		return nil
+	})
+	cancel()
+	eventually(t, func() error {
+		for client := range s.services.watch.groups {
+			return fmt.Errorf("a closed stream of %v is still known", client)
+		}
+		return nil
+	})
+}
+
+func TestActivity_ListsLeasesAndQueues(t *testing.T) {
+	s := startServer(t, nil)
+	conn, root := s.dial(t), state.Identity{Root: true}
+	for _, id := range []int64{26, -3, 7} {
+		s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id, TTL: 600}))
+		for _, format := range []string{"a/%x", "jobs/a/%x", "jobs/b/%x", "jobs/no/0%x"} {
+			s.apply(t, state.PutCommand(root, &pb.PutRequest{Key: fmt.Appendf(nil, format, id), Lease: id}))
+		}
+	}
+	locks, err := admin.NewActivityClient(conn).Locks(t.Context(), &admin.LocksRequest{Prefix: []byte("jobs/"), Limit: 1})
+	if err != nil || locks.Count != 2 || len(locks.Locks) != 1 {
+		t.Fatalf("got %v, %v", locks, err)
+	}
+	if l := locks.Locks[0]; string(l.Name) != "jobs/a" || l.Waiters != 2 || l.Contenders[0].Lease.Id != 26 || l.Contenders[1].Lease.Id != -3 {
+		t.Errorf("got %v", l)
+	}
+	for after, want := range map[int64]int64{0: -3, -3: 7, 7: 26} {
+		page, err := admin.NewActivityClient(conn).Leases(t.Context(), &admin.LeasesRequest{After: after, Limit: 1})
+		if err != nil || len(page.Leases) != 1 {
+			t.Fatalf("after %d: %v, %v", after, page, err)
+		}
+		if l := page.Leases[0]; l.Id != want || l.KeyCount != 4 || len(l.Keys) != 3 || page.Count != 3 || page.More != (want != 26) {
+			t.Errorf("after %d: %v", after, page)
+		}
+	}
+}
+
+// BenchmarkMeter measures all that counting adds to a put. Compare it with BenchmarkPut.
+func BenchmarkMeter(b *testing.B) {
+	s := startServer(b, nil)
+	from, reply := s.admission.NetworkCaller(state.Identity{Name: "kube-apiserver"}, "127.0.0.1:1"), any(make(wire.Message, 30))
+	for _, prefixes := range []int{10, 10_000} {
+		b.Run(fmt.Sprint("prefixes=", prefixes), func(b *testing.B) {
+			puts := make([]pb.PutRequest, prefixes)
+			for i := range puts {
+				puts[i].Key = fmt.Appendf(nil, "/registry/pods/%d/web", i)
+			}
+			ctx, m, start := b.Context(), new(meter), time.Now()
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				m.start(ctx, s.dispatcher.tracker, from, s.replica.machine.Rules().Enabled)
+				m.finish(&finishedCall{request: &puts[i%prefixes], start: start, traffic: activity.Traffic{Requests: 1, Received: 300}}, reply)
+			}
+		})
+	}
+}
+
+// BenchmarkActivity has 100,000 each of leases, locks and watchers, and a million keys on
+// these leases.
+func BenchmarkActivity(b *testing.B) {
+	s, root := startServer(b, nil), state.Identity{Root: true}
+	s.watchStream(b).create(key("k"))
+	for id := int64(1); id <= 100_000; id++ {
+		txn := &pb.TxnRequest{Success: []*pb.RequestOp{putOp(contender{key: fmt.Appendf(nil, "locks/%d/%x", id, id), lease: id}, nil)}}
+		for i := range 9 {
+			txn.Success = append(txn.Success, putOp(contender{key: fmt.Appendf(nil, "keys/%d/k%d", id, i), lease: id}, nil))
+		}
+		s.apply(b, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id, TTL: 600}))
+		s.apply(b, state.TxnCommand(root, txn))
+		for client, group := range s.services.watch.groups {
+			s.dispatcher.tracker.Owners.Note(id, client, time.Now())
+			group.Watch(kv.Range{Key: fmt.Append(nil, id)}, 0)
+		}
+	}
+	conn := s.dial(b)
+	for _, run := range []struct {
+		name, method   string
+		request, reply any
+	}{
+		{"counters", "Report", &admin.ReportRequest{Counters: true}, new(admin.ReportResponse)},
+		{"watchers=1000", "Report", &admin.ReportRequest{WatcherLimit: 1000}, new(admin.ReportResponse)},
+		{"leases=10000", "Leases", &admin.LeasesRequest{Limit: 10_000}, new(admin.LeasesResponse)},
+		{"locks=1000", "Locks", &admin.LocksRequest{Limit: 1000}, new(admin.LocksResponse)},
+	} {
+		b.Run(run.name, func(b *testing.B) {
+			for b.Loop() {
+				wantStatus(b, run.name, conn.Invoke(b.Context(), "/"+activityService+"/"+run.method, run.request, run.reply), nil)
+			}
+		})
+	}
+}

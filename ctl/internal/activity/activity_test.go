@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package activity
+
+import (
+	"context"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/cleatd/cleat/admin"
+)
+
+// member has one client and one prefix, with counters that started at since.
+func member(id uint64, address string, now, since, requests int64) *admin.MemberActivity {
+	traffic := &admin.Traffic{Since: &timestamppb.Timestamp{Seconds: since}, Requests: requests, ReceivedBytes: 2 * requests, SentBytes: 3 * requests}
+	return &admin.MemberActivity{
+		Id: id, Time: &timestamppb.Timestamp{Seconds: now},
+		Clients: []*admin.ClientActivity{{Client: &admin.Requester{User: "app", Address: address}, Traffic: traffic}},
+		Writes:  []*admin.PrefixActivity{{Prefix: []byte("a/"), Traffic: traffic}},
+	}
+}
+
+func sample(members ...*admin.MemberActivity) Sample {
+	return Sample{&admin.ReportResponse{Members: members}}
+}
+
+func TestSince_ComputesRates(t *testing.T) {
+	const host = "192.0.2.1"
+	before := sample(member(1, host, 10, 1, 100), member(2, host, 50, 1, 100))
+	for name, c := range map[string]struct {
+		now  Sample
+		want float64
+	}{
+		"members add up, each by its own clock": {sample(member(1, host, 12, 1, 120), member(2, host, 54, 1, 120)), 15},
+		"counters that were reset start at 0":   {sample(member(1, host, 12, 11, 8)), 4},
+		"a member that was missing has no rate": {sample(member(3, host, 12, 1, 1000)), 0},
+		"a clock that went back gives no rate":  {sample(member(1, host, 9, 1, 120)), 0},
+	} {
+		r := c.now.Since(before)
+		if l := r.Clients[0].Load; len(r.Clients) != 1 || l.Requests != c.want || l.Received != 2*c.want || l.Sent != 3*c.want || r.Writes[0].Load != l {
+			t.Errorf("%s: got %+v, want %v requests a second", name, r, c.want)
+		}
+	}
+}
+
+func TestSince_KeepsSocketsApartAndRanksBytes(t *testing.T) {
+	lister := member(2, "uid 0", 2, 1, 1)
+	lister.Clients[0].Traffic.SentBytes = 100 << 20
+	r := sample(member(1, "uid 0", 2, 1, 50), lister).Since(sample(member(1, "uid 0", 1, 1, 0), member(2, "uid 0", 1, 1, 0)))
+	if len(r.Clients) != 2 || r.Clients[0].Members[0] != "2" {
+		t.Errorf("got %+v", r.Clients)
+	}
+}
+
+// pagedLeases has the leases from 1 to count, and a missing member.
+type pagedLeases struct {
+	grpc.ClientConnInterface
+	count int64
+}
+
+func (p pagedLeases) Invoke(_ context.Context, _ string, request, reply any, _ ...grpc.CallOption) error {
+	r, page := request.(*admin.LeasesRequest), reply.(*admin.LeasesResponse)
+	for id := r.After + 1; id <= min(p.count, r.After+r.Limit); id++ {
+		page.Leases = append(page.Leases, &admin.LeaseDetail{Id: id})
+	}
+	page.More, page.Missing = r.After+r.Limit < p.count, []*admin.MissingMember{{Id: 2}}
+	return nil
+}
+
+func TestLeases_ReadsPagesUpToTheLimit(t *testing.T) {
+	for limit, want := range map[int]int{0: MaxLimit + 5, 3: 3, MaxLimit + 1: MaxLimit + 1} {
+		list, err := Leases(t.Context(), pagedLeases{count: MaxLimit + 5}, limit)
+		if err != nil || len(list.Leases) != want || len(list.Missing) != 1 {
+			t.Errorf("limit %d: %d leases, missing %v, %v", limit, len(list.Leases), list.Missing, err)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// awaitShown repeats a command until its output matches, and returns the submatches. A
+// space in the pattern stands for the gap between columns.
+func (m member) awaitShown(t *testing.T, line, pattern string) []string {
+	t.Helper()
+	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", " +"))
+	for deadline := time.Now().Add(30 * time.Second); ; {
+		out, err := exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...).CombinedOutput()
+		if found := want.FindStringSubmatch(string(out)); err == nil && found != nil {
+			t.Logf("cleatctl %s\n%s", line, out)
+			return found
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("cleatctl %s: %v, no match of %q in\n%s", line, err, pattern, out)
+		}
+	}
+}
+
+func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
+	t.Parallel()
+	one, agent := startAgent(t, joinable...)
+	two := startCleatd(t, append([]string{"--name=two"}, joinable...)...)
+	join, address := one.invite(t, "--learner")
+	two.must(t, join+" "+address)
+	start := func(m member, line string) *testprocess.Process {
+		return testprocess.Start(t, exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...))
+	}
+	const top = "top --once --interval=100ms --view="
+
+	agent.must(t, "put /cron/last now")
+	two.must(t, "put /cron/next soon")
+	two.must(t, "get /cron/ --prefix")
+	two.awaitShown(t, top+"clients", `alice 127.0.0.1 .*one`)
+	agent.awaitShown(t, top+"writes", ` 2 \w+ /cron/\n`)
+	one.awaitShown(t, top+"reads", ` 1 \w+ /cron/\n`)
+
+	start(agent, "lock job --ttl=600").Await(t, "job/", 1)
+	start(two, "lock job --ttl=600")
+	start(one, "elect boss me").Await(t, "boss/", 1)
+	lease := two.awaitShown(t, "locks", `boss leads .* 0 me\njob holds alice 127.0.0.1 >?\w+ (\w+) \dm\d+s 1 -\njob waits \S+ uid `)[1]
+	two.awaitShown(t, "locks --limit=1", "omits 1 more")
+	two.awaitShown(t, "lease list --long", lease+` 10m0s \dm\d+s alice 127.0.0.1 1 job/`)
+	start(two, "watch /cron/ --prefix")
+	one.awaitShown(t, "watchers /cron", `KEYS\n\S+ uid \d+ two 0 \d+ /cron/\*\n$`)
+	for _, line := range []string{"locks", "watchers", "lease list --long", top + "clients", top + "slow"} {
+		one.json(t, line, "")
+	}
+
+	one.must(t, "compaction "+one.awaitShown(t, "put k v -w fields", `"Revision" : (\d+)`)[1])
+	one.awaitShown(t, "locks job", `holds alice 127.0.0.1 >\d`)
+
+	two.process.Signal(t, syscall.SIGKILL)
+	two.process.Wait()
+	for _, line := range []string{"locks", "watchers", "lease list --long", top + "clients"} {
+		one.awaitShown(t, line, "the clients of member two are missing")
+	}
+}
