@@ -46,7 +46,7 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"audit-log": "/a", "audit-log-rules": "reads:secret/,none@prom",
 		"backup-to": "/b", "backup-every": "2m0s", "backup-keep": "1 daily",
 		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "root", "backup-s3-ca-file": "/ca",
-		"acme-names": "*.example.internal,10.0.0.0/8", "acme-allow": "127.0.0.0/8", "acme-deny": "10.1.2.3",
+		"acme-names": "*.example.internal,10.0.0.0/8", "acme-allow": "127.0.0.0/8", "acme-deny": "10.1.2.3", "metrics-users": "5",
 	}
 	for _, s := range All() {
 		value, known := valid[s.Name]

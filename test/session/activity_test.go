@@ -39,7 +39,9 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	join, address := one.invite(t, "--learner")
 	two.must(t, join+" "+address)
 	start := func(m member, line string) *testprocess.Process {
-		return testprocess.Start(t, exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...))
+		p := testprocess.Start(t, exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket", m.socket)...))
+		t.Cleanup(func() { p.Signal(t, syscall.SIGKILL) }) // it would wait for a member that is gone
+		return p
 	}
 	const top = "top --once --interval=100ms --view="
 
