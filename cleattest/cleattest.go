@@ -38,7 +38,7 @@ import (
 )
 
 const (
-	timeout      = 2 * time.Minute // of a start or stop; generous, because test machines are loaded
+	startTimeout = 2 * time.Minute // generous, because test machines are loaded
 	pollInterval = 5 * time.Millisecond
 )
 
@@ -86,7 +86,7 @@ func start(t testing.TB, size int) *Cluster {
 			t.Logf("cleattest: the members' log:\n%s", log)
 		}
 	})
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	if err := c.form(ctx, size, dir, sockets, log); err != nil {
 		t.Fatalf("cleattest: %v", err)

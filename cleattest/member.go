@@ -49,8 +49,8 @@ func startMember(ctx context.Context, config settings.Config, log io.Writer) (*m
 
 // discard is stop without a leadership transfer, which would wait for members that are gone.
 func (m *member) discard() error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel() // Shutdown still closes the log
 	return errors.Join(m.node.Load().Shutdown(ctx), m.stop())
 }
 
