@@ -31,6 +31,7 @@ for target in "$@"; do
 			[ -z "$files" ] || go vet $files || exit 1
 		done
 	go build -ldflags "$ldflags" -o "$work/$name/" ./cmd/cleatctl
+	sh packaging/licences.sh ./cmd/cleatctl >"$work/$name/third-party.txt"
 	unset GOOS GOARCH
 	.build/tools/sbom "$work/$name"/cleatctl* "$version" "$epoch" >"dist/$name.cdx.json"
 	install -m 644 LICENSE "$work/$name/" # whatever its mode in the checkout

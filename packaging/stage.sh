@@ -21,19 +21,8 @@ rm -rf "$top" dist/cleatd_*
 mkdir -p "$top/shared"
 go run ./tools/manual -o "$top/shared" -version "$version" -commit "$commit" -epoch "$epoch"
 
-# The licences of the linked modules must be distributed with the programs.
-licences() {
-	printf 'cleat contains the modules below, each with its licence.\n\n\n===== Go %s\n\n' "$(go env GOVERSION)"
-	cat "$(go env GOROOT)/LICENSE"
-	go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/... | LC_ALL=C sort -u |
-		while read -r module release dir; do
-			[ -n "$dir" ] || continue
-			printf '\n\n===== %s %s\n\n' "$module" "$release"
-			LC_ALL=C find "$dir" -maxdepth 1 -type f \( -iname 'licen[sc]e*' -o -iname 'notice*' -o -iname 'copying*' -o -iname 'patents*' \) | LC_ALL=C sort |
-				while read -r file; do cat "$file"; done
-		done
-}
-licences | gzip -9n >"$top/shared/licences.gz"
+sh packaging/licences.sh ./cmd/... >"$top/shared/licences"
+gzip -9n "$top/shared/licences"
 
 # The changelog of the packages has one entry, which refers to CHANGELOG.md.
 cat >"$top/shared/changelog.yml" <<END

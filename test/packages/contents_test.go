@@ -164,6 +164,11 @@ func TestPackages_HoldThirdPartyLicences(t *testing.T) {
 			t.Errorf("no licence text for %s %s", m[1], m[2])
 		}
 	}
+	for _, embedded := range []string{"Kubernetes API schema", "uPlot"} {
+		if _, licence, _ := strings.Cut(text, "\n===== "+embedded+"\n"); !strings.Contains(licence, "Copyright") {
+			t.Errorf("no licence text for %s", embedded)
+		}
+	}
 	if count < 50 {
 		t.Errorf("only %d modules in\n%s", count, modules)
 	}
