@@ -134,6 +134,9 @@ var effects = map[string]struct {
 		return want(retention, 2*time.Hour)
 	}},
 	"listen-client": {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
+	"metrics-users": {"5", func(r *reloadableMember) error {
+		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
+	}},
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
 		return want(len(r.d.config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
 	}},
