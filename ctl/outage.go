@@ -37,7 +37,10 @@ var (
 	// are connected. With --user they do not get that far.
 	knowOutages = []string{"status", "top", "doctor", "recover", "join"}
 	// readingVerbs are the last words of the commands that change nothing.
-	readingVerbs = []string{"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render"}
+	readingVerbs = []string{
+		"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render",
+		"ls", "du", "grep", "locks", "watchers", "export", "diff", "exec", "ui",
+	}
 )
 
 // unservedError is the failure of a command whose requests were not served.

@@ -3,7 +3,7 @@
 // One key: its value, its editor and its history. Every write names the revision that the
 // user saw, and fails if the key has changed since.
 
-import { call, live, once, show } from "./api.js";
+import { call, live, show } from "./api.js";
 import { badge, button, card, difference, fill, h, mayDiscard, muted, notice, table, textEditor } from "./dom.js";
 import { bytes, time } from "./format.js";
 
@@ -37,7 +37,8 @@ export function keyDetails(key, signal, about) {
       formats(current.formats, format, (name) => (format = name)));
   }
 
-  function history({ versions, more, oldest }, seen) {
+  function history({ versions, more, oldest }) {
+    const seen = versions?.[0].deleted ? 0 : versions?.[0].revision;
     const compare = (v, older) => show(changes, "Comparing…", async () => card(
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
       difference(await call("versions", { key, from: older?.revision, to: v.revision }, signal)),
@@ -49,7 +50,7 @@ export function keyDetails(key, signal, about) {
         User: (v) => v.user,
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
-          about.write && !v.deleted && v.revision < (seen || Infinity) &&
+          about.write && !v.deleted && i > 0 &&
             button("Restore this version", () => write(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
           " ", button(versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
@@ -58,14 +59,7 @@ export function keyDetails(key, signal, about) {
     ];
   }
 
-  const past = h(".stack");
-  const present = live("key", { key }, signal, (current) => {
-    const loading = call("history", { key }, signal);
-    const shown = card("History", once("Loading…", async () => history(await loading, current.revision)));
-    loading.catch(() => {}).then(() => fill(past, shown));
-    return value(current);
-  });
-  return [outcome, editing, present, past, changes];
+  return [outcome, editing, live("key", { key }, signal, value), card("History", live("history", { key }, signal, history)), changes];
 }
 
 // formats shows a value in the format of a name, or else in the first.

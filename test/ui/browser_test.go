@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package ui
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+type object = map[string]any
+
+// browser drives one tab through Chromium's DevTools pipe. An uncaught exception or a
+// violation of the page's policy fails the test.
+type browser struct {
+	t        *testing.T
+	to, from *os.File
+	reader   *bufio.Reader
+	session  string
+	sent     int
+	dismiss  bool // dialogs are accepted otherwise
+}
+
+func openBrowser(t *testing.T, address string) *browser {
+	t.Helper()
+	if _, err := exec.LookPath("chromium"); err != nil {
+		t.Skip("chromium is not installed")
+	}
+	home := testprocess.TempDir(t)
+	command := exec.Command("chromium", "--headless", "--remote-debugging-pipe", "--user-data-dir="+home,
+		"--disable-gpu", "--disable-quic", "--disable-dev-shm-usage", "--no-first-run", "--no-proxy-server", "--disable-sync",
+		"--disable-background-networking", "--disable-component-update", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+	if os.Geteuid() == 0 {
+		command.Args = append(command.Args, "--no-sandbox") // Chromium has none for root
+	}
+	commands, to, err := os.Pipe()
+	must(t, err)
+	from, responses, err := os.Pipe()
+	must(t, err)
+	command.ExtraFiles = []*os.File{commands, responses}
+	command.Env = append(os.Environ(), "HOME="+home, "TMPDIR="+home)
+	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	process := testprocess.Start(t, command)
+	t.Cleanup(func() { _, _, _ = syscall.Kill(-process.PID(), syscall.SIGKILL), to.Close(), from.Close() })
+	must(t, commands.Close())
+	must(t, responses.Close())
+
+	b := &browser{t: t, to: to, from: from, reader: bufio.NewReader(from)}
+	target := b.call("Target.createTarget", object{"url": "about:blank"})["targetId"]
+	b.session = b.call("Target.attachToTarget", object{"targetId": target, "flatten": true})["sessionId"].(string)
+	for _, domain := range []string{"Page", "Runtime", "Log"} {
+		b.call(domain+".enable", object{})
+	}
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 1024, "height": 768, "deviceScaleFactor": 1, "mobile": false})
+	b.call("Emulation.setFocusEmulationEnabled", object{"enabled": true})
+	b.call("Page.navigate", object{"url": address})
+	b.sees("header", "Overview")
+	return b
+}
+
+func (b *browser) send(method string, parameters object) int {
+	b.sent++
+	encoded, err := json.Marshal(struct {
+		ID      int    `json:"id"`
+		Method  string `json:"method"`
+		Params  object `json:"params"`
+		Session string `json:"sessionId,omitempty"`
+	}{b.sent, method, parameters, b.session})
+	must(b.t, err)
+	_, err = b.to.Write(append(encoded, 0))
+	must(b.t, err)
+	return b.sent
+}
+
+func (b *browser) try(method string, parameters object) (object, error) {
+	b.t.Helper()
+	must(b.t, b.from.SetReadDeadline(time.Now().Add(testprocess.Timeout)))
+	for id := b.send(method, parameters); ; {
+		raw, err := b.reader.ReadBytes(0)
+		must(b.t, err)
+		var message struct {
+			ID            int
+			Method        string
+			Result, Error object
+			Params        struct{ Entry struct{ Source string } }
+		}
+		must(b.t, json.Unmarshal(raw[:len(raw)-1], &message))
+		switch {
+		case message.ID == id && (message.Error != nil || message.Result["exceptionDetails"] != nil):
+			return nil, fmt.Errorf("%s: %s", method, raw)
+		case message.ID == id:
+			return message.Result, nil
+		case message.Method == "Page.javascriptDialogOpening":
+			b.send("Page.handleJavaScriptDialog", object{"accept": !b.dismiss})
+		case message.Method == "Runtime.exceptionThrown", message.Params.Entry.Source == "security":
+			b.t.Errorf("the page reported %s", raw)
+		}
+	}
+}
+
+func (b *browser) call(method string, parameters object) object {
+	b.t.Helper()
+	result, err := b.try(method, parameters)
+	must(b.t, err)
+	return result
+}
+
+// until waits for a JavaScript expression to be true. Each %s is a string literal.
+func (b *browser) until(format string, texts ...any) {
+	b.t.Helper()
+	for i, text := range texts {
+		texts[i], _ = json.Marshal(text) // a string cannot fail
+	}
+	expression := fmt.Sprintf(format, texts...)
+	testprocess.Eventually(b.t, expression, func() error {
+		result, err := b.try("Runtime.evaluate", object{"expression": "(" + expression + ") ? true : document.body.innerText"})
+		if err == nil && result["result"].(object)["value"] != true {
+			return fmt.Errorf("the page shows:\n%.3000s", result["result"].(object)["value"])
+		}
+		return err
+	})
+}
+
+// sees waits for an element that contains all texts.
+func (b *browser) sees(selector string, texts ...string) {
+	b.t.Helper()
+	b.until(`[...document.querySelectorAll(%s)].some(e => %s.every(text => e.textContent.includes(text)))`, selector, append([]string{}, texts...))
+}
+
+func (b *browser) lacks(selector, text string) {
+	b.t.Helper()
+	b.until(`![...document.querySelectorAll(%s)].some(e => e.textContent.includes(%s))`, selector, text)
+}
+
+func (b *browser) click(text string) {
+	b.t.Helper()
+	b.until(`[...document.querySelectorAll("main :is(a, button, [role=treeitem] span)")].some(e => e.textContent === %s && !e.click())`, text)
+}
+
+// visit returns when the page has handled the new address.
+func (b *browser) visit(fragment string) {
+	b.t.Helper()
+	b.call("Runtime.evaluate", object{"awaitPromise": true, "expression": fmt.Sprintf(
+		`new Promise(done => { addEventListener("hashchange", done, {once: true}); location.hash = %q })`, fragment)})
+}
+
+// enter replaces the text of a field.
+func (b *browser) enter(selector, text string) {
+	b.t.Helper()
+	b.until(`[...document.querySelectorAll(%s)].some(e => (e.focus(), e.select(), true))`, selector)
+	b.call("Input.insertText", object{"text": text})
+}
+
+func (b *browser) press(keys string) {
+	b.t.Helper()
+	for _, key := range strings.Fields(keys) {
+		b.call("Input.dispatchKeyEvent", object{
+			"type": "keyDown", "key": key, "text": map[string]string{"Enter": "\r"}[key], "windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13}[key],
+		})
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+// Package ui tests the page of cleatctl ui in headless Chromium, against real members.
+// It needs make build and Debian's chromium.
+package ui
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+// machine runs cleatctl with its own contexts, and with its member if it has one.
+type machine struct {
+	t      *testing.T
+	dir    string
+	env    []string
+	member *testprocess.Process
+	client *clientv3.Client
+}
+
+func newMachine(t *testing.T) *machine {
+	dir := testprocess.TempDir(t)
+	return &machine{t: t, dir: dir, env: append(os.Environ(), "XDG_CONFIG_HOME="+dir, "TMPDIR="+dir)}
+}
+
+func startMember(t *testing.T, name string) *machine {
+	t.Helper()
+	m := newMachine(t)
+	socket := m.dir + "/cleat.sock"
+	m.env = append(m.env, "CLEATCTL_SOCKET="+socket)
+	m.member = testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--name="+name, "--data-dir="+m.dir+"/data", "--socket="+socket,
+		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"))
+	m.member.Await(t, `msg="?ready"? `, 1)
+	var err error
+	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})
+	must(t, err)
+	t.Cleanup(func() { _ = m.client.Close() })
+	return m
+}
+
+func (m *machine) start(line string) *testprocess.Process {
+	command := exec.Command(testprocess.Program(m.t, "bin/cleatctl"), strings.Fields(line)...)
+	command.Env = m.env
+	return testprocess.Start(m.t, command)
+}
+
+func (m *machine) run(lines ...string) (last *testprocess.Process) {
+	m.t.Helper()
+	for _, line := range lines {
+		if last = m.start(line); last.Wait() != 0 {
+			m.t.Fatalf("cleatctl %s: %s", line, last)
+		}
+	}
+	return last
+}
+
+// printed returns the command for another machine that a command prints.
+func (m *machine) printed(line string) string {
+	m.t.Helper()
+	return m.run(line).Await(m.t, `(?m)^cleatctl ((?:join|login) .*)$`, 1)[1]
+}
+
+func (m *machine) open(flags string) *browser {
+	m.t.Helper()
+	return openBrowser(m.t, m.start("ui --no-browser --command-timeout 1m "+flags).Await(m.t, `(http://\S+)\n`, 1)[1])
+}
+
+func (m *machine) put(key, value string, options ...clientv3.OpOption) int64 {
+	m.t.Helper()
+	response, err := m.client.Put(m.t.Context(), key, value, options...)
+	must(m.t, err)
+	return response.Header.Revision
+}
+
+// holds checks the keys below a prefix, given as "KEY=VALUE KEY=VALUE".
+func (m *machine) holds(prefix, want string) {
+	m.t.Helper()
+	response, err := m.client.Get(m.t.Context(), prefix, clientv3.WithPrefix())
+	must(m.t, err)
+	var pairs []string
+	for _, kv := range response.Kvs {
+		pairs = append(pairs, string(kv.Key)+"="+string(kv.Value))
+	}
+	if got := strings.Join(pairs, " "); got != want {
+		m.t.Fatalf("the store holds %q, want %q", got, want)
+	}
+}

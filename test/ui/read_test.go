@@ -1,0 +1,154 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package ui
+
+import (
+	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
+	one, two, three := startMember(t, "one"), startMember(t, "two"), startMember(t, "three")
+	join := one.printed("invite --uses 2")
+	two.run(join)
+	three.run(join)
+	b := three.open("")
+	b.sees("main", "3 of 3", "intermediate", "Set backup-to")
+	b.sees("canvas")
+	b.click("Run doctor")
+	b.sees(".card", "This machine", "fsync")
+
+	one.member.Signal(t, syscall.SIGKILL)
+	b.sees("tr", "one", "unreachable")
+	b.until(`[...document.querySelectorAll(".figure")].some(e => /^Leader(two|three)$/.test(e.textContent))`)
+	two.member.Signal(t, syscall.SIGKILL)
+	b.sees(".figure", "no leader")
+	b.sees("[role=alert]", "recover")
+	three.member.Signal(t, syscall.SIGKILL)
+	b.sees("[role=alert]", "get the status")
+	b.sees(".stale", "1 of 3")
+}
+
+func TestTree_PagesFollowsChangesAndObeysTheKeyboard(t *testing.T) {
+	m := startMember(t, "one")
+	for i := range 250 {
+		m.put(fmt.Sprintf("many/%03d", i), fmt.Sprintf(`{"number":%d}`, i))
+	}
+	b := m.open("")
+	b.visit("keys")
+	b.sees("[role=tree]", "199", "More keys")
+	b.lacks("[role=tree] .key", "200")
+	b.enter("[name=target]", "")
+	b.press("Tab End Enter")
+	b.sees(":focus", "200")
+	b.press("ArrowDown Enter")
+	b.sees("pre", `"number": 201`)
+	b.click("YAML")
+	m.put("many/201", `{"number":7}`)
+	m.put("many/new", "")
+	b.sees("pre", "number: 7")
+	b.sees("[role=tree]", "new")
+	b.lacks("button", "Edit")
+	b.press("ArrowLeft ArrowLeft")
+	b.sees("[aria-expanded=false]:focus", "many/")
+	b.enter("[name=target]", "many/240")
+	b.press("Enter")
+	b.sees("[aria-selected=true]", "240")
+
+	for scheme, background := range map[string]string{"light": "rgb(244, 246, 249)", "dark": "rgb(15, 19, 26)"} {
+		b.call("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}})
+		b.until(`getComputedStyle(document.body).backgroundColor === %s`, background)
+	}
+}
+
+func TestPages_ShowHTMLAsTextWithinTheWindow(t *testing.T) {
+	const markup = `<img src=x onerror=alert(1)>&amp;`
+	m := startMember(t, "one")
+	key := markup + "/" + strings.Repeat("long", 100)
+	m.put(key, markup+strings.Repeat("long", 100))
+	session, err := concurrency.NewSession(m.client, concurrency.WithTTL(600))
+	must(t, err)
+	must(t, concurrency.NewElection(session, markup).Campaign(t.Context(), markup))
+	<-m.client.Watch(t.Context(), key, clientv3.WithCreatedNotify())
+	b := m.open("--write")
+	for page, selector := range map[string]string{
+		"keys": "td", "keys?key=" + url.QueryEscape(key): "pre", "search?pattern=onerror": "td span", "space?prefix=": ".treemap b",
+		"edit?prefix=": "textarea", "compare?prefix=&at=1": ".added", "clients": "td", "locks": "td div", "leases": "td",
+		"search?pattern=(" + url.QueryEscape(markup): "[role=alert]",
+	} {
+		b.visit(page)
+		b.sees(selector, markup)
+		b.until(`!document.querySelector("main img") && document.documentElement.scrollWidth <= 1024`)
+	}
+}
+
+func TestPages_HaveOnlyTheRightsOfTheContext(t *testing.T) {
+	m, alice := startMember(t, "one"), newMachine(t)
+	m.put("app/key", "visible value")
+	m.put("secret/key", "hidden value")
+	m.run("role add app", "role grant-permission app read app/ --prefix", "user add root --no-password", "user grant-role root root", "auth enable")
+	alice.run(m.printed("token create --client alice --role app") + " --context production")
+	b := alice.open("--write")
+	b.sees("main", "1 of 1")
+	for _, page := range []string{"keys", "search?pattern=value", "space?prefix="} {
+		b.visit(page)
+		b.sees("td", "app/")
+		b.lacks("main", "secret")
+	}
+	for _, page := range []string{"keys?prefix=secret/", "keys?key=secret/key", "edit?prefix=secret/", "space?prefix=secret/"} {
+		b.visit(page)
+		b.sees("[role=alert]", "permission denied")
+	}
+	b.visit("keys?key=app/key")
+	b.click("Delete")
+	b.sees("[role=alert]", "nothing was written", "permission denied")
+}
+
+func TestCompare_TwoClusters(t *testing.T) {
+	production, staging := startMember(t, "production"), startMember(t, "staging")
+	production.put("/app/replicas", "nine")
+	production.put("/app/same", "1")
+	staging.put("/app/replicas", "two")
+	staging.put("/app/same", "1")
+	production.run(staging.printed("token create --client alice") + " --context staging")
+	b := production.open("--compare staging")
+	b.visit("compare?prefix=/app/")
+	b.click("Compare")
+	b.sees("main", "1 key differs", "- two", "+ nine")
+}
+
+func TestLaunch_PassesTheTokenInAPrivateFile(t *testing.T) {
+	m := startMember(t, "one")
+	must(t, os.WriteFile(m.dir+"/xdg-open", []byte("#!/bin/sh\nln -s \"$1\" \"$TMPDIR/opened\"\n"), 0o700))
+	m.env = append(m.env, "PATH="+m.dir+":"+os.Getenv("PATH"), "DISPLAY=none", "SUDO_USER=")
+	ui := m.start("ui")
+	var file string
+	testprocess.Eventually(t, "the browser is started", func() (err error) {
+		file, err = os.Readlink(m.dir + "/opened")
+		return err
+	})
+	if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 {
+		t.Fatalf("the file is %v, %v", info, err)
+	}
+	b := openBrowser(t, "file://"+file)
+	b.sees("main", "1 of 1")
+	b.until(`!location.href.includes("token")`)
+	if code := ui.Stop(); code != 0 {
+		t.Errorf("exit code %d", code)
+	}
+	b.sees("[role=alert]", "cleatctl ui does not respond")
+	if _, err := os.Stat(file); err == nil {
+		t.Error("the file is still there")
+	}
+}
