@@ -165,6 +165,7 @@ long: setup build peers kube-apiserver helm image minio fleet dapr vitess ## lon
 	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 	@sh packaging/dev/setup.sh podman
 	$(FOREIGN_GO) test -C test/kubernetes -timeout 60m -count 1 -v . -rounds 20
+	$(FOREIGN_GO) test -C test/kubernetes -count 1 ./schema
 	test/kubernetes/storage.sh
 	go build -o .build/tools/ ./tools/bench
 	.build/tools/bench -kubernetes -rounds 1 -out .build/bench/kubernetes

@@ -207,6 +207,9 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 				if name == "prefix" && takesValue(flag) && (slices.Contains([]string{"make-mirror", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
 					continue // covered by the next test
 				}
+				if !takesValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
+					continue // see TestFlags_LettersOfLsAndGrepLeaveOthersAlone
+				}
 				kind := fmt.Sprintf("%s %v", flag.Names()[0], takesValue(flag))
 				if before, ok := kinds[name]; ok && before != kind {
 					t.Errorf("--%s of %s is %s, elsewhere %s", name, where, kind, before)
@@ -236,6 +239,17 @@ func TestFlags_PrefixTakesAValueAfterSomeCommands(t *testing.T) {
 	} {
 		if got := run(t, strings.Fields(line)); got != want {
 			t.Errorf("cleatctl %s\n got %s\nwant %s", line, got, want)
+		}
+	}
+}
+
+func TestFlags_LettersOfLsAndGrepLeaveOthersAlone(t *testing.T) {
+	for line, want := range map[string]string{
+		"ls -l a": "long:true", "elect -l a": "listen:true", "-l elect a": "listen:true",
+		"grep -i a": "ignore-case:true", "watch -i": "interactive:true", "-i watch": "interactive:true", "-i txn": "interactive:true",
+	} {
+		if got := run(t, strings.Fields(line)); !strings.Contains(got, want) {
+			t.Errorf("cleatctl %s: got %s, want %s", line, got, want)
 		}
 	}
 }

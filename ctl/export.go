@@ -21,10 +21,6 @@ const (
 	treeFormat = "tree"
 )
 
-func fileCommands() []*cli.Command {
-	return []*cli.Command{exportCommand(), diffCommand(), applyCommand(), editCommand(), execCommand()}
-}
-
 func exportCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "export",

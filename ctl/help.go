@@ -20,11 +20,10 @@ func commandGroups() []group {
 	return []group{
 		{"Key-value commands", []*cli.Command{
 			putCommand(), getCommand(), delCommand(), txnCommand(), watchCommand(), historyCommand(), undoCommand(), leaseCommand(), lockCommand(), electCommand(),
+			lsCommand(), duCommand(), grepCommand(), locksCommand(), watchersCommand(),
 		}},
-		{"Inspection commands", append(browseCommands(), activityCommands()...)},
-		{"File commands", fileCommands()},
-		{"Service commands", []*cli.Command{
-			renderCommand(), registerCommand(),
+		{"File and service commands", []*cli.Command{
+			exportCommand(), diffCommand(), applyCommand(), editCommand(), execCommand(), renderCommand(), registerCommand(),
 		}},
 		{"Cluster commands", []*cli.Command{
 			statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),

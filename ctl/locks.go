@@ -15,8 +15,6 @@ import (
 	"github.com/cleatd/cleat/ctl/layout"
 )
 
-func activityCommands() []*cli.Command { return []*cli.Command{locksCommand(), watchersCommand()} }
-
 func locksCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "locks",

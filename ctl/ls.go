@@ -20,8 +20,6 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-func browseCommands() []*cli.Command { return []*cli.Command{lsCommand(), duCommand(), grepCommand()} }
-
 func lsCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "ls",

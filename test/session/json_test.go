@@ -25,6 +25,7 @@ var withoutJSON = map[string]string{
 	"completion":      "a script for a shell",
 	"options":         "help",
 	"make-mirror":     "prints the number of copied keys until it is stopped, as etcdctl does",
+	"exec":            "the output is that of another program",
 	"render":          "reports what it writes until it is stopped",
 	"register":        "reports the results of checks until it is stopped",
 	"follow":          "reports what happens until it is stopped",
@@ -38,7 +39,7 @@ var withoutJSON = map[string]string{
 }
 
 // endless commands run until they are stopped. Their first line is checked.
-var endless = map[string]bool{"watch": true, "lock": true, "elect": true}
+var endless = map[string]bool{"watch": true, "lock": true, "elect": true, "ui": true}
 
 // jsonCommands has a successful call of every command, in an order that works. A
 // pattern takes a value from the answer, which {name} inserts into later lines; {two}
@@ -49,6 +50,16 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "get k"},
 	{line: "txn", stdin: "value(\"k\") = \"v\"\n\nput k w\n\n\n"},
 	{line: "watch k --rev=1"},
+	{line: "ls"},
+	{line: "du"},
+	{line: "grep w"},
+	{line: "export k"},
+	{line: "diff k --at=2"},
+	{line: "apply -", stdin: "prefix: /\nkeys: {a: b}\n"},
+	{line: "edit /a"},
+	{line: "locks"},
+	{line: "watchers"},
+	{line: "ui --no-browser"},
 	{line: "del k"},
 	{line: "history k --limit=1"},
 	{line: "undo k --to=2 --yes"},
@@ -140,6 +151,7 @@ func stableMember(name string) []string {
 
 func TestJSON_EveryCommand(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // for the contexts
+	t.Setenv("VISUAL", "sed -i s/b/c/")
 	one, two := startCleatd(t, append(stableMember("one"), "--backup-to="+filepath.Join(t.TempDir(), "backups"))...), startCleatd(t, stableMember("two")...)
 	values := map[string]string{"dir": t.TempDir()}
 	if err := os.WriteFile(filepath.Join(values["dir"], "pass"), []byte("six words that nobody else knows\n"), 0o600); err != nil {

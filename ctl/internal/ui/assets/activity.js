@@ -59,7 +59,7 @@ export function locks({ prefix = "" }, signal) {
         Holder: (l) => [client(l.holder), h(".key", l.holder.value)],
         Waiters: (l) => [l.waiters.map((w) => h("div", client(w))), l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`)],
         Lease: (l) => h("span.key", l.holder.lease),
-        "#Age": (l) => known(l.holder.age_seconds),
+        "#Age": (l) => [l.holder.older && "> ", known(l.holder.age_seconds)],
         "#Expires in": (l) => known(l.holder.remaining_seconds),
       }, "No lock is held."),
       rest(list.locks, list.count, "cleatctl locks"),
