@@ -3,14 +3,15 @@
 // Package admin is the protocol of the admin API, for what etcd's API does not cover:
 // certificates, tokens, status, recovery. It also has the calls between members that
 // are not part of raft. It contains the .proto files and the code generated from them.
-// [AdminClient] connects to the Unix socket, [HistoryClient] and the method Status also
-// to a client listener, [EntryClient] and [PeerClient] to a peer listener.
+// [AdminClient] connects to the Unix socket, [HistoryClient], [BrowseClient],
+// [ActivityClient] and the method Status also to a client listener, [EntryClient] and
+// [PeerClient] to a peer listener.
 //
 // An older or a newer member must understand every message: fields may be added, but
 // never renumbered or given another meaning.
 //
-// Package admin/server implements the services, except the history, which is in api;
-// ctl calls them.
+// Package admin/server implements the services, except History, Browse and Activity, which
+// are in api; ctl calls them.
 package admin
 
 //go:generate ./generate.sh
