@@ -6,6 +6,6 @@
 set -eu
 to=$(realpath "$1")
 cd "$(dirname "$0")/.."
-find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md SECURITY.md docs -name '*.md' -o -name '*.svg' | while read -r page; do
+find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md SECURITY.md docs -name '*.md' -o -name '*.svg' -o -name '*.png' | while read -r page; do
 	install -D -m 644 "$page" "$to/$page" # whatever its mode in the checkout
 done

@@ -34,7 +34,8 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 	b.until(`[...document.querySelectorAll(".figure")].some(e => /^Leader(two|three)$/.test(e.textContent))`)
 	two.member.Signal(t, syscall.SIGKILL)
 	b.sees(".figure", "no leader")
-	b.sees("[role=alert]", "recover")
+	b.sees("[role=alert]", "reaches 1 of 3 voters")
+	b.sees(".finding", "cleatctl recover")
 	three.member.Signal(t, syscall.SIGKILL)
 	b.sees("[role=alert]", "get the status")
 	b.sees(".stale", "1 of 3")
@@ -79,7 +80,7 @@ func TestPages_ShowHTMLAsTextWithinTheWindow(t *testing.T) {
 	m.put(key, markup+strings.Repeat("long", 100))
 	session, err := concurrency.NewSession(m.client, concurrency.WithTTL(600))
 	must(t, err)
-	must(t, concurrency.NewElection(session, markup).Campaign(t.Context(), markup))
+	must(t, concurrency.NewElection(session, markup+"-leader").Campaign(t.Context(), markup))
 	<-m.client.Watch(t.Context(), key, clientv3.WithCreatedNotify())
 	b := m.open("--write")
 	for page, selector := range map[string]string{

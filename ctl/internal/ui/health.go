@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
@@ -46,6 +48,7 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("get the status: %w", err)
 	}
+	slices.SortStableFunc(s.Members, func(a, b *admin.MemberStatus) int { return strings.Compare(a.GetName(), b.GetName()) })
 	sample, err := top.NewSample(s)
 	if err != nil {
 		return nil, err
@@ -55,14 +58,16 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 	if why, down := doctor.Outage(s); down {
 		o.Outage = why.String()
 	}
+	for _, c := range s.GetCertificates() {
+		if c.GetKind() != "member" {
+			o.Certificates = append(o.Certificates, object{"kind": c.GetKind(), "until": c.GetNotAfter().AsTime()})
+		}
+	}
 	for i, stats := range sample.Since(before).Members {
 		o.add(s.GetMembers()[i], stats)
 	}
 	for _, a := range s.GetAlarms() {
 		o.Alarms = append(o.Alarms, a.GetType()+" on "+cluster.Name(s, a.GetMember()))
-	}
-	for _, c := range s.GetCertificates() {
-		o.Certificates = append(o.Certificates, object{"kind": c.GetKind(), "until": c.GetNotAfter().AsTime()})
 	}
 	return o, nil
 }
@@ -70,6 +75,11 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 func (o *overview) add(m *admin.MemberStatus, stats top.MemberStats) {
 	s := m.GetStatus()
 	o.Members = append(o.Members, member{stats, m.GetAddress(), s.GetVersion(), s.GetDatabase().GetSize(), s.GetDatabase().GetSizeInUse(), s.GetSpace().GetFree()})
+	for _, c := range s.GetCertificates() {
+		if c.GetKind() == "member" {
+			o.Certificates = append(o.Certificates, object{"kind": c.GetKind(), "member": m.GetName(), "until": c.GetNotAfter().AsTime()})
+		}
+	}
 	if b := s.GetBackups(); b.GetEvery() != nil {
 		o.Backups = append(o.Backups, object{"member": m.GetName(), "to": b.GetTo(), "every": b.GetEvery().AsDuration().Seconds(), "newest": timeOrNull(b.GetNewest())})
 	}

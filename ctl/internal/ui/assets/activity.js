@@ -56,7 +56,7 @@ export function locks({ prefix = "" }, signal) {
       table(list.locks, {
         Name: (l) => printed(`${l.name}/`, folderLink),
         Kind: (l) => badge(l.kind),
-        Holder: (l) => [client(l.holder), h(".key", l.holder.value)],
+        Holder: (l) => [h("div", client(l.holder)), l.holder.value && h(".key", l.holder.value)],
         Waiters: (l) => [l.waiters.map((w) => h("div", client(w))), l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`)],
         Lease: (l) => h("span.key", l.holder.lease),
         "#Age": (l) => [l.holder.older && "> ", known(l.holder.age_seconds)],

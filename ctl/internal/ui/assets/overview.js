@@ -45,7 +45,7 @@ function cluster(o) {
     card("Members", members(o.members)),
     h(".columns", advice(o), h(".stack",
       card("Certificates", table(o.certificates, {
-        Kind: (c) => c.kind, "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
+        Kind: (c) => [c.kind, " ", c.member], "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
       }, "None reported.")),
       card("Backups", table(o.backups, {
         Member: (b) => b.member, To: (b) => h("span.key", b.to), "#Every": (b) => seconds(b.every), "#Newest": (b) => (b.newest ? relative(b.newest) : "none yet"),

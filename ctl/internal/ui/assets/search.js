@@ -11,7 +11,7 @@ export function search({ pattern = "", prefix = "", where = "both" }, signal) {
     const found = await call("search", { pattern, prefix, keys: where !== "values", values: where !== "keys" }, signal);
     return card(`${plural(found.matches?.length, "match", "matches")} in ${plural(found.scanned, "key")}`,
       found.more && muted("There are more. Narrow the search, or use cleatctl grep."),
-      table(found.matches, { Key: (m) => keyLink(m.key), Value: (m) => h("span.key", m.excerpt) }, "Begin the pattern with (?i) to ignore case."));
+      table(found.matches, { Key: (m) => keyLink(m.key), Value: (m) => h("span.key.excerpt", m.excerpt) }, "Begin the pattern with (?i) to ignore case."));
   };
   return h(".stack",
     card("", query("search", "Search",
