@@ -111,6 +111,84 @@ func TestJoin_UnusedFounderWaitsForAClusterWithoutALeader(t *testing.T) {
 	startMember(t, options[0]).has("k")
 }
 
+// awaitingFounder returns the options of three stopped members. The first is unused, and has
+// seen the second without a leader. The third was down then. These two have the key k.
+func awaitingFounder(t *testing.T) []Options {
+	t.Helper()
+	options := equalOptions(t, "one", "two", "three")
+	runAlone(t, options[:1])
+	others := slices.Clone(options[1:])
+	for i := range others {
+		others[i].Config.Join = options[0].Config.Join[1:]
+	}
+	members := startTogether(t, others)
+	members[1].awaitVoter()
+	must(t, members[0].put("k", 10), members[1].shutdown())
+	startUntilLogged(t, options[0], "cannot join the cluster; retrying", options[1].Config.ListenPeer)
+	must(t, members[0].shutdown())
+	return options
+}
+
+// serves reports whether a member starts, instead of failing or waiting for a cluster.
+func serves(t *testing.T, o Options) bool {
+	t.Helper()
+	log := new(logBuffer)
+	o.Logger = slog.New(slog.NewTextHandler(log, nil))
+	ctx, stop := context.WithCancel(t.Context())
+	started := make(chan bool, 1)
+	go func() {
+		d, err := Open(ctx, o)
+		if err == nil {
+			_ = d.Close() // only the start matters
+		}
+		started <- err == nil
+	}()
+	testprocess.Eventually(t, "the start", func() error {
+		if len(started) == 0 && !strings.Contains(log.String(), "cannot join the cluster; retrying") {
+			return errors.New(log.String())
+		}
+		return nil
+	})
+	stop()
+	return <-started
+}
+
+func TestJoin_AwaitingFounderDoesNotServeWithoutItsToken(t *testing.T) {
+	t.Parallel()
+	founder := awaitingFounder(t)[0]
+	if serves(t, founder) {
+		t.Fatal("it serves with its token")
+	}
+	must(t, os.Remove(founder.Config.ClusterTokenFile))
+	if serves(t, founder) {
+		t.Error("it serves a second, empty cluster")
+	}
+}
+
+func TestJoin_AwaitingFounderWaitsAfterThatMemberLostItsDisk(t *testing.T) {
+	t.Parallel()
+	options := awaitingFounder(t)
+	must(t, os.RemoveAll(options[1].Config.DataDir))
+	defer startWaiting(t, options[1], "cannot join the cluster; retrying")()
+	if serves(t, options[0]) {
+		t.Error("it serves a second, empty cluster while the member with the data is down")
+	}
+}
+
+func TestJoin_UnusedFounderWaitsForTheClusterOfItsNamesake(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "one")
+	runAlone(t, options, 1)
+	namesake := startMember(t, options[1])
+	if serves(t, options[0]) {
+		t.Fatal("it serves beside its namesake")
+	}
+	must(t, namesake.shutdown())
+	if serves(t, options[0]) {
+		t.Error("it serves a second, empty cluster")
+	}
+}
+
 func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
 	t.Parallel()
 	options := equalOptions(t, "one", "two")

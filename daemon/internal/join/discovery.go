@@ -42,20 +42,12 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 		return err
 	}
 	defer stop()
-	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
-	if err != nil {
-		return err
-	}
-	awaited := map[string]bool{}
-	for _, address := range strings.Fields(noted) {
-		awaited[address] = true
-	}
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder, awaited) })
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder) })
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
-// again. awaited has the addresses of clusters that were unavailable or had a newer format.
-func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string, awaited map[string]bool) error {
+// again.
+func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
 	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
 	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
 	if err != nil {
@@ -78,17 +70,16 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if err == nil || datadir.IsDiskFailure(err) {
 			return err
 		}
-		if status.Code(err) == codes.AlreadyExists {
-			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
-		}
-		seen := rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange
+		seen := rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
 		if seen && own == founder && j.dir.Unused() {
 			if err := j.noteAwaited(address); err != nil {
 				return err
 			}
 		}
-		awaited[address] = awaited[address] || seen || ctx.Err() != nil
-		if own == founder && j.dir.Unused() && !awaited[address] {
+		if status.Code(err) == codes.AlreadyExists {
+			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
+		}
+		if own == founder && j.dir.Unused() && ctx.Err() == nil && !j.awaitsOneOf(addresses) {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
@@ -118,4 +109,11 @@ func (j *Joiner) noteAwaited(address string) error {
 		return err
 	}
 	return j.dir.WriteNote(datadir.AwaitedNote, strings.TrimSpace(noted+" "+address))
+}
+
+// awaitsOneOf reports whether this member has seen a cluster at one of the addresses, or
+// cannot tell. Any of them may then have that cluster's data.
+func (j *Joiner) awaitsOneOf(addresses []string) bool {
+	noted, _, err := j.dir.ReadNote(datadir.AwaitedNote)
+	return err != nil || slices.ContainsFunc(strings.Fields(noted), func(a string) bool { return slices.Contains(addresses, a) })
 }

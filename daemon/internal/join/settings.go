@@ -108,13 +108,14 @@ func (j *Joiner) checkRoomForCopy() error {
 		"enlarge the disk, or if the cluster is healthy, empty %s", settings.ErrConfig, hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), j.dir.PathExceptKept())
 }
 
-// CanJoinOthers reports whether the settings have a token and another member.
+// CanJoinOthers reports whether the settings have a token and another member. A member that
+// has seen a cluster there has to join, and fails without the token.
 func (j *Joiner) CanJoinOthers() bool {
 	addresses, _ := credential.JoinAddresses(j.settings.Config()) // a member that has run starts without them
 	if j.dir.Joined() != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != j.listeners.PeerAddress() }) {
 		return false
 	}
-	if HasAgentToken() {
+	if HasAgentToken() || j.awaitsOneOf(addresses) {
 		return true
 	}
 	if _, err := credential.ClusterToken(j.settings.Config()); err == nil && j.settings.Config().TokenFile == "" {
