@@ -79,6 +79,23 @@ func TestCluster_NeedsTwoMembers(t *testing.T) {
 	}
 }
 
+func TestCleanup_AcceptsARemovedMember(t *testing.T) {
+	t.Parallel()
+	c := cleattest.StartCluster(t)
+	endpoint := c.Client.Endpoints()[2]
+	s, err := c.Client.Status(t.Context(), endpoint)
+	check(t, err)
+	c.Client.SetEndpoints(c.Client.Endpoints()[0])
+	_, err = c.Client.MemberRemove(t.Context(), s.Header.MemberId)
+	check(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	for err == nil { // until the member has exited
+		check(t, backoff.Sleep(ctx, time.Millisecond))
+		_, err = os.Stat(strings.TrimPrefix(endpoint, "unix://"))
+	}
+}
+
 func TestCleanup_LeavesNothingInLongTMPDIR(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("a %#?", 30))
 	check(t, os.Mkdir(dir, 0o700))
@@ -151,6 +168,16 @@ func TestStart_DoesNotHandleSIGHUP(t *testing.T) {
 	child.Env = append(os.Environ(), "CLEATTEST_CHILD=1", "TMPDIR="+t.TempDir())
 	if out, err := child.CombinedOutput(); fmt.Sprint(err) != "signal: hangup" {
 		t.Errorf("got %v: %s", err, out)
+	}
+}
+
+// glog defines the flag -v at init, so an application with its own -v, or with klog's, panics.
+// Applications do not build with this repository's tags.
+func TestImport_DoesNotLinkGlog(t *testing.T) {
+	out, err := exec.Command("go", "list", "-tags=", "-deps", ".").Output()
+	check(t, err)
+	if slices.Contains(strings.Fields(string(out)), "github.com/golang/glog") {
+		t.Error("cleattest imports github.com/golang/glog")
 	}
 }
 

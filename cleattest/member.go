@@ -39,7 +39,13 @@ func startMember(ctx context.Context, config settings.Config, log io.Writer) (*m
 	}
 	run, cancel := context.WithCancel(context.Background())
 	stopped := make(chan error, 1)
-	go func() { stopped <- errors.Join(d.Run(run), d.Close()) }()
+	go func() {
+		err := d.Run(run)
+		if errors.Is(err, settings.ErrConfig) { // its settings are fixed, so the test has removed it
+			err = nil
+		}
+		stopped <- errors.Join(err, d.Close())
+	}()
 	m.stop = sync.OnceValue(func() error {
 		cancel()
 		return <-stopped
