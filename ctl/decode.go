@@ -4,6 +4,7 @@ package ctl
 
 import (
 	"encoding/json"
+	"unicode/utf8"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -49,7 +50,7 @@ func decodeRecord(record *mvccpb.KeyValue) decodedRecord {
 		return decodedRecord{record, v.JSON, v.Note}
 	}
 	var custom struct{ APIVersion, Kind string } // custom resources are stored as JSON
-	if json.Unmarshal(record.Value, &custom) == nil && custom.APIVersion != "" && custom.Kind != "" {
+	if utf8.Valid(record.Value) && json.Unmarshal(record.Value, &custom) == nil && custom.APIVersion != "" && custom.Kind != "" {
 		return decodedRecord{KeyValue: record, Decoded: record.Value}
 	}
 	return decodedRecord{KeyValue: record}
