@@ -8,7 +8,8 @@ set -eu
 cd "$(dirname "$0")/.."
 printf 'cleat contains the modules below, each with its licence.\n\n\n===== Go %s\n\n' "$(go env GOVERSION)"
 cat "$(go env GOROOT)/LICENSE"
-go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' "$@" | LC_ALL=C sort -u |
+modules=$(go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' "$@")
+printf '%s\n' "$modules" | LC_ALL=C sort -u |
 	while read -r module release dir; do
 		[ -n "$dir" ] || continue
 		printf '\n\n===== %s %s\n\n' "$module" "$release"
