@@ -24,7 +24,7 @@ func TestHelp_FitsOnAScreenAndHasAnExample(t *testing.T) {
 		}
 		screen := 50
 		if page == "" {
-			screen = 80 // it names every command
+			screen = 35 + len(App().Commands) // it names every command
 		}
 		if lines := strings.Count(text, "\n"); lines > screen {
 			t.Errorf("%q: help is %d lines, more than a screen", line, lines)
