@@ -131,6 +131,8 @@ number and rate of connections are limited. With cleatd-net.socket, systemd defi
 	"listen-metrics": `For example "127.0.0.1:2382". For kubelet's HTTP and gRPC probes, load balancers and scrapers, which present no
 certificate. Serves only /health, /livez, /readyz, /metrics and the gRPC health service. Without a firewall, choose a loopback
 address: everybody who can connect reads them, and nothing is encrypted.`,
+	"metrics-users": `The users are those who send a request first after the start; all later ones share the label "(other)".
+Everybody who can read the metrics sees their names, also on listen-metrics, which has no authentication.`,
 	"listen-agent": `For example "web@127.0.0.1:2379". Only an agent uses it (cleatctl login --agent), and only if it has an identity of
 that user. Prefer the Unix socket, which tells the agent who is calling.`,
 	"acme-names": `For example ["*.example.internal", "10.0.0.0/8"]; as a flag or variable, separate the names with commas. Anyone who
