@@ -33,6 +33,10 @@ const (
 	opOverhead = 96
 )
 
+// ErrTooLarge means that [Writer.NoSplit] is set, and the cluster refused several writes as
+// too many or too large for one transaction. Nothing was written.
+var ErrTooLarge = errors.New("the change does not fit into one transaction")
+
 // Client is the part of etcd's client that this package needs.
 type Client interface {
 	Get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error)
@@ -54,6 +58,7 @@ type Writer struct {
 	Timeout  time.Duration  // of each request; zero: none
 	MaxOps   int            // zero: DefaultMaxOps
 	Force    bool           // do not compare revisions
+	NoSplit  bool           // send one transaction, whatever its size
 	Progress func(keys int) // if set, it is called after each transaction
 }
 
@@ -86,18 +91,24 @@ func Quote(keys []string) string {
 	return text
 }
 
-// Atomic reports whether the writes fit into one transaction. Apply still splits them
-// if the members have lower limits.
+// Atomic reports whether the writes fit into one transaction. Without NoSplit, Apply
+// still splits them if the members have lower limits.
 func (w Writer) Atomic(writes []Write) bool { return w.stepSize(writes) == len(writes) }
 
 // Apply makes the writes in order, and stops at the first transaction that fails. The
-// error begins with that transaction's keys, and may wrap a [ConflictError].
+// error begins with that transaction's keys, and may wrap a [ConflictError] or [ErrTooLarge].
 func (w Writer) Apply(ctx context.Context, writes []Write) (Result, error) {
 	var done Result
 	for len(writes) > 0 {
-		step := writes[:w.stepSize(writes)]
+		step := writes
+		if !w.NoSplit {
+			step = writes[:w.stepSize(writes)]
+		}
 		revision, err := w.commit(ctx, step)
-		if (errors.Is(err, rpctypes.ErrTooManyOps) || errors.Is(err, rpctypes.ErrRequestTooLarge)) && len(step) > 1 {
+		if exceedsLimit(err) && len(step) > 1 {
+			if w.NoSplit {
+				return done, fmt.Errorf("%s: %w: %v", describe(step), ErrTooLarge, err)
+			}
 			w.MaxOps = len(step) / 2 // the members have lower limits
 			continue
 		}
@@ -165,6 +176,12 @@ func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err e
 		}
 	}
 	return 0, conflict
+}
+
+// exceedsLimit includes gRPC's own limit, which only its text distinguishes from a quota.
+func exceedsLimit(err error) bool {
+	return errors.Is(err, rpctypes.ErrTooManyOps) || errors.Is(err, rpctypes.ErrRequestTooLarge) ||
+		status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 // refused reports whether an error proves that the transaction wrote nothing.
