@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"unicode/utf8"
 
@@ -365,4 +366,24 @@ func FuzzPattern(f *testing.F) {
 			t.Errorf("the excerpt is %q", e)
 		}
 	})
+}
+
+func TestScan_KeepsItsRevisionAcrossASnapshotInstall(t *testing.T) {
+	s, leader := filled(t), newStore(t)
+	must(t, s.Flush())
+	for range 2 {
+		write(t, leader, func(txn *kv.Txn) { txn.Put([]byte("new"), []byte("value"), 0) })
+	}
+	checkpoint, err := leader.Checkpoint()
+	must(t, err)
+	var snapshot bytes.Buffer
+	_, err = checkpoint.WriteTo(&snapshot)
+	must(t, errors.Join(err, checkpoint.Close()))
+	p, err := s.PrepareRestore(&snapshot, func(byte, []byte, []byte) error { return nil })
+	must(t, err)
+	got, err := run(t, s, everything, (*Scan).Usage, new(admin.UsageRequest), sync.OnceValue(p.Install))
+	must(t, errors.Join(err, p.Close()))
+	if total := got.(*admin.UsageResponse).Total; total.Keys != 3000 || total.LiveBytes != 33_000 || s.Revision() != leader.Revision() {
+		t.Errorf("got %v, with the store at revision %d", total, s.Revision())
+	}
 }
