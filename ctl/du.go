@@ -27,7 +27,7 @@ Examples:
   cleatctl du
   cleatctl du /registry/ --depth 2 --limit 20`,
 		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "depth", DefaultText: "down to the first level that branches", Usage: "Show `N` levels below PREFIX; 0 shows only the total"},
+			&cli.IntFlag{Name: "depth", DefaultText: "descend while one folder dominates", Usage: "Show `N` levels below PREFIX; 0 shows only the total"},
 			&cli.Int64Flag{Name: "limit", Value: 40, Usage: "Print the `N` largest entries, at most 10000"},
 		},
 		Action: func(c *cli.Context) error {
@@ -60,33 +60,35 @@ func printSpaceUsage(s *session, prefix []byte) error {
 func (s *session) measureKeys(prefix []byte) (*admin.UsageResponse, error) {
 	shown := startProgress(s.c, "measuring", formatScanned)
 	defer shown.Close()
-	depth, err := s.usageDepth(prefix)
+	measure := func(depth int, limit int64) (*admin.UsageResponse, error) {
+		r := &admin.UsageRequest{Prefix: prefix, Depth: int32(depth), Limit: limit}
+		return receiveScan(s, s.browse().Usage, r, func(reply *admin.UsageResponse) error {
+			shown.set(reply.ScannedKeys, 0)
+			return nil
+		})
+	}
+	limit := s.c.Int64("limit")
+	if s.c.IsSet("depth") {
+		return measure(s.c.Int("depth"), limit)
+	}
+	// This result only selects the depth: its deep entries displace small folders above them.
+	largest, err := measure(maxUsageDepth, max(limit, maxUsageDepth))
 	if err != nil {
 		return nil, err
 	}
-	r := &admin.UsageRequest{Prefix: prefix, Depth: int32(depth), Limit: s.c.Int64("limit")}
-	return receiveScan(s, s.browse().Usage, r, func(reply *admin.UsageResponse) error {
-		shown.set(reply.ScannedKeys, 0)
-		return nil
-	})
+	return measure(defaultUsageDepth(largest), limit)
 }
 
-// usageDepth returns --depth, or else the first level that is not just a single folder.
-func (s *session) usageDepth(prefix []byte) (int, error) {
-	if s.c.IsSet("depth") {
-		return s.c.Int("depth"), nil
-	}
-	for depth := 1; ; depth++ {
-		var children []*admin.Child
-		_, err := receiveScan(s, s.browse().List, &admin.ListRequest{Prefix: prefix, Limit: 2}, func(reply *admin.ListResponse) error {
-			children = append(children, reply.Children...)
-			return nil
-		})
-		if err != nil || len(children) != 1 || !children[0].Folder || depth == maxUsageDepth {
-			return depth, err
+// defaultUsageDepth returns the first level at which no folder has more than three
+// quarters of the bytes. Such folders are nested, so there is one for each level above it.
+func defaultUsageDepth(largest *admin.UsageResponse) int {
+	depth, total := 1, spaceEntryOf(largest.Total)
+	for _, e := range largest.Entries {
+		if e.Folder && 4*(e.LiveBytes+e.HistoryBytes) > 3*(total.Live+total.History) {
+			depth++
 		}
-		prefix = children[0].Key
 	}
+	return min(depth, maxUsageDepth)
 }
 
 // spaceUsage is the JSON form of du's result.

@@ -101,6 +101,22 @@ func TestBrowse_ShowsOnlyReadableKeysThroughAnAgent(t *testing.T) {
 	})
 }
 
+func TestBrowse_DefaultDepthShowsWhatFillsTheStore(t *testing.T) {
+	t.Parallel()
+	for name, line := range map[string]string{
+		"beside kube-apiserver's compaction key": "put compact_rev_key 5",
+		"with only history left":                 "del /registry/ --prefix",
+	} {
+		m := startCleatd(t)
+		m.must(t, "put /registry/events/a "+strings.Repeat("x", 10_000))
+		m.must(t, "put /registry/pods/a "+strings.Repeat("x", 5000))
+		m.must(t, line)
+		if out := m.must(t, "du"); !strings.Contains(out, "/registry/events/") || strings.Contains(out, "/registry/events/a") {
+			t.Errorf("%s:\n%s", name, out)
+		}
+	}
+}
+
 // BenchmarkBrowse uses a million keys with values of 100 bytes, in 100 folders.
 func BenchmarkBrowse(b *testing.B) {
 	m := startCleatd(b)
