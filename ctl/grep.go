@@ -3,7 +3,6 @@
 package ctl
 
 import (
-	"errors"
 	"fmt"
 	"regexp/syntax"
 
@@ -18,8 +17,8 @@ func grepCommand() *cli.Command {
 		Usage:     "Search keys and values for a regular expression",
 		ArgsUsage: "PATTERN [PREFIX]",
 		Description: `Prints each key whose name or value matches PATTERN, with the value around its first
-match. The syntax is RE2's. Only keys that you may read are searched. The exit code is 1
-if nothing matches.
+match. The syntax is RE2's. Only keys that you may read are searched. The exit code is 0
+even if nothing matches.
 
 Examples:
   cleatctl grep -i 'db[0-9]+\.example' /app/
@@ -63,7 +62,7 @@ func printMatches(s *session, prefix []byte) error {
 	case err != nil:
 		return fmt.Errorf("search the keys: %w", err)
 	case found == 0:
-		return errors.New("no key matches")
+		note(s.c, "no key matches")
 	case last.More:
 		note(s.c, "more keys match: raise --limit")
 	}

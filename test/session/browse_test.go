@@ -63,8 +63,11 @@ func TestBrowse_AtAFollower(t *testing.T) {
 		"grep -i --values db /ap": "/app/db/host: DB1",
 		"grep 80 -w json":         `{"key":"L2FwcC9wb3J0","excerpt":"ODA="}`,
 	})
+	if out, err := exec.Command(program(t, cleatctl), "--socket", m.socket, "grep", "old").CombinedOutput(); err != nil || string(out) != "cleatctl: no key matches\n" {
+		t.Errorf("without a match: %q, %v", out, err)
+	}
 	for line, want := range map[string]string{
-		"grep old": "no key matches", "grep (": "RE2", "grep (abc){1000}": "maximum is 2000", "grep": "needs PATTERN",
+		"grep (": "RE2", "grep (abc){1000}": "maximum is 2000", "grep": "needs PATTERN",
 		"ls a b": "unexpected argument", "ls --limit 0": "positive", "du --depth 65": "0 to 64", "du --limit 10001": "maximum of 10000",
 	} {
 		if _, stderr, ok := m.ctl(t, line); ok || !strings.Contains(stderr, want) {
