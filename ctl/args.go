@@ -34,7 +34,8 @@ type parsedTokens struct {
 
 type givenFlag struct {
 	name, value  string
-	withoutValue bool // a switch without "=true" or "=false"
+	typed        string // the name or alias on the command line, with its hyphens
+	withoutValue bool   // a switch without "=true" or "=false"
 }
 
 // text returns the flag as one token, so that its value is not mistaken for a flag.
@@ -163,7 +164,7 @@ func parseTokens(names flagNames, commands []*cli.Command, tokens []string) (par
 			i++
 			value = tokens[i]
 		}
-		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, !attached && !takesValue(flag)})
+		line.flags = append(line.flags, givenFlag{flag.Names()[0], value, name, !attached && !takesValue(flag)})
 	}
 	return line, nil
 }
@@ -223,10 +224,10 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 			}
 		}
 		if depth >= 0 && flag.withoutValue && takesValue(levels[depth].flags[flag.name]) {
-			return nil, usageErrorf("flag --%s needs a value: put it after %s, or use --%s=VALUE", flag.name, strings.TrimSpace(commandNames(levels)), flag.name)
+			return nil, usageErrorf("flag %[1]s needs a value: put it after %[2]s, or use %[1]s=VALUE", flag.typed, strings.TrimSpace(commandNames(levels)))
 		}
 		if depth < 0 {
-			return nil, usageErrorf("%[2]q has no flag --%[1]s: see cleatctl %[3]s--help", flag.name, strings.TrimSpace(commandNames(levels)), commandNames(levels))
+			return nil, usageErrorf("%[2]q has no flag %[1]s: see cleatctl %[3]s--help", flag.typed, strings.TrimSpace(commandNames(levels)), commandNames(levels))
 		}
 		at[depth] = append(at[depth], flag.text(levels[depth].flags[flag.name]))
 	}
