@@ -58,7 +58,7 @@ func (s smallServer) expectReleased(t *testing.T) {
 	t.Helper()
 	eventually(t, func() error {
 		f := s.admission.Stats()
-		if f.Large != 0 || f.Small != 0 || f.Streams != 0 || f.Network+f.Socket != 0 || f.Responses != 0 {
+		if f.Large != 0 || f.Small != 0 || f.Streams+f.Scans != 0 || f.Network+f.Socket != 0 || f.Responses != 0 {
 			return fmt.Errorf("still reserved: %+v", f)
 		}
 		if all := s.admission.Limits().Slots; f.FreeSlots != all {

@@ -114,7 +114,7 @@ func (s *scanStream) Send(m proto.Message) error {
 		return err
 	}
 	release := func() { _ = s.closeView() } // the scan fails anyway
-	if err := s.admitted.Send(func() error { return s.stream.send(m) }, release); err != nil {
+	if err := s.admitted.Send(proto.Size(m), func() error { return s.stream.send(m) }, release); err != nil {
 		return err
 	}
 	return s.admitted.NextTurn()

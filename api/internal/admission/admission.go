@@ -57,6 +57,7 @@ var (
 // may be called concurrently.
 type Controller struct {
 	large, small, streams quota
+	scans                 quota
 	responses             quota // to writes
 	network, socket       quota // requests of the TLS listeners and of the Unix socket
 	events                eventQuota
@@ -87,6 +88,7 @@ func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logge
 func (a *Controller) newUsage(listener *quota, copies int64) *connUsage {
 	u := &connUsage{admission: a, copies: copies, onRelease: a.slots.recheck}
 	u.requests.shared, u.small.shared, u.large.shared, u.streams.shared = listener, &a.small, &a.large, &a.streams
+	u.scans.shared = &a.scans
 	u.calls.backlog.shared = &a.backlog
 	u.responses.quota.shared, u.responses.turn = &a.responses, make(chan struct{}, 1)
 	return u

@@ -7,6 +7,7 @@ import "time"
 // Limits are the sizes of a controller's quotas, in bytes unless stated otherwise.
 type Limits struct {
 	Large, Small, Streams int64 // responses to reads with a slot, without one, and in chunks
+	Scans                 int64 // separate from Streams, because a scan may run for minutes
 	Responses             int64 // responses to writes
 	Events                int64 // large responses of watches and observers
 	Network, Socket       int64 // running requests of the TLS listeners and of the Unix socket
@@ -24,14 +25,15 @@ type Limits struct {
 }
 
 // LimitsFor divides the process's memory. Requests and their responses can reserve
-// 11/16 of it. The quotas for what clients keep open overlap with that: each is
-// sized for a workload that uses little of the others.
+// 11/16 of it. The quotas for scans and for what clients keep open overlap with that:
+// each is sized for a workload that uses little of the others.
 func LimitsFor(memory int64, cores int) Limits {
 	slots := min(max(int64(cores/2), 1), max(memory/4/minSlotBytes, 1))
 	return Limits{
 		Large:       memory / 4,
 		Small:       memory / 8,
 		Streams:     max(memory/16, 2*streamBytes),
+		Scans:       max(memory/32, 2*streamBytes),
 		Responses:   memory / 16,
 		Events:      max(memory/8, 32<<20),
 		Network:     memory / 8,
@@ -55,6 +57,7 @@ func (a *Controller) SetLimits(l Limits) {
 	a.large.resize(l.Large)
 	a.small.resize(l.Small)
 	a.streams.resize(l.Streams)
+	a.scans.resize(l.Scans)
 	a.responses.resize(l.Responses)
 	a.network.resize(l.Network)
 	a.socket.resize(l.Socket)

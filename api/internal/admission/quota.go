@@ -151,6 +151,7 @@ type connUsage struct {
 	small    connQuota // responses that needed no slot
 	large    connQuota // responses that needed one
 	streams  connQuota // RangeStreams
+	scans    connQuota
 
 	responses writeResponses
 	events    connEvents
@@ -174,7 +175,7 @@ func (u *connUsage) overLimit() bool { return u.large.held.Load() > u.large.shar
 // close may be called more than once.
 func (u *connUsage) close() {
 	u.admission.removeConn(u)
-	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.responses.quota} {
+	for _, q := range []*connQuota{&u.requests, &u.small, &u.large, &u.streams, &u.scans, &u.responses.quota} {
 		q.close()
 	}
 	u.calls.close()
@@ -191,7 +192,7 @@ func (u *connUsage) released() {
 // stalledBytes returns the memory of the responses if the client has read nothing of
 // them for that long, and otherwise zero.
 func (u *connUsage) stalledBytes(d time.Duration) int64 {
-	held := u.large.held.Load() + u.streams.held.Load() + u.responses.unsent.Load()
+	held := u.large.held.Load() + u.streams.held.Load() + u.scans.held.Load() + u.responses.unsent.Load()
 	if time.Since(time.Unix(0, u.lastRelease.Load())) < d {
 		return 0
 	}

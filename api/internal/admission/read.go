@@ -173,20 +173,21 @@ type ChunkedRead struct {
 	usage     *connUsage
 	bytes     int
 	steps     int
-	large     bool
+	quota     *connQuota
+	reserved  int64 // zero while the read is small
 	slot      *slot // nil: none
 }
 
 // ReadChunks returns the admission of a stream's read. The caller closes it, and passes
 // the error of the read through [Controller.Refusal].
 func (a *Controller) ReadChunks(ctx context.Context, from *Caller) *ChunkedRead {
-	return &ChunkedRead{admission: a, ctx: ctx, usage: from.usage}
+	return &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.streams}
 }
 
 // Step is called while a chunk is read.
 func (r *ChunkedRead) Step(int) error {
 	r.steps++
-	if r.large {
+	if r.reserved > 0 {
 		runtime.Gosched() // lets waiting requests run
 	}
 	return context.Cause(r.ctx)
@@ -205,11 +206,11 @@ func (r *ChunkedRead) BeforeNext(bytes int) error {
 	defer cancel()
 	u := r.usage
 	u.released()
-	if !r.large {
-		if err := u.streams.acquire(ctx, streamBytes); err != nil {
+	if r.reserved == 0 {
+		if err := r.quota.acquire(ctx, streamBytes); err != nil {
 			return err
 		}
-		r.large = true
+		r.reserved = streamBytes
 	}
 	if err := r.admission.slots.acquire(ctx, u); err != nil {
 		return err
@@ -228,8 +229,8 @@ func (r *ChunkedRead) Sending() {
 // Close releases the slot and the memory.
 func (r *ChunkedRead) Close() {
 	r.slot.release()
-	if r.large {
-		r.usage.streams.release(streamBytes)
+	if r.reserved > 0 {
+		r.quota.release(r.reserved)
 		r.usage.released()
 	}
 }

@@ -21,6 +21,10 @@ const (
 	scanBurst = 200 * time.Microsecond
 	// Until scanQuiet after the last write, a scan sleeps for scanDelay after each burst.
 	scanQuiet, scanDelay = 20 * time.Millisecond, 3 * scanBurst
+
+	// A stalled scan holds stalledCopies responses: one that gRPC has queued, and the next
+	// before and after encoding. stalledScanBytes is for the rest, such as its pattern.
+	stalledCopies, stalledScanBytes = 3, 256 << 10
 )
 
 var errScanStalled = status.Error(codes.Aborted,
@@ -31,6 +35,7 @@ var errScanStalled = status.Error(codes.Aborted,
 type Scan struct {
 	read     *ChunkedRead
 	revision func() int64
+	largest  int // the size of the largest response so far
 
 	lastRevision                int64
 	lastWrite, burstAt, turnEnd time.Time
@@ -40,7 +45,8 @@ type Scan struct {
 // caller closes the scan, and passes its errors through [Controller.Refusal].
 func (a *Controller) Scan(ctx context.Context, from *Caller, revision func() int64) *Scan {
 	now := time.Now()
-	return &Scan{read: a.ReadChunks(ctx, from), revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}
+	read := &ChunkedRead{admission: a, ctx: ctx, usage: from.usage, quota: &from.usage.scans}
+	return &Scan{read: read, revision: revision, lastRevision: revision(), burstAt: now, turnEnd: now.Add(firstScanTurn)}
 }
 
 // Step is called after every few microseconds of work. If the turn is over, the caller
@@ -52,7 +58,7 @@ func (s *Scan) Step() (turnOver bool, err error) {
 	if revision := s.revision(); revision != s.lastRevision {
 		s.lastRevision, s.lastWrite = revision, time.Now()
 	}
-	if s.read.large && time.Since(s.lastWrite) < scanQuiet {
+	if s.read.reserved > 0 && time.Since(s.lastWrite) < scanQuiet {
 		time.Sleep(scanDelay) // with the slot, so that many scans take no more CPU time
 	} else {
 		runtime.Gosched()
@@ -62,13 +68,18 @@ func (s *Scan) Step() (turnOver bool, err error) {
 }
 
 // Send releases the slot and calls send. If that blocks for the read timeout, another
-// goroutine calls release, and Send fails once both have returned.
-func (s *Scan) Send(send func() error, release func()) error {
+// goroutine calls release and shrinks the reservation to the unsent responses. Send then
+// fails once both have returned.
+func (s *Scan) Send(bytes int, send func() error, release func()) error {
+	s.largest = max(s.largest, bytes)
 	s.read.slot.release()
 	released := make(chan struct{})
 	stalled := time.AfterFunc(s.read.admission.Limits().ReadTimeout, func() {
 		defer close(released)
 		release()
+		unused := max(s.read.reserved-int64(stalledCopies*s.largest+stalledScanBytes), 0)
+		s.read.reserved -= unused
+		s.read.quota.release(unused)
 	})
 	err := send()
 	if !stalled.Stop() {
@@ -90,13 +101,14 @@ func (s *Scan) NextTurn() error {
 // SendLast releases the slot and calls send. A large response first reserves the memory
 // of a stream.
 func (s *Scan) SendLast(bytes int, send func() error) error {
-	if !s.read.large {
+	if s.read.reserved == 0 {
 		if err := s.read.BeforeNext(bytes); err != nil {
 			return err
 		}
 	}
-	s.read.slot.release()
-	return send()
+	var err error
+	_ = s.Send(bytes, func() error { err = send(); return err }, func() {}) // a complete result is valid after a stall
+	return err
 }
 
 // Close releases the slot and the memory.

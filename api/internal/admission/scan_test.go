@@ -16,7 +16,11 @@ func runningScan(ctx context.Context, t *testing.T, revision *int64) (*Controlle
 	t.Helper()
 	a := New(LimitsFor(1<<30, 2), 1<<20, nil, slog.New(slog.DiscardHandler))
 	s := a.Scan(ctx, &Caller{usage: a.newUsage(&a.socket, 1)}, func() int64 { return *revision })
-	t.Cleanup(s.Close)
+	t.Cleanup(func() {
+		if s.Close(); a.Stats().Scans != 0 {
+			t.Errorf("after Close: %+v", a.Stats())
+		}
+	})
 	if err := s.NextTurn(); err != nil || a.Stats().FreeSlots != 0 {
 		t.Fatalf("%v, %+v", err, a.Stats())
 	}
@@ -51,7 +55,7 @@ func TestScan_StalledClientLosesItsSlotAndItsView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, s := runningScan(t.Context(), t, new(int64))
 		released := make(chan struct{})
-		err := s.Send(func() error {
+		err := s.Send(100, func() error {
 			if a.Stats().FreeSlots != 1 {
 				t.Error("it holds the slot while it sends")
 			}
@@ -60,6 +64,51 @@ func TestScan_StalledClientLosesItsSlotAndItsView(t *testing.T) {
 		}, func() { close(released) })
 		if !errors.Is(err, errScanStalled) {
 			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestScan_StalledClientReservesOnlyItsUnsentResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bytes = 256 << 10
+		for _, last := range []bool{false, true} {
+			a, s := runningScan(t.Context(), t, new(int64))
+			stall := func() error {
+				time.Sleep(2 * largeReadTimeout)
+				if held := a.Stats().Scans; held != 1<<20 {
+					t.Errorf("the stalled scan reserves %d bytes", held)
+				}
+				return nil
+			}
+			if last {
+				if err := s.SendLast(bytes, stall); err != nil {
+					t.Errorf("the last response: %v", err)
+				}
+			} else if err := s.Send(bytes, stall, func() {}); !errors.Is(err, errScanStalled) {
+				t.Errorf("got %v", err)
+			}
+		}
+	})
+}
+
+func TestScan_TakesTurnsWithRangeStreamsOnASmallMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New(LimitsFor(256<<20, 2), 1<<20, nil, slog.New(slog.DiscardHandler))
+		caller := func() *Caller { return &Caller{usage: a.newUsage(&a.socket, 1)} }
+		for range 2 {
+			s := a.Scan(t.Context(), caller(), func() int64 { return 0 })
+			defer s.Close()
+			if err := errors.Join(s.NextTurn(), s.Send(100, func() error { return nil }, func() {})); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := a.Scan(t.Context(), caller(), func() int64 { return 0 }).NextTurn(); !errors.Is(err, errReadTimeout) {
+			t.Errorf("a scan beyond the quota: %v", err)
+		}
+		read := a.ReadChunks(t.Context(), caller())
+		defer read.Close()
+		if err := read.BeforeNext(1 << 20); err != nil {
+			t.Errorf("between the turns of two scans: %v", err)
 		}
 	})
 }

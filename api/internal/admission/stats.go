@@ -10,8 +10,8 @@ import (
 // Stats are the bytes that are reserved of the [Limits] of the same names, and the
 // requests that wait for them. The fields are not read at one instant.
 type Stats struct {
-	Large, Small, Streams, Responses, Events int64
-	Network, Socket, Calls, Backlog, Open    int64
+	Large, Small, Streams, Scans, Responses, Events int64
+	Network, Socket, Calls, Backlog, Open           int64
 
 	FreeSlots, WaitingClaims    int
 	WaitingReads, WaitingWrites int64
@@ -20,7 +20,7 @@ type Stats struct {
 // Stats returns the current figures.
 func (a *Controller) Stats() Stats {
 	s := Stats{
-		Large: a.large.used.Load(), Small: a.small.used.Load(), Streams: a.streams.used.Load(),
+		Large: a.large.used.Load(), Small: a.small.used.Load(), Streams: a.streams.used.Load(), Scans: a.scans.used.Load(),
 		Responses: a.responses.used.Load(), Events: a.events.used.Load(),
 		Network: a.network.used.Load(), Socket: a.socket.used.Load(),
 		Calls: a.calls.usedBytes(), Backlog: a.backlog.used.Load(), Open: a.open.usedBytes(),
@@ -54,7 +54,7 @@ func (a *Controller) registerMetrics(r prometheus.Registerer) {
 	}
 	responses := func() int64 {
 		s := a.Stats()
-		return s.Large + s.Small + s.Streams + s.Responses + s.Events
+		return s.Large + s.Small + s.Streams + s.Scans + s.Responses + s.Events
 	}
 	requests := func() int64 {
 		s := a.Stats()
