@@ -27,8 +27,12 @@ import (
 // in the data directory. cleatd exits with code 2 on it.
 var ErrConfig = settings.ErrConfig
 
-// defaultStopTimeout bounds an orderly stop. What takes longer is abandoned.
+// defaultStopTimeout is how long a stop waits for requests before it cancels them.
 const defaultStopTimeout = 2 * time.Second
+
+// closeTimeout is the additional time to close the log and the store, because a client
+// that does not read uses up the stop timeout.
+const closeTimeout = 2 * time.Second
 
 // embeddedStopTimeout is longer, because no exit cleans up after an embedded member.
 const embeddedStopTimeout = time.Minute

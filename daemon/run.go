@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os/signal"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/kv"
@@ -87,7 +88,8 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 
 // Close stops the member in the reverse order of Open: first the network, so
 // that no request arrives while the others finish. After the stop timeout it
-// returns an error and abandons what still runs.
+// cancels requests. After closeTimeout more, it returns an error and abandons
+// what still runs.
 func (d *Daemon) Close() error {
 	timeout := d.stopTimeout
 	if d.embedded {
@@ -100,8 +102,8 @@ func (d *Daemon) Close() error {
 	select {
 	case err := <-done:
 		return err
-	case <-ctx.Done():
-		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout)
+	case <-time.After(timeout + closeTimeout):
+		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout+closeTimeout)
 	}
 }
 
