@@ -218,6 +218,9 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 	at := make([][]string, len(levels))
 	for _, flag := range flags {
 		depth := len(levels) - 1
+		if own, ok := levels[depth].flags[strings.TrimLeft(flag.typed, "-")]; ok {
+			flag.name = own.Names()[0] // commands may use one letter for different flags
+		}
 		for ; depth >= 0 && flag.name != "help"; depth-- {
 			if _, ok := levels[depth].flags[flag.name]; ok {
 				break

@@ -304,6 +304,7 @@ func TestUsageErrors_ExitWithCode2(t *testing.T) {
 		{"get", "get needs KEY"},
 		{"get a b c", "get needs KEY"},
 		{"get a --nope", "unknown flag --nope"},
+		{"-l ls a b", `unexpected argument "b"`},
 		{"grep -l x", `"grep" has no flag -l:`},
 		{"get a --physical", `"get" has no flag --physical:`},
 		{"get a -x", "unknown flag -x"},
