@@ -63,10 +63,10 @@ func runApply(c *cli.Context) error {
 		return err
 	}
 	defer s.Close()
-	if since != 0 || c.Bool("force") {
-		f.Cluster, f.Revision = 0, since
+	if c.Bool("force") {
+		f.Cluster, f.Revision = 0, 0
 	}
-	return s.applyFile(f)
+	return s.applyFile(f, cmp.Or(since, f.Revision))
 }
 
 // readKeyFile reads the command's argument, and moves its keys to --prefix.
@@ -124,7 +124,7 @@ func (s *session) planFile(f *keyfile.File, prune bool) (*plan.Snapshot, *plan.P
 	return now, p, err
 }
 
-func (s *session) applyFile(f *keyfile.File) error {
+func (s *session) applyFile(f *keyfile.File, since int64) error {
 	now, p, err := s.planFile(f, s.c.Bool("prune"))
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func (s *session) applyFile(f *keyfile.File) error {
 	if p.Kept > 0 {
 		note(s.c, "the store has %s that the file does not, which --prune would delete", formatKeys(int64(p.Kept)))
 	}
-	if err := s.checkOrigin(f, now, p); err != nil {
+	if err := s.checkOrigin(f, since, now, p); err != nil {
 		return err
 	}
 	done, err := s.writePlan(now, p)
@@ -152,26 +152,36 @@ func (s *session) applyFile(f *keyfile.File) error {
 }
 
 // checkOrigin refuses a plan that overwrites what the file's author has not seen.
-func (s *session) checkOrigin(f *keyfile.File, now *plan.Snapshot, p *plan.Plan) error {
+func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) error {
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
+	}
+	// An apply without --prune does not show the keys that others added, so its --since must
+	// not permit deleting them.
+	var unseen []string
+	for _, change := range p.Changes {
+		if change.Kind == plan.Deleted && f.Revision != 0 && change.Seen > f.Revision {
+			unseen = append(unseen, change.Key)
+		}
 	}
 	switch {
 	case len(p.Changes) == 0:
 		return nil
 	case f.Cluster != 0 && f.Cluster != now.Cluster:
-		return refuse("the file is from cluster %x, and this is cluster %x", f.Cluster, now.Cluster)
-	case f.Revision > now.Revision:
-		return refuse("the cluster has not reached revision %d, so it may have been restored", f.Revision)
-	case f.Revision == 0 || f.Revision == now.Revision:
+		return fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
+	case len(unseen) > 0:
+		return fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
+	case since > now.Revision:
+		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
+	case since == 0 || since == now.Revision:
 		return nil
 	}
-	keys, err := p.ChangedSince(s.c.Context, s.prefixAt(f.Prefix, f.Revision))
+	keys, err := p.ChangedSince(s.c.Context, s.prefixAt(f.Prefix, since))
 	switch {
 	case len(keys) > 0:
-		return refuse("another client or an earlier apply changed %s after revision %d", guarded.Quote(keys), f.Revision)
+		return refuse("another client or an earlier apply changed %s after revision %d", guarded.Quote(keys), since)
 	case errors.Is(err, rpctypes.ErrCompacted):
-		return refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", f.Revision)
+		return refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", since)
 	}
 	return err
 }
