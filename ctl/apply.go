@@ -223,7 +223,7 @@ func (s *session) writePlan(from *plan.Snapshot, p *plan.Plan) (done guarded.Res
 	report := applyReport{From: from.Revision, Changes: []keyDifference{}}
 	report.add(p.Changes...)
 	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.c.Duration("command-timeout"), MaxOps: s.c.Int("max-txn-ops")}, p.Writes()
-	if !writer.Atomic(writes) {
+	if writer.NoSplit = writer.Atomic(writes); !writer.NoSplit {
 		note(s.c, "this change is not atomic: %d keys do not fit into one transaction", len(writes))
 	}
 	if !s.c.Bool("dry-run") {
@@ -268,6 +268,9 @@ func (s *session) sendWrites(writer guarded.Writer, writes []guarded.Write) (gua
 	shown.set(0, int64(len(writes)))
 	writer.Progress = func(keys int) { shown.done.Add(int64(keys)) }
 	done, err := writer.Apply(ctx, writes)
+	if errors.Is(err, guarded.ErrTooLarge) {
+		return done, fmt.Errorf("nothing was written: %w: raise the members' limits, or use apply --max-txn-ops %d, which is not atomic", err, len(writes)/2)
+	}
 	if conflict, ok := errors.AsType[*guarded.ConflictError](err); ok {
 		return done, fmt.Errorf("%s: %w", describeWritten(done, writes), conflict)
 	}
