@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -103,6 +104,9 @@ func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 			note(c, "ignored hidden and backup files: %s", guarded.Quote(skipped))
 		}
 		return f, err
+	}
+	if strings.EqualFold(filepath.Base(path), keyfile.Index) {
+		return nil, usageErrorf("%s is only a part of a tree: use the directory %q", path, filepath.Dir(path))
 	}
 	file, err := os.Open(path)
 	if err != nil {
