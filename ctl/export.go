@@ -119,7 +119,7 @@ func writeKeyFile(c *cli.Context, f *keyfile.File, format, path string) error {
 	if len(text) > keyfile.MaxBytes {
 		return keyfile.ErrTooLarge
 	}
-	return writeOutputFile(c.App.Writer, path, text, 0o600)
+	return writePrivateFile(c.App.Writer, path, text)
 }
 
 func exportTree(c *cli.Context, f *keyfile.File, dir string) error {

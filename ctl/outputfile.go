@@ -80,3 +80,16 @@ func writeOwnedFile(stdout io.Writer, path string, content []byte, mode os.FileM
 	}
 	return nil
 }
+
+// writePrivateFile writes a whole file that only the user can read, even if it replaces one
+// that others could.
+func writePrivateFile(stdout io.Writer, path string, content []byte) error {
+	o, err := createOutputFile(stdout, path)
+	if err != nil {
+		return err
+	}
+	if _, err := o.Write(content); err != nil {
+		return errors.Join(err, o.Discard())
+	}
+	return o.Commit()
+}
