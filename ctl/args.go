@@ -253,7 +253,7 @@ func commandNames(levels []level) string {
 }
 
 func ownsSeparator(command *cli.Command) bool {
-	return strings.Contains(command.ArgsUsage, "["+separator+" ")
+	return strings.Contains(command.ArgsUsage, separator+" ")
 }
 
 // placeArguments returns the separator and the arguments. A command whose usage contains

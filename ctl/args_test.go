@@ -173,7 +173,7 @@ func shown(c *cli.Context, name string) string {
 
 func describe(s typed) string {
 	args := s.args
-	if s.split && s.command == "watch" {
+	if s.split && (s.command == "watch" || s.command == "exec") {
 		args = append(slices.Clip(args), separator)
 	}
 	return fmt.Sprintf("%s %v %q", s.command, s.flags, append(slices.Clip(args), s.rest...))
@@ -186,7 +186,7 @@ func FuzzReorder(f *testing.F) {
 	f.Fuzz(func(t *testing.T, joined string) {
 		app := newApp(nil, io.Discard, io.Discard)
 		once, err := reorder(app, append([]string{"cleatctl"}, strings.Split(joined, "\x00")...))
-		if err != nil || slices.Contains(once, "watch") {
+		if err != nil || slices.Contains(once, "watch") || slices.Contains(once, "exec") {
 			return // watch keeps its separator as an argument
 		}
 		twice, err := reorder(app, once)

@@ -31,7 +31,7 @@ func execCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "exec",
 		Usage:     "Run a command with keys as environment variables",
-		ArgsUsage: "COMMAND [ARG...]",
+		ArgsUsage: "-- COMMAND [ARG...]",
 		Description: `Reads the keys below --prefix once, and runs COMMAND, which gets the signals and decides
 the exit code. With --prefix /app/, the key /app/db/host sets DB_HOST.
 
@@ -52,13 +52,16 @@ Examples:
 
 func runExec(c *cli.Context) error {
 	prefix, envPrefix := c.String("prefix"), c.String("env-prefix")
-	if prefix == "" || c.NArg() == 0 {
+	if prefix == "" || c.NArg() < 2 || c.Args().First() != separator {
 		return usageErrorf("exec needs --prefix PREFIX -- COMMAND")
+	}
+	if !variableSeparator.MatchString(prefix[len(prefix)-1:]) {
+		return usageErrorf("--prefix %q would also pass keys such as %q: end it with a separator, as in %q", prefix, prefix+"-admin/password", prefix+"/")
 	}
 	if envPrefix != "" && !validVariable.MatchString(envPrefix) {
 		return usageErrorf("invalid --env-prefix %q: use letters, digits and underscores, as in APP_", envPrefix)
 	}
-	run := exec.Command(c.Args().First(), c.Args().Tail()...)
+	run := exec.Command(c.Args().Get(1), c.Args().Slice()[2:]...)
 	if run.Err != nil {
 		return run.Err
 	}
