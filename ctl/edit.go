@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -52,7 +53,8 @@ type draft struct {
 	name  string // of the file, whose extension selects the editor's syntax
 	text  []byte
 	parse func(path string, edited []byte) (*keyfile.File, error)
-	retry string // the command that writes the kept file, without the path
+	retry string // the arguments that write the kept file, without the path
+	raw   bool   // the file is one value, so what the editor adds must be removed
 }
 
 func runEdit(c *cli.Context) error {
@@ -102,8 +104,12 @@ func (s *session) draftOfKey(key string) (*draft, error) {
 		return nil, fmt.Errorf("read %q: %w", key, err)
 	}
 	var value []byte
+	put := "put"
 	if len(reply.Kvs) > 0 {
 		value = reply.Kvs[0].GetValue()
+		if reply.Kvs[0].GetLease() != 0 {
+			put += " --ignore-lease"
+		}
 	} else {
 		note(s.c, "%q does not exist yet", key)
 	}
@@ -112,7 +118,8 @@ func (s *session) draftOfKey(key string) (*draft, error) {
 	}
 	return &draft{
 		from: &plan.Snapshot{Prefix: key, Revision: reply.Header.GetRevision(), Records: reply.Kvs},
-		name: "value" + cmp.Or(keyExtension.FindString(key), ".txt"), text: value, retry: "put KEY <",
+		name: "value" + cmp.Or(keyExtension.FindString(key), ".txt"), text: value,
+		retry: put + " -- " + shellWord(key) + " <", raw: true,
 		parse: func(path string, edited []byte) (*keyfile.File, error) {
 			if edited = withoutEditorChanges(value, edited); !linediff.IsText(edited) {
 				return nil, fmt.Errorf("%s is not UTF-8 text: save it in UTF-8", path)
@@ -182,14 +189,14 @@ func (s *session) editDraft(editor string, d *draft) error {
 	case unchanged && err == nil:
 		note(s.c, "the file was not changed; a graphical editor must wait, as in EDITOR='code --wait'")
 		_, err = s.writePlan(d.from, new(plan.Plan))
-	case unchanged || len(edited) == 0:
+	case unchanged || len(bytes.Trim(usertext.Decode(edited), "\r\n")) == 0:
 		err = cmp.Or(err, errors.New("canceled, because the file is empty: use put or del to clear a key"))
 	default:
 		if err == nil {
 			err = s.saveDraft(d, path, edited)
 		}
 		if err != nil {
-			return errors.Join(err, fmt.Errorf("your edit is in %[1]s: check it, and write it with cleatctl %[2]s %[1]s", path, d.retry))
+			return errors.Join(err, d.keep(s.c, path, edited))
 		}
 		return os.RemoveAll(dir)
 	}
@@ -197,6 +204,33 @@ func (s *session) editDraft(editor string, d *draft) error {
 		note(s.c, "the editor left files in %s", dir)
 	}
 	return err
+}
+
+// keep prepares the file for the command that its error recommends.
+func (d *draft) keep(c *cli.Context, path string, edited []byte) (err error) {
+	if d.raw {
+		err = writePrivateFile(nil, path, withoutEditorChanges(d.text, edited))
+	}
+	return errors.Join(err, fmt.Errorf("your edit is in %s: check it, and write it with cleatctl %s%s %s", path, repeatConnection(c), d.retry, shellWord(path)))
+}
+
+// repeatConnection returns the command line's flags that select the cluster and the user,
+// without passwords and tokens.
+func repeatConnection(c *cli.Context) (flags string) {
+	for _, name := range []string{"context", "socket", "endpoints", "discovery-srv", "discovery-srv-name", "cacert", "cert", "key", "user"} {
+		if sourceOf(c, name) != fromCommandLine {
+			continue
+		}
+		value := c.String(name)
+		switch name {
+		case "endpoints":
+			value = strings.Join(c.StringSlice(name), ",")
+		case "user":
+			value, _, _ = strings.Cut(value, ":")
+		}
+		flags += "--" + name + " " + shellWord(value) + " "
+	}
+	return flags
 }
 
 func runEditor(c *cli.Context, editor, path string) error {
@@ -222,6 +256,8 @@ func (s *session) saveDraft(d *draft, path string, edited []byte) error {
 	if err != nil {
 		return err
 	}
+	// A signal, such as Ctrl-C at the prompt, leaves no chance to name the file later.
+	note(s.c, "keeping %s until your edit is written", path)
 	if err := s.showPlan(p); err != nil {
 		return err
 	}
