@@ -5,16 +5,19 @@ package guarded
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // A page is small enough to be served quickly, but has many small values.
 const (
-	firstPage     = 128
-	largestPage   = 8192
+	firstPage     = 16
+	largestPage   = 2048
 	pageBytes     = 1 << 20
 	keyBytesGuess = 64
 )
@@ -38,6 +41,16 @@ type Pager struct {
 // Next returns the next page. Call it until Done is set.
 func (p *Pager) Next(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	p.limit = cmp.Or(p.limit, firstPage)
+	page, err := p.read(ctx)
+	timedOut := errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded
+	if (timedOut || exceedsLimit(err)) && p.limit > firstPage && ctx.Err() == nil {
+		p.limit = firstPage // the API limits keys, not bytes, and large values may follow small ones
+		return p.read(ctx)
+	}
+	return page, err
+}
+
+func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	options := []clientv3.OpOption{clientv3.WithRange(p.End), clientv3.WithRev(p.Revision), clientv3.WithLimit(p.limit)}
 	if p.KeysOnly {
 		options = append(options, clientv3.WithKeysOnly())

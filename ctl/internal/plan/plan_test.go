@@ -102,7 +102,7 @@ func TestDiff_Streams(t *testing.T) {
 
 func TestRead_StopsAtTheLimit(t *testing.T) {
 	s := randomStore(1, "", 500)
-	for _, limit := range []Limit{{Keys: len(s.values) - 1}, {Bytes: 100}} {
+	for _, limit := range []Limit{{Keys: len(s.values) - 1}, {Bytes: 10}} {
 		if _, err := s.source().Read(t.Context(), limit); !errors.Is(err, ErrTooLarge) || s.requests != 1 {
 			t.Errorf("%+v: %v after %d pages", limit, err, s.requests)
 		}
