@@ -124,6 +124,9 @@ var mistakes = map[string]string{
 	head + "  c: *secret":                 "f:3: anchors",
 	head + "  c: !secret":                 "f:3: unsupported tag",
 	head + "  c: #fff":                    "f:3: the value is missing",
+	head + "  c: ! secret":                "f:3: unsupported tag",
+	head + "  c: [x\n  e: f\n":            "f:3: did not find",
+	head + "\r\n  é: ! x":                 "f:4: unsupported tag",
 	head + "  c: {d: e}":                  "f:3: a value is text",
 	head + "  c: !!binary x":              "f:3: illegal base64",
 	head + "  c: \xe9":                    "f:3: invalid UTF-8",
@@ -144,6 +147,16 @@ func TestParse_NamesTheLineOfAMistake(t *testing.T) {
 		if _, err := Parse("f", []byte(text)); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
+	}
+}
+
+func TestParse_CountsKeysBeforeParsing(t *testing.T) {
+	lines := strings.Repeat("    a: ]\n", MaxKeys+1)
+	if _, err := Parse("f", []byte("keys:\n"+lines)); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("too many keys: %v", err)
+	}
+	if hasTooManyKeys([]byte("keys:\n  text: |\n" + lines)) {
+		t.Error("the lines of a value count as keys")
 	}
 }
 

@@ -100,6 +100,9 @@ func isPlain(text string) bool {
 }
 
 func decodeYAML(data []byte) (*yaml.Node, error) {
+	if hasTooManyKeys(data) {
+		return nil, ErrTooLarge
+	}
 	// The library reports these without a line, or takes them for line breaks.
 	if at := bytes.IndexFunc(data, func(r rune) bool {
 		return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' || r == '\u2028' || r == '\u2029'
@@ -114,6 +117,7 @@ func decodeYAML(data []byte) (*yaml.Node, error) {
 		case errors.Is(err, io.EOF) && root == nil:
 			return nil, errorAt(1, "the file is empty")
 		case errors.Is(err, io.EOF):
+			(&position{data, 1, 1}).restoreTags(root)
 			return root, nil
 		case err != nil:
 			return nil, yamlError(data, err)
@@ -123,6 +127,47 @@ func decodeYAML(data []byte) (*yaml.Node, error) {
 		default:
 			root = document.Content[0]
 		}
+	}
+}
+
+// hasTooManyKeys counts the lines at the first level of indentation, because the library
+// builds the whole document before its keys can be counted.
+func hasTooManyKeys(data []byte) bool {
+	fields, keys, level := 0, 0, len(data)
+	for line := range bytes.Lines(data) {
+		text := bytes.TrimLeft(line, " ")
+		switch indent := len(line) - len(text); {
+		case len(bytes.TrimSpace(text)) == 0 || text[0] == '#' || text[0] == ':':
+		case indent == 0:
+			fields++
+		case indent <= level:
+			level = indent
+			keys++
+		}
+	}
+	return max(fields, keys) > MaxKeys
+}
+
+// position moves forward through a text, and counts as the library does.
+type position struct {
+	left         []byte
+	line, column int
+}
+
+// restoreTags marks the scalars that have the tag "!", which the library drops.
+func (p *position) restoreTags(n *yaml.Node) {
+	for len(p.left) > 0 && (p.line < n.Line || p.line == n.Line && p.column < n.Column) {
+		r, size := utf8.DecodeRune(p.left)
+		p.left, p.column = p.left[size:], p.column+1
+		if r == '\n' || r == '\r' && !bytes.HasPrefix(p.left, []byte("\n")) {
+			p.line, p.column = p.line+1, 1
+		}
+	}
+	if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && bytes.HasPrefix(p.left, []byte("!")) {
+		n.Tag, n.Style = "!", n.Style|yaml.TaggedStyle
+	}
+	for _, child := range n.Content {
+		p.restoreTags(child)
 	}
 }
 
@@ -153,6 +198,9 @@ func yamlError(data []byte, err error) error {
 		}
 	}
 	line, _ := strconv.Atoi(found[1]) // the first line has no number
+	if strings.Contains(found[2], "expected ',' or") {
+		line++ // the library counts the line of an unclosed bracket from zero
+	}
 	if strings.Contains(found[2], "expected key") || strings.Contains(found[2], "tab character") {
 		line = failingLine(data, err) // the library names the start of the mapping or of the previous value
 	}
