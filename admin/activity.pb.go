@@ -1060,7 +1060,7 @@ func (x *LeaseDetail) GetKeys() [][]byte {
 type LocksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Limit         int64                  `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
-	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"` // of the names
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"` // of a key NAME/LEASE in the queue
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1172,10 +1172,13 @@ func (x *LocksResponse) GetMissing() []*MissingMember {
 // LockQueue is a lock or an election: the keys NAME/LEASE that are attached to
 // the lease which they name in hexadecimal.
 type LockQueue struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Contenders    []*Contender           `protobuf:"bytes,2,rep,name=contenders,proto3" json:"contenders,omitempty"` // the holder and the first waiters, in order
-	Waiters       int64                  `protobuf:"varint,3,opt,name=waiters,proto3" json:"waiters,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Contenders []*Contender           `protobuf:"bytes,2,rep,name=contenders,proto3" json:"contenders,omitempty"` // the holder and the first waiters, in order
+	Waiters    int64                  `protobuf:"varint,3,opt,name=waiters,proto3" json:"waiters,omitempty"`
+	// The oldest key under NAME/, if it is not in the queue. Nobody holds the lock then:
+	// the first contender describes this key, without its value. Its lease may be 0.
+	Blocker       []byte `protobuf:"bytes,4,opt,name=blocker,proto3" json:"blocker,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1232,13 @@ func (x *LockQueue) GetWaiters() int64 {
 		return x.Waiters
 	}
 	return 0
+}
+
+func (x *LockQueue) GetBlocker() []byte {
+	if x != nil {
+		return x.Blocker
+	}
+	return nil
 }
 
 type Contender struct {
@@ -1397,13 +1407,14 @@ const file_activity_proto_rawDesc = "" +
 	"\rLocksResponse\x12/\n" +
 	"\x05locks\x18\x01 \x03(\v2\x19.cleat.admin.v1.LockQueueR\x05locks\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x127\n" +
-	"\amissing\x18\x03 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"t\n" +
+	"\amissing\x18\x03 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"\x8e\x01\n" +
 	"\tLockQueue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x129\n" +
 	"\n" +
 	"contenders\x18\x02 \x03(\v2\x19.cleat.admin.v1.ContenderR\n" +
 	"contenders\x12\x18\n" +
-	"\awaiters\x18\x03 \x01(\x03R\awaiters\"\xc0\x01\n" +
+	"\awaiters\x18\x03 \x01(\x03R\awaiters\x12\x18\n" +
+	"\ablocker\x18\x04 \x01(\fR\ablocker\"\xc0\x01\n" +
 	"\tContender\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x1b.cleat.admin.v1.LeaseDetailR\x05lease\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -149,26 +150,49 @@ func (s *activityServer) locks(ctx context.Context, c call, r *admin.LocksReques
 	return reply, nil
 }
 
-func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) error) (*admin.LocksResponse, error) {
-	queues := map[string][]int64{} // the leases by name
+// findQueues returns the leases, by name, of the queues that have a key with the prefix.
+func (s *activityServer) findQueues(prefix []byte, reserve func(int) error) (map[string][]int64, error) {
+	queues := map[string][]int64{}
+	// The prefix may end within the LEASE of one queue, which lists pad with zeros.
+	slash := bytes.LastIndexByte(prefix, '/')
+	var partial []int64
+	var matched bool
 	err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), 0, func(id int64, key []byte) error {
 		var suffix [18]byte
 		name, queued := bytes.CutSuffix(key, appendContender(suffix[:0], id))
-		if !queued || !bytes.HasPrefix(name, r.Prefix) {
+		switch {
+		case queued && bytes.HasPrefix(name, prefix):
+			queues[string(name)] = append(queues[string(name)], id)
+		case queued && len(name) == slash && bytes.HasPrefix(prefix, name):
+			partial = append(partial, id)
+			matched = matched || bytes.HasPrefix(key, prefix) || fmt.Sprintf("%016x", id) == string(prefix[slash+1:])
+		default:
 			return reserve(0)
 		}
-		queues[string(name)] = append(queues[string(name)], id)
 		return reserve(sortedBytes + len(name))
 	})
+	if matched {
+		queues[string(prefix[:slash])] = partial
+	}
+	return queues, err
+}
+
+func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) error) (_ *admin.LocksResponse, err error) {
+	queues, err := s.findQueues(r.Prefix, reserve)
 	if err != nil {
 		return nil, err
 	}
+	view, err := s.machine.Store().View()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = cmp.Or(err, view.Close()) }()
 	reply, room := &admin.LocksResponse{Count: int64(len(queues))}, allListedWaiters
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
 		if len(reply.Locks) == int(r.Limit) {
 			break
 		}
-		queue, err := s.readQueue(name, queues[name], reserve)
+		queue, err := s.readQueue(view, name, queues[name], reserve)
 		if err != nil {
 			return nil, err
 		}
@@ -176,13 +200,20 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 			reply.Count--
 			continue
 		}
+		key, blocker, err := s.findBlocker(view, name, queue[0].CreateRevision, reserve)
+		if err != nil {
+			return nil, err
+		}
+		if blocker != nil {
+			queue = slices.Insert(queue, 0, blocker)
+		}
 		waiters := min(len(queue)-1, listedWaiters, room)
 		room -= waiters
 		listed := slices.Clone(queue[:1+waiters])
 		if err := s.addOrigins(listed); err != nil {
 			return nil, err
 		}
-		reply.Locks = append(reply.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1)})
+		reply.Locks = append(reply.Locks, &admin.LockQueue{Name: activity.Truncate([]byte(name)), Contenders: listed, Waiters: int64(len(queue) - 1), Blocker: key})
 	}
 	return reply, nil
 }
@@ -192,14 +223,15 @@ func appendContender(name []byte, lease int64) []byte {
 	return strconv.AppendInt(append(name, '/'), lease, 16)
 }
 
-// readQueue returns the contenders that still exist, the holder first.
-func (s *activityServer) readQueue(name string, leases []int64, reserve func(int) error) (queue []*admin.Contender, _ error) {
+// readQueue returns the contenders that still exist, the oldest first.
+func (s *activityServer) readQueue(view *kv.View, name string, leases []int64, reserve func(int) error) (queue []*admin.Contender, _ error) {
 	for _, id := range leases {
-		found, err := s.machine.Store().Range(kv.Range{Key: appendContender([]byte(name), id)}, kv.ReadOptions{})
+		found, err := view.Range(kv.Range{Key: appendContender([]byte(name), id)}, kv.ReadOptions{})
 		if err = cmp.Or(err, reserve(detailBytes)); err != nil {
 			return nil, err
 		}
-		if l, live := s.machine.Leases().Lookup(id); live && len(found.Records) == 1 {
+		if len(found.Records) == 1 {
+			l, _ := s.machine.Leases().Lookup(id) // it may have expired since the view
 			record := found.Records[0]
 			queue = append(queue, &admin.Contender{
 				Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, Value: activity.Truncate(record.Value()), CreateRevision: record.CreateRevision(),
@@ -208,6 +240,27 @@ func (s *activityServer) readQueue(name string, leases []int64, reserve func(int
 	}
 	slices.SortFunc(queue, func(a, b *admin.Contender) int { return cmp.Compare(a.CreateRevision, b.CreateRevision) })
 	return queue, nil
+}
+
+// findBlocker returns the oldest key under NAME/ that was created before a revision, or nil.
+// Contenders wait for all such keys, including plain ones and those of nested locks.
+func (s *activityServer) findBlocker(view *kv.View, name string, before int64, reserve func(int) error) (key []byte, blocker *admin.Contender, _ error) {
+	var id int64
+	err := view.Visit(kv.Range{Key: []byte(name + "/"), End: prefixEnd(name + "/")}, 0, func(v kv.Visited) error {
+		if !v.Exists {
+			return reserve(0)
+		}
+		record, err := v.Record()
+		if err == nil && record.CreateRevision() < before {
+			key, id, before = activity.Truncate(v.Key), record.Lease(), record.CreateRevision()
+		}
+		return cmp.Or(err, reserve(0))
+	})
+	if err != nil || key == nil {
+		return nil, nil, err
+	}
+	l, _ := s.machine.Leases().Lookup(id) // a plain key has none
+	return key, &admin.Contender{Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, CreateRevision: before}, reserve(detailBytes)
 }
 
 // addOrigins adds when each key was created, and by whom in case its lease has no known owner.

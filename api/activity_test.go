@@ -150,6 +150,12 @@ func TestActivity_ListsLeasesAndQueues(t *testing.T) {
 	if l := locks.Locks[0]; string(l.Name) != "jobs/a" || l.Waiters != 2 || l.Contenders[0].Lease.Id != 26 || l.Contenders[1].Lease.Id != -3 {
 		t.Errorf("got %v", l)
 	}
+	for prefix, want := range map[string]int{"a/7": 1, "a/000000000000001a": 1, "a/8": 0} {
+		locks, err := admin.NewActivityClient(conn).Locks(t.Context(), &admin.LocksRequest{Prefix: []byte(prefix), Limit: 9})
+		if err != nil || len(locks.Locks) != want || want == 1 && locks.Locks[0].Waiters != 2 {
+			t.Errorf("%s: %v, %v", prefix, locks, err)
+		}
+	}
 	for after, want := range map[int64]int64{0: -3, -3: 7, 7: 26} {
 		page, err := admin.NewActivityClient(conn).Leases(t.Context(), &admin.LeasesRequest{After: after, Limit: 1})
 		if err != nil || len(page.Leases) != 1 {
@@ -157,6 +163,35 @@ func TestActivity_ListsLeasesAndQueues(t *testing.T) {
 		}
 		if l := page.Leases[0]; l.Id != want || l.KeyCount != 4 || len(l.Keys) != 3 || page.Count != 3 || page.More != (want != 26) {
 			t.Errorf("after %d: %v", after, page)
+		}
+	}
+}
+
+// A contender waits for all older keys under NAME/, including those of longer names.
+func TestActivity_ABlockedContenderIsNotTheHolder(t *testing.T) {
+	s := startServer(t, nil)
+	root := state.Identity{Root: true}
+	for i, k := range []string{"db/users/1", "db/2"} {
+		s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: int64(i + 1), TTL: 600}))
+		s.apply(t, state.PutCommand(root, &pb.PutRequest{Key: []byte(k), Lease: int64(i + 1)}))
+	}
+	leader, err := recipe.NewElectionClient(s.dial(t)).Leader(t.Context(), &recipe.LeaderRequest{Name: []byte("db")})
+	wantStatus(t, "leader", err, nil)
+	locks, err := admin.NewActivityClient(s.dial(t)).Locks(t.Context(), &admin.LocksRequest{Limit: 1})
+	wantStatus(t, "locks", err, nil)
+	if l := locks.Locks[0]; l.Contenders[0].Lease.Id != leader.Kv.Lease || string(l.Blocker) != "db/users/1" || l.Waiters != 1 {
+		t.Errorf("%s is first under db/, but the list has %v", leader.Kv.Key, l)
+	}
+}
+
+func TestActivity_FindsALockByThePrefixOfItsKeys(t *testing.T) {
+	s := startServer(t, nil)
+	held, err := recipe.NewLockClient(s.dial(t)).Lock(t.Context(), &recipe.LockRequest{Name: []byte("/jobs")})
+	wantStatus(t, "lock", err, nil)
+	for _, prefix := range []string{"/jobs", "/jobs/", string(held.Key)} {
+		locks, err := admin.NewActivityClient(s.dial(t)).Locks(t.Context(), &admin.LocksRequest{Prefix: []byte(prefix), Limit: 1})
+		if err != nil || locks.Count != 1 {
+			t.Errorf("%s: %d locks, %v", prefix, locks.GetCount(), err)
 		}
 	}
 }

@@ -48,11 +48,13 @@ func listLocks(ctx context.Context, s *session) error {
 			}
 			rows = append(rows, []string{l.Name, state, c.User, c.Address, age, c.Lease, secondsCell(c.Remaining), waiters, c.Value})
 		}
-		state := "holds"
-		if l.Kind == "election" {
+		state, first := "holds", l.Holder
+		if l.Blocker != nil {
+			state, first = "blocked by "+l.Blocker.Key, l.Blocker.Contender
+		} else if l.Kind == "election" {
 			state = "leads"
 		}
-		add(state, l.Holder, fmt.Sprint(l.WaiterCount))
+		add(state, first, fmt.Sprint(l.WaiterCount))
 		for _, waiter := range l.Waiters {
 			add("waits", waiter, "")
 		}

@@ -58,6 +58,9 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	lease := two.awaitShown(t, "locks", `boss leads .* 0 me\njob holds alice 127.0.0.1 >?\w+ (\w+) \dm\d+s 1 -\njob waits \S+ uid `)[1]
 	two.awaitShown(t, "locks --limit=1", "omits 1 more")
 	two.awaitShown(t, "lease list --long", lease+` 10m0s \dm\d+s alice 127.0.0.1 1 job/`)
+	one.must(t, "put db/config secret")
+	start(one, "lock db")
+	two.awaitShown(t, "locks db/", `db blocked by db/config .* - - 1 -\ndb waits `)
 	start(two, "watch /cron/ --prefix")
 	one.awaitShown(t, "watchers /cron", `KEYS\n\S+ uid \d+ two 0 \d+ /cron/\*\n$`)
 	for _, line := range []string{"locks", "watchers", "lease list --long", top + "clients", top + "slow"} {

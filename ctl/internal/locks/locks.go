@@ -3,7 +3,7 @@
 // Package locks lists the locks and elections of a cluster, for cleatctl and its web page.
 //
 // The Lock and Election services and etcd's package concurrency all queue with keys
-// NAME/LEASE. The member finds these among the keys of its leases, and reads no others.
+// NAME/LEASE. The member finds these among the keys of its leases.
 // Names and values have passed through usertext.Printable. Lists are never nil.
 package locks
 
@@ -27,10 +27,18 @@ type Listing struct {
 // Lock is a lock or an election.
 type Lock struct {
 	Name        string      `json:"name"`
-	Kind        string      `json:"kind"` // "election" if the holder has a value, otherwise "lock"
-	Holder      Contender   `json:"holder"`
+	Kind        string      `json:"kind"`            // "election" if the first contender has a value, otherwise "lock"
+	Holder      Contender   `json:"holder,omitzero"` // zero if there is a blocker
+	Blocker     *Blocker    `json:"blocker,omitempty"`
 	Waiters     []Contender `json:"waiters"` // the first ones, in order
 	WaiterCount int64       `json:"waiter_count"`
+}
+
+// Blocker is an older key under NAME/ for which all contenders wait: a plain key, or that
+// of a nested lock.
+type Blocker struct {
+	Key string `json:"key"`
+	Contender
 }
 
 // Contender is a client that holds a lock or waits for it.
@@ -44,7 +52,7 @@ type Contender struct {
 	Value     string `json:"value"`
 }
 
-// List lists the locks whose name has the prefix. The limit is from 1 to [activity.MaxLimit].
+// List lists the locks that have a key with the prefix. The limit is from 1 to [activity.MaxLimit].
 func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, limit int) (Listing, error) {
 	response, err := admin.NewActivityClient(conn).Locks(ctx, &admin.LocksRequest{Prefix: []byte(prefix), Limit: int64(limit)})
 	if err != nil {
@@ -60,7 +68,14 @@ func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, lim
 				l.Waiters = append(l.Waiters, contenderOf(c))
 			}
 		}
-		if l.Holder.Value != "" {
+		first := l.Holder
+		if len(queue.Blocker) > 0 {
+			l.Holder, l.Blocker = Contender{}, &Blocker{usertext.Printable(string(queue.Blocker)), first}
+			if len(l.Waiters) > 0 {
+				first = l.Waiters[0]
+			}
+		}
+		if first.Value != "" {
 			l.Kind = "election"
 		}
 		list.Locks = append(list.Locks, l)
@@ -71,6 +86,9 @@ func List(ctx context.Context, conn grpc.ClientConnInterface, prefix string, lim
 func contenderOf(from *admin.Contender) Contender {
 	lease := activity.LeaseOf(from.Lease)
 	c := Contender{Client: lease.Owner, Lease: lease.ID, Remaining: lease.Remaining, Age: -1, Older: from.Older, Revision: from.CreateRevision, Value: usertext.Printable(string(from.Value))}
+	if from.Lease.GetId() == 0 {
+		c.Lease = ""
+	}
 	if from.Age != nil {
 		c.Age = from.Age.Seconds
 	}

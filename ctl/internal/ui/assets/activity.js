@@ -49,6 +49,7 @@ export function clients(_, signal) {
 }
 
 export function locks({ prefix = "" }, signal) {
+  const first = (l) => l.blocker ?? l.holder;
   return card("Locks and elections",
     query("locks", "Filter", field("Prefix", "prefix", prefix, { placeholder: "all names" })),
     live("locks", { prefix }, signal, (list) => [
@@ -56,11 +57,11 @@ export function locks({ prefix = "" }, signal) {
       table(list.locks, {
         Name: (l) => printed(`${l.name}/`, folderLink),
         Kind: (l) => badge(l.kind),
-        Holder: (l) => [h("div", client(l.holder)), l.holder.value && h(".key", l.holder.value)],
+        Holder: (l) => [l.blocker && h("div", "None: blocked by ", printed(l.blocker.key, keyLink)), h("div", client(first(l))), first(l).value && h(".key", first(l).value)],
         Waiters: (l) => [l.waiters.map((w) => h("div", client(w))), l.waiter_count > l.waiters.length && muted(`${count(l.waiter_count)} in all`)],
-        Lease: (l) => h("span.key", l.holder.lease),
-        "#Age": (l) => [l.holder.older && "> ", known(l.holder.age_seconds)],
-        "#Expires in": (l) => known(l.holder.remaining_seconds),
+        Lease: (l) => h("span.key", first(l).lease),
+        "#Age": (l) => [first(l).older && "> ", known(first(l).age_seconds)],
+        "#Expires in": (l) => known(first(l).remaining_seconds),
       }, "No lock is held."),
       rest(list.locks, list.count, "cleatctl locks"),
     ]));
