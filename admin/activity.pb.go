@@ -981,6 +981,7 @@ type LeaseDetail struct {
 	Owner         *Requester             `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`                        // absent if no member remembers its grant or a renewal
 	KeyCount      int64                  `protobuf:"varint,5,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"` // not in a Contender
 	Keys          [][]byte               `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`                          // the first three; not in a Contender
+	Member        string                 `protobuf:"bytes,7,opt,name=member,proto3" json:"member,omitempty"`                      // the name of the member that served the owner
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1055,6 +1056,13 @@ func (x *LeaseDetail) GetKeys() [][]byte {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *LeaseDetail) GetMember() string {
+	if x != nil {
+		return x.Member
+	}
+	return ""
 }
 
 type LocksRequest struct {
@@ -1393,14 +1401,15 @@ const file_activity_proto_rawDesc = "" +
 	"\x06leases\x18\x01 \x03(\v2\x1b.cleat.admin.v1.LeaseDetailR\x06leases\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x127\n" +
-	"\amissing\x18\x04 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"\xca\x01\n" +
+	"\amissing\x18\x04 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"\xe2\x01\n" +
 	"\vLeaseDetail\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x127\n" +
 	"\tremaining\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\tremaining\x12/\n" +
 	"\x05owner\x18\x04 \x01(\v2\x19.cleat.admin.v1.RequesterR\x05owner\x12\x1b\n" +
 	"\tkey_count\x18\x05 \x01(\x03R\bkeyCount\x12\x12\n" +
-	"\x04keys\x18\x06 \x03(\fR\x04keys\"<\n" +
+	"\x04keys\x18\x06 \x03(\fR\x04keys\x12\x16\n" +
+	"\x06member\x18\a \x01(\tR\x06member\"<\n" +
 	"\fLocksRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\x03R\x05limit\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\x8f\x01\n" +

@@ -112,10 +112,11 @@ func (s *activityServer) completeLeases(ctx context.Context, leases []*admin.Lea
 	}
 	all := s.askAll(ctx, r)
 	latest, remaining := map[int64]*admin.LeaseActivity{}, map[int64]*durationpb.Duration{}
+	members := map[int64]string{}
 	for _, m := range all.Members {
 		for _, l := range m.Leases {
 			if known := latest[l.Id]; l.Owner != nil && (known == nil || l.Idle.AsDuration() < known.Idle.AsDuration()) {
-				latest[l.Id] = l
+				latest[l.Id], members[l.Id] = l, m.Name
 			}
 			if l.Remaining != nil && l.Remaining.AsDuration() >= remaining[l.Id].AsDuration() { // a deposed leader has less
 				remaining[l.Id] = l.Remaining
@@ -123,7 +124,7 @@ func (s *activityServer) completeLeases(ctx context.Context, leases []*admin.Lea
 		}
 	}
 	for _, l := range leases {
-		l.Owner, l.Remaining = cmp.Or(latest[l.Id].GetOwner(), l.Owner), remaining[l.Id]
+		l.Owner, l.Member, l.Remaining = cmp.Or(latest[l.Id].GetOwner(), l.Owner), members[l.Id], remaining[l.Id]
 	}
 	return all.Missing
 }

@@ -210,7 +210,7 @@ func leaseListLong(ctx context.Context, s *session) error {
 	}
 	rows := table{{"ID", "TTL", "REMAINING", "USER", "ADDRESS", "KEYS", "FIRST KEYS"}}
 	for _, l := range list.Leases {
-		rows = append(rows, []string{l.ID, secondsCell(l.TTL), secondsCell(l.Remaining), l.Owner.User, l.Owner.Address, fmt.Sprint(l.KeyCount), strings.Join(l.Keys, " ")})
+		rows = append(rows, []string{l.ID, secondsCell(l.TTL), secondsCell(l.Remaining), l.Owner.User, l.Owner.Location(), fmt.Sprint(l.KeyCount), strings.Join(l.Keys, " ")})
 	}
 	return s.printListing("leases", list, rows, 0, list.Missing)
 }

@@ -46,7 +46,7 @@ func listLocks(ctx context.Context, s *session) error {
 			if c.Older {
 				age = ">" + age
 			}
-			rows = append(rows, []string{l.Name, state, c.User, c.Address, age, c.Lease, secondsCell(c.Remaining), waiters, c.Value})
+			rows = append(rows, []string{l.Name, state, c.User, c.Location(), age, c.Lease, secondsCell(c.Remaining), waiters, c.Value})
 		}
 		state, first := "holds", l.Holder
 		if l.Blocker != nil {

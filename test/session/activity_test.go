@@ -55,9 +55,9 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	start(agent, "lock job --ttl=600").Await(t, "job/", 1)
 	start(two, "lock job --ttl=600")
 	start(one, "elect boss me").Await(t, "boss/", 1)
-	lease := two.awaitShown(t, "locks", `boss leads .* 0 me\njob holds alice 127.0.0.1 >?\w+ (\w+) \dm\d+s 1 -\njob waits \S+ uid `)[1]
+	lease := two.awaitShown(t, "locks", `boss leads .* 0 me\njob holds alice 127.0.0.1 on one >?\w+ (\w+) \dm\d+s 1 -\njob waits \S+ uid `)[1]
 	two.awaitShown(t, "locks --limit=1", "omits 1 more")
-	two.awaitShown(t, "lease list --long", lease+` 10m0s \dm\d+s alice 127.0.0.1 1 job/`)
+	two.awaitShown(t, "lease list --long", lease+` 10m0s \dm\d+s alice 127.0.0.1 on one 1 job/`)
 	one.must(t, "put db/config secret")
 	start(one, "lock db")
 	two.awaitShown(t, "locks db/", `db blocked by db/config .* - - 1 -\ndb waits `)
@@ -68,11 +68,24 @@ func TestActivity_OneSocketShowsTheCluster(t *testing.T) {
 	}
 
 	one.must(t, "compaction "+one.awaitShown(t, "put k v -w fields", `"Revision" : (\d+)`)[1])
-	one.awaitShown(t, "locks job", `holds alice 127.0.0.1 >\d`)
+	one.awaitShown(t, "locks job", `holds alice 127.0.0.1 on one >\d`)
 
 	two.process.Signal(t, syscall.SIGKILL)
 	two.process.Wait()
 	for _, line := range []string{"locks", "watchers", "lease list --long", top + "clients"} {
 		one.awaitShown(t, line, "the clients of member two are missing")
+	}
+}
+
+func TestActivity_NamesTheMachineOfAHolderAtASocket(t *testing.T) {
+	t.Parallel()
+	m := startCleatd(t, "--name=host7")
+	holder := testprocess.Start(t, exec.Command(program(t, cleatctl), "lock", "job", "--socket", m.socket))
+	t.Cleanup(func() { holder.Signal(t, syscall.SIGKILL) })
+	holder.Await(t, "job/", 1)
+	for _, line := range []string{"locks", "locks -w json", "lease list --long"} {
+		if out := m.must(t, line); !strings.Contains(out, "host7") {
+			t.Errorf("%s does not name the member:\n%s", line, out)
+		}
 	}
 }

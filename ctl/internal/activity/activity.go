@@ -13,6 +13,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -42,10 +44,25 @@ func Explain(operation string, err error) error {
 // Client stands for all connections of one user from one host. It is zero if unknown.
 type Client struct {
 	User    string `json:"user"`
-	Address string `json:"address"` // an IP address, "uid N" at a Unix socket, or "other"
+	Address string `json:"address"`           // an IP address, "uid N" at a Unix socket, or "other"
+	Machine string `json:"machine,omitempty"` // the member's name, if the address is local to it
 }
 
-func clientOf(r *admin.Requester) Client { return Client{text(r.GetUser()), text(r.GetAddress())} }
+func clientOf(r *admin.Requester, member string) Client {
+	c := Client{User: text(r.GetUser()), Address: text(r.GetAddress())}
+	if strings.HasPrefix(c.Address, "uid ") || net.ParseIP(c.Address).IsLoopback() {
+		c.Machine = member
+	}
+	return c
+}
+
+// Location returns the address, with the machine if the address does not identify one.
+func (c Client) Location() string {
+	if c.Machine == "" {
+		return c.Address
+	}
+	return c.Address + " on " + c.Machine
+}
 
 func (c Client) compare(other Client) int {
 	return cmp.Or(cmp.Compare(c.User, other.User), cmp.Compare(c.Address, other.Address))

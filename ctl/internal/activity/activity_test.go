@@ -77,3 +77,13 @@ func TestLeases_ReadsPagesUpToTheLimit(t *testing.T) {
 		}
 	}
 }
+
+// With kubeadm, each kube-apiserver connects to the member on its own machine.
+func TestSince_KeepsLoopbackClientsApart(t *testing.T) {
+	for _, address := range []string{"127.0.0.1", "::1"} {
+		r := sample(member(1, address, 2, 1, 5000), member(2, address, 2, 1, 1)).Since(Sample{})
+		if len(r.Clients) != 2 {
+			t.Errorf("clients on two machines appear as %+v", r.Clients)
+		}
+	}
+}

@@ -62,7 +62,7 @@ func watcherOf(w *admin.Watcher, member string) Watcher {
 	if isPrefix {
 		end = ""
 	}
-	return Watcher{Client: clientOf(w.Client), Member: member, Key: text(key), RangeEnd: text(end), Prefix: isPrefix, Start: w.StartRevision, Lag: w.Lag}
+	return Watcher{Client: clientOf(w.Client, member), Member: member, Key: text(key), RangeEnd: text(end), Prefix: isPrefix, Start: w.StartRevision, Lag: w.Lag}
 }
 
 // LeaseList has leases by ID.
@@ -106,7 +106,7 @@ func Leases(ctx context.Context, conn grpc.ClientConnInterface, limit int) (Leas
 
 // LeaseOf converts a lease of a response.
 func LeaseOf(d *admin.LeaseDetail) Lease {
-	l := Lease{ID: fmt.Sprintf("%016x", d.GetId()), TTL: d.GetTtl(), Remaining: -1, Owner: clientOf(d.GetOwner()), KeyCount: d.GetKeyCount(), Keys: []string{}}
+	l := Lease{ID: fmt.Sprintf("%016x", d.GetId()), TTL: d.GetTtl(), Remaining: -1, Owner: clientOf(d.GetOwner(), text(d.GetMember())), KeyCount: d.GetKeyCount(), Keys: []string{}}
 	if d.GetRemaining() != nil {
 		l.Remaining = d.Remaining.Seconds
 	}

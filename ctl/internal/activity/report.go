@@ -7,7 +7,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -91,7 +90,7 @@ func (s Sample) Since(before Sample) Report {
 		reads.add(m.Reads, was.Reads, seconds)
 		for _, slow := range m.Slow {
 			r.Slow = append(r.Slow, SlowRequest{
-				Client: clientOf(slow.Client), Time: slow.Time.AsTime(), Seconds: slow.Duration.AsDuration().Seconds(),
+				Client: clientOf(slow.Client, name), Time: slow.Time.AsTime(), Seconds: slow.Duration.AsDuration().Seconds(),
 				Member: name, Call: slow.Call, Key: text(slow.Key), Result: slow.Result, Sent: slow.SentBytes,
 			})
 		}
@@ -133,28 +132,20 @@ func (l Load) compare(other Load) int {
 	return cmp.Or(cmp.Compare(other.weight(), l.weight()), other.Last.Compare(l.Last), cmp.Compare(other.Total, l.Total))
 }
 
-type clientLoads map[clientKey]ClientLoad
-
-type clientKey struct {
-	Client
-	member string // at a Unix socket, whose clients are on that member's machine
-}
+type clientLoads map[Client]ClientLoad
 
 func (loads clientLoads) add(member string, now, was []*admin.ClientActivity, seconds float64) {
 	earlier := map[Client]*admin.Traffic{}
 	for _, c := range was {
-		earlier[clientOf(c.Client)] = c.Traffic
+		earlier[clientOf(c.Client, member)] = c.Traffic
 	}
 	for _, c := range now {
-		key := clientKey{Client: clientOf(c.Client)}
-		if strings.HasPrefix(key.Address, "uid ") {
-			key.member = member
-		}
+		key := clientOf(c.Client, member)
 		l := loads[key]
-		l.Client, l.Members = key.Client, append(l.Members, member)
+		l.Client, l.Members = key, append(l.Members, member)
 		l.Watchers += c.Watchers
 		l.Leases += c.Leases
-		l.add(c.Traffic, earlier[key.Client], seconds)
+		l.add(c.Traffic, earlier[key], seconds)
 		loads[key] = l
 	}
 }
