@@ -564,7 +564,7 @@ func (x *ClientActivity) GetLeases() int64 {
 	return 0
 }
 
-// PrefixActivity counts the operations that no longer prefix counts.
+// PrefixActivity counts the operations under a prefix, including longer prefixes.
 type PrefixActivity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`

@@ -50,15 +50,19 @@ func requests(t *Tracker) map[Client]int64 {
 	return counts
 }
 
-func naivePrefix(key string) string {
+func naivePrefixes(key string) map[string]int64 {
 	if key = key[:min(len(key), maxTextBytes)]; key == "" {
-		return ""
+		return map[string]int64{"": 1}
 	}
 	parts := strings.SplitAfter(key[1:], "/")
 	if len(parts) == 1 {
-		return key
+		return map[string]int64{key: 1}
 	}
-	return key[:1] + strings.Join(parts[:min(len(parts)-1, maxDepth)], "")
+	all := map[string]int64{}
+	for i := range min(len(parts)-1, maxDepth) {
+		all[key[:1]+strings.Join(parts[:i+1], "")] = 1
+	}
+	return all
 }
 
 func FuzzPrefix(f *testing.F) {
@@ -69,8 +73,8 @@ func FuzzPrefix(f *testing.F) {
 		tracker, put := New(nil), &pb.PutRequest{Key: []byte(key)}
 		tracker.CountKeys(put, noon, one)
 		clear(put.Key)
-		if got := written(tracker); !maps.Equal(got, map[string]int64{naivePrefix(key): 1}) {
-			t.Errorf("%q counts as %v, want %q", key, got, naivePrefix(key))
+		if got := written(tracker); !maps.Equal(got, naivePrefixes(key)) {
+			t.Errorf("%q counts as %v, want %v", key, got, naivePrefixes(key))
 		}
 	})
 }
@@ -85,7 +89,9 @@ func TestTracker_CountsExactlyWhileThereIsRoom(t *testing.T) {
 			key += fmt.Sprint("/", random.IntN(2))
 		}
 		clients[c]++
-		prefixes[naivePrefix(key)]++
+		for prefix := range naivePrefixes(key) {
+			prefixes[prefix]++
+		}
 		callers.Go(func() {
 			tracker.Count(c, noon, one)
 			tracker.CountKeys(&pb.PutRequest{Key: []byte(key)}, noon, one)
@@ -180,5 +186,22 @@ func TestOwners_ForgetLeasesThatAreGone(t *testing.T) {
 	leases[-1] = lease.Lease{TTL: 10, Granted: 3}
 	if c, _, known := owners.Of(-1); known {
 		t.Errorf("%v owns another grant of the ID", c)
+	}
+}
+
+func TestPrefixes_UniqueKeysAddUpAtALowRate(t *testing.T) {
+	const keys = 10_000
+	p, start := newPrefixes(), time.Now()
+	for i := range keys {
+		p.count(fmt.Appendf(nil, "/jobs/%d/state", i), start.Add(time.Duration(i)*time.Second/2), Traffic{Requests: 1})
+	}
+	var total int64
+	for _, row := range p.report() {
+		if string(row.Prefix) == "/jobs/" {
+			total = row.Traffic.Requests
+		}
+	}
+	if total != keys {
+		t.Errorf("/jobs/ has %d of %d requests", total, keys)
 	}
 }

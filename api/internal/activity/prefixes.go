@@ -18,8 +18,8 @@ const (
 	prefixesPerDepth = 512
 )
 
-// prefixes counts a key under its longest prefix that has a place. Each depth has its
-// own table, so that keys such as /jobs/ID/state add up under /jobs/.
+// prefixes counts a key under each of its prefixes, down to the first without a place. Each
+// depth has its own table, so that keys such as /jobs/ID/state cannot evict /jobs/.
 type prefixes struct {
 	seed   maphash.Seed
 	depths [maxDepth + 1]table[string] // depth 0 has whole keys that are in no directory
@@ -45,14 +45,19 @@ func (p *prefixes) count(key []byte, now time.Time, t Traffic) {
 		at, depth = at+slash+1, depth+1
 		ends[depth] = at
 	}
-	for least := min(depth, 1); depth >= least && len(key) > 0; depth-- {
-		prefix := key[:ends[depth]]
-		if e := p.depths[depth].entry(maphash.Bytes(p.seed, prefix), now, func() string { return string(prefix) }); e != nil {
-			e.add(now, t)
-			return
+	counted := false
+	for d := min(depth, 1); d <= depth && len(key) > 0; d++ {
+		prefix := key[:ends[d]]
+		e := p.depths[d].entry(maphash.Bytes(p.seed, prefix), now, func() string { return string(prefix) })
+		if e == nil {
+			break
 		}
+		e.add(now, t)
+		counted = true
 	}
-	p.rest.add(now, t)
+	if !counted {
+		p.rest.add(now, t)
+	}
 }
 
 func (p *prefixes) report() (all []*admin.PrefixActivity) {

@@ -4,6 +4,7 @@ package activity
 
 import (
 	"context"
+	"slices"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -85,5 +86,19 @@ func TestSince_KeepsLoopbackClientsApart(t *testing.T) {
 		if len(r.Clients) != 2 {
 			t.Errorf("clients on two machines appear as %+v", r.Clients)
 		}
+	}
+}
+
+func TestSince_OmitsRedundantParentsAndNamesAllKeys(t *testing.T) {
+	m := new(admin.MemberActivity)
+	for prefix, n := range map[string]int64{"/a/": 5, "/a/b/": 5, "/a/b/c/": 5, "jobs/": 4, "jobs/1/": 3, "\x00": 1} {
+		m.Reads = append(m.Reads, &admin.PrefixActivity{Prefix: []byte(prefix), Traffic: &admin.Traffic{Requests: n}})
+	}
+	var got []string
+	for _, l := range sample(m).Since(Sample{}).Reads {
+		got = append(got, l.Prefix)
+	}
+	if want := []string{"/a/b/c/", "jobs/", "jobs/1/", "(all keys)"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

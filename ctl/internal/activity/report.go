@@ -7,6 +7,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -43,7 +44,7 @@ type ClientLoad struct {
 	Leases   int64    `json:"leases"`
 }
 
-// PrefixLoad is the load on a prefix, without that of longer prefixes in the list.
+// PrefixLoad is the load on a prefix, including that of longer prefixes in the list.
 type PrefixLoad struct {
 	Prefix string `json:"prefix"` // empty: all other keys
 	Load
@@ -91,7 +92,7 @@ func (s Sample) Since(before Sample) Report {
 		for _, slow := range m.Slow {
 			r.Slow = append(r.Slow, SlowRequest{
 				Client: clientOf(slow.Client, name), Time: slow.Time.AsTime(), Seconds: slow.Duration.AsDuration().Seconds(),
-				Member: name, Call: slow.Call, Key: text(slow.Key), Result: slow.Result, Sent: slow.SentBytes,
+				Member: name, Call: slow.Call, Key: firstKeyText(slow.Key), Result: slow.Result, Sent: slow.SentBytes,
 			})
 		}
 		if at := m.Time.AsTime(); at.After(r.Time) {
@@ -167,14 +168,30 @@ func (loads prefixLoads) add(now, was []*admin.PrefixActivity, seconds float64) 
 	}
 	for _, p := range now {
 		l := loads[string(p.Prefix)]
-		l.Prefix = text(p.Prefix)
+		l.Prefix = firstKeyText(p.Prefix)
 		l.add(p.Traffic, earlier[string(p.Prefix)], seconds)
 		loads[string(p.Prefix)] = l
 	}
 }
 
+// sorted omits a directory whose requests all belong to one subdirectory.
 func (loads prefixLoads) sorted() []PrefixLoad {
-	all := slices.AppendSeq([]PrefixLoad{}, maps.Values(loads))
+	listed := maps.Clone(loads)
+	for prefix, l := range loads {
+		slash := strings.LastIndexByte(strings.TrimSuffix(prefix, "/"), '/')
+		if parent := prefix[:slash+1]; slash > 0 && loads[parent].Total == l.Total {
+			delete(listed, parent)
+		}
+	}
+	all := slices.AppendSeq([]PrefixLoad{}, maps.Values(listed))
 	slices.SortFunc(all, func(a, b PrefixLoad) int { return cmp.Or(a.compare(b.Load), cmp.Compare(a.Prefix, b.Prefix)) })
 	return all
+}
+
+// firstKeyText describes the first key of a request.
+func firstKeyText(key []byte) string {
+	if string(key) == "\x00" {
+		return "(all keys)"
+	}
+	return text(key)
 }

@@ -17,7 +17,7 @@ const printed = (key, link) => (/^"|\\x|…$/.test(key) ? h("span.key", key) : l
 
 export function clients(_, signal) {
   const prefixes = (title, rows = [], traffic) => card(title, table(rows.slice(0, maxRows / 2), {
-    Prefix: (p) => (p.prefix ? printed(p.prefix, folderLink) : "other keys"),
+    Prefix: (p) => (p.prefix === "(all keys)" ? "all keys" : p.prefix ? printed(p.prefix, folderLink) : "other keys"),
     "#Requests/s": (p) => count(p.requests_per_second),
     "#Bytes/s": (p) => bytes(p[traffic]),
   }, "None yet."));
