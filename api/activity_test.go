@@ -196,6 +196,28 @@ func TestActivity_FindsALockByThePrefixOfItsKeys(t *testing.T) {
 	}
 }
 
+func TestActivity_CountsRequestsThatAreTooLargeOrMalformed(t *testing.T) {
+	s := startServer(t, nil)
+	_, err := pb.NewKVClient(s.dial(t)).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, s.maxMessageBytes-grpcOverheadBytes/2)})
+	if err == nil {
+		t.Fatal("the put succeeded")
+	}
+	// A user's name must be UTF-8.
+	if s.dial(t).Invoke(t.Context(), "/etcdserverpb.Auth/UserGet", &pb.PutRequest{Key: []byte{0xff}}, new(pb.AuthUserGetResponse)) == nil {
+		t.Fatal("the malformed request succeeded")
+	}
+	stream, err := pb.NewWatchClient(s.dial(t)).Watch(t.Context())
+	wantStatus(t, "watch", err, nil)
+	create := &pb.WatchCreateRequest{Key: make([]byte, s.maxMessageBytes)}
+	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) // the refusal may come first
+	eventually(t, func() error {
+		if clients := s.activity().Clients; len(clients) != 1 || clients[0].Traffic.GetRequests() != 3 {
+			return fmt.Errorf("the clients are %v", clients)
+		}
+		return nil
+	})
+}
+
 // BenchmarkMeter measures all that counting adds to a put. Compare it with BenchmarkPut.
 func BenchmarkMeter(b *testing.B) {
 	s := startServer(b, nil)

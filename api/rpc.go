@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -107,6 +108,8 @@ func unary[R any, P request[R]](to *description, name string, handle func(contex
 			received.refusal = err
 		}
 		if err := decode(received); err != nil {
+			received.meter.start(ctx, d.tracker, from, false)
+			received.meter.finish(&finishedCall{start: c.start, traffic: activity.Traffic{Requests: 1, Received: int64(received.bytes)}, err: err}, nil)
 			m.done(status.Code(err))
 			return nil, err
 		}
@@ -247,6 +250,10 @@ func (r *streamRequest) Prepare(encoded []byte) (m proto.Message) {
 func (r *rpcStream) receive(m proto.Message) error {
 	r.receiving.message = m
 	if err := r.ss.RecvMsg(&r.receiving); err != nil {
+		if code := status.Code(err); code == codes.ResourceExhausted || code == codes.Internal { // too large, or malformed
+			r.meter.receive(0)
+			r.meter.count(0) // the handler may have returned already
+		}
 		return err
 	}
 	r.method.received.Inc()
