@@ -132,7 +132,11 @@ func (t *topDisplay) switchView(key byte) bool {
 	if i := slices.IndexFunc(topViews, func(view string) bool { return view[0] == key }); i >= 0 {
 		t.view = topViews[i]
 	}
-	return (was == membersView) != (t.view == membersView)
+	if (was == membersView) == (t.view == membersView) {
+		return false
+	}
+	t.metrics, t.counters = top.Sample{}, activity.Sample{} // or rates would span the time away
+	return true
 }
 
 func (t *topDisplay) update(ctx context.Context) error {

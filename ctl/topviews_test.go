@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/top"
 )
 
 // crowdedMember has more clients than a screen has lines.
@@ -83,6 +85,16 @@ func TestActivity_ExplainsMisuseAndOlderMembers(t *testing.T) {
 	} {
 		if code, _, stderr := cleatctl(t, append(strings.Fields(line), "--socket", socket)...); code == exitOK || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d, %q", line, code, stderr)
+		}
+	}
+}
+
+func TestTop_ForgetsTheSampleOfAViewThatItLeaves(t *testing.T) {
+	d := topDisplay{view: membersView, metrics: top.Sample{Outage: "old"}}
+	for _, key := range []byte("mc") {
+		d.switchView(key)
+		if forgotten := reflect.ValueOf(d.metrics).IsZero(); forgotten != (key == 'c') {
+			t.Errorf("after %c the sample is %+v", key, d.metrics)
 		}
 	}
 }
