@@ -857,6 +857,7 @@ type LeasesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Limit         int64                  `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
 	After         int64                  `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"` // the last ID of the previous page; 0 for the first page
+	Index         uint64                 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"` // from the first page; 0 makes the member sort its leases again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -905,12 +906,20 @@ func (x *LeasesRequest) GetAfter() int64 {
 	return 0
 }
 
+func (x *LeasesRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 type LeasesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Leases        []*LeaseDetail         `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
 	Count         int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"` // of all pages
 	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
 	Missing       []*MissingMember       `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"` // later pages may lack the leases granted after this log index
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -971,6 +980,13 @@ func (x *LeasesResponse) GetMissing() []*MissingMember {
 		return x.Missing
 	}
 	return nil
+}
+
+func (x *LeasesResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
 }
 
 type LeaseDetail struct {
@@ -1393,15 +1409,17 @@ const file_activity_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12/\n" +
 	"\x05owner\x18\x02 \x01(\v2\x19.cleat.admin.v1.RequesterR\x05owner\x12-\n" +
 	"\x04idle\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04idle\x127\n" +
-	"\tremaining\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tremaining\";\n" +
+	"\tremaining\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tremaining\"Q\n" +
 	"\rLeasesRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\x03R\x05limit\x12\x14\n" +
-	"\x05after\x18\x02 \x01(\x03R\x05after\"\xa8\x01\n" +
+	"\x05after\x18\x02 \x01(\x03R\x05after\x12\x14\n" +
+	"\x05index\x18\x03 \x01(\x04R\x05index\"\xbe\x01\n" +
 	"\x0eLeasesResponse\x123\n" +
 	"\x06leases\x18\x01 \x03(\v2\x1b.cleat.admin.v1.LeaseDetailR\x06leases\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x127\n" +
-	"\amissing\x18\x04 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\"\xe2\x01\n" +
+	"\amissing\x18\x04 \x03(\v2\x1d.cleat.admin.v1.MissingMemberR\amissing\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05index\"\xe2\x01\n" +
 	"\vLeaseDetail\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x127\n" +

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -36,6 +37,8 @@ type activityServer struct {
 	tracker    *activity.Tracker
 	watches    *watchServer
 	slots      chan struct{} // has a token for each running request
+
+	leaseOrder atomic.Pointer[leaseOrder] // the last one that needed several pages
 
 	memberID  uint64
 	others    func(context.Context, *admin.OwnReportRequest) *admin.ReportResponse // may be nil

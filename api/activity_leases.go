@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sort"
 	"strconv"
 	"time"
 
@@ -74,15 +75,45 @@ func (s *activityServer) read(ctx context.Context, c call, list func(reserve fun
 	return err
 }
 
-func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) error) (*admin.LeasesResponse, error) {
+// leaseOrder has the sorted IDs of the leases at a log index. It is immutable.
+type leaseOrder struct {
+	index uint64
+	ids   []int64
+}
+
+// orderLeases sorts the leases once for all pages of a list.
+func (s *activityServer) orderLeases(r *admin.LeasesRequest, reserve func(int) error) (*leaseOrder, error) {
+	if order := s.leaseOrder.Load(); order != nil && r.Index != 0 && order.index >= r.Index {
+		return order, nil
+	}
 	if err := reserve(s.machine.Leases().Len() * sortedBytes); err != nil {
 		return nil, err
 	}
-	all := s.machine.Leases().All()
-	reply := &admin.LeasesResponse{Count: int64(len(all))}
-	all = slices.DeleteFunc(all, func(l lease.Lease) bool { return r.After != 0 && l.ID <= r.After })
-	reply.More = len(all) > int(r.Limit)
-	for _, l := range all[:min(len(all), int(r.Limit))] {
+	order := &leaseOrder{index: s.machine.AppliedIndex()}
+	for _, l := range s.machine.Leases().All() {
+		order.ids = append(order.ids, l.ID)
+	}
+	if len(order.ids) > int(r.Limit) {
+		s.leaseOrder.Store(order)
+	}
+	return order, nil
+}
+
+func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) error) (*admin.LeasesResponse, error) {
+	order, err := s.orderLeases(r, reserve)
+	if err != nil {
+		return nil, err
+	}
+	reply := &admin.LeasesResponse{Count: int64(len(order.ids)), Index: order.index}
+	first := sort.Search(len(order.ids), func(i int) bool { return r.After == 0 || order.ids[i] > r.After })
+	for _, id := range order.ids[first:] {
+		l, live := s.machine.Leases().Lookup(id)
+		if !live {
+			continue
+		}
+		if reply.More = len(reply.Leases) == int(r.Limit); reply.More {
+			break
+		}
 		detail := &admin.LeaseDetail{Id: l.ID, Ttl: l.TTL}
 		err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), l.ID, func(_ int64, key []byte) error {
 			if detail.KeyCount++; detail.KeyCount > listedLeaseKeys {

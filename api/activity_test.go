@@ -218,6 +218,27 @@ func TestActivity_CountsRequestsThatAreTooLargeOrMalformed(t *testing.T) {
 	})
 }
 
+func TestActivity_SortsLeasesOnceForAllPages(t *testing.T) {
+	s, root := startServer(t, nil), state.Identity{Root: true}
+	for _, id := range []int64{1, 2, 4} {
+		s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id, TTL: 600}))
+	}
+	page := func(after int64, index uint64, want int64) uint64 {
+		t.Helper()
+		r, err := admin.NewActivityClient(s.dial(t)).Leases(t.Context(), &admin.LeasesRequest{After: after, Index: index, Limit: 1})
+		if err != nil || len(r.Leases) != 1 || r.Leases[0].Id != want {
+			t.Fatalf("got %v, %v; want lease %d", r, err, want)
+		}
+		return r.Index
+	}
+	index := page(0, 0, 1)
+	s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: 3, TTL: 600}))
+	_, err := s.client(t).Revoke(t.Context(), 2)
+	wantStatus(t, "revoke", err, nil)
+	page(1, index, 4)
+	page(1, index+1, 3) // a later list, whose first page came from another member
+}
+
 // BenchmarkMeter measures all that counting adds to a put. Compare it with BenchmarkPut.
 func BenchmarkMeter(b *testing.B) {
 	s := startServer(b, nil)

@@ -86,8 +86,9 @@ type Lease struct {
 func Leases(ctx context.Context, conn grpc.ClientConnInterface, limit int) (LeaseList, error) {
 	list := LeaseList{Leases: []Lease{}, Missing: []Missing{}}
 	limit = cmp.Or(limit, math.MaxInt)
+	var index uint64
 	for after, more := int64(0), true; more && len(list.Leases) < limit; {
-		page, err := admin.NewActivityClient(conn).Leases(ctx, &admin.LeasesRequest{After: after, Limit: int64(min(MaxLimit, limit-len(list.Leases)))})
+		page, err := admin.NewActivityClient(conn).Leases(ctx, &admin.LeasesRequest{After: after, Index: index, Limit: int64(min(MaxLimit, limit-len(list.Leases)))})
 		if err != nil {
 			return LeaseList{}, Explain("list the leases with their owners", err)
 		}
@@ -99,7 +100,7 @@ func Leases(ctx context.Context, conn grpc.ClientConnInterface, limit int) (Leas
 				list.Missing = append(list.Missing, m)
 			}
 		}
-		list.Count, more = page.Count, page.More
+		list.Count, more, index = page.Count, page.More, cmp.Or(index, page.Index)
 	}
 	return list, nil
 }
