@@ -501,7 +501,8 @@ type ClientActivity struct {
 	Client        *Requester             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Traffic       *Traffic               `protobuf:"bytes,2,opt,name=traffic,proto3" json:"traffic,omitempty"` // absent if its counters were evicted
 	Watchers      int64                  `protobuf:"varint,3,opt,name=watchers,proto3" json:"watchers,omitempty"`
-	Leases        int64                  `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"` // that it has granted or renewed here within their TTL
+	GrantedLeases int64                  `protobuf:"varint,4,opt,name=granted_leases,json=grantedLeases,proto3" json:"granted_leases,omitempty"` // here, that still exist
+	RenewedLeases int64                  `protobuf:"varint,5,opt,name=renewed_leases,json=renewedLeases,proto3" json:"renewed_leases,omitempty"` // here, within their TTL
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -557,9 +558,16 @@ func (x *ClientActivity) GetWatchers() int64 {
 	return 0
 }
 
-func (x *ClientActivity) GetLeases() int64 {
+func (x *ClientActivity) GetGrantedLeases() int64 {
 	if x != nil {
-		return x.Leases
+		return x.GrantedLeases
+	}
+	return 0
+}
+
+func (x *ClientActivity) GetRenewedLeases() int64 {
+	if x != nil {
+		return x.RenewedLeases
 	}
 	return 0
 }
@@ -1381,12 +1389,13 @@ const file_activity_proto_rawDesc = "" +
 	"\brequests\x18\x03 \x01(\x03R\brequests\x12%\n" +
 	"\x0ereceived_bytes\x18\x04 \x01(\x03R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\x05 \x01(\x03R\tsentBytes\"\xaa\x01\n" +
+	"sent_bytes\x18\x05 \x01(\x03R\tsentBytes\"\xe0\x01\n" +
 	"\x0eClientActivity\x121\n" +
 	"\x06client\x18\x01 \x01(\v2\x19.cleat.admin.v1.RequesterR\x06client\x121\n" +
 	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\x12\x1a\n" +
-	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12\x16\n" +
-	"\x06leases\x18\x04 \x01(\x03R\x06leases\"[\n" +
+	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12%\n" +
+	"\x0egranted_leases\x18\x04 \x01(\x03R\rgrantedLeases\x12%\n" +
+	"\x0erenewed_leases\x18\x05 \x01(\x03R\rrenewedLeases\"[\n" +
 	"\x0ePrefixActivity\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x121\n" +
 	"\atraffic\x18\x02 \x01(\v2\x17.cleat.admin.v1.TrafficR\atraffic\"\x84\x02\n" +

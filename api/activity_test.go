@@ -45,7 +45,7 @@ func TestActivity_CountsForTheUserOfAToken(t *testing.T) {
 			got = c
 		}
 	}
-	if got.GetTraffic().GetRequests() != 4 || got.Traffic.ReceivedBytes == 0 || got.Traffic.SentBytes == 0 || got.Watchers != 1 || got.Leases != 1 {
+	if got.GetTraffic().GetRequests() != 4 || got.Traffic.ReceivedBytes == 0 || got.Traffic.SentBytes == 0 || got.Watchers != 1 || got.GrantedLeases != 1 {
 		t.Errorf("alice has %v", got)
 	}
 	if _, text := s.get(t, "/metrics"); strings.Contains(text, "alice") {
@@ -272,7 +272,7 @@ func BenchmarkActivity(b *testing.B) {
 		s.apply(b, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id, TTL: 600}))
 		s.apply(b, state.TxnCommand(root, txn))
 		for client, group := range s.services.watch.groups {
-			s.dispatcher.tracker.Owners.Note(id, client, time.Now())
+			s.dispatcher.tracker.Owners.NoteGrant(id, client, time.Now())
 			group.Watch(kv.Range{Key: fmt.Append(nil, id)}, 0)
 		}
 	}

@@ -61,7 +61,7 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 	r.TTL = max(r.TTL, s.minTTL)
 	reply, err := s.write(ctx, c, state.LeaseGrantCommand(id, r))
 	if err == nil {
-		s.owners.Note(r.ID, activity.Client{User: id.Name, Address: c.caller.Host(ctx)}, c.start)
+		s.owners.NoteGrant(r.ID, activity.Client{User: id.Name, Address: c.caller.Host(ctx)}, c.start)
 	}
 	return reply, err
 }
@@ -224,7 +224,7 @@ func (s *leaseServer) keepAlive(stream *rpcStream) error {
 		case err != nil:
 			return s.deadlines.leaderWaitError(stream.ctx, err)
 		default:
-			s.owners.Note(r.ID, stream.meter.client(), now)
+			s.owners.NoteRenewal(r.ID, stream.meter.client(), now)
 		}
 		reply.TTL = ttl
 		if err := stream.send(reply); err != nil {

@@ -109,8 +109,12 @@ func (t *Tracker) Report(to *admin.MemberActivity, now time.Time, watchers map[C
 	for c, n := range watchers {
 		row(c).Watchers += n
 	}
-	for c, n := range t.Owners.count(now) {
-		row(c).Leases += n
+	granted, renewed := t.Owners.count(now)
+	for c, n := range granted {
+		row(c).GrantedLeases += n
+	}
+	for c, n := range renewed {
+		row(c).RenewedLeases += n
 	}
 	to.Writes, to.Reads = t.writes.report(), t.reads.report()
 	for i := range t.slow {

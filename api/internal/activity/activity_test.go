@@ -169,10 +169,11 @@ func TestUsers_HaveBoundedSeries(t *testing.T) {
 func TestOwners_ForgetLeasesThatAreGone(t *testing.T) {
 	leases, alice := leaseMap{-1: {TTL: 10, Granted: 1}}, Client{User: "alice"}
 	owners := &New(leases).Owners
-	owners.Note(-1, alice, noon)
+	owners.NoteGrant(-1, alice, noon)
+	owners.NoteRenewal(-1, alice, noon)
 	for id := range int64(10_000) {
 		leases[id] = lease.Lease{TTL: 10, Granted: 2}
-		owners.Note(id, alice, noon)
+		owners.NoteGrant(id, alice, noon)
 		delete(leases, id)
 	}
 	for i := range owners.shards {
@@ -180,8 +181,10 @@ func TestOwners_ForgetLeasesThatAreGone(t *testing.T) {
 			t.Fatalf("a shard has %d owners", n)
 		}
 	}
-	if now, later := owners.count(noon)[alice], owners.count(noon.Add(time.Minute))[alice]; now != 1 || later != 0 {
-		t.Errorf("alice has %d leases, and %d after their TTL", now, later)
+	for after, want := range map[time.Duration]int64{0: 1, time.Minute: 0} {
+		if granted, renewed := owners.count(noon.Add(after)); granted[alice] != 1 || renewed[alice] != want {
+			t.Errorf("after %s: granted %v, renewed %v", after, granted, renewed)
+		}
 	}
 	leases[-1] = lease.Lease{TTL: 10, Granted: 3}
 	if c, _, known := owners.Of(-1); known {

@@ -36,10 +36,17 @@ type owner struct {
 	client  Client
 	granted uint64 // tells this grant from another of the same ID
 	at      int64  // Unix time in nanoseconds
+
+	grantedHere, renewedHere bool // by this client
 }
 
-// Note makes a client the owner of a lease, if that exists.
-func (o *Owners) Note(id int64, c Client, now time.Time) {
+// NoteGrant makes a client the owner of a lease, if that exists.
+func (o *Owners) NoteGrant(id int64, c Client, now time.Time) { o.note(id, c, now, false) }
+
+// NoteRenewal is like NoteGrant, for a keep-alive.
+func (o *Owners) NoteRenewal(id int64, c Client, now time.Time) { o.note(id, c, now, true) }
+
+func (o *Owners) note(id int64, c Client, now time.Time, renewal bool) {
 	l, live := o.leases.Lookup(id)
 	if !live {
 		return
@@ -56,7 +63,9 @@ func (o *Owners) Note(id int64, c Client, now time.Time) {
 		}
 		s.owners, s.pruneAt = kept, max(minOwners, 2*len(kept))
 	}
-	s.owners[id] = owner{c, l.Granted, now.UnixNano()}
+	was := s.owners[id]
+	grantedHere := !renewal || was.grantedHere && was.client == c && was.granted == l.Granted
+	s.owners[id] = owner{c, l.Granted, now.UnixNano(), grantedHere, renewal}
 }
 
 // Of returns the owner of a lease, and when it was noted.
@@ -69,20 +78,24 @@ func (o *Owners) Of(id int64) (c Client, at time.Time, ok bool) {
 	return known.client, time.Unix(0, known.at), ok
 }
 
-// count omits the leases that have outlived their TTL: another member renews them.
-func (o *Owners) count(now time.Time) map[Client]int64 {
-	counts := map[Client]int64{}
+// count omits renewals that are older than their TTL: another member renews these leases.
+func (o *Owners) count(now time.Time) (granted, renewed map[Client]int64) {
+	granted, renewed = map[Client]int64{}, map[Client]int64{}
 	for i := range o.shards {
 		s := &o.shards[i]
 		s.mu.Lock()
 		for id, known := range s.owners {
-			if l, live := o.lease(id, known); live && (now.UnixNano()-known.at)/int64(time.Second) < l.TTL {
-				counts[known.client]++
+			l, live := o.lease(id, known)
+			if live && known.grantedHere {
+				granted[known.client]++
+			}
+			if live && known.renewedHere && (now.UnixNano()-known.at)/int64(time.Second) < l.TTL {
+				renewed[known.client]++
 			}
 		}
 		s.mu.Unlock()
 	}
-	return counts
+	return granted, renewed
 }
 
 func (o *Owners) lease(id int64, known owner) (lease.Lease, bool) {

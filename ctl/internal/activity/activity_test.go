@@ -102,3 +102,13 @@ func TestSince_OmitsRedundantParentsAndNamesAllKeys(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestSince_CountsASessionAtTwoMembersOnce(t *testing.T) {
+	a, b := member(1, "192.0.2.1", 2, 1, 1), member(2, "192.0.2.1", 2, 1, 1)
+	a.Clients[0].GrantedLeases, b.Clients[0].RenewedLeases = 1, 1
+	for _, s := range []Sample{sample(a), sample(b), sample(a, b)} {
+		if c := s.Since(Sample{}).Clients[0]; c.Leases != 1 {
+			t.Errorf("got %+v", c)
+		}
+	}
+}

@@ -42,6 +42,8 @@ type ClientLoad struct {
 	Members  []string `json:"members"` // that it has used
 	Watchers int64    `json:"watchers"`
 	Leases   int64    `json:"leases"`
+
+	granted, renewed int64 // usually the same leases, often at different members
 }
 
 // PrefixLoad is the load on a prefix, including that of longer prefixes in the list.
@@ -145,7 +147,9 @@ func (loads clientLoads) add(member string, now, was []*admin.ClientActivity, se
 		l := loads[key]
 		l.Client, l.Members = key, append(l.Members, member)
 		l.Watchers += c.Watchers
-		l.Leases += c.Leases
+		l.granted += c.GrantedLeases
+		l.renewed += c.RenewedLeases
+		l.Leases = max(l.granted, l.renewed)
 		l.add(c.Traffic, earlier[key], seconds)
 		loads[key] = l
 	}
