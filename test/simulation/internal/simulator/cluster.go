@@ -162,7 +162,9 @@ func (c *cluster) form(ctx context.Context) error {
 		case m.role == learner:
 			err = c.invite(ctx, m)
 		default:
-			err = c.logIn(ctx, m)
+			if err = c.logIn(ctx, m); err == nil {
+				err = c.logInTenant(ctx, m)
+			}
 		}
 	}
 	if err != nil {
@@ -199,5 +201,5 @@ func (c *cluster) logIn(ctx context.Context, m *machine) error {
 	m.terminate()
 	<-m.process.Done()
 	m.start()
-	return c.logInTenant(ctx, m)
+	return nil
 }

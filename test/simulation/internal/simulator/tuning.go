@@ -89,7 +89,8 @@ func (m *machine) dialSocket(ctx context.Context, _ string) (net.Conn, error) {
 }
 
 // logInTenant gives root a namespace at an agent's socket, if the plan has tenants. All
-// simulated processes have one user of the machine.
+// simulated processes have one user of the machine, so it must not be called during the
+// disasters, whose clients expect all keys at that socket.
 func (c *cluster) logInTenant(ctx context.Context, m *machine) error {
 	if c.plan.tuning.agentSocket != forTenant {
 		return nil
