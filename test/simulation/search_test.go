@@ -58,8 +58,12 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	defer log.Close()
+	// The length of the program's name shifts the addresses in its heap, and so changes the run.
+	if err := os.Symlink(s.path, filepath.Join(parent, "simulator")); err != nil {
+		return nil, err
+	}
 	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxCPUTime)
-	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", s.path, "-seed", fmt.Sprint(seed), "-with", *with, "-without", strings.Join(without, ","))
+	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", "../simulator", "-seed", fmt.Sprint(seed), "-with", *with, "-without", strings.Join(without, ","))
 	cmd.Dir = filepath.Join(parent, strings.Repeat("d", 64-len(parent))) // as long in every run
 	if err := os.Mkdir(cmd.Dir, 0o700); err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -27,7 +28,7 @@ var (
 	mutant     = flag.String("mutant", "", "simulate with a patch of test/mutants, such as fixes/snapshot-not-matched")
 	with       = flag.String("with", "", "`names` of kinds of faults and features that every run must have, separated by commas")
 	without    = flag.String("without", "", "Replay: `numbers` of faults to leave out, separated by commas")
-	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails")
+	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails, by default in a temporary directory")
 )
 
 // longRun is the search that must reach all rare states.
@@ -72,14 +73,24 @@ func (s *simulator) explore(t *testing.T) *totals {
 	return sum
 }
 
-// keepLog saves the log of a run that failed, if the flags ask for that.
+// keepLog saves the log of a run that failed, because a replay may take another course.
 func keepLog(t *testing.T, o *outcome) {
-	if *logFile == "" {
+	t.Helper()
+	prefix := *logFile
+	if prefix == "" {
+		dir, err := os.MkdirTemp("", "cleat-simulation-") // it outlives the test
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		prefix = filepath.Join(dir, "log")
+	}
+	path := fmt.Sprint(prefix, ".", o.Seed)
+	if err := os.WriteFile(path, o.log, 0o600); err != nil {
+		t.Error(err)
 		return
 	}
-	if err := os.WriteFile(fmt.Sprint(*logFile, ".", o.Seed), o.log, 0o600); err != nil {
-		t.Error(err)
-	}
+	t.Logf("its log is %s", path)
 }
 
 func TestSimulation_KeepsAllRules(t *testing.T) {
@@ -147,6 +158,28 @@ func TestSimulation_RepeatsARunFromItsSeed(t *testing.T) {
 	}
 	if t.Logf("%d of %d seeds repeat", seeds-differ, seeds); differ > 2+seeds/10 {
 		t.Fail()
+	}
+}
+
+// A search and its replay build the simulator in directories that are named after their tests.
+func TestSimulation_HidesThePathOfTheProgramFromARun(t *testing.T) {
+	var seen []string
+	for _, name := range []string{"short", "a-much-longer-name"} {
+		s := &simulator{path: filepath.Join(t.TempDir(), name)}
+		if err := os.WriteFile(s.path, []byte("#!/bin/sh\necho \"$0 $* ${#PWD}\" >&2; echo {}\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		o, err := s.run(t.Context(), 1, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if o.failed() {
+			t.Fatal(o.headline())
+		}
+		seen = append(seen, string(o.log))
+	}
+	if seen[0] != seen[1] {
+		t.Errorf("one run sees %q, and the other %q", seen[0], seen[1])
 	}
 }
 
