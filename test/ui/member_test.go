@@ -32,13 +32,15 @@ func newMachine(t *testing.T) *machine {
 	return &machine{t: t, dir: dir, env: append(os.Environ(), "XDG_CONFIG_HOME="+dir, "TMPDIR="+dir)}
 }
 
-func startMember(t *testing.T, name string) *machine {
+func startMember(t *testing.T, name string, flags ...string) *machine {
 	t.Helper()
 	m := newMachine(t)
 	socket := m.dir + "/cleat.sock"
 	m.env = append(m.env, "CLEATCTL_SOCKET="+socket)
-	m.member = testprocess.Start(t, exec.Command(testprocess.Program(t, "bin/cleatd"), "--name="+name, "--data-dir="+m.dir+"/data", "--socket="+socket,
-		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"))
+	command := exec.Command(testprocess.Program(t, "bin/cleatd"), "--name="+name, "--data-dir="+m.dir+"/data", "--socket="+socket,
+		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1")
+	command.Args = append(command.Args, flags...)
+	m.member = testprocess.Start(t, command)
 	m.member.Await(t, `msg="?ready"? `, 1)
 	var err error
 	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})

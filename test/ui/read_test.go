@@ -153,3 +153,44 @@ func TestLaunch_PassesTheTokenInAPrivateFile(t *testing.T) {
 		t.Error("the file is still there")
 	}
 }
+
+func TestKey_UpdateKeepsTheScrollPosition(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", strings.Repeat("line\n", 200)+"first")
+	b := m.open("")
+	b.visit("keys?key=k")
+	b.until(`(document.querySelector("pre").scrollTop = 500, document.querySelector("pre").scrollTop === 500)`)
+	m.put("k", strings.Repeat("line\n", 200)+"second")
+	b.sees("pre", "second")
+	b.until(`document.querySelector("pre").scrollTop === 500`)
+}
+
+func TestKeys_ReportAMemberThatHangs(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "")
+	b := m.open("--command-timeout 1s")
+	b.visit("keys")
+	b.sees("td", "k")
+	m.member.Signal(t, syscall.SIGSTOP)
+	defer m.member.Signal(t, syscall.SIGCONT)
+	b.sees(".stale", "k")
+}
+
+// A browser opens at most six connections to one server.
+func TestTree_CancelsItsRequestsWhenTheUserLeaves(t *testing.T) {
+	m := startMember(t, "one")
+	b := m.open("--command-timeout 1h")
+	m.member.Signal(t, syscall.SIGSTOP)
+	defer m.member.Signal(t, syscall.SIGCONT)
+	for i := range 6 {
+		b.visit(fmt.Sprint("keys?key=", i))
+	}
+	b.visit("compare?prefix=&at=never")
+	b.sees("[role=alert]", "invalid time")
+}
+
+func TestOverview_WorksThroughAnAgent(t *testing.T) {
+	m, agent := startMember(t, "one"), startMember(t, "web")
+	agent.run(m.printed("token create --client web") + " --agent")
+	agent.open("").sees("main", "This machine is an agent", "Advice")
+}

@@ -7,6 +7,7 @@ package ui
 import (
 	"fmt"
 	"net/url"
+	"syscall"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -89,8 +90,117 @@ func TestEdit_AppliesWhatWasReviewed(t *testing.T) {
 
 	b.enter("textarea", "keys:\n  a: mine\n")
 	b.click("Review changes")
+	b.sees("button", "Apply")
 	m.put("/d", "again")
 	b.click("Apply")
 	b.sees("[role=alert]", "nothing was written", "/d")
 	m.holds("/", "/a=no /c=theirs /d=again")
+}
+
+func TestTab_NeverWritesToAnotherClusterOnTheSamePort(t *testing.T) {
+	staging, production := startMember(t, "staging"), startMember(t, "production")
+	first := staging.start("ui --no-browser --write")
+	address := first.Await(t, `(http://127.0.0.1:(\d+)\S+)\n`, 1)
+	b := openBrowser(t, address[1])
+	b.visit("keys?key=k")
+	b.click("Create")
+	b.enter("textarea", "for staging")
+	first.Stop()
+
+	second := production.start("ui --no-browser --write --port "+address[2]).Await(t, `(http://\S+)\n`, 1)[1]
+	oldTab := b.session
+	b.session = ""
+	target := b.call("Target.createTarget", object{"url": second})["targetId"]
+	b.session = b.call("Target.attachToTarget", object{"targetId": target, "flatten": true})["sessionId"].(string)
+	b.sees("header", production.dir)
+
+	b.session = oldTab
+	b.sees("header", staging.dir)
+	b.click("Save")
+	b.lacks("main", "Saving…")
+	production.holds("k", "")
+}
+
+func TestKey_OverwriteDoesNotOutliveTheLease(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	m.put("lock/1", "holder", clientv3.WithLease(lease.ID))
+	b := m.open("--write")
+	b.visit("keys?key=lock/1")
+	b.click("Edit")
+	b.enter("textarea", "mine")
+	_, err = m.client.Revoke(t.Context(), lease.ID)
+	must(t, err)
+	b.click("Save")
+	b.click("Overwrite that change")
+	b.lacks("main", "Saving…")
+	m.holds("lock/", "")
+}
+
+func TestEdit_WritesAllOrNothingUnderLowerLimits(t *testing.T) {
+	m := startMember(t, "one", "--max-txn-ops=2")
+	b := m.open("--write")
+	b.visit("edit?prefix=/")
+	b.enter("textarea", "keys:\n  a: 1\n  b: 1\n  c: 1\n  d: 1\n")
+	b.click("Review changes")
+	b.sees("main", "in one transaction")
+	m.put("/d", "theirs")
+	b.click("Apply")
+	b.sees("[role=alert]")
+	m.holds("/", "/d=theirs")
+}
+
+func TestEdit_ReviewShowsTheConflictingValue(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("/a", "first")
+	b := m.open("--write")
+	b.visit("edit?prefix=/")
+	b.enter("textarea", "keys:\n  a: mine\n")
+	b.click("Review changes")
+	b.sees("button", "Apply")
+	m.run("put /a theirs", "put /b theirs")
+	b.click("Apply")
+	b.sees("[role=alert]", "nothing was written")
+	b.click("Review changes")
+	b.sees("pre", "- theirs", "+ mine")
+	b.click("Overwrite their changes")
+	b.sees("[role=status]", "Wrote 1 key")
+	m.holds("/", "/a=mine /b=theirs")
+}
+
+func TestKey_CannotBeLeftDuringASave(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "first")
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.click("Edit")
+	b.enter("textarea", "second")
+	m.member.Signal(t, syscall.SIGSTOP)
+	b.click("Save")
+	b.click("Cancel")
+	b.visit("overview")
+	b.sees("[inert]", "Saving…")
+	m.member.Signal(t, syscall.SIGCONT)
+	b.sees("[role=status]", "Saved")
+	m.holds("k", "k=second")
+}
+
+func TestKey_ClickSurvivesAnUpdate(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "first")
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.sees("button", "Edit")
+	box := b.call("Runtime.evaluate", object{
+		"returnByValue": true, "expression": `document.querySelector("h2.key ~ button").getBoundingClientRect().toJSON()`,
+	})["result"].(object)["value"].(object)
+	mouse := func(kind string) {
+		b.call("Input.dispatchMouseEvent", object{"type": kind, "x": box["x"].(float64) + 5, "y": box["y"].(float64) + 5, "button": "left", "clickCount": 1})
+	}
+	mouse("mousePressed")
+	m.put("k", "second")
+	b.until(`document.querySelector("pre").textContent === "second" || document.querySelector(".stale pre")`)
+	mouse("mouseReleased")
+	b.sees("textarea")
 }

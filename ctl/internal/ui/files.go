@@ -3,10 +3,15 @@
 package ui
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/cleatd/cleat/ctl/internal/guarded"
 	"github.com/cleatd/cleat/ctl/internal/keyfile"
@@ -16,32 +21,53 @@ import (
 // editLimit is what a text area handles well.
 var editLimit = plan.Limit{Keys: 5000, Bytes: 2 << 20}
 
-// export also returns the records, which the page sends back as the base of its changes. So
-// what is applied is what was reviewed, and an edit outlasts a compaction.
-func (s store) export(ctx context.Context, r struct{ Prefix escaped }) (any, error) {
-	snapshot, err := plan.Source{Client: s.cluster, Prefix: string(r.Prefix), Timeout: s.timeout}.Read(ctx, editLimit)
+func (s store) read(ctx context.Context, prefix escaped) (*plan.Snapshot, error) {
+	snapshot, err := plan.Source{Client: s.cluster, Prefix: string(prefix), Timeout: s.timeout}.Read(ctx, editLimit)
 	if errors.Is(err, plan.ErrTooLarge) {
 		return nil, fmt.Errorf("the page edits at most %d keys and %d MiB: use a longer prefix, or cleatctl export and apply", editLimit.Keys, editLimit.Bytes>>20)
 	}
+	return snapshot, err
+}
+
+// export also returns the records, which the page sends back as the base of its changes. So
+// what is applied is what was reviewed, and an edit outlasts a compaction.
+func (s store) export(ctx context.Context, r struct{ Prefix escaped }) (any, error) {
+	snapshot, err := s.read(ctx, r.Prefix)
 	if err != nil {
 		return nil, err
 	}
 	file := snapshot.File(false)
 	file.Cluster, file.Revision = 0, 0
-	base, err := json.Marshal(snapshot.Records) // as a string, because JavaScript would round lease IDs
-	return object{"text": string(file.YAML()), "base": string(base), "leased": len(snapshot.Records) - len(file.Entries)}, err
+	return object{"text": string(file.YAML()), "base": records(snapshot.Records), "leased": len(snapshot.Records) - len(file.Entries)}, nil
 }
 
 type editRequest struct {
-	Prefix     escaped
-	Base, Text string
+	Prefix escaped
+	Base   records
+	Text   string
+}
+
+// records are sorted by key. They travel as one string, because JavaScript would round
+// their lease IDs.
+type records []*mvccpb.KeyValue
+
+func (r records) MarshalText() ([]byte, error) { return json.Marshal([]*mvccpb.KeyValue(r)) }
+
+func (r *records) UnmarshalText(text []byte) error {
+	return json.Unmarshal(text, (*[]*mvccpb.KeyValue)(r))
+}
+
+// find returns the bounds of a key's record, or of the empty place for it.
+func (r records) find(key string) (from, to int) {
+	i, found := slices.BinarySearchFunc(r, []byte(key), func(kv *mvccpb.KeyValue, key []byte) int { return bytes.Compare(kv.GetKey(), key) })
+	if found {
+		return i, i + 1
+	}
+	return i, i
 }
 
 func (r editRequest) plan() (*plan.Plan, error) {
-	snapshot := plan.Snapshot{Prefix: string(r.Prefix)}
-	if err := json.Unmarshal([]byte(r.Base), &snapshot.Records); err != nil {
-		return nil, fmt.Errorf("read the request: %w", err)
-	}
+	snapshot := plan.Snapshot{Prefix: string(r.Prefix), Records: r.Base}
 	file, err := keyfile.Parse("text", []byte(r.Text))
 	if err != nil {
 		return nil, err
@@ -56,16 +82,38 @@ func (r editRequest) plan() (*plan.Plan, error) {
 	return p, err
 }
 
-func (store) plan(_ context.Context, r editRequest) (any, error) {
+// plan compares the keys that the user has changed with their current values, and returns
+// the base for apply. Other keys keep their old records, so nobody's change is reverted.
+func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 	p, err := r.plan()
 	if err != nil {
 		return nil, err
 	}
-	var list changeList
-	for _, c := range p.Changes {
-		list.add(c)
+	var review struct {
+		changeList
+		Base        records   `json:"base"`
+		Overwritten []escaped `json:"overwritten"`
 	}
-	return list, nil
+	current, err := s.read(ctx, r.Prefix)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range p.Changes {
+		from, to := records(current.Records).find(c.Key)
+		if now := current.Records[from:to]; cmp.Or(now...).GetModRevision() != c.Seen {
+			from, to = r.Base.find(c.Key)
+			r.Base = slices.Replace(r.Base, from, to, now...)
+			review.Overwritten = append(review.Overwritten, escaped(c.Key))
+		}
+	}
+	if p, err = r.plan(); err != nil {
+		return nil, err
+	}
+	for _, c := range p.Changes {
+		review.add(c)
+	}
+	review.Base = r.Base
+	return review, nil
 }
 
 func (s store) apply(ctx context.Context, r editRequest) (any, error) {

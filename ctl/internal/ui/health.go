@@ -10,6 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
@@ -44,7 +47,11 @@ type member struct {
 }
 
 func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
-	s, err := admin.NewAdminClient(h.cluster.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
+	client := admin.NewAdminClient(h.cluster.ActiveConnection())
+	s, err := client.Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
+	if status.Code(err) == codes.FailedPrecondition { // an agent has no metrics
+		s, err = client.Status(ctx, &admin.StatusRequest{Members: true})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("get the status: %w", err)
 	}

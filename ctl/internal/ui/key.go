@@ -3,9 +3,11 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -54,6 +56,7 @@ type writeRequest struct {
 	Seen     int64
 	Text     string // to put
 	Escaped  bool   // see editable
+	Lease    string // hexadecimal; of the version that was edited
 	Revision int64  // to restore
 }
 
@@ -61,7 +64,11 @@ func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 	if r.Escaped {
 		r.Text = unescape(r.Text)
 	}
-	return s.replace(ctx, r, []byte(r.Text), 0)
+	lease, err := strconv.ParseUint(cmp.Or(r.Lease, "0"), 16, 64)
+	if err != nil {
+		return nil, fmt.Errorf("read the lease: %w", err)
+	}
+	return s.replace(ctx, r, []byte(r.Text), int64(lease))
 }
 
 func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
@@ -94,14 +101,12 @@ func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease 
 
 // write returns the new revision.
 func (s store) write(ctx context.Context, writes ...guarded.Write) (int64, error) {
-	result, err := guarded.Writer{Client: s.cluster}.Apply(ctx, writes)
+	result, err := guarded.Writer{Client: s.cluster, NoSplit: true}.Apply(ctx, writes)
 	switch {
 	case err == nil:
-		return result.Revisions[len(result.Revisions)-1], nil
+		return result.Revisions[0], nil
 	case result.Unknown > 0:
 		return 0, fmt.Errorf("the change may or may not have been made, so check before you repeat it: %w", err)
-	case result.Keys > 0:
-		return 0, fmt.Errorf("the members' limits split the transaction, and only %d of %d keys were written: %w", result.Keys, len(writes), err)
 	}
 	return 0, fmt.Errorf("nothing was written: %w", err)
 }

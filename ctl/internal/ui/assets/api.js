@@ -14,10 +14,14 @@ export function takeToken() {
   return true;
 }
 
+// The token is read once: another tab may store that of another cluster on the same port.
+takeToken();
+const authorization = `Bearer ${localStorage.getItem("token")}`;
+
 export async function call(method, request, signal) {
   const response = await fetch(`api/${method}`, {
     method: "POST",
-    headers: { Authorization: `Bearer ${localStorage.getItem("token")}` },
+    headers: { authorization },
     body: JSON.stringify(request),
     signal,
   }).catch(() => {
@@ -27,8 +31,20 @@ export async function call(method, request, signal) {
   return response.json();
 }
 
+// write is call for a change. The page takes no input until it knows the outcome.
+export async function write(method, request) {
+  const focused = document.activeElement;
+  document.body.inert = true;
+  try {
+    return await call(method, request);
+  } finally {
+    document.body.inert = false;
+    focused.focus();
+  }
+}
+
 // show fills an element with the result of some work, or with its error. It ignores the
-// call while the element waits for earlier work, so that a double click writes once.
+// call while the element waits for earlier work.
 export async function show(element, waiting, work) {
   if (element.ariaBusy) return;
   element.ariaBusy = true;
@@ -58,8 +74,8 @@ export async function poll(signal, work) {
   }
 }
 
-// live returns an element that follows the response to a request. It keeps text that the
-// user has selected. After an error it shows the last response dimmed.
+// live returns an element that follows the response to a request. It waits while the user
+// clicks or selects in it. After an error it shows the last response dimmed.
 export function live(method, request, signal, render) {
   const failure = notice("", "fault");
   const content = h(".stack", muted("Loading…"));
@@ -68,9 +84,11 @@ export function live(method, request, signal, render) {
     try {
       const response = await call(method, request, signal);
       const text = JSON.stringify(response);
-      const selecting = !getSelection().isCollapsed && content.contains(getSelection().anchorNode);
-      if (text !== shown && !selecting) {
+      const inUse = content.matches(":active") || !getSelection().isCollapsed && content.contains(getSelection().anchorNode);
+      if (text !== shown && !inUse) {
+        const scrolled = content.querySelector("pre")?.scrollTop;
         fill(content, render(response));
+        content.querySelector("pre")?.scrollTo(0, scrolled);
         shown = text;
       }
       fill(failure);

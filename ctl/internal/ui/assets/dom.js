@@ -73,4 +73,4 @@ export function difference(lines) {
 // textEditor is a text area that counts as unsaved while it differs from its first text.
 export const textEditor = (label, text) => h("textarea", { "aria-label": label, spellcheck: false }, text);
 export const hasUnsavedText = () => [...document.querySelectorAll("textarea")].some((area) => area.value !== area.defaultValue);
-export const mayDiscard = () => !hasUnsavedText() || confirm("Discard your changes?");
+export const mayDiscard = () => !document.body.inert && (!hasUnsavedText() || confirm("Discard your changes?"));

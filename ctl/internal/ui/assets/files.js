@@ -2,7 +2,7 @@
 
 // The pages that edit a prefix as YAML, and compare it with another.
 
-import { call, once, show } from "./api.js";
+import { call, once, show, write } from "./api.js";
 import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query, textEditor } from "./dom.js";
 import { plural } from "./format.js";
 
@@ -16,11 +16,10 @@ function changeList({ changes, count }, ...remarks) {
 }
 
 export function edit({ prefix }, signal, about) {
-  const load = async (message) => {
-    const file = await call("export", { prefix }, signal);
-    return [notice(message, "ok"), editor(prefix, file, about, (done) => show(content, "Reading…", () => load(done)))];
-  };
-  const content = prefix === undefined ? muted("Open a prefix to see its keys as one YAML document.") : once("Reading…", load);
+  const content = h(".stack", muted("Open a prefix to see its keys as one YAML document."));
+  const load = (message) => fill(content, notice(message, "ok"),
+    once("Reading…", async () => editor(prefix, await call("export", { prefix }, signal), about, load)));
+  if (prefix !== undefined) load();
   return h(".stack", card("", query("edit", "Open", field("Prefix", "prefix", prefix, { placeholder: "/app/", autofocus: "" }))), content);
 }
 
@@ -32,16 +31,20 @@ function editor(prefix, { text, base, leased }, about, reload) {
 
   const apply = (request) => show(problem, "Writing…", async () => {
     if (area.value !== request.text) throw new Error("The text has changed since the review. Review it again.");
-    area.readOnly = true;
-    const written = await call("apply", request).finally(() => (area.readOnly = false));
-    reload(`Wrote ${plural(written, "key")}.`);
+    try {
+      reload(`Wrote ${plural(await write("apply", request), "key")}.`);
+    } catch (error) {
+      throw error.conflict ? new Error(`${error.message}. Review again to see the new values.`) : error;
+    }
   });
   const preview = () => show(review, "Comparing…", async () => {
     const request = { prefix, base, text: area.value };
     const plan = await call("plan", request);
     fill(problem);
-    return changeList(plan, h(".row", button("Apply", () => apply(request), "primary"),
-      muted(`${plural(plan.deleted, "key")} will be deleted. All changes are made in one transaction.`)), problem);
+    return changeList(plan,
+      plan.overwritten && notice(`Others have changed ${plan.overwritten.join(", ")} since you opened the prefix. The differences show their values.`, "warning"),
+      h(".row", button(plan.overwritten ? "Overwrite their changes" : "Apply", () => apply({ ...request, base: plan.base }), "primary"),
+        muted(`${plural(plan.deleted, "key")} will be deleted. All changes are made in one transaction.`)), problem);
   });
   return [
     card("", area, leased > 0 && muted(`${plural(leased, "key on a lease is", "keys on leases are")} not shown, and will not be deleted.`),

@@ -3,7 +3,7 @@
 // One key: its value, its editor and its history. Every write names the revision that the
 // user saw, and fails if the key has changed since.
 
-import { call, live, show } from "./api.js";
+import { call, live, show, write } from "./api.js";
 import { badge, button, card, difference, fill, h, mayDiscard, muted, notice, table, textEditor } from "./dom.js";
 import { bytes, time } from "./format.js";
 
@@ -11,8 +11,8 @@ export function keyDetails(key, signal, about) {
   const outcome = h(".stack"), editing = h(".stack"), changes = h(".stack");
   let format; // that the user chose
 
-  const write = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
-    notice(`Done, at revision ${await call(method, { key, ...request })}.`, "ok"));
+  const change = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
+    notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok"));
 
   function edit(current) {
     if (!mayDiscard()) return;
@@ -27,7 +27,7 @@ export function keyDetails(key, signal, about) {
   function value(current) {
     const actions = about.write && [
       button(current.revision ? "Edit" : "Create", () => edit(current)),
-      current.revision > 0 && button("Delete", () => write(`Delete ${key}?`, "delete", { seen: current.revision })),
+      current.revision > 0 && button("Delete", () => change(`Delete ${key}?`, "delete", { seen: current.revision })),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
     if (!current.revision) return card("", heading, muted("This key does not exist."));
@@ -51,7 +51,7 @@ export function keyDetails(key, signal, about) {
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
           about.write && !v.deleted && i > 0 &&
-            button("Restore this version", () => write(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
+            button("Restore this version", () => change(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
           " ", button(versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
@@ -77,13 +77,12 @@ function formats(all, name, remember) {
   return [h(".row", buttons), text];
 }
 
-function editor(key, { revision, editable, escaped }, close) {
+function editor(key, { revision, editable, escaped, lease }, close) {
   const area = textEditor("Value", editable);
   const problem = h(".stack");
   const save = (seen) => show(problem, "Saving…", async () => {
-    area.readOnly = true;
     try {
-      close(`Saved, at revision ${await call("put", { key, text: area.value, escaped, seen })}.`);
+      close(`Saved, at revision ${await write("put", { key, text: area.value, escaped, lease, seen })}.`);
     } catch (error) {
       if (!error.conflict) throw error;
       const theirs = await call("key", { key });
@@ -92,8 +91,6 @@ function editor(key, { revision, editable, escaped }, close) {
         notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"),
         difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision))),
       ];
-    } finally {
-      area.readOnly = false;
     }
   });
   return card("Edit the value",

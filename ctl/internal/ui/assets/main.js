@@ -35,7 +35,6 @@ function route() {
   main.querySelector("[autofocus]")?.focus();
 }
 
-takeToken();
 addEventListener("hashchange", route);
 addEventListener("beforeunload", (event) => hasUnsavedText() && event.preventDefault());
 try {

@@ -20,9 +20,11 @@ export class Tree {
   #selected;
   #cursor;
   #drawn;
+  #signal; // of the current selection
 
   // reveal opens the folders above a key or a folder, and selects it.
   async reveal(target, signal) {
+    this.#signal = signal;
     this.#selected = this.#cursor = idOf(target);
     const path = folders(target.key).slice(0, maxRevealedDepth);
     for (const [i, prefix] of path.entries()) {
@@ -55,8 +57,9 @@ export class Tree {
     const folder = this.#open.get(prefix) ?? { starts: [""] };
     this.#open.set(prefix, folder);
     starts = folder.starts = starts ?? folder.starts;
-    const page = await call("list", { prefix, start: starts.at(-1) }).catch((error) => ({ error: error.message }));
-    if (folder.starts === starts) Object.assign(folder, { error: "" }, page);
+    const signal = this.#signal;
+    const page = await call("list", { prefix, start: starts.at(-1) }, signal).catch((error) => ({ error: error.message }));
+    if (folder.starts === starts && !signal.aborted) Object.assign(folder, { error: "" }, page);
     this.#draw();
     return folder;
   }
@@ -87,6 +90,7 @@ export class Tree {
   }
 
   #draw() {
+    if (this.element.matches(":active")) return setTimeout(() => this.#draw(), 50); // new elements would miss the click
     this.#rows = [...this.#rowsOf("", 1)];
     const state = JSON.stringify([this.#rows, this.#selected]);
     if (state === this.#drawn) return;
