@@ -63,6 +63,18 @@ var answers = []struct{ line, stdin string }{
 	{line: "--json status"},
 	{line: "--json doctor"},
 	{line: "--json top --once --interval=100ms"},
+	{line: "--json ls k"},
+	{line: "--json du k"},
+	{line: "--json grep . k"},
+	{line: "--json export k --out=DIR/k.yaml"},
+	{line: "--json diff -", stdin: "prefix: k\nkeys: {'': new}\n"},
+	{line: "--json apply -", stdin: "prefix: k\nkeys: {'': new}\n"},
+	{line: "--json put lock/LEASE holder --lease=LEASE"},
+	{line: "--json locks"},
+	{line: "--json watchers"},
+	{line: "--json lease list --long"},
+	{line: "--json top --once --interval=100ms --view=clients"},
+	{line: "--json top --once --interval=100ms --view=writes"},
 }
 
 var (

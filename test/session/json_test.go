@@ -53,7 +53,7 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "ls"},
 	{line: "du"},
 	{line: "grep w"},
-	{line: "export k"},
+	{line: "export k --out={dir}/k.yaml"},
 	{line: "diff k --at=2"},
 	{line: "apply -", stdin: "prefix: /\nkeys: {a: b}\n"},
 	{line: "edit /a"},
