@@ -183,13 +183,13 @@ func (s *activityServer) locks(ctx context.Context, c call, r *admin.LocksReques
 }
 
 // findQueues returns the leases, by name, of the queues that have a key with the prefix.
-func (s *activityServer) findQueues(prefix []byte, reserve func(int) error) (map[string][]int64, error) {
+func findQueues(leases lease.Reader, prefix []byte, reserve func(int) error) (map[string][]int64, error) {
 	queues := map[string][]int64{}
 	// The prefix may end within the LEASE of one queue, which lists pad with zeros.
 	slash := bytes.LastIndexByte(prefix, '/')
 	var partial []int64
 	var matched bool
-	err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), 0, func(id int64, key []byte) error {
+	err := lease.ScanKeys(leases, 0, func(id int64, key []byte) error {
 		var suffix [18]byte
 		name, queued := bytes.CutSuffix(key, appendContender(suffix[:0], id))
 		switch {
@@ -210,21 +210,21 @@ func (s *activityServer) findQueues(prefix []byte, reserve func(int) error) (map
 }
 
 func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) error) (_ *admin.LocksResponse, err error) {
-	queues, err := s.findQueues(r.Prefix, reserve)
-	if err != nil {
-		return nil, err
-	}
-	view, err := s.machine.Store().View()
+	view, err := s.machine.View()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = cmp.Or(err, view.Close()) }()
+	queues, err := findQueues(view.LeaseReader(), r.Prefix, reserve)
+	if err != nil {
+		return nil, err
+	}
 	reply, room := &admin.LocksResponse{Count: int64(len(queues))}, allListedWaiters
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
 		if len(reply.Locks) == int(r.Limit) {
 			break
 		}
-		queue, err := s.readQueue(view, name, queues[name], reserve)
+		queue, err := s.readQueue(view.View, name, queues[name], reserve)
 		if err != nil {
 			return nil, err
 		}
@@ -232,7 +232,7 @@ func (s *activityServer) findLocks(r *admin.LocksRequest, reserve func(int) erro
 			reply.Count--
 			continue
 		}
-		key, blocker, err := s.findBlocker(view, name, queue[0].CreateRevision, reserve)
+		key, blocker, err := s.findBlocker(view.View, name, queue[0].CreateRevision, reserve)
 		if err != nil {
 			return nil, err
 		}

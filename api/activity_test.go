@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -181,6 +182,32 @@ func TestActivity_ABlockedContenderIsNotTheHolder(t *testing.T) {
 	wantStatus(t, "locks", err, nil)
 	if l := locks.Locks[0]; l.Contenders[0].Lease.Id != leader.Kv.Lease || string(l.Blocker) != "db/users/1" || l.Waiters != 1 {
 		t.Errorf("%s is first under db/, but the list has %v", leader.Kv.Key, l)
+	}
+}
+
+// The lock always has a holder, but changes hands while the leased keys are scanned.
+func TestActivity_ListsTheHolderOfALockThatChangesHands(t *testing.T) {
+	for name, requeue := range map[string]bool{"the first holder leaves": false, "the first holder queues again": true} {
+		s, root := startServer(t, nil), state.Identity{Root: true}
+		enqueue := func(id int64) {
+			s.apply(t, state.PutCommand(root, &pb.PutRequest{Key: appendContender([]byte("job"), id), Lease: id}))
+		}
+		for _, id := range []int64{1, 2} {
+			s.apply(t, state.LeaseGrantCommand(root, &pb.LeaseGrantRequest{ID: id, TTL: 600}))
+		}
+		enqueue(1)
+		handOver := sync.OnceFunc(func() {
+			enqueue(2)
+			_, err := s.client(t).Delete(t.Context(), "job/1")
+			wantStatus(t, "unlock", err, nil)
+			if requeue {
+				enqueue(1)
+			}
+		})
+		got, err := s.services.activity.findLocks(&admin.LocksRequest{Limit: 1}, func(int) error { handOver(); return nil })
+		if err != nil || len(got.Locks) != 1 || got.Locks[0].Blocker != nil {
+			t.Errorf("%s: got {%v}, %v; want one lock with a holder", name, got, err)
+		}
 	}
 }
 

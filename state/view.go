@@ -24,6 +24,9 @@ func (m *Machine) View() (View, error) {
 	return View{v}, err
 }
 
+// LeaseReader returns a reader of the leases as they are in the view.
+func (v View) LeaseReader() lease.Reader { return leaseReader{v} }
+
 // Leases returns the leases by ID.
 func (v View) Leases() ([]lease.Lease, error) {
 	t, err := lease.Load(leaseReader{v}, nil)
