@@ -122,6 +122,10 @@ func reorder(app *cli.App, args []string) ([]string, error) {
 		line.flags = []givenFlag{{name: "help", value: "true", withoutValue: true}}
 	}
 	levels, words := resolveCommand(app, line.words)
+	// People type -v for "verbose" or "invert". Printing the version would look like a success.
+	if len(levels) > 1 && len(words)+len(line.afterSeparator) > 0 && slices.ContainsFunc(line.flags, func(f givenFlag) bool { return f.typed == "-v" }) {
+		return nil, errNoFlag(levels, "-v")
+	}
 	placed, err := placeFlags(levels, line.flags)
 	if err != nil {
 		return nil, err
@@ -230,7 +234,7 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 			return nil, usageErrorf("flag %[1]s needs a value: put it after %[2]s, or use %[1]s=VALUE", flag.typed, strings.TrimSpace(commandNames(levels)))
 		}
 		if depth < 0 {
-			return nil, usageErrorf("%[2]q has no flag %[1]s: see cleatctl %[3]s--help", flag.typed, strings.TrimSpace(commandNames(levels)), commandNames(levels))
+			return nil, errNoFlag(levels, flag.typed)
 		}
 		at[depth] = append(at[depth], flag.text(levels[depth].flags[flag.name]))
 	}
@@ -242,6 +246,10 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 		out = append(out, at[depth]...)
 	}
 	return out, nil
+}
+
+func errNoFlag(levels []level, typed string) error {
+	return usageErrorf("%q has no flag %s: see cleatctl %s--help", strings.TrimSpace(commandNames(levels)), typed, commandNames(levels))
 }
 
 func commandNames(levels []level) string {

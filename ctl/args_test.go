@@ -208,7 +208,7 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 					continue // covered by the next test
 				}
 				if !takesValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
-					continue // see TestFlags_LettersOfLsAndGrepLeaveOthersAlone
+					continue // see TestFlags_LettersOfUnixToolsLeaveOthersAlone
 				}
 				kind := fmt.Sprintf("%s %v", flag.Names()[0], takesValue(flag))
 				if before, ok := kinds[name]; ok && before != kind {
@@ -243,13 +243,21 @@ func TestFlags_PrefixTakesAValueAfterSomeCommands(t *testing.T) {
 	}
 }
 
-func TestFlags_LettersOfLsAndGrepLeaveOthersAlone(t *testing.T) {
+func TestFlags_LettersOfUnixToolsLeaveOthersAlone(t *testing.T) {
 	for line, want := range map[string]string{
 		"ls -l a": "long:true", "elect -l a": "listen:true", "-l elect a": "listen:true",
 		"grep -i a": "ignore-case:true", "watch -i": "interactive:true", "-i watch": "interactive:true", "-i txn": "interactive:true",
 	} {
 		if got := run(t, strings.Fields(line)); !strings.Contains(got, want) {
 			t.Errorf("cleatctl %s: got %s, want %s", line, got, want)
+		}
+	}
+}
+
+func TestFlags_VersionDoesNotReplaceACommand(t *testing.T) {
+	for line, want := range map[string]int{"grep -v a": exitUsage, "apply a -v": exitUsage, "put -v -- k v": exitUsage, "-v": exitOK, "get -v": exitOK} {
+		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != want {
+			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, want)
 		}
 	}
 }
