@@ -30,9 +30,9 @@ var ErrConfig = settings.ErrConfig
 // defaultStopTimeout is how long a stop waits for requests before it cancels them.
 const defaultStopTimeout = 2 * time.Second
 
-// closeTimeout is the additional time to close the log and the store, because a client
+// defaultCloseTimeout is the additional time to close the log and the store, because a client
 // that does not read uses up the stop timeout.
-const closeTimeout = 2 * time.Second
+const defaultCloseTimeout = 2 * time.Second
 
 // embeddedStopTimeout is longer, because no exit cleans up after an embedded member.
 const embeddedStopTimeout = time.Minute
@@ -54,6 +54,7 @@ type Options struct {
 
 	newestFormat uint32        // zero: state.Format
 	stopTimeout  time.Duration // zero: defaultStopTimeout
+	closeTimeout time.Duration // zero: defaultCloseTimeout
 	faults       faults
 }
 

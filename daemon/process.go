@@ -39,6 +39,7 @@ type process struct {
 	version      string
 	newestFormat uint32 // of the replicated data, that this version reads
 	stopTimeout  time.Duration
+	closeTimeout time.Duration
 	goMemLimit   int64 // GOMEMLIMIT
 	faults       faults
 	probe        probe.Probe // nil in cleatd
@@ -65,7 +66,8 @@ func newProcess(o Options) *process {
 	p := &process{
 		settings: live.New(o.Config), level: o.Level, log: o.Logger, version: o.Version,
 		systemd: systemd.Notifier{Log: o.Logger, Disabled: o.Embedded}, embedded: o.Embedded,
-		newestFormat: cmp.Or(o.newestFormat, state.Format), stopTimeout: cmp.Or(o.stopTimeout, defaultStopTimeout),
+		newestFormat: cmp.Or(o.newestFormat, state.Format),
+		stopTimeout:  cmp.Or(o.stopTimeout, defaultStopTimeout), closeTimeout: cmp.Or(o.closeTimeout, defaultCloseTimeout),
 		goMemLimit: debug.SetMemoryLimit(-1), faults: o.faults, probe: o.Probe, steps: o.Steps,
 		fatal: make(chan error, 1), restarts: make(chan restart, 1), reloadRequests: make(chan chan<- reloadResult),
 	}

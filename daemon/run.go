@@ -102,8 +102,8 @@ func (d *Daemon) Close() error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(timeout + closeTimeout):
-		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout+closeTimeout)
+	case <-time.After(timeout + d.closeTimeout):
+		return fmt.Errorf("stop: timeout after %v; no acknowledged write is lost", timeout+d.closeTimeout)
 	}
 }
 

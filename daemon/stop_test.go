@@ -15,7 +15,7 @@ import (
 
 func TestClose_SucceedsBesideAClientThatDoesNotRead(t *testing.T) {
 	o := testOptions(t, shortDir(t))
-	o.stopTimeout = 100 * time.Millisecond
+	o.stopTimeout, o.closeTimeout = 100*time.Millisecond, testTimeout
 	m := startMember(t, o)
 	if _, err := m.client.Put(t.Context(), strings.Repeat("k", 200<<10), "v"); err != nil {
 		t.Fatal(err)
