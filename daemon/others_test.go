@@ -18,12 +18,18 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	grpcpeer "google.golang.org/grpc/peer"
 
 	"github.com/cleatd/cleat/admin"
+	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/pki"
 )
 
 // awaitFinding waits until cleatctl status would report a problem.
@@ -186,6 +192,72 @@ func TestJoin_UnusedFounderWaitsForTheClusterOfItsNamesake(t *testing.T) {
 	must(t, namesake.shutdown())
 	if serves(t, options[0]) {
 		t.Error("it serves a second, empty cluster")
+	}
+}
+
+func TestJoin_AwaitingFounderDoesNotServeWithAnEmptyJoinCredential(t *testing.T) {
+	founder, dir := awaitingFounder(t)[0], t.TempDir()
+	t.Setenv("CREDENTIALS_DIRECTORY", dir)
+	founder.Config.Join = nil
+	must(t, os.WriteFile(filepath.Join(dir, "join"), nil, 0o600))
+	if serves(t, founder) {
+		t.Error("it serves a second, empty cluster")
+	}
+}
+
+// invitingEntry proves the cluster token and returns a join token, as a member does.
+type invitingEntry struct {
+	admin.UnimplementedEntryServer
+	cluster pki.ClusterToken
+	token   string
+}
+
+func (e invitingEntry) Discover(ctx context.Context, _ *admin.DiscoverRequest) (*admin.DiscoverResponse, error) {
+	p, _ := grpcpeer.FromContext(ctx)
+	proof, err := e.cluster.Proof(pki.ServerSide, p.AuthInfo.(credentials.TLSInfo).State)
+	return &admin.DiscoverResponse{Proof: proof, Token: e.token}, err
+}
+
+// The founder refuses the member's certificate, as it does if its own clock is wrong.
+func TestJoin_UnusedFounderDoesNotServeAfterAFailedAdmission(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options[:1])
+	token, err := credential.ClusterToken(&options[1].Config)
+	must(t, err)
+	config, err := pki.DiscoveryListenerTLS()
+	must(t, err)
+	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(config)))
+	defer server.Stop()
+	invitation := startMember(t, advertisedOptions(t, "two")).invite(&admin.InviteRequest{})
+	admin.RegisterEntryServer(server, invitingEntry{cluster: token, token: invitation.Token})
+	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
+	must(t, err)
+	go func() { _ = server.Serve(l) }() // until Stop
+	if serves(t, options[0]) {
+		t.Error("it serves a second, empty cluster")
+	}
+}
+
+func TestJoin_FounderForgetsAClusterOnceAllAreNew(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "one")
+	runAlone(t, options, 1)
+	namesake := startMember(t, options[1])
+	if serves(t, options[0]) {
+		t.Fatal("it serves beside its namesake")
+	}
+	must(t, namesake.shutdown())
+	token, err := credential.ClusterToken(&options[1].Config)
+	must(t, err)
+	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
+	must(t, err)
+	stop, err := adminserver.ServeNewcomer(token, options[0].Config.ListenPeer, l)
+	must(t, err)
+	must(t, startMember(t, options[0]).shutdown())
+	stop()
+	if !serves(t, options[0]) {
+		t.Error("it has founded the cluster, and waits for the former one again")
 	}
 }
 

@@ -31,6 +31,8 @@ import (
 // So a cluster is founded only once, even if the founder loses its data later: the
 // others have theirs, or do not respond.
 
+var errAwaiting = errors.New("this member has seen a cluster and serves no second one: start that cluster, or if it is gone for good, remove its members from join")
+
 // joinOrFound joins the cluster of the members at the addresses, or founds it if this
 // one is the founder. With an empty founder it agrees to no new cluster.
 func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
@@ -64,17 +66,16 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if err == nil && token == nil {
 			continue // it is new
 		}
+		if own == founder && j.dir.Unused() && showsCluster(err) {
+			if err := j.noteAwaited(address); err != nil {
+				return err
+			}
+		}
 		if err == nil {
 			err = j.joinOneOf(ctx, *token, []string{address})
 		}
 		if err == nil || datadir.IsDiskFailure(err) {
 			return err
-		}
-		seen := rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
-		if seen && own == founder && j.dir.Unused() {
-			if err := j.noteAwaited(address); err != nil {
-				return err
-			}
 		}
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
@@ -84,6 +85,9 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
 		problems = append(problems, fmt.Errorf("%s: %s", address, status.Convert(err).Message()))
+	}
+	if len(problems) > 0 && j.dir.Unused() && j.awaitsOneOf(addresses) {
+		problems = append(problems, errAwaiting)
 	}
 	switch {
 	case len(problems) > 0:
@@ -97,8 +101,17 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		j.log.Warn("cannot join another member; this one keeps its own cluster", "cause", errors.Join(refusals...))
 	default:
 		j.log.Info("no member has data: founding a cluster", "members", addresses)
+		if j.awaitsOneOf(addresses) {
+			return j.dir.WriteNote(datadir.AwaitedNote, "")
+		}
 	}
 	return nil
+}
+
+// showsCluster reports whether the result of a discovery may come from a cluster with this
+// member's token: an invitation, no leader, a newer format or a namesake.
+func showsCluster(err error) bool {
+	return err == nil || rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
 }
 
 // noteAwaited records a cluster's address, so that this member also waits for it after a

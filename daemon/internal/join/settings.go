@@ -111,7 +111,11 @@ func (j *Joiner) checkRoomForCopy() error {
 // CanJoinOthers reports whether the settings have a token and another member. A member that
 // has seen a cluster there has to join, and fails without the token.
 func (j *Joiner) CanJoinOthers() bool {
-	addresses, _ := credential.JoinAddresses(j.settings.Config()) // a member that has run starts without them
+	addresses, err := credential.JoinAddresses(j.settings.Config())
+	if err != nil { // any other member that has run starts without them
+		awaited, _, err := j.dir.ReadNote(datadir.AwaitedNote)
+		return err != nil || awaited != ""
+	}
 	if j.dir.Joined() != nil || !slices.ContainsFunc(addresses, func(a string) bool { return a != j.listeners.PeerAddress() }) {
 		return false
 	}
@@ -121,7 +125,7 @@ func (j *Joiner) CanJoinOthers() bool {
 	if _, err := credential.ClusterToken(j.settings.Config()); err == nil && j.settings.Config().TokenFile == "" {
 		return true
 	}
-	_, err := credential.JoinToken(j.settings.Config(), addresses)
+	_, err = credential.JoinToken(j.settings.Config(), addresses)
 	return err == nil && !slices.Contains(addresses, j.listeners.PeerAddress())
 }
 
