@@ -29,7 +29,7 @@ type machine struct {
 
 func newMachine(t *testing.T) *machine {
 	dir := testprocess.TempDir(t)
-	return &machine{t: t, dir: dir, env: append(os.Environ(), "XDG_CONFIG_HOME="+dir, "TMPDIR="+dir)}
+	return &machine{t: t, dir: dir, env: append(os.Environ(), "XDG_CONFIG_HOME="+dir, "TMPDIR="+dir, "CLEATCTL_COMMAND_TIMEOUT=1m", "CLEATCTL_DIAL_TIMEOUT=1m")}
 }
 
 func startMember(t *testing.T, name string, flags ...string) *machine {
@@ -73,7 +73,7 @@ func (m *machine) printed(line string) string {
 
 func (m *machine) open(flags string) *browser {
 	m.t.Helper()
-	return openBrowser(m.t, m.start("ui --no-browser --command-timeout 1m "+flags).Await(m.t, `(http://\S+)\n`, 1)[1])
+	return openBrowser(m.t, m.start("ui --no-browser "+flags).Await(m.t, `(http://\S+)\n`, 1)[1])
 }
 
 func (m *machine) put(key, value string, options ...clientv3.OpOption) int64 {

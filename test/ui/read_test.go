@@ -19,7 +19,8 @@ import (
 )
 
 func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
-	one, two, three := startMember(t, "one"), startMember(t, "two"), startMember(t, "three")
+	const stable = "--election-timeout=5s" // one stays the leader on a busy machine
+	one, two, three := startMember(t, "one", stable), startMember(t, "two", stable), startMember(t, "three", stable)
 	join := one.printed("invite --uses 2")
 	two.run(join)
 	three.run(join)

@@ -41,6 +41,7 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 	b.sees("pre", "- theirs", "+ mine")
 	b.sees("p", "version 3")
 	b.click("Delete")
+	b.sees("[role=status]", "Done")
 	b.sees("td", "deleted")
 	m.holds("k", "")
 	b.until(`!document.querySelector("tbody tr:last-child button").click()`) // from before the compaction
@@ -203,4 +204,77 @@ func TestKey_ClickSurvivesAnUpdate(t *testing.T) {
 	b.until(`document.querySelector("pre").textContent === "second" || document.querySelector(".stale pre")`)
 	mouse("mouseReleased")
 	b.sees("textarea")
+}
+
+func TestKey_FailedRestoreIsShownInTheWindow(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	for i := range 30 {
+		m.put("k", fmt.Sprint(i), clientv3.WithLease(lease.ID))
+	}
+	_, err = m.client.Revoke(t.Context(), lease.ID)
+	must(t, err)
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.sees("main", "does not exist", "Restore this version")
+	b.until(`!document.querySelector("tbody tr:last-child button").focus()`)
+	b.press("Enter")
+	b.sees("[role=alert]", "nothing was written")
+	b.until(`document.querySelector("[role=alert]:not(:empty)").getBoundingClientRect().top >= document.querySelector("header").offsetHeight - 1`)
+}
+
+func TestKey_UpdateKeepsTheFocusOnItsVersion(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "good")
+	m.put("k", "bad")
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.until(`!document.querySelector("tbody tr:last-child button").focus()`)
+	m.put("k", "worse")
+	b.sees("tbody tr:nth-child(3)")
+	b.press("Enter")
+	b.sees("[role=status]", "Done")
+	m.holds("k", "k=good")
+}
+
+func TestKey_EditAfterASaveStartsFromTheSavedValue(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", "first")
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.click("Edit")
+	b.enter("textarea", "second")
+	b.click("Save")
+	b.sees("[role=status]", "Saved")
+	b.click("Edit")
+	b.sees("textarea", "second")
+}
+
+// A stopped process stands for an ssh tunnel that hangs.
+func TestKey_TextCanBeCopiedWhileASaveHangs(t *testing.T) {
+	ui := startMember(t, "one").start("ui --no-browser --write --command-timeout 10s")
+	b := openBrowser(t, ui.Await(t, `(http://\S+)\n`, 1)[1])
+	b.visit("keys?key=k")
+	b.click("Create")
+	b.enter("textarea", "mine")
+	ui.Signal(t, syscall.SIGSTOP)
+	defer ui.Signal(t, syscall.SIGCONT)
+	b.click("Save")
+	b.sees("[role=alert]", "may or may not")
+	b.until(`!document.querySelector("textarea").closest("[inert]")`)
+}
+
+func TestEdit_OverwriteDoesNotOutliveTheLease(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	m.put("lock/1", "holder", clientv3.WithLease(lease.ID))
+	b := m.open("--write")
+	b.visit("edit?prefix=lock/")
+	b.enter("textarea", "keys:\n  1: mine\n")
+	_, err = m.client.Revoke(t.Context(), lease.ID)
+	must(t, err)
+	b.click("Review changes")
+	b.sees("[role=alert]", "was on a lease")
 }

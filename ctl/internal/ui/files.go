@@ -101,6 +101,9 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 	for _, c := range p.Changes {
 		from, to := records(current.Records).find(c.Key)
 		if now := current.Records[from:to]; cmp.Or(now...).GetModRevision() != c.Seen {
+			if len(now) == 0 && c.Lease != 0 {
+				return nil, fmt.Errorf("%q was on a lease and is gone: remove it from the text", c.Key)
+			}
 			from, to = r.Base.find(c.Key)
 			r.Base = slices.Replace(r.Base, from, to, now...)
 			review.Overwritten = append(review.Overwritten, escaped(c.Key))

@@ -30,7 +30,7 @@ func methods(c Config) map[string]method {
 	s := store{c.Cluster, c.Other, c.Timeout}
 	health, users := &health{cluster: c.Cluster, examine: c.Examine}, &users{cluster: c.Cluster}
 	about := func(context.Context, struct{}) (any, error) {
-		return object{"name": c.Cluster.Name, "other": c.Other.Name, "write": c.Write, "doctor": c.Examine != nil}, nil
+		return object{"name": c.Cluster.Name, "other": c.Other.Name, "write": c.Write, "doctor": c.Examine != nil, "timeout": c.Timeout.Milliseconds()}, nil
 	}
 	return map[string]method{
 		"about":    typed(about),

@@ -19,16 +19,26 @@ takeToken();
 const authorization = `Bearer ${localStorage.getItem("token")}`;
 
 export async function call(method, request, signal) {
+  const lost = () => {
+    throw Object.assign(new Error("cleatctl ui does not respond. If it has exited, start it again and open the address that it prints."), { lost: true });
+  };
   const response = await fetch(`api/${method}`, {
     method: "POST",
     headers: { authorization },
     body: JSON.stringify(request),
     signal,
-  }).catch(() => {
-    throw new Error("cleatctl ui does not respond. If it has exited, start it again and open the address that it prints.");
-  });
+  }).catch(lost);
   if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { conflict: response.status === 409 });
-  return response.json();
+  return response.json().catch(lost);
+}
+
+// facts describes this cleatctl.
+export const facts = call("about", {});
+
+// callInTime gives up soon after cleatctl's own timeout, as when an ssh tunnel hangs.
+async function callInTime(method, request, ...signals) {
+  const deadline = AbortSignal.timeout((await facts).timeout + 5000);
+  return call(method, request, AbortSignal.any([deadline, ...signals]));
 }
 
 // write is call for a change. The page takes no input until it knows the outcome.
@@ -36,7 +46,9 @@ export async function write(method, request) {
   const focused = document.activeElement;
   document.body.inert = true;
   try {
-    return await call(method, request);
+    return await callInTime(method, request);
+  } catch (error) {
+    throw error.lost ? new Error(`The change may or may not have been made: ${error.message}`) : error;
   } finally {
     document.body.inert = false;
     focused.focus();
@@ -82,7 +94,7 @@ export function live(method, request, signal, render) {
   let shown;
   poll(signal, async () => {
     try {
-      const response = await call(method, request, signal);
+      const response = await callInTime(method, request, signal);
       const text = JSON.stringify(response);
       const inUse = content.matches(":active") || !getSelection().isCollapsed && content.contains(getSelection().anchorNode);
       if (text !== shown && !inUse) {

@@ -12,21 +12,21 @@ export function keyDetails(key, signal, about) {
   let format; // that the user chose
 
   const change = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
-    notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok"));
+    notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok")).then(() => scrollTo(0, 0));
 
-  function edit(current) {
+  async function edit() {
     if (!mayDiscard()) return;
     fill(outcome);
-    fill(editing, editor(key, current, (message) => {
+    await show(editing, "Reading…", async () => editor(key, await call("key", { key }, signal), (message) => {
       fill(editing);
       fill(outcome, notice(message, "ok"));
     }));
-    editing.querySelector("textarea").focus();
+    editing.querySelector("textarea")?.focus();
   }
 
   function value(current) {
     const actions = about.write && [
-      button(current.revision ? "Edit" : "Create", () => edit(current)),
+      button(current.revision ? "Edit" : "Create", edit),
       current.revision > 0 && button("Delete", () => change(`Delete ${key}?`, "delete", { seen: current.revision })),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
@@ -43,6 +43,8 @@ export function keyDetails(key, signal, about) {
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
       difference(await call("versions", { key, from: older?.revision, to: v.revision }, signal)),
     )).then(() => changes.scrollIntoView({ block: "nearest" }));
+    // The title tells the rows' buttons apart, also for fill.
+    const action = (v, text, act) => Object.assign(button(text, act), { title: `Revision ${v.revision}` });
     return [
       table(versions, {
         Revision: (v) => v.revision,
@@ -51,8 +53,8 @@ export function keyDetails(key, signal, about) {
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
           about.write && !v.deleted && i > 0 &&
-            button("Restore this version", () => change(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
-          " ", button(versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
+            action(v, "Restore this version", () => change(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
+          " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
       more ? muted("cleatctl history lists the older versions.") : oldest > 1 && muted(`The history before revision ${oldest} was compacted.`),

@@ -4,7 +4,7 @@
 // that aborts when the user leaves it, and the facts about this cleatctl.
 
 import { clients, leases, locks } from "./activity.js";
-import { call, takeToken } from "./api.js";
+import { facts, takeToken } from "./api.js";
 import { fill, h, hasUnsavedText, mayDiscard, notice } from "./dom.js";
 import { compare, edit } from "./files.js";
 import { keys } from "./keys.js";
@@ -38,7 +38,7 @@ function route() {
 addEventListener("hashchange", route);
 addEventListener("beforeunload", (event) => hasUnsavedText() && event.preventDefault());
 try {
-  about = await call("about", {});
+  about = await facts;
   fill(document.querySelector("nav"), links);
   fill(document.getElementById("connection"), about.name);
   fill(document.getElementById("mode"), about.write ? "writable" : "read-only");
