@@ -16,11 +16,14 @@ import (
 
 // A page is small enough to be served quickly, but has many small values.
 const (
-	firstPage     = 16
-	largestPage   = 2048
+	firstPage     = 128
+	largestPage   = 8192
 	pageBytes     = 1 << 20
 	keyBytesGuess = 64
 )
+
+// SmallPage is a number of keys that is served quickly even if the values are large.
+const SmallPage = 16
 
 // Pager reads a range in pages, all at one revision.
 type Pager struct {
@@ -29,35 +32,46 @@ type Pager struct {
 	Key, End string        // what is left of the range
 	Revision int64         // zero: the first page sets it to the current one
 	KeysOnly bool
+	Limit    int64 // keys of the next page, which Next adapts; zero: a default
 
 	// Next sets these.
 	Cluster uint64
 	Count   int64 // of the whole range
 	Done    bool
-
-	limit int64
 }
 
 // Next returns the next page. Call it until Done is set.
 func (p *Pager) Next(ctx context.Context) ([]*mvccpb.KeyValue, error) {
-	p.limit = cmp.Or(p.limit, firstPage)
+	p.Limit = cmp.Or(p.Limit, firstPage)
 	page, err := p.read(ctx)
 	timedOut := errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded
-	if (timedOut || exceedsLimit(err)) && p.limit > firstPage && ctx.Err() == nil {
-		p.limit = firstPage // the API limits keys, not bytes, and large values may follow small ones
+	if (timedOut || exceedsLimit(err)) && p.Limit > SmallPage && ctx.Err() == nil {
+		p.Limit = SmallPage // the API limits keys, not bytes, and large values may follow small ones
 		return p.read(ctx)
 	}
 	return page, err
 }
 
-func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
-	options := []clientv3.OpOption{clientv3.WithRange(p.End), clientv3.WithRev(p.Revision), clientv3.WithLimit(p.limit)}
+// Options select the rest of the range, in a request for Key.
+func (p *Pager) Options() []clientv3.OpOption {
+	options := []clientv3.OpOption{clientv3.WithRange(p.End), clientv3.WithRev(p.Revision)}
 	if p.KeysOnly {
 		options = append(options, clientv3.WithKeysOnly())
 	}
+	return options
+}
+
+// Skip makes the next page begin after the records.
+func (p *Pager) Skip(records []*mvccpb.KeyValue) {
+	if len(records) > 0 {
+		p.Key = string(records[len(records)-1].GetKey()) + "\x00"
+	}
+}
+
+func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	ctx, cancel := withTimeout(ctx, p.Timeout)
 	defer cancel()
-	reply, err := p.Client.Get(ctx, p.Key, options...)
+	reply, err := p.Client.Get(ctx, p.Key, append(p.Options(), clientv3.WithLimit(p.Limit))...)
 	if err != nil {
 		return nil, err
 	}
@@ -71,10 +85,10 @@ func (p *Pager) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 		size += len(record.GetKey()) + len(record.GetValue()) + keyBytesGuess
 	}
 	if size < pageBytes/2 {
-		p.limit = min(2*p.limit, largestPage)
+		p.Limit = min(2*p.Limit, largestPage)
 	} else if size > 2*pageBytes {
-		p.limit = max(p.limit*pageBytes/int64(size), 1)
+		p.Limit = max(p.Limit*pageBytes/int64(size), 1)
 	}
-	p.Key = string(reply.Kvs[len(reply.Kvs)-1].GetKey()) + "\x00"
+	p.Skip(reply.Kvs)
 	return reply.Kvs, nil
 }

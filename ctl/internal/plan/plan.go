@@ -39,10 +39,13 @@ func changeOf(kind Kind, old *mvccpb.KeyValue, value []byte) Change {
 }
 
 // Diff calls fn, in key order, with the changes that turn one source into the other. It
-// holds one page of each, and stops at fn's first error. If the prefixes differ, the
+// holds a few chunks of each, and stops at fn's first error. If the prefixes differ, the
 // changes have the first one.
 func Diff(ctx context.Context, from, to Source, fn func(Change) error) error {
-	for left, right := from.cursor(), to.cursor(); ; {
+	left, right := from.cursor(), to.cursor()
+	defer left.closeStream()
+	defer right.closeStream()
+	for {
 		a, err := left.peek(ctx)
 		if err != nil {
 			return err
@@ -137,6 +140,7 @@ func (p *Plan) ChangedSince(ctx context.Context, base Source) ([]string, error) 
 		return keys, nil
 	}
 	c := base.cursor()
+	defer c.closeStream()
 	for c.pages.KeysOnly = true; ; c.advance() {
 		record, err := c.peek(ctx)
 		if record == nil {

@@ -23,6 +23,11 @@ type store struct {
 	prefix   string
 	values   map[string]string
 	requests int64
+	err      error // of Range
+
+	streams    int64
+	goodChunks int
+	fault      func(context.Context) error // called before each later chunk
 }
 
 func randomStore(seed uint64, prefix string, keys int) *store {
@@ -42,14 +47,19 @@ func (s *store) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOptio
 	if s.requests++; s.requests > 1 && r.Revision != 1 {
 		return nil, errors.New("the pages have different revisions")
 	}
+	records := s.recordsFrom(r.Key)
+	n := int64(len(records))
+	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: s.requests}, Kvs: records[:min(n, r.Limit)], Count: n, More: n > r.Limit}, s.err
+}
+
+func (s *store) recordsFrom(first []byte) []*mvccpb.KeyValue {
 	var records []*mvccpb.KeyValue
 	for _, name := range slices.Sorted(maps.Keys(s.values)) {
-		if key := s.prefix + name; key >= string(r.Key) {
+		if key := s.prefix + name; key >= string(first) {
 			records = append(records, &mvccpb.KeyValue{Key: []byte(key), Value: []byte(s.values[name])})
 		}
 	}
-	n := int64(len(records))
-	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: s.requests}, Kvs: records[:min(n, r.Limit)], Count: n, More: n > r.Limit}, nil
+	return records
 }
 
 func modelChanges(from, to *store) (changes []Change) {

@@ -32,14 +32,20 @@ import (
 // ErrTooLarge means that a prefix exceeds a [Limit].
 var ErrTooLarge = errors.New("the prefix is too large")
 
+// Client is the part of etcd's client that this package needs.
+type Client interface {
+	guarded.Client
+	GetStream(ctx context.Context, key string, options ...clientv3.OpOption) (clientv3.GetStreamChan, error)
+}
+
 // Source is a prefix of a cluster at a revision.
 type Source struct {
-	Client   guarded.Client
+	Client   Client
 	Prefix   string
 	Context  string         // if set, errors name it
 	Revision int64          // zero: the current one
-	Timeout  time.Duration  // of each request; zero: none
-	Progress func(keys int) // if set, it is called after each page
+	Timeout  time.Duration  // of each page or chunk; zero: none
+	Progress func(keys int) // if set, it is called after each page or chunk
 }
 
 func (s Source) String() string {
@@ -64,7 +70,9 @@ type Snapshot struct {
 func (s Source) Read(ctx context.Context, limit Limit) (*Snapshot, error) {
 	maxKeys, maxBytes := cmp.Or(limit.Keys, keyfile.MaxKeys), cmp.Or(limit.Bytes, keyfile.MaxBytes)
 	var records []*mvccpb.KeyValue
-	for c, size := s.cursor(), 0; ; c.advance() {
+	c := s.cursor()
+	defer c.closeStream()
+	for size := 0; ; c.advance() {
 		record, err := c.peek(ctx)
 		size += len(record.GetKey()) + len(record.GetValue())
 		switch {
@@ -91,35 +99,3 @@ func (s *Snapshot) File(leased bool) *keyfile.File {
 	}
 	return f
 }
-
-// cursor iterates over a source, and holds one page of it.
-type cursor struct {
-	source Source
-	pages  guarded.Pager
-	page   []*mvccpb.KeyValue
-}
-
-func (s Source) cursor() *cursor {
-	return &cursor{source: s, pages: guarded.Pager{
-		Client: s.Client, Timeout: s.Timeout, Revision: s.Revision,
-		Key: cmp.Or(s.Prefix, "\x00"), End: clientv3.GetPrefixRangeEnd(s.Prefix),
-	}}
-}
-
-// peek returns the current record, or nil after the last.
-func (c *cursor) peek(ctx context.Context) (_ *mvccpb.KeyValue, err error) {
-	if len(c.page) == 0 && !c.pages.Done {
-		if c.page, err = c.pages.Next(ctx); err != nil {
-			return nil, fmt.Errorf("read %v: %w", c.source, err)
-		}
-		if c.source.Progress != nil {
-			c.source.Progress(len(c.page))
-		}
-	}
-	if len(c.page) == 0 {
-		return nil, nil
-	}
-	return c.page[0], nil
-}
-
-func (c *cursor) advance() { c.page = c.page[1:] }
