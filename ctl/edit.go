@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -208,11 +209,24 @@ func (s *session) editDraft(editor string, d *draft) error {
 
 // keep prepares the file for the command that its error recommends.
 func (d *draft) keep(c *cli.Context, path string, edited []byte) (err error) {
+	if !d.raw && !d.keepsPrefix(path, edited) {
+		return fmt.Errorf("your edit is in %s", path) // apply would prune keys that the user has not seen
+	}
 	if d.raw {
 		err = writePrivateFile(nil, path, withoutEditorChanges(d.text, edited))
 	}
 	return errors.Join(err, fmt.Errorf("your edit is in %s: check it, and write it with cleatctl %s%s %s", path, repeatConnection(c), d.retry, shellWord(path)))
 }
+
+// keepsPrefix reports whether the edited YAML, even if it is invalid, names the draft's prefix.
+func (d *draft) keepsPrefix(path string, edited []byte) bool {
+	if f, err := keyfile.Parse(path, edited); err == nil {
+		return f.HasPrefix && f.Prefix == d.from.Prefix
+	}
+	return slices.EqualFunc(prefixField.FindAll(d.text, -1), prefixField.FindAll(withoutEditorChanges(d.text, edited), -1), bytes.Equal)
+}
+
+var prefixField = regexp.MustCompile(`(?m)^prefix:.*(\n+ .*)*`)
 
 // repeatConnection returns the command line's flags that select the cluster and the user,
 // without passwords and tokens.
