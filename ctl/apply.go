@@ -150,7 +150,7 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
 	}
 	if err == nil && f.Revision != 0 && done.Keys > 0 {
-		s.noteNextApply(f, now.Revision, done.Revisions)
+		s.noteNextApply(f, now, done.Revisions)
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, 
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
 	}
-	// An apply without --prune does not show the keys that others added, so its --since must
+	// An apply without --prune does not show the keys that others added, so --since must
 	// not permit deleting them.
 	var unseen []string
 	for _, change := range p.Changes {
@@ -183,7 +183,7 @@ func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, 
 	keys, err := p.ChangedSince(s.c.Context, s.prefixAt(f.Prefix, since))
 	switch {
 	case len(keys) > 0:
-		return refuse("another client or an earlier apply changed %s after revision %d", guarded.Quote(keys), since)
+		return fmt.Errorf("nothing was written: another client or an earlier apply changed %s after revision %d: first copy the values that you want to keep into the file, then use --since %d or --force", guarded.Quote(keys), since, now.Revision)
 	case errors.Is(err, rpctypes.ErrCompacted):
 		return refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", since)
 	}
@@ -191,10 +191,10 @@ func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, 
 }
 
 // noteNextApply names the revision that the file now matches, unless that would hide what
-// others wrote during the command.
-func (s *session) noteNextApply(f *keyfile.File, read int64, written []int64) {
+// others wrote after the export.
+func (s *session) noteNextApply(f *keyfile.File, now *plan.Snapshot, written []int64) {
 	last := written[len(written)-1]
-	if last != read+int64(len(written)) {
+	if last != now.Revision+int64(len(written)) {
 		after, err := s.readPrefix(f.Prefix, last, plan.Limit{})
 		if err != nil {
 			return // the keys are written, and only the advice is missing
@@ -202,6 +202,11 @@ func (s *session) noteNextApply(f *keyfile.File, read int64, written []int64) {
 		if p, err := after.Plan(f, s.c.Bool("prune")); err != nil || len(p.Changes) > 0 {
 			return
 		}
+		now = after
+	}
+	if unseen := now.Unseen(f); len(unseen) > 0 {
+		note(s.c, "the file does not have %s, written after the export: export again before further edits", guarded.Quote(unseen))
+		return
 	}
 	note(s.c, "to apply further edits of this file, use --since %d", last)
 }

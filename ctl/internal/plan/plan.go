@@ -123,6 +123,21 @@ func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
 	}
 }
 
+// Unseen returns the keys that the file does not have and that were written after its revision.
+func (s *Snapshot) Unseen(f *keyfile.File) (keys []string) {
+	entries := f.Entries
+	for _, record := range s.Records {
+		name := string(record.Key[len(s.Prefix):])
+		for len(entries) > 0 && entries[0].Name < name {
+			entries = entries[1:]
+		}
+		if record.ModRevision > f.Revision && (len(entries) == 0 || entries[0].Name != name) {
+			keys = append(keys, string(record.Key))
+		}
+	}
+	return keys
+}
+
 // ChangedSince returns the keys of the plan that were written or deleted after the revision
 // of base. If the plan adds keys it reads that revision; should this fail, it returns the
 // written keys with the error.
