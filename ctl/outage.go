@@ -196,7 +196,7 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 // readingMethods are the RPCs that commands call before their change. Any other counts as
 // a write.
 var readingMethods = []string{
-	"Authenticate", "AuthStatus", "Range", "Watch", "LeaseTimeToLive", "LeaseLeases", "MemberList",
+	"Authenticate", "AuthStatus", "Range", "RangeStream", "Watch", "LeaseTimeToLive", "LeaseLeases", "MemberList",
 	"Status", "CAStatus", "HashKV", "Snapshot", "Locate", "Changes", "State",
 }
 
