@@ -23,9 +23,10 @@ import (
 // and streams the rest. After a broken stream it again reads one page, which etcd's client
 // retries or whose error is final, and opens another stream.
 type cursor struct {
-	source  Source
-	pages   guarded.Pager // its position also follows the stream
-	records []*mvccpb.KeyValue
+	source   Source
+	pages    guarded.Pager // its position also follows the stream
+	records  []*mvccpb.KeyValue
+	received int64
 
 	pagesOnly bool                   // the server has no RangeStream, or no memory for another
 	chunks    clientv3.GetStreamChan // nil: no stream is open
@@ -42,12 +43,16 @@ func (s Source) cursor() *cursor {
 // peek returns the current record, or nil after the last.
 func (c *cursor) peek(ctx context.Context) (_ *mvccpb.KeyValue, err error) {
 	for len(c.records) == 0 {
+		if c.pages.Done && c.received < c.pages.Count { // an incomplete export would later prune the rest
+			return nil, fmt.Errorf("read %v: received only %d of %d keys", c.source, c.received, c.pages.Count)
+		}
 		if c.pages.Done {
 			return nil, nil
 		}
 		if c.records, err = c.read(ctx); err != nil {
 			return nil, fmt.Errorf("read %v: %w", c.source, err)
 		}
+		c.received += int64(len(c.records))
 		if c.source.Progress != nil {
 			c.source.Progress(len(c.records))
 		}

@@ -88,6 +88,14 @@ func TestRead_FailsIfACompactionOvertakesIt(t *testing.T) {
 	}
 }
 
+func TestRead_FailsIfAStreamEndsEarly(t *testing.T) {
+	s := randomStore(1, "", 500)
+	s.goodChunks, s.fault = 2, func(context.Context) error { return io.EOF }
+	if got, err := s.source().Read(t.Context(), Limit{}); err == nil {
+		t.Errorf("got %d of %d keys", len(got.Records), len(s.values))
+	}
+}
+
 func TestCursor_LeavesNoGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		from, to, stop := randomStore(1, "", 500), randomStore(2, "", 500), errors.New("stop")
