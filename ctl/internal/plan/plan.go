@@ -124,6 +124,7 @@ func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
 }
 
 // Unseen returns the keys that the file does not have and that were written after its revision.
+// It omits keys on leases, as an export does.
 func (s *Snapshot) Unseen(f *keyfile.File) (keys []string) {
 	entries := f.Entries
 	for _, record := range s.Records {
@@ -131,7 +132,7 @@ func (s *Snapshot) Unseen(f *keyfile.File) (keys []string) {
 		for len(entries) > 0 && entries[0].Name < name {
 			entries = entries[1:]
 		}
-		if record.ModRevision > f.Revision && (len(entries) == 0 || entries[0].Name != name) {
+		if record.Lease == 0 && record.ModRevision > f.Revision && (len(entries) == 0 || entries[0].Name != name) {
 			keys = append(keys, string(record.Key))
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
 )
 
 // store serves ranges of a map. Its revision rises with each request.
@@ -116,5 +118,12 @@ func TestRead_StopsAtTheLimit(t *testing.T) {
 		if _, err := s.source().Read(t.Context(), limit); !errors.Is(err, ErrTooLarge) || s.requests != 1 {
 			t.Errorf("%+v: %v after %d pages", limit, err, s.requests)
 		}
+	}
+}
+
+func TestUnseen_IgnoresKeysOnLeases(t *testing.T) {
+	now := &Snapshot{Records: []*mvccpb.KeyValue{{Key: []byte("lock"), ModRevision: 3, Lease: 1}}}
+	if keys := now.Unseen(&keyfile.File{Revision: 2}); len(keys) > 0 {
+		t.Errorf("got %q, which a new export would also omit", keys)
 	}
 }
