@@ -195,3 +195,14 @@ func TestOverview_WorksThroughAnAgent(t *testing.T) {
 	agent.run(m.printed("token create --client web") + " --agent")
 	agent.open("").sees("main", "This machine is an agent", "Advice")
 }
+
+// The response arrives steadily at 1 Mbit/s, but takes longer than the default timeout.
+func TestKey_LargeValueLoadsOverASlowTunnel(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", strings.Repeat("\x00\x9c\xffa", 100<<10))
+	b := m.open("--command-timeout 5s")
+	b.call("Network.enable", object{})
+	b.call("Network.emulateNetworkConditions", object{"offline": false, "latency": 0, "downloadThroughput": 125000, "uploadThroughput": -1})
+	b.visit("keys?key=k")
+	b.sees("p", "version 1")
+}

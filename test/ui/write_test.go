@@ -278,3 +278,20 @@ func TestEdit_OverwriteDoesNotOutliveTheLease(t *testing.T) {
 	b.click("Review changes")
 	b.sees("[role=alert]", "was on a lease")
 }
+
+func TestKey_EditDoesNotOutliveTheLease(t *testing.T) {
+	m := startMember(t, "one")
+	lease, err := m.client.Grant(t.Context(), 600)
+	must(t, err)
+	m.put("k", "holder", clientv3.WithLease(lease.ID))
+	b := m.open("--write")
+	b.visit("keys?key=k")
+	b.until(`!getSelection().selectAllChildren(document.querySelector("pre"))`) // which suspends the updates
+	_, err = m.client.Revoke(t.Context(), lease.ID)
+	must(t, err)
+	b.click("Edit")
+	b.enter("textarea", "mine")
+	b.click("Save")
+	b.sees(".notice", "aved")
+	m.holds("k", "")
+}

@@ -18,7 +18,7 @@ export function takeToken() {
 takeToken();
 const authorization = `Bearer ${localStorage.getItem("token")}`;
 
-export async function call(method, request, signal) {
+export async function call(method, request, signal, responded) {
   const lost = () => {
     throw Object.assign(new Error("cleatctl ui does not respond. If it has exited, start it again and open the address that it prints."), { lost: true });
   };
@@ -27,7 +27,7 @@ export async function call(method, request, signal) {
     headers: { authorization },
     body: JSON.stringify(request),
     signal,
-  }).catch(lost);
+  }).catch(lost).finally(responded);
   if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { conflict: response.status === 409 });
   return response.json().catch(lost);
 }
@@ -35,10 +35,12 @@ export async function call(method, request, signal) {
 // facts describes this cleatctl.
 export const facts = call("about", {});
 
-// callInTime gives up soon after cleatctl's own timeout, as when an ssh tunnel hangs.
-async function callInTime(method, request, ...signals) {
-  const deadline = AbortSignal.timeout((await facts).timeout + 5000);
-  return call(method, request, AbortSignal.any([deadline, ...signals]));
+// callInTime gives up soon after cleatctl's own timeout, as when an ssh tunnel hangs. A
+// response that has begun may take any time.
+export async function callInTime(method, request, ...signals) {
+  const deadline = new AbortController();
+  const timer = setTimeout(() => deadline.abort(), Math.min((await facts).timeout + 5000, 2 ** 31 - 1));
+  return call(method, request, AbortSignal.any([deadline.signal, ...signals]), () => clearTimeout(timer));
 }
 
 // write is call for a change. The page takes no input until it knows the outcome.

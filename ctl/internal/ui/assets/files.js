@@ -2,7 +2,7 @@
 
 // The pages that edit a prefix as YAML, and compare it with another.
 
-import { call, once, show, write } from "./api.js";
+import { call, callInTime, once, show, write } from "./api.js";
 import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query, textEditor } from "./dom.js";
 import { plural } from "./format.js";
 
@@ -39,7 +39,7 @@ function editor(prefix, { text, base, leased }, about, reload) {
   });
   const preview = () => show(review, "Comparing…", async () => {
     const request = { prefix, base, text: area.value };
-    const plan = await call("plan", request);
+    const plan = await callInTime("plan", request);
     fill(problem);
     return changeList(plan,
       plan.overwritten && notice(`Others have changed ${plan.overwritten.join(", ")} since you opened the prefix. The differences show their values.`, "warning"),

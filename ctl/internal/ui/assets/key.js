@@ -3,7 +3,7 @@
 // One key: its value, its editor and its history. Every write names the revision that the
 // user saw, and fails if the key has changed since.
 
-import { call, live, show, write } from "./api.js";
+import { callInTime, live, show, write } from "./api.js";
 import { badge, button, card, difference, fill, h, mayDiscard, muted, notice, table, textEditor } from "./dom.js";
 import { bytes, time } from "./format.js";
 
@@ -14,10 +14,12 @@ export function keyDetails(key, signal, about) {
   const change = (question, method, request) => confirm(question) && show(outcome, "Writing…", async () =>
     notice(`Done, at revision ${await write(method, { key, ...request })}.`, "ok")).then(() => scrollTo(0, 0));
 
-  async function edit() {
+  async function edit(shown) {
     if (!mayDiscard()) return;
     fill(outcome);
-    await show(editing, "Reading…", async () => editor(key, await call("key", { key }, signal), (message) => {
+    // A key that has gone meanwhile is edited as it was shown, which ends in a conflict.
+    const newest = () => callInTime("key", { key }, signal).then((now) => (now.revision ? now : shown));
+    await show(editing, "Reading…", async () => editor(key, await newest(), (message) => {
       fill(editing);
       fill(outcome, notice(message, "ok"));
     }));
@@ -26,7 +28,7 @@ export function keyDetails(key, signal, about) {
 
   function value(current) {
     const actions = about.write && [
-      button(current.revision ? "Edit" : "Create", edit),
+      button(current.revision ? "Edit" : "Create", () => edit(current)),
       current.revision > 0 && button("Delete", () => change(`Delete ${key}?`, "delete", { seen: current.revision })),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
@@ -41,7 +43,7 @@ export function keyDetails(key, signal, about) {
     const seen = versions?.[0].deleted ? 0 : versions?.[0].revision;
     const compare = (v, older) => show(changes, "Comparing…", async () => card(
       older ? `Revision ${older.revision} → ${v.revision}` : `Revision ${v.revision}`,
-      difference(await call("versions", { key, from: older?.revision, to: v.revision }, signal)),
+      difference(await callInTime("versions", { key, from: older?.revision, to: v.revision }, signal)),
     )).then(() => changes.scrollIntoView({ block: "nearest" }));
     // The title tells the rows' buttons apart, also for fill.
     const action = (v, text, act) => Object.assign(button(text, act), { title: `Revision ${v.revision}` });
@@ -87,8 +89,8 @@ function editor(key, { revision, editable, escaped, lease }, close) {
       close(`Saved, at revision ${await write("put", { key, text: area.value, escaped, lease, seen })}.`);
     } catch (error) {
       if (!error.conflict) throw error;
-      const theirs = await call("key", { key });
-      const lines = await call("versions", { key, from: revision, to: theirs.revision }).catch(() => call("versions", { key, to: theirs.revision }));
+      const theirs = await callInTime("key", { key });
+      const lines = await callInTime("versions", { key, from: revision, to: theirs.revision }).catch(() => callInTime("versions", { key, to: theirs.revision }));
       return [
         notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"),
         difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision))),
