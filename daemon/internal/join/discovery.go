@@ -31,7 +31,7 @@ import (
 // So a cluster is founded only once, even if the founder loses its data later: the
 // others have theirs, or do not respond.
 
-var errAwaiting = errors.New("this member has seen a cluster and serves no second one: start that cluster, or if it is gone for good, remove its members from join")
+var errAwaiting = errors.New("this member has seen a cluster and serves no second one: if that one is gone for good, remove its members from join")
 
 // joinOrFound joins the cluster of the members at the addresses, or founds it if this
 // one is the founder. With an empty founder it agrees to no new cluster.
