@@ -122,9 +122,8 @@ func reorder(app *cli.App, args []string) ([]string, error) {
 		line.flags = []givenFlag{{name: "help", value: "true", withoutValue: true}}
 	}
 	levels, words := resolveCommand(app, line.words)
-	// People type -v for "verbose" or "invert". Printing the version would look like a success.
-	if len(levels) > 1 && len(words)+len(line.afterSeparator) > 0 && slices.ContainsFunc(line.flags, func(f givenFlag) bool { return f.typed == "-v" }) {
-		return nil, errNoFlag(levels, "-v")
+	if err := checkVersionFlag(levels, line.flags, len(words)+len(line.afterSeparator)); err != nil {
+		return nil, err
 	}
 	placed, err := placeFlags(levels, line.flags)
 	if err != nil {
@@ -246,6 +245,20 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 		out = append(out, at[depth]...)
 	}
 	return out, nil
+}
+
+// checkVersionFlag refuses what people type for "verbose", "invert" or a key's version.
+// Printing cleatctl's version instead of running the command would look like a success.
+func checkVersionFlag(levels []level, flags []givenFlag, arguments int) error {
+	if len(levels) == 1 || levels[1].name == "version" {
+		return nil
+	}
+	for _, f := range flags {
+		if f.name == "version" && (f.typed == "-v" || arguments > 0) {
+			return errNoFlag(levels, f.typed)
+		}
+	}
+	return nil
 }
 
 func errNoFlag(levels []level, typed string) error {

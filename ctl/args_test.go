@@ -255,7 +255,7 @@ func TestFlags_LettersOfUnixToolsLeaveOthersAlone(t *testing.T) {
 }
 
 func TestFlags_VersionDoesNotReplaceACommand(t *testing.T) {
-	for line, want := range map[string]int{"grep -v a": exitUsage, "apply a -v": exitUsage, "put -v -- k v": exitUsage, "-v": exitOK, "get -v": exitOK} {
+	for line, want := range map[string]int{"grep -v a": exitUsage, "apply a -v": exitUsage, "put -v -- k v": exitUsage, "-v": exitOK, "version -v": exitOK, "get --version": exitOK} {
 		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != want {
 			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, want)
 		}
@@ -417,6 +417,14 @@ func TestSplitWords_AsAShellDoes(t *testing.T) {
 	for _, line := range []string{`put k “a b”`, `put "a`, `put 'a`, `put "\q"`} {
 		if got, err := splitWords(line); err == nil {
 			t.Errorf("%s: got %q, want an error", line, got)
+		}
+	}
+}
+
+func TestFlags_VersionDoesNotPassForASuccess(t *testing.T) {
+	for _, line := range []string{"endpoint health -v", "defrag -v", "auth enable -v", "txn -v", "get k --version 3"} {
+		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != exitUsage {
+			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, exitUsage)
 		}
 	}
 }
