@@ -6,6 +6,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,8 +20,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	grpcpeer "google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
@@ -237,6 +240,28 @@ func TestJoin_UnusedFounderDoesNotServeAfterAFailedAdmission(t *testing.T) {
 	if serves(t, options[0]) {
 		t.Error("it serves a second, empty cluster")
 	}
+}
+
+// The other member has no cluster token, and waits for an invitation from the founder.
+func TestJoin_UnusedFounderTakesABrokenConnectionForNoCluster(t *testing.T) {
+	t.Parallel()
+	options := equalOptions(t, "one", "two")
+	runAlone(t, options[:1])
+	config, err := pki.DiscoveryListenerTLS()
+	must(t, err)
+	l, err := net.Listen("tcp", options[1].Config.ListenPeer)
+	must(t, err)
+	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(config)), grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return status.Error(codes.PermissionDenied, "no cluster token")
+	}))
+	defer server.Stop()
+	go func() {
+		if conn, err := l.Accept(); err == nil {
+			_, _ = tls.Server(conn, config).Handshake(), conn.Close()
+		}
+		_ = server.Serve(l) // until Stop
+	}()
+	startMember(t, options[0])
 }
 
 func TestJoin_FounderForgetsAClusterOnceAllAreNew(t *testing.T) {

@@ -5,6 +5,7 @@ package server
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
@@ -44,6 +46,7 @@ func (s *JoinServer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*a
 	if err != nil {
 		return nil, s.refuse(ctx, err, "")
 	}
+	announceCluster(ctx)
 	if err := s.discovery.Check(ctx, r); err != nil {
 		return nil, s.refuse(ctx, err, "")
 	}
@@ -53,6 +56,22 @@ func (s *JoinServer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*a
 	}
 	return &admin.DiscoverResponse{Proof: proof, Token: token.Text()}, nil
 }
+
+const clusterHeader = "cleat-has-cluster"
+
+// announceCluster tells the caller at once that this machine has a cluster's data and accepts
+// its token. Without a leader the call then times out, just as on a broken network.
+func announceCluster(ctx context.Context) {
+	_ = grpc.SendHeader(ctx, metadata.Pairs(clusterHeader, "true")) // fails only if the caller has left
+}
+
+type announcedError struct{ error }
+
+func (e announcedError) GRPCStatus() *status.Status { return status.Convert(e.error) }
+
+// FoundCluster reports whether [Discover] failed after the machine had said that it has a
+// cluster's data and accepts the token. Older members do not say so.
+func FoundCluster(err error) bool { return errors.As(err, new(announcedError)) }
 
 // exchangeProofs checks the client's proof, and returns this side's.
 func exchangeProofs(ctx context.Context, t pki.ClusterToken, proof []byte) ([]byte, error) {
@@ -85,6 +104,7 @@ func (n newcomer) Discover(ctx context.Context, r *admin.DiscoverRequest) (*admi
 		return nil, status.Error(codes.PermissionDenied, err.Error())
 	}
 	if n.founder == "" {
+		announceCluster(ctx)
 		return nil, status.Error(codes.Unavailable, "it has the data of a cluster that removed it, and waits to join again")
 	}
 	if r.Founder != n.founder {
@@ -141,9 +161,13 @@ func DiscoverWith(ctx context.Context, address string, t pki.ClusterToken, r *ad
 	if r.Proof, err = t.Proof(pki.ClientSide, conn.ConnectionState()); err != nil {
 		return nil, err
 	}
+	var header metadata.MD
 	reply, err := callOver(conn, func(c admin.EntryClient) (*admin.DiscoverResponse, error) {
-		return c.Discover(ctx, r)
+		return c.Discover(ctx, r, grpc.Header(&header))
 	})
+	if err != nil && header.Get(clusterHeader) != nil {
+		return nil, announcedError{err}
+	}
 	if err != nil {
 		return nil, err
 	}

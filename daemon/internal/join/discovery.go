@@ -44,12 +44,13 @@ func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses 
 		return err
 	}
 	defer stop()
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder) })
+	unclear := map[string]bool{}
+	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.discover(ctx, t, addresses, founder, unclear) })
 }
 
 // discover asks all members once. The error is Unavailable if this member has to ask
-// again.
-func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
+// again. unclear has the addresses at which a call broke or timed out, until they respond.
+func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []string, founder string, unclear map[string]bool) error {
 	own, name := j.listeners.PeerAddress(), j.settings.Config().Name
 	refusedName, _, err := j.dir.ReadNote(datadir.NamesakeNote)
 	if err != nil {
@@ -63,6 +64,9 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		token, err := adminserver.DiscoverWith(ctx, address, t, &admin.DiscoverRequest{
 			Name: name, Format: j.newestFormat, Founder: addresses[0], Namesake: refusedName == name,
 		})
+		if _, called := status.FromError(err); called {
+			unclear[address] = rpcerror.Unserved(err)
+		}
 		if err == nil && token == nil {
 			continue // it is new
 		}
@@ -80,7 +84,7 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 		if status.Code(err) == codes.AlreadyExists {
 			return cmp.Or(j.dir.WriteNote(datadir.NamesakeNote, name), err)
 		}
-		if own == founder && j.dir.Unused() && ctx.Err() == nil && !j.awaitsOneOf(addresses) {
+		if own == founder && j.dir.Unused() && ctx.Err() == nil && !unclear[address] && !j.awaitsOneOf(addresses) {
 			refusals = append(refusals, fmt.Errorf("%s: %w", address, err))
 			continue // it has founded its cluster already, and leaves it only for one that responds
 		}
@@ -108,10 +112,10 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 	return nil
 }
 
-// showsCluster reports whether the result of a discovery may come from a cluster with this
+// showsCluster reports whether the result of a discovery comes from a cluster with this
 // member's token: an invitation, no leader, a newer format or a namesake.
 func showsCluster(err error) bool {
-	return err == nil || rpcerror.Unserved(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
+	return err == nil || rpcerror.Unserved(err) && adminserver.FoundCluster(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
 }
 
 // noteAwaited records a cluster's address, so that this member also waits for it after a
