@@ -113,9 +113,9 @@ func (j *Joiner) discover(ctx context.Context, t pki.ClusterToken, addresses []s
 }
 
 // showsCluster reports whether the result of a discovery comes from a cluster with this
-// member's token: an invitation, no leader, a newer format or a namesake.
+// member's token. Older members show that only by an invitation, a newer format or a namesake.
 func showsCluster(err error) bool {
-	return err == nil || rpcerror.Unserved(err) && adminserver.FoundCluster(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
+	return err == nil || adminserver.FoundCluster(err) || status.Code(err) == codes.OutOfRange || status.Code(err) == codes.AlreadyExists
 }
 
 // noteAwaited records a cluster's address, so that this member also waits for it after a
