@@ -6,9 +6,13 @@ package ui
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
 	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -205,4 +209,28 @@ func TestKey_LargeValueLoadsOverASlowTunnel(t *testing.T) {
 	b.call("Network.emulateNetworkConditions", object{"offline": false, "latency": 0, "downloadThroughput": 125000, "uploadThroughput": -1})
 	b.visit("keys?key=k")
 	b.sees("p", "version 1")
+}
+
+func TestKey_ReportsATunnelThatHangsWithinAResponse(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("k", strings.Repeat("a", 100<<10))
+	address, err := url.Parse(m.start("ui --no-browser --command-timeout 2s").Await(t, `(http://\S+)\n`, 1)[1])
+	must(t, err)
+	var hangs atomic.Bool
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: address.Host})
+	tunnel := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !hangs.Load() || r.URL.Path != "/api/key" {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		fmt.Fprint(w, "{")
+		w.(http.Flusher).Flush()
+		<-t.Context().Done()
+	}))
+	t.Cleanup(tunnel.Close)
+	b := openBrowser(t, tunnel.URL+"/#"+address.Fragment)
+	b.visit("keys?key=k")
+	b.sees("p", "version 1")
+	hangs.Store(true)
+	b.sees(".stale", "version 1")
 }

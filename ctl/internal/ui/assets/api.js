@@ -18,7 +18,7 @@ export function takeToken() {
 takeToken();
 const authorization = `Bearer ${localStorage.getItem("token")}`;
 
-export async function call(method, request, signal, responded) {
+export async function call(method, request, signal, progress) {
   const lost = () => {
     throw Object.assign(new Error("cleatctl ui does not respond. If it has exited, start it again and open the address that it prints."), { lost: true });
   };
@@ -27,20 +27,31 @@ export async function call(method, request, signal, responded) {
     headers: { authorization },
     body: JSON.stringify(request),
     signal,
-  }).catch(lost).finally(responded);
-  if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { conflict: response.status === 409 });
-  return response.json().catch(lost);
+  }).catch(lost);
+  const transform = (chunk, stream) => {
+    progress?.();
+    stream.enqueue(chunk);
+  };
+  const text = await new Response(response.body.pipeThrough(new TransformStream({ transform }))).text().catch(lost);
+  if (!response.ok) throw Object.assign(new Error(text.trim()), { conflict: response.status === 409 });
+  return JSON.parse(text);
 }
 
 // facts describes this cleatctl.
 export const facts = call("about", {});
 
-// callInTime gives up soon after cleatctl's own timeout, as when an ssh tunnel hangs. A
-// response that has begun may take any time.
+// callInTime gives up if nothing arrives for longer than cleatctl's own timeout, as when an
+// ssh tunnel hangs.
 export async function callInTime(method, request, ...signals) {
   const deadline = new AbortController();
-  const timer = setTimeout(() => deadline.abort(), Math.min((await facts).timeout + 5000, 2 ** 31 - 1));
-  return call(method, request, AbortSignal.any([deadline.signal, ...signals]), () => clearTimeout(timer));
+  const silence = Math.min((await facts).timeout + 5000, 2 ** 31 - 1);
+  let timer;
+  const restart = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => deadline.abort(), silence);
+  };
+  restart();
+  return call(method, request, AbortSignal.any([deadline.signal, ...signals]), restart).finally(() => clearTimeout(timer));
 }
 
 // write is call for a change. The page takes no input until it knows the outcome.
