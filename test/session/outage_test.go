@@ -38,7 +38,7 @@ func (o operator) run(t *testing.T, line, stdin string) (output string, code int
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	command := exec.CommandContext(ctx, o.path, strings.Fields(line)...)
-	command.Env, command.Stdin = append(os.Environ(), "XDG_CONFIG_HOME="+o.home), strings.NewReader(stdin)
+	command.Env, command.Stdin = append(os.Environ(), "XDG_CONFIG_HOME="+o.home, "VISUAL=true"), strings.NewReader(stdin)
 	pipe, err := command.StdoutPipe()
 	if command.Stderr = command.Stdout; err != nil || command.Start() != nil {
 		t.Errorf("cannot start %s: %v", o.path, err)
