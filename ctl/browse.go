@@ -19,8 +19,6 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-func browseCommands() []*cli.Command { return []*cli.Command{lsCommand(), duCommand(), grepCommand()} }
-
 // withPrefix runs ls, du or grep. args has the prefix, if there is one.
 func withPrefix(c *cli.Context, args []string, call func(s *session, prefix []byte) error) error {
 	if len(args) > 1 {
