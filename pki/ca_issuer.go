@@ -21,8 +21,8 @@ import (
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
-// issuer is the opened CA: smallstep's authority with the certificates and the
-// intermediate's key. It never changes and is safe for concurrent use.
+// issuer is the opened CA: the certificates and the intermediate's key. It never
+// changes and is safe for concurrent use.
 type issuer struct {
 	generation                           // the one that issues
 	generations      []generation        // all that are trusted, the one that issues first
@@ -33,8 +33,7 @@ type issuer struct {
 	signer           crypto.Signer       // the intermediate's key; nil if locked
 	locked           error               // why this member cannot sign; nil if it can
 	other            *issuer             // during a rotation the other generation, with its signer; else nil
-	database         *db.DB              // records certificates
-	authority        *authority.Authority
+	ledger           Ledger              // records certificates
 }
 
 // newIssuer opens the CA of a record. A nil signer gives an issuer that cannot sign.
@@ -45,17 +44,23 @@ func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error)
 	}
 	i := &issuer{
 		generation: generations[0], generations: generations, roots: rootsOf(generations),
-		intermediatePool: newPool(intermediatesOf(generations)...), record: record, signer: signer, database: stepdb.New(l),
+		intermediatePool: newPool(intermediatesOf(generations)...), record: record, signer: signer, ledger: l,
 	}
 	if signer != nil && !keyMatches(i.intermediate, signer) {
 		return nil, fmt.Errorf("%w: the intermediate's key does not match its certificate", ErrSealed)
 	}
 	i.bundle = EncodePEM(i.roots...)
-	i.authority, err = i.newAuthority(i.database)
-	return i, err
+	return i, nil
 }
 
-func (i *issuer) newAuthority(d db.AuthDB) (*authority.Authority, error) {
+// database returns smallstep's view of the ledger, whose calls are canceled with ctx.
+func (i *issuer) database(ctx context.Context) *db.DB {
+	return stepdb.New(stepdb.WithContext(ctx, i.ledger))
+}
+
+// authority returns smallstep's authority for one request, because it does not pass the
+// request's context to its database.
+func (i *issuer) authority(ctx context.Context) (*authority.Authority, error) {
 	a, err := authority.NewEmbedded(
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
 			Provisioners: provisioner.List{profileProvisioner{Peer}, profileProvisioner{Client}, profileProvisioner{Server}},
@@ -66,7 +71,7 @@ func (i *issuer) newAuthority(d db.AuthDB) (*authority.Authority, error) {
 			return i.chain, i.signer, i.locked
 		}),
 		authority.WithX509IntermediateCerts(intermediatesOf(i.generations)...),
-		authority.WithDatabase(d),
+		authority.WithDatabase(i.database(ctx)),
 		authority.WithQuietInit(),
 	)
 	if err != nil {
@@ -75,18 +80,13 @@ func (i *issuer) newAuthority(d db.AuthDB) (*authority.Authority, error) {
 	return a, nil
 }
 
-// withLedger returns a copy of the issuer that records certificates in another
-// ledger.
-func (i *issuer) withLedger(l Ledger) (*issuer, error) {
-	out := *i
-	var err error
-	out.authority, err = i.newAuthority(stepdb.New(l))
-	return &out, err
-}
-
 // withoutLedger returns a copy of the issuer that records nothing, for this member's
 // own certificate when there is no quorum.
-func (i *issuer) withoutLedger() (*issuer, error) { return i.withLedger(ledger.Discard{}) }
+func (i *issuer) withoutLedger() *issuer {
+	out := *i
+	out.ledger = ledger.Discard{}
+	return &out
+}
 
 // sign issues a certificate, records it in the ledger, and returns its chain. The
 // caller has checked the request.
@@ -100,8 +100,12 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 		return nil, fmt.Errorf("%w: %v is longer than the CA itself is valid (until %s)",
 			ErrTTL, ttl, i.intermediate.NotAfter.Format(time.RFC3339))
 	}
+	a, err := i.authority(ctx)
+	if err != nil {
+		return nil, err
+	}
 	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), notAfter)
-	return i.authority.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
+	return a.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
 }
 
 // roundUp returns the next full second, the precision of certificates. Truncated, a

@@ -4,6 +4,7 @@ package pki
 
 import (
 	"bytes"
+	"context"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
@@ -16,6 +17,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/smallstep/certificates/authority"
 
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -139,6 +142,43 @@ func TestIssue_ReturnsTheErrorOfTheLedger(t *testing.T) {
 	c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
 	if _, err := a.Issue(t.Context(), request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, ledgertest.Err) {
 		t.Errorf("got %v, want the ledger's error", err)
+	}
+}
+
+func signingAuthority(t testing.TB, a *Authority) *authority.Authority {
+	t.Helper()
+	signing, err := a.ca().authority(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return signing
+}
+
+// leaderlessLedger calls waiting at each commit, which then blocks until it is canceled.
+type leaderlessLedger struct {
+	Ledger
+	waiting func()
+}
+
+func (l *leaderlessLedger) Commit(ctx context.Context, ops []Op) (bool, error) {
+	if l.waiting == nil {
+		return l.Ledger.Commit(ctx, ops)
+	}
+	l.waiting()
+	<-ctx.Done()
+	return false, ctx.Err()
+}
+
+// A member stops only once its requests have returned.
+func TestIssue_IsCanceledWithItsRequest(t *testing.T) {
+	c := testConfig(t)
+	l := &leaderlessLedger{Ledger: c.Ledger}
+	c.Ledger = l
+	a := open(t, c)
+	ctx, cancel := context.WithCancel(t.Context())
+	l.waiting = cancel
+	if _, err := a.Issue(ctx, request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want the request's cancellation", err)
 	}
 }
 

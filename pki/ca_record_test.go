@@ -101,7 +101,7 @@ func FuzzDecodeCA(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(i.roots) == 0 || len(i.chain) == 0 || i.authority == nil {
+		if _, err := i.authority(t.Context()); err != nil || len(i.roots) == 0 || len(i.chain) == 0 {
 			t.Errorf("opened without %d roots and %d certificates", len(i.roots), len(i.chain))
 		}
 	})

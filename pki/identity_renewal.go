@@ -117,11 +117,7 @@ func (a *Authority) renewBefore(ctx context.Context, deadline time.Time, life ti
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	i, err := a.ca().withLedger(stepdb.WithContext(ctx, a.config.Ledger))
-	if err != nil {
-		return err
-	}
-	return a.renewWith(ctx, i)
+	return a.renew(ctx)
 }
 
 // renew makes a new key and certificate for this member, which the next handshakes
@@ -130,11 +126,7 @@ func (a *Authority) renew(ctx context.Context) error { return a.renewWith(ctx, a
 
 // renewUnrecorded renews without the ledger. Run records the certificate later.
 func (a *Authority) renewUnrecorded(ctx context.Context) error {
-	i, err := a.ca().withoutLedger()
-	if err != nil {
-		return err
-	}
-	if err := a.renewWith(ctx, i); err != nil {
+	if err := a.renewWith(ctx, a.ca().withoutLedger()); err != nil {
 		return err
 	}
 	a.recordPending.send()
@@ -227,11 +219,7 @@ func (a *Authority) PrepareReload(hosts []string, ttl time.Duration) (install fu
 // makeUnrecorded makes and saves an identity without the ledger. The caller holds
 // saveMu.
 func (a *Authority) makeUnrecorded(t *identityOptions) (*identity, error) {
-	i, err := a.ca().withoutLedger()
-	if err != nil {
-		return nil, err
-	}
-	key, chain, err := a.makeIdentity(context.Background(), i, t) // does not block without the ledger
+	key, chain, err := a.makeIdentity(context.Background(), a.ca().withoutLedger(), t) // does not block without the ledger
 	if err != nil {
 		return nil, err
 	}
@@ -291,7 +279,7 @@ func (a *Authority) recordIdentity(ctx context.Context) error {
 	if err != nil || known != nil {
 		return err
 	}
-	err = a.ca().database.StoreCertificateChain(profileProvisioner{Peer}, leaf)
+	err = a.ca().database(ctx).StoreCertificateChain(profileProvisioner{Peer}, leaf)
 	if err == nil {
 		a.logIdentity("certificate recorded")
 	}

@@ -319,7 +319,7 @@ func TestMemberCertificate_IsReplacedAtTheStartIfItIsNotValid(t *testing.T) {
 		key := newKey(t)
 		s := a.ownSubject()
 		options := profileProvisioner{Peer}.options(s, time.Now().Add(-time.Hour), time.Now().Add(-time.Minute))
-		chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{}, options...)
+		chain, err := signingAuthority(t, a).SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{}, options...)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -227,7 +227,7 @@ func TestRenewClient_RefusesWithAReason(t *testing.T) {
 		old := login(t, a, TokenRequest{Client: "alice", CertTTL: time.Second})
 		time.Sleep(10 * time.Second)
 		good, revoked := login(t, a, TokenRequest{Client: "alice"}), login(t, a, TokenRequest{Client: "alice"})
-		if err := a.ca().database.Revoke(&db.RevokedCertificateInfo{Serial: revoked.SerialNumber.String()}); err != nil {
+		if err := a.ca().database(t.Context()).Revoke(&db.RevokedCertificateInfo{Serial: revoked.SerialNumber.String()}); err != nil {
 			t.Fatal(err)
 		}
 		service := issue(t, a, Server, x509.CertificateRequest{DNSNames: []string{"db.example.org"}}).Leaf

@@ -48,7 +48,7 @@ func TestMemberNames_ALaterMemberCausesAWarningAndNoRevocation(t *testing.T) {
 		}
 		for i, name := range []string{"db2.example.internal", "web.example.internal"} {
 			leaf := signOutside(t, a, &x509.Certificate{SerialNumber: big.NewInt(int64(i + 1)), DNSNames: []string{"www.example.internal", name}, ExtraExtensions: []pkix.Extension{mark}})
-			if err := a.ca().database.StoreCertificate(leaf); err != nil {
+			if err := a.ca().database(t.Context()).StoreCertificate(leaf); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -208,7 +208,7 @@ func TestCRL_IsNotMadeBySmallstep(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, theirs := range []*authority.Authority{a.ca().authority, embedded.Authority} {
+	for _, theirs := range []*authority.Authority{signingAuthority(t, a), embedded.Authority} {
 		if _, err := theirs.GetCertificateRevocationList(); err == nil {
 			t.Error("smallstep published a list")
 		}

@@ -67,7 +67,7 @@ func signFor(t testing.TB, a *Authority, p Profile, s profile.Subject, from, to 
 	t.Helper()
 	key := newKey(t)
 	now := time.Now()
-	chain, err := a.ca().authority.SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{},
+	chain, err := signingAuthority(t, a).SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{},
 		profileProvisioner{p}.options(s, now.Add(from), now.Add(to))...)
 	if err != nil {
 		t.Fatal(err)
@@ -206,10 +206,10 @@ func TestListeners_UseARenewedCertificateForNewHandshakes(t *testing.T) {
 func TestStepAuthority_AuthorizesNothingItself(t *testing.T) {
 	a := open(t, testConfig(t))
 	alice := issue(t, a, Client, named("alice"))
-	if _, err := a.ca().authority.RenewContext(t.Context(), alice.Leaf, nil); err == nil {
+	if _, err := signingAuthority(t, a).RenewContext(t.Context(), alice.Leaf, nil); err == nil {
 		t.Error("a certificate was renewed")
 	}
-	if _, err := a.ca().authority.RenewContext(t.Context(), alice.Leaf, newKey(t).Public()); err == nil {
+	if _, err := signingAuthority(t, a).RenewContext(t.Context(), alice.Leaf, newKey(t).Public()); err == nil {
 		t.Error("a certificate was rekeyed")
 	}
 	p := profileProvisioner{Client}
