@@ -307,6 +307,9 @@ func (m *member) shutdown(ctx context.Context) error {
 		m.node.StepDown(transfer)
 		cancel()
 	}
+	if m.members != nil {
+		defer context.AfterFunc(ctx, m.members.CancelRemovals)()
+	}
 	if m.server != nil {
 		m.server.Stop(ctx)
 		m.replaceAccessLog(nil)
@@ -314,6 +317,9 @@ func (m *member) shutdown(ctx context.Context) error {
 	if m.tracing != nil {
 		m.tracing.Close(ctx, m.stopTimeout/4) // after the last request
 		m.tracing = nil
+	}
+	if m.ca != nil {
+		m.ca.Close()
 	}
 	m.stopTasks() // before the node, because leader tasks may still propose
 	if m.node != nil {

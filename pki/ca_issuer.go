@@ -54,9 +54,7 @@ func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error)
 }
 
 // database returns smallstep's view of the ledger, whose calls are canceled with ctx.
-func (i *issuer) database(ctx context.Context) *db.DB {
-	return stepdb.New(stepdb.WithContext(ctx, i.ledger))
-}
+func (i *issuer) database(ctx context.Context) *db.DB { return stepdb.New(ctx, i.ledger) }
 
 // authority returns smallstep's authority for one request, because it does not pass the
 // request's context to its database.

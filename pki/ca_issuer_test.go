@@ -15,6 +15,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -180,6 +181,35 @@ func TestIssue_IsCanceledWithItsRequest(t *testing.T) {
 	if _, err := a.Issue(ctx, request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want the request's cancellation", err)
 	}
+}
+
+func TestIssue_ReportsItsDeadline(t *testing.T) {
+	c := testConfig(t)
+	l := &leaderlessLedger{Ledger: c.Ledger}
+	c.Ledger = l
+	a := open(t, c)
+	l.waiting = func() {}
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if _, err := a.Issue(ctx, request(t, newKey(t), named("alice")), Client, 0); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want the request's deadline", err)
+	}
+}
+
+func TestIssue_RunsConcurrently(t *testing.T) {
+	a := open(t, testConfig(t))
+	csr := request(t, newKey(t), named("alice"))
+	var wg sync.WaitGroup
+	for range 16 {
+		wg.Go(func() {
+			for range 20 {
+				if _, err := a.Issue(t.Context(), csr, Client, 0); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	wg.Wait()
 }
 
 func TestIssue_RoundsTheTTLUp(t *testing.T) {

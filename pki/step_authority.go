@@ -32,13 +32,15 @@ const ACMEProvisioner = "acme"
 // current issuer.
 type StepAuthority struct {
 	*authority.Authority
-	pki *Authority
+	pki    *Authority
+	cancel context.CancelFunc
 }
 
 // NewStepAuthority returns a StepAuthority. ACME certificates are signed only if
 // allowed returns nil; clients see its error.
 func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*StepAuthority, error) {
-	e := &StepAuthority{pki: a}
+	lifetime, cancel := context.WithCancel(context.Background())
+	e := &StepAuthority{pki: a, cancel: cancel}
 	var err error
 	e.Authority, err = authority.NewEmbedded(
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
@@ -60,7 +62,7 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 			}
 			return allowed(cert)
 		})),
-		authority.WithDatabase(stepDatabase{stepdb.New(a.config.Ledger), a}),
+		authority.WithDatabase(stepDatabase{stepdb.New(lifetime, a.config.Ledger), a, lifetime}),
 		authority.WithQuietInit(),
 	)
 	if err != nil {
@@ -68,6 +70,10 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 	}
 	return e, nil
 }
+
+// Close cancels current and later renewals and revocations. Their own contexts do not
+// reach the ledger through smallstep.
+func (e *StepAuthority) Close() { e.cancel() }
 
 // acmeProvisioner issues server certificates for names that http-01 has validated.
 // The other challenges are off: dns-01 would send queries for any name to any
@@ -125,7 +131,8 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 // RevokeCertificate.
 type stepDatabase struct {
 	*db.DB
-	pki *Authority
+	pki      *Authority
+	lifetime context.Context
 }
 
 func (stepDatabase) StoreCertificateChain(provisioner.Interface, ...*x509.Certificate) error {
@@ -137,7 +144,7 @@ func (d stepDatabase) Revoke(r *db.RevokedCertificateInfo) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), stepdb.Timeout)
+	ctx, cancel := context.WithTimeout(d.lifetime, stepdb.Timeout)
 	defer cancel()
 	if err = d.pki.RevokeCertificate(ctx, leaf, r.ReasonCode, r.Reason, ACMEProvisioner); errors.Is(err, ErrAlreadyRevoked) {
 		return db.ErrAlreadyExists
@@ -153,7 +160,7 @@ func (e *StepAuthority) RecordOps(leaf *x509.Certificate) ([]Op, error) {
 		return nil, fmt.Errorf("record certificate %s: %w", leaf.SerialNumber, err)
 	}
 	var recorder opRecorder
-	err = stepdb.New(&recorder).StoreCertificateChain(by, leaf)
+	err = stepdb.New(context.Background(), &recorder).StoreCertificateChain(by, leaf)
 	return recorder.ops, err
 }
 

@@ -138,6 +138,10 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	return err
 }
 
+// Close cancels the renewals and revocations that wait for the ledger, which would delay
+// the return of Serve. Later ones fail.
+func (s *Server) Close() { s.embedded.Close() }
+
 func (s *Server) httpServer(ctx context.Context) *http.Server {
 	return &http.Server{
 		Handler:           s,

@@ -52,13 +52,19 @@ type Service struct {
 	cluster.View
 	Config
 
-	removalLock sync.Mutex // held by the leader while it removes a member
+	removalLock    sync.Mutex      // held by the leader while it removes a member
+	removals       context.Context // see CancelRemovals
+	cancelRemovals context.CancelFunc
 }
 
 var _ api.Members = (*Service)(nil)
 
 // New returns the service of a member whose raft log is open.
-func New(v cluster.View, c Config) *Service { return &Service{View: v, Config: c} }
+func New(v cluster.View, c Config) *Service {
+	s := &Service{View: v, Config: c}
+	s.removals, s.cancelRemovals = context.WithCancel(context.Background())
+	return s
+}
 
 // defaultPeerURL is listed for a single member without a peer listener. etcd's
 // members always have a peer URL, and clients take the first.

@@ -96,6 +96,10 @@ func (s *Service) LockRemovals() (unlock func()) {
 	return s.removalLock.Unlock
 }
 
+// CancelRemovals cancels the part of a removal that outlives its request, so that this
+// member can stop without a quorum.
+func (s *Service) CancelRemovals() { s.cancelRemovals() }
+
 // HandleRemoval removes a member, as the leader. It first marks the member's
 // record, so that the next leader can finish the removal if this one stops in
 // the middle.
@@ -119,6 +123,7 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 	// A member that removes itself now closes the connection of this request.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), removalTimeout)
 	defer cancel()
+	defer context.AfterFunc(s.removals, cancel)()
 	if errors.Is(err, raft.ErrQuorumLoss) {
 		return []byte{removalLastQuorum}, s.markLeaving(ctx, id, false)
 	}

@@ -36,8 +36,7 @@ const (
 )
 
 const (
-	// Timeout bounds one call to the ledger, since smallstep's database interface has
-	// no context.
+	// Timeout bounds one call to the ledger.
 	Timeout = 10 * time.Second
 	// Grace is how long a certificate's record outlives the certificate, so that an
 	// administrator can find out why something stopped working.
@@ -46,13 +45,16 @@ const (
 
 // ledgerDatabase implements smallstep's database with the ledger. A table is a
 // bucket and need not be created. It is safe for concurrent use.
-type ledgerDatabase struct{ ledger ledger.Ledger }
+type ledgerDatabase struct {
+	ctx    context.Context
+	ledger ledger.Ledger
+}
 
 var _ database.DB = ledgerDatabase{}
 
 // New returns the database in which smallstep's authority records
-// certificates.
-func New(l ledger.Ledger) *db.DB { return &db.DB{DB: ledgerDatabase{l}} }
+// certificates. Its calls are canceled with ctx, since they take no context.
+func New(ctx context.Context, l ledger.Ledger) *db.DB { return &db.DB{DB: ledgerDatabase{ctx, l}} }
 
 func (s ledgerDatabase) Open(string, ...database.Option) error { return nil }
 
@@ -66,7 +68,7 @@ func (s ledgerDatabase) DeleteTable(table []byte) error {
 
 // Get returns database.ErrNotFound if there is no such key.
 func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	value, err := s.ledger.Get(ctx, bucket(table), key)
 	if err != nil {
@@ -79,21 +81,21 @@ func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
 }
 
 func (s ledgerDatabase) Set(table, key, value []byte) error {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	_, err := s.ledger.Commit(ctx, []ledger.Op{Set(bucket(table), key, value)})
 	return err
 }
 
 func (s ledgerDatabase) Del(table, key []byte) error {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	_, err := s.ledger.Commit(ctx, []ledger.Op{{Bucket: bucket(table), Key: key}})
 	return err
 }
 
 func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	items, err := s.ledger.List(ctx, bucket(table), nil)
 	entries := make([]*database.Entry, len(items))
@@ -106,7 +108,7 @@ func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
 // CmpAndSwap replaces old by value. A nil old means that there must be no value, a
 // nil value deletes. If it does not swap, it returns the current value.
 func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool, error) {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	op := ledger.Op{Bucket: bucket(table), Key: key}
 	if value != nil {
@@ -127,7 +129,7 @@ func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool,
 // Update applies the transaction as one commit, and retries if a value that it has
 // read changes.
 func (s ledgerDatabase) Update(tx *database.Tx) error {
-	ctx, cancel := withLedgerTimeout()
+	ctx, cancel := s.withTimeout()
 	defer cancel()
 	for range ledger.MaxAttempts {
 		ops, err := s.conditionalOps(ctx, tx)
@@ -237,33 +239,6 @@ func Expiry(bucket string, value []byte) time.Time {
 
 func bucket(table []byte) string { return ledger.Prefix + string(table) }
 
-func withLedgerTimeout() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.Background(), Timeout)
-}
-
-// WithContext returns a ledger whose calls are canceled when ctx is done, since
-// smallstep's database interface has no context.
-func WithContext(ctx context.Context, l ledger.Ledger) ledger.Ledger { return boundLedger{l, ctx} }
-
-type boundLedger struct {
-	ledger.Ledger
-	until context.Context
-}
-
-func (l boundLedger) bound(ctx context.Context) (context.Context, func()) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	release := context.AfterFunc(l.until, func() { cancel(context.Cause(l.until)) })
-	return ctx, func() { release(); cancel(nil) }
-}
-
-func (l boundLedger) Get(ctx context.Context, bucket string, key []byte) ([]byte, error) {
-	ctx, done := l.bound(ctx)
-	defer done()
-	return l.Ledger.Get(ctx, bucket, key)
-}
-
-func (l boundLedger) Commit(ctx context.Context, ops []ledger.Op) (bool, error) {
-	ctx, done := l.bound(ctx)
-	defer done()
-	return l.Ledger.Commit(ctx, ops)
+func (s ledgerDatabase) withTimeout() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(s.ctx, Timeout)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 func TestStepDatabase_BehavesAsSmallstepExpects(t *testing.T) {
-	s := ledgerDatabase{ledgertest.New()}
+	s := ledgerDatabase{t.Context(), ledgertest.New()}
 	table, key := []byte("t"), []byte("k")
 	if _, err := s.Get(table, key); !errors.Is(err, database.ErrNotFound) {
 		t.Errorf("a missing key: %v, want ErrNotFound", err)
@@ -52,7 +52,7 @@ func TestStepDatabase_BehavesAsSmallstepExpects(t *testing.T) {
 }
 
 func TestStepDatabase_TransactionsAreAtomic(t *testing.T) {
-	s := ledgerDatabase{ledgertest.New()}
+	s := ledgerDatabase{t.Context(), ledgertest.New()}
 	table, nonce := []byte("nonces"), []byte("n")
 	consume := func() *database.Tx {
 		tx := new(database.Tx)
@@ -79,7 +79,7 @@ func TestStepDatabase_TransactionsAreAtomic(t *testing.T) {
 }
 
 func TestStepDatabase_RefusesTransactionsThatCannotBeAtomic(t *testing.T) {
-	s := ledgerDatabase{ledgertest.New()}
+	s := ledgerDatabase{t.Context(), ledgertest.New()}
 	if err := s.Set([]byte("t"), []byte("k"), []byte("1")); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestStepDatabase_RefusesTransactionsThatCannotBeAtomic(t *testing.T) {
 func TestStepDatabase_ReturnsTheErrorsOfTheLedger(t *testing.T) {
 	l := ledgertest.New()
 	l.Fail(ledgertest.Err)
-	s := ledgerDatabase{l}
+	s := ledgerDatabase{t.Context(), l}
 	tx := new(database.Tx)
 	tx.Set([]byte("t"), []byte("k"), nil)
 	_, getErr := s.Get([]byte("t"), nil)
@@ -114,7 +114,7 @@ func TestStepDatabase_ReturnsTheErrorsOfTheLedger(t *testing.T) {
 
 func TestStepDatabase_WorksWithSmallstep(t *testing.T) {
 	l := ledgertest.New()
-	database := New(l)
+	database := New(t.Context(), l)
 	end := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 	if first, err := database.UseToken("id", "token"); err != nil || !first {
 		t.Errorf("a new token: %v, %v", first, err)

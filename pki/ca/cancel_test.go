@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package ca
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/crypto/acme"
+
+	"github.com/cleatd/cleat/pki"
+)
+
+// losingLedger loses its quorum at the first commit of a certificate after armed is set.
+type losingLedger struct {
+	*memoryLedger
+	armed   atomic.Bool
+	waiting func()
+	failed  chan error
+}
+
+func (l *losingLedger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
+	if l.armed.Load() {
+		for _, op := range ops {
+			if op.Bucket == "pki/x509_certs" || op.Bucket == "pki/revoked_x509_certs" {
+				l.waiting()
+				<-ctx.Done()
+				l.armed.Store(false)
+				l.failed <- ctx.Err()
+				return false, ctx.Err()
+			}
+		}
+	}
+	return l.memoryLedger.Commit(ctx, ops)
+}
+
+func TestClose_CancelsRequestsThatWaitForAQuorum(t *testing.T) {
+	for name, prepare := range map[string]func(*testing.T, served) func(context.Context){
+		"renew": func(t *testing.T, s served) func(context.Context) {
+			c := s.client(t, s.holder(t, pki.Client, "alice"))
+			return func(context.Context) { _, _ = c.Post("https://"+s.address+"/renew", "application/json", nil) }
+		},
+		"ACME revocation": func(t *testing.T, s served) func(context.Context) {
+			c := registered(t, []served{s})
+			chain, err := obtain(t, c, acme.IPIDs("127.0.0.2"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return func(ctx context.Context) { _ = c.RevokeCert(ctx, nil, chain[0], acme.CRLReasonUnspecified) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			ledger := &losingLedger{memoryLedger: newLedger(), failed: make(chan error, 1)}
+			a, err := pki.Open(ctx, pki.Config{Dir: filepath.Join(t.TempDir(), "pki"), ClusterID: 1, MemberID: 1, Name: "green", Ledger: ledger})
+			if err != nil {
+				t.Fatal(err)
+			}
+			d, err := New(Config{Authority: a, Policy: local(t)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			challenges(t)
+			d.validator.network = ownNetwork(respondAddress)
+			l, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			done := make(chan error, 1)
+			go func() { done <- d.Serve(ctx, l) }()
+			send := prepare(t, served{d, a, ledger.memoryLedger, l.Addr().String(), ""})
+			ledger.waiting = d.Close
+			ledger.armed.Store(true)
+			sent := make(chan struct{})
+			go func() { send(ctx); close(sent) }()
+			if err := <-ledger.failed; !errors.Is(err, context.Canceled) {
+				t.Errorf("the commit failed with %v, want a cancellation", err)
+			}
+			stop()
+			<-sent
+			<-done
+		})
+	}
+}
