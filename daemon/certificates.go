@@ -72,8 +72,9 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 		Hosts:     m.config().CertificateHosts(m.listeners.CertificateHost(m.config(), m.advertisedWith(m.config()))),
 		MemberTTL: m.config().CertTTL,
 		Offline:   offline,
-		Removed:   m.machine.Removed,
 
+		Removed:         m.machine.Removed,
+		RemovedChanged:  m.machine.MembersChanged,
 		Credential:      key,
 		Members:         func() []uint64 { return m.view.MemberIDs() },
 		FetchClusterKey: m.fetchKey,

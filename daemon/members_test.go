@@ -32,6 +32,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
@@ -195,6 +197,13 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 	left.awaitStatus(func(*admin.StatusResponse) error {
 		if _, listed := left.member().machine.Member(id); listed || !left.member().machine.Removed(id) {
 			return fmt.Errorf("member %x is still listed", id)
+		}
+		return nil
+	})
+	testprocess.Eventually(t, "its certificates are revoked", func() error {
+		issued, err := left.member().pki.ListIssued(testContext(t), func(i pki.IssuedCertificate) bool { return i.Member == id })
+		if len(issued) == 0 || slices.ContainsFunc(issued, func(i pki.IssuedCertificate) bool { return i.Revoked == nil }) {
+			return fmt.Errorf("not all of %d (%v)", len(issued), err)
 		}
 		return nil
 	})

@@ -47,6 +47,9 @@ type Config struct {
 	// a member that lags behind does not know the newest ones, and must let them
 	// bring it up to date.)
 	Removed func(member uint64) bool
+	// RemovedChanged returns a channel that is closed when the results of Removed may have
+	// changed. If it is nil, PublishCRLs looks for removed members only at its start.
+	RemovedChanged func() <-chan struct{}
 
 	// Offline makes Open work without the ledger if Dir has what it needs, which is
 	// so once this member has opened or joined the CA: the members of a cluster must
@@ -153,7 +156,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
 	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit)
-	a.crls = revocation.NewPublisher(a.issued, c.Replica, c.Removed, c.Logger)
+	a.crls = revocation.NewPublisher(a.issued, c.Replica, revocation.Removals{Has: c.Removed, Changed: c.RemovedChanged}, c.Logger)
 	if a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger); err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ type losingLedger struct {
 	*memoryLedger
 	armed   atomic.Bool
 	waiting func()
-	failed  chan error
+	failed  error
 }
 
 func (l *losingLedger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
@@ -30,7 +30,7 @@ func (l *losingLedger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
 				l.waiting()
 				<-ctx.Done()
 				l.armed.Store(false)
-				l.failed <- ctx.Err()
+				l.failed = ctx.Err()
 				return false, ctx.Err()
 			}
 		}
@@ -56,7 +56,7 @@ func TestClose_CancelsRequestsThatWaitForAQuorum(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
-			ledger := &losingLedger{memoryLedger: newLedger(), failed: make(chan error, 1)}
+			ledger := &losingLedger{memoryLedger: newLedger()}
 			a, err := pki.Open(ctx, pki.Config{Dir: filepath.Join(t.TempDir(), "pki"), ClusterID: 1, MemberID: 1, Name: "green", Ledger: ledger})
 			if err != nil {
 				t.Fatal(err)
@@ -74,16 +74,16 @@ func TestClose_CancelsRequestsThatWaitForAQuorum(t *testing.T) {
 			done := make(chan error, 1)
 			go func() { done <- d.Serve(ctx, l) }()
 			send := prepare(t, served{d, a, ledger.memoryLedger, l.Addr().String(), ""})
-			ledger.waiting = d.Close
+			ledger.waiting = func() { d.Close(); stop() }
 			ledger.armed.Store(true)
 			sent := make(chan struct{})
-			go func() { send(ctx); close(sent) }()
-			if err := <-ledger.failed; !errors.Is(err, context.Canceled) {
-				t.Errorf("the commit failed with %v, want a cancellation", err)
-			}
-			stop()
+			go func() { send(ctx); stop(); close(sent) }()
+			<-ctx.Done()
 			<-sent
 			<-done
+			if !errors.Is(ledger.failed, context.Canceled) {
+				t.Errorf("the commit failed with %v, want a cancellation", ledger.failed)
+			}
 		})
 	}
 }

@@ -146,7 +146,7 @@ func (s *Service) HandleRemoval(ctx context.Context, request []byte) ([]byte, er
 		return nil, err
 	}
 	if err := s.Revoke(ctx, id); err != nil {
-		s.Logger.Warn("cannot revoke the certificates of the removed member; the next leader retries", "member", hexid.Padded(id), "cause", err)
+		s.Logger.Warn("cannot revoke the certificates of the removed member; retrying", "member", hexid.Padded(id), "cause", err)
 	}
 	return []byte{removalDone}, nil
 }

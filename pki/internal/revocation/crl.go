@@ -51,15 +51,24 @@ const (
 type Publisher struct {
 	registry *Registry
 	replica  ledger.Replica
-	removed  func(member uint64) bool
+	removals Removals
 	log      *slog.Logger
 }
 
+// Removals are the removed members. Either field may be nil.
+type Removals struct {
+	Has     func(member uint64) bool
+	Changed func() <-chan struct{} // the same channel until a change closes it
+}
+
 // NewPublisher returns a Publisher of the registry's revocations. It also revokes the
-// certificates of removed members, unless removed is nil. Without a replica Run does
-// nothing.
-func NewPublisher(r *Registry, replica ledger.Replica, removed func(member uint64) bool, log *slog.Logger) *Publisher {
-	return &Publisher{r, replica, removed, log}
+// certificates of removed members. Without a replica Run does nothing.
+func NewPublisher(r *Registry, replica ledger.Replica, removals Removals, log *slog.Logger) *Publisher {
+	if removals.Changed == nil {
+		never := make(chan struct{})
+		removals.Changed = func() <-chan struct{} { return never }
+	}
+	return &Publisher{r, replica, removals, log}
 }
 
 // Run keeps the lists up to date until ctx is done. It returns nil.
@@ -68,12 +77,15 @@ func (p *Publisher) Run(ctx context.Context) error {
 		return nil
 	}
 	retry, loggedError := backoff.Delay{Min: crlRetry, Max: maxRetry}, ""
-	for removals := true; ; {
+	var swept <-chan struct{} // of the removals whose certificates are revoked
+	for {
+		removed := p.removals.Changed()
 		revoked, issuer := p.replica.Changed(stepdb.RevokedBucket), p.replica.Changed(ledger.CABucket)
 		due, err := p.Update(ctx)
-		if err == nil && removals {
-			err = p.revokeRemovedMembers(ctx)
-			removals = err != nil
+		if err == nil && removed != swept {
+			if err = p.revokeRemovedMembers(ctx); err == nil {
+				swept = removed
+			}
 		}
 		if err == nil {
 			retry.Reset()
@@ -84,27 +96,29 @@ func (p *Publisher) Run(ctx context.Context) error {
 			}
 			due, loggedError = time.Now().Add(retry.Next()), err.Error()
 		}
-		if !awaitCRL(ctx, due, revoked, issuer) {
+		if !awaitCRL(ctx, due, revoked, issuer, removed) {
 			return nil
 		}
 	}
 }
 
-// revokeRemovedMembers revokes the certificates of all removed members. A removal
-// without a quorum may have left their certificates unrevoked.
+// revokeRemovedMembers revokes the certificates of all removed members. An
+// interrupted removal may have left their certificates unrevoked.
 func (p *Publisher) revokeRemovedMembers(ctx context.Context) error {
-	if p.removed == nil {
+	if p.removals.Has == nil {
 		return nil
 	}
-	return p.registry.revokeMatching(ctx, func(i IssuedCertificate) bool { return i.Member != 0 && p.removed(i.Member) })
+	return p.registry.revokeMatching(ctx, func(i IssuedCertificate) bool { return i.Member != 0 && p.removals.Has(i.Member) })
 }
 
 // awaitCRL returns true when a list may be due, and false when ctx is done.
-func awaitCRL(ctx context.Context, due time.Time, revoked, issuer <-chan struct{}) bool {
+func awaitCRL(ctx context.Context, due time.Time, revoked, issuer, removed <-chan struct{}) bool {
 	for ctx.Err() == nil && time.Now().Before(due) {
 		select {
 		case <-ctx.Done():
 		case <-revoked:
+			return true
+		case <-removed:
 			return true
 		case <-issuer:
 			return true
