@@ -97,11 +97,20 @@ func (m *member) mount(how string, bytes int64) {
 // setFreeSpace shrinks the disk until only so many bytes are free.
 func (m *member) setFreeSpace(free int64) {
 	m.t.Helper()
-	var st syscall.Statfs_t
-	if err := syscall.Statfs(m.disk(), &st); err != nil {
-		m.t.Fatal(err)
+	for attempt := 1; ; attempt++ {
+		var st syscall.Statfs_t
+		if err := syscall.Statfs(m.disk(), &st); err != nil {
+			m.t.Fatal(err)
+		}
+		size := int64(st.Blocks-st.Bfree)*st.Bsize + free
+		err := syscall.Mount("none", m.disk(), "tmpfs", syscall.MS_REMOUNT, fmt.Sprintf("size=%d", size))
+		if err == nil {
+			return
+		}
+		if !errors.Is(err, syscall.EINVAL) || attempt == 100_000 { // EINVAL: the member has written meanwhile
+			m.t.Fatalf("shrink a tmpfs to %d bytes: %v", size, err)
+		}
 	}
-	m.mount("remount", int64(st.Blocks-st.Bfree)*st.Bsize+free)
 }
 
 // setClock shifts the member's wall clock by whole seconds.

@@ -28,6 +28,7 @@ type Options struct {
 
 // Clients is all clients of a run. Its methods may be called concurrently.
 type Clients struct {
+	disconnectWriters         []func()
 	history                   *History
 	stopWriters, stopWatchers context.CancelFunc
 	writers                   sync.WaitGroup
@@ -46,8 +47,12 @@ func Start(h *History, o Options) *Clients {
 			place++
 			c := NewClient(h, o.Dial(member))
 			c.rng, c.interval = rand.New(rand.NewPCG(o.Seed, 100+place)), o.Interval
+			disconnect := sync.OnceFunc(func() { _ = c.conn.Close() })
+			if group == &all.writers {
+				all.disconnectWriters = append(all.disconnectWriters, disconnect)
+			}
 			group.Go(func() {
-				defer c.conn.Close()
+				defer disconnect()
 				run(c)
 			})
 		}
@@ -68,9 +73,13 @@ func (c *Clients) StopWriters() {
 	c.writers.Wait()
 }
 
-// Stop stops all clients and waits for them.
+// Stop stops all clients and waits for them, even if their members are down.
 func (c *Clients) Stop() {
-	c.StopWriters()
+	c.stopWriters()
+	for _, disconnect := range c.disconnectWriters {
+		disconnect() // a canceled concurrency.Mutex unlocks without a timeout
+	}
+	c.writers.Wait()
 	c.stopWatchers()
 	c.watchers.Wait()
 }
