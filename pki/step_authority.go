@@ -33,14 +33,14 @@ const ACMEProvisioner = "acme"
 type StepAuthority struct {
 	*authority.Authority
 	pki    *Authority
-	cancel context.CancelFunc
+	cancel *context.CancelFunc // a pointer keeps the type comparable, as it was released
 }
 
 // NewStepAuthority returns a StepAuthority. ACME certificates are signed only if
 // allowed returns nil; clients see its error.
 func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*StepAuthority, error) {
 	lifetime, cancel := context.WithCancel(context.Background())
-	e := &StepAuthority{pki: a, cancel: cancel}
+	e := &StepAuthority{pki: a, cancel: &cancel}
 	var err error
 	e.Authority, err = authority.NewEmbedded(
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
@@ -73,7 +73,7 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 
 // Close cancels current and later renewals and revocations. Their own contexts do not
 // reach the ledger through smallstep.
-func (e *StepAuthority) Close() { e.cancel() }
+func (e *StepAuthority) Close() { (*e.cancel)() }
 
 // acmeProvisioner issues server certificates for names that http-01 has validated.
 // The other challenges are off: dns-01 would send queries for any name to any
