@@ -36,7 +36,8 @@ type cluster struct {
 	fleet        fleet
 	pressure     pressure
 	corrupted    *machine // whose data the simulator changes
-	diverged     *member  // that applies another command than the others
+	tie          tie
+	diverged     *member // that applies another command than the others
 
 	firstCluster uint64 // the ID of the one that the workload knows
 	backups      *backups

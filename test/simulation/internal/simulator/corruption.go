@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
@@ -42,10 +44,23 @@ const otherValue = "only here"
 // fencedExpiryFormat is the format from which no lease expires under the alarm.
 const fencedExpiryFormat = 6
 
-// checkSuspicion is called with each message of a machine's log.
-func (m *machine) checkSuspicion(message string) {
+// tie follows a pass that compared only two members, because it had skipped the others.
+// Its alarm names nobody. While that stands, only the leader's log names the minority.
+type tie struct {
+	raised  bool
+	verdict string // the attributes of the last record that named a minority
+}
+
+var twoHashes = regexp.MustCompile(` hashes=\[\w+=\w+ \w+=\w+\]`)
+
+// checkSuspicion is called with each record of a machine's log.
+func (m *machine) checkSuspicion(message, attrs string) {
 	c := m.cluster
 	switch {
+	case strings.Contains(message, "no reliable majority decides") && twoHashes.MatchString(attrs):
+		c.tie.raised = true
+	case c.tie.raised && strings.Contains(attrs, " minority="):
+		c.tie.verdict = attrs
 	case !strings.HasPrefix(message, "data of members differs"):
 	case c.corrupted == nil:
 		c.failf(ruleNoFalseAlarm, "%s: %s", m, message)
@@ -107,9 +122,11 @@ func (c *cluster) checkCorruptionAlarm() {
 	if len(members) > 2 { // else there is no majority
 		want.Member = c.corrupted.member.id
 	}
-	// A pass that has skipped a member may lack a majority. The next one names the member.
 	unnamed := state.Alarm{Type: want.Type}
 	for ctx.Err() == nil && !slices.Contains(members[0].member.state.Alarms(), want) {
+		if strings.Contains(c.tie.verdict, " minority=["+hexid.Padded(want.Member)+"]") {
+			want = unnamed
+		}
 		time.Sleep(100 * time.Millisecond)
 	}
 	if ctx.Err() != nil && slices.ContainsFunc(members, copied) {

@@ -56,7 +56,7 @@ func (l machineLog) Handle(_ context.Context, r slog.Record) error {
 		if r.Message == "backup saved" {
 			l.machine.noteBackup(text.String())
 		}
-		l.machine.checkSuspicion(r.Message)
+		l.machine.checkSuspicion(r.Message, text.String())
 		l.machine.cluster.emit(l.machine, logs)
 		l.machine.cluster.emit(l.machine, event(r.Message))
 	})
