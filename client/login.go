@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -56,7 +57,7 @@ func Login(ctx context.Context, address, token, dir string, endpoints ...string)
 	if !about.Fixed {
 		about.Endpoints = reachableEndpoints(got.Endpoints, address)
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := durable.MkdirAll(dir); err != nil {
 		return nil, err
 	}
 	if err := os.Chmod(dir, 0o700); err != nil { // an existing directory may have another mode

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -123,7 +122,7 @@ func writeCredential(ctx context.Context, path string, keys []byte) error {
 	if !bytes.Equal(again, keys) {
 		return errors.New("systemd-creds decrypted something else than it had encrypted")
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // Debian 12 has none
+	if err := durable.MkdirAll(filepath.Dir(path)); err != nil { // Debian 12 has none
 		return err
 	}
 	return durable.WriteFile(path, sealed)

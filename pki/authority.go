@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -140,7 +140,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if c.ClientTTL, err = profile.CheckTTL(c.ClientTTL, DefaultClientTTL); err != nil {
 		return nil, fmt.Errorf("clients: %w", err)
 	}
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := durable.MkdirAll(c.Dir); err != nil {
 		return nil, err
 	}
 	if c.keyStore, err = clusterkey.OpenStore(c.Dir, c.Credential); err != nil {

@@ -4,7 +4,6 @@ package pki
 
 import (
 	"crypto/x509"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -115,7 +114,7 @@ func InstallClusterKey(dir string, keys []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := durable.MkdirAll(dir); err != nil {
 		return err
 	}
 	return durable.WriteFile(filepath.Join(dir, clusterkey.File), ring.Encode(nil))

@@ -53,7 +53,7 @@ func Join(dir string, t Token) (*JoinAttempt, error) {
 		return nil, fmt.Errorf("%w: %s", ErrAlreadyJoined, dir)
 	}
 	j := &JoinAttempt{dir: dir, token: t}
-	if err := os.MkdirAll(j.staging(""), 0o700); err != nil {
+	if err := durable.MkdirAll(j.staging("")); err != nil {
 		return nil, err
 	}
 	if j.key, err = readKey(j.staging(identityFile)); err == nil {

@@ -65,6 +65,27 @@ func Remove(path string) error {
 	return err
 }
 
+// MkdirAll creates a directory and its missing parents, for their owner alone. It
+// cannot sync a parent that the user may write but not read.
+func MkdirAll(path string) error {
+	var parents []string // that get a new entry
+	for at := filepath.Clean(path); at != filepath.Dir(at); at = filepath.Dir(at) {
+		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		parents = append(parents, filepath.Dir(at))
+	}
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return err
+	}
+	for _, parent := range parents {
+		if err := SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+	}
+	return nil
+}
+
 // SyncDir makes the names in a directory durable. Windows cannot open a directory
 // for that, and keeps names itself.
 func SyncDir(path string) error {

@@ -28,6 +28,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -108,7 +109,7 @@ func mustHex(s string) uint64 {
 // Open locks the data directory, and creates it if necessary. Errors wrap
 // ErrConfig if the directory does not match the settings.
 func Open(path, raftLog string) (*Dir, error) {
-	if err := makeDir(path); err != nil {
+	if err := durable.MkdirAll(path); err != nil {
 		return nil, dataDirError(err)
 	}
 	return openLocked(path, raftLog, (*Dir).Reopen)
@@ -128,7 +129,10 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 		return nil, err
 	}
 	d := &Dir{path: path, lock: lock}
-	if err := prepare(d, raftLog); err != nil {
+	if err = d.syncNames(); err == nil {
+		err = prepare(d, raftLog)
+	}
+	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
 	return d, nil
@@ -186,20 +190,23 @@ func (d *Dir) RemoveAgent() error {
 	return errors.Join(os.RemoveAll(gone), os.Rename(d.AgentPath(), gone), os.RemoveAll(gone))
 }
 
-// makeDir creates a directory and its missing parents durably.
-func makeDir(path string) error {
-	var parents []string // that get a new entry
-	for at := path; at != filepath.Dir(at); at = filepath.Dir(at) {
-		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-		parents = append(parents, filepath.Dir(at))
+// syncNames makes the names durable on which a start will act. The previous process may
+// have ended between a rename and its sync, and a power loss would then undo the rename.
+// The log and the store sync their own folders.
+func (d *Dir) syncNames() error {
+	folders := []string{".", "pki", keptDir, movingDir}
+	for _, root := range []string{joiningDir, agentDir} {
+		_ = fs.WalkDir(os.DirFS(d.path), root, func(name string, entry fs.DirEntry, err error) error {
+			if err == nil && entry.IsDir() {
+				folders = append(folders, name)
+			}
+			return nil
+		})
 	}
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return err
-	}
-	for _, parent := range parents {
-		if err := durable.SyncDir(parent); err != nil {
+	for _, name := range slices.Backward(folders) { // the contents of a folder before its name
+		// Whoever needs a missing or forbidden folder has better advice.
+		err := durable.SyncDir(filepath.Join(d.path, name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
 	}

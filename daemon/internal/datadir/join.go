@@ -30,7 +30,10 @@ func (d *Dir) joinPath(name string) string { return filepath.Join(d.path, joinin
 
 // BeginJoin returns the folder for the certificates of a join.
 func (d *Dir) BeginJoin() (pkiDir string, err error) {
-	return d.joinPath("pki"), os.MkdirAll(d.joinPath(""), 0o700)
+	if err := os.MkdirAll(d.joinPath(""), 0o700); err != nil {
+		return "", err
+	}
+	return d.joinPath("pki"), d.syncNames() // also of an earlier attempt, whose sync may have failed
 }
 
 // WriteJoinedMember prepares member.json for the time after the join.

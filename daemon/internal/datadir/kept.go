@@ -47,7 +47,7 @@ func (d *Dir) moveAside() error {
 		if !exists(filepath.Join(d.path, name)) {
 			continue
 		}
-		if err := makeDir(filepath.Join(d.path, movingDir)); err != nil {
+		if err := durable.MkdirAll(filepath.Join(d.path, movingDir)); err != nil {
 			return err
 		}
 		if err := d.move(name, filepath.Join(movingDir, name)); err != nil {
@@ -67,7 +67,7 @@ func (d *Dir) finishMoveAside() error {
 	if !exists(filepath.Join(moving, "state")) && !exists(filepath.Join(moving, "raft")) {
 		return errors.Join(os.RemoveAll(moving), durable.SyncDir(d.path))
 	}
-	if err := makeDir(d.KeptPath("")); err != nil {
+	if err := durable.MkdirAll(d.KeptPath("")); err != nil {
 		return err
 	}
 	now := time.Now().UTC().Format("20060102T150405Z")

@@ -19,7 +19,7 @@ const restoringFile = "restoring"
 // OpenEmpty locks a directory that is empty or has an interrupted restore, and begins a
 // restore with new IDs. FinishRestore completes it.
 func OpenEmpty(path, raftLog string) (*Dir, error) {
-	if err := makeDir(path); err != nil {
+	if err := durable.MkdirAll(path); err != nil {
 		return nil, dataDirError(err)
 	}
 	return openLocked(path, raftLog, (*Dir).beginRestore)
@@ -27,7 +27,7 @@ func OpenEmpty(path, raftLog string) (*Dir, error) {
 
 // EnsureEmpty creates the directory of a restore, and refuses it if OpenEmpty would.
 func EnsureEmpty(path string) error {
-	return errors.Join(makeDir(path), (&Dir{path: path}).checkEmpty())
+	return errors.Join(durable.MkdirAll(path), (&Dir{path: path}).checkEmpty())
 }
 
 func (d *Dir) beginRestore(raftLog string) error {

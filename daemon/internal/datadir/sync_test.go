@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package datadir
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cleatd/cleat/pki"
+)
+
+// expectSyncs calls prepare with a new data directory, and then act in a process under
+// strace, which must sync these folders.
+func expectSyncs(t *testing.T, prepare, act func(path string) error, folders ...string) {
+	t.Helper()
+	const variable = "CLEAT_TEST_TRACED_DIR"
+	if path := os.Getenv(variable); path != "" {
+		if err := act(path); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	path, err := filepath.EvalSymlinks(t.TempDir())
+	if err == nil {
+		err = openAndClose(path)
+	}
+	if err == nil {
+		err = prepare(path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "strace", "-f", "-y", "-e", "trace=fsync", os.Args[0], "-test.run", "^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), variable+"="+path)
+	trace, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, trace)
+	}
+	for _, folder := range folders {
+		if !strings.Contains(string(trace), "<"+filepath.Join(path, folder)+">") {
+			t.Errorf("%s was not synced", folder)
+		}
+	}
+}
+
+func openAndClose(path string) error {
+	d, err := Open(path, "wal")
+	if err != nil {
+		return err
+	}
+	return d.Close()
+}
+
+func createJoinKey(path string) error {
+	dir, err := (&Dir{path: path}).BeginJoin()
+	if err == nil {
+		_, err = pki.Join(dir, pki.Token{})
+	}
+	return err
+}
+
+// The previous process may have been killed between a rename and its sync.
+func TestOpen_SyncsTheNamesThatItFinds(t *testing.T) {
+	folders := []string{".", "pki", "joining", "joining/pki.joining", "agent", "agent/users/web", "kept", "kept.new"}
+	expectSyncs(t, func(path string) error {
+		for _, folder := range folders {
+			if err := os.MkdirAll(filepath.Join(path, folder), 0o700); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, openAndClose, folders...)
+}
+
+// The token is spent on the key, so a machine that loses the key cannot join.
+func TestJoin_SyncsThePathOfANewKey(t *testing.T) {
+	expectSyncs(t, openAndClose, createJoinKey, ".", "joining", "joining/pki.joining")
+}
+
+// The earlier attempt may have ended because a sync failed.
+func TestJoin_SyncsThePathOfAnEarlierKey(t *testing.T) {
+	expectSyncs(t, createJoinKey, createJoinKey, ".", "joining", "joining/pki.joining")
+}
