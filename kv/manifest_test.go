@@ -307,3 +307,34 @@ func TestManifest_GarbageInTheLastSectorIsDamage(t *testing.T) {
 		t.Errorf("garbage counts as a torn record in %d of 1000 cases", torn)
 	}
 }
+
+// The manifest counts against the quota, and no history compaction shrinks it.
+func TestManifest_DoesNotGrowWithTheNumberOfFlushes(t *testing.T) {
+	o := Options{Dir: "db", FS: vfs.NewMem(), TableBytes: 2 << 20}
+	s, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for index := range uint64(300) {
+		put(t, s, index+1, strings.Repeat("k", 4000), "")
+		if err := s.Flush(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	names, err := o.FS.List(o.Dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var size int64
+	for _, name := range names {
+		if info, err := o.FS.Stat(o.FS.PathJoin(o.Dir, name)); err == nil && strings.HasPrefix(name, "MANIFEST") {
+			size += info.Size()
+		}
+	}
+	if size == 0 || size > o.TableBytes/4 {
+		t.Errorf("the manifests have %d bytes, want at most %d", size, o.TableBytes/4)
+	}
+}
