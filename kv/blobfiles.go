@@ -10,7 +10,6 @@ import (
 	"math"
 	"path"
 	"regexp"
-	"strings"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -79,16 +78,21 @@ func (r *blobFS) check(name string) error {
 }
 
 func (r *blobFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if strings.HasPrefix(path.Base(name), manifestMarker) && path.Dir(name) == path.Clean(r.dir) {
-		if err := r.syncManifestName(); err != nil {
-			return nil, err
-		}
+	if err := r.syncBeforeMarker(name); err != nil {
+		return nil, err
 	}
 	f, err := r.FS.Create(name, category)
 	if err != nil || !isBlob(name) {
 		return f, err
 	}
 	return haltingFile{f, name, r.halt}, nil
+}
+
+func (r *blobFS) Remove(name string) error {
+	if err := r.syncBeforeMarker(name); err != nil {
+		return err
+	}
+	return r.FS.Remove(name)
 }
 
 func (r *blobFS) OpenDir(name string) (vfs.File, error) {

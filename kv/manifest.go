@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"path"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -49,7 +50,29 @@ func checkFiles(disk vfs.FS, dir string) error {
 	if at, damaged := findDamage(raw); damaged {
 		return fmt.Errorf("%s is corrupt at byte %d", desc.ManifestFilename, at)
 	}
+	if disk.PathBase(desc.ManifestFilename) != firstManifest && !hasSecondRecord(raw) {
+		return fmt.Errorf("%s is corrupt: it ends before its second record", desc.ManifestFilename)
+	}
 	return nil
+}
+
+// firstManifest is that of a new store. Later ones have two synced records before the marker
+// names them: the tables, and an edit with the last sequence number. Without that number,
+// Pebble would hide all data and use its numbers again.
+const firstManifest = "MANIFEST-000001"
+
+func hasSecondRecord(manifest []byte) bool {
+	r := record.NewReader(bytes.NewReader(manifest), 0)
+	for range 2 {
+		one, err := r.Next()
+		if err == nil {
+			_, err = io.Copy(io.Discard, one)
+		}
+		if err != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // checkPebbleFormat returns ErrFormat if a newer Pebble has written the files.
@@ -173,10 +196,13 @@ func hasZeroSector(data []byte, offset int) bool {
 // manifestMarker begins the name of the file that names the current manifest.
 const manifestMarker = "marker.manifest."
 
-// syncManifestName makes the name of a new manifest durable before the marker
-// names it. Pebble syncs the directory once, after both: a power loss could leave
-// the marker only.
-func (r *blobFS) syncManifestName() error {
+// syncBeforeMarker syncs the directory if name is a marker. Pebble creates a manifest and
+// its marker, removes the old marker, and syncs once: a power loss could keep a later step
+// without an earlier one.
+func (r *blobFS) syncBeforeMarker(name string) error {
+	if !strings.HasPrefix(path.Base(name), manifestMarker) || path.Dir(name) != path.Clean(r.dir) {
+		return nil
+	}
 	return syncOpened(r.OpenDir(r.dir))
 }
 

@@ -4,6 +4,7 @@ package kv
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -336,5 +337,48 @@ func TestManifest_DoesNotGrowWithTheNumberOfFlushes(t *testing.T) {
 	}
 	if size == 0 || size > o.TableBytes/4 {
 		t.Errorf("the manifests have %d bytes, want at most %d", size, o.TableBytes/4)
+	}
+}
+
+func TestManifest_IsCorruptWithoutItsSecondRecord(t *testing.T) {
+	for _, zeros := range []int{0, sectorBytes} {
+		disk := usedStore(t)
+		if err := open(t, disk).Close(); err != nil {
+			t.Fatal(err)
+		}
+		desc, err := pebble.Peek("db", disk)
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, err := readFile(disk, desc.ManifestFilename)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := disk.Create(desc.ManifestFilename, vfs.WriteCategoryUnspecified)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = f.Write(append(raw[:chunkHeader+binary.LittleEndian.Uint16(raw[4:])], make([]byte, zeros)...))
+		if err := syncOpened(f, err); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Open(Options{Dir: "db", FS: disk}); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "second record") {
+			t.Errorf("with %d zeros after the first: %v, want ErrDamaged with the cause", zeros, err)
+		}
+	}
+}
+
+func TestManifest_NewMarkerIsDurableBeforeTheOldIsRemoved(t *testing.T) {
+	disk := usedStore(t)
+	var crashed *vfs.MemFS
+	s := open(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, manifestMarker) {
+			return nil
+		}
+		crashed = disk.CrashClone(vfs.CrashCloneCfg{})
+		return crashed.Remove(op.Path) // MemFS itself never keeps a removal that was not synced
+	})))
+	if err := errors.Join(s.Close(), open(t, crashed).Close()); err != nil {
+		t.Fatal(err)
 	}
 }
