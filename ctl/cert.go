@@ -256,7 +256,7 @@ func (b certFiles) makeDir(dir string) error {
 	if err := b.makeDir(filepath.Dir(dir)); err != nil {
 		return err
 	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := durable.Mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	if b.owner == durable.KeepOwner {

@@ -261,7 +261,7 @@ const AbandonedAfter = 24 * time.Hour
 // prepare creates the folder, but not what is above it: a disk may not be mounted. It
 // removes what a crash has left.
 func (f Folder) prepare() error {
-	if err := os.Mkdir(f.Path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := durable.Mkdir(f.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	parts, err := filepath.Glob(filepath.Join(f.Path, "cleat-*.db.*.part"))

@@ -65,8 +65,15 @@ func Remove(path string) error {
 	return err
 }
 
-// MkdirAll creates a directory and its missing parents, for their owner alone. It
-// cannot sync a parent that the user may write but not read.
+// Mkdir creates a directory for its owner alone.
+func Mkdir(path string) error {
+	if err := os.Mkdir(path, 0o700); err != nil {
+		return err
+	}
+	return syncIfReadable(filepath.Join(path, ".."))
+}
+
+// MkdirAll creates a directory and its missing parents, for their owner alone.
 func MkdirAll(path string) error {
 	var parents []string // that get a new entry
 	for at := filepath.Clean(path); at != filepath.Dir(at); at = filepath.Dir(at) {
@@ -79,9 +86,17 @@ func MkdirAll(path string) error {
 		return err
 	}
 	for _, parent := range parents {
-		if err := SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+		if err := syncIfReadable(parent); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// syncIfReadable skips a directory that the user may write but not open.
+func syncIfReadable(dir string) error {
+	if err := SyncDir(dir); !errors.Is(err, fs.ErrPermission) {
+		return err
 	}
 	return nil
 }

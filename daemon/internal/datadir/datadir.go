@@ -187,15 +187,18 @@ func (d *Dir) ChangesOwner() bool {
 // RemoveAgent deletes the identity of the agent, which has stopped.
 func (d *Dir) RemoveAgent() error {
 	gone := filepath.Join(d.path, agentDir+".new") // which a login removes, too
-	return errors.Join(os.RemoveAll(gone), os.Rename(d.AgentPath(), gone), os.RemoveAll(gone))
+	if err := errors.Join(os.RemoveAll(gone), durable.Rename(d.AgentPath(), gone)); err != nil {
+		return err
+	}
+	return os.RemoveAll(gone)
 }
 
 // syncNames makes the names durable on which a start will act. The previous process may
 // have ended between a rename and its sync, and a power loss would then undo the rename.
-// The log and the store sync their own folders.
+// Pebble syncs state/ itself.
 func (d *Dir) syncNames() error {
 	folders := []string{".", "pki", keptDir, movingDir}
-	for _, root := range []string{joiningDir, agentDir} {
+	for _, root := range []string{"raft", joiningDir, agentDir} {
 		_ = fs.WalkDir(os.DirFS(d.path), root, func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.IsDir() {
 				folders = append(folders, name)
@@ -205,11 +208,11 @@ func (d *Dir) syncNames() error {
 	}
 	for _, name := range slices.Backward(folders) { // the contents of a folder before its name
 		// Whoever needs a missing or forbidden folder has better advice.
-		err := durable.SyncDir(filepath.Join(d.path, name))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
-			return err
+		if err := durable.SyncDir(filepath.Join(d.path, name)); IsDiskFailure(err) {
+			return dataDirError(err)
 		}
 	}
+	_ = durable.SyncDir(filepath.Join(d.path, "..")) // it may be unreadable, or on a read-only file system
 	return nil
 }
 

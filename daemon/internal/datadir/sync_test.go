@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -66,7 +67,7 @@ func createJoinKey(path string) error {
 
 // The previous process may have been killed between a rename and its sync.
 func TestOpen_SyncsTheNamesThatItFinds(t *testing.T) {
-	folders := []string{".", "pki", "joining", "joining/pki.joining", "agent", "agent/users/web", "kept", "kept.new"}
+	folders := []string{"..", ".", "raft", "raft/labels", "pki", "joining", "joining/pki.joining", "agent", "agent/users/web", "kept", "kept.new"}
 	expectSyncs(t, func(path string) error {
 		for _, folder := range folders {
 			if err := os.MkdirAll(filepath.Join(path, folder), 0o700); err != nil {
@@ -85,4 +86,17 @@ func TestJoin_SyncsThePathOfANewKey(t *testing.T) {
 // The earlier attempt may have ended because a sync failed.
 func TestJoin_SyncsThePathOfAnEarlierKey(t *testing.T) {
 	expectSyncs(t, createJoinKey, createJoinKey, ".", "joining", "joining/pki.joining")
+}
+
+func TestRemoveAgent_SyncsItsRename(t *testing.T) {
+	expectSyncs(t, func(path string) error { return os.Mkdir(filepath.Join(path, agentDir), 0o700) },
+		func(path string) error { return (&Dir{path: path}).RemoveAgent() }, ".")
+}
+
+func TestBackup_SyncsTheNameOfANewFolder(t *testing.T) {
+	expectSyncs(t, openAndClose, func(path string) error {
+		folder := archive.Folder{Path: filepath.Join(path, "backups")}
+		_, err := folder.Save(t.Context(), archive.Backup{}, strings.NewReader("x"), func() error { return nil })
+		return err
+	}, ".", "backups")
 }
