@@ -65,40 +65,30 @@ func Remove(path string) error {
 	return err
 }
 
-// Mkdir creates a directory for its owner alone.
+// Mkdir creates a directory for its owner alone. It cannot sync a parent that the user
+// may write but not read.
 func Mkdir(path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil {
 		return err
 	}
-	return syncIfReadable(filepath.Join(path, ".."))
+	if err := SyncDir(filepath.Join(path, "..")); err != nil && !errors.Is(err, fs.ErrPermission) {
+		return errors.Join(err, os.Remove(path)) // a retry would take it for durable
+	}
+	return nil
 }
 
-// MkdirAll creates a directory and its missing parents, for their owner alone.
+// MkdirAll is [Mkdir] for a directory and its parents, as far as they are missing.
 func MkdirAll(path string) error {
-	var parents []string // that get a new entry
-	for at := filepath.Clean(path); at != filepath.Dir(at); at = filepath.Dir(at) {
-		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
-			break
+	clean := filepath.Clean(path)
+	if _, err := os.Stat(clean); errors.Is(err, fs.ErrNotExist) && clean != filepath.Dir(clean) {
+		if err := MkdirAll(filepath.Dir(clean)); err != nil {
+			return err
 		}
-		parents = append(parents, filepath.Dir(at))
-	}
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return err
-	}
-	for _, parent := range parents {
-		if err := syncIfReadable(parent); err != nil {
+		if err := Mkdir(clean); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
-	return nil
-}
-
-// syncIfReadable skips a directory that the user may write but not open.
-func syncIfReadable(dir string) error {
-	if err := SyncDir(dir); !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	return nil
+	return os.MkdirAll(path, 0o700) // fails if it is no directory
 }
 
 // SyncDir makes the names in a directory durable. Windows cannot open a directory

@@ -207,8 +207,8 @@ func (d *Dir) syncNames() error {
 		})
 	}
 	for _, name := range slices.Backward(folders) { // the contents of a folder before its name
-		// Whoever needs a missing or forbidden folder has better advice.
-		if err := durable.SyncDir(filepath.Join(d.path, name)); IsDiskFailure(err) {
+		// Whoever needs a missing or forbidden folder has better advice, and no start needs keptDir.
+		if err := durable.SyncDir(filepath.Join(d.path, name)); IsDiskFailure(err) && name != keptDir {
 			return dataDirError(err)
 		}
 	}

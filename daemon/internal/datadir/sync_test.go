@@ -5,6 +5,7 @@
 package datadir
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,19 +13,20 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/backup/archive"
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/pki"
 )
 
-// expectSyncs calls prepare with a new data directory, and then act in a process under
-// strace, which must sync these folders.
-func expectSyncs(t *testing.T, prepare, act func(path string) error, folders ...string) {
+// traceSyncs calls prepare with a new data directory, and then act in a process under
+// strace. If failing names a folder, its syncs fail there.
+func traceSyncs(t *testing.T, prepare, act func(path string) error, failing string) (path string, trace []byte) {
 	t.Helper()
 	const variable = "CLEAT_TEST_TRACED_DIR"
 	if path := os.Getenv(variable); path != "" {
 		if err := act(path); err != nil {
 			t.Fatal(err)
 		}
-		return
+		t.Skip("the parent process checks the rest")
 	}
 	path, err := filepath.EvalSymlinks(t.TempDir())
 	if err == nil {
@@ -36,12 +38,22 @@ func expectSyncs(t *testing.T, prepare, act func(path string) error, folders ...
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "strace", "-f", "-y", "-e", "trace=fsync", os.Args[0], "-test.run", "^"+t.Name()+"$")
+	cmd := exec.CommandContext(t.Context(), "strace", "-f", "-y", "-e", "trace=fsync")
+	if failing != "" {
+		cmd.Args = append(cmd.Args, "-P", filepath.Join(path, failing), "-e", "inject=fsync:error=EIO")
+	}
+	cmd.Args = append(cmd.Args, os.Args[0], "-test.run", "^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), variable+"="+path)
-	trace, err := cmd.CombinedOutput()
+	trace, err = cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, trace)
 	}
+	return path, trace
+}
+
+func expectSyncs(t *testing.T, prepare, act func(path string) error, folders ...string) {
+	t.Helper()
+	path, trace := traceSyncs(t, prepare, act, "")
 	for _, folder := range folders {
 		if !strings.Contains(string(trace), "<"+filepath.Join(path, folder)+">") {
 			t.Errorf("%s was not synced", folder)
@@ -99,4 +111,22 @@ func TestBackup_SyncsTheNameOfANewFolder(t *testing.T) {
 		_, err := folder.Save(t.Context(), archive.Backup{}, strings.NewReader("x"), func() error { return nil })
 		return err
 	}, ".", "backups")
+}
+
+func TestOpen_ToleratesAFailedSyncOfKeptData(t *testing.T) {
+	_, trace := traceSyncs(t, func(path string) error { return os.Mkdir(filepath.Join(path, keptDir), 0o700) }, openAndClose, keptDir)
+	if !strings.Contains(string(trace), "INJECTED") {
+		t.Errorf("no sync failed: %s", trace)
+	}
+}
+
+func TestMkdirAll_DoesNotTrustTheFolderOfAFailedAttempt(t *testing.T) {
+	traceSyncs(t, openAndClose, func(path string) error {
+		for range 2 {
+			if durable.MkdirAll(filepath.Join(path, "a", "b")) == nil {
+				return errors.New("it succeeds without a sync")
+			}
+		}
+		return nil
+	}, ".")
 }
