@@ -167,11 +167,15 @@ type mixedClients struct {
 	gets, txns, keepAlives, events atomic.Int64
 }
 
+// readKey is acknowledged before the first get, so that each must find it.
+const readKey = "read"
+
 // startMixedClients starts two mixed clients, one on the sockets and one over
 // TLS. Their failures are added to the workload's. leave stops them and returns
 // a summary of what they did.
 func (c *cluster) startMixedClients(w *workload) (leave func() (output string)) {
 	c.t.Helper()
+	c.put(0, readKey, "x")
 	mixed := &mixedClients{workload: w}
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var all sync.WaitGroup
@@ -205,7 +209,7 @@ func (c *cluster) startMixedClients(w *workload) (leave func() (output string)) 
 func (m *mixedClients) get(ctx context.Context, client *clientv3.Client) {
 	for ctx.Err() == nil {
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
-		r, err := client.Get(short, "w0/00000000")
+		r, err := client.Get(short, readKey)
 		cancel()
 		if err == nil && len(r.Kvs) != 1 {
 			err = fmt.Errorf("%d keys, want 1", len(r.Kvs))
