@@ -5,8 +5,12 @@
 package crash
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -21,26 +25,16 @@ import (
 // join again.
 func TestRecover_RunningLeader(t *testing.T) {
 	c := startCluster(t)
-	survivor := c.awaitHealthy()
-	c.put(survivor, "k", "1")
+	c.put(0, "k", "1")
+	survivor, uncommitted := c.loseQuorumDuringPut("k")
 	others := c.others(survivor)
-	for _, i := range others {
-		c.processes[i].kill()
-	}
-	// This cannot be committed, but it stays in the leader's log.
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	_, err := c.clients[survivor].Put(ctx, "k", "2")
-	cancel()
-	if err == nil {
-		t.Fatal("a write was acknowledged without a quorum")
-	}
 
 	output := c.recoverRunning(survivor)
 	c.checkRecoveryOutput(output, survivor, others)
 	if !strings.Contains(output, "log entries were applied without confirmation by a quorum") {
 		t.Errorf("the output does not mention the uncommitted entries:\n%s", output)
 	}
-	if r, err := c.clients[survivor].Get(withTimeout(t), "k"); err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != "2" {
+	if r, err := c.clients[survivor].Get(withTimeout(t), "k"); err != nil || len(r.Kvs) != 1 || string(r.Kvs[0].Value) != uncommitted {
 		t.Errorf("the survivor's data: %v, %v", r, err)
 	}
 	c.rejoin(survivor, others)
@@ -82,6 +76,55 @@ func (c *cluster) put(i int, key, value string) {
 	if _, err := c.clients[i].Put(withTimeout(c.t), key, value); err != nil {
 		c.t.Fatal(err)
 	}
+}
+
+// loseQuorumDuringPut kills both followers, and leaves a put uncommitted in the
+// leader's log. A put does not get there if it waits behind one of the leader's own
+// proposals, or comes after the leader has stepped down; then the followers return
+// for another attempt.
+func (c *cluster) loseQuorumDuringPut(key string) (leader int, value string) {
+	c.t.Helper()
+	for attempt := range 10 {
+		leader, value = c.awaitHealthy(), fmt.Sprint("uncommitted value ", attempt)
+		for _, i := range c.others(leader) {
+			c.processes[i].kill()
+		}
+	ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
+		_, err := c.clients[leader].Put(ctx, key, value)
+		cancel()
+		if err == nil {
+			c.t.Fatal("a write was acknowledged without a quorum")
+		}
+		if c.members[leader].logContains(c.t, value) {
+			return leader, value
+		}
+		c.t.Logf("the put is not in the leader's log: %v", err)
+		for _, i := range c.others(leader) {
+			c.processes[i] = c.members[i].start(c.t)
+		}
+	}
+	c.t.Fatal("no put has reached the leader's log")
+	return 0, ""
+}
+
+// logContains reports whether a file of the raft log contains the text.
+func (m member) logContains(t *testing.T, text string) (found bool) {
+	t.Helper()
+	err := filepath.WalkDir(filepath.Join(m.dir, "data", "raft"), func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) { // the member has renamed it
+			return nil
+		}
+		found = found || bytes.Contains(data, []byte(text))
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
 }
 
 // recoverRunning runs cleatctl recover until the member has noticed that there
