@@ -308,41 +308,6 @@ func TestSystemd_IsNotifiedOfReadinessWatchdogReloadAndStop(t *testing.T) {
 	notified.await("STOPPING=1")
 }
 
-// notifySocket is the notification socket of systemd.
-type notifySocket struct {
-	t    *testing.T
-	conn *net.UnixConn
-}
-
-func listenNotify(t *testing.T, path string) *notifySocket {
-	t.Helper()
-	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = conn.Close() })
-	return &notifySocket{t, conn}
-}
-
-// await reads messages until one contains want.
-func (n *notifySocket) await(want string) {
-	n.t.Helper()
-	if err := n.conn.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
-		n.t.Fatal(err)
-	}
-	buf := make([]byte, 4096)
-	seen := ""
-	for {
-		size, err := n.conn.Read(buf)
-		if err != nil {
-			n.t.Fatalf("systemd did not receive %q: %v; it received %q", want, err, seen)
-		}
-		if seen += string(buf[:size]) + "|"; strings.Contains(string(buf[:size]), want) {
-			return
-		}
-	}
-}
-
 // freeAddress returns an unused address, because systemd-socket-activate does
 // not accept port 0.
 func freeAddress(t *testing.T) string {

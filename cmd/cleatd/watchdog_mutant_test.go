@@ -13,7 +13,7 @@ import (
 // With the mutant broken_apply, the member hangs when it applies that key.
 func TestWatchdog_NotNotifiedByAHungMember(t *testing.T) {
 	dir := t.TempDir()
-	notified := listenNotify(t, filepath.Join(dir, "notify")).collect()
+	notified := listenNotify(t, filepath.Join(dir, "notify"))
 	p := start(t, dir, []string{"NOTIFY_SOCKET=" + filepath.Join(dir, "notify"), "WATCHDOG_USEC=400000"}).ready()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

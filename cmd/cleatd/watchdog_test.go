@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 
@@ -15,37 +14,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/unraced"
 )
-
-// notifications are what a member has sent to systemd.
-type notifications struct {
-	mu       sync.Mutex
-	messages []string // under mu
-}
-
-// collect reads all further messages, so that the member never waits for the
-// socket.
-func (n *notifySocket) collect() *notifications {
-	notified := new(notifications)
-	go func() {
-		buf := make([]byte, 4096)
-		for {
-			size, err := n.conn.Read(buf)
-			if err != nil {
-				return // the test has closed it
-			}
-			notified.mu.Lock()
-			notified.messages = append(notified.messages, string(buf[:size]))
-			notified.mu.Unlock()
-		}
-	}()
-	return notified
-}
-
-func (n *notifications) all() []string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return slices.Clone(n.messages)
-}
 
 // fed counts the watchdog notifications.
 func fed(messages []string) (count int) {
@@ -62,8 +30,7 @@ func fed(messages []string) (count int) {
 func TestWatchdog_NotifiedWithinALargeEntry(t *testing.T) {
 	unraced.Skip(t, "deletes 100,000 keys within the time for a request")
 	dir := t.TempDir()
-	socket := listenNotify(t, filepath.Join(dir, "notify"))
-	notified := socket.collect()
+	notified := listenNotify(t, filepath.Join(dir, "notify"))
 	run := func() *process {
 		return start(t, dir, []string{"NOTIFY_SOCKET=" + filepath.Join(dir, "notify"), "WATCHDOG_USEC=40000"}, "--max-txn-ops", "20000").ready()
 	}
