@@ -155,14 +155,21 @@ func (c *cluster) form(ctx context.Context) error {
 	for range c.plan.agents {
 		c.addMachine(agent)
 	}
+	// A fault must not start the others: without its token, a learner founds a cluster.
+	var release []func()
+	for _, m := range c.machines[len(voters):] {
+		release = append(release, m.hold())
+	}
 	c.startVoters(voters)
 	err := c.awaitHealth(ctx, voters)
-	for _, m := range c.machines[len(voters):] {
+	for i, m := range c.machines[len(voters):] {
 		switch {
 		case err != nil:
 		case m.role == learner:
 			err = c.invite(ctx, m)
+			release[i]()
 		default:
+			release[i]()
 			if err = c.logIn(ctx, m); err == nil {
 				err = c.logInTenant(ctx, m)
 			}
@@ -174,7 +181,7 @@ func (c *cluster) form(ctx context.Context) error {
 	return c.awaitHealth(ctx, c.machines)
 }
 
-// invite starts a machine with an empty disk as a learner.
+// invite gives a machine with an empty disk the settings to join as a learner.
 func (c *cluster) invite(ctx context.Context, m *machine) error {
 	token, err := c.token(ctx, "invite", "--learner")
 	if err != nil {
@@ -182,7 +189,6 @@ func (c *cluster) invite(ctx context.Context, m *machine) error {
 	}
 	m.Disk.WriteFile("token", token)
 	m.settings["join"], m.settings["token-file"] = c.machines[0].settings["join"], m.path("token")
-	m.start()
 	return nil
 }
 

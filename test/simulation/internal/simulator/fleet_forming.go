@@ -68,7 +68,7 @@ func (c *cluster) startVoters(voters []*machine) {
 	}
 	defer c.reloadWhileForming(d)()
 	time.Sleep(time.Nanosecond) // a fault must not start a machine that has no settings
-	c.formUnderFaults(c.machines[len(voters):])
+	c.formUnderFaults()
 	c.awaitJobs()
 }
 
@@ -235,15 +235,12 @@ func (m *machine) failSync(n int, matches func(path string) bool) (disarm func()
 }
 
 // formUnderFaults injects ordinary faults while the voters start, in some runs.
-func (c *cluster) formUnderFaults(waiting []*machine) {
+func (c *cluster) formUnderFaults() {
 	d, p := newDice(c.plan.seed, 30), *c.plan
 	if !d.oneIn(3) && !p.wants("forming") {
 		return
 	}
 	p.kinds = shuffled(d, slices.Concat(processFaults, networkFaults, diskFaults))[:4]
-	for _, m := range waiting {
-		m.holds++ // without its token it would found a cluster
-	}
 	length, over := d.duration(time.Second, 4*time.Second), make(chan struct{})
 	var faults sync.WaitGroup
 	for n := range 2 + d.IntN(10) {
@@ -255,8 +252,5 @@ func (c *cluster) formUnderFaults(waiting []*machine) {
 	time.Sleep(length)
 	close(over)
 	faults.Wait()
-	for _, m := range waiting {
-		m.holds--
-	}
 	c.reach(stateFormsUnderFaults)
 }
