@@ -62,11 +62,6 @@ func (m *member) openRaft() error {
 	}
 	m.incarnations.StartAt(m.node.Status())
 	m.assemble()
-	// The log syncs its files but not their directory. Without that, a power loss
-	// could remove a file with acknowledged entries.
-	if err := m.dir.SyncLogDir(); err != nil {
-		return err
-	}
 	if err := m.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
 		return err
 	}

@@ -339,15 +339,6 @@ func TestRaftLog_DirectorySyncedBeforeAcknowledgement(t *testing.T) {
 	if _, opened := starting(); !opened {
 		t.Error("the log's directory was not synced")
 	}
-	data, log := watchDir(t, o.Config.DataDir), watchDir(t, filepath.Join(o.Config.DataDir, "raft"))
-	if err := m.d.dir.SyncLogDir(); err != nil {
-		t.Fatal(err)
-	}
-	for _, seen := range []func() (bool, bool){data, log} {
-		if _, opened := seen(); !opened {
-			t.Error("one of the two directories was not synced")
-		}
-	}
 	if err := m.shutdown(); err != nil {
 		t.Error(err)
 	}

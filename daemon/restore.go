@@ -153,10 +153,7 @@ func (m *member) restore(snapshot *file.Reader, found backup.Contents, r Restore
 		}
 	}
 	_, err = raft.Recover(m.recoveryConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
-	if err != nil {
-		return 0, err
-	}
-	return revision, m.dir.SyncLogDir()
+	return revision, err
 }
 
 // checkCA reads what the snapshot has of the CA, and checks that the cluster key

@@ -20,6 +20,7 @@ import (
 type Disk interface {
 	types.VFS // for the segments of the log, and to list a directory
 
+	// MkdirAll makes the directories that it creates durable.
 	MkdirAll(path string) error
 	Size(path string) (int64, error)
 	ReadFile(path string) ([]byte, error)
@@ -79,7 +80,7 @@ func (o *OS) OpenWriter(dir, name string) (types.WritableFile, error) {
 	return newDataFile(f, filepath.Join(dir, name))
 }
 
-func (*OS) MkdirAll(path string) error { return os.MkdirAll(path, 0o700) }
+func (*OS) MkdirAll(path string) error { return durable.MkdirAll(path) }
 
 func (*OS) Size(path string) (int64, error) {
 	info, err := os.Stat(path)

@@ -330,11 +330,6 @@ func (d *Dir) SetCluster(cluster uint64) error {
 	return nil
 }
 
-// SyncLogDir makes the names of the log's files durable.
-func (d *Dir) SyncLogDir() error {
-	return errors.Join(durable.SyncDir(filepath.Join(d.path, "raft")), durable.SyncDir(d.path))
-}
-
 // Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 

@@ -110,6 +110,11 @@ func (s *Store) open(applied uint64, h Hooks) error {
 	if s.Snapshots, err = openSnapshots(c.Disk, snapshotsPath(c), s.fail); err != nil {
 		return err
 	}
+	// The stores sync their files, but not the files' names. Without those, a power loss
+	// could remove a vote or acknowledged entries.
+	if err := c.Disk.SyncDir(c.Dir); err != nil {
+		return fmt.Errorf("raft: %w", err)
+	}
 	s.Installation = &Installation{
 		disk: c.Disk, intentPath: filepath.Join(c.Dir, installingFile), donePath: filepath.Join(c.Dir, installedFile),
 	}

@@ -48,3 +48,39 @@ type unwritable struct {
 }
 
 func (d unwritable) WriteFile(path string, data []byte) error { return d.write(path, data) }
+
+// syncRecorder is a disk that notes which paths existed when their directory was synced.
+type syncRecorder struct {
+	logstore.Disk
+	synced map[string]bool
+}
+
+func (d syncRecorder) SyncDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		d.synced[filepath.Join(dir, e.Name())] = true
+	}
+	return errors.Join(err, d.Disk.SyncDir(dir))
+}
+
+func TestOpen_SyncsTheNamesOfVoteAndLog(t *testing.T) {
+	for _, kind := range logStores {
+		c := config(t.TempDir())
+		for _, start := range []string{"first", "second"} { // the first may have been killed
+			disk := syncRecorder{new(logstore.OS), map[string]bool{}}
+			c.LogStore, c.Disk = kind, disk
+			s, err := Open(c, 0, Hooks{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, path := range []string{stablePath(&c), logPath(&c), snapshotsPath(&c)} {
+				if !disk.synced[path] {
+					t.Errorf("%s, %s start: the name %s is not synced", kind, start, filepath.Base(path))
+				}
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
