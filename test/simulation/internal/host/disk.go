@@ -32,7 +32,9 @@ type Disk struct {
 	Tears bool
 
 	inodes  []*inode // by number; a map would allocate differently from run to run
-	entries []entry  // the names that are durable
+	dirents []dirent // the names that are durable
+	entries []entry  // the paths that they form
+	ordered bool     // names become durable in the order of their changes
 
 	faults []*DiskFault
 	alarms []*alarm
@@ -63,7 +65,7 @@ type alarm struct {
 
 func newDisk(dir string) *Disk {
 	must(os.Mkdir(dir, 0o700))
-	return &Disk{Dir: dir}
+	return &Disk{Dir: dir, ordered: rand.IntN(3) == 0}
 }
 
 // Inject adds a fault until heal is called.
@@ -177,7 +179,7 @@ func (d *Disk) sync(p *Process, file *inode, fd int) syscall.Errno {
 		return err
 	}
 	if file.mode.IsDir() {
-		d.entries = d.list()
+		d.syncDirectory(file)
 		return 0
 	}
 	file.persist(fd, dirty)

@@ -15,12 +15,13 @@ import (
 	"time"
 )
 
-// What survives a power loss, as on a journalling file system:
+// What survives a power loss:
 //
 //   - A file has what it had at its last sync. Of each sector (512 or 4096 bytes) that was
 //     written since, it has the old or the new content, and it has the old or the new size.
-//   - Names change in order. The sync of any directory makes all of them durable, that
-//     of a file none.
+//   - The sync of a directory makes the names in it durable, that of a file none. A rename
+//     is atomic, also between directories (directories.go).
+//   - On an ordered disk, as with one journal, the sync of any directory makes all names durable.
 
 // inode is a file or a directory.
 type inode struct {
@@ -83,7 +84,7 @@ func (n *inode) persist(fd int, dirty []span) {
 }
 
 func (d *Disk) persistFile(path string) {
-	d.entries = d.list()
+	d.persistAllNames(d.list())
 	d.Resize(d.size)
 	for _, e := range d.entries {
 		if e.mode.IsRegular() && (path == "" || e.path == path) {
@@ -126,14 +127,11 @@ func (d *Disk) crash() {
 			e.synced, e.allocated = merge(e.synced, d.content(e.path), kept, sector), d.allocatedBy(e.path)
 		}
 	}
-	survivors := d.entries
-	if rand.IntN(100) < kept {
-		survivors = now
-	}
+	d.persistSomeNames(now, kept)
 	must(os.RemoveAll(d.Dir))
 	must(os.Mkdir(d.Dir, 0o700))
 	written := map[*inode]string{}
-	for _, e := range survivors {
+	for _, e := range d.entries {
 		path := filepath.Join(d.Dir, e.path)
 		switch first, linked := written[e.inode]; {
 		case e.mode.IsDir():

@@ -56,7 +56,7 @@ func (d *Disk) add(path string, s *unix.Stat_t) *inode {
 // each sync of a directory, and package os would take a tenth of a run's time for it.
 func (d *Disk) list() []entry {
 	all := d.appendEntries(make([]entry, 0, len(d.entries)+8), unix.AT_FDCWD, filepath.Base(d.Dir), "")
-	slices.SortFunc(all, func(a, b entry) int { return strings.Compare(a.path, b.path) })
+	slices.SortFunc(all, byPath)
 	return all
 }
 
