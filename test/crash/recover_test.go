@@ -89,7 +89,7 @@ func (c *cluster) loseQuorumDuringPut(key string) (leader int, value string) {
 		for _, i := range c.others(leader) {
 			c.processes[i].kill()
 		}
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		_, err := c.clients[leader].Put(ctx, key, value)
 		cancel()
 		if err == nil {
