@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -239,7 +238,7 @@ func (a *Agent) change(rules func(state) state) error {
 	var errs []error
 	for _, i := range unused {
 		i.stop() // no renewal may store its key again
-		errs = append(errs, os.RemoveAll(identityDir(a.dir, i.user)))
+		errs = append(errs, removeIdentity(i.bundle))
 		a.metrics.forget(i.user)
 		a.tasks.Go(func() { // one of its requests may be this change
 			ctx, cancel := context.WithTimeout(a.lifetime, endTimeout)

@@ -119,7 +119,8 @@ func loadIdentity(dir, user string) (*client.Bundle, error) {
 	return client.Load(identityDir(dir, user) + string(filepath.Separator))
 }
 
-// Users returns the identities of the agent in dir.
+// Users returns the identities of the agent in dir. It skips an incomplete one that no
+// rule needs, which an interrupted login or removal leaves.
 func Users(dir string) ([]*client.Bundle, error) {
 	entries, err := os.ReadDir(filepath.Join(dir, usersDir))
 	if err != nil {
@@ -127,13 +128,31 @@ func Users(dir string) ([]*client.Bundle, error) {
 	}
 	var all []*client.Bundle
 	for _, e := range entries {
-		b, err := client.Load(filepath.Join(dir, usersDir, e.Name()))
+		path := filepath.Join(dir, usersDir, e.Name())
+		b, err := client.Load(path)
+		if errors.Is(err, fs.ErrNotExist) && !isNeeded(dir, path) {
+			continue
+		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrState, err)
 		}
 		all = append(all, b)
 	}
 	return all, nil
+}
+
+// isNeeded reports whether a rule may use the identity at a path.
+func isNeeded(dir, path string) bool {
+	s, err := readState(dir)
+	return err != nil || slices.ContainsFunc(s.Rules, func(r Rule) bool { return identityDir(dir, r.User) == path })
+}
+
+// removeIdentity deletes the key first, and durably: the rest is harmless without it.
+func removeIdentity(b *client.Bundle) error {
+	if err := durable.Remove(b.Files().Key); err != nil {
+		return err
+	}
+	return os.RemoveAll(b.Dir())
 }
 
 func readState(dir string) (s state, err error) {

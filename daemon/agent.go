@@ -50,7 +50,7 @@ func (a *agentRole) openAgent() (err error) {
 		Register: service.register, CacheBytes: a.steps.AgentCacheBytes,
 	})
 	if errors.Is(err, agent.ErrState) {
-		return fmt.Errorf("%w: %v; to log in again, empty %s", ErrConfig, err, a.dir.Path())
+		return fmt.Errorf("%w: %v; empty %s and log in again", ErrConfig, err, a.dir.PathExceptKept())
 	}
 	return err
 }

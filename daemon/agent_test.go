@@ -206,6 +206,32 @@ func rangeOverHTTP(t *testing.T, address, host, origin string) (code int, text s
 	return reply.StatusCode, string(body)
 }
 
+// A crash within a login or the removal of access leaves a part of an identity.
+func TestAgent_NeedsOnlyTheIdentitiesOfItsRules(t *testing.T) {
+	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
+	two := startMember(t, o)
+	two.becomeAgent(one, "alice")
+	must(t, two.shutdown())
+	users := filepath.Join(o.Config.DataDir, "agent", "users")
+	must(t, os.Mkdir(filepath.Join(users, "empty"), 0o700))
+	for _, missing := range []string{"bundle.json", "ca.crt", "client.pem"} {
+		partial := filepath.Join(users, "without-"+missing)
+		must(t, os.CopyFS(partial, os.DirFS(filepath.Join(users, "alice"))))
+		must(t, os.Remove(filepath.Join(partial, missing)))
+	}
+	two = startMember(t, o)
+	if s, err := two.adminClient().Status(testContext(t), new(admin.StatusRequest)); err != nil || len(s.GetAgent().GetUsers()) != 1 {
+		t.Errorf("%v, %v; want one user", s, err)
+	}
+	must(t, two.shutdown())
+
+	must(t, os.Remove(filepath.Join(users, "alice", "client.pem")))
+	must(t, os.MkdirAll(filepath.Join(o.Config.DataDir, "kept", "former"), 0o700))
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "except kept/") {
+		t.Errorf("without the key of a rule: %v; want advice that spares kept/", err)
+	}
+}
+
 // awaitKept waits until the status shows n kept directories, none of them temporary.
 func (m *testMember) awaitKept(n int) (kept []*admin.KeptData) {
 	m.t.Helper()
