@@ -68,6 +68,10 @@ func (d *Disk) persistNames(dir *inode, now []entry) {
 	}
 	d.entries = d.appendDurable(nil, nil, "")
 	slices.SortFunc(d.entries, byPath)
+	d.dirents = slices.DeleteFunc(d.dirents, func(e dirent) bool { // its directory was removed before it became durable
+		isParent := func(o entry) bool { return o.inode == e.parent }
+		return e.parent != nil && !slices.ContainsFunc(now, isParent) && !slices.ContainsFunc(d.entries, isParent)
+	})
 }
 
 func (d *Disk) pendingNames(now []entry) (changes []nameChange) {

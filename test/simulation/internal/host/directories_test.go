@@ -63,3 +63,15 @@ func TestDisk_ASyncCoversOneDirectory(t *testing.T) {
 		}
 	}
 }
+
+func TestDisk_ForgetsTemporaryDirectories(t *testing.T) {
+	m := newTestMachine()
+	m.Disk.ordered = false
+	must(run(m, func(p *Process) error {
+		play(p, "mkdir a; touch a/f; sync a; rm a; sync .")
+		return nil
+	}))
+	if left := m.Disk.dirents; len(left) > 0 {
+		t.Errorf("an empty disk has the names %v", left)
+	}
+}
