@@ -237,8 +237,7 @@ func (a *Agent) change(rules func(state) state) error {
 	a.mu.Unlock()
 	var errs []error
 	for _, i := range unused {
-		i.stop() // no renewal may store its key again
-		errs = append(errs, removeIdentity(i.bundle))
+		errs = append(errs, i.removeFiles())
 		a.metrics.forget(i.user)
 		a.tasks.Go(func() { // one of its requests may be this change
 			ctx, cancel := context.WithTimeout(a.lifetime, endTimeout)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http/httputil"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -13,6 +14,7 @@ import (
 
 	"github.com/cleatd/cleat/agent/proxy"
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/handoff"
 )
 
@@ -27,8 +29,9 @@ type identity struct {
 	stalled  chan struct{}          // full while a check of the member is due
 	cached   prometheus.Counter     // reads that needed no member
 
-	stop  context.CancelFunc
-	tasks sync.WaitGroup
+	stop    context.CancelFunc
+	writers sync.WaitGroup // of the bundle's files; stop ends them
+	tasks   sync.WaitGroup
 
 	mu      sync.Mutex
 	proxies map[string]*service // by namespace; under mu; nil after close
@@ -59,8 +62,8 @@ func (a *Agent) addIdentity(b *client.Bundle) (*identity, error) {
 	i.gateway = i.newGateway()
 	ctx, stop := context.WithCancel(a.lifetime)
 	i.stop = stop
-	i.tasks.Go(func() { _ = b.Keep(ctx, i.reportRenewal) }) // it returns nil
-	i.tasks.Go(func() { i.followCluster(ctx) })
+	i.writers.Go(func() { _ = b.Keep(ctx, i.reportRenewal) }) // it returns nil
+	i.writers.Go(func() { i.followCluster(ctx) })
 	a.metrics.expires(b)
 	a.identities[i.user] = i
 	return i, nil
@@ -79,7 +82,18 @@ func (i *identity) close(ctx context.Context) {
 	}
 	draining.Wait()
 	_ = i.upstream.Close() // it has no requests any more
+	i.writers.Wait()
 	i.tasks.Wait()
+}
+
+// removeFiles deletes the key first, and durably: the rest is harmless without it.
+func (i *identity) removeFiles() error {
+	i.stop()
+	i.writers.Wait() // a renewal would store the key again
+	if err := durable.Remove(i.bundle.Files().Key); err != nil {
+		return err
+	}
+	return os.RemoveAll(i.bundle.Dir())
 }
 
 // proxy returns the service for a namespace, nil after close.

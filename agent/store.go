@@ -147,14 +147,6 @@ func isNeeded(dir, path string) bool {
 	return err != nil || slices.ContainsFunc(s.Rules, func(r Rule) bool { return identityDir(dir, r.User) == path })
 }
 
-// removeIdentity deletes the key first, and durably: the rest is harmless without it.
-func removeIdentity(b *client.Bundle) error {
-	if err := durable.Remove(b.Files().Key); err != nil {
-		return err
-	}
-	return os.RemoveAll(b.Dir())
-}
-
 func readState(dir string) (s state, err error) {
 	text, err := os.ReadFile(filepath.Join(dir, stateFile))
 	if err == nil {
