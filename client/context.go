@@ -100,11 +100,11 @@ func ForgetContext(name string) error {
 	}
 	// The current name goes first, then the file that every use needs.
 	if current, err := CurrentContext(); err == nil && current == name {
-		if err := os.Remove(filepath.Join(filepath.Dir(filepath.Dir(dir)), "current")); err != nil {
+		if err := durable.Remove(filepath.Join(filepath.Dir(filepath.Dir(dir)), "current")); err != nil {
 			return err
 		}
 	}
-	if err := os.Remove(filepath.Join(dir, identityFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := durable.Remove(filepath.Join(dir, identityFile)); err != nil {
 		return err
 	}
 	return os.RemoveAll(dir)
