@@ -68,9 +68,15 @@ func (d *Disk) persistNames(dir *inode, now []entry) {
 	}
 	d.entries = d.appendDurable(nil, nil, "")
 	slices.SortFunc(d.entries, byPath)
-	d.dirents = slices.DeleteFunc(d.dirents, func(e dirent) bool { // its directory was removed before it became durable
-		isParent := func(o entry) bool { return o.inode == e.parent }
-		return e.parent != nil && !slices.ContainsFunc(now, isParent) && !slices.ContainsFunc(d.entries, isParent)
+	d.forgetOrphans(now)
+}
+
+// forgetOrphans drops the names in directories that have no name, durable or not.
+func (d *Disk) forgetOrphans(now []entry) {
+	d.dirents = slices.DeleteFunc(slices.Clone(d.dirents), func(e dirent) bool {
+		return e.parent != nil &&
+			!slices.ContainsFunc(now, func(o entry) bool { return o.inode == e.parent }) &&
+			!slices.ContainsFunc(d.dirents, func(o dirent) bool { return o.file == e.parent })
 	})
 }
 

@@ -47,6 +47,7 @@ func TestDisk_ASyncCoversOneDirectory(t *testing.T) {
 		{"touch b/f; sync b; mv a/f b/f; sync a", "b/f"},
 		{"mkdir b/c/d; mv a/f b/c/d/f; sync a", "b/c/d/f"},
 		{"mv a/f b/f; rm a; sync .", "b/f"},
+		{"mkdir c/d; touch c/d/g; sync c/d; sync c; mv c/d/g c/g; rm c/d; sync b; sync .", "a/f c/d/g | a/f c/g"},
 	} {
 		m, found := newTestMachine(), map[string]bool{}
 		m.Disk.ordered = false
