@@ -26,7 +26,7 @@ command turns one of the remaining members, which must be stopped, into the only
 member of a new cluster with all of its data. Writes that this member had not
 received are lost. The new cluster refuses the old members: invite them again, and
 add --discard to the printed command, which moves their data aside. If cleatd does
-not start on one of them, empty its data directory first.
+not start on one of them, empty its data directory first, except kept/.
 
 Choose the member with the newest log: the highest term, and within that term the
 highest index. Without --force-new-cluster the command shows both and changes

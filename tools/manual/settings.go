@@ -116,7 +116,8 @@ var notes = map[string]string{
 	"name": `The names of all members must differ. The name is part of the member's certificate and of member lists; change it
 before the machine joins a cluster. A host name that a certificate cannot contain is changed to one that it can.`,
 	"data-dir": `Use a directory of its own on a local disk that keeps synced data after a power failure. Only cleatd's user may have
-access to it, since it contains private keys. Under systemd, the unit must permit writing to another directory: see cleatd(8).`,
+access to it, since it contains private keys. Do not replace its folders by symbolic links or mounts: a join moves them.
+Under systemd, the unit must permit writing to another directory: see cleatd(8).`,
 	"socket": `Under systemd, cleatd.socket defines the path (systemctl edit cleatd.socket). This setting applies when cleatd opens the
 socket itself.`,
 	"advertise": `A host name or address without a port, not 0.0.0.0 or ::. Set it on every machine of a cluster: other members connect to it, and
