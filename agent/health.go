@@ -121,7 +121,7 @@ func (u *upstream) quorumAt(ctx context.Context, endpoint string) bool {
 	}
 	defer conn.Close()
 	_, err = memberList(ctx, conn, checkTimeout)
-	return hasQuorum(err)
+	return ctx.Err() == nil && hasQuorum(err)
 }
 
 // candidates returns all endpoints. Those to avoid are delayed, unless no other is left.

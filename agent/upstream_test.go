@@ -401,3 +401,16 @@ func TestIdentity_LeavesAMemberThatStalls(t *testing.T) {
 		return nil
 	})
 }
+
+func TestUpstream_ACanceledCheckFindsNoQuorum(t *testing.T) {
+	c := newFakeCluster(t)
+	u := c.connect(c.startMember("0000000000000001").endpoint, hangingEndpoint(t))
+	if err := get(t, u); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	if u.leave(ctx) {
+		t.Error("left the member for one that has never responded")
+	}
+}
