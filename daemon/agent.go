@@ -62,7 +62,7 @@ func (a *agentRole) loopbackUser() string {
 
 func (a *agentRole) serveAgent(run context.Context) error {
 	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) {
-		return a.unknownAgentUser(user)
+		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then", a.unknownAgentUser(user))
 	}
 	a.openSocketToAll()
 	for _, l := range a.listeners.Sockets() {
@@ -93,7 +93,7 @@ func (a *agentRole) serveAgent(run context.Context) error {
 }
 
 func (a *agentRole) unknownAgentUser(user string) error {
-	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: run it without the setting, and then log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows", ErrConfig, user)
+	return fmt.Errorf("%w: listen-agent: this agent has no identity of user %q: log in as that user (cleatctl login --agent --for NAME), or name one that cleatctl status shows", ErrConfig, user)
 }
 
 const (
