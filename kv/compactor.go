@@ -163,10 +163,11 @@ func (c *compactor) compact(next *compaction) error {
 // frees it when it compacts a deletion with the files below, but deletions are
 // small and could stay in the memtable or in L0 forever. So it flushes them,
 // and adds tiny files that span the whole key range until Pebble has to compact
-// L0.
+// L0. That takes one file more than the threshold: L0 must also be fuller than the
+// next level, which may stay up to a ninth above its target.
 func (c *compactor) reclaimSpace() error {
 	db := c.store.db
-	for range l0CompactionFiles {
+	for range l0CompactionFiles + 1 {
 		flushed, err := db.AsyncFlush()
 		if err != nil {
 			return err
