@@ -7,11 +7,15 @@ package daemon
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/lease"
@@ -93,6 +97,33 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 	if _, err := m.client.Revoke(testContext(t), granted.ID); err != nil {
 		t.Errorf("revoke the empty lease: %v", err)
 	}
+}
+
+// With a little more than half a ballast free, the disk is not full, but the share is tiny.
+func TestDeleteQuota_TinyShareReleasesBallast(t *testing.T) {
+	var free atomic.Int64 // includes the ballast
+	free.Store(1 << 40)
+	o := testOptions(t, shortDir(t))
+	o.Config.ReserveBytes = fakeReserve
+	o.faults.diskSpace = func(dir string) (int64, int64, error) {
+		if ballast, err := os.Stat(filepath.Join(dir, datadir.BallastFile)); err == nil {
+			return free.Load() - ballast.Size(), 1 << 40, nil
+		}
+		return free.Load(), 1 << 40, nil
+	}
+	m := startMember(t, o)
+	m.putSmallKeys(clientv3.NoLease)
+	free.Store(fakeReserve*3/4 + 64<<10)
+	testprocess.Eventually(t, "deletes are limited", func() error {
+		if limit, short := m.member().guard.Deletes().Limit(); !short {
+			return fmt.Errorf("limit %d", limit)
+		}
+		return nil
+	})
+	testprocess.Eventually(t, "a part is deleted", func() error {
+		_, err := m.client.Delete(testContext(t), partPrefix(0), clientv3.WithPrefix())
+		return err
+	})
 }
 
 // deleteInParts deletes the keys of putSmallKeys, and compacts after each refusal.

@@ -182,7 +182,7 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 	defer cancel()
 	trimmed, polled := time.Now(), time.Time{}
 	return repeatDiskCheck(ctx, g.Node.LogWritten, func() error {
-		space, err := g.reserve.check(g.Store.LacksSpace() || g.Node.LacksSpace())
+		space, err := g.reserve.check(g.deletes.lacksSpace() || g.Store.LacksSpace() || g.Node.LacksSpace())
 		if err != nil {
 			return err
 		}

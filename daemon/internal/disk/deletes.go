@@ -35,6 +35,8 @@ const (
 	// smallDeletesRoom is added to the share for small deletes, so that they pass after
 	// large ones and on any disk.
 	smallDeletesRoom = 256 << 10
+	// usefulShare holds the least part of cleatctl del --compact.
+	usefulShare = 192 << 10
 	// worstDeleteFactor bounds what deleting all keys writes, as a multiple of the store's size.
 	worstDeleteFactor = 4
 	// deleteSettleTime is how long a delete counts while writes are accepted. From then on
@@ -86,6 +88,12 @@ func (q *deleteQuota) Limit() (cost int64, short bool) {
 		return 0, false
 	}
 	return max(r.share, smallDelete), r.short
+}
+
+// lacksSpace reports whether the share is too small to delete a range in parts.
+func (q *deleteQuota) lacksSpace() bool {
+	r := q.room.Load()
+	return r != nil && r.share < usefulShare
 }
 
 // Reserve counts a delete while it is in flight, and longer if it may have deleted keys.

@@ -161,7 +161,7 @@ func (r *Reserve) measure() (diskUsage, error) {
 }
 
 // check measures the disk, decides whether writes are accepted, and adjusts the ballast.
-// needed says that a Pebble compaction, entries or a checkpoint did not fit.
+// needed says that a delete, a Pebble compaction, entries or a checkpoint did not fit.
 func (r *Reserve) check(needed bool) (diskUsage, error) {
 	u, err := r.measure()
 	if err != nil {
