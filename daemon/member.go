@@ -100,9 +100,9 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 		{"open the raft log", m.openRaft},
 		{"connect to the other members", m.openExistingPeers}, // an election needs them
 		{"register metrics", func() error { return m.registry.Register(memberMetrics{m}) }},
-		{"start background tasks", func() error { return m.startClusterTasks(run) }}, // before this member can lead
-		{"form the cluster", func() error { return m.formCluster(ctx) }},             // before the CA, whose keys are replicated
-		{"create the certificates", func() error { return m.openCertificates(ctx) }},
+		{"start background tasks", func() error { return m.startClusterTasks(run) }},      // before this member can lead
+		{"form the cluster", func() error { return m.cancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
+		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
 	})
 	if err == nil && mayServe != nil {
 		err = mayServe(m)

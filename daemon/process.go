@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
@@ -163,6 +164,28 @@ func (p *process) takeFatal() error {
 	case err := <-p.fatal:
 		return err
 	default:
+		return nil
+	}
+}
+
+// cancelOnFatal runs wait with a context that a fatal error cancels. If wait fails, it
+// returns that error instead. Nothing else watches for one before Run.
+func (p *process) cancelOnFatal(ctx context.Context, wait func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- wait(ctx) }()
+	select {
+	case err := <-done:
+		if err == nil {
+			return nil
+		}
+		return cmp.Or(p.takeFatal(), err) // raft may not know the cause
+	case fatal := <-p.fatal:
+		if cancel(); <-done != nil {
+			return fatal
+		}
+		p.fail(fatal) // for Run
 		return nil
 	}
 }

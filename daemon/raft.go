@@ -129,17 +129,12 @@ func (m *member) awaitLeader(ctx context.Context) error {
 	defer retry.Stop()
 	for {
 		err := m.node.AwaitReadIndex(ctx)
-		if errors.Is(err, raft.ErrStopped) && len(m.fatal) > 0 {
-			return <-m.fatal // the cause, which raft may not know
-		}
 		if !errors.Is(err, raft.ErrNoLeader) {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
-		case err := <-m.fatal:
-			return err
 		case <-retry.C:
 		}
 	}

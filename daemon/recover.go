@@ -214,11 +214,14 @@ const recovering = "recovering"
 // recoverBeforeRestart is the step of the restart that recovers a running member.
 func (m *member) recoverBeforeRestart() error {
 	_ = m.takeFatal() // an error of the stopped member
-	_, err := m.recoverDir()
+	err := m.unlessFatal(func() error {
+		_, err := (&member{process: m.process}).recoverDir() // not m, which Close uses meanwhile after a fatal error
+		return err
+	})
 	if err == nil {
 		return nil
 	}
-	err = m.advisor().OnContent(cmp.Or(m.takeFatal(), err)) // raft does not know why the machine failed
+	err = m.advisor().OnContent(err)
 	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
 		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, m.dir.Path())
 	}
