@@ -381,8 +381,11 @@ func (m *machine) stopAndWait(end func()) (restart func()) {
 	release := down(m, end)
 	<-m.process.Done()
 	return func() {
-		for release(); !m.ready && m.process.Running(); {
-			time.Sleep(10 * time.Millisecond)
+		release()
+		for until := host.Now() + freeingTime; !m.ready && m.process.Running(); time.Sleep(10 * time.Millisecond) {
+			if host.Now() > until {
+				m.cluster.failf(ruleStarts, "%s is not ready and has not exited after %s%s", m, freeingTime, m.cluster.describeDisks())
+			}
 		}
 	}
 }
