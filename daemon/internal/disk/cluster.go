@@ -49,6 +49,7 @@ type diskReport struct {
 	exhausted  bool
 	backlogged bool // it is stalled above its reserve
 	free, data int64
+	reserve    int64
 	applied    uint64
 	responds   bool // to the last request
 }
@@ -60,7 +61,7 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 		short:      s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
 		exhausted:  s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
 		backlogged: s.GetStalled() && s.GetOk(),
-		free:       free, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
+		free:       free, reserve: reserve, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
 	}
 }
 

@@ -154,7 +154,6 @@ func (g *Guard) refreshDeleteQuota() {
 	}
 	room, voters := g.disks.quorumRoom(g.Self, own, g.Node.Members())
 	margin := own.forStore().Margin
-	room = max(room-2*margin, 0) // for the log, small deletes and their compactions
 	if size, _ := g.Store.Size(); size < room/worstDeleteFactor {
 		g.deletes.room.Store(nil)
 		return
@@ -167,7 +166,7 @@ func (g *Guard) refreshDeleteQuota() {
 	g.deletes.room.Store(&deleteRoom{share: share, short: short, store: memberHistory{g.Store, g.Machine}})
 }
 
-// quorumRoom returns the free space beside the ballast that a majority of the voters has.
+// quorumRoom returns the space for deletes that a majority of the voters has.
 // If fewer have responded, it is the least among those.
 func (c *clusterDisks) quorumRoom(self uint64, own diskUsage, members []raft.Member) (room int64, voters int) {
 	c.mu.Lock()
@@ -180,13 +179,13 @@ func (c *clusterDisks) quorumRoom(self uint64, own diskUsage, members []raft.Mem
 		voters++
 		switch r := c.reports[m.ID]; {
 		case m.ID == self:
-			rooms = append(rooms, own.free-own.ballast)
+			rooms = append(rooms, own.forDeletes())
 		case r.responds && (r.free > 0 || r.short): // a member that cannot measure reports zeros
-			rooms = append(rooms, r.free-min(r.free/2, maxBallast))
+			rooms = append(rooms, diskUsage{free: r.free, ballast: min(r.free/2, maxBallast), reserve: r.reserve}.forDeletes())
 		}
 	}
 	if len(rooms) == 0 {
-		return own.free - own.ballast, voters
+		return own.forDeletes(), voters
 	}
 	slices.SortFunc(rooms, func(a, b int64) int { return cmp.Compare(b, a) })
 	return rooms[min(voters/2, len(rooms)-1)], voters

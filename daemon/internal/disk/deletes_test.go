@@ -96,3 +96,13 @@ func TestClusterDisks_QuorumRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestClusterDisks_QuorumRoomLeavesEachVoterItsOwnMargin(t *testing.T) {
+	disks, small := newClusterDisks(), diskReport{responds: true, free: 16 << 20, reserve: 16 << 20}
+	disks.record(2, small)
+	disks.record(3, small)
+	large := diskUsage{free: 1 << 40, ballast: maxBallast, reserve: maxReserve}
+	if room, _ := disks.quorumRoom(1, large, []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}}); room != 4<<20 {
+		t.Errorf("room %d, want %d", room, 4<<20)
+	}
+}

@@ -139,6 +139,9 @@ func (u diskUsage) forStore() kv.Space {
 	return kv.Space{Short: s.Spare < u.reserve/4 && s.Room >= s.Margin+s.Margin/2, Margin: s.Margin}
 }
 
+// forDeletes leaves two margins for the log, small deletes and their compactions.
+func (u diskUsage) forDeletes() int64 { return max(u.free-u.ballast-2*u.forStore().Margin, 0) }
+
 // InitialStoreSpace keeps a Pebble compaction that resumes at the start from taking the
 // ballast that was just released.
 func (r *Reserve) InitialStoreSpace() kv.Space {
