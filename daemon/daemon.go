@@ -70,7 +70,7 @@ type faults struct {
 // Daemon is one running member, or the agent of a machine without a member.
 type Daemon struct {
 	*process
-	role       role // nil before the first start; each restart replaces it
+	role       role // nil before the first start, or if abandoned; each restart replaces it
 	loadConfig func() (settings.Config, error)
 	sighup     chan os.Signal
 

@@ -61,10 +61,34 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 // directory. After an error the store or the log may still be open, so the process must
 // exit. The error does not wrap ErrConfig, because another process can continue.
 func (d *Daemon) shutdownToRestart(ctx context.Context, reason string) error {
-	if err := d.role.shutdown(ctx); err != nil {
+	if err := d.shutdownOrAbandon(ctx); err != nil {
 		return d.advisor().OnDisk(fmt.Errorf("stop the member before %s: %w", reason, err))
 	}
 	return nil
+}
+
+// shutdownOrAbandon waits for a slow disk, but not for a failed store, which may block
+// its users forever.
+func (d *Daemon) shutdownOrAbandon(ctx context.Context) error {
+	role, done := d.role, make(chan error, 1)
+	go func() { done <- role.shutdown(ctx) }()
+	var fatal error
+	select {
+	case err := <-done:
+		return err
+	case fatal = <-d.fatal:
+	}
+	select {
+	case err := <-done:
+		d.fail(fatal)
+		return err
+	case <-time.After(d.stopTimeout + d.closeTimeout):
+	}
+	d.role = nil // Close must not stop it a second time
+	if errors.Is(fatal, ErrConfig) {
+		return errors.New(fatal.Error())
+	}
+	return fatal
 }
 
 // awaitEnd handles reloads until the member has to stop or to restart.

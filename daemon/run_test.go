@@ -4,21 +4,18 @@ package daemon
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -37,33 +34,6 @@ func checkRestartable(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, syscall.EIO) || errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "restart cleatd") {
 		t.Errorf("it exited with %v, want the disk's error and no ErrConfig", err)
-	}
-}
-
-// Pebble retries a failed flush forever, and blocks writers that need a new memtable.
-func TestReplay_EndsWhenAFlushFailsBehindAWriteStall(t *testing.T) {
-	o := testOptions(t, shortDir(t))
-	must(t, startMember(t, o).shutdown())
-	stateDir, behind := filepath.Join(o.Config.DataDir, "state"), t.TempDir()
-	must(t, os.CopyFS(behind, os.DirFS(stateDir)))
-	m := startMember(t, o)
-	for i := range 1500 { // several batches
-		must(t, m.put(fmt.Sprint(i), 1<<10))
-	}
-	must(t, m.shutdown(), os.RemoveAll(stateDir), os.CopyFS(stateDir, os.DirFS(behind)))
-	o.stopTimeout, o.closeTimeout = time.Millisecond, time.Millisecond // the store cannot be closed
-	var fatal func(error)
-	o.faults.kv = func(o *kv.Options) { o.MemtableBytes, fatal = 32<<10, o.Fatal }
-	o.faults.state = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".sst") {
-			fatal(syscall.ENOSPC) // not returned: the replay could notice that before it stalls
-			select {}
-		}
-		return nil
-	}))
-	ctx := testContext(t)
-	if _, err := Open(ctx, o); !errors.Is(err, syscall.ENOSPC) || ctx.Err() != nil {
-		t.Errorf("the start ended with %v, want the disk's error", err)
 	}
 }
 

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"errors"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/kv"
@@ -20,9 +21,21 @@ func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
 		return nil, <-m.fatal
 	}
 	c.Salvage, c.Bootstrap = true, false
-	m.salvagingLog = true
-	defer func() { m.salvagingLog = false }()
-	return raft.Open(c, replica.Machine{Machine: m.machine})
+	opened := make(chan *raft.Node, 1)
+	err := m.unlessFatal(func() error {
+		m.salvagingLog = true
+		node, err := raft.Open(c, replica.Machine{Machine: m.machine})
+		m.salvagingLog = false
+		opened <- node
+		return err
+	})
+	select {
+	case node := <-opened:
+		return node, err
+	case <-time.After(m.closeTimeout):
+		m.store = nil // the replay is blocked in it, so it stays open
+		return nil, err
+	}
 }
 
 // failMachine stops the member, unless a salvage has applied all that it can.
