@@ -82,13 +82,15 @@ func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
 // recoverDir recovers the member while only its data directory is open.
 func (m *member) recoverDir() (r RecoverResult, err error) {
 	m.registry = prometheus.NewRegistry() // not served
+	defer func() {
+		if m.store != nil { // also if a later step of openState fails
+			err = errors.Join(err, m.store.Close())
+			m.store = nil
+		}
+	}()
 	if err := m.openState(); err != nil {
 		return r, err
 	}
-	defer func() {
-		err = errors.Join(err, m.store.Close())
-		m.store = nil
-	}()
 	r.Member = m.dir.MemberID()
 	if r.Cluster, err = m.machine.Cluster(); err != nil {
 		return r, err
