@@ -132,7 +132,8 @@ func (p *PreparedRestore) Install() error {
 		if err != nil {
 			return s.fail(fmt.Errorf("restore: %w", err))
 		}
-	case <-s.failed: // Pebble has stopped in Fatalf
+	case <-s.failed: // the ingestion may never end, or go on and panic in a closed Pebble
+		s.halting.Do(func() { close(s.halted) })
 		return s.err()
 	}
 	s.throttle.update(s.db)

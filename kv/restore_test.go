@@ -369,3 +369,32 @@ func TestPrepareRestore_ClosesItsTableOnAFullDisk(t *testing.T) {
 		t.Errorf("%v, with %d open tables; want ENOSPC and none", err, disk.open)
 	}
 }
+
+// Pebble panics if an ingestion continues after Close.
+func TestClose_LeavesPebbleOpenDuringAnAbandonedInstall(t *testing.T) {
+	var broken atomic.Bool
+	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") && broken.Swap(false) {
+			return syscall.EIO
+		}
+		return nil
+	}))
+	abandoned := make(chan struct{})
+	s, err := Open(Options{Dir: "db", FS: fs, Fatal: func(error) { <-abandoned }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	put(t, s, 1, "old", "y") // the ingestion waits for its flush
+	p, err := s.PrepareRestore(bytes.NewReader(checkpoint(t, 40)), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	broken.Store(true)
+	if err := p.Install(); !errors.Is(err, ErrFailed) {
+		t.Errorf("Install: %v, want ErrFailed", err)
+	}
+	close(abandoned)
+	if err := s.Close(); !errors.Is(err, ErrFailed) {
+		t.Errorf("Close: %v, want ErrFailed", err)
+	}
+}

@@ -108,7 +108,7 @@ type Store struct {
 	closed  atomic.Bool
 	failure atomic.Pointer[error]
 	failed  chan struct{} // closed by fail
-	halted  chan struct{} // closed by halt: Pebble is blocked and cannot be closed
+	halted  chan struct{} // closed after a failure: Pebble is blocked or still in use, and cannot be closed
 	halting sync.Once
 
 	mu              sync.Mutex
