@@ -25,6 +25,7 @@ type conn struct {
 	address netip.AddrPort
 	in, out *pipe
 	far     *conn
+	writes  int
 
 	keepAlive      net.KeepAliveConfig
 	lost           bool // the kernel has forgotten this end, and has not told the other
@@ -46,7 +47,8 @@ func (c *conn) Write(b []byte) (int, error) {
 		c.unacknowledged = true
 		c.watch()
 	}
-	transit, reset := c.link.transit()
+	c.writes++
+	transit, reset := c.link.transit(c.writes)
 	if reset || c.out.unread && !c.out.cut && !c.out.silent && !c.far.lost {
 		c.out.lose()
 		time.AfterFunc(2*transit, func() { c.reset(syscall.ECONNRESET) })

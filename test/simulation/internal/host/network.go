@@ -35,6 +35,7 @@ type LinkFault struct {
 	Stall float64       // chance that this connection alone is late
 	Late  time.Duration // by up to so much
 
+	ResetAt int // each connection breaks at this write, counted from 1
 }
 
 var (
@@ -42,6 +43,7 @@ var (
 	listeners  []*listener
 	conns      []*conn // the ends that are open, or whose other end is
 	lastPort   = uint16(32767)
+	onDial     func(from *Machine, to netip.Addr) // or nil
 )
 
 // Inject adds a fault of the network until heal is called.
@@ -68,8 +70,8 @@ func updateCuts() {
 	}
 }
 
-// transit returns how long a write takes, and whether it breaks the connection.
-func (l Link) transit() (d time.Duration, reset bool) {
+// transit returns how long the n-th write of a connection takes, and whether it breaks it.
+func (l Link) transit(n int) (d time.Duration, reset bool) {
 	d = wireDelay + rand.N(wireDelay)
 	for _, f := range linkFaults {
 		if !slices.Contains(f.Links, l) {
@@ -82,7 +84,7 @@ func (l Link) transit() (d time.Duration, reset bool) {
 		if rand.Float64() < f.Stall {
 			d += rand.N(f.Late)
 		}
-		reset = reset || rand.Float64() < f.Reset
+		reset = reset || rand.Float64() < f.Reset || n == f.ResetAt
 	}
 	return d, reset
 }
@@ -111,6 +113,9 @@ func connect(ctx context.Context, p *Process, from *Machine, k net.KeepAliveConf
 	if err != nil || network != "tcp" {
 		return fail(syscall.ENETUNREACH)
 	}
+	if p != nil && onDial != nil {
+		onDial(from, target.Addr())
+	}
 	for wait := 2 * wireDelay; ; wait = retransmission {
 		if sleep(wait, ctx.Done()); ctx.Err() != nil {
 			return fail(ctx.Err())
@@ -130,6 +135,19 @@ func connect(ctx context.Context, p *Process, from *Machine, k net.KeepAliveConf
 		c.keepAlive = k
 		return c, nil
 	}
+}
+
+// DialersOf waits for some time, and returns the machines whose processes have dialed the
+// address meanwhile, except below functions with some prefixes. Calls must not overlap.
+func DialersOf(address netip.Addr, within time.Duration, except ...string) (dialers []*Machine) {
+	onDial = func(from *Machine, to netip.Addr) {
+		if to == address && !calledBy(except) {
+			dialers = append(dialers, from)
+		}
+	}
+	time.Sleep(within)
+	onDial = nil
+	return dialers
 }
 
 func machineAt(address netip.Addr, from *Machine) *Machine {

@@ -97,6 +97,7 @@ type machineFleet struct {
 	moved          bool          // its address or its member has changed since the cluster formed
 	asksFirst      *machine      // the first in its setting join, which may be itself; nil: the usual order
 	upgraded       bool          // to the newest format
+	older          bool          // its version lacks the newest format
 	stray          bool
 	image          files    // of its data directory
 	imaged         uint64   // the member in it

@@ -41,7 +41,7 @@ func (f *forking) checkFollowers(term uint64) {
 	if !f.inPlace { // a member ID and a term may name a leader on either side
 		return
 	}
-	f.await(ruleLeaderLacks, func() error {
+	f.requireSoon(ruleLeaderLacks, func() error {
 		for _, m := range f.originals {
 			for _, s := range f.copies {
 				if m.running() == nil || s.running() == nil || s.member.leads <= term {
@@ -75,7 +75,7 @@ func (f *forking) checkLoneCopy(returnLate func()) {
 		return
 	}
 	if f.images == ofOne || f.removed == nil { // nobody calls a removed founder
-		f.await(ruleOutdated, func() error {
+		f.requireSoon(ruleOutdated, func() error {
 			if s := f.copies[0]; s.refused == nil {
 				return fmt.Errorf("%s runs on an old image", s)
 			}
@@ -90,7 +90,7 @@ func (f *forking) checkLoneCopy(returnLate func()) {
 // has lost its last copy to a rejoin.
 func (f *forking) checkOutcome() {
 	all := slices.Concat(f.originals, f.copies)
-	f.await(ruleReported, func() error {
+	f.requireSoon(ruleReported, func() error {
 		serving := sides(all)
 		if len(serving) < 2 {
 			return nil
@@ -103,15 +103,6 @@ func (f *forking) checkOutcome() {
 	})
 	if m := f.removed; m != nil && !m.holdsData(m.fleet.condemned) && sides([]*machine{m})[copiedSide] != nil {
 		f.failf(ruleKept, "%s has deleted the data of member %x, and its cluster has another history", m, m.fleet.condemned)
-	}
-}
-
-// await requires that a check soon succeeds.
-func (f *forking) await(rule string, check func() error) {
-	ctx, cancel := context.WithTimeout(context.Background(), f.recovery()+15*time.Second)
-	defer cancel()
-	if err := eventually(ctx, time.Minute, func(context.Context) error { return check() }); err != nil {
-		f.fail(rule, err.Error())
 	}
 }
 

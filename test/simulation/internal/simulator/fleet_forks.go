@@ -102,6 +102,8 @@ type forking struct {
 }
 
 func (c *cluster) playFork() {
+	c.playApplicants(newDice(c.plan.seed, 35))
+	c.playRetirement(newDice(c.plan.seed, 36))
 	f := &forking{cluster: c, fork: c.plan.fleet.fork, dice: newDice(c.plan.seed, 33)}
 	f.logf("FORK of %s, in place: %t; the originals %s, and truncate: %t", f.images, f.inPlace, f.between, f.truncates)
 	f.consensus.Abandon(c.firstCluster)
@@ -171,7 +173,7 @@ func (f *forking) mayEndCopy(err error) bool {
 
 // write marks the history of a side, and waits until its members have applied that.
 func (f *forking) write(side []*machine, value string) {
-	f.await(ruleRecovers, func() error {
+	f.requireSoon(ruleRecovers, func() error {
 		err := side[0].putOften(sideKey, []byte(value), 1)
 		if serving := sides(side)[value]; err != nil || len(serving) < len(side) {
 			return fmt.Errorf("of %v, only %v have the %s history: %v", side, serving, value, err)
@@ -195,7 +197,7 @@ func (f *forking) outrunCopies() {
 	if !f.truncates {
 		return
 	}
-	f.await(ruleRecovers, func() error { return f.originals[0].putOften("filler", make([]byte, 1<<10), 16) })
+	f.requireSoon(ruleRecovers, func() error { return f.originals[0].putOften("filler", make([]byte, 1<<10), 16) })
 	f.write(f.originals, originalSide)
 	for _, m := range f.originals {
 		m.trimLog()

@@ -9,14 +9,13 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -103,10 +102,13 @@ func (m *machine) runAlone(d dice) {
 	j := &job{machine: m, dice: d}
 	j.awaitReady()
 	if m.cluster.plan.fleet.forming == fromUsedFounder {
+		heal := j.failSync(pick(d, 1, 1, 2, 3), func(path string) bool { return path == "" || strings.HasPrefix(path, "early") })
 		j.until("it has data", func() error {
 			_, err := m.command("cert", "issue", "early", "--force", "--out", m.path("early"))
 			return err
 		})
+		heal()
+		m.checkIdentity("early/early.key")
 		m.cluster.fleet.loneFounder = readFiles(m.path("data"))
 	}
 }
@@ -201,10 +203,7 @@ func (j *job) interruptJoin() (disarm func()) {
 	if folder != "" {
 		writes /= 4
 	}
-	exists := func(string) bool {
-		_, err := os.Stat(j.path(folder))
-		return err == nil
-	}
+	exists := func(string) bool { return j.has(folder) }
 	for at := 0; len(disarms) < 2 && j.IntN(5) < 3; {
 		at += 1 + j.IntN(writes)
 		crash := pick(j.dice, j.kill, j.PowerOff)
@@ -222,15 +221,9 @@ func (j *job) interruptJoin() (disarm func()) {
 }
 
 // failSync makes the n-th sync of the matching files fail. systemd must restart cleatd then.
-func (m *machine) failSync(n int, matches func(path string) bool) (disarm func()) {
-	heal := nothing
-	disarm = m.Disk.BeforeSync(n, matches, func() {
-		m.logf("a sync fails")
-		heal = together(
-			m.Disk.Inject(host.DiskFault{Fails: syscall.EIO, SyncsOnly: true, Once: true}),
-			m.excuse(func(err error) bool { return says(err, syscall.EIO.Error()) && !errors.Is(err, daemon.ErrConfig) }),
-		)
-	})
+func (j *job) failSync(n int, matches func(path string) bool) (disarm func()) {
+	heal, f := nothing, host.DiskFault{Fails: pick(j.dice, diskErrors...), SyncsOnly: true, Once: true}
+	disarm = j.Disk.BeforeSync(n, matches, func() { heal = j.breakDisk(f) })
 	return together(disarm, func() { heal() })
 }
 

@@ -36,6 +36,9 @@ func (p *plan) drawUpkeep() {
 
 // NewestFormat is that of the version which the machine has installed.
 func (p probe) NewestFormat() uint32 {
+	if p.fleet.older {
+		return state.Format - 1
+	}
 	if p.fleet.upgraded {
 		return state.Format
 	}

@@ -8,6 +8,12 @@ import "time"
 type fleetPlan struct {
 	forming forming
 	fork    *fork // takes the place of clients and episodes; nil: none
+
+	// These come before a fork, while the cluster is healthy and has no clients.
+	obstacle     obstacle
+	ownerChange  func(*applicant) // nil: none
+	failingFiles string           // a part of their paths
+	retirement   retirement       // empty: none
 }
 
 // focusOnFleet has two kinds of runs: many short ones that end in a fork, and a few in
@@ -26,6 +32,7 @@ func focusOnFleet(p *plan, d dice) {
 		if p.fleet.fork.images == ofLoneFounder {
 			p.fleet.forming = fromUsedFounder
 		}
+		p.drawPrelude()
 		return
 	}
 	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
@@ -39,6 +46,18 @@ func focusOnFleet(p *plan, d dice) {
 	p.drawUpkeep()
 	for _, k := range shuffled(d, p.kinds) {
 		p.episodes = append(p.episodes, p.drawChange(d, k))
+	}
+}
+
+// drawPrelude deals what happens before a fork. The image of a lone founder is older than
+// that, and needs the first members.
+func (p *plan) drawPrelude() {
+	f := &p.fleet
+	f.obstacle = deal(p, 1, noQuorum, lockedCA, lateLock, newerFormat, takenName, foreignToken)
+	f.ownerChange = deal(p, 2, nil, nil, (*applicant).logInAfterFailures, (*applicant).logInOnFailingDisk, (*applicant).logInOnFailingDisk)
+	f.failingFiles = deal(p, 3, "", "MANIFEST", "MANIFEST", "MANIFEST", ".sst")
+	if f.fork.images != ofLoneFounder {
+		f.retirement = deal(p, 4, unfinished, unfinished, underAlarm, underAlarm, "")
 	}
 }
 

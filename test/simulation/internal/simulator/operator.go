@@ -83,6 +83,15 @@ func eventually(ctx context.Context, timeout time.Duration, try func(context.Con
 	}
 }
 
+// requireSoon requires that a check soon succeeds.
+func (c *cluster) requireSoon(rule string, check func() error) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+15*time.Second)
+	defer cancel()
+	if err := eventually(ctx, time.Minute, func(context.Context) error { return check() }); err != nil {
+		c.fail(rule, err.Error())
+	}
+}
+
 // sendCompaction tells the workload first, which knows a request only by its revision.
 func (c *cluster) sendCompaction(ctx context.Context, kv pb.KVClient, r *pb.CompactionRequest) error {
 	c.workload.Announce(r)

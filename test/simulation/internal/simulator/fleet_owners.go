@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// The first start and a login give a data directory a new owner. A failed attempt
+// is cheap, so the faults of an applicant hit one sync after the other.
+
+const (
+	ruleDurableIdentity = "an identity is durable before it is used"
+	ruleReplacedStops   = "a member that the next start replaces acknowledges no write"
+	ruleRestarts        = "a process that changes its owner restarts or exits"
+	ruleStoreClosed     = "the store of a former member is closed before it moves"
+	ruleNeedsNoKept     = "no start needs the kept data"
+)
+
+const loggedIn event = "logged in as an agent"
+
+// diskErrors are those after which systemd must restart cleatd.
+var diskErrors = []syscall.Errno{syscall.EIO, syscall.EUCLEAN, syscall.EBADMSG}
+
+func namesDiskError(err error) bool {
+	return slices.ContainsFunc(diskErrors, func(e syscall.Errno) bool { return says(err, e.Error()) })
+}
+
+// isFinal reports whether an error leads to exit code 2.
+func isFinal(err error) bool { return errors.Is(err, daemon.ErrConfig) }
+
+// breakDisk injects a fault with which cleatd may exit, but not for good.
+func (m *machine) breakDisk(f host.DiskFault) (heal func()) {
+	m.logf("the disk fails: %v, path %q, only syncs: %t, once: %t", f.Fails, f.Path, f.SyncsOnly, f.Once)
+	return together(m.Disk.Inject(f), m.excuse(func(err error) bool { return says(err, f.Fails.Error()) && !isFinal(err) }))
+}
+
+func (m *machine) has(path string) bool {
+	_, err := os.Stat(m.path(path))
+	return err == nil
+}
+
+// checkIdentity requires that a power loss would leave a file of an identity.
+func (m *machine) checkIdentity(path string) {
+	written, err := os.ReadFile(m.path(path))
+	for name, synced := range m.Disk.Synced() {
+		if err == nil && name == path && bytes.Equal(written, synced) {
+			return
+		}
+	}
+	m.cluster.failf(ruleDurableIdentity, "%s has not synced %s, or a folder above it", m, path)
+}
+
+// install starts the machine without settings. Its first processes are killed.
+func (a *applicant) install() {
+	for n := range a.IntN(5) {
+		a.Disk.BeforeSync(1+n*n, anyPath, a.kill)
+		a.startOnce()
+		<-a.process.Done()
+	}
+	a.startOnce()
+	a.awaitExitOr(a.serves)
+	a.require(a.serves(), ruleServesAlone)
+	a.checkIdentity("data/member.json")
+}
+
+// prepareLogin returns a function that tries to make the machine an agent.
+func (a *applicant) prepareLogin() (logIn func()) {
+	token := a.insist("token", "create", "--client", "root", "--uses", fmt.Sprint(maxLoginSyncs))
+	request := &admin.LogInAgentRequest{Address: a.contact.machine.address(caPort), Token: token, Discard: true}
+	return func() {
+		a.logf("login: %v", a.callSocket(10*time.Second, func(ctx context.Context, conn *grpc.ClientConn) error {
+			_, err := admin.NewAdminClient(conn).LogInAgent(ctx, request)
+			return err
+		}))
+	}
+}
+
+// maxLoginSyncs is more than a login needs.
+const maxLoginSyncs = 30
+
+// logInAfterFailures repeats a login until it has taken effect, while a client writes.
+func (a *applicant) logInAfterFailures() {
+	former, logIn := a.member, a.prepareLogin()
+	written := former.acknowledgesPut()
+	for n := 1; n < maxLoginSyncs && a.serves() && !a.has("data/agent"); n++ {
+		heal := a.failSync(n, anyPath)
+		logIn()
+		heal()
+	}
+	if time.Sleep(100 * time.Millisecond); a.has("data/agent") && a.serves() && former.acknowledgesPut() {
+		a.cluster.failf(ruleReplacedStops, "%s has the identity of an agent, and member %x goes on", a.machine, former.id)
+	}
+	a.checkNextStarts(former, written)
+}
+
+// logInOnFailingDisk breaks some files from the login on, until the process has restarted
+// or exited.
+func (a *applicant) logInOnFailingDisk() {
+	former, heal, stops := a.member, nothing, false
+	written := former.acknowledgesPut()
+	f := host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: a.cluster.plan.fleet.failingFiles, SyncsOnly: a.oneIn(2)}
+	if f.Path == "" {
+		f.Spares = a.IntN(joinWrites / 4)
+	}
+	go func() {
+		if stops = a.cluster.awaitFrom(loggedIn, a.process.Done(), a.machine); stops {
+			heal, a.ready = a.breakDisk(f), false
+		}
+	}()
+	a.prepareLogin()()
+	if !a.awaitExitOr(func() bool { return stops && a.ready }) && stops {
+		a.cluster.failf(ruleRestarts, "%s does neither within %s", a.machine, stopTimeout)
+	}
+	if open := a.process.OpenFiles(); stops && slices.ContainsFunc(open, func(path string) bool { return strings.HasSuffix(path, "state/LOCK") }) {
+		a.cluster.failf(ruleStoreClosed, "%s is an agent, and has %q open", a.machine, open)
+	}
+	a.KillAll()
+	heal()
+	a.checkNextStarts(former, written)
+}
+
+// checkNextStarts requires that the machine starts after a login, keeps its former data,
+// and does not depend on that.
+func (a *applicant) checkNextStarts(former *member, written bool) {
+	a.restart()
+	if a.require(a.serves(), ruleRecovers); written && !a.holdsData(former.id) {
+		a.cluster.failf(ruleKept, "%s has deleted the data of member %x, which had acknowledged a write", a.machine, former.id)
+	}
+	if a.checkKept(); a.has("data/kept") && a.oneIn(2) {
+		defer a.breakDisk(host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: "data/kept"})()
+		a.restart()
+		a.require(a.serves(), ruleNeedsNoKept)
+	}
+}
