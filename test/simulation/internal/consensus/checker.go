@@ -41,6 +41,7 @@ const (
 	ruleCheckpoint = "a member needs no checkpoint for entries that it has"
 	rulePromotes   = "a learner is promoted only when it has caught up"
 	ruleTrailing   = "a snapshot keeps the trailing log"
+	ruleHalts      = "a member acknowledges nothing after a fatal error"
 	ruleReadIndex  = "a read index covers all that any member has applied"
 )
 

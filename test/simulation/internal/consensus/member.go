@@ -4,6 +4,7 @@ package consensus
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/cleatd/cleat/raft"
 )
@@ -33,6 +34,7 @@ type Member struct {
 	pending func() // reports the first violation before that
 	suspect bool   // it is unreliable, and has lost something or runs twice
 	failed  bool   // it has met an error, after which it may refuse anything
+	halted  bool   // raft has reported a fatal error
 
 	term    uint64            // in its store
 	vote    vote              // in its store
@@ -49,6 +51,7 @@ type Member struct {
 	installing        bool   // from an installation until the reply to it
 	installations     int    // so far
 	refusal           string // describes a needless refusal of entries
+	accepted          []byte // the last request that it has accepted, of those that name an entry
 	hint              int    // where in a file the last entry was found
 }
 
@@ -101,10 +104,19 @@ func (c *Checker) Observe(s Start, config *raft.Config, inner raft.Machine) (*Me
 	}
 	fatal := config.Fatal
 	config.Fatal = func(err error) {
-		m.failed = true
+		m.failed, m.halted = true, true
+		m.observe(m.repeatAccepted)
 		fatal(err)
 	}
 	return m, machine{inner, m}
+}
+
+// repeatAccepted lets a request arrive between a fatal error and the close of the network.
+func (m *Member) repeatAccepted() {
+	if m.accepted != nil {
+		m.deliver(m.accepted)
+		time.Sleep(time.Microsecond)
+	}
 }
 
 // Opened notes that the member has accepted its files. One that refuses them may have

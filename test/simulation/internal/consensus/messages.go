@@ -73,13 +73,14 @@ type arrival struct {
 	installations int
 	at            time.Duration
 	contact       contact
+	halted        bool
 }
 
 func (m *Member) receiving(request any) arrival {
 	if _, ok := request.(*hraft.TimeoutNowRequest); ok {
 		m.orderedIn = m.term
 	}
-	a := arrival{request, m.past.term, m.past.vote.term, m.end, m.changes, m.installations, m.config.Now(), m.contact}
+	a := arrival{request, m.past.term, m.past.vote.term, m.end, m.changes, m.installations, m.config.Now(), m.contact, m.halted}
 	if m.changing > 0 || m.installing {
 		a.changes = -1
 	}
@@ -89,6 +90,9 @@ func (m *Member) receiving(request any) arrival {
 // replying checks a reply without an error that the member writes to the network. Any
 // time may have passed since it was decided.
 func (m *Member) replying(a arrival, accepted bool) {
+	if accepted && a.halted && namesEntry(a.request) {
+		m.failf(ruleHalts, "accepts a %T that has arrived after its failure", a.request)
+	}
 	switch r := a.request.(type) {
 	case *hraft.AppendEntriesRequest:
 		if accepted {
@@ -116,6 +120,10 @@ func (m *Member) replying(a arrival, accepted bool) {
 			m.grantPreVote(a, vote{r.Term, parseID(r.Addr)})
 		}
 	}
+}
+
+func namesEntry(request any) bool {
+	return slices.Contains([]Kind{CommitNotice, Entries, Installation}, kindOf(request))
 }
 
 func (m *Member) grant(a arrival, v vote) {

@@ -270,6 +270,9 @@ func (c *incoming) Write(data []byte) (int, error) {
 	m.observe(func() {
 		if accepted, valid := c.requests.decodeReply(data); valid {
 			m.replying(a, accepted)
+			if accepted && namesEntry(a.request) {
+				m.accepted = encoded
+			}
 		}
 	})
 	if c.repeated || a.request == nil { // an error may be the reply to half a request
