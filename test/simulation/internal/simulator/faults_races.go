@@ -183,6 +183,9 @@ var overtakings = []stall{
 	{workload.ColdKeys, "kv", "api."},
 	{workload.Deadlines, "api", "api."},
 	{workload.Inspections, "", "api.(*leaseServer).readList"},
+	{workload.Commits, "kv", "kv.(*Batch).Commit"},
+	{workload.Regrants, "state", "state.(*Machine).Apply"},
+	{workload.Origins, "", "state.(*Origins)"},
 }
 
 // overtakeRequests takes turns among the overtakings, while responses reach agents late.
@@ -200,14 +203,22 @@ func overtakeRequests(i *injection) func() {
 		turn++
 		s := overtakings[turn%len(overtakings)]
 		d := host.Delays{Packages: []string{module + s.packages}, Callers: []string{module + s.caller}, OneIn: 1, Chance: 0.3, Longest: 100 * time.Millisecond}
-		if s.topic == workload.Deadlines {
+		slowed, length := c.members(), 2*d.Longest
+		switch s.topic {
+		case workload.Deadlines:
 			d.Chance = 0.05 // its requests visit many places
+		case workload.Commits:
+			d.Chance, d.Longest = 1, 20*time.Millisecond // several commits fit in a round
+		case workload.Regrants: // followers apply first
+			d.Longest, slowed = 30*time.Millisecond, []*machine{c.resolve(leader, i.dice)}
+		case workload.Origins: // only Pebble has places after an iterator is opened
+			d.Packages, d.Longest = append(d.Packages, "github.com/cockroachdb/pebble"), 20*time.Millisecond
 		}
 		c.logf("RACE of %s, with delays in %s below %s", s.topic, d.Packages, d.Callers)
-		defer each(c.members(), func(m *machine) func() { return m.delay(d) })()
+		defer each(slowed, func(m *machine) func() { return m.delay(d) })()
 		defer host.Inject(host.LinkFault{Links: toAgents, Delay: i.duration(5*time.Millisecond, 20*time.Millisecond)})()
 		c.workload.Bursts(i.Uint64(), s.topic)()
-		sleep(2*d.Longest, over)
+		sleep(length, over)
 	}, 50*time.Millisecond)(i)
 }
 

@@ -37,7 +37,7 @@ func focusOnClients(p *plan, d dice) {
 		p.episodes = append(p.episodes, e)
 	}
 	p.faults += 2
-	overtaking := fault{number: p.faults - 1, kind: overtakingFault, lasts: 1400 * time.Millisecond, target: anyone, seed: d.Uint64()}
+	overtaking := fault{number: p.faults - 1, kind: overtakingFault, lasts: 2800 * time.Millisecond, target: anyone, seed: d.Uint64()}
 	stalls := fault{number: p.faults, kind: stallsFault, begins: overtaking.lasts, lasts: 5 * time.Second, target: anyone, seed: d.Uint64()}
 	p.episodes = append(p.episodes, episode{length: stalls.begins + stalls.lasts, faults: []fault{overtaking, stalls}, calm: deal(p, 6, 0, 0, 0, 10*time.Second)})
 }

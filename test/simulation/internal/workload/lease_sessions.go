@@ -63,10 +63,20 @@ func (c *client) shareLease() {
 			}
 		})
 	}
-	if c.w.locked(func() { c.w.onGrant[id] = c.fork() }); c.fork().grant(id, 2) != nil && c.chance(50) && c.sleep(c.upTo(pace)) {
+	if c.fork().atGrant(id, (*client).renewOne); c.fork().grant(id, 2) != nil && c.chance(50) && c.sleep(c.upTo(pace)) {
 		c.fork().revoke(id)
 		c.renew(id)
 	}
+}
+
+// atGrant makes the client send a request when the model has the next grant of an ID.
+func (c *client) atGrant(id int64, request func(*client, int64)) {
+	send := func() {
+		if c.ctx.Err() == nil {
+			c.spawn(func(c *client) { request(c, id) })
+		}
+	}
+	c.w.locked(func() { c.w.onGrant[id] = append(c.w.onGrant[id], send) })
 }
 
 // regrant takes an ID through several grants, each with a key and another TTL, while

@@ -187,9 +187,10 @@ func (w *Workload) requestLocked(who caller, request proto.Message, err error) *
 	}
 	if r, ok := request.(*pb.LeaseGrantRequest); ok && o.err == nil {
 		w.grantAt(r.ID, w.newest()).renewed = w.announcedAt[w.index]
-		if c := w.onGrant[r.ID]; c != nil && c.ctx.Err() == nil {
-			c.spawn(func(c *client) { c.renew(r.ID) })
+		for _, send := range w.onGrant[r.ID] {
+			send()
 		}
+		delete(w.onGrant, r.ID)
 	}
 	if r, ok := request.(*pb.CompactionRequest); ok && o.err == nil && who.local && !r.Physical {
 		w.checkRetentionLocked(r.Revision)

@@ -37,7 +37,24 @@ func (c *client) hash(revision int64) error {
 		return unless(got.Hash == want || len(w.list(allKeys, at)) == 0 && got.Hash == w.keyspace.hash(at, compacted, compacted),
 			"gets {%s}; want the hash %d", text(got), want)
 	})
+	if got.CompactRevision == revision && !c.target.Agent {
+		c.checkSameHash(k, got)
+	}
 	return nil
+}
+
+// checkSameHash repeats a request whose hash is not the one from before the compaction at its
+// revision. That is right only if the member lacks that hash, which only a checkpoint or a
+// replay can change.
+func (c *client) checkSameHash(k *call, first *pb.HashKVResponse) {
+	w, again := c.w, new(pb.HashKVResponse)
+	if c.invoke(c.newCall(k.method, k.request), again) != nil {
+		return
+	}
+	w.verify(ruleState, k, func() string {
+		return unless(again.CompactRevision == first.CompactRevision || c.target.Interrupted() >= w.madeAt[min(first.HashRevision, w.revision())],
+			"gets {%s}, and then {%s}", text(first), text(again))
+	})
 }
 
 // status returns nil if it fails.
@@ -87,11 +104,16 @@ func (c *client) changeAlarm(kind pb.AlarmType, action pb.AlarmRequest_AlarmActi
 }
 
 func (c *client) history() {
-	w, s := c.w, c.span()
+	s := c.span()
 	r := &admin.ChangesRequest{Key: s.key, RangeEnd: s.end, Limit: pick[int64](c.Rand, 1, 5, 50, 200), Values: c.chance(50)}
 	if c.chance(50) {
 		r.Since = c.someRevision()
 	}
+	c.changes(r)
+}
+
+func (c *client) changes(r *admin.ChangesRequest) {
+	w, s := c.w, span{r.Key, r.RangeEnd}
 	k, got := c.newCall(admin.History_Changes_FullMethodName, r), new(admin.ChangesResponse)
 	refusal := func(at int) error { return w.points[at].rules.mayRead(w.points[at].rules.as(k.user), s) }
 	if err := receive(c, k, func(part *admin.ChangesResponse) { proto.Merge(got, part) }); err != nil {

@@ -82,21 +82,57 @@ func (c *client) overtakeInspection() {
 // overtakeExpiry revokes a lease at the last moment and grants its ID again, so that the
 // leader may propose the expiry behind both.
 func (c *client) overtakeExpiry() {
-	w, id := c.w, c.newLeaseID()
+	id := c.newLeaseID()
 	if c = c.onMember(); c.grant(id, 2) == nil {
 		return
 	}
+	if c.sleep(c.w.untilExpiry(id) - c.upTo(pick(c.Rand, time.Millisecond, 2*time.Millisecond))) {
+		c.asRoot().spawn(func(f *client) { f.revoke(id) })
+		c.sleep(c.upTo(100 * time.Microsecond))
+		c.grant(id, 3) // the TTL tells which grant a response belongs to
+	}
+}
+
+// renewLate renews a lease while the leader commits its expiry.
+func (c *client) renewLate() {
+	id := c.newLeaseID()
+	if c = c.onMember(); c.grant(id, 2) != nil && c.sleep(c.w.untilExpiry(id)-200*time.Microsecond+c.upTo(500*time.Microsecond)) {
+		c.renew(id)
+	}
+}
+
+// inOneEntry sends two writes in order while the leader commits another, so that they
+// probably share the next entry. It waits for the second.
+func (c *client) inOneEntry(first, second func(*client)) {
+	for _, write := range []func(*client){(*client).put, first} {
+		c.asRoot().spawn(write)
+		c.sleep(20*time.Microsecond + c.upTo(150*time.Microsecond))
+	}
+	second(c)
+}
+
+// untilExpiry returns the time that the first grant of an ID has left at least.
+func (w *Workload) untilExpiry(id int64) time.Duration {
 	var deadline time.Duration
 	w.locked(func() {
 		if g := w.grants[id]; len(g) > 0 {
 			deadline = g[0].renewed + time.Duration(g[0].ttl)*time.Second
 		}
 	})
-	if c.sleep(deadline - w.config.Now() - c.upTo(pick(c.Rand, time.Millisecond, 2*time.Millisecond))) {
-		c.asRoot().spawn(func(f *client) { f.revoke(id) })
-		c.sleep(c.upTo(100 * time.Microsecond))
-		c.grant(id, 3) // the TTL tells which grant a response belongs to
+	return deadline - w.config.Now()
+}
+
+// replaceLease revokes a lease and grants its ID again at once. As soon as one member has
+// the new lease, all are asked about it.
+func (c *client) replaceLease() {
+	id := c.newLeaseID()
+	if c = c.onMember(); c.grant(id, 6) == nil {
+		return
 	}
+	for _, t := range c.w.targets {
+		c.fork().on(t, root).atGrant(id, (*client).timeToLive)
+	}
+	c.inOneEntry(func(c *client) { c.revoke(id) }, func(c *client) { c.grant(id, 2) })
 }
 
 // lendLease has root attach a key to a user's lease, which may cost the user the right to
@@ -104,10 +140,7 @@ func (c *client) overtakeExpiry() {
 func (c *client) lendLease() {
 	c = c.onMember()
 	c.on(c.target, pick(c.Rand, c.w.usersOf(c.target)...))
-	rules := c.now().rules
-	own := slices.DeleteFunc(slices.Clone(c.w.profile.keys), func(key []byte) bool {
-		return rules.mayWrite(rules.as(c.user), span{key: key}) != nil
-	})
+	own := c.writableKeys()
 	id := c.newLeaseID()
 	if c.user == root || len(own) == 0 || c.grant(id, 2) == nil {
 		return
@@ -118,6 +151,13 @@ func (c *client) lendLease() {
 		c.putWith(pick(c.Rand, own...), id)
 	}
 	c.revoke(id)
+}
+
+func (c *client) writableKeys() [][]byte {
+	rules := c.now().rules
+	return slices.DeleteFunc(slices.Clone(c.w.profile.keys), func(key []byte) bool {
+		return rules.mayWrite(rules.as(c.user), span{key: key}) != nil
+	})
 }
 
 func (c *client) putWith(key []byte, lease int64) {

@@ -23,6 +23,9 @@ const (
 	Inspections Topic = "inspections"
 	ColdKeys    Topic = "cold keys"
 	Deadlines   Topic = "deadlines"
+	Commits     Topic = "commits"
+	Origins     Topic = "origins"
+	Regrants    Topic = "regrants"
 )
 
 // topics has the weights of kinds.
@@ -37,6 +40,9 @@ var topics = map[Topic]map[string]int{
 	Inspections: {"overtake-ttl": 1},
 	ColdKeys:    {"overtake-get": 1},
 	Deadlines:   {"overtake-renewal": 1, "overtake-expiry": 1},
+	Commits:     {"overtake-txn": 1},
+	Regrants:    {"replace": 1},
+	Origins:     {"overtake-history": 1, "renew-late": 1},
 }
 
 // Topics returns those that make sense with the profile, the more fruitful ones twice.

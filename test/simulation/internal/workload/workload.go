@@ -118,7 +118,7 @@ type Workload struct {
 	aged       time.Duration           // when the leases last became older
 	alarmUntil time.Duration           // until then NOSPACE is the clients' own doing
 	renewals   map[int64]time.Duration // when the last one of a lease was sent
-	onGrant    map[int64]*client       // renews the lease when the model has it
+	onGrant    map[int64][]func()      // see atGrant
 	kept       int64                   // the lease of keepLease, or 0
 	tokens     []string                // that logins have returned since the last change of the password
 	sightings  map[uint64][]sighting
@@ -143,7 +143,7 @@ func New(c Config) *Workload {
 	w := &Workload{
 		config: c, profile: newProfile(rand.New(rand.NewPCG(c.Seed, 0xc11e))), model: newModel(),
 		logState: logState{entries: map[uint64]appliedEntry{}, announcedAt: map[uint64]time.Duration{}, alarms: map[alarm]bool{}},
-		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64]*client{},
+		writes:   map[string]*equalWrites{}, sightings: map[uint64][]sighting{}, renewals: map[int64]time.Duration{}, onGrant: map[int64][]func(){},
 	}
 	if shape := shapes[c.Focus]; shape != nil {
 		shape(&w.profile, rand.New(rand.NewPCG(c.Seed, 0xc120)), c.Round)
