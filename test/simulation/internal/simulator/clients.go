@@ -36,13 +36,7 @@ var reconnect = grpc.ConnectParams{
 // connect returns a client's connection to whichever cleatd runs on the machine. No
 // fault of the network affects it. At an agent the user is root.
 func (m *machine) connect(user string) *grpc.ClientConn {
-	security := credentials.NewTLS(&tls.Config{
-		InsecureSkipVerify: true, // the simulator knows who listens
-		CurvePreferences:   []tls.CurveID{tls.X25519},
-		GetClientCertificate: func(r *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return m.cluster.certificate(r.Context(), user)
-		},
-	})
+	security := credentials.NewTLS(m.cluster.clientTLS(user))
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", m.address(clientPort))
 	}
@@ -54,6 +48,16 @@ func (m *machine) connect(user string) *grpc.ClientConn {
 		}
 	}
 	return m.newClient(security, dial)
+}
+
+func (c *cluster) clientTLS(user string) *tls.Config {
+	return &tls.Config{
+		InsecureSkipVerify: true, // the simulator knows who listens
+		CurvePreferences:   []tls.CurveID{tls.X25519},
+		GetClientCertificate: func(r *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return c.certificate(r.Context(), user)
+		},
+	}
 }
 
 func (m *machine) newClient(security credentials.TransportCredentials, dial func(context.Context, string) (net.Conn, error)) *grpc.ClientConn {

@@ -25,9 +25,14 @@ func focusOnRaft(p *plan, d dice) {
 	for range storms {
 		p.drawStorm(d)
 	}
-	if last := &p.episodes[storms-1]; deal(p, 2, false, true) {
-		last.calm, last.drills = time.Second, []func(*cluster, dice){(*cluster).checkSlowFollowers, (*cluster).checkAbsentFollower, (*cluster).checkTransfers}
+	last := &p.episodes[storms-1]
+	if deal(p, 2, false, true) {
+		last.calm, last.drills = time.Second, []func(*cluster, dice){
+			(*cluster).checkSlowFollowers, (*cluster).checkAbsentFollower, (*cluster).checkTransfers, checkSuccession((*succession).hanging),
+		}
 	}
+	last.drills = append(last.drills, checkSuccession((*succession).afterCheckpoint), checkSuccession((*succession).duringSnapshot),
+		checkSuccession(deal(p, 8, (*succession).unnoticed, (*succession).flapping)), (*cluster).checkBusyStop)
 }
 
 // drawStorm adds an episode with a storm. It leaves a bare majority at an event, or after

@@ -45,6 +45,8 @@ type machine struct {
 	refused error              // why it has ended with exit code 2, after which nothing restarts it
 	excuses map[*excuse]bool
 	stalled chan struct{} // closing it releases the goroutine that a trigger has stalled last
+	stalls  int           // goroutines that triggers stall now
+	slowed  *host.Process // the last one whose stop may exceed its timeout
 	fleet   machineFleet
 	served  served
 	space   machineSpace
@@ -126,7 +128,7 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 		return errors.New("it exits with code 0, after which systemd does not restart it")
 	case ctx.Err() != nil && err != nil:
 		m.logf("cleatd has not stopped in order: %v", err)
-		if !isInterrupted(err) {
+		if !isInterrupted(err) && !(m.slowed == p && says(err, "stop: timeout")) {
 			host.Outside(func() { m.checkExit(err) })
 		}
 		return nil
@@ -134,10 +136,9 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 	return err
 }
 
-// isInterrupted reports whether a stop has cut something short. Without a quorum, it may
-// also exceed its own timeout.
+// isInterrupted reports whether a stop has cut something short.
 func isInterrupted(err error) bool {
-	return says(err, context.Canceled.Error()) || says(err, context.DeadlineExceeded.Error()) || says(err, "stop: timeout")
+	return says(err, context.Canceled.Error()) || says(err, context.DeadlineExceeded.Error())
 }
 
 func (m *machine) options(p *host.Process) (daemon.Options, error) {
@@ -245,6 +246,7 @@ func (m *machine) terminate() {
 		return
 	}
 	m.stop()
+	go m.watchStop(p)
 	time.AfterFunc(stopTimeout, func() {
 		if p.Running() {
 			m.checkExit(fmt.Errorf("it does not stop: %w", context.DeadlineExceeded))

@@ -39,11 +39,17 @@ type heldRequest struct {
 	release chan struct{}
 }
 
-func (r *rounds) run() {
+// allMessages returns the chances of a fault that sees every request.
+func allMessages() map[consensus.Kind]float64 {
 	all := map[consensus.Kind]float64{}
 	for k := consensus.Heartbeat; k <= consensus.Call; k++ {
 		all[k] = 1
 	}
+	return all
+}
+
+func (r *rounds) run() {
+	all := allMessages()
 	defer r.cluster.addMessageFault(&messageFault{direction: requests, chances: all, dice: r.dice, hit: r.hold})()
 	defer r.cluster.addMessageFault(&messageFault{direction: replies, chances: all, dice: r.dice, hit: r.noteReply})()
 	defer r.partition(nil, false)

@@ -90,7 +90,9 @@ func (c *cluster) emit(source *machine, e event) {
 		close(source.stalled)
 	}
 	source.stalled = make(chan struct{})
+	source.stalls++
 	sleep(stall, source.stalled)
+	source.stalls--
 }
 
 // await returns the source of a trigger's event, or nil if over is closed first.

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// watchStop notes whether a fault of the machine slows a process that stops. Clients, the
+// network and other members are no reason to exceed the timeout.
+func (m *machine) watchStop(p *host.Process) {
+	for m.slowed != p && sleep(100*time.Millisecond, p.Done()) {
+		if p.Hindered() || m.stalls > 0 || m.cluster.plan.space.tight() {
+			m.slowed = p
+		}
+	}
+}
+
+// checkBusyStop stops a member with requests in flight that cannot finish, because their
+// clients stall or the quorum is lost.
+func (c *cluster) checkBusyStop(d dice) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	m, heal := c.resolve(pick(d, leader, anyone), d), nothing
+	m.logf("DRILL stop with requests in flight")
+	if !d.oneIn(3) {
+		_, _ = c.probes[m].NewStream(ctx, new(grpc.StreamDesc), pb.KV_Range_FullMethodName) // its request never follows
+	}
+	for range 6 {
+		request := pick(d, m.commit, m.read, m.renewClient, m.renewClient, m.renewClient)
+		go func() { _ = request(ctx) }() // it may fail
+		time.Sleep(d.duration(300*time.Microsecond, time.Millisecond))
+	}
+	if !d.oneIn(4) {
+		heal = cut(linksBetween([]*machine{m}, allBut(c.members(), m)))
+	}
+	together(heal, m.stopAndWait(m.terminate))()
+	c.checkRecovery()
+}
+
+// renewClient asks the machine's CA to renew the certificate of root, and discards the result.
+func (m *machine) renewClient(ctx context.Context) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+m.address(caPort)+"/renew", nil)
+	if err != nil {
+		return err
+	}
+	transport := &http.Transport{TLSClientConfig: m.cluster.clientTLS("root"), DisableKeepAlives: true}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
+}
