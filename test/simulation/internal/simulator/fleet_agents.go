@@ -24,11 +24,15 @@ func (c *cluster) checkAgentFailover() {
 	d, members := newDice(c.plan.seed, 34), c.members()
 	agents, m := allBut(c.machines, members...), pick(d, members...)
 	changed := c.fleet.moves > 0 || len(c.fleet.removals) > 0 || c.fleet.rotates || c.plan.certificateLife > 0
-	if len(agents) == 0 || changed || c.plan.tuning.hashInterval > 0 || !m.expendable() || !d.oneIn(3) {
+	if len(agents) == 0 || changed || c.plan.tuning.hashInterval > 0 || !m.expendable() || !d.oneIn(3) && c.plan.focus.name != "watches" {
 		return
 	}
 	time.Sleep(agentRefresh - min(agentRefresh, host.Now())) // the agent may be older than a learner
 	a, others := pick(d, agents...), allBut(members, m)
+	if !d.oneIn(4) { // the member reaches each deadline before the agent
+		m.SetClock(1+c.plan.drift, 0)
+		a.SetClock(1-c.plan.drift, 0)
+	}
 	refused := host.LinkFault{Links: linksBetween([]*machine{a}, others), Reset: 1}
 	isolated := host.LinkFault{Links: linksBetween([]*machine{m}, others), Cut: true}
 	for step, f := range []host.LinkFault{refused, isolated, refused} {
