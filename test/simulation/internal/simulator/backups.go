@@ -214,7 +214,7 @@ func (c *cluster) listBackups(folder string) []archive.Backup {
 		now[each.Name()], left = s, append(left, s)
 	}
 	for _, name := range slices.Sorted(maps.Keys(before)) {
-		if now[name] == nil {
+		if now[name] != before[name] { // another file may have taken its name
 			c.checkDeletion(before[name], left)
 		}
 	}

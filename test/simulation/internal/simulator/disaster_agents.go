@@ -69,15 +69,8 @@ func (a *aftermath) noteOutage() {
 // their sockets. One that refuses the cluster's CA is set up anew.
 func (a *aftermath) logInAgain(at *machine) {
 	for _, m := range a.agents() {
-		logIn := func(ctx context.Context, user []string, rule ...string) error {
-			output, err := at.cleatctl(ctx, append([]string{"token", "create", "--client"}, user...)...)
-			if err == nil {
-				_, err = m.cleatctl(ctx, slices.Concat([]string{"login", "--agent"}, rule, []string{"--token", tokenPattern.FindString(output), at.address(caPort)})...)
-			}
-			return err
-		}
 		a.insist(ruleProcedure, fmt.Sprint("the login of ", m), func(ctx context.Context) error {
-			err := logIn(ctx, []string{"root"})
+			err := m.logInAt(ctx, at, []string{"root"})
 			if says(err, "another cluster") {
 				m.kill()
 				m.empty()
@@ -90,7 +83,40 @@ func (a *aftermath) logInAgain(at *machine) {
 			if unlessSays(err, "already exists") != nil {
 				return err
 			}
-			return logIn(ctx, []string{"witness", "--role", "root"}, "--for", "root")
+			return m.logInSecondUser(ctx, at)
 		})
 	}
+}
+
+func (m *machine) logInAt(ctx context.Context, at *machine, user []string, rule ...string) error {
+	output, err := at.cleatctl(ctx, append([]string{"token", "create", "--client"}, user...)...)
+	if err == nil {
+		_, err = m.cleatctl(ctx, slices.Concat([]string{"login", "--agent"}, rule, []string{"--token", tokenPattern.FindString(output), at.address(caPort)})...)
+	}
+	return err
+}
+
+func (m *machine) logInSecondUser(ctx context.Context, at *machine) error {
+	return m.logInAt(ctx, at, []string{"witness", "--role", "root"}, "--for", "root")
+}
+
+// spreadUsers tries to connect the two users of an agent to different members, so that a
+// disaster hits them differently. It returns the member of the first, or else any.
+func (a *aftermath) spreadUsers() *machine {
+	members := shuffled(a.dice, a.members())
+	for _, m := range a.agents() {
+		header, _ := a.put(m, 0) // nil matches no member
+		i := slices.IndexFunc(members, func(o *machine) bool { return o.served.member == header.GetMemberId() })
+		if i < 0 || len(votersOf(a.except(members[i]))) == 0 {
+			continue
+		}
+		heal := cut(linksBetween([]*machine{m}, members[i:i+1]))
+		a.insist(ruleProcedure, fmt.Sprint("the login of ", m), func(ctx context.Context) error {
+			return m.logInSecondUser(ctx, pick(a.dice, votersOf(a.except(members[i]))...))
+		})
+		a.read(a.socket(m), false, 300*time.Millisecond)
+		heal()
+		return members[i]
+	}
+	return members[0]
 }

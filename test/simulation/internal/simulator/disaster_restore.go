@@ -24,7 +24,7 @@ const (
 
 // restoreBackup loses all members, and restores a snapshot or the best backup of a folder.
 func (a *aftermath) restoreBackup() {
-	m, fromFolder := pick(a.dice, a.members()...), a.backups.every > 0 && a.has("a folder", 2, 3)
+	m, fromFolder := a.spreadUsers(), a.backups.every > 0 && a.has("a folder", 2, 3)
 	var s *snapshot
 	a.storm(func() {
 		if fromFolder {
@@ -44,7 +44,7 @@ func (a *aftermath) restoreBackup() {
 	} else {
 		a.restore(m, s.path, s.Revision, restart)
 	}
-	if a.has("a return", 1, 4) {
+	if a.checkCaches(); a.has("a return", 1, 4) {
 		a.letReturn()
 		a.checkReported(m)
 	}
@@ -78,10 +78,12 @@ func (a *aftermath) crowdBackups(at *machine) {
 	for range 2 {
 		a.write(1)
 		heal := changeClock(&injection{fault{size: a.Float64()}, a.dice, a.cluster, at})
-		a.insist(ruleProcedure, "a manual backup", func(ctx context.Context) error {
-			_, err := at.cleatctl(ctx, "backup", "now")
-			return err
-		})
+		for range 1 + a.IntN(2) { // often with the same second and revision
+			a.insist(ruleProcedure, "a manual backup", func(ctx context.Context) error {
+				_, err := at.cleatctl(ctx, "backup", "now")
+				return err
+			})
+		}
 		heal()
 	}
 }
