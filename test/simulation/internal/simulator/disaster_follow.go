@@ -47,7 +47,7 @@ func (a *aftermath) moveToSecondSite() {
 	s.site, site.role, a.agentsFind = site, voter, false // it has a CA of its own
 	start()
 	a.storm(s.follow)
-	for _, event := range shuffled(a.dice, []func(){s.compactUnseen, s.compactBehindWatchers, s.changeUsers}) {
+	for _, event := range shuffled(a.dice, []func(){s.compactUnseen, s.compactBehindWatchers, s.changeUsers, s.revokeUnseen}) {
 		s.awaitSite()
 		event()
 	}
@@ -159,6 +159,21 @@ func (s *secondSite) changeUsers() {
 			s.change()
 		})
 	})
+}
+
+// revokeUnseen revokes a lease before the second site has the deletion of its key. A take-over
+// may follow any entry with which the site catches up, so it is read after each.
+func (s *secondSite) revokeUnseen() {
+	if s.plan.oldFormat != 0 { // an old format may remove the lease first
+		return
+	}
+	revoke := s.leaseScratch()
+	s.awaitSite()
+	s.interrupt(revoke)
+	defer s.site.Disk.Inject(host.DiskFault{Slow: 10 * time.Millisecond})()
+	for over := after(300 * time.Millisecond); s.awaitFrom(proposes, over, s.site); {
+		s.readAll(s.site)
+	}
 }
 
 // watchAcross watches all keys of the second site while something happens. Each revision has

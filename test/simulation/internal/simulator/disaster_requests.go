@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 )
@@ -29,19 +31,56 @@ func (a *aftermath) request(what string, try func(context.Context, *machine) err
 	})
 }
 
-// write adds keys with a lease that outlasts the run.
-func (a *aftermath) write(keys int) {
-	var lease int64
+// grant returns a lease that outlasts the run.
+func (a *aftermath) grant() (lease int64) {
 	a.request("a lease", func(ctx context.Context, m *machine) error {
 		r, err := pb.NewLeaseClient(a.conn(m)).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 100_000})
 		lease = r.GetID()
 		return err
 	})
+	return lease
+}
+
+// write adds keys with such a lease.
+func (a *aftermath) write(keys int) {
+	lease := a.grant()
 	for range keys {
 		a.request("a write", func(_ context.Context, m *machine) error {
 			_, err := a.put(m, lease)
 			return err
 		})
+	}
+}
+
+// leaseScratch adds a scratch key with a lease of its own.
+func (a *aftermath) leaseScratch() (revoke func()) {
+	lease := a.grant()
+	a.request("a write", func(ctx context.Context, m *machine) error {
+		_, err := pb.NewKVClient(a.conn(m)).Put(ctx, &pb.PutRequest{Key: fmt.Appendf(nil, "%s%x", scratchPrefix, lease), Lease: lease})
+		return err
+	})
+	return func() {
+		a.request("a revocation", func(ctx context.Context, m *machine) error {
+			_, err := pb.NewLeaseClient(a.conn(m)).LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease})
+			return unlessSays(err, "lease not found")
+		})
+	}
+}
+
+// checkAttached requires that each key would expire with the lease that it names.
+func (a *aftermath) checkAttached(m *machine, kvs []*mvccpb.KeyValue) {
+	attached := map[int64][][]byte{}
+	for _, kv := range kvs {
+		if kv.Lease != 0 && attached[kv.Lease] == nil {
+			a.insist(ruleProcedure, fmt.Sprint("the keys of a lease at ", m), func(ctx context.Context) error {
+				r, err := pb.NewLeaseClient(a.conn(m)).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: kv.Lease, Keys: true})
+				attached[kv.Lease] = r.GetKeys()
+				return err
+			})
+		}
+		if kv.Lease != 0 && !slices.ContainsFunc(attached[kv.Lease], func(key []byte) bool { return bytes.Equal(key, kv.Key) }) {
+			a.require(ruleInherits, fmt.Errorf("its lease %x lacks %q", kv.Lease, kv.Key), "%s", m)
+		}
 	}
 }
 
@@ -125,7 +164,8 @@ func (a *aftermath) readAll(m *machine) (r *pb.RangeResponse) {
 		return errors.Join(err, m.refused)
 	})
 	for _, kv := range r.Kvs {
-		if kv.Lease != 0 && !slices.ContainsFunc(leases.Leases, func(l *pb.LeaseStatus) bool { return l.ID == kv.Lease }) {
+		mayBeGone := bytes.HasPrefix(kv.Key, []byte(scratchPrefix)) && leases.Header.Revision != r.Header.Revision
+		if kv.Lease != 0 && !mayBeGone && !slices.ContainsFunc(leases.Leases, func(l *pb.LeaseStatus) bool { return l.ID == kv.Lease }) {
 			a.require(ruleInherits, fmt.Errorf("it lacks lease %x of %q", kv.Lease, kv.Key), "%s", m)
 		}
 	}
