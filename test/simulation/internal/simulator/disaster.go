@@ -66,6 +66,7 @@ type aftermath struct {
 	faults          int           // drawn so far
 	calmAt          time.Duration // from then on no fault has an effect
 	agentsFind      bool          // the agents know the address and the CA of the next founder
+	installation    []files       // the steps of one, not yet checked
 }
 
 func (c *cluster) playDisasters() {
@@ -84,6 +85,7 @@ func (c *cluster) playDisasters() {
 	for _, m := range c.machines {
 		a.admit(m)
 	}
+	go a.copyInstallation()
 	for i, d := range c.plan.disasters {
 		if a.disaster, a.next = d, (shape{2, 0}); i+1 < len(c.plan.disasters) {
 			a.next = c.plan.disasters[i+1].shape
@@ -91,6 +93,7 @@ func (c *cluster) playDisasters() {
 		c.logf("DISASTER %s of %v", d.name, c.members())
 		a.awaitAgents()
 		d.play(a)
+		a.checkInstallation()
 		a.checkSightings()
 	}
 	a.awaitAgents()
@@ -122,7 +125,7 @@ func (a *aftermath) insist(rule, step string, try func(context.Context) error) {
 
 // storm runs a step, in some disasters at some moment of a short episode.
 func (a *aftermath) storm(step func()) {
-	if !a.has("storms", 1, 3) || a.oneIn(4) {
+	if !a.hasStorms() || a.oneIn(4) {
 		step()
 		return
 	}
@@ -146,6 +149,8 @@ func (a *aftermath) storm(step func()) {
 	all.Wait()
 	a.noteFaults()
 }
+
+func (a *aftermath) hasStorms() bool { return a.has("storms", 1, 3) }
 
 // noteFaults is called when faults have been healed.
 func (a *aftermath) noteFaults() { a.calmAt = host.Now() + 5*time.Second + 10*a.plan.timeout }
@@ -204,6 +209,7 @@ func (a *aftermath) found(m *machine, promised int64) *pb.RangeResponse {
 		a.reach(stateWritesLost)
 	}
 	a.current.learn(r.Kvs)
+	a.checkAttached(m, r.Kvs)
 	return r
 }
 

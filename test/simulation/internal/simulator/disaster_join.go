@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // idleMachine is down, and has the data of a former cluster.
@@ -79,12 +80,38 @@ func (a *aftermath) join(founder *machine, role memberRole) (_ *machine, had ser
 		case err != nil:
 			return errors.Join(err, m.refused)
 		case s.ClusterId != a.current.id && discards:
-			_, err := m.cleatctl(ctx, "join", "--discard", "--no-wait", "--token", token, founder.address(peerPort))
+			err := a.contestJoin(m, func() error {
+				_, err := m.cleatctl(ctx, "join", "--discard", "--no-wait", "--token", token, founder.address(peerPort))
+				return err
+			})
 			return errors.Join(err, errors.New("it is in its old cluster"))
 		}
 		return hasJoined(s, a.current.id, role)
 	})
 	return m, had
+}
+
+// contestJoin may run a join while a second operator's recovery of the same machine is in
+// flight. That operator gives up unless the join is accepted first, so no third cluster forms.
+func (a *aftermath) contestJoin(m *machine, join func() error) error {
+	if a.hasStorms() || host.Now() < a.calmAt || a.oneIn(3) { // a fault could delay the cancellation
+		return join()
+	}
+	timeout := a.duration(200*time.Millisecond, time.Second) // the member waits half of it for a commit
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	giveUp, client, result := time.AfterFunc(timeout/4, cancel), admin.NewAdminClient(a.conn(m)), make(chan error, 1)
+	go func() {
+		_, err := client.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
+		m.logf("a recovery during the join: %v", err)
+		result <- err
+	}()
+	time.Sleep(time.Millisecond)
+	err := join()
+	if err == nil && giveUp.Stop() && <-result == nil {
+		a.require(ruleRefuses, errors.New("it has joined another cluster meanwhile"), "%s is recovered", m)
+	}
+	return err
 }
 
 // takeMachine adds an idle or a new machine to the run. It is down until start is called.

@@ -40,15 +40,20 @@ func (a *aftermath) recoverMinority() {
 	a.loseMajority(survivors, back < unseen && a.has("a partition", 1, 4))
 	m, promised := a.chooseSurvivor(survivors)
 	if m.intact() {
-		a.recoverCopy(readFiles(m.path("data")), m.served, a.dice)
+		data := readFiles(m.path("data"))
+		a.recoverCopy(data, m.served, a.dice)
+		a.salvageOnLostDevice(data)
+	}
+	if len(lost) > 0 && a.has("a locked CA", 1, 4) {
+		a.checkLocked(m)
 	}
 	var moved *machine
 	if back == displaced {
 		moved = pick(a.dice, lost...)
 		a.swapAddresses(m, moved)
 	}
-	if online && a.oneIn(2) {
-		a.require(ruleProcedure, m.recoverOnline(), "the recovery of %s", m)
+	if online {
+		a.attemptOnline(m)
 	}
 	a.storm(func() { a.recoverMember(m, online) })
 	a.found(m, promised)
@@ -124,6 +129,11 @@ func (a *aftermath) recoverRemoved() {
 	sleep(3*a.plan.timeout, m.process.Done())
 	restart = together(restart, a.halt(m))
 	promised := m.served.revision
+	if !unaware {
+		if r := a.newCopyRecovery(readFiles(m.path("data")), m.served); r != nil {
+			r.checkSteps(a.dice)
+		}
+	}
 	m.settings["on-removal"] = vary(a.disaster, "on-removal", "stop", "rejoin", "rejoin", "rejoin")
 	_, err := m.recoverOffline()
 	delete(m.settings, "on-removal")
@@ -302,6 +312,29 @@ func (m *machine) recoverOnline() error {
 func (a *aftermath) checkRefusal(m *machine, reason string) {
 	if m.recoverOnline() == nil {
 		a.require(ruleRefuses, errors.New(reason), "%s is recovered", m)
+	}
+}
+
+// checkLocked requires that a member refuses a recovery while it cannot issue a certificate.
+func (a *aftermath) checkLocked(m *machine) {
+	ca := func(verb string) {
+		a.insist(ruleProcedure, fmt.Sprint("the CA of ", m), func(ctx context.Context) error {
+			_, err := m.cleatctl(ctx, "ca", verb)
+			return err
+		})
+	}
+	ca("lock")
+	a.checkRefusal(m, "its CA is locked")
+	ca("unlock")
+}
+
+// attemptOnline may make a first attempt before any storm.
+func (a *aftermath) attemptOnline(m *machine) {
+	switch vary(a.disaster, "first attempt", "success", "success", "lost device", "lost device", "none") {
+	case "success":
+		a.require(ruleProcedure, m.recoverOnline(), "the recovery of %s", m)
+	case "lost device":
+		a.recoverOnLostDevice(m)
 	}
 }
 

@@ -23,9 +23,10 @@ import (
 // on a copy of a member's directory, as it is at that instant, on a spare machine.
 
 const (
-	ruleUnfinished = "an unfinished recovery leaves a member unchanged, or unable to start"
-	ruleRecovered  = "a recovery keeps all that its member has"
-	ruleLogEnd     = "a member shows the end of the log from which it would be recovered"
+	ruleUnfinished    = "an unfinished recovery leaves a member unchanged, or unable to start"
+	ruleRecovered     = "a recovery keeps all that its member has"
+	ruleLogEnd        = "a member shows the end of the log from which it would be recovered"
+	ruleRecoverySpace = "a recovery needs little space"
 
 	stateUnfinished = "a member refuses to start after an unfinished recovery"
 	stateUnchanged  = "a member starts after a recovery that has changed nothing"
@@ -33,6 +34,9 @@ const (
 
 // maxCopies limits the CPU time of a run.
 const maxCopies = 4
+
+// maxLogGrowth is a few of the smallest segments: a member may be recovered on a nearly full disk.
+const maxLogGrowth = 4 << 20
 
 var recoveryFault = &kind{"interrupted recovery", 0.6, func(i *injection) func() {
 	if m := i.machine; m.intact() && !i.cluster.spareInUse && i.cluster.copies < maxCopies {
@@ -92,56 +96,95 @@ func (m *machine) recoverOffline() (output string, err error) {
 	return m.offline("recover", "--force-new-cluster")
 }
 
-// recoverCopy compares interrupted recoveries with one that is not. The first are interrupted
-// anywhere, and the others bisect for the write from which the member cannot go back.
+// copyRecovery is an undisturbed recovery of a copy, with which interrupted ones are compared.
+type copyRecovery struct {
+	cluster *cluster
+	data    files
+	old     uint64     // the cluster of the copy
+	before  *inspector // of its start
+	end     raft.LogEnd
+	steps   []files
+	want    recovered
+}
+
+// recoverCopy checks recoveries of a copy that are interrupted at steps and at writes.
 func (c *cluster) recoverCopy(data files, had served, d dice) {
+	if r := c.newCopyRecovery(data, had); r != nil {
+		r.checkSteps(d)
+		r.checkWrites(d)
+	}
+}
+
+// newCopyRecovery returns nil if the member is joining, or the recovery breaks a rule.
+func (c *cluster) newCopyRecovery(data files, had served) *copyRecovery {
 	m := c.spareWith(data)
 	old := m.clusterID()
-	before, err := m.inspect()
+	before, err := m.inspectRemoved()
 	unflushed := before.cluster == 0 && c.witness != nil && had.revision > 1 // no member of a disaster is joining
 	if err != nil || before.cluster != old && !unflushed || old != had.cluster {
-		return // it is joining
+		return nil
 	}
-	want, ok := c.recoverUndisturbed(data, had)
-	if !ok {
-		return
+	r := &copyRecovery{cluster: c, data: data, old: old, before: before}
+	if !r.recoverUndisturbed(had) {
+		return nil
 	}
-	small := &inspector{memtable: d.bytes(4<<10, 16<<10)}
-	writes := c.spareWith(data).countWrites(func() { _ = m.recoverWith(small) }) // the attempts below check it
+	return r
+}
+
+// checkWrites interrupts the first recoveries anywhere. The others bisect for the write from
+// which the member cannot go back.
+func (r *copyRecovery) checkWrites(d dice) {
+	m, small := r.cluster.spareWith(r.data), &inspector{memtable: d.bytes(4<<10, 16<<10)}
+	writes := m.countWrites(func() { _ = m.recoverWith(small) }) // the attempts below check it
 	early, late := 0, writes+1
 	for attempt := range 5 {
-		at, random := max(1, (early+late)/2), attempt < 2
-		if random {
+		at := max(1, (early+late)/2)
+		if attempt < 2 {
 			at = 1 + d.IntN(max(writes, 1))
 		}
-		heal := c.spareWith(data).interruptAt(d, at)
+		heal := r.cluster.spareWith(r.data).interruptAt(d, at)
 		err := m.recoverWith(small)
-		heal()
-		after, refusal := m.inspect()
-		switch {
-		case refusal == nil && after.cluster != old && after.cluster != before.cluster:
-		case err == nil:
-			c.failf(ruleRecovered, "after a recovery the member has cluster %x: %v", after.cluster, refusal)
-		case refusal == nil && after.applied != before.applied:
-			c.failf(ruleUnfinished, "it returns to its cluster with entry %d applied, in place of %d", after.applied, before.applied)
-		case refusal == nil:
-			c.reach(stateUnchanged)
-		case errors.Is(refusal, daemon.ErrConfig):
-			c.reach(stateUnfinished)
-		default:
-			c.failf(ruleUnfinished, "it fails with exit code 1: %v", refusal)
-		}
-		if refusal == nil && after.applied == before.applied {
+		if heal(); r.checkStart(err) {
 			early = max(early, at)
 		} else {
 			late = min(late, at)
 		}
-		if !random {
-			continue // to save CPU time
+		if attempt < 2 { // to save CPU time
+			r.repeat()
 		}
-		if output, err := m.recoverOffline(); m.recovered(output) != want {
-			c.failf(ruleRecovered, "the repeated recovery ends with %+v in place of %+v: %v", m.recovered(output), want, err)
-		}
+	}
+}
+
+// checkStart starts the copy after a recovery that has ended with a result.
+func (r *copyRecovery) checkStart(result error) (unchanged bool) {
+	c := r.cluster
+	after, refusal := c.spare.inspectRemoved()
+	unchanged = refusal == nil && after.applied == r.before.applied
+	switch {
+	case after.removed && !unchanged:
+		c.failf(ruleUnfinished, "it exits as removed, but the recovery has changed it: %v", refusal)
+	case refusal == nil && after.cluster != r.old && after.cluster != r.before.cluster:
+	case result == nil:
+		c.failf(ruleRecovered, "after a recovery the member has cluster %x: %v", after.cluster, refusal)
+	case unchanged:
+		c.reach(stateUnchanged)
+	case refusal == nil:
+		c.failf(ruleUnfinished, "it returns to its cluster with entry %d applied, in place of %d", after.applied, r.before.applied)
+	case errors.Is(refusal, daemon.ErrConfig):
+		c.reach(stateUnfinished)
+	default:
+		c.failf(ruleUnfinished, "it fails with exit code 1: %v", refusal)
+	}
+	return unchanged
+}
+
+// repeat finishes an interrupted recovery of the copy.
+func (r *copyRecovery) repeat() {
+	c, m := r.cluster, r.cluster.spare
+	if output, err := m.recoverOffline(); m.recovered(output) != r.want {
+		c.failf(ruleRecovered, "the repeated recovery ends with %+v in place of %+v: %v", m.recovered(output), r.want, err)
+	} else if _, err := m.readLogEnd(); err != nil {
+		c.failf(ruleLogEnd, "after a repeated recovery: %v", err)
 	}
 }
 
@@ -157,19 +200,32 @@ func (m *machine) recovered(output string) recovered {
 }
 
 // recoverUndisturbed looks at the end of a copy's log, as an operator does, and recovers it.
-func (c *cluster) recoverUndisturbed(data files, had served) (_ recovered, ok bool) {
-	const logEnd = `log end(?:s|ed) at term \d+, index`
-	_, refusal := c.spareWith(data).offline("recover")
-	output, err := c.spareWith(data).recoverOffline()
-	got := c.spare.recovered(output)
-	if err != nil || got.revision < had.revision {
-		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, got.revision, err)
-		return got, false
+func (r *copyRecovery) recoverUndisturbed(had served) (ok bool) {
+	c := r.cluster
+	_, refusal := c.spareWith(r.data).offline("recover")
+	m := c.spareWith(r.data)
+	used := m.Disk.Used("data/raft")
+	var output string
+	var err error
+	r.steps = m.copySteps(false, func() { output, err = m.recoverOffline() })
+	r.want, r.end = m.recovered(output), logEndIn(output)
+	switch grown := m.Disk.Used("data/raft") - used; {
+	case err != nil || r.want.revision < had.revision:
+		c.failf(ruleRecovered, "a member that had revision %d is recovered at %d: %v", had.revision, r.want.revision, err)
+	case logEndIn(fmt.Sprint(refusal)) != r.end && !mustStartFirst(refusal):
+		c.failf(ruleLogEnd, "it is recovered at %+v, and shows: %v", r.end, refusal)
+	case grown > maxLogGrowth:
+		c.failf(ruleRecoverySpace, "the empty log takes %d bytes more than the old one", grown)
+	default:
+		return true
 	}
-	if shown, used := numberAfter(fmt.Sprint(refusal), logEnd), numberAfter(output, logEnd); shown != 0 && shown != used {
-		c.failf(ruleLogEnd, "it shows entry %d, and is recovered at entry %d", shown, used)
-	}
-	return got, true
+	return false
+}
+
+// logEndIn returns the end of a log that cleatd recover has printed, or zero.
+func logEndIn(output string) raft.LogEnd {
+	const phrase = `log end(?:s|ed) at term`
+	return raft.LogEnd{Term: uint64(numberAfter(output, phrase)), Index: uint64(numberAfter(output, phrase+` \d+, index`))}
 }
 
 // recoverWith is recoverOffline with a probe, which the command line cannot set.
@@ -189,7 +245,9 @@ func (m *machine) recoverWith(i *inspector) error {
 type inspector struct {
 	memtable int // a small one is flushed in the middle of a recovery
 
-	cluster, applied uint64 // of the state with which the member has opened its log
+	cluster, applied uint64      // of the state with which the member has opened its log
+	end              raft.LogEnd // of that log
+	removed          bool        // it has come so far only without the note of its removal
 }
 
 func (*inspector) NewestFormat() uint32 { return state.Format }
@@ -204,7 +262,11 @@ func (i *inspector) OpenRaft(c raft.Config, machine raft.Machine, state *state.M
 		return nil, err
 	}
 	c.Network, c.Address = nil, ""
-	if _, err := raft.Open(c, machine); err != nil {
+	node, err := raft.Open(c, machine)
+	if err == nil {
+		i.end, err = node.LogEnd()
+	}
+	if err != nil {
 		return nil, err
 	}
 	host.Current().Kill()
@@ -214,15 +276,20 @@ func (i *inspector) OpenRaft(c raft.Config, machine raft.Machine, state *state.M
 // inspect starts cleatd, and kills it once it has opened its log.
 func (m *machine) inspect() (*inspector, error) {
 	i := &inspector{memtable: 1 << 20}
-	err := m.runToEnd("start", func(p *host.Process) error {
+	err := m.startWith(i)
+	if errors.Is(err, host.ErrKilled) {
+		return i, nil
+	}
+	return i, errors.Join(err, errors.New("it has opened no log"))
+}
+
+// startWith runs cleatd at most until it is ready.
+func (m *machine) startWith(i *inspector) error {
+	return m.runToEnd("start", func(p *host.Process) error {
 		o, err := m.options(p)
 		if o.Probe, o.Logger = i, slog.New(slog.DiscardHandler); err == nil {
 			_, err = daemon.Open(context.Background(), o)
 		}
 		return err
 	})
-	if errors.Is(err, host.ErrKilled) {
-		return i, nil
-	}
-	return i, errors.Join(err, errors.New("it has opened no log"))
 }
