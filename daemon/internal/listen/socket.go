@@ -25,13 +25,13 @@ const socketGroup = "cleat"
 // process has left, but not one on which a process listens.
 func listenUnix(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+		return nil, socketError(err)
 	}
 	info, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
-		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+		return nil, socketError(err)
 	case info.Mode().Type() != fs.ModeSocket:
 		return nil, fmt.Errorf("%w: socket: %s exists and is not a socket", settings.ErrConfig, path)
 	default:
@@ -40,7 +40,7 @@ func listenUnix(path string) (net.Listener, error) {
 			return nil, fmt.Errorf("%w: socket: another process listens on %s", settings.ErrConfig, path)
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+			return nil, socketError(err)
 		}
 	}
 	// The umask denies access to others until the socket has its group and mode.
@@ -48,13 +48,22 @@ func listenUnix(path string) (net.Listener, error) {
 	l, err := net.Listen("unix", path)
 	syscall.Umask(old)
 	if err != nil {
-		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+		return nil, socketError(err)
 	}
 	if err := shareWithGroup(path); err != nil {
 		_ = l.Close()
-		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+		return nil, socketError(err)
 	}
 	return l, nil
+}
+
+// socketError wraps ErrConfig around an error of creating the socket, unless its file system
+// is full or has failed: a restart may succeed then.
+func socketError(err error) error {
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EIO) {
+		return fmt.Errorf("socket: %v", err) // not %w: the advice would name the disk of data-dir
+	}
+	return fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
 }
 
 func shareWithGroup(path string) error {

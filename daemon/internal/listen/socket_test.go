@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cleatd/cleat/daemon/settings"
@@ -95,5 +96,16 @@ func TestAuthorizeSocketUser_MissingSocket(t *testing.T) {
 	}
 	if identity, err := users(1300, []uint32{0}); err == nil || !strings.Contains(err.Error(), "cannot read the socket's group") {
 		t.Errorf("a stranger: got %+v, %v", identity, err)
+	}
+}
+
+func TestSocketError_OfADiskAllowsARestart(t *testing.T) {
+	for errno, final := range map[syscall.Errno]bool{
+		syscall.EIO: false, syscall.ENOSPC: false, syscall.EDQUOT: false, syscall.EACCES: true, syscall.EROFS: true,
+	} {
+		err := socketError(&os.PathError{Op: "remove", Path: "cleat.sock", Err: errno})
+		if errors.Is(err, settings.ErrConfig) != final || !strings.Contains(err.Error(), errno.Error()) {
+			t.Errorf("%v: got %v", errno, err)
+		}
 	}
 }
