@@ -98,6 +98,23 @@ func (d *Disk) pendingNames(now []entry) (changes []nameChange) {
 	return changes
 }
 
+// WatchNames notes the names that a power loss could undo now. unsynced returns the paths of
+// those for which that is still so.
+func (d *Disk) WatchNames() (unsynced func() []string) {
+	before := slices.DeleteFunc(d.pendingNames(d.list()), func(c nameChange) bool { return c.removes })
+	return func() (paths []string) {
+		if len(before) == 0 {
+			return nil
+		}
+		for _, c := range d.pendingNames(d.list()) {
+			if slices.Contains(before, c) {
+				paths = append(paths, c.path)
+			}
+		}
+		return paths
+	}
+}
+
 // pairsWith reports whether the changes are the two halves of a rename.
 func (c nameChange) pairsWith(o nameChange) bool { return c.file == o.file && c.removes != o.removes }
 

@@ -30,6 +30,8 @@ type Disk struct {
 	// Tears makes a power loss keep half of the unsynced sectors, and these small.
 	// Otherwise most power losses keep a short write whole, or none of it.
 	Tears bool
+	// HidesHoles makes the file system lack SEEK_DATA and SEEK_HOLE.
+	HidesHoles bool
 
 	inodes  []*inode // by number; a map would allocate differently from run to run
 	dirents []dirent // the names that are durable
@@ -51,6 +53,7 @@ type DiskFault struct {
 	SyncsOnly bool          // writes succeed, as they do into the page cache
 	Spares    int           // so many calls before the first that fails
 	Once      bool          // only that one fails
+	Full      syscall.Errno // of each write that needs a new block
 
 	ended chan struct{} // closed when it heals
 }
@@ -140,6 +143,12 @@ func (p *Process) awaitTurn() { kernel.enter(kernel.enter(p)) }
 func (d *Disk) write(p *Process, file *inode, fd int, end int64) syscall.Errno {
 	if err := d.change(p, file); err != 0 {
 		return err
+	}
+	for _, f := range d.faultsOf(file) {
+		if f.Full != 0 && growth(fd, end) > 0 {
+			time.Sleep(errorTime)
+			return f.Full
+		}
 	}
 	if !d.allocate(fd, end) {
 		time.Sleep(errorTime)

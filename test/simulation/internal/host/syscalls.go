@@ -52,6 +52,10 @@ func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
 	switch trap {
 	case unix.SYS_READ, unix.SYS_PREAD64:
 		d.read(file, int(args[2]))
+	case unix.SYS_LSEEK:
+		if d.HidesHoles && args[2] >= unix.SEEK_DATA {
+			return unix.EINVAL
+		}
 	case unix.SYS_WRITE:
 		return d.write(p, file, fd, position(fd)+int64(args[2]))
 	case unix.SYS_PWRITE64:

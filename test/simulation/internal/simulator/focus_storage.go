@@ -17,6 +17,7 @@ var (
 	oldEntryFault  = &kind{"rot of an old entry", 0, rotOldEntry}
 	failoverFault  = &kind{"failovers to slow disks", 0, failOverToSlowDisks}
 	slowFlushFault = &kind{"slow flushes", 0, slowFlushes}
+	startFault     = &kind{"failing starts", 0, failStarts}
 	historyFault   = &kind{"interrupted history compaction", 0, interruptCompaction}
 )
 
@@ -30,7 +31,7 @@ func focusOnStorage(p *plan, d dice) {
 	p.tuning = tuning{diskPoll: 5 * time.Second}
 	p.kinds = []*kind{pick(d, networkFaults...), pick(d, diskFaults[:3]...)}
 	if p.voters == 1 {
-		p.addStorageEpisodes(d, crashLoopFault, crashLoopFault, crashLoopFault, historyFault, slowFlushFault)
+		p.addStorageEpisodes(d, crashLoopFault, crashLoopFault, crashLoopFault, historyFault, slowFlushFault, startFault)
 		return
 	}
 	p.tuning.hashInterval = 1500 * time.Millisecond
@@ -38,6 +39,7 @@ func focusOnStorage(p *plan, d dice) {
 	if d.oneIn(2) {
 		p.addStorageEpisodes(d, historyFault)
 	}
+	p.addStorageEpisodes(d, startFault)
 }
 
 // addStorageEpisodes adds an episode for each kind. A crash loop meets a few other faults.

@@ -13,6 +13,7 @@ import (
 // machineSpace is what the checks know of a machine's disk.
 type machineSpace struct {
 	episodeSpace
+	lastStart
 	releases     []func() // of what other programs have taken
 	unfinished   []string // tables and blob files that were not closed
 	store        *storeFS // of the last start
@@ -157,6 +158,7 @@ func isFull(err error) bool { return strings.Contains(err.Error(), syscall.ENOSP
 // expectStart returns the check of a start's result. The first start after a disk was
 // filled has most of the ballast.
 func (m *machine) expectStart() (check func(error)) {
+	host.Outside(m.watchNames)
 	promised, takes := m.space.squeezed && !m.cluster.plan.space.coarse, m.space.takes
 	m.space.squeezed = false
 	return func(err error) {

@@ -148,6 +148,7 @@ func (i *injection) live(e ending, sync int, early bool) {
 	w := m.newWriter(i.dice)
 	defer w.close()
 	m.checkServed(w.ClientConn, true)
+	defer m.watchStatus(m.member.node)()
 	value, rounds := i.anyValue, 12
 	switch {
 	case e.how == byStop:
@@ -273,6 +274,7 @@ func (m *machine) cutFirstWrite(err error) bool {
 // checkDurableAtOpen requires that a power loss would not change what raft has found in its
 // segments and bolt files. Of the latter only the meta pages count, which name the last commit.
 func (m *machine) checkDurableAtOpen(c *raft.Config) {
+	m.space.metrics = c.Registerer
 	wrap, metaBytes := c.WrapStores, 2*os.Getpagesize()
 	check := func() {
 		for path, synced := range m.Disk.Synced() {
@@ -290,6 +292,7 @@ func (m *machine) checkDurableAtOpen(c *raft.Config) {
 	}
 	c.WrapStores = func(log logstore.Store, stable logstore.StableStore) (logstore.Store, logstore.StableStore) {
 		host.Outside(check)
+		host.Outside(m.checkDurableNames)
 		return wrap(log, stable)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -99,9 +100,8 @@ func (i *injection) damageAfter(how string) {
 	defer cut(i.across(0, true))()
 	m.Disk.Sync()
 	t := &trial{machine: m, dice: i.dice, image: readFiles(m.path("data"))}
-	if how == byStop {
-		t.try(func() string { return "" })
-	}
+	t.tryIntact(map[string]syscall.Errno{byKill: syscall.ENOSPC, byStop: syscall.EDQUOT}[how])
+	t.damageManifest()
 	for _, p := range places[how] {
 		t.try(func() string { return t.flip(p) })
 	}
@@ -153,8 +153,7 @@ func (t *trial) replaceList(older []byte) string {
 // try starts the member after damage to the file that damage returns. Package consensus
 // checks the log and the vote of a member that starts.
 func (t *trial) try(damage func() (path string)) {
-	refusal := &excuse{func(err error) bool { return errors.Is(err, daemon.ErrConfig) }}
-	t.excuses[refusal] = true
+	defer t.allowRefusal()()
 	path := damage()
 	before, starts := t.evidence(path), t.fleet.starts
 	if t.start(); t.awaitReady() {
@@ -173,8 +172,32 @@ func (t *trial) try(damage func() (path string)) {
 	}
 	t.kill()
 	t.awaitExit()
-	delete(t.excuses, refusal)
 	t.writeData(t.image)
+}
+
+func (t *trial) allowRefusal() (done func()) {
+	refusal := &excuse{func(err error) bool { return errors.Is(err, daemon.ErrConfig) }}
+	t.excuses[refusal] = true
+	return func() { delete(t.excuses, refusal) }
+}
+
+// tryIntact starts from a sparse copy, whose holes the file system does not report. Its
+// segments get no more blocks from a full disk or an exhausted quota. The member
+// appends nothing, so it must not exit.
+func (t *trial) tryIntact(full syscall.Errno) {
+	t.Disk.HidesHoles = true
+	defer func() { t.Disk.HidesHoles = false }()
+	for name, content := range t.image {
+		path, used := t.path("data/"+name), bytes.TrimRight(content, "\x00")
+		if !isSegment(name) || len(used) == 0 { // a start may create an empty one anew
+			continue
+		}
+		if err := errors.Join(os.Truncate(path, int64(len(used))), os.Truncate(path, int64(len(content)))); err != nil {
+			panic(err)
+		}
+		defer t.Disk.Inject(host.DiskFault{Path: name, Full: full})()
+	}
+	t.try(func() string { return "" })
 }
 
 // evidence returns the files that a refusal must leave as they are. Bolt commits when it

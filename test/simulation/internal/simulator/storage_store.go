@@ -67,11 +67,11 @@ func (f *manifestFS) Remove(name string) error {
 // checkDurable requires that a power loss would not bring back a manifest that lists the file.
 func (f *manifestFS) checkDurable(deleted string) {
 	m := f.machine
-	markers, _ := filepath.Glob(m.path("data/state/marker.manifest.*")) // the pattern is valid
-	if len(markers) == 0 {
+	manifest := m.currentManifest()
+	if manifest == "" {
 		return
 	}
-	current := "data/state/" + strings.TrimPrefix(filepath.Ext(markers[len(markers)-1]), ".")
+	current := "data/" + manifest
 	written, _ := os.ReadFile(m.path(current)) // the store has read it
 	for path, synced := range m.Disk.Synced() {
 		if path == current && bytes.Equal(written, synced) {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,10 +18,14 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-const ruleWatchdog = "the watchdog ends a member that applies nothing"
+const (
+	ruleWatchdog     = "the watchdog ends a member that applies nothing"
+	ruleStatusAtOnce = "the status does not wait for the disk"
+)
 
 // writer makes the writes that a fault of the storage needs, at the moment when it needs
 // them. It uses the socket of one process.
@@ -152,4 +157,28 @@ func slowFlushes(i *injection) func() {
 		i.cluster.failf(ruleWatchdog, "%s stays at entry %d of %d", m, before.Applied, before.Commit)
 	}
 	return nothing
+}
+
+// watchStatus asks for raft's status during the next writes and syncs of the log.
+func (m *machine) watchStatus(node *raft.Node) (disarm func()) {
+	if m.cluster.plan.focus.name != "storage" { // elsewhere a delayed goroutine may hold any lock
+		return nothing
+	}
+	check := func() {
+		begun := host.Now()
+		node.Status()
+		node.Members()
+		if took := host.Now() - begun; took > time.Microsecond {
+			m.cluster.failf(ruleStatusAtOnce, "%s needs %s", m, took)
+		}
+	}
+	isLog := func(path string) bool { return isSegment(path) || strings.Contains(path, "log.db") }
+	var disarms []func()
+	for n := range 10 {
+		disarms = append(disarms, m.Disk.BeforeChange(1+n, isLog, func() {
+			go check()
+			time.Sleep(2 * time.Microsecond) // otherwise a write takes no time
+		}))
+	}
+	return together(disarms...)
 }

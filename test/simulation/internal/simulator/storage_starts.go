@@ -1,0 +1,191 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/simulation/internal/host"
+)
+
+// A disk may break at any step of a start, and stay broken until the process has exited.
+// That is not corruption, so systemd must get to start the member again.
+
+const ruleFailedStart = "a start on a failing disk succeeds, or exits with code 1"
+
+// failedStartTime covers the timeouts with which a failed start closes its log and its store.
+const failedStartTime = 9 * time.Second
+
+// lastStart is what the checks know of a machine's last start.
+type lastStart struct {
+	unsyncedNames func() []string // of those that the previous process has left
+	metrics       prometheus.Registerer
+}
+
+// breakdown returns a fault that begins at one of the next calls for some files.
+func (d dice) breakdown(path string) host.DiskFault {
+	f := host.DiskFault{Path: path, Fails: pick(d, syscall.EIO, syscall.ENOSPC, syscall.EDQUOT), SyncsOnly: d.oneIn(2), Spares: d.bytes(1, 50) - 1}
+	if path != "" {
+		f.Spares = d.IntN(8)
+	}
+	if f.SyncsOnly {
+		f.Spares /= 2
+	}
+	return f
+}
+
+// sweep returns breakdowns of which each begins one or two calls later than the last.
+func (d dice) sweep(path string, count int) []host.DiskFault {
+	all := []host.DiskFault{d.breakdown(path)}
+	for f := all[0]; len(all) < count; all = append(all, f) {
+		f.SyncsOnly, f.Spares = false, f.Spares+1+d.IntN(2)
+	}
+	return all
+}
+
+// isRestartable reports whether cleatd exits with code 1, and names the disk's error. hraft
+// panics if it cannot save its term, and systemd restarts cleatd after that abort, too.
+func isRestartable(err error, cause syscall.Errno) bool {
+	crashed := errors.Is(err, host.ErrPanic) && !says(err, "failed to save current term")
+	return says(err, cause.Error()) && !errors.Is(err, daemon.ErrConfig) && !crashed
+}
+
+// failStarts breaks the disk in some starts of a member, and in the first ones of a new machine.
+func failStarts(i *injection) func() {
+	m := i.machine
+	for _, path := range []string{"", pick(i.dice, "data/raft", "data/state", ".db")} {
+		m.failStart(i.breakdown(path))
+	}
+	if i.cluster.plan.voters == 1 { // others are ready before they replay their log
+		i.leaveBacklog()
+		f := i.breakdown(pick(i.dice, ".sst", ".blob"))
+		f.Slow, f.SyncsOnly, f.Spares = i.duration(100*time.Millisecond, 300*time.Millisecond), true, 0
+		m.failStart(f)
+	}
+	m.start()
+	i.failFirstStarts()
+	return nothing
+}
+
+// leaveBacklog kills the member when its log is many memtables ahead of its state. Its
+// memtables are larger meanwhile, so that no write stalls.
+func (i *injection) leaveBacklog() {
+	m, sizes := i.machine, &i.cluster.plan.sizes
+	usual := sizes.memtable
+	sizes.memtable *= 16
+	m.start()
+	m.awaitReady()
+	sizes.memtable = usual
+	w := m.newWriter(i.dice)
+	defer w.close()
+	defer m.Disk.Inject(host.DiskFault{Path: "data/state", Hangs: true})()
+	w.timeout = 5 * time.Millisecond
+	for range 110 { // several batches
+		_ = w.put(i.noise(usual / 10)) // any backlog will do
+	}
+	m.kill()
+}
+
+func (m *machine) failStart(f host.DiskFault) {
+	m.kill()
+	m.logf("the disk breaks: %+v", f)
+	e := &excuse{func(err error) bool { return isRestartable(err, f.Fails) }}
+	m.excuses[e] = true
+	defer delete(m.excuses, e)
+	defer m.Disk.Inject(f)()
+	m.start()
+	for until := host.Now() + failedStartTime; !m.awaitReady() && m.process.Running(); {
+		if host.Now() > until {
+			m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, failedStartTime)
+		}
+	}
+	m.kill()
+	m.awaitExit()
+}
+
+// failFirstStarts has a machine outside the cluster create all files of a member, in the
+// order of these paths. Each start continues with what the last one has left.
+func (i *injection) failFirstStarts() {
+	c := i.cluster
+	m := &machine{Machine: host.NewMachine("new"), cluster: c, role: voter, settings: map[string]string{"raft-log": deal(c.plan, 41, "wal", "boltdb")}}
+	for _, f := range slices.Concat(i.sweep("", 1), i.sweep("data/state", 1), i.sweep("data/raft/", 4), i.sweep("data/pki", 3)) {
+		m.logf("the disk breaks: %+v", f)
+		heal := m.Disk.Inject(f)
+		err := m.startAlone()
+		if heal(); err == nil {
+			return
+		}
+		if !isRestartable(err, f.Fails) {
+			c.failf(ruleFailedStart, "%s: %v", m, err)
+		}
+		if i.oneIn(8) {
+			m.PowerOff()
+		}
+	}
+	if err := m.startAlone(); err != nil {
+		c.failf(ruleFailedStart, "%s, after its disk was repaired: %v", m, err)
+	}
+}
+
+// startAlone runs a member that no checker knows, until it is ready.
+func (m *machine) startAlone() error {
+	m.watchNames()
+	p := m.Start(nil, func(p *host.Process) error {
+		config, err := settings.Load(os.DevNull, nil, m.flags(p))
+		if err == nil {
+			_, err = daemon.Open(context.Background(), daemon.Options{
+				Config: config, Level: new(slog.LevelVar), Logger: slog.New(slog.DiscardHandler), Probe: loneProbe{probe{m}}, Steps: m.cluster.plan.tuning.steps(),
+			})
+		}
+		return err
+	})
+	if sleep(failedStartTime, p.Done()) {
+		m.cluster.failf(ruleFailedStart, "%s is not ready and has not exited after %s", m, failedStartTime)
+	}
+	m.logf("the start ends: %v", p.Err())
+	return p.Err()
+}
+
+// loneProbe gives a member outside the cluster the sizes of the plan.
+type loneProbe struct{ probe }
+
+func (p loneProbe) OpenRaft(c raft.Config, machine raft.Machine, _ *state.Machine) (*raft.Node, error) {
+	c.SegmentBytes = p.cluster.plan.sizes.segment
+	node, err := raft.Open(c, machine)
+	if err == nil {
+		host.Outside(p.checkDurableNames)
+		p.watchStatus(node)
+	}
+	return node, err
+}
+
+func (m *machine) watchNames() { m.space.unsyncedNames = m.Disk.WatchNames() }
+
+// checkDurableNames requires that a power loss would not take away the identity, the keys or
+// the files of raft that a start has found.
+func (m *machine) checkDurableNames() {
+	if m.space.unsyncedNames == nil {
+		return
+	}
+	for _, path := range m.space.unsyncedNames() {
+		needed := path == "data/member.json" || filepath.Dir(path) == "data/pki" || strings.HasPrefix(path, "data/raft/")
+		if needed && !strings.Contains(path, ".tmp") && filepath.Ext(path) != ".sum" && path != "data/raft/ballast" {
+			m.cluster.failf(ruleDurableStart, "%s starts with %s, whose name is not synced", m, path)
+		}
+	}
+	m.space.unsyncedNames = nil
+}
