@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -30,6 +31,7 @@ import (
 const (
 	ruleNoFalseAlarm = "the corruption check suspects no healthy member"
 	ruleAlarm        = "the corruption check finds a member with other data"
+	ruleCompares     = "the corruption check goes on under the alarm CORRUPT"
 	ruleFrozen       = "nothing changes under the alarm CORRUPT"
 
 	stateCorruptAlarm = "the corruption check finds a changed value"
@@ -102,6 +104,9 @@ func (c *cluster) checkCorruptionAlarm() {
 	ctx, cancel := context.WithTimeout(context.Background(), c.recovery()+10*c.plan.tuning.hashInterval)
 	defer cancel()
 	c.corrupted = pick(d, members...)
+	if m := c.resolve(deal(c.plan, 42, leader, follower), d); slices.Contains(members, m) {
+		c.corrupted = m
+	}
 	c.corrupted.logf("gets another value")
 	conn := c.probes[pick(d, members...)]
 	missing := &pb.Compare{Key: corruptKey, Target: pb.Compare_VERSION}
@@ -143,7 +148,54 @@ func (c *cluster) checkCorruptionAlarm() {
 			c.failf(ruleFrozen, "%s has expired lease %x", m, lease)
 		}
 	}
+	c.copyUnderAlarm(d)
 	c.checkDivergence(d)
+}
+
+// copyUnderAlarm sends a checkpoint to a follower, which replaces the other value or spreads
+// it. The operator then waits for comparisons, as docs/operate/divergence.md says.
+func (c *cluster) copyUnderAlarm(d dice) {
+	leads, m := c.leadership().machine, c.corrupted
+	if leads == nil || c.plan.focus.name != "storage" {
+		return
+	}
+	if m == leads {
+		m = c.resolve(follower, d)
+	}
+	restart := m.stopAndWait(m.terminate)
+	c.truncateLog(leads)
+	restart()
+	c.checkRecovery()
+	want, interval := c.comparisons()+2, c.plan.tuning.hashInterval
+	for until := host.Now() + c.recovery() + 10*interval; c.comparisons() < want; time.Sleep(interval) {
+		if host.Now() > until {
+			c.failf(ruleCompares, "the members have made %d comparisons; want %d", c.comparisons(), want)
+		}
+	}
+	for _, a := range leads.member.state.Alarms() {
+		if a.Type == pb.AlarmType_CORRUPT && a.Member != 0 && a.Member != c.corrupted.member.id {
+			c.failf(ruleNoFalseAlarm, "an alarm names member %x, and the other value is from %s", a.Member, c.corrupted)
+		}
+	}
+}
+
+// comparisons returns how many the members have completed. Registering their counter again
+// returns it; gathering all metrics would measure the real process, and change the run.
+func (c *cluster) comparisons() (sum int) {
+	again := prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "cleat_hash_comparisons_total", Help: "Complete comparisons of the data of all members that this member has made as the leader.",
+	})
+	for _, m := range c.members() {
+		var known prometheus.AlreadyRegisteredError
+		if err := m.space.metrics.Register(again); !errors.As(err, &known) {
+			panic(fmt.Sprint("the counter of comparisons has changed: ", err))
+		}
+		alone := prometheus.NewRegistry()
+		alone.MustRegister(known.ExistingCollector)
+		families, _ := alone.Gather() // a counter cannot fail
+		sum += int(families[0].Metric[0].GetCounter().GetValue())
+	}
+	return sum
 }
 
 // frozenTTL is that of a lease which runs out under the alarm, in seconds.

@@ -94,6 +94,8 @@ func (c *cluster) truncateLog(leads *machine) {
 	for range 70 { // more than the message that the leader may have built already
 		c.deleteAt(leads, []byte(healthKey))
 	}
+	c.deleteAt(leads, bytes.Repeat([]byte{'?'}, c.plan.sizes.segment)) // only whole segments are deleted
+	c.deleteAt(leads, []byte(healthKey))
 	r := leads.member
 	for range 20 { // a request is dropped while a snapshot is in flight
 		if s := r.node.Status(); s.First+1 >= s.Last {
