@@ -32,6 +32,7 @@ func focusOnSpace(p *plan, d dice) {
 	p.voters, p.learners, p.agents, p.idleness = v.voters, 0, 0, 10
 	p.timeout = min(p.timeout, 400*time.Millisecond)
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults, diskFaults))
+	v.idles = v.quota == 0 && (v.voters == 1 || !v.harsh) && !d.oneIn(3)
 	p.limitTo(v.space, d)
 	if v.voters > 1 && !v.harsh { // an absent member gets its backlog; missTruncation makes one need a checkpoint
 		p.sizes.trailing, p.sizes.segment = 64<<20, d.bytes(128<<10, 512<<10)

@@ -32,6 +32,7 @@ const (
 	ruleAwaitsMerges = "near the reserve, a history compaction waits for Pebble"
 	ruleFrees        = "deleting and compacting free space, and let writes resume"
 	ruleRejoinFits   = "a rejoin needs space for both copies"
+	ruleManifestSize = "the manifest does not grow with the number of flushes"
 	ruleQuota        = "the data stays within the quota"
 	ruleSize         = "a member reports the size of its files"
 
@@ -68,6 +69,7 @@ type space struct {
 	reserve, quota int       // one is zero
 	harsh          bool      // other programs take a part of the reserve
 	coarse         bool      // tables and blob files are too large for the reserve
+	idles          bool      // the first squeeze comes before the clients (space_idle.go)
 	squeezes       []squeeze // by episode
 }
 
@@ -237,7 +239,10 @@ func (c *cluster) limitSpace() {
 		m.space.seenFree = map[string]int64{}
 		m.Disk.OnRefusal, m.Disk.OnPreallocation, m.Disk.OnMeasurement = m.checkRefusal, m.checkPreallocation, m.noteMeasurement
 	}
-	if c.awaitGrowth(time.Second) == nil {
+	if c.plan.space.idles {
+		c.squeezeIdleCluster()
+	}
+	if c.awaitGrowth(2*c.plan.idleCheck()) == nil {
 		c.resetSpace()
 	}
 	go func() {

@@ -146,7 +146,7 @@ func (m *machine) checkPreallocation(path string, bytes int64) {
 
 // checkFullDisk reports whether cleatd has ended because its disk has refused a write.
 func (m *machine) checkFullDisk(err error) bool {
-	if !m.space.starved || !isFull(err) {
+	if !m.space.starved || !isFull(err) || says(err, errWriteBack.Error()) {
 		return false
 	}
 	m.cluster.reach(stateFullExit)

@@ -32,6 +32,7 @@ func (c *cluster) checkSpace() {
 	p := &c.pressure
 	c.checkQuorum()
 	c.checkShortMembers()
+	c.checkRelease()
 	c.checkGrowth()
 	if p.rejoins {
 		release := c.missTruncation()

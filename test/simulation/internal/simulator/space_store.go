@@ -4,10 +4,12 @@ package main
 
 import (
 	"cmp"
+	"fmt"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -37,6 +39,7 @@ type storeFS struct {
 	outputs      []*storeFile         // of compactions, while they are open
 	lastOutput   int64                // bytes of the compaction that has written last
 	applied      []entrySize
+	manifest     manifestGrowth
 	nearSince    time.Duration // later measurements were near the reserve or below, with room for a compaction
 }
 
@@ -48,18 +51,42 @@ type storeJob struct {
 	bytes int64
 }
 
+// manifestGrowth describes the newest manifest.
+type manifestGrowth struct {
+	path    string
+	tables  int // when it was created
+	bytes   int64
+	flushes int // since it has been large
+}
+
 type entrySize struct {
 	index uint64
 	bytes int
 }
 
-// writeStep is how much of a file the store buffers, and writes between two checks of the disk.
-const writeStep = 256 << 10
+const (
+	// writeStep is how much of a file the store writes between two checks of the disk.
+	writeStep = 256 << 10
+	// writeBuffer is the size of Pebble's. A shorter write is the last of its file.
+	writeBuffer = 4 << 10
+)
+
+// errWriteBack is how a file system that allocates blocks late reports a full disk. Only
+// files that the store must give up get it, so it is no reason to exit.
+var errWriteBack = fmt.Errorf("write back the output of a canceled compaction: %w", syscall.ENOSPC)
 
 func (f *storeFS) Unwrap() vfs.FS { return f.FS }
 
 func (f *storeFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
-	host.Outside(func() { f.currentJob() })
+	host.Outside(func() {
+		j := f.currentJob()
+		for _, o := range f.outputs { // the compaction's own goroutine may measure for another file
+			if o.writer == j && j != o.compaction && f.machine.Disk.Free() < o.compaction.floor && !f.machine.hindered() {
+				f.machine.logf("%s does not fit", o.name)
+				o.lost = errWriteBack
+			}
+		}
+	})
 	return f.FS.GetDiskUsage(path)
 }
 
@@ -87,6 +114,7 @@ func (f *storeFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	var compaction *storeJob
 	host.Outside(func() {
 		f.checkLeftovers()
+		f.checkManifest(name, category)
 		if category == "pebble-compaction" || category == "pebble-blob-file-rewrite" {
 			compaction = f.beginOutput(name)
 		}
@@ -119,6 +147,25 @@ func (f *storeFS) checkLeftovers() {
 	f.created, m.space.unfinished = true, nil
 }
 
+// checkManifest requires that a large manifest is replaced, because no delete shrinks it.
+// Pebble waits until it has more changes than tables.
+func (f *storeFS) checkManifest(created string, category vfs.DiskWriteCategory) {
+	m, g := f.machine, &f.manifest
+	switch {
+	case filepath.Base(filepath.Dir(created)) != "state":
+	case category == "pebble-manifest":
+		_, tables := m.Disk.Files("data/state/*.sst")
+		*g = manifestGrowth{path: "data/state/" + filepath.Base(created), tables: tables}
+	case category == "pebble-memtable-flush" && filepath.Ext(created) == ".sst":
+		if bytes, _ := m.Disk.Files(g.path); bytes > max(g.bytes, int64(m.cluster.plan.sizes.table/4)) {
+			g.bytes, g.flushes = bytes, g.flushes+1
+		}
+		if g.flushes > 2*g.tables+16 {
+			m.cluster.failf(ruleManifestSize, "%s has %d bytes in %s, which began with %d tables", m, g.bytes, g.path, g.tables)
+		}
+	}
+}
+
 func (f *storeFS) beginOutput(name string) *storeJob {
 	m, j := f.machine, f.currentJob()
 	if free := m.Disk.Free(); free < j.floor && !m.hindered() {
@@ -134,6 +181,8 @@ type storeFile struct {
 	fs         *storeFS
 	name       string
 	compaction *storeJob // nil in a flush
+	writer     *storeJob // the goroutine of its first write
+	lost       error     // of syncing and closing it
 	overdrawn  int       // bytes written since the disk has less than the floor
 }
 
@@ -147,22 +196,27 @@ func (f *storeFile) Write(p []byte) (int, error) {
 }
 
 func (f *storeFile) checkFloor(bytes int) {
+	if f.writer == nil {
+		f.writer = f.fs.currentJob()
+	}
 	m, floor := f.fs.machine, f.compaction.floor
 	switch free := m.Disk.Free(); {
 	case free >= floor || m.hindered():
 		f.overdrawn = 0
-	case f.overdrawn >= 2*writeStep && bytes >= writeStep:
+	case f.overdrawn >= writeStep*5/4 && bytes >= writeBuffer:
 		m.cluster.failf(ruleMargin, "%s still writes %s with %d bytes free; want %d", m, f.name, free, floor)
 	default:
 		f.overdrawn += bytes
 	}
 }
 
+func (f *storeFile) SyncData() error { return cmp.Or(f.File.SyncData(), f.lost) }
+
 func (f *storeFile) Close() error {
 	s := &f.fs.machine.space
 	s.unfinished = slices.DeleteFunc(s.unfinished, func(name string) bool { return name == f.name })
 	f.fs.outputs = slices.DeleteFunc(f.fs.outputs, func(o *storeFile) bool { return o == f })
-	return f.File.Close()
+	return cmp.Or(f.File.Close(), f.lost)
 }
 
 // watchApply precedes a call of Apply, and after follows it.
