@@ -162,7 +162,7 @@ func Open(o Options) (*Store, error) {
 		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.corruption.removeObsolete()) // the first is left by a crash
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open the store in %s: %w", o.Dir, err), db.Close())
+		return nil, errors.Join(fmt.Errorf("open the store in %s: %w", o.Dir, err), s.closeFailed())
 	}
 	s.events = newEventCache(o.EventCacheBytes, s.revision.Load()+1)
 	s.rangeCounts = newRangeCountCache(s.events)
@@ -178,6 +178,19 @@ func Open(o Options) (*Store, error) {
 	}
 	s.compactor = startCompactor(s, left)
 	return s, nil
+}
+
+// closeFailed closes Pebble after a failed Open. Pebble would wait forever for a
+// compaction that has halted.
+func (s *Store) closeFailed() error {
+	closed := make(chan error, 1)
+	go func() { closed <- s.db.Close() }()
+	select {
+	case err := <-closed:
+		return err
+	case <-s.halted:
+		return s.haltError()
+	}
 }
 
 // loadMeta reads revisions and indexes. It writes the format of a new store.
