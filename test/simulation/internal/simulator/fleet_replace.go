@@ -305,6 +305,7 @@ func (j *job) rejoin(cluster uint64) {
 	}
 	j.cluster.emit(j.machine, joins)
 	j.start()
+	defer j.recoverKept()()
 	for end := time.Now().Add(2 * time.Second); !j.intact() && time.Now().Before(end); {
 		time.Sleep(50 * time.Millisecond)
 	}

@@ -104,6 +104,7 @@ type installation struct {
 }
 
 func (i *installation) Install() error {
+	i.member.checkPendingEnd(i.Index())
 	if err := i.PreparedCheckpoint.Install(); err != nil {
 		return err
 	}
