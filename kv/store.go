@@ -161,6 +161,11 @@ func Open(o Options) (*Store, error) {
 	if err == nil {
 		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.corruption.removeObsolete()) // the first is left by a crash
 	}
+	select {
+	case <-s.halted: // a compaction holds Pebble's locks for good
+		err = cmp.Or(err, s.haltError())
+	default:
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the store in %s: %w", o.Dir, err), s.closeFailed())
 	}

@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"errors"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+)
+
+// A compaction halts with Pebble's mutex held, while the last steps of Open succeed.
+func TestOpen_FailsIfACompactionHasHalted(t *testing.T) {
+	disk := vfs.NewMem()
+	s := open(t, disk)
+	s.scheduler.pause()
+	for index := range uint64(2 * l0CompactionFiles) {
+		put(t, s, index+1, "key", "value")
+		if err := s.Flush(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	var compacting atomic.Bool
+	lastStep, halted := make(chan struct{}), make(chan struct{})
+	broken := errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		switch {
+		case op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst"):
+			<-lastStep
+			compacting.Store(true)
+		case op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, "MANIFEST") && compacting.Load():
+			return syscall.EIO
+		case op.Kind == errorfs.OpRemoveAll:
+			close(lastStep)
+			<-halted
+		}
+		return nil
+	}))
+	if _, err := Open(Options{Dir: "db", FS: broken, Fatal: func(error) { close(halted) }}); !errors.Is(err, syscall.EIO) {
+		t.Errorf("Open: %v, want the disk's error", err)
+	}
+}
