@@ -59,7 +59,7 @@ func restoreErrno(err error) error {
 	if err == nil || errors.As(err, new(syscall.Errno)) {
 		return err
 	}
-	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EROFS, syscall.ENOMEM, syscall.EUCLEAN, syscall.EBADMSG} {
+	for errno := range syscall.Errno(256) { // all that Linux has
 		if before, found := strings.CutSuffix(err.Error(), ": "+errno.Error()); found {
 			return fmt.Errorf("%s: %w", before, errno)
 		}

@@ -16,7 +16,7 @@ import (
 )
 
 func TestDamaged_IsNoDiskErrorThatBoltHasFormatted(t *testing.T) {
-	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EUCLEAN, syscall.EBADMSG} {
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EUCLEAN, syscall.EBADMSG, syscall.ESTALE, syscall.ETIMEDOUT, syscall.ENOTCONN, syscall.ENODATA} {
 		cause := fmt.Errorf("file sync error: sync stable.db.tmp: %s", errno)
 		if err := Damaged(cause); errors.Is(err, ErrDamaged) || !errors.Is(err, errno) || err.Error() != cause.Error() {
 			t.Errorf("%v: damage: %t, has the errno: %t", err, errors.Is(err, ErrDamaged), errors.Is(err, errno))
