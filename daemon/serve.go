@@ -11,6 +11,7 @@ import (
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -118,6 +119,9 @@ func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 		if l, err = accesslog.Open(c.AuditLog, rules, m.log); err == nil {
 			return l, nil
 		}
+	}
+	if datadir.RestartMayHelp(err) {
+		return nil, fmt.Errorf("access-log: %v", err) // not %w: the advice would name the disk of data-dir
 	}
 	return nil, fmt.Errorf("%w: access-log: %w", ErrConfig, err)
 }

@@ -22,11 +22,15 @@ func IsDiskFailure(err error) bool {
 	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
 }
 
+// RestartMayHelp reports whether an error of opening a file is the disk's, and not that of
+// the settings. A path that is read-only from the start is more likely outside the unit's
+// writable paths.
+func RestartMayHelp(err error) bool { return IsDiskFailure(err) && !errors.Is(err, syscall.EROFS) }
+
 // dataDirError wraps ErrConfig around an error of accessing the data directory, unless
-// the disk has failed: a restart may succeed then. A directory that is read-only from the
-// start is more likely outside the unit's writable paths.
+// the disk has failed.
 func dataDirError(err error) error {
-	if IsDiskFailure(err) && !errors.Is(err, syscall.EROFS) {
+	if RestartMayHelp(err) {
 		return fmt.Errorf("data-dir: %w", err)
 	}
 	return fmt.Errorf("%w: data-dir: %v", settings.ErrConfig, err)

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/state"
 )
@@ -60,7 +61,7 @@ func listenUnix(path string) (net.Listener, error) {
 // socketError wraps ErrConfig around an error of creating the socket, unless its file system
 // is full or has failed: a restart may succeed then.
 func socketError(err error) error {
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EIO) {
+	if datadir.RestartMayHelp(err) {
 		return fmt.Errorf("socket: %v", err) // not %w: the advice would name the disk of data-dir
 	}
 	return fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)

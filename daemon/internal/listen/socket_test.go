@@ -102,6 +102,7 @@ func TestAuthorizeSocketUser_MissingSocket(t *testing.T) {
 func TestSocketError_OfADiskAllowsARestart(t *testing.T) {
 	for errno, final := range map[syscall.Errno]bool{
 		syscall.EIO: false, syscall.ENOSPC: false, syscall.EDQUOT: false, syscall.EACCES: true, syscall.EROFS: true,
+		syscall.EUCLEAN: false, syscall.EBADMSG: false,
 	} {
 		err := socketError(&os.PathError{Op: "remove", Path: "cleat.sock", Err: errno})
 		if errors.Is(err, settings.ErrConfig) != final || !strings.Contains(err.Error(), errno.Error()) {
