@@ -15,6 +15,11 @@ import (
 
 // Compactions begin before the last steps of Open, and one disk error can fail both.
 func TestOpen_FailsBesideAHaltedCompaction(t *testing.T) {
+	t.Run("the last step fails too", func(t *testing.T) { openBesideHaltedCompaction(t, syscall.EIO) })
+	t.Run("the last step succeeds", func(t *testing.T) { openBesideHaltedCompaction(t, nil) })
+}
+
+func openBesideHaltedCompaction(t *testing.T, lastStepErr error) {
 	disk := vfs.NewMem()
 	s := open(t, disk)
 	s.scheduler.pause()
@@ -39,7 +44,7 @@ func TestOpen_FailsBesideAHaltedCompaction(t *testing.T) {
 		case op.Kind == errorfs.OpRemoveAll:
 			close(lastStep)
 			<-halted
-			return syscall.EIO
+			return lastStepErr
 		}
 		return nil
 	}))
