@@ -9,5 +9,6 @@
 //	        package consensus: votes, logs and applied entries ◄─┘
 //
 // Its own code needs no locks (see package host). Where cleatd calls it, on a goroutine
-// of a simulated process, it goes through host.Outside.
+// of a simulated process, it goes through host.Outside. Its sleeps use the simulated clock:
+// they schedule faults, and take no real time.
 package main

@@ -48,7 +48,7 @@ func (d dice) breakdown(path string) host.DiskFault {
 	return f
 }
 
-// sweep returns breakdowns of which each begins one or two calls later than the last.
+// sweep returns disk faults. Each starts one or two system calls after the previous one.
 func (d dice) sweep(path string, count int) []host.DiskFault {
 	all := []host.DiskFault{d.breakdown(path)}
 	for f := all[0]; len(all) < count; all = append(all, f) {
