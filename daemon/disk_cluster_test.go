@@ -107,7 +107,8 @@ func TestClusterDisks_DeletingFreesSmallDisks(t *testing.T) {
 	members, _ := startOnFakeDisks(t, "wal", fakeDiskBytes, fakeDiskBytes, fakeDiskBytes)
 	for range 3 {
 		n := members[1].fillDisk(fakeValue)
-		members[2].deleteAndCompact(n + 1)
+		leader, _ := awaitLeaderOf(members) // a follower may lag, and have no space for a checkpoint
+		leader.deleteAndCompact(n + 1)
 		for _, m := range members {
 			m.awaitDiskSpace(fakeReserve + (fakeDiskBytes-fakeReserve)/3)
 		}
