@@ -44,6 +44,11 @@ func (s *Store) HashKV(rev int64) (Hash, error) {
 }
 
 func (s *Store) hashHistory(rev int64) (Hash, error) {
+	if rev == 0 {
+		if err := s.awaitCompactRevision(); err != nil {
+			return Hash{}, err
+		}
+	}
 	if h, known, err := s.hashBeforeCompaction(rev); known || err != nil {
 		return h, err
 	}

@@ -3,15 +3,18 @@
 package kv
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"strconv"
 	"sync"
 	"testing"
-
-	dto "github.com/prometheus/client_model/go"
+	"testing/synctest"
 
 	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // The expected number is etcd 3.7.3's answer.
@@ -180,4 +183,44 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 	if err := <-done; err != nil && !errors.Is(err, ErrCompacted) {
 		t.Error(err)
 	}
+}
+
+// An installation raises the compact revision before the revision.
+func TestHash_OfTheCurrentRevisionAwaitsAnInstallation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from := newStore(t)
+		for index := range uint64(9) {
+			put(t, from, index+1, "key", "value")
+		}
+		b := from.NewBatch()
+		defer b.Close()
+		compacted, err := b.Compact(8)
+		if err = errors.Join(err, b.Commit(10)); err != nil {
+			t.Fatal(err)
+		}
+		<-compacted
+		want, err := from.HashKV(0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var s *Store
+		var hashing sync.WaitGroup
+		s = oldStore(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind != errorfs.OpLink {
+				return nil
+			}
+			hashing.Go(func() {
+				if got, err := s.HashKV(0); err != nil || got != want {
+					t.Errorf("HashKV(0) = %+v, %v; want %+v", got, err, want)
+				}
+			})
+			synctest.Wait()
+			return nil
+		})))
+		defer s.Close()
+		if err := restore(s, bytes.NewReader(checkpointOf(t, from))); err != nil {
+			t.Fatal(err)
+		}
+		hashing.Wait()
+	})
 }

@@ -296,10 +296,7 @@ func (s *Store) BatchSteps() uint64 { return s.batchSteps.Load() }
 // Wait returns when Revision is at least rev, or with ctx's error.
 func (s *Store) Wait(ctx context.Context, rev int64) error {
 	for {
-		s.mu.Lock()
-		changed := s.revisionChanged
-		s.waiting = true
-		s.mu.Unlock()
+		changed := s.nextRevision()
 		if s.Revision() >= rev {
 			return nil
 		}
@@ -309,6 +306,30 @@ func (s *Store) Wait(ctx context.Context, rev int64) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// awaitCompactRevision returns when the revision has reached the compact revision, which
+// a commit and an installation publish first.
+func (s *Store) awaitCompactRevision() error {
+	for {
+		changed := s.nextRevision()
+		if s.Compacted() <= s.Revision() {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-s.failed:
+			return s.err()
+		}
+	}
+}
+
+// nextRevision returns a channel that is closed when the revision changes.
+func (s *Store) nextRevision() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.waiting = true
+	return s.revisionChanged
 }
 
 func (s *Store) wakeWaiters() {
