@@ -52,3 +52,27 @@ func openBesideHaltedCompaction(t *testing.T, lastStepErr error) {
 		t.Errorf("Open returns %v, want the disk's error", err)
 	}
 }
+
+// A member with a quota asks for the size before anything watches for failures.
+func TestSize_ReturnsAlthoughPebbleHasHalted(t *testing.T) {
+	var broken atomic.Bool
+	disk := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, "MANIFEST") && broken.Load() {
+			return syscall.EIO
+		}
+		return nil
+	}))
+	s, err := Open(Options{Dir: "db", FS: disk, Fatal: func(error) {}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	put(t, s, 1, "key", "value")
+	want, _ := s.Size()
+	broken.Store(true)
+	if err := s.Flush(); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("Flush returns %v, want the disk's error", err)
+	}
+	if got, _ := s.Size(); got != want {
+		t.Errorf("the size is %d, want the last one, %d", got, want)
+	}
+}

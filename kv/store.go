@@ -103,6 +103,8 @@ type Store struct {
 	// Pebble's flush events write the last two, one flush at a time.
 	committedBytes, flushingBytes, flushedBytes atomic.Int64
 
+	lastSize atomic.Pointer[diskSize]
+
 	memtableFilled atomic.Int64 // when a flush of a full memtable began last, in Unix nanoseconds
 
 	closed  atomic.Bool
@@ -390,16 +392,6 @@ func prefixEnd(prefix []byte) []byte {
 		}
 	}
 	return nil
-}
-
-// Size returns the bytes on disk, including those that the next flush will
-// write, and how many of them hold live data.
-func (s *Store) Size() (total, inUse int64) {
-	m := s.db.Metrics()
-	m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveSize // Pebble counts the first from zero at each Open
-	total = int64(m.DiskSpaceUsage()) + max(s.committedBytes.Load()-s.flushedBytes.Load(), 0)
-	inUse = total - int64(m.Table.ObsoleteSize+m.Table.ZombieSize+m.BlobFiles.ObsoleteSize+m.BlobFiles.ZombieSize)
-	return total, max(inUse, 0)
 }
 
 // Close flushes and closes the store. Nobody may use it afterwards. A second
