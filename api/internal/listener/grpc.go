@@ -86,6 +86,7 @@ func (g *GRPC) HandOff(c *admission.Conn) {
 	h.pending.Add(1)
 	g.mu.Unlock()
 	c.OnServed = sync.OnceFunc(h.pending.Done)
+	h.track(c)
 	h.listener.Give(c)
 }
 
@@ -144,6 +145,17 @@ type serverHandle struct {
 	// pending counts the connections that were handed off and that gRPC has not
 	// accepted yet. It is added to under GRPC.mu, never after drain has begun.
 	pending sync.WaitGroup
+	conns   sync.Map // has each open *admission.Conn as a key
+}
+
+func (h *serverHandle) track(c *admission.Conn) {
+	h.conns.Store(c, nil)
+	next := c.OnClose
+	c.OnClose = func() {
+		if h.conns.Delete(c); next != nil {
+			next()
+		}
+	}
 }
 
 // drain sends GOAWAY to all connections and returns when the last is closed.
@@ -166,6 +178,12 @@ func (h *serverHandle) stop(ctx context.Context, interrupt func()) {
 	case <-ctx.Done():
 	}
 	interrupt()
+	// gRPC's Stop would wait for a client that has not sent its HTTP/2 preface.
+	var closing sync.WaitGroup
+	defer closing.Wait()
+	for c := range h.conns.Range {
+		closing.Go(func() { _ = c.(*admission.Conn).Conn.Close() }) // gRPC then closes the rest of it
+	}
 	h.Stop()
 	<-done
 }
