@@ -62,6 +62,9 @@ func (c *cluster) playApplicants(d dice) {
 		a.serveAlone()
 		change(a)
 	}
+	if a.has("data/agent") && d.oneIn(2) {
+		a.changeUser()
+	}
 	a.PowerOff()
 }
 

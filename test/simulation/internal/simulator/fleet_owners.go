@@ -65,12 +65,16 @@ func (m *machine) checkIdentity(path string) {
 	m.cluster.failf(ruleDurableIdentity, "%s has not synced %s, or a folder above it", m, path)
 }
 
-// install starts the machine without settings. Its first processes are killed.
+// install starts the machine without settings. Its first processes are killed, or meet a
+// disk error.
 func (a *applicant) install() {
 	for n := range a.IntN(5) {
 		a.Disk.BeforeSync(1+n*n, anyPath, a.kill)
 		a.startOnce()
 		<-a.process.Done()
+	}
+	if a.oneIn(2) {
+		a.startOnFailingDisk()
 	}
 	a.startOnce()
 	a.awaitExitOr(a.serves)
@@ -78,9 +82,21 @@ func (a *applicant) install() {
 	a.checkIdentity("data/member.json")
 }
 
-// prepareLogin returns a function that tries to make the machine an agent.
-func (a *applicant) prepareLogin() (logIn func()) {
-	token := a.insist("token", "create", "--client", "root", "--uses", fmt.Sprint(maxLoginSyncs))
+// startOnFailingDisk lets the syncs of some files fail, one sync later in each of a few starts.
+func (a *applicant) startOnFailingDisk() {
+	path := pick(a.dice, "stable.db", "stable.db", "data/raft/", "data/")
+	for spared := range 4 {
+		heal := a.breakDisk(host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: path, SyncsOnly: true, Spares: spared})
+		a.startOnce()
+		a.require(a.awaitExitOr(a.serves), ruleFailedStart)
+		a.kill()
+		heal()
+	}
+}
+
+// prepareLogin returns a function that tries to make the machine an agent for a user.
+func (a *applicant) prepareLogin(user string) (logIn func()) {
+	token := a.insist("token", "create", "--client", user, "--uses", fmt.Sprint(maxLoginSyncs))
 	request := &admin.LogInAgentRequest{Address: a.contact.machine.address(caPort), Token: token, Discard: true}
 	return func() {
 		a.logf("login: %v", a.callSocket(10*time.Second, func(ctx context.Context, conn *grpc.ClientConn) error {
@@ -95,7 +111,7 @@ const maxLoginSyncs = 30
 
 // logInAfterFailures repeats a login until it has taken effect, while a client writes.
 func (a *applicant) logInAfterFailures() {
-	former, logIn := a.member, a.prepareLogin()
+	former, logIn := a.member, a.prepareLogin("root")
 	written := former.acknowledgesPut()
 	for n := 1; n < maxLoginSyncs && a.serves() && !a.has("data/agent"); n++ {
 		heal := a.failSync(n, anyPath)
@@ -122,7 +138,7 @@ func (a *applicant) logInOnFailingDisk() {
 			heal, a.ready = a.breakDisk(f), false
 		}
 	}()
-	a.prepareLogin()()
+	a.prepareLogin("root")()
 	if !a.awaitExitOr(func() bool { return stops && a.ready }) && stops {
 		a.cluster.failf(ruleRestarts, "%s does neither within %s", a.machine, stopTimeout)
 	}
@@ -145,5 +161,20 @@ func (a *applicant) checkNextStarts(former *member, written bool) {
 		defer a.breakDisk(host.DiskFault{Fails: pick(a.dice, diskErrors...), Path: "data/kept"})()
 		a.restart()
 		a.require(a.serves(), ruleNeedsNoKept)
+	}
+}
+
+// changeUser logs an agent in as another user, which also deletes the first identity. Each
+// attempt crashes a few syncs later than the previous one, and the agent must start again.
+func (a *applicant) changeUser() {
+	logIn := a.prepareLogin("successor")
+	for n := 1 + a.IntN(4); n < maxLoginSyncs && a.serves(); n += 2 + a.IntN(4) {
+		disarm := a.Disk.BeforeSync(n, anyPath, pick(a.dice, a.kill, a.PowerOff))
+		logIn()
+		if disarm(); a.serves() {
+			return
+		}
+		a.restart()
+		a.require(a.serves(), ruleRecovers)
 	}
 }
