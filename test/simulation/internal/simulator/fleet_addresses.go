@@ -169,13 +169,21 @@ func (m *member) compareList(want []*machine) error {
 		return fmt.Errorf("has the records %v and the configuration %v; want %v", records, listed, want)
 	}
 	for _, w := range want {
-		record, _ := m.state.Member(w.member.id)
-		if !slices.Equal(record.PeerURLs, []string{"https://" + w.address(peerPort)}) {
-			return fmt.Errorf("lists %s at %q; want %s", w, record.PeerURLs, w.Address)
-		}
-		if entry := (raft.Member{ID: w.member.id, Address: w.address(peerPort), Learner: w.role == learner}); !slices.Contains(listed, entry) {
-			return fmt.Errorf("has the configuration %v; want %v for %s", listed, entry, w)
+		if err := m.compareEntry(w); err != nil {
+			return err
 		}
 	}
 	return m.compareAlarms(want)
+}
+
+func (m *member) compareEntry(w *machine) error {
+	listed := m.node.Members()
+	record, _ := m.state.Member(w.member.id)
+	if !slices.Equal(record.PeerURLs, []string{w.peerURL()}) {
+		return fmt.Errorf("lists %s at %q; want %s", w, record.PeerURLs, w.Address)
+	}
+	if entry := (raft.Member{ID: w.member.id, Address: w.address(peerPort), Learner: w.role == learner}); !slices.Contains(listed, entry) {
+		return fmt.Errorf("has the configuration %v; want %v for %s", listed, entry, w)
+	}
+	return nil
 }

@@ -27,6 +27,16 @@ func (f *forking) watchSoleVoter() {
 	}
 }
 
+// rebootDiverged starts each machine again whose member has exited because it has diverged.
+func (f *forking) rebootDiverged() {
+	for _, m := range f.originals {
+		if hasDiverged(m.refused) {
+			m.PowerOff()
+			f.checkStaysDown(m)
+		}
+	}
+}
+
 // newestTerm returns a term after which no original has applied anything yet.
 func (f *forking) newestTerm() (term uint64) {
 	for _, m := range f.originals {

@@ -63,11 +63,14 @@ const (
 	stateForkDiverges = "a member exits instead of following old copies"
 )
 
+// forkSegment is the size of the log's segments in a fork that truncates.
+const forkSegment = 4 << 10
+
 // sideKey tells the two histories apart.
 const sideKey, originalSide, copiedSide = "side", "original", "copied"
 
 // drawFork returns the fork of a run, or nil for none. The list is not shuffled, so that
-// any thirteen runs in a row have all of it.
+// any eighteen runs in a row have all of it.
 func drawFork(round uint64, d dice) *fork {
 	running, whatever := pick(d, nothingElse, forgetting), pick(d, nothingElse, forgetting, downtime, shrinking)
 	forks := []*fork{
@@ -76,12 +79,17 @@ func drawFork(round uint64, d dice) *fork {
 		{images: ofMajority, inPlace: true, between: pick(d, forgetting, downtime), truncates: true},
 		{images: ofMajority, between: running},
 		{images: ofLoneFounder, inPlace: true, between: shrinking},
-		nil,
-		{images: ofMajority, inPlace: true, between: shrinking},
-		{images: ofOne, between: whatever},
 		{images: ofMajority, inPlace: true, between: pick(d, forgetting, downtime), truncates: true, copiesTruncate: true},
-		{images: ofLoneFounder, inPlace: true, between: forgetting, truncates: true},
+		{images: ofMajority, inPlace: true, between: shrinking},
 		nil,
+		{images: pick(d, ofAll, ofAll, ofMajority), between: whatever},
+		{images: ofOne, between: whatever},
+		{images: ofLoneFounder, inPlace: true, between: forgetting, truncates: true},
+		{images: ofLoneFounder, inPlace: true, between: downtime, oneReturns: true},
+		{images: ofMajority, between: running},
+		nil,
+		{images: ofMajority, inPlace: true, between: pick(d, forgetting, downtime), truncates: true, copiesTruncate: true},
+		{images: ofMajority, inPlace: true, between: shrinking},
 		{images: pick(d, ofLoneFounder, ofMajority), inPlace: true, between: pick(d, running, running, downtime)},
 		{images: pick(d, ofAll, ofAll, ofMajority), between: whatever},
 	}
@@ -104,6 +112,9 @@ type forking struct {
 func (c *cluster) playFork() {
 	c.playApplicants(newDice(c.plan.seed, 35))
 	c.playRetirement(newDice(c.plan.seed, 36))
+	if c.plan.fleet.relocates {
+		c.playRelocation(newDice(c.plan.seed, 37))
+	}
 	f := &forking{cluster: c, fork: c.plan.fleet.fork, dice: newDice(c.plan.seed, 33)}
 	f.logf("FORK of %s, in place: %t; the originals %s, and truncate: %t", f.images, f.inPlace, f.between, f.truncates)
 	f.consensus.Abandon(c.firstCluster)
@@ -141,6 +152,7 @@ func (c *cluster) playFork() {
 	f.checkFollowers(term)
 	f.checkLoneCopy(late)
 	f.checkOutcome()
+	f.rebootDiverged()
 }
 
 // takeImages makes the copies, and returns the machines that they are of.
@@ -259,10 +271,19 @@ func (f *forking) startCopies() {
 	if !f.inPlace {
 		f.addNewcomer()
 	} else if f.copiesTruncate || f.truncates && f.images == ofMajority && f.oneIn(2) {
-		f.write(f.copies, copiedSide)
-		for _, s := range f.copies {
-			s.trimLog()
-		}
+		f.truncateCopies()
+	}
+}
+
+// truncateCopies leaves the copies nothing to send but a checkpoint.
+func (f *forking) truncateCopies() {
+	_ = f.copies[0].putOften("filler", make([]byte, forkSegment), 1) // only whole segments are deleted; the next write must succeed
+	f.write(f.copies, copiedSide)
+	for _, s := range f.copies {
+		s.trimLog()
+	}
+	if f.copiesTruncate {
+		time.Sleep(2 * time.Second) // the dials for earlier messages time out
 	}
 }
 

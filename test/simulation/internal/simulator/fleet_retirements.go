@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -27,8 +28,9 @@ const dialSilence = 1500 * time.Millisecond
 type retirement string
 
 const (
-	unfinished retirement = "by a request that is interrupted"
-	underAlarm retirement = "around a CORRUPT alarm"
+	unfinished    retirement = "by a request that is interrupted"
+	underAlarm    retirement = "around a CORRUPT alarm"
+	acrossRestart retirement = "while the member restarts"
 )
 
 // playRetirement removes a member of a healthy cluster, checks what follows from that, and
@@ -38,12 +40,21 @@ func (c *cluster) playRetirement(d dice) {
 	if how == "" {
 		return
 	}
+	if how == acrossRestart { // only a member that has joined asks to be added
+		m = pick(d, allBut(c.members()[1:], c.leadership().machine)...)
+	}
 	m.logf("RETIREMENT %s", how)
 	m.condemn()
 	m.beginJob(d, func(j *job) {
-		if how == underAlarm {
+		if j.oneIn(2) {
+			j.attemptUnsafeRemoval()
+		}
+		switch how {
+		case underAlarm:
 			j.retireUnderAlarm()
-		} else {
+		case acrossRestart:
+			j.retireAcrossRestart()
+		case unfinished:
 			j.retireWhileDown()
 		}
 	})
@@ -53,18 +64,94 @@ func (c *cluster) playRetirement(d dice) {
 	c.fleet.removals = nil
 }
 
+// bystander returns another member that does not lead.
+func (j *job) bystander() *machine {
+	return pick(j.dice, allBut(j.cluster.members(), j.machine, j.cluster.leadership().machine)...)
+}
+
+// attemptUnsafeRemoval cancels a removal at one of its first entries, while the quorum needs
+// the member. The cluster must go on with it.
+func (j *job) attemptUnsafeRemoval() {
+	c := j.cluster
+	absent := j.bystander()
+	majority := allBut(c.members(), absent)
+	heal := cut(linksBetween([]*machine{absent}, majority))
+	t := trigger{event: proposes, count: pick(j.dice, 1, 1, 2), stall: j.duration(time.Millisecond, 10*time.Millisecond)}
+	j.requestRemovalUntil(pick(j.dice, majority...), func(over <-chan struct{}) { c.await(t, over) })
+	time.Sleep(c.plan.timeout / 2)
+	c.checkMajority(majority)
+	heal()
+	c.checkRecovery()
+}
+
+// requestRemovalUntil sends one request to a machine, and cancels it when wait returns. The
+// request's end closes over.
+func (j *job) requestRemovalUntil(at *machine, wait func(over <-chan struct{})) (done bool) {
+	_ = at.callSocket(10*j.cluster.plan.timeout, func(ctx context.Context, conn *grpc.ClientConn) error { // it returns no error
+		over := make(chan struct{})
+		go func() {
+			defer close(over)
+			_, err := pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: j.fleet.condemned})
+			at.logf("removal of %s: %v", j.machine, err)
+			done = err == nil
+		}()
+		wait(over)
+		return nil
+	})
+	return done
+}
+
+// retireAcrossRestart restarts the member when it has stored the new configuration, whose
+// commit a slow disk delays. It then hangs as it notes its removal.
+func (j *job) retireAcrossRestart() {
+	c, over := j.cluster, make(chan struct{})
+	slow, crash := host.DiskFault{Slow: j.duration(c.plan.timeout/8, c.plan.timeout/3)}, pick(j.dice, j.kill, j.PowerOff)
+	heal := together(j.bystander().Disk.Inject(slow), j.Disk.Inject(host.DiskFault{Path: "removed", Hangs: true}))
+	go func() {
+		if c.awaitFrom(configures, over, j.machine) {
+			down(j.machine, crash)()
+		}
+	}()
+	done := j.requestRemovalUntil(pick(j.dice, c.intactBut(j.machine)...), func(ended <-chan struct{}) { <-ended })
+	close(over)
+	if heal(); !done {
+		j.remove()
+	}
+	j.awaitDismissal()
+	j.rejoin(j.clusterID())
+}
+
 func (j *job) retireWhileDown() {
 	restart := down(j.machine, j.kill)
 	j.cluster.setJoin(allBut(j.cluster.members(), j.machine))
+	release := j.holdCalls()
 	j.abandonRemoval()
 	time.Sleep(j.cluster.plan.timeout)
 	j.remove()
+	release()
 	j.cluster.requireSoon(ruleRevoked, j.findValidCertificate)
 	j.cluster.requireSoon(ruleForgotten, j.findDialer)
 	j.cluster.setJoin(j.cluster.members())
 	restart()
 	j.awaitDismissal()
 	j.rejoin(j.clusterID())
+}
+
+// holdCalls delays a bystander's calls to the member. A restart makes it call all members.
+func (j *job) holdCalls() (release func()) {
+	c, m, over := j.cluster, j.bystander(), make(chan struct{})
+	heal := c.addMessageFault(&messageFault{
+		machine: m, direction: requests, dice: j.dice, chances: map[consensus.Kind]float64{consensus.Call: 1},
+		hit: func(_ *machine, e consensus.Exchange) (fate consensus.Fate) {
+			if e.To == j.fleet.condemned {
+				fate.Held = over
+			}
+			return fate
+		},
+	})
+	down(m, m.kill)()
+	c.checkMajority(c.intactBut(j.machine))
+	return together(heal, func() { close(over) })
 }
 
 // setJoin makes some members list just each other.
@@ -78,15 +165,11 @@ func (c *cluster) setJoin(members []*machine) {
 // abandonRemoval cancels a request as the configuration changes. The leader may crash, too.
 func (j *job) abandonRemoval() {
 	t, crashes := trigger{event: configures, count: 1, stall: j.duration(time.Millisecond, 10*time.Millisecond)}, j.oneIn(4)
-	_ = j.callOther(func(ctx context.Context, conn *grpc.ClientConn) error { // it returns no error
-		go func() {
-			_, _ = pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: j.fleet.condemned})
-		}() // the operator repeats it
-		if m := j.cluster.await(t, ctx.Done()); m != nil && crashes {
+	j.requestRemovalUntil(pick(j.dice, j.cluster.intactBut(j.machine)...), func(over <-chan struct{}) {
+		if m := j.cluster.await(t, over); m != nil && crashes {
 			time.Sleep(t.stall + time.Millisecond)
 			down(m, m.kill)()
 		}
-		return nil
 	})
 }
 

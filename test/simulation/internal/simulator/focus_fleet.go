@@ -14,6 +14,7 @@ type fleetPlan struct {
 	ownerChange  func(*applicant) // nil: none
 	failingFiles string           // a part of their paths
 	retirement   retirement       // empty: none
+	relocates    bool
 }
 
 // focusOnFleet has two kinds of runs: many short ones that end in a fork, and a few in
@@ -25,7 +26,7 @@ func focusOnFleet(p *plan, d dice) {
 	p.fleet.forming = deal(p, 0, oneByOne, oneByOne, fromUnusedFounder, fromUsedFounder)
 	p.fleet.fork = drawFork(p.round, d)
 	if p.fleet.fork == nil || p.fleet.fork.truncates { // raft-wal still serves the truncated entries of a segment
-		p.logStore, p.sizes.segment = pick(d, "wal", "boltdb"), 4<<10
+		p.logStore, p.sizes.segment = pick(d, "wal", "boltdb"), forkSegment
 	}
 	if p.fleet.fork != nil {
 		p.drift = 0 // cleat orders a member and its copy by their clocks
@@ -57,7 +58,8 @@ func (p *plan) drawPrelude() {
 	f.ownerChange = deal(p, 2, nil, nil, (*applicant).logInAfterFailures, (*applicant).logInOnFailingDisk, (*applicant).logInOnFailingDisk)
 	f.failingFiles = deal(p, 3, "", "MANIFEST", "MANIFEST", "MANIFEST", ".sst")
 	if f.fork.images != ofLoneFounder {
-		f.retirement = deal(p, 4, unfinished, unfinished, underAlarm, underAlarm, "")
+		f.retirement = deal(p, 4, unfinished, underAlarm, acrossRestart)
+		f.relocates = deal(p, 5, true, false, false)
 	}
 }
 
