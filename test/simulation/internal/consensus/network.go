@@ -176,6 +176,10 @@ func (r *recording) Write(data []byte) (sent int, err error) {
 			return sent, err
 		}
 		r.sender.emit(Streams)
+		n, err := r.to.Write(data[sent : len(data)*3/4]) // a write that fails now is not the last one
+		if sent += n; err != nil {
+			return sent, err
+		}
 	}
 	r.copy.Write(data)
 	rest, err := r.to.Write(data[sent:])

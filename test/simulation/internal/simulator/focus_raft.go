@@ -11,13 +11,15 @@ import (
 // states need a member beside the majority and its leader: a learner, or five voters.
 func focusOnRaft(p *plan, d dice) {
 	type shape struct{ voters, learners int }
-	s := deal(p, 1, shape{3, 0}, shape{3, 1}, shape{3, 1}, shape{3, 1}, shape{5, 0}, shape{1, 1}, shape{pick(d, 2, 4, 5, 6, 7), d.IntN(2)})
+	// The order is fixed, because a short search may miss a shape between two shuffles of a deck.
+	shapes := []shape{{3, 0}, {3, 1}, {5, 0}, {3, 1}, {1, 1}, {3, 1}, {pick(d, 2, 4, 5, 6, 7), d.IntN(2)}}
+	s := shapes[p.round%uint64(len(shapes))]
 	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, 0, 10
 	p.timeout = d.duration(200*time.Millisecond, 400*time.Millisecond).Round(time.Millisecond)
 	p.sizes.segment, p.sizes.memtable = d.bytes(256, 16<<10), 128<<10
 	p.tuning.diskPoll = 5 * time.Second
 	// A large cluster costs more.
-	storms := min(16, 64/(p.voters+p.learners))
+	storms := min(15, 56/(p.voters+p.learners))
 	if p.voters == 1 || d.oneIn(20) { // the default trailing log is far more than a run writes
 		p.keepsLog, p.sizes.trailing, p.sizes.segment, storms = true, 0, 256<<10, 3
 	}
@@ -33,6 +35,20 @@ func focusOnRaft(p *plan, d dice) {
 	}
 	last.drills = append(last.drills, checkSuccession((*succession).afterCheckpoint), checkSuccession((*succession).duringSnapshot),
 		checkSuccession(deal(p, 8, (*succession).unnoticed, (*succession).flapping)), (*cluster).checkBusyStop)
+	if p.keepsLog {
+		last.drills = append(last.drills, (*cluster).growLog)
+		return
+	}
+	last.drills = append(last.drills, checkSuccession((*succession).restarted, voter), checkSuccession((*succession).shortLived, voter),
+		checkSuccession((*succession).diverged), checkSuccession((*succession).reconnecting))
+}
+
+// growLog writes about ten segments, all of which the snapshots must keep.
+func (c *cluster) growLog(d dice) {
+	r := rounds{dice: d, cluster: c, pace: 4 * time.Millisecond}
+	for range 16 {
+		r.await(r.write(c.newestLeader()))
+	}
 }
 
 // drawStorm adds an episode with a storm. It leaves a bare majority at an event, or after

@@ -26,13 +26,16 @@ type succession struct {
 }
 
 // checkSuccession returns a drill, after which all members must serve again.
-func checkSuccession(replace func(*succession)) func(*cluster, dice) {
+// The member that is behind has one of the roles, if any are given.
+func checkSuccession(replace func(*succession), roles ...memberRole) func(*cluster, dice) {
 	return func(c *cluster, d dice) {
 		s := &succession{rounds: rounds{dice: d, cluster: c, pace: 4 * time.Millisecond}, old: c.newestLeader()}
 		if s.next = s.candidate([]*machine{s.old}); s.old == nil || s.next == nil || c.plan.voters < 3 {
 			return
 		}
-		s.behind = pick(d, allBut(c.members(), s.old, s.next)...)
+		s.behind = pick(d, slices.DeleteFunc(allBut(c.members(), s.old, s.next), func(m *machine) bool {
+			return roles != nil && !slices.Contains(roles, m.role)
+		})...)
 		s.old.logf("DRILL succession by %s, while %s needs a checkpoint", s.next, s.behind)
 		s.stallCheckpoint()
 		replace(s)
@@ -65,16 +68,22 @@ func (s *succession) stallCheckpoint() {
 	heal := s.holdRequests(func(_ *machine, e consensus.Exchange) bool {
 		return e.To == s.behind.member.id && e.Kind == consensus.Entries
 	})
-	for range 5 {
-		s.await(s.write(s.old))
-	}
-	time.Sleep(3 * s.pace)
-	s.old.trimLog()
-	s.next.trimLog()
-	time.Sleep(5 * s.pace)
-	s.await(s.write(s.old))
+	s.outrun(s.old)
 	heal()
 	s.within(1, func() bool { return stalled })
+}
+
+// outrun writes at a leader and truncates the logs, so that whoever gets no entries needs a checkpoint.
+func (s *succession) outrun(leads *machine) {
+	for range 5 {
+		s.await(s.write(leads))
+	}
+	time.Sleep(3 * s.pace)
+	for _, m := range allBut(s.cluster.members(), s.behind) {
+		m.trimLog()
+	}
+	time.Sleep(5 * s.pace)
+	s.await(s.write(leads))
 }
 
 // within reports whether something is done within so many election timeouts.
