@@ -103,7 +103,7 @@ func (c *cluster) newWorkload(cluster uint64) *workload.Workload {
 	config := workload.Config{Seed: c.plan.seed, Cluster: cluster, Drift: c.plan.drift, Now: host.Now, Fail: c.fail, Reach: c.reach}
 	config.Focus, config.Round = c.plan.focus.name, c.plan.round
 	config.Tight, config.Retention, config.Idleness = c.plan.space.tight(), c.plan.tuning.retention, c.plan.idleness
-	config.EventCache = c.plan.sizes.eventCache
+	config.EventCache, config.RecordCache = c.plan.sizes.eventCache, c.plan.sizes.recordCache
 	for _, m := range c.machines {
 		config.Targets = append(config.Targets, workload.Target{
 			Name: m.Name, Agent: m.role == agent, Dial: m.connect, DialTenant: m.tenantDialer(),

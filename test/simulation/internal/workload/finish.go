@@ -33,6 +33,9 @@ func (w *Workload) Finish(ctx context.Context) {
 		}
 		return unless(err == nil, "the last write fails: %v", err)
 	})
+	if w.profile.evicts && w.config.RecordCache <= maxEvicted {
+		c.onMember().readEvicted()
+	}
 	last := c.now().revision
 	c.eventually(w.unexpired)
 	final := c.now().revision

@@ -76,6 +76,7 @@ type profile struct {
 	sizes     []int
 	leased    int           // percent of puts with a lease
 	streams   int           // of watches
+	pollers   int           // streams that request progress all the time
 	watchPace time.Duration // between the requests of a busy watch stream
 	pause     time.Duration // between bursts, on average
 	width     int           // the most clients of a burst
@@ -89,6 +90,7 @@ type profile struct {
 	keepsLease bool
 	crowds     bool
 	audits     bool // of members that have started or installed a checkpoint
+	evicts     bool // keys are read after the record caches have turned over
 	freezes    bool // the traffic ends with the alarm CORRUPT
 }
 

@@ -149,6 +149,29 @@ func (c *client) watchBriefly() {
 	})
 }
 
+func (c *client) runProgressPolls() {
+	for c.sleep(c.upTo(5 * c.w.profile.watchPace)) {
+		c.onMember().pollProgress()
+	}
+}
+
+// pollProgress requests progress again and again, as Kubernetes does for consistent reads.
+// The responses race with the events of one watcher and the periodic progress of another.
+func (c *client) pollProgress() {
+	s := &watchStream{client: c}
+	ctx, cancel := context.WithTimeout(c.ctx, 8*time.Second)
+	defer cancel()
+	s.ctx = ctx
+	s.run(func() {
+		first := s.key()[0]
+		s.create(&pb.WatchCreateRequest{Key: []byte("quiet"), ProgressNotify: true})
+		s.create(&pb.WatchCreateRequest{Key: []byte{first}, RangeEnd: []byte{first + 1}})
+		for s.pause(time.Second, s.w.nextBurst()) {
+			s.awaitProgress()
+		}
+	})
+}
+
 // pause waits for a duration, or until a channel is closed. It returns false if the
 // stream or the traffic has ended.
 func (s *watchStream) pause(d time.Duration, until <-chan struct{}) bool {

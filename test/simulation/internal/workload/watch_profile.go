@@ -32,5 +32,5 @@ func shapeWatches(p *profile, r *rand.Rand, round uint64) {
 	p.sizes = [][]int{{12, 12, 240, 2000}, {12, 300, 1500, 6000}, {0, 12, 40}, {12, 12, 12, 300, 20_000}, {12, 3000}}[round%5]
 	p.filler, p.large, p.floods, p.snapshots, p.alarms = pick(r, 0, 0, 40, 300), false, false, false, false
 	p.streams, p.watchPace, p.width, p.pause = pick(r, 4, 8, 12), 45*time.Millisecond, 4, 95*time.Millisecond
-	p.crowds, p.audits = true, true
+	p.crowds, p.audits, p.pollers = true, true, 4
 }

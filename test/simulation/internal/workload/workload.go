@@ -41,7 +41,8 @@ type Config struct {
 	Fail      func(rule, text string) // reports a violation
 	Reach     func(state string)      // reports one of States
 
-	EventCache int // bytes of recent events that a member keeps in memory
+	EventCache  int // bytes of recent events that a member keeps in memory
+	RecordCache int // the same for the newest versions of keys
 }
 
 // The rules that Config.Fail gets.
@@ -179,6 +180,9 @@ func (w *Workload) Start() {
 	}
 	if w.profile.crowds {
 		first.fork().spawn((*client).runCrowds)
+	}
+	for range w.profile.pollers {
+		first.fork().spawn((*client).runProgressPolls)
 	}
 	for _, t := range w.targets {
 		first.fork().on(t, root).spawn((*client).runSteadily)
