@@ -13,6 +13,7 @@ func focusOnWatches(p *plan, d dice) {
 	type size struct{ voters, learners int }
 	s := deal(p, 1, size{1, 0}, size{1, 1}, size{1, 1}, size{3, 0})
 	p.voters, p.learners, p.agents, p.timeout = s.voters, s.learners, 1, d.duration(300*time.Millisecond, 600*time.Millisecond).Round(time.Millisecond)
+	p.drift = max(p.drift, 0.01) // either a member or its agent reaches a deadline first
 	p.logStore, p.idleness = "wal", 3
 	p.sizes.segment, p.sizes.snapshot, p.sizes.memtable = 256<<10, d.bytes(256<<10, 1<<20), 1<<20
 	p.sizes.eventCache = deal(p, 2, d.bytes(1<<10, 8<<10), d.bytes(8<<10, 128<<10), 4<<20)
