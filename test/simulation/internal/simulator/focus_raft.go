@@ -39,6 +39,9 @@ func focusOnRaft(p *plan, d dice) {
 		last.drills = append(last.drills, (*cluster).growLog)
 		return
 	}
+	if p.voters > 4 && !d.oneIn(4) { // the same states cost twice as much
+		return
+	}
 	last.drills = append(last.drills, checkSuccession((*succession).restarted, voter), checkSuccession((*succession).shortLived, voter),
 		checkSuccession((*succession).diverged), checkSuccession((*succession).reconnecting))
 }
