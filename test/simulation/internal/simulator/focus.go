@@ -21,7 +21,7 @@ var (
 	mixed = &focus{"mixed", mixAll}
 
 	// Cheap runs get more turns, so that the areas get similar shares of the CPU time.
-	turns = slices.Concat([]*focus{mixed, onFleet}, areas, []*focus{onFleet, onSpace}, areas, []*focus{onFleet})
+	turns = slices.Concat([]*focus{onFleet, mixed, onFleet}, areas, []*focus{onFleet, onSpace, onFleet}, areas, []*focus{onFleet})
 )
 
 // chooseFocus also returns how many smaller seeds have the same focus. A run that must
