@@ -15,6 +15,10 @@ const ruleAgentFinds = "an agent serves if it reaches any member with a quorum"
 // slowest clock.
 const agentPatience = 40 * time.Second
 
+// agentRedial covers the dial of an avoided member, by the agent's clock. An agent whose
+// connection breaks must not wait for its next check.
+const agentRedial = 5 * time.Second
+
 // agentRefresh is when every agent has read the list of members for the second time.
 const agentRefresh = 30 * time.Second
 
@@ -23,6 +27,9 @@ const agentRefresh = 30 * time.Second
 func (c *cluster) checkAgentFailover() {
 	d, members := newDice(c.plan.seed, 34), c.members()
 	agents, m := allBut(c.machines, members...), pick(d, members...)
+	if !m.expendable() {
+		m = members[len(members)-1] // a learner, if there is one
+	}
 	changed := c.fleet.moves > 0 || len(c.fleet.removals) > 0 || c.fleet.rotates || c.plan.certificateLife > 0
 	if len(agents) == 0 || changed || c.plan.tuning.hashInterval > 0 || !m.expendable() || !d.oneIn(3) && c.plan.focus.name != "watches" {
 		return
@@ -35,10 +42,12 @@ func (c *cluster) checkAgentFailover() {
 	}
 	refused := host.LinkFault{Links: linksBetween([]*machine{a}, others), Reset: 1}
 	isolated := host.LinkFault{Links: linksBetween([]*machine{m}, others), Cut: true}
+	redial := time.Duration(float64(agentRedial)/(1-c.plan.drift)) + 4*c.plan.timeout
+	patience := []time.Duration{agentPatience, agentPatience, redial}
 	for step, f := range []host.LinkFault{refused, isolated, refused} {
 		a.logf("step %d of the failover from and to %s", step+1, m)
 		heal := host.Inject(f)
-		ctx, cancel := context.WithTimeout(context.Background(), agentPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), patience[step])
 		if err := eventually(ctx, time.Second, a.read); err != nil {
 			c.failf(ruleAgentFinds, "in step %d of the failover from and to %s: %v", step+1, m, err)
 		}
