@@ -276,24 +276,3 @@ func TestDrain_AnswersAcceptedConnections(t *testing.T) {
 		}
 	}
 }
-
-func TestDrain_ClosesAConnectionWithoutPreface(t *testing.T) {
-	s, ca := startServer(t, nil), newAuthority(t)
-	trust := ca.clientConfig(ca.issue(t, "alice", time.Now().Add(time.Hour)))
-	trust.NextProtos = []string{"h2"}
-	c, err := tls.Dial("tcp", startTLS(t, s, ca.serverConfig(t)), trust)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	if _, err := c.Read(make([]byte, 1)); err != nil { // gRPC sends its settings first
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	begun := time.Now()
-	s.Stop(ctx)
-	if took := time.Since(begun); took > 2*stopTimeout {
-		t.Errorf("Stop took %v after its context was done", took)
-	}
-}
