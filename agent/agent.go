@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/agent/proxy"
+	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/handoff"
 )
 
@@ -84,8 +85,8 @@ func Open(o Options) (*Agent, error) {
 		return nil, err
 	}
 	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry), a.newProbeServer(o.Registry)
-	a.tasks.Go(func() { _ = a.refuser.Serve(a.refused) }) // it returns when the agent is closed
-	a.tasks.Go(func() { _ = a.http.Serve(a.plain) })      // likewise
+	a.tasks.Go(func() { _ = a.refuser.Serve(accept.Until(a.lifetime, a.refused)) }) // it returns when the agent is closed
+	a.tasks.Go(func() { _ = a.http.Serve(a.plain) })                                // likewise
 	for _, b := range bundles {
 		if _, err := a.addIdentity(b); err != nil {
 			a.Close(context.Background())

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -130,10 +131,13 @@ func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener
 	)
 	admin.RegisterEntryServer(server, newcomer{token: t, founder: founder})
 	var running sync.WaitGroup
+	serving, endConns := context.WithCancel(context.Background())
 	for _, l := range listeners {
+		l = accept.Until(serving, l)
 		running.Go(func() { _ = server.Serve(netutil.LimitListener(l, maxNewcomerConns)) }) // returns only that the listener was closed
 	}
 	return func() {
+		endConns()
 		server.Stop()
 		running.Wait()
 	}, nil

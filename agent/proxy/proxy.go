@@ -12,6 +12,8 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
+
+	"github.com/cleatd/cleat/internal/accept"
 )
 
 // Options of a [Proxy]. The zero value serves all keys.
@@ -52,6 +54,8 @@ type Proxy struct {
 
 	lifetime   context.Context // of streams; canceled by Close
 	endStreams context.CancelFunc
+	serving    context.Context // of connections; canceled when Close stops waiting
+	endConns   context.CancelFunc
 	group      sync.WaitGroup // goroutines that handlers have started
 
 	mu   sync.Mutex
@@ -81,6 +85,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 		p.answered = new(Answered)
 	}
 	p.lifetime, p.endStreams = context.WithCancel(context.Background())
+	p.serving, p.endConns = context.WithCancel(context.Background())
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.UnknownServiceHandler(func(_ any, down grpc.ServerStream) error { return p.forward(down) }),
@@ -102,7 +107,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 // and returns nil after [Proxy.Close]. It may be called for any number of
 // listeners.
 func (p *Proxy) Serve(l net.Listener) error {
-	err := p.server.Serve(meteredListener{l, p.memory})
+	err := p.server.Serve(meteredListener{accept.Until(p.serving, l), p.memory})
 	if p.lifetime.Err() != nil {
 		return nil
 	}
@@ -122,7 +127,10 @@ func (p *Proxy) Reserve(bytes int) (release func(), err error) {
 // and waits for running requests. When ctx is done, it cancels them.
 func (p *Proxy) Close(ctx context.Context) {
 	p.endStreams()
-	defer context.AfterFunc(ctx, p.server.Stop)()
+	defer context.AfterFunc(ctx, func() {
+		p.endConns()
+		p.server.Stop()
+	})()
 	p.server.GracefulStop()
 	p.group.Wait()
 	if p.memory.close() {

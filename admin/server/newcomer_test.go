@@ -1,0 +1,33 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package server
+
+import (
+	"net"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cleatd/cleat/internal/handoff"
+)
+
+func TestNewcomer_AbandonsASilentClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		silent, accepted := net.Pipe()
+		defer silent.Close()
+		l := handoff.New("test")
+		stop, err := ServeNewcomer(newClusterToken(t), "", l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Give(accepted)
+		synctest.Wait()
+		stopped := false
+		go func() {
+			stop()
+			stopped = true
+		}()
+		if synctest.Wait(); !stopped {
+			t.Error("the server waits for the client's handshake")
+		}
+	})
+}
