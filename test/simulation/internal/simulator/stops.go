@@ -4,6 +4,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"net"
 	"net/http"
 	"time"
 
@@ -33,6 +35,11 @@ func (c *cluster) checkBusyStop(d dice) {
 	if !d.oneIn(3) {
 		_, _ = c.probes[m].NewStream(ctx, new(grpc.StreamDesc), pb.KV_Range_FullMethodName) // its request never follows
 	}
+	for _, port := range []string{clientPort, peerPort, caPort} {
+		if d.oneIn(2) {
+			m.connectSilently(ctx, port, pick(d, "", "h2", "h2", "h2", "http/1.1"))
+		}
+	}
 	for range 6 {
 		request := pick(d, m.commit, m.read, m.renewClient, m.renewClient, m.renewClient)
 		go func() { _ = request(ctx) }() // it may fail
@@ -43,6 +50,23 @@ func (c *cluster) checkBusyStop(d dice) {
 	}
 	together(heal, m.stopAndWait(m.terminate))()
 	c.checkRecovery()
+}
+
+// connectSilently opens a connection that sends nothing until ctx is done, except for a TLS
+// handshake if it has a protocol.
+func (m *machine) connectSilently(ctx context.Context, port, protocol string) {
+	opening, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(opening, "tcp", m.address(port))
+	if err != nil {
+		return // other rules notice a member that is down
+	}
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	if protocol != "" {
+		config := m.cluster.clientTLS("root")
+		config.NextProtos = []string{protocol}
+		_ = tls.Client(conn, config).HandshakeContext(opening) // the peer port refuses clients
+	}
 }
 
 // renewClient asks the machine's CA to renew the certificate of root, and discards the result.
