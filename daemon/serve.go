@@ -107,8 +107,8 @@ func (m *member) openTracing(ctx context.Context) (err error) {
 }
 
 // openAccessLog opens the log that the settings name; it is nil without one. Errors wrap
-// ErrConfig. A reload opens it anew, which is cheap, whether its settings have changed or
-// not.
+// ErrConfig, unless the disk has failed. A reload opens it anew, which is cheap, whether its
+// settings have changed or not.
 func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 	if c.AuditLog == "" {
 		return nil, nil
