@@ -85,8 +85,10 @@ func Open(o Options) (*Agent, error) {
 		return nil, err
 	}
 	a.refuser, a.http, a.probes = newRefuser(), a.newHTTPServer(o.Registry), a.newProbeServer(o.Registry)
-	a.tasks.Go(func() { _ = a.refuser.Serve(accept.Until(a.lifetime, a.refused)) }) // it returns when the agent is closed
-	a.tasks.Go(func() { _ = a.http.Serve(a.plain) })                                // likewise
+	opening := accept.NewHandshakes()
+	context.AfterFunc(a.lifetime, opening.Abort)
+	a.tasks.Go(func() { _ = a.refuser.Serve(opening.Listener(a.refused)) }) // it returns when the agent is closed
+	a.tasks.Go(func() { _ = a.http.Serve(a.plain) })                        // likewise
 	for _, b := range bundles {
 		if _, err := a.addIdentity(b); err != nil {
 			a.Close(context.Background())

@@ -131,13 +131,13 @@ func ServeNewcomer(t pki.ClusterToken, founder string, listeners ...net.Listener
 	)
 	admin.RegisterEntryServer(server, newcomer{token: t, founder: founder})
 	var running sync.WaitGroup
-	serving, endConns := context.WithCancel(context.Background())
+	opening := accept.NewHandshakes()
 	for _, l := range listeners {
-		l = accept.Until(serving, l)
+		l = opening.Listener(l)
 		running.Go(func() { _ = server.Serve(netutil.LimitListener(l, maxNewcomerConns)) }) // returns only that the listener was closed
 	}
 	return func() {
-		endConns()
+		opening.Abort()
 		server.Stop()
 		running.Wait()
 	}, nil

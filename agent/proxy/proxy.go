@@ -46,6 +46,7 @@ type Proxy struct {
 	onCached  func()
 	log       *slog.Logger
 	server    *grpc.Server
+	opening   *accept.Handshakes
 	renewals  *renewals
 	reads     *readCache
 	answered  *Answered
@@ -54,8 +55,6 @@ type Proxy struct {
 
 	lifetime   context.Context // of streams; canceled by Close
 	endStreams context.CancelFunc
-	serving    context.Context // of connections; canceled when Close stops waiting
-	endConns   context.CancelFunc
 	group      sync.WaitGroup // goroutines that handlers have started
 
 	mu   sync.Mutex
@@ -85,7 +84,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 		p.answered = new(Answered)
 	}
 	p.lifetime, p.endStreams = context.WithCancel(context.Background())
-	p.serving, p.endConns = context.WithCancel(context.Background())
+	p.opening = accept.NewHandshakes()
 	p.server = grpc.NewServer(
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.UnknownServiceHandler(func(_ any, down grpc.ServerStream) error { return p.forward(down) }),
@@ -107,7 +106,7 @@ func New(conn grpc.ClientConnInterface, o Options) *Proxy {
 // and returns nil after [Proxy.Close]. It may be called for any number of
 // listeners.
 func (p *Proxy) Serve(l net.Listener) error {
-	err := p.server.Serve(meteredListener{accept.Until(p.serving, l), p.memory})
+	err := p.server.Serve(meteredListener{p.opening.Listener(l), p.memory})
 	if p.lifetime.Err() != nil {
 		return nil
 	}
@@ -128,10 +127,10 @@ func (p *Proxy) Reserve(bytes int) (release func(), err error) {
 func (p *Proxy) Close(ctx context.Context) {
 	p.endStreams()
 	defer context.AfterFunc(ctx, func() {
-		p.endConns()
+		p.opening.Abort()
 		p.server.Stop()
 	})()
-	p.server.GracefulStop()
+	p.opening.Drain(p.server.GracefulStop)
 	p.group.Wait()
 	if p.memory.close() {
 		p.memory.budget.addProxies(-1)

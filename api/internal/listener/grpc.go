@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/cleatd/cleat/api/internal/admission"
+	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/handoff"
 )
 
@@ -56,7 +57,7 @@ type GRPC struct {
 
 // NewGRPC returns one that is not started. The name is for the log.
 func NewGRPC(name string, server *grpc.Server, log *slog.Logger) *GRPC {
-	return &GRPC{name: name, log: log, current: &serverHandle{Server: server, listener: handoff.New(name)}}
+	return &GRPC{name: name, log: log, current: newServerHandle(name, server)}
 }
 
 // Start is called at most once, and before Replace.
@@ -86,7 +87,7 @@ func (g *GRPC) HandOff(c *admission.Conn) {
 	h.pending.Add(1)
 	g.mu.Unlock()
 	c.OnServed = sync.OnceFunc(h.pending.Done)
-	h.track(c)
+	c.Conn = h.opening.Add(c.Conn)
 	h.listener.Give(c)
 }
 
@@ -98,7 +99,7 @@ func (g *GRPC) Replace(server *grpc.Server) {
 		return
 	}
 	old := g.current
-	g.current = &serverHandle{Server: server, listener: handoff.New(g.name)}
+	g.current = newServerHandle(g.name, server)
 	g.serve(g.current)
 	g.draining = append(g.draining, old)
 	g.group.Go(func() {
@@ -142,20 +143,14 @@ func (g *GRPC) Stop(ctx context.Context, interrupt func()) {
 type serverHandle struct {
 	*grpc.Server
 	listener *handoff.Listener
+	opening  *accept.Handshakes
 	// pending counts the connections that were handed off and that gRPC has not
 	// accepted yet. It is added to under GRPC.mu, never after drain has begun.
 	pending sync.WaitGroup
-	conns   sync.Map // has each open *admission.Conn as a key
 }
 
-func (h *serverHandle) track(c *admission.Conn) {
-	h.conns.Store(c, nil)
-	next := c.OnClose
-	c.OnClose = func() {
-		if h.conns.Delete(c); next != nil {
-			next()
-		}
-	}
+func newServerHandle(name string, server *grpc.Server) *serverHandle {
+	return &serverHandle{Server: server, listener: handoff.New(name), opening: accept.NewHandshakes()}
 }
 
 // drain sends GOAWAY to all connections and returns when the last is closed.
@@ -163,7 +158,7 @@ func (h *serverHandle) track(c *admission.Conn) {
 // them first.
 func (h *serverHandle) drain() {
 	h.pending.Wait()
-	h.GracefulStop()
+	h.opening.Drain(h.GracefulStop)
 }
 
 func (h *serverHandle) stop(ctx context.Context, interrupt func()) {
@@ -178,12 +173,7 @@ func (h *serverHandle) stop(ctx context.Context, interrupt func()) {
 	case <-ctx.Done():
 	}
 	interrupt()
-	// gRPC's Stop would wait for a client that has not sent its HTTP/2 preface.
-	var closing sync.WaitGroup
-	defer closing.Wait()
-	for c := range h.conns.Range {
-		closing.Go(func() { _ = c.(*admission.Conn).Conn.Close() }) // gRPC then closes the rest of it
-	}
+	h.opening.Abort()
 	h.Stop()
 	<-done
 }
