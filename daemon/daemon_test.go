@@ -244,8 +244,13 @@ func (m *testMember) invite(r *admin.InviteRequest) *admin.InviteResponse {
 // there.
 func (m *testMember) join(by *admin.InviteResponse) uint64 {
 	m.t.Helper()
-	calls := m.adminClient()
-	joined, err := calls.Join(testContext(m.t), &admin.JoinRequest{Token: by.Token, Address: by.Address})
+	return m.joinWith(&admin.JoinRequest{Token: by.Token, Address: by.Address})
+}
+
+// joinWith is join with any request.
+func (m *testMember) joinWith(r *admin.JoinRequest) uint64 {
+	m.t.Helper()
+	joined, err := m.adminClient().Join(testContext(m.t), r)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -78,8 +78,7 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	must(t, two.put("k", 10))
 	invitation := one.invite(&admin.InviteRequest{})
-	_, err := two.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
-	must(t, err)
+	two.joinWith(&admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
 	kept := two.awaitKept(1)[0]
 	two.awaitVoter()
 	recovered := recoverAt(t, kept.Path)
@@ -91,7 +90,7 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 		}
 	}
 	must(t, recovered.shutdown())
-	_, err = two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: kept.Name})
+	_, err := two.adminClient().DeleteKept(testContext(t), &admin.DeleteKeptRequest{Name: kept.Name})
 	if must(t, err); exists(filepath.Dir(kept.Path)) {
 		t.Errorf("%s still exists", filepath.Dir(kept.Path))
 	}

@@ -82,6 +82,12 @@ func TestRecover_RunningMember(t *testing.T) {
 
 	// A member of the old cluster returns, and is refused.
 	two = startMember(t, twos)
+	two.awaitStatus(func(s *admin.StatusResponse) error {
+		if s.Superseded == "" { // it restarts to yield, and takes no join meanwhile
+			return errors.New("it has not yielded")
+		}
+		return nil
+	})
 	invitation := three.invite(&admin.InviteRequest{})
 	_, err = two.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address})
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "--discard") {
@@ -90,9 +96,7 @@ func TestRecover_RunningMember(t *testing.T) {
 	if _, err := two.client.Put(testContext(t), "k", "elsewhere"); err == nil {
 		t.Error("it takes writes by itself")
 	}
-	if _, err := two.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true}); err != nil {
-		t.Fatal(err)
-	}
+	two.joinWith(&admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Discard: true})
 	two.awaitVoter()
 	sameHistory(t, two, three)
 }
