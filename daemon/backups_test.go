@@ -179,7 +179,7 @@ func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
 func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	image := filepath.Join(t.TempDir(), "image")
+	image := filepath.Join(shortDir(t), "image")
 	if err := errors.Join(m.shutdown(), os.CopyFS(image, os.DirFS(o.Config.DataDir))); err != nil {
 		t.Fatal(err)
 	}

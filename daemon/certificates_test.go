@@ -240,7 +240,7 @@ func TestClusterKey_MissingWithTheCertificate(t *testing.T) {
 func TestClusterKey_FromACredential(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	credential := filepath.Join(t.TempDir(), "cluster.key")
+	credential := filepath.Join(shortDir(t), "cluster.key")
 	if err := errors.Join(m.shutdown(), os.Rename(m.keyFile(), credential)); err != nil {
 		t.Fatal(err)
 	}

@@ -165,15 +165,11 @@ func (m *testMember) awaitRun() error {
 	}
 }
 
-// shortDir returns a temporary directory with a name short enough for a socket.
+// shortDir returns a temporary directory with a name short enough for a socket. The
+// tests below test/ run members on a real disk.
 func shortDir(t *testing.T) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "cleat")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return dir
+	return testprocess.MemoryDir(t)
 }
 
 // startOnCopy starts a member on a copy of another's data directory, which a

@@ -34,7 +34,24 @@ func Program(t testing.TB, name string) string {
 // for a Unix socket, which that of t.TempDir may not be.
 func TempDir(t testing.TB) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "cleat")
+	return tempDirIn(t, "")
+}
+
+// MemoryDir is TempDir on a file system in memory, if that has room. On a disk that
+// other tests and the compiler write to, the six syncs of a vote can outlast an election.
+func MemoryDir(t testing.TB) string {
+	t.Helper()
+	const parent, room = "/dev/shm", 3 << 30 // cleatd keeps at most 2 GiB free
+	var disk syscall.Statfs_t
+	if err := syscall.Statfs(parent, &disk); err != nil || disk.Bavail*uint64(disk.Bsize) < room {
+		return TempDir(t)
+	}
+	return tempDirIn(t, parent)
+}
+
+func tempDirIn(t testing.TB, parent string) string {
+	t.Helper()
+	dir, err := os.MkdirTemp(parent, "cleat")
 	if err != nil {
 		t.Fatal(err)
 	}

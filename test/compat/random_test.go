@@ -10,9 +10,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -22,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 // The number of operations between two comparisons of the whole state, and of the
@@ -111,17 +110,7 @@ func (c *comparison) switchMember(t testing.TB, to [2]*server) {
 // most of the time is spent on disk writes.
 func inMemory(t testing.TB) []string {
 	t.Helper()
-	const room = 3 << 30 // cleatd keeps at most 2 GiB free
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs("/dev/shm", &disk); err != nil || disk.Bavail*uint64(disk.Bsize) < room {
-		return nil
-	}
-	dir, err := os.MkdirTemp("/dev/shm", "cleat")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return []string{"--data-dir=" + filepath.Join(dir, "data")}
+	return []string{"--data-dir=" + filepath.Join(testprocess.MemoryDir(t), "data")}
 }
 
 // comparison sends each request to etcd and cleat at the same time and compares the
