@@ -136,10 +136,8 @@ func awaitLeaderOf(members []*testMember) (now, other *testMember) {
 
 func moveLeader(t *testing.T, members []*testMember) {
 	t.Helper()
-	now, next := awaitLeaderOf(members)
-	if _, err := now.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
-		t.Fatal(err)
-	}
+	_, next := awaitLeaderOf(members)
+	next.takeLeadership()
 }
 
 // startLoad sends requests over new and old connections to all members until

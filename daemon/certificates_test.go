@@ -289,7 +289,6 @@ func signingRequest(t *testing.T, name string) *admin.IssueCertificateRequest {
 }
 
 func TestOpen_AdvisesToCopyAMissingCA(t *testing.T) {
-	t.Parallel()
 	members := startThree(t)
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())

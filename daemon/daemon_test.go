@@ -36,7 +36,8 @@ import (
 // duration.
 const testTimeout = 60 * time.Second
 
-// testMember runs a member in the process of the test.
+// testMember runs a member in the process of the test. Such a test must not call
+// t.Parallel: package testing would keep its members on the heap until all tests are done.
 type testMember struct {
 	t      *testing.T
 	d      *Daemon
@@ -287,6 +288,14 @@ func (m *testMember) awaitVoter() {
 			return errors.New("a learner still")
 		}
 		return nil
+	})
+}
+
+// takeLeadership makes a voter the leader. On a busy machine a transfer can time out.
+func (m *testMember) takeLeadership() {
+	m.t.Helper()
+	testprocess.Eventually(m.t, m.d.config().Name+" leads", func() error {
+		return m.member().members.MoveLeader(testContext(m.t), m.d.dir.MemberID())
 	})
 }
 

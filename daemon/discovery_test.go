@@ -191,7 +191,6 @@ func TestDiscovery_RefusesOtherTokensAndTakenNames(t *testing.T) {
 }
 
 func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	namesake := func() Options {
@@ -219,7 +218,6 @@ func TestDiscovery_NamesakeEvictsNoRestartingMember(t *testing.T) {
 
 func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 	unraced.Skip(t, "a harmless data race in hraft")
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	lost := members[2].d.dir.MemberID()

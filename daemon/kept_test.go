@@ -74,7 +74,6 @@ func (m *testMember) remove(other *testMember) {
 }
 
 func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
-	t.Parallel()
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	must(t, two.put("k", 10))
 	invitation := one.invite(&admin.InviteRequest{})
@@ -97,7 +96,6 @@ func TestKept_DiscardedDataStaysUntilItIsDeleted(t *testing.T) {
 }
 
 func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
-	t.Parallel()
 	one := startMember(t, advertisedOptions(t, "one"))
 	for name, c := range map[string]struct {
 		use  func(*testMember) error
@@ -115,7 +113,6 @@ func TestKept_JoinKeepsEverythingButAnUnusedMember(t *testing.T) {
 }
 
 func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -140,7 +137,6 @@ func TestKept_RejoinDeletesOnlyWhatTheClusterHas(t *testing.T) {
 // The cluster returns to an earlier time, passes the old revision, and removes the
 // member a second time when it asks to join.
 func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	stopAll(startRejoining(t, options))
 	images := slices.Clone(options[:2])
@@ -161,7 +157,6 @@ func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
 }
 
 func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members, o := startRejoining(t, options), options[1]
 	members[0].remove(members[1])
@@ -180,7 +175,6 @@ func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
 }
 
 func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -194,11 +188,8 @@ func TestRejoin_NeedsRoomForASecondCopy(t *testing.T) {
 
 // As when a StatefulSet is scaled down, with the leader among the members that leave.
 func TestRemove_MembersLeaveTogether(t *testing.T) {
-	t.Parallel()
 	members := startRejoining(t, equalOptions(t, "one", "two", "three", "four", "five"))
-	testprocess.Eventually(t, "the last one leads", func() error {
-		return members[4].member().members.MoveLeader(testContext(t), members[4].d.dir.MemberID())
-	})
+	members[4].takeLeadership()
 	var leaving errgroup.Group
 	for _, m := range members[1:] {
 		ctx := testContext(t)
@@ -217,7 +208,6 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 }
 
 func TestRejoin_NeverFoundsACluster(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	for i := range options {
 		options[i].Config.Join = options[i].Config.Join[:1]
@@ -232,7 +222,6 @@ func TestRejoin_NeverFoundsACluster(t *testing.T) {
 
 // The cluster is lost, and its founder returns without data.
 func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -248,7 +237,6 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 
 // Its state was never flushed, so nothing else shows what the member had.
 func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
-	t.Parallel()
 	members := startThree(t)
 	for i, m := range members {
 		o := m.restartOptions()

@@ -31,7 +31,6 @@ import (
 )
 
 func TestJoin_UnusedFounderJoinsTheMemberWithData(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options, 1)
 	startMember(t, options[1])
@@ -40,7 +39,6 @@ func TestJoin_UnusedFounderJoinsTheMemberWithData(t *testing.T) {
 
 // A member without a leader responds only at the caller's deadline.
 func TestJoin_UnusedFounderWaitsForAClusterWithoutALeader(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	runAlone(t, options[:1])
 	others := slices.Clone(options[1:])
@@ -116,7 +114,6 @@ func serves(t *testing.T, o Options) bool {
 }
 
 func TestJoin_AwaitingFounderDoesNotServeWithoutItsToken(t *testing.T) {
-	t.Parallel()
 	founder := awaitingFounder(t)[0]
 	if serves(t, founder) {
 		t.Fatal("it serves with its token")
@@ -128,7 +125,6 @@ func TestJoin_AwaitingFounderDoesNotServeWithoutItsToken(t *testing.T) {
 }
 
 func TestJoin_AwaitingFounderWaitsAfterThatMemberLostItsDisk(t *testing.T) {
-	t.Parallel()
 	options := awaitingFounder(t)
 	must(t, os.RemoveAll(options[1].Config.DataDir))
 	defer startWaiting(t, options[1], "cannot join the cluster; retrying")()
@@ -138,7 +134,6 @@ func TestJoin_AwaitingFounderWaitsAfterThatMemberLostItsDisk(t *testing.T) {
 }
 
 func TestJoin_UnusedFounderWaitsForTheClusterOfItsNamesake(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "one")
 	runAlone(t, options, 1)
 	namesake := startMember(t, options[1])
@@ -176,7 +171,6 @@ func (e invitingEntry) Discover(ctx context.Context, _ *admin.DiscoverRequest) (
 
 // The founder refuses the member's certificate, as it does if its own clock is wrong.
 func TestJoin_UnusedFounderDoesNotServeAfterAFailedAdmission(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options[:1])
 	token, err := credential.ClusterToken(&options[1].Config)
@@ -197,7 +191,6 @@ func TestJoin_UnusedFounderDoesNotServeAfterAFailedAdmission(t *testing.T) {
 
 // The other member has no cluster token, and waits for an invitation from the founder.
 func TestJoin_UnusedFounderTakesABrokenConnectionForNoCluster(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options[:1])
 	config, err := pki.DiscoveryListenerTLS()
@@ -218,7 +211,6 @@ func TestJoin_UnusedFounderTakesABrokenConnectionForNoCluster(t *testing.T) {
 }
 
 func TestJoin_FounderForgetsAClusterOnceAllAreNew(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "one")
 	runAlone(t, options, 1)
 	namesake := startMember(t, options[1])
@@ -240,7 +232,6 @@ func TestJoin_FounderForgetsAClusterOnceAllAreNew(t *testing.T) {
 }
 
 func TestJoin_UnusedFounderWaitsForAClusterOfANewerFormat(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options[:1])
 	options[1].Config.Join = options[1].Config.Join[1:]
@@ -253,7 +244,6 @@ func TestJoin_UnusedFounderWaitsForAClusterOfANewerFormat(t *testing.T) {
 
 // A member of an older version reports that it has no leader, but sends no header.
 func TestJoin_UnusedFounderWaitsForAnOlderCluster(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options[:1])
 	config, err := pki.DiscoveryListenerTLS()
@@ -271,7 +261,6 @@ func TestJoin_UnusedFounderWaitsForAnOlderCluster(t *testing.T) {
 }
 
 func TestJoin_UnusedFounderDoesNotServeBesideALockedMember(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options, 1)
 	must(t, startMember(t, options[1]).member().pki.Lock(testContext(t), false))

@@ -55,7 +55,6 @@ func runAlone(t *testing.T, options []Options, withData ...int) {
 }
 
 func TestJoin_UnusedMembersFormOneCluster(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	runAlone(t, options)
 	first := startMember(t, options[0]) // it does not wait for the others
@@ -67,7 +66,6 @@ func TestJoin_UnusedMembersFormOneCluster(t *testing.T) {
 }
 
 func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options, 0, 1)
 	members := startTogether(t, options)
@@ -90,7 +88,6 @@ func TestOtherClusters_MembersWithDataReportEachOther(t *testing.T) {
 
 // The disks were copied to new machines, and the old ones boot again.
 func TestOtherClusters_CopiedClusterIsReported(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one")
 	runAlone(t, options, 0)
 	copied := equalOptions(t, "one")[0]
@@ -101,7 +98,6 @@ func TestOtherClusters_CopiedClusterIsReported(t *testing.T) {
 }
 
 func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	runAlone(t, options[:1])
 	image := options[0]
@@ -131,7 +127,6 @@ func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
 }
 
 func TestRecover_OldMajorityStopsWriting(t *testing.T) {
-	t.Parallel()
 	options := recoverFirst(t, startThree(t))
 	old := startTogether(t, options[1:])
 	must(t, old[0].put("old", 10))
@@ -162,7 +157,6 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 }
 
 func TestRecover_OldSoleVoterEnds(t *testing.T) {
-	t.Parallel()
 	voter, learner := startMember(t, advertisedOptions(t, "voter")), startMember(t, advertisedOptions(t, "learner"))
 	learner.join(voter.invite(&admin.InviteRequest{Learner: true}))
 	options := recoverFirst(t, []*testMember{learner, voter})
@@ -172,7 +166,6 @@ func TestRecover_OldSoleVoterEnds(t *testing.T) {
 
 // A copy is recovered at another address, to read its data.
 func TestRecover_CopyStopsNobody(t *testing.T) {
-	t.Parallel()
 	members := startThree(t)
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())
@@ -185,7 +178,6 @@ func TestRecover_CopyStopsNobody(t *testing.T) {
 
 // A removed member is recovered at its address, which join still names.
 func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
@@ -206,7 +198,6 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 
 // A machine has joined the founder's old image. Then the founder's real disk returns.
 func TestIdentify_StrangerEndsNoMajority(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	runAlone(t, options[:1], 0)
 	image, reinstalled := options[0], options[1]
@@ -228,7 +219,6 @@ func TestIdentify_StrangerEndsNoMajority(t *testing.T) {
 
 // No member remembers the founder's later incarnations.
 func TestIdentify_OldFounderEndsAndExpelsNobody(t *testing.T) {
-	t.Parallel()
 	options := equalOptions(t, "one", "two", "three")
 	runAlone(t, options[:1])
 	image := copyOptions(t, options[0]).Config.DataDir

@@ -41,7 +41,6 @@ func (g *gatedMachine) Apply(entries []raft.Entry) [][]byte {
 
 // The caller may have applied the revocation, and a newer grant of the ID.
 func TestForwardedKeeper_AppliesWhatIsCommittedFirst(t *testing.T) {
-	t.Parallel()
 	machine, o := new(gatedMachine), testOptions(t, shortDir(t))
 	o.Probe = machine
 	m := startMember(t, o)

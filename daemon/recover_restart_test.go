@@ -67,7 +67,6 @@ func TestRecover_DoesNotApplyToTheMemberThatJoinedMeanwhile(t *testing.T) {
 
 // The new cluster has another ID, so the member would not start with its certificate.
 func TestRecover_RefusesALockedMember(t *testing.T) {
-	t.Parallel()
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()

@@ -16,7 +16,6 @@ import (
 )
 
 func TestClose_SucceedsIfTheQuorumIsLostDuringARemoval(t *testing.T) {
-	t.Parallel()
 	o := anyPortOptions(t, "one")
 	o.stopTimeout, o.closeTimeout = defaultStopTimeout, 3*defaultCloseTimeout // together less than a removal's timeout
 	one, two, three := startMember(t, o), startMember(t, anyPortOptions(t, "two")), startMember(t, anyPortOptions(t, "three"))

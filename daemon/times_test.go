@@ -6,7 +6,6 @@ package daemon
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -52,9 +51,6 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 		if got := members[1].awaitTimed(); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("members differ:\n%v\n%v", got, want)
 		}
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.dir.MemberID() })
-		if err := members[at].member().node.TransferLeadership(testContext(t), members[(at+1)%3].d.dir.MemberID()); err != nil {
-			t.Fatal(err)
-		}
+		moveLeader(t, members)
 	}
 }
