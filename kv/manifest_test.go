@@ -316,9 +316,10 @@ func TestManifest_DoesNotGrowWithTheNumberOfFlushes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for index := range uint64(300) {
-		put(t, s, index+1, strings.Repeat("k", 4000), "")
-		if err := s.Flush(); err != nil {
+	key := append([]byte(strings.Repeat("k", 4000)), 0)
+	for range 300 {
+		// Each manifest lists all tables, which would pile up if Pebble compactions fell behind.
+		if err := errors.Join(s.db.Set(key, nil, pebble.NoSync), s.Flush(), s.db.Compact(t.Context(), []byte{0, 0}, []byte{0xff, 0}, false)); err != nil {
 			t.Fatal(err)
 		}
 	}
