@@ -45,7 +45,7 @@ func (m *machine) loseDevice(d dice) (heal func()) {
 // recoverOnLostDevice attempts the recovery of a running member, which writes a table when
 // it stops or else when it is recovered.
 func (a *aftermath) recoverOnLostDevice(m *machine) {
-	defer together(m.loseDevice(a.dice), m.excuse(func(err error) bool { return says(err, syscall.EIO.Error()) }), m.start)()
+	defer together(m.loseDevice(a.dice), m.excuse(func(err error) bool { return isRestartable(err, syscall.EIO) }), m.start)()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() { _, _ = m.cleatctl(ctx, "recover", "--force-new-cluster") }() // it waits in vain for the new cluster

@@ -180,7 +180,7 @@ func (i *injection) stall(m *machine, f host.DiskFault) func() {
 // failDisk makes all writes fail, or only the syncs, or one of them, so that the member ends. The operator starts it again.
 func failDisk(i *injection) func() {
 	m, cause := i.machine, pick(i.dice, syscall.EIO, syscall.ENOSPC)
-	covers := func(err error) bool { return isLate(err) || strings.Contains(err.Error(), cause.Error()) }
+	covers := func(err error) bool { return isRestartable(err, cause) }
 	fault := host.DiskFault{Fails: cause, SyncsOnly: !i.oneIn(3), Spares: i.IntN(10), Once: i.oneIn(2)}
 	return together(m.Disk.Inject(fault), m.excuse(covers), m.start, func() {
 		time.AfterFunc(3*time.Second, m.start) // it may have been about to end

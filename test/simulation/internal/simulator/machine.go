@@ -136,9 +136,14 @@ func (m *machine) cleatd(ctx context.Context, p *host.Process) error {
 	return err
 }
 
-// isInterrupted reports whether a stop has cut something short.
+// isInterrupted reports whether a stop has cut something short, and nothing else has failed.
 func isInterrupted(err error) bool {
-	return says(err, context.Canceled.Error()) || says(err, context.DeadlineExceeded.Error())
+	for line := range strings.Lines(err.Error()) { // one for each joined error
+		if !strings.Contains(line, context.Canceled.Error()) && !strings.Contains(line, context.DeadlineExceeded.Error()) {
+			return false
+		}
+	}
+	return true
 }
 
 func (m *machine) options(p *host.Process) (daemon.Options, error) {
