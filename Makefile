@@ -134,7 +134,7 @@ reach: toolchain ## measure the statements that a search of FOR (15m) covers, in
 
 .PHONY: mutants
 mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds, and how fast
-	@cd test/simulation && go test -tags $(TAGS),integration -timeout 0 -run Mutants_ -mutants '$(or $(MUTANTS),.)'
+	@cd test/simulation && go test -tags $(TAGS),integration -timeout 0 -run Mutants_ -seed 0 -mutants '$(or $(MUTANTS),.)'
 
 .PHONY: model
 model: setup ## check the Promela model of replication with spin, at its large bounds
