@@ -108,7 +108,10 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 		return false, err
 	}
 	if i.locked != nil && current.locked == nil {
-		return false, i.locked // the key is being fetched, or this member is about to be locked
+		if errors.Is(i.locked, ErrClusterKey) {
+			return false, fmt.Errorf("%w: %w", ErrClusterKeyPending, i.locked)
+		}
+		return false, i.locked // such as when this member is about to be locked
 	}
 	a.saveMu.Lock()
 	defer a.saveMu.Unlock()

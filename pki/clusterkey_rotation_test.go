@@ -341,3 +341,38 @@ func deepDecode(v any) any {
 	}
 	return v
 }
+
+func TestClusterKeyRotation_PostponesAJoinAtAMemberThatLacksTheNewKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newKeyCluster(t, 3)
+		j := join(t, createToken(t, f.members[1].Authority, TokenRequest{}))
+		f.end(3) // it serves, but fetches no key
+		if _, err := f.members[1].RotateClusterKey(t.Context(), time.Second); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.members[3].Admit(t.Context(), ask(t, j), 4); !errors.Is(err, ErrClusterKeyPending) || !errors.Is(err, ErrClusterKey) {
+			t.Errorf("%v, want ErrClusterKeyPending and ErrClusterKey", err)
+		}
+		if _, err := j.checkAdmission(admit(t, f.members[2].Authority, j, 5)); err != nil {
+			t.Errorf("at another member: %v", err)
+		}
+	})
+}
+
+func TestClusterKeyRotation_GivesTheNewKeyToAMachineThatIsBeingAdmitted(t *testing.T) {
+	c := configWithReplica(t)
+	between := &hookLedger{Ledger: c.Ledger}
+	c.Ledger, c.Members = between, func() []uint64 { return []uint64{c.MemberID} }
+	a := open(t, c)
+	j := join(t, createToken(t, a, TokenRequest{}))
+	var rotation ClusterKeyRotation
+	between.happens = func() {
+		var err error
+		if rotation, err = a.RotateClusterKey(t.Context(), time.Minute); err != nil {
+			t.Error(err)
+		}
+	}
+	if _, err := j.checkAdmission(admit(t, a, j, 4)); err != nil || !rotation.Sealed {
+		t.Errorf("after the rotation %+v: %v", rotation, err)
+	}
+}

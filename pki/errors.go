@@ -17,6 +17,9 @@ var (
 	// ErrClusterKey means that this member cannot open the CA's keys: it has no
 	// cluster key, or the wrong one.
 	ErrClusterKey = clusterkey.ErrClusterKey
+	// ErrClusterKeyPending means that the cluster key was replaced, and this member is
+	// still fetching the new one. The error is also an ErrClusterKey.
+	ErrClusterKeyPending = errors.New("pki: this member has not received the new cluster key yet")
 	// ErrLocked means that an administrator has locked the CA at this member.
 	ErrLocked = clusterkey.ErrLocked
 	// ErrLastClusterKey means that the cluster key is not removed, since no other

@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/audit"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
@@ -49,8 +51,8 @@ func (a *Authority) CheckJoin(ctx context.Context, r JoinRequest) (TokenInfo, er
 // that a machine with this key got before, or else the given one, which must be new.
 //
 // The error is one of token.Table.Redeem's, or ErrCertificateRequest, ErrPublicKey or
-// ErrName. An admitted machine is not yet a member of the raft cluster. A member
-// that was removed is not admitted again.
+// ErrName. After ErrClusterKeyPending the machine may ask again. An admitted machine is
+// not yet a member of the raft cluster. A member that was removed is not admitted again.
 func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Admission, error) {
 	redemption, csr, err := parseJoinRequest(r)
 	if err != nil {
@@ -63,7 +65,6 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if err := a.Locked(); err != nil {
 		return Admission{}, err
 	}
-	ring := a.config.keyStore.Ring()
 	redemption.Member = member
 	info, member, err := a.tokens.Redeem(ctx, redemption)
 	if err != nil {
@@ -77,7 +78,10 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if err := a.refreshCA(ctx); err != nil {
 		return Admission{}, err
 	}
-	i := a.ca()
+	i, ring := a.ca(), a.config.keyStore.Ring()
+	if _, err := i.record.openWith(ledger.Discard{}, ring); err != nil { // a lock or a rotation has just deleted the key
+		return Admission{}, cmp.Or(a.Locked(), fmt.Errorf("%w: %w", ErrClusterKeyPending, err))
+	}
 	chain, err := i.sign(ctx, csr, Peer, profile.MemberSubject(a.config.ClusterID, member, hosts), i.memberTTL(a.identityOptions.Load()))
 	if err != nil {
 		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexid.Padded(member), err)

@@ -85,7 +85,7 @@ func (s *JoinServer) refuse(ctx context.Context, err error, token string) error 
 	if _, isStatus := status.FromError(err); isStatus {
 		return err
 	}
-	if errors.Is(err, raft.ErrUnknown) {
+	if errors.Is(err, raft.ErrUnknown) || errors.Is(err, pki.ErrClusterKeyPending) {
 		return status.Error(codes.Unavailable, err.Error()) // safe to retry: the key identifies the machine
 	}
 	return statusError(s.log, "Admit", err)

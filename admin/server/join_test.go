@@ -243,3 +243,16 @@ func TestJoinServer_RemovedMemberLetsTheMachineRetry(t *testing.T) {
 		t.Errorf("the next attempt: %v", err)
 	}
 }
+
+func TestJoinServer_MemberWithoutTheNewClusterKeyLetsTheMachineRetry(t *testing.T) {
+	s := start(t)
+	*s.address = startJoinServer(t, s.authority, new(error))
+	invited, err := s.client.Invite(t.Context(), &admin.InviteRequest{TtlSeconds: 60})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.ledger.fail(errors.Join(pki.ErrClusterKeyPending, pki.ErrClusterKey))
+	if _, err := requestJoin(t, invited.Address, newJoinAttempt(t, invited.Token), nil); status.Code(err) != codes.Unavailable {
+		t.Errorf("%v; want Unavailable", err)
+	}
+}
