@@ -151,7 +151,8 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	a.audit = audit.New(auditLedger{c.Ledger}, c.MemberID, c.Logger)
 	a.keys = clusterkey.NewKeeper(clusterkey.Config{
 		Store: c.keyStore, CA: currentCA{a}, Ledger: c.Ledger, Replica: c.Replica,
-		MemberID: c.MemberID, Members: c.Members, Fetch: c.FetchClusterKey, Audit: a.audit, Logger: c.Logger,
+		MemberID: c.MemberID, Members: c.Members, Admitted: a.admittedMachines, Fetch: c.FetchClusterKey,
+		Audit: a.audit, Logger: c.Logger,
 	})
 	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)

@@ -376,3 +376,101 @@ func TestClusterKeyRotation_GivesTheNewKeyToAMachineThatIsBeingAdmitted(t *testi
 		t.Errorf("after the rotation %+v: %v", rotation, err)
 	}
 }
+
+// The member's own copy of the CA still names the old key, which all members have.
+func TestClusterKeyRotation_IsNotFinishedByAMemberThatFailsToFetch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newKeyCluster(t, 3)
+		f.end(3)
+		r, err := f.members[1].RotateClusterKey(t.Context(), time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c, reachable := &f.members[3].config, time.Now().Add(time.Minute)
+		fetch := c.FetchClusterKey
+		c.Offline, c.Registerer = true, nil
+		c.FetchClusterKey = func(ctx context.Context, r ClusterKeyRequest) ([]byte, error) {
+			if time.Now().Before(reachable) {
+				return nil, errors.New("connection reset")
+			}
+			return fetch(ctx, r)
+		}
+		f.start(3)
+		pass(5 * time.Minute)
+		for _, m := range f.members {
+			f.wantKey(m.Authority, r.New)
+		}
+	})
+}
+
+// rotateAfterAdmission returns the configuration of a machine that has only the old key.
+func (f *keyCluster) rotateAfterAdmission(member uint64) (Config, ClusterKeyRotation) {
+	f.t.Helper()
+	a := f.members[1].Authority
+	j := join(f.t, createToken(f.t, a, TokenRequest{}))
+	m := admit(f.t, a, j, member)
+	if err := j.Accept(m); err != nil {
+		f.t.Fatal(err)
+	}
+	r, err := a.RotateClusterKey(f.t.Context(), time.Minute)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	pass(time.Minute)
+	c := newcomer(a, j, m)
+	c.Registerer = nil
+	c.FetchClusterKey = func(ctx context.Context, r ClusterKeyRequest) ([]byte, error) { return f.fetch(ctx, member, r) }
+	return c, r
+}
+
+func TestClusterKeyRotation_ReachesAMachineThatWasAdmittedBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newKeyCluster(t, 3)
+		c, r := f.rotateAfterAdmission(4)
+		if _, err := f.members[2].RotateClusterKey(t.Context(), time.Minute); !errors.Is(err, ErrClusterKeyRotation) {
+			t.Errorf("another rotation: %v, want ErrClusterKeyRotation", err)
+		}
+		f.mu.Lock()
+		f.listed = append(f.listed, 4)
+		f.mu.Unlock()
+		f.members[4] = &keeper{config: c}
+		f.start(4)
+		pass(time.Minute)
+		for _, m := range f.members {
+			f.wantKey(m.Authority, r.New)
+		}
+	})
+}
+
+func TestClusterKeyRotation_WaitsForAnAdmittedMachineUntilItsTokenExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newKeyCluster(t, 3)
+		_, r := f.rotateAfterAdmission(4)
+		if s := f.members[2].ClusterKeyStatus(); s.Previous != r.Old {
+			t.Errorf("the rotation has ended: %+v", s)
+		}
+		pass(2 * time.Hour)
+		for _, m := range f.members {
+			f.wantKey(m.Authority, r.New)
+		}
+	})
+}
+
+func TestClusterKeyRotation_UnlockRescuesAMachineThatStartsTooLate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newKeyCluster(t, 3)
+		c, r := f.rotateAfterAdmission(4)
+		pass(2 * time.Hour)
+		f.members[4] = &keeper{config: c}
+		late := f.start(4)
+		export, _, err := f.members[1].ExportClusterKey(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := late.Unlock(t.Context(), export); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Minute)
+		f.wantKey(late, r.New)
+	})
+}

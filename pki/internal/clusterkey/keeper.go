@@ -61,6 +61,9 @@ type Config struct {
 
 	MemberID uint64
 	Members  func() []uint64 // nil: this member alone
+	// Admitted returns the machines that have received the keys and may still join the
+	// given members. Nil: there are none.
+	Admitted func(ctx context.Context, members []uint64) ([]uint64, error)
 	// Fetch asks the other members for a key. Nil: none can be asked.
 	Fetch func(context.Context, ClusterKeyRequest) ([]byte, error)
 

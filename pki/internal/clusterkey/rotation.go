@@ -68,6 +68,9 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 		return r, err
 	}
 	if s.Previous != "" {
+		if err := k.checkAdmitted(ctx, k.memberIDs(), s.Previous); err != nil {
+			return r, err
+		}
 		missing, err := k.lacking(ctx, r.Old)
 		if err != nil {
 			return r, err

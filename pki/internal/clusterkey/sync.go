@@ -150,21 +150,28 @@ func (k *Keeper) fetchMissingKeys(ctx context.Context, s keyState) error {
 			return err
 		}
 	}
-	raw, err := k.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
-	if err != nil || raw == nil {
+	id, err := k.ledgerID(ctx)
+	if err != nil || id == "" {
 		return err
 	}
-	record, err := k.config.CA.Decode(raw)
-	if err != nil {
+	if err := k.ensure(ctx, id); err != nil {
 		return err
 	}
-	if err := k.ensure(ctx, record.KeyID); err != nil {
-		return err
-	}
-	if k.locked() == nil && k.currentID() == record.KeyID {
+	if k.locked() == nil && k.currentID() == id {
 		return nil
 	}
 	return errors.Join(k.config.CA.Refresh(ctx), k.config.CA.Reopen())
+}
+
+// ledgerID returns the ID of the key that seals the cluster's CA, if there is one. At a
+// member that lacks this key, currentID is an older one.
+func (k *Keeper) ledgerID(ctx context.Context) (string, error) {
+	raw, err := k.config.Ledger.Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
+	if err != nil || raw == nil {
+		return "", err
+	}
+	record, err := k.config.CA.Decode(raw)
+	return record.KeyID, err
 }
 
 func (k *Keeper) recordHeldKeys(ctx context.Context) error {
@@ -188,9 +195,17 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	if seen.Previous == "" || seen.Next != "" {
 		return nil
 	}
-	holders, err := k.keyHolders(ctx)
-	if err != nil || len(membersWithoutKey(k.currentID(), k.memberIDs(), holders)) > 0 {
+	id, err := k.ledgerID(ctx)
+	if err != nil {
 		return err
+	}
+	members := k.memberIDs()
+	holders, err := k.keyHolders(ctx)
+	if err != nil || len(membersWithoutKey(id, members, holders)) > 0 {
+		return err
+	}
+	if err := k.checkAdmitted(ctx, members, seen.Previous); err != nil {
+		return err // Run tries again: no change of the ledger marks a token's expiry
 	}
 	completed := false
 	err = k.updateKeyState(ctx, func(s *keyState) error {
@@ -204,6 +219,20 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 		k.config.Audit.Record(ctx, audit.Event{Kind: audit.Keys, Message: "all members have the cluster key", Detail: "key " + seen.Previous + " is deleted"})
 	}
 	return err
+}
+
+// checkAdmitted returns an error while a machine is admitted but not among the members. It
+// may have only the previous key, without which no member could send it the new one.
+func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous string) error {
+	if k.config.Admitted == nil {
+		return nil
+	}
+	admitted, err := k.config.Admitted(ctx, members)
+	if err != nil || len(admitted) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %s was admitted but is not a member yet, and may need the old cluster key %s: start that machine, or revoke its token (cleatctl token list)",
+		ErrClusterKeyRotation, hexIDs(admitted), previous)
 }
 
 // removeOldKeys deletes keys that seal nothing any more. It first applies the
