@@ -396,6 +396,10 @@ func TestClusterKeyRotation_IsNotFinishedByAMemberThatFailsToFetch(t *testing.T)
 			return fetch(ctx, r)
 		}
 		f.start(3)
+		pass(time.Second)
+		if s := f.members[3].ClusterKeyStatus(); !slices.Equal(s.Missing, []uint64{3}) {
+			t.Errorf("%+v, want that the member misses the key", s)
+		}
 		pass(5 * time.Minute)
 		for _, m := range f.members {
 			f.wantKey(m.Authority, r.New)

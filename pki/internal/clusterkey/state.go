@@ -203,6 +203,10 @@ func (k *Keeper) Status() ClusterKeyStatus {
 	case s.Next != "":
 		status.Missing = membersWithoutKey(s.Next, k.memberIDs(), holders)
 	case s.Previous != "":
+		raw, _ := k.config.Replica.Get(ledger.CABucket, []byte(ledger.CAKey)) // Decode then fails
+		if record, err := k.config.CA.Decode(raw); err == nil {
+			key = record.KeyID // this member may be the one that lacks it
+		}
 		status.Missing = membersWithoutKey(key, k.memberIDs(), holders)
 	}
 	return status

@@ -3,6 +3,7 @@
 package clusterkey
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -105,7 +106,9 @@ func (k *Keeper) Run(ctx context.Context) {
 		keys, ca := ledger.Changed(k.config.Replica, Bucket), ledger.Changed(k.config.Replica, ledger.CABucket)
 		err := k.syncOnce(ctx)
 		var again <-chan time.Time
-		if err != nil && ctx.Err() == nil {
+		if errors.Is(err, errAdmitted) {
+			again = time.After(maxRetry) // no change of the ledger marks a token's expiry
+		} else if err != nil && ctx.Err() == nil {
 			delay := retry.Next()
 			level := slog.LevelDebug // a starting member has no leader yet
 			if delay > maxQuietRetry {
@@ -139,7 +142,11 @@ func (k *Keeper) syncOnce(ctx context.Context) error {
 	if err := k.recordHeldKeys(ctx); err != nil {
 		return errors.Join(fetchErr, err)
 	}
-	return errors.Join(fetchErr, k.finishRotation(ctx, s), k.removeOldKeys(ctx))
+	finishErr := k.finishRotation(ctx, s)
+	if errors.Is(finishErr, errAdmitted) {
+		return cmp.Or(fetchErr, finishErr) // a failure takes precedence over the wait
+	}
+	return errors.Join(fetchErr, finishErr, k.removeOldKeys(ctx))
 }
 
 // fetchMissingKeys fetches the keys that this member lacks, and opens the CA with
@@ -205,7 +212,7 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 		return err
 	}
 	if err := k.checkAdmitted(ctx, members, seen.Previous); err != nil {
-		return err // Run tries again: no change of the ledger marks a token's expiry
+		return err
 	}
 	completed := false
 	err = k.updateKeyState(ctx, func(s *keyState) error {
@@ -221,7 +228,9 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	return err
 }
 
-// checkAdmitted returns an error while a machine is admitted but not among the members. It
+var errAdmitted = errors.New("was admitted but is not a member yet")
+
+// checkAdmitted returns errAdmitted while a machine is admitted but not among the members. It
 // may have only the previous key, without which no member could send it the new one.
 func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous string) error {
 	if k.config.Admitted == nil {
@@ -231,8 +240,8 @@ func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous s
 	if err != nil || len(admitted) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: %s was admitted but is not a member yet, and may need the old cluster key %s: start that machine, or revoke its token (cleatctl token list)",
-		ErrClusterKeyRotation, hexIDs(admitted), previous)
+	return fmt.Errorf("%w: %s %w, and may need the old cluster key %s: start that machine, or revoke its token (cleatctl token list)",
+		ErrClusterKeyRotation, hexIDs(admitted), errAdmitted, previous)
 }
 
 // removeOldKeys deletes keys that seal nothing any more. It first applies the
