@@ -160,7 +160,7 @@ func caKeyRotate(c *cli.Context) error {
 		done := keyResult{Key: reply.GetNew(), Old: reply.GetOld(), Missing: hexid.Each(hexid.Short, reply.GetMissing())}
 		text := fmt.Sprintf("Rotated the cluster key to %s; ", done.Key)
 		if len(done.Missing) == 0 {
-			text += "all members have it and delete " + done.Old
+			text += "all members have it and delete " + done.Old + " unless a joining machine still needs it"
 		} else {
 			text += fmt.Sprintf("the members delete %s once %s have the new one, which are down or locked", done.Old, strings.Join(done.Missing, ", "))
 		}

@@ -90,11 +90,16 @@ func sealClusterKey(c *cli.Context, path string) (id string, err error) {
 	return id, err
 }
 
-// checkKeyCopies fails if this machine has the only copy of the cluster key.
+// checkKeyCopies fails if this machine has the only copy of the cluster key, or if its
+// credential has an old key that others may still need to fetch the new one.
 func checkKeyCopies(ctx context.Context, member admin.AdminClient) error {
 	s, err := member.Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {
 		return fmt.Errorf("get the status: %w", err)
+	}
+	if key := s.GetClusterKey(); key.GetStale() && key.GetPrevious() != "" {
+		return fmt.Errorf("the credential has the old key %s, which an absent member or a joining machine still needs: "+
+			"repeat the command when cleatctl status no longer says \"replaces\"", key.GetPrevious())
 	}
 	if s.GetClusterKey().GetExported() {
 		return nil
