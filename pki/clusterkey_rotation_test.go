@@ -16,7 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
@@ -195,12 +194,9 @@ func TestClusterKeyRotation_DoesNotWaitForARemovedMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.forget(3)
-		// The members compare their keys again when the bucket changes.
-		if _, err := f.ledger.Commit(t.Context(), []Op{{Bucket: clusterkey.Bucket, Key: []byte("none")}}); err != nil {
-			t.Fatal(err)
-		}
 		pass(time.Minute)
+		f.forget(3)
+		pass(2 * time.Minute)
 		f.wantKey(f.members[1].Authority, r.New)
 		f.wantKey(f.members[2].Authority, r.New)
 	})

@@ -106,8 +106,9 @@ func (k *Keeper) Run(ctx context.Context) {
 		keys, ca := ledger.Changed(k.config.Replica, Bucket), ledger.Changed(k.config.Replica, ledger.CABucket)
 		err := k.syncOnce(ctx)
 		var again <-chan time.Time
-		if errors.Is(err, errAdmitted) {
-			again = time.After(maxRetry) // no change of the ledger marks a token's expiry
+		if errors.Is(err, errOldKeyNeeded) {
+			retry.Reset()
+			again = time.After(maxRetry) // neither bucket changes at a removal or a token's expiry
 		} else if err != nil && ctx.Err() == nil {
 			delay := retry.Next()
 			level := slog.LevelDebug // a starting member has no leader yet
@@ -143,7 +144,7 @@ func (k *Keeper) syncOnce(ctx context.Context) error {
 		return errors.Join(fetchErr, err)
 	}
 	finishErr := k.finishRotation(ctx, s)
-	if errors.Is(finishErr, errAdmitted) {
+	if errors.Is(finishErr, errOldKeyNeeded) {
 		return cmp.Or(fetchErr, finishErr) // a failure takes precedence over the wait
 	}
 	return errors.Join(fetchErr, finishErr, k.removeOldKeys(ctx))
@@ -197,6 +198,9 @@ func (k *Keeper) recordHeldKeys(ctx context.Context) error {
 	return nil
 }
 
+// errOldKeyNeeded is no failure: the rotation waits for a member or an admitted machine.
+var errOldKeyNeeded = errors.New("may need the old cluster key")
+
 // finishRotation completes a rotation in the ledger when all members have the new key.
 func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	if seen.Previous == "" || seen.Next != "" {
@@ -208,8 +212,11 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	}
 	members := k.memberIDs()
 	holders, err := k.keyHolders(ctx)
-	if err != nil || len(membersWithoutKey(id, members, holders)) > 0 {
+	if err != nil {
 		return err
+	}
+	if len(membersWithoutKey(id, members, holders)) > 0 {
+		return errOldKeyNeeded
 	}
 	if err := k.checkAdmitted(ctx, members, seen.Previous); err != nil {
 		return err
@@ -228,9 +235,7 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	return err
 }
 
-var errAdmitted = errors.New("was admitted but is not a member yet")
-
-// checkAdmitted returns errAdmitted while a machine is admitted but not among the members. It
+// checkAdmitted returns errOldKeyNeeded while a machine is admitted but not among the members. It
 // may have only the previous key, without which no member could send it the new one.
 func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous string) error {
 	if k.config.Admitted == nil {
@@ -240,8 +245,8 @@ func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous s
 	if err != nil || len(admitted) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: %s %w, and may need the old cluster key %s: start that machine, or revoke its token (cleatctl token list)",
-		ErrClusterKeyRotation, hexIDs(admitted), errAdmitted, previous)
+	return fmt.Errorf("%w: %s was admitted but is not a member yet, and %w %s: start that machine, or revoke its token (cleatctl token list)",
+		ErrClusterKeyRotation, hexIDs(admitted), errOldKeyNeeded, previous)
 }
 
 // removeOldKeys deletes keys that seal nothing any more. It first applies the
