@@ -35,8 +35,9 @@ that systemd can decrypt the credential, restarts the member with it, and then d
 the key from the data directory. If a step fails, it stops there, and the member keeps
 its key.
 
-Run it as root, and again after "cleatctl ca key rotate". The key must have been exported,
-or another member must have it, because nothing else can replace a broken TPM or disk.
+Run it as root, and again after "cleatctl ca key rotate", once all members have the new
+key. The key must have been exported, or another member must have it, because nothing else
+can replace a broken TPM or disk.
 
 Example:
   cleatctl ca key seal`,
@@ -98,8 +99,8 @@ func checkKeyCopies(ctx context.Context, member admin.AdminClient) error {
 		return fmt.Errorf("get the status: %w", err)
 	}
 	if key := s.GetClusterKey(); key.GetStale() && key.GetPrevious() != "" {
-		return fmt.Errorf("the credential has the old key %s, which an absent member or a joining machine still needs: "+
-			"repeat the command when cleatctl status no longer says \"replaces\"", key.GetPrevious())
+		return fmt.Errorf("an absent member or a joining machine still needs the old key %s: start, unlock or remove that member (cleatctl status), "+
+			"or start the machine or revoke its token (cleatctl token list), and repeat the command after a minute", key.GetPrevious())
 	}
 	if s.GetClusterKey().GetExported() {
 		return nil

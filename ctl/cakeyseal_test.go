@@ -69,7 +69,7 @@ func TestClusterKeySeal_RemovesThePlainKeyLast(t *testing.T) {
 		"another member is locked":    {other(&admin.ClusterKey{Id: "k", Locked: "by alice"}), rot13, restart, "cleatctl ca key export FILE first; nothing has changed", false, false},
 		"another member has an old":   {other(&admin.ClusterKey{Id: "j"}), rot13, restart, "cleatctl ca key export FILE first; nothing has changed", false, false},
 		"a rotation has ended":        {rotated(""), rot13, restart, "", true, true},
-		"others need the old key":     {rotated("j"), rot13, restart, "the credential has the old key j", false, false},
+		"others need the old key":     {rotated("j"), rot13, restart, "still needs the old key j", false, false},
 		"it cannot be encrypted":      {exported, `echo No TPM >&2; exit 1`, restart, "systemd-creds encrypt: exit status 1: No TPM; nothing has changed", false, false},
 		"it cannot be decrypted":      {exported, `[ $1 = encrypt ] && ` + rot13, restart, "systemd-creds decrypt: exit status 1", false, false},
 		"it is decrypted as another":  {exported, `echo key`, restart, "something else than it had encrypted; nothing has changed", false, false},

@@ -305,6 +305,8 @@ func clusterKeyState(s *admin.StatusResponse, key *admin.ClusterKey) string {
 	switch {
 	case key.GetNext() != "":
 		text += "; rotation to " + key.GetNext() + " is incomplete, continue it with cleatctl ca key rotate"
+	case key.GetPrevious() != "" && key.GetPrevious() == key.GetId():
+		text += "; replaced by a new key"
 	case key.GetPrevious() != "":
 		text += "; replaces " + key.GetPrevious()
 	}

@@ -131,6 +131,7 @@ func TestStatus_DescribesTheClusterKey(t *testing.T) {
 	for want, key := range map[string]*admin.ClusterKey{
 		"cluster key   k1, on disk, never exported\n":                                                                               {Id: "k1"},
 		"cluster key   k1, systemd credential, exported; replaces k0, not yet on one (1)\n":                                         {Id: "k1", Credential: true, Exported: true, Previous: "k0", Waiting: []uint64{1}},
+		"cluster key   k0, on disk, exported; replaced by a new key, not yet on one (1)\n":                                          {Id: "k0", Exported: true, Previous: "k0", Waiting: []uint64{1}},
 		"the CA is locked on one (1), which cannot issue or renew certificates: the reason: on its machine, run cleatctl ca unlock": {Id: "k1", Locked: "pki: the reason"},
 		"one (1) contains an old cluster key":                                                                                       {Id: "k1", Credential: true, Stale: true},
 		"rotation to k2 is incomplete":                                                                                              {Id: "k1", Next: "k2"},
