@@ -170,10 +170,12 @@ func (j *job) outlast(s *machine, q quiet) {
 		s.writeData(j.fleet.image)
 		s.startOnce()
 		sleep(strayLife, s.process.Done())
-		if s.kill(); !errors.Is(s.process.Err(), daemon.ErrConfig) {
+		switch s.kill(); {
+		case errors.Is(s.process.Err(), daemon.ErrConfig):
+			j.cluster.reach(stateImageRefused)
+		case !j.cluster.fleet.rotates: // after a rotation of the CA, it may trust no member
 			return fmt.Errorf("%s has run on it", s)
 		}
-		j.cluster.reach(stateImageRefused)
 		return nil
 	})
 }
