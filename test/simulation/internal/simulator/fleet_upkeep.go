@@ -12,8 +12,9 @@ import (
 )
 
 var (
-	upgradeFault  = &kind{"upgrade", 0.6, upgrade} // a run with it begins with an older data format
-	rotationFault = &kind{"rotation", 0.6, rotate}
+	upgradeFault     = &kind{"upgrade", 0.6, upgrade} // a run with it begins with an older data format
+	keyRotationFault = &kind{"key rotation", 0, rotateKeyMeanwhile}
+	rotationFault    = &kind{"rotation", 0.6, rotate}
 )
 
 // drawUpkeep gives some runs an older format, and certificates that expire during most
@@ -106,6 +107,21 @@ func (m *machine) upgradeIfTooOld(exit error) bool {
 	return true
 }
 
+func rotateKeyMeanwhile(i *injection) func() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		i.cluster.rotateKey(i.dice)
+	}()
+	return func() { <-done }
+}
+
+func (c *cluster) rotateKey(d dice) {
+	if _, err := c.ask(d, "ca", "key", "rotate", "--wait", "2s"); err == nil { // it may fail
+		c.reach(stateKeyRotated)
+	}
+}
+
 // rotate replaces the cluster key or a certificate of the CA. Commands may fail, and a
 // rotation may stay unfinished: the cluster has to work at every step.
 func rotate(i *injection) func() {
@@ -113,9 +129,7 @@ func rotate(i *injection) func() {
 	go func() {
 		defer close(done)
 		if i.oneIn(3) {
-			if _, err := c.ask(i.dice, "ca", "key", "rotate", "--wait", "2s"); err == nil {
-				c.reach(stateKeyRotated)
-			}
+			c.rotateKey(i.dice)
 			return
 		}
 		c.fleet.rotates = true

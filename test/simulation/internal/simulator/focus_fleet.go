@@ -96,6 +96,9 @@ func (p *plan) drawChange(d dice, change *kind) episode {
 		add(admitterFault, 0, trigger{event: admits, count: 1}, source)
 	}
 	if d.oneIn(3) {
+		add(keyRotationFault, 0, trigger{event: pick(d, admits, admitted, starts), count: 1}, source)
+	}
+	if d.oneIn(3) {
 		add(reloadFault, 0, trigger{event: admitted, count: 1}, source)
 	}
 	if f := &e.faults[0]; (change == lostDiskFault || change == lostLogFault) && d.oneIn(2) {
