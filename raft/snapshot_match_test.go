@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
@@ -179,6 +180,48 @@ func TestSnapshotMatch_EndsTheLogAtAnInstalledCheckpoint(t *testing.T) {
 			}
 			l.mustSend(10, 12, 10)
 			l.wantLog(12)
+		})
+	}
+}
+
+// As the leader it would write to a log that is being rewound or checked. The transport
+// calls Raft in both steps.
+func TestSnapshotMatch_WinsNoVoteDuringAnInstallation(t *testing.T) {
+	for _, stale := range []uint64{9, 20} {
+		t.Run(fmt.Sprint("log up to ", stale), func(t *testing.T) {
+			var step atomic.Pointer[func()]
+			l := newScriptedLeader(t, logstore.WAL, withTransport(func(c *transport.Config) {
+				started := c.Raft
+				c.Raft = func() *hraft.Raft {
+					if do := step.Load(); do != nil {
+						(*do)()
+					}
+					return started()
+				}
+			}))
+			l.start(3)
+			m := l.members[2]
+			winsVote := func() bool {
+				var reply hraft.RequestVoteResponse
+				request := &hraft.RequestVoteRequest{RPCHeader: m.transport.Header(), Term: 4, LastLogIndex: 10, LastLogTerm: 3}
+				return m.transport.RequestVote(serverID(3), hraft.ServerAddress(address(3)), request, &reply) == nil && reply.Granted
+			}
+			l.mustSend(0, stale, 3)
+			l.overwrite(5)
+			var won []bool
+			step.Store(new(func() {
+				if m.installedTimes() > 0 {
+					won = append(won, winsVote())
+				}
+			}))
+			l.mustInstall(10)
+			step.Store(nil)
+			if len(won) == 0 || slices.Contains(won, true) {
+				t.Errorf("votes during the installation: %v, want only refusals", won)
+			}
+			if !winsVote() {
+				t.Error("no vote after the installation")
+			}
 		})
 	}
 }

@@ -95,13 +95,27 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 	if err := t.checkReplaceable(checkpoint); err != nil {
 		return reply, err
 	}
-	installed, err := ask[hraft.InstallSnapshotResponse](t, hraft.RPC{Command: request, Reader: bytes.NewReader(token)})
+	installed, err := t.install(hraft.RPC{Command: request, Reader: bytes.NewReader(token)}, checkpoint, matched.LastLog)
 	if err != nil {
 		return reply, err
 	}
-	if installed.Success {
-		err = t.checkInstalled(checkpoint, matched.LastLog)
+	return installed, nil
+}
+
+// install has hraft replace a log that ends at formerLast by a checkpoint.
+//
+// hraft's main loop runs between the steps, and a leader writes the log without logSlot.
+// So this member asks for no votes meanwhile. An earlier request cannot elect it, because
+// the former log lacks a committed entry.
+func (t *Transport) install(rpc hraft.RPC, checkpoint storage.Position, formerLast uint64) (*hraft.InstallSnapshotResponse, error) {
+	t.installing.Store(true)
+	installed, err := ask[hraft.InstallSnapshotResponse](t, rpc)
+	if err == nil && installed.Success {
+		if err := t.checkInstalled(checkpoint, formerLast); err != nil {
+			return nil, err // the member is stopping, and must not lead with this log
+		}
 	}
+	t.installing.Store(false)
 	return installed, err
 }
 
@@ -141,9 +155,6 @@ func (t *Transport) checkInstalled(checkpoint storage.Position, formerLast uint6
 // rewindLastIndex makes the checkpoint hraft's last entry. hraft lowers its last
 // index only when an entry conflicts with its log. So it gets the checkpoint's last
 // entry in a message from nobody, while the log reports a conflict and writes nothing.
-//
-// Until then hraft may campaign with its former last entry. It cannot win, because
-// that log lacked a committed entry.
 func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
 	t.config.Store.Guarded.SetRewinding(true)
 	for {

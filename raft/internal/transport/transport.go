@@ -74,6 +74,7 @@ type Transport struct {
 	silence       time.Duration  // after which a follower gets a heartbeat
 	inbox         chan hraft.RPC // messages of other members, for hraft
 	logSlot       chan struct{}  // holds one: hraft handles a message that may change the log
+	installing    atomic.Bool    // the holder of logSlot is in install
 	work          sync.WaitGroup // receive, and the messages that it handles apart
 	currentTerm   func() uint64  // 0 until hraft is started
 	lastHeartbeat atomic.Int64   // when the transport last responded to one itself, in Unix nanoseconds
@@ -277,7 +278,7 @@ func (t *Transport) awaitReachable(id hraft.ServerID) {
 
 func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.RequestVoteRequest, resp *hraft.RequestVoteResponse) error {
-	if err := t.awaitMayVote(); err != nil {
+	if err := t.awaitMayCampaign(); err != nil {
 		return err
 	}
 	return retryBroken(func() error { return t.NetworkTransport.RequestVote(id, t.target(id, a), args, resp) })
@@ -285,7 +286,7 @@ func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,
 
 func (t *Transport) RequestPreVote(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.RequestPreVoteRequest, resp *hraft.RequestPreVoteResponse) error {
-	if err := t.awaitMayVote(); err != nil {
+	if err := t.awaitMayCampaign(); err != nil {
 		return err
 	}
 	return retryBroken(func() error { return t.NetworkTransport.RequestPreVote(id, t.target(id, a), args, resp) })

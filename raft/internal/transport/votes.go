@@ -13,7 +13,10 @@ import (
 // entries that the others count on. Config.MayVote gives it time to find that
 // out: until then it neither votes nor asks for votes.
 
-var errMayNotVote = errors.New("raft: this member may not vote yet")
+var (
+	errMayNotVote = errors.New("raft: this member may not vote yet")
+	errInstalling = errors.New("raft: this member is installing a checkpoint")
+)
 
 func isVoteRequest(rpc hraft.RPC) bool {
 	switch rpc.Command.(type) {
@@ -48,6 +51,14 @@ func (t *Transport) awaitMayVote() error {
 	case <-t.closed:
 	}
 	return errMayNotVote
+}
+
+// awaitMayCampaign returns nil if this member may ask for a vote.
+func (t *Transport) awaitMayCampaign() error {
+	if t.installing.Load() {
+		return errInstalling
+	}
+	return t.awaitMayVote()
 }
 
 // acceptVoteRequest makes hraft consider a candidate that it would reject
