@@ -39,7 +39,7 @@ func TestCluster_MembersTogether(t *testing.T) {
 		{"leases", (*allMembers).leases}, {"locks", (*allMembers).locks}, {"auth", (*allMembers).auth}, {"alarms", (*allMembers).alarms},
 		{"history", (*allMembers).history}, {"client", (*allMembers).syncedClient}, {"mutexes", (*allMembers).mutexes}, {"kill a member", (*allMembers).killMember},
 	} {
-		t.Run(b.name, func(t *testing.T) {
+		passed := t.Run(b.name, func(t *testing.T) {
 			cs.compare(t, memberRoles[0], func(s *server) {
 				m := &allMembers{server: s, cluster: s.cluster}
 				leader := m.cluster.leader()
@@ -52,6 +52,9 @@ func TestCluster_MembersTogether(t *testing.T) {
 				}
 			})
 		})
+		if !passed {
+			return // the histories may differ now, and so would every later step
+		}
 	}
 }
 

@@ -101,16 +101,21 @@ func (s *server) sendOne(r proto.Message) proto.Message {
 	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	reply, err := call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
-	// A follower of etcd gives a certificate's user the revision of the rules that it has
-	// applied so far, and the request is refused if that is not the newest.
-	for s.name == "etcd" && s.token == "" && errors.Is(rpctypes.Error(err), rpctypes.ErrAuthOldRevision) {
-		reply, err = call(ctx, s.connFor(r), s.shiftRevisions(r))
+	for s.usesAppliedAuthRevision() && errors.Is(rpctypes.Error(err), rpctypes.ErrAuthOldRevision) {
+		reply, err = call(s.withToken(ctx), s.connFor(r), s.shiftRevisions(r))
 	}
 	s.record(describe(r), outcome(r, reply, err))
 	if err != nil {
 		return nil
 	}
 	return reply
+}
+
+// usesAppliedAuthRevision reports whether a request gets the revision of the permissions
+// that its member has applied so far, and so is refused while that member lags. Both
+// programs treat simple tokens in this way, and etcd certificates too.
+func (s *server) usesAppliedAuthRevision() bool {
+	return s.cluster != nil && (s.token != "" || s.name == etcdPlaintext.name)
 }
 
 // shiftRevisions adds the base revision to the revisions in a request.
