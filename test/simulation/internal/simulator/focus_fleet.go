@@ -36,7 +36,7 @@ func focusOnFleet(p *plan, d dice) {
 		p.drawPrelude()
 		return
 	}
-	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), pick(d, 0, 0, 0, 1)
+	p.voters, p.learners = pick(d, 3, 3, 3, 3, 3, 4), d.IntN(2)
 	p.kinds = []*kind{
 		lostDiskFault, lostDiskFault, lostDiskFault, lostLogFault, removalFault, removalFault, removalFault, exodusFault, exodusFault,
 		firstRemovalFault, moveFault, singleMoveFault, singleMoveFault, namesakeFault, pick(d, oldImageFault, rotationFault, upgradeFault),
