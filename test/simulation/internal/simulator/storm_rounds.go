@@ -56,6 +56,9 @@ func (r *rounds) run() {
 	if !r.oneIn(3) {
 		r.absent = slices.DeleteFunc(r.cluster.members(), func(m *machine) bool { return m.role != learner })
 	}
+	if !r.oneIn(3) {
+		go r.electAt(pick(r.dice, installed, installed, installed, shortens, receives, persists, overwrites))
+	}
 	for sleep(0, r.over) {
 		switch {
 		case r.cluster.awaits(lingers):
@@ -311,6 +314,26 @@ func (r *rounds) elect(m, rival *machine) {
 	}
 	sleep(r.pace/2, r.over)
 	r.await(func() bool { return m == nil || r.cluster.newestLeader() == m })
+}
+
+// electAt makes each member that reaches an event campaign, while the rest of its work as a
+// follower is late. It then leads before that work is finished.
+func (r *rounds) electAt(e event) {
+	for {
+		m := r.cluster.await(trigger{event: e, count: 1}, r.over)
+		if m == nil {
+			return
+		}
+		m.logf("STORM delays what follows: %s", e)
+		heal := m.delay(host.Delays{
+			OneIn: 1, Chance: pick(r.dice, 0.3, 0.6), Longest: 500 * r.pace, Packages: []string{module + "raft"},
+			Callers: []string{module + "raft/internal/transport.(*Transport).Handle", module + "raft.(*snapshotter)"},
+		})
+		r.pause()
+		r.elect(m, nil)
+		r.pause()
+		heal()
+	}
 }
 
 // write adds up to a segment to the log, and nothing to the state. The machine may be nil.
