@@ -35,11 +35,12 @@ func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
 		}
 		return fmt.Errorf("raft: %s is receiving another checkpoint", s.id)
 	}
+	// hraft can start to install the previous checkpoint until that is declined.
+	if err := s.store.Installation.Decline(storage.AnyIndex); err != nil {
+		return fmt.Errorf("raft: discard the previous checkpoint: %w", err)
+	}
 	if meta, _ := s.store.Installation.Started(); meta != nil {
 		return fmt.Errorf("raft: %s is installing another checkpoint", s.id)
-	}
-	if err := s.store.Installation.Discard(); err != nil {
-		return fmt.Errorf("raft: discard the previous checkpoint: %w", err)
 	}
 	start := time.Now()
 	state, abort := abortable(s.store.Log.LimitCheckpoint(state))

@@ -43,6 +43,9 @@ func TestInstallation_HoldsOneCheckpoint(t *testing.T) {
 	if err := i.Start(NewSnapshotMeta(5, 1, hraft.Configuration{}, 1)); err != nil {
 		t.Error(err)
 	}
+	if err := i.Decline(AnyIndex); err != nil || p.closed > 0 {
+		t.Fatalf("declining a started installation closed it %d times: %v", p.closed, err)
+	}
 	if meta, got := i.Started(); got != p || meta.Index != 5 {
 		t.Errorf("intended %+v", meta)
 	}
