@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -78,15 +79,22 @@ func (l *scriptedLeader) mustSend(previous, last, commit uint64) {
 }
 
 func (l *scriptedLeader) install(index uint64) error {
-	m := l.members[2]
-	data, err := json.Marshal(machineState{Index: index, Commands: l.commands(index)})
-	if err == nil {
-		err = m.ReceiveCheckpoint(l.t.Context(), 1, bytes.NewReader(data))
+	if err := l.sendCheckpoint(index); err != nil {
+		return err
 	}
+	return l.sendToken(index)
+}
+
+func (l *scriptedLeader) sendCheckpoint(index uint64) error {
+	data, err := json.Marshal(machineState{Index: index, Commands: l.commands(index)})
 	if err != nil {
 		return err
 	}
-	reply, err := m.transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
+	return l.members[2].ReceiveCheckpoint(l.t.Context(), 1, bytes.NewReader(data))
+}
+
+func (l *scriptedLeader) sendToken(index uint64) error {
+	reply, err := l.members[2].transport.HandleInstallSnapshot(&hraft.InstallSnapshotRequest{
 		RPCHeader: l.header(), SnapshotVersion: 1, Term: l.term, LastLogIndex: index, LastLogTerm: l.termAt(index),
 		Configuration: hraft.EncodeConfiguration(hraftConfiguration(1)), ConfigurationIndex: 1, Size: transport.TokenSize,
 	}, bytes.NewReader(make([]byte, transport.TokenSize)))
@@ -165,6 +173,40 @@ func TestSnapshotMatch_KeepsAcknowledgedEntriesAfterACheckpoint(t *testing.T) {
 		}
 		l.wantLog(15)
 	})
+}
+
+// The follower's own snapshot truncates the checkpoint's last entry just before hraft
+// looks for it.
+func TestSnapshotMatch_KeepsAcknowledgedEntriesDuringASnapshot(t *testing.T) {
+	for _, kind := range logStores {
+		t.Run(kind, func(t *testing.T) {
+			l := newScriptedLeader(t, kind, func(c *Config) { c.SegmentBytes = 4 << 10 })
+			m := l.members[2]
+			l.mustSend(0, 200, 0) // fills a segment
+			l.mustSend(200, 205, 200)
+			if err := m.awaitApplied(timeout(t), 200); err != nil {
+				t.Fatal(err)
+			}
+			flushing, flushed := make(chan struct{}), make(chan struct{})
+			m.state.mu.Lock()
+			m.state.onWrite = sync.OnceValue(func() error { close(flushing); <-flushed; return nil })
+			m.state.mu.Unlock()
+			m.TrimLog(0)
+			<-flushing
+			finishSnapshot := sync.OnceFunc(func() {
+				close(flushed)
+				if err := l.sendCheckpoint(200); err != nil { // waits for the snapshot
+					t.Error(err)
+				}
+			})
+			// hraft's main loop reports the leader of a new term before it reads the log.
+			m.raft.RegisterObserver(hraft.NewObserver(nil, false, func(*hraft.Observation) bool { finishSnapshot(); return false }))
+			l.overwrite(206)
+			_ = l.sendToken(200) // of an earlier attempt; it may be refused
+			l.mustInstall(200)
+			l.wantLog(205)
+		})
+	}
 }
 
 // The follower's log is that of a former leader, and reaches as far as the checkpoint

@@ -92,6 +92,7 @@
 //     a checkpoint may be taken at an earlier entry, which stands for a slow applier.
 //   - A checkpoint arrives with its InstallSnapshot, and a compaction keeps one
 //     trailing entry.
+//   - No snapshot is taken while a member handles a message.
 //   - A rewind and the check after it are one step. Transport.install keeps the member
 //     from being elected in between.
 //   - A member starts in the step in which it crashes, and does not crash while it starts.

@@ -89,7 +89,9 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 	if err != nil {
 		return reply, err
 	}
-	if reply.Term, reply.Success = matched.Term, matched.Success; matched.Success || matched.Term > request.Term {
+	// A snapshot does not wait for logSlot, and may have truncated the entry since skipSnapshotted.
+	present := matched.Success || t.config.Store.Snapshots.Newest().Index >= checkpoint.Index
+	if reply.Term, reply.Success = matched.Term, matched.Success; present || matched.Term > request.Term {
 		return reply, t.config.Store.Installation.Decline(checkpoint.Index)
 	}
 	if err := t.checkReplaceable(checkpoint); err != nil {
@@ -106,7 +108,7 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 //
 // hraft's main loop runs between the steps, and a leader writes the log without logSlot.
 // So this member asks for no votes meanwhile. An earlier request cannot elect it, because
-// the former log lacks a committed entry.
+// the former log lacks a committed entry. A sole voter needs no votes, but lacks no such entry.
 func (t *Transport) install(rpc hraft.RPC, checkpoint storage.Position, formerLast uint64) (*hraft.InstallSnapshotResponse, error) {
 	t.installing.Store(true)
 	installed, err := ask[hraft.InstallSnapshotResponse](t, rpc)
