@@ -49,6 +49,20 @@ func around(before, after func() error, do func() error) error {
 
 func noError() error { return nil }
 
+// unreadableLog fails the reads of one entry.
+type unreadableLog struct {
+	logstore.Store
+	index uint64
+	cause error
+}
+
+func (s unreadableLog) GetLog(index uint64, l *hraft.Log) error {
+	if index == s.index {
+		return s.cause
+	}
+	return s.Store.GetLog(index, l)
+}
+
 // crasher crashes a member before a given write. From then on nothing reaches
 // the disk, and every write fails.
 type crasher struct {

@@ -209,6 +209,24 @@ func TestSnapshotMatch_KeepsAcknowledgedEntriesDuringASnapshot(t *testing.T) {
 	}
 }
 
+func TestSnapshotMatch_KeepsAcknowledgedEntriesAfterAReadError(t *testing.T) {
+	for _, cause := range []error{errDisk, hraft.ErrLogNotFound} {
+		t.Run(cause.Error(), func(t *testing.T) {
+			l := newScriptedLeader(t, logstore.WAL, func(c *Config) {
+				c.Fatal = func(error) {}
+				c.faults.log = func(s logstore.Store) logstore.Store { return unreadableLog{s, 10, cause} }
+			})
+			l.mustSend(0, 200, 5) // more than the log caches
+			if l.install(10) == nil {
+				t.Error("the checkpoint was accepted")
+			}
+			l.kill(2)
+			l.start(2)
+			l.wantLog(200)
+		})
+	}
+}
+
 // The follower's log is that of a former leader, and reaches as far as the checkpoint
 // or further.
 func TestSnapshotMatch_EndsTheLogAtAnInstalledCheckpoint(t *testing.T) {

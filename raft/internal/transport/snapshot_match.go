@@ -89,9 +89,8 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 	if err != nil {
 		return reply, err
 	}
-	// A snapshot does not wait for logSlot, and may have truncated the entry since skipSnapshotted.
-	present := matched.Success || t.config.Store.Snapshots.Newest().Index >= checkpoint.Index
-	if reply.Term, reply.Success = matched.Term, matched.Success; present || matched.Term > request.Term {
+	reply.Term, reply.Success = matched.Term, matched.Success
+	if matched.Success || matched.Term > request.Term || !t.lacks(checkpoint, matched.LastLog) {
 		return reply, t.config.Store.Installation.Decline(checkpoint.Index)
 	}
 	if err := t.checkReplaceable(checkpoint); err != nil {
@@ -102,6 +101,14 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 		return reply, err
 	}
 	return installed, nil
+}
+
+// lacks reports whether a log that ends at last certainly lacks an entry. hraft's refusal
+// does not prove that: the entry may be unreadable, or a snapshot, which does not wait for
+// logSlot, may have just truncated it.
+func (t *Transport) lacks(entry storage.Position, last uint64) bool {
+	var stored hraft.Log
+	return last < entry.Index || t.config.Store.Log.GetLog(entry.Index, &stored) == nil && stored.Term != entry.Term
 }
 
 // install has hraft replace a log that ends at formerLast by a checkpoint.
