@@ -5,10 +5,12 @@ package raft
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
@@ -210,15 +212,15 @@ func TestSnapshotMatch_KeepsAcknowledgedEntriesDuringASnapshot(t *testing.T) {
 }
 
 func TestSnapshotMatch_KeepsAcknowledgedEntriesAfterAReadError(t *testing.T) {
-	for _, cause := range []error{errDisk, hraft.ErrLogNotFound} {
+	for _, cause := range []error{syscall.EIO, hraft.ErrLogNotFound} {
 		t.Run(cause.Error(), func(t *testing.T) {
 			l := newScriptedLeader(t, logstore.WAL, func(c *Config) {
 				c.Fatal = func(error) {}
 				c.faults.log = func(s logstore.Store) logstore.Store { return unreadableLog{s, 10, cause} }
 			})
 			l.mustSend(0, 200, 5) // more than the log caches
-			if l.install(10) == nil {
-				t.Error("the checkpoint was accepted")
+			if err := l.install(10); err == nil || !errors.Is(l.members[2].failed(), cause) {
+				t.Errorf("the reply is %v, and the member's failure %v", err, l.members[2].failed())
 			}
 			l.kill(2)
 			l.start(2)

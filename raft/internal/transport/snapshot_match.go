@@ -107,8 +107,15 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 // does not prove that: the entry may be unreadable, or a snapshot, which does not wait for
 // logSlot, may have just truncated it.
 func (t *Transport) lacks(entry storage.Position, last uint64) bool {
+	if last < entry.Index {
+		return true
+	}
 	var stored hraft.Log
-	return last < entry.Index || t.config.Store.Log.GetLog(entry.Index, &stored) == nil && stored.Term != entry.Term
+	err := t.config.Store.Log.GetLog(entry.Index, &stored)
+	if err != nil && entry.Index > t.config.Store.Snapshots.Newest().Index {
+		t.config.Fail(storage.Damaged(err)) // it would refuse this checkpoint forever
+	}
+	return err == nil && stored.Term != entry.Term
 }
 
 // install has hraft replace a log that ends at formerLast by a checkpoint.
