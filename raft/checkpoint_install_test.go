@@ -362,3 +362,23 @@ func TestReceiveCheckpoint_PrefersTheLeaderToAFrozenSender(t *testing.T) {
 		t.Errorf("the frozen transfer: %v, want %v", err, errSuperseded)
 	}
 }
+
+// The member fails while the installation waits behind entries that are being applied.
+func TestInstallation_KeepsTheStateOfAFailedMember(t *testing.T) {
+	l := newScriptedLeader(t, logstore.WAL, func(c *Config) { c.Fatal = func(error) {} })
+	m := l.members[2]
+	l.mustSend(0, 5, 5)
+	if err := l.sendCheckpoint(10); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.store.Installation.Start(storage.NewSnapshotMeta(10, l.term, hraftConfiguration(1), 1)); err != nil {
+		t.Fatal(err)
+	}
+	m.fail(ErrDiverged)
+	if err := m.applier.Restore(io.NopCloser(nil)); !errors.Is(err, ErrDiverged) {
+		t.Errorf("Restore: %v, want the member's failure", err)
+	}
+	l.kill(2)
+	l.start(2)
+	l.wantLog(5)
+}
