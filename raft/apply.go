@@ -201,9 +201,6 @@ func (a *applier) Snapshot() (hraft.FSMSnapshot, error) { return (*snapshot)(a),
 func (a *applier) Restore(token io.ReadCloser) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if err := a.failed(); err != nil { // its state may be the last copy
-		return errors.Join(err, token.Close())
-	}
 	meta, err := a.install()
 	if err != nil {
 		return errors.Join(err, token.Close())

@@ -254,16 +254,23 @@ func TestInstallation_RefusesAnOldCheckpoint(t *testing.T) {
 	}
 }
 
+type uninstallable struct{ PreparedCheckpoint }
+
+func (uninstallable) Install() error { return errDisk }
+
 // A leftover intent must not delete a log that has newer entries.
 func TestInstallation_IgnoresAnOldIntent(t *testing.T) {
-	m := open(t, t.TempDir())
+	m := open(t, t.TempDir(), func(c *Config) { c.Fatal = func(error) {} })
 	m.write(t, "x")
 	index := m.Status().Applied
 	m.write(t, "y")
 	path := filepath.Join(m.config.Dir, installingFile)
-	m.store.Installation.Hold(&preparedMachine{state: machineState{Index: index}}, func() {})
+	m.store.Installation.Hold(uninstallable{&preparedMachine{state: machineState{Index: index}}}, func() {})
 	if err := m.store.Installation.Start(storage.NewSnapshotMeta(index, 2, hraftConfiguration(7), 1)); err != nil {
 		t.Fatal(err)
+	}
+	if _, err := m.store.Install(0); !errors.Is(err, errDisk) {
+		t.Fatalf("Install: %v, want the checkpoint's error", err)
 	}
 	m.stop(t)
 	if !exists(path) {
@@ -381,4 +388,42 @@ func TestInstallation_KeepsTheStateOfAFailedMember(t *testing.T) {
 	l.kill(2)
 	l.start(2)
 	l.wantLog(5)
+}
+
+// The follower applies entries up to 12 while the checkpoint of a leader that has lost
+// them waits behind. Its next start must not complete the installation either.
+func TestInstallation_KeepsEntriesAppliedWhileItWaited(t *testing.T) {
+	for _, index := range []uint64{10, 12} {
+		t.Run(fmt.Sprint("checkpoint at ", index), func(t *testing.T) {
+			l := newScriptedLeader(t, logstore.WAL, func(c *Config) { c.Fatal = func(error) {} })
+			m, committed := l.members[2], l.termAt
+			entered, release := m.state.block()
+			defer release()
+			l.mustSend(0, 12, 12)
+			<-entered
+			l.overwrite(6)
+			reply := make(chan error, 1)
+			go func() { reply <- l.install(index) }()
+			eventually(t, func() error {
+				if meta, _ := m.store.Installation.Started(); meta == nil {
+					return errors.New("the installation has not started")
+				}
+				return nil
+			})
+			if exists(filepath.Join(m.config.Dir, installingFile)) {
+				t.Error("there is an intent already: after a crash, the next start could clear the log")
+			}
+			release()
+			if err := receive(t, reply); err == nil || !errors.Is(m.failed(), ErrDiverged) {
+				t.Errorf("the reply is %v, and the member's failure %v", err, m.failed())
+			}
+			l.kill(2)
+			if err := m.state.Persist(12); err != nil {
+				t.Fatal(err)
+			}
+			l.start(2)
+			l.termAt = committed
+			l.wantLog(12)
+		})
+	}
 }

@@ -74,15 +74,13 @@ func (i *Installation) Hold(p PreparedCheckpoint, release func()) {
 	}
 }
 
-// Start records durably that the held checkpoint is being installed.
+// Start keeps the held checkpoint for Store.Install, which hraft calls once the machine
+// has applied all committed entries.
 func (i *Installation) Start(meta *hraft.SnapshotMeta) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.prepared == nil || i.prepared.Index() != meta.Index {
 		return errNoCheckpoint
-	}
-	if err := i.disk.WriteFile(i.intentPath, encodeSnapshot(meta)); err != nil {
-		return fmt.Errorf("write %s: %w", i.intentPath, err)
 	}
 	i.expiry.Stop()
 	i.meta = meta
@@ -135,6 +133,15 @@ func (i *Installation) discardLocked() error {
 	return err
 }
 
+// writeIntent records that the machine is about to change. Nothing else may change it
+// afterwards: Resume takes a machine that has reached the index for the changed one.
+func (i *Installation) writeIntent(meta *hraft.SnapshotMeta) error {
+	if err := i.disk.WriteFile(i.intentPath, encodeSnapshot(meta)); err != nil {
+		return fmt.Errorf("write %s: %w", i.intentPath, err)
+	}
+	return nil
+}
+
 // removeIntent records that the installation did not take place.
 func (i *Installation) removeIntent() error {
 	if err := i.disk.Remove(i.intentPath); err != nil {
@@ -177,12 +184,12 @@ func (s *Store) Install(applied uint64) (*hraft.SnapshotMeta, error) {
 	}
 	if applied > meta.Index {
 		err := fmt.Errorf("raft: install a checkpoint at entry %d: the state is at entry %d already", meta.Index, applied)
-		if failed := s.Installation.removeIntent(); failed != nil {
-			s.fail(failed) // the next start would take the installation for a finished one
-		}
 		return nil, errors.Join(err, s.Installation.Discard())
 	}
 	err := s.Log.Sync() // entries from a time as the leader must not be written after the log is cleared
+	if err == nil {
+		err = s.Installation.writeIntent(meta)
+	}
 	if err == nil {
 		s.Installation.replacing.Store(meta)
 		err = prepared.Install()

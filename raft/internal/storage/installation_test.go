@@ -37,11 +37,11 @@ func TestInstallation_HoldsOneCheckpoint(t *testing.T) {
 	if err := i.Start(NewSnapshotMeta(6, 1, hraft.Configuration{}, 1)); !errors.Is(err, errNoCheckpoint) {
 		t.Errorf("intended another than is here: %v", err)
 	}
-	if _, err := os.Stat(path); err == nil {
-		t.Error("there is an intent")
-	}
 	if err := i.Start(NewSnapshotMeta(5, 1, hraft.Configuration{}, 1)); err != nil {
 		t.Error(err)
+	}
+	if _, err := os.Stat(path); err == nil {
+		t.Error("there is an intent")
 	}
 	if err := i.Decline(AnyIndex); err != nil || p.closed > 0 {
 		t.Fatalf("declining a started installation closed it %d times: %v", p.closed, err)

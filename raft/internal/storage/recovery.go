@@ -53,8 +53,8 @@ func (s *Store) Inspect() (end Position, servers []hraft.Server, err error) {
 // entry that the recovery applies, because the machine may flush at any time. Resume
 // writes the snapshot once the machine has reached it.
 func (s *Store) BeginRecovery(snapshot *hraft.SnapshotMeta) error {
-	if err := s.config.Disk.WriteFile(s.Installation.intentPath, encodeSnapshot(snapshot)); err != nil {
-		return fmt.Errorf("raft: write %s: %w", s.Installation.intentPath, err)
+	if err := s.Installation.writeIntent(snapshot); err != nil {
+		return fmt.Errorf("raft: %w", err)
 	}
 	return s.MarkRecovering(snapshot)
 }
