@@ -93,14 +93,9 @@ func abortable(from io.Reader) (_ io.Reader, abort func()) {
 	return r, func() { _ = w.CloseWithError(errSuperseded) }
 }
 
-// install replaces the state, unless that may be a last copy. The transport has made the
-// same checks, but entries may have been applied since.
+// install keeps the state of a member that has failed while the installation waited behind
+// its entries. It may be the last copy.
 func (n *Node) install() (*hraft.SnapshotMeta, error) {
-	applied := n.applier.lastApplied.Load()
-	if c, _ := n.store.Installation.Started(); c != nil && applied.Contradicts(storage.Position{Index: c.Index, Term: c.Term}) {
-		n.fail(fmt.Errorf("%w: a checkpoint has entry %d in term %d, and this member has applied another history up to entry %d in term %d",
-			ErrDiverged, c.Index, c.Term, applied.Index, applied.Term))
-	}
 	if err := n.failed(); err != nil {
 		return nil, err
 	}

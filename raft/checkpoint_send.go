@@ -29,9 +29,9 @@ import (
 //	                                             current state (Installation.Hold)
 //	hraft's InstallSnapshot with the token ────► Transport.HandleInstallSnapshot passes it on,
 //	                                             unless the log has the checkpoint's last entry
-//	                                             SnapshotSink.Close records the installation
-//	                                             applier.Restore installs the checkpoint and
-//	                                             writes the snapshot
+//	                                             SnapshotSink.Close starts the installation
+//	                                             applier.Restore records it, installs the
+//	                                             checkpoint and writes the snapshot
 //	                                             hraft clears the log
 //	                                             the first entry after it completes the installation
 //

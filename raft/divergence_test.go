@@ -129,3 +129,33 @@ func TestDivergence_KeepsALogWhoseFirstEntryConflicts(t *testing.T) {
 		}
 	})
 }
+
+// A leader that has lost the entries from 6 on arrives while the follower still applies them.
+func TestDivergence_KeepsCommittedEntriesThatAreNotYetApplied(t *testing.T) {
+	for name, accepted := range map[string]func(*scriptedLeader) bool{
+		"entries":               func(l *scriptedLeader) bool { return l.send(5, 15, 15) },
+		"a probe":               func(l *scriptedLeader) bool { return l.send(12, 12, 0) },
+		"an earlier checkpoint": func(l *scriptedLeader) bool { return l.install(10) == nil },
+		"a checkpoint":          func(l *scriptedLeader) bool { return l.install(12) == nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newScriptedLeader(t, logstore.WAL, func(c *Config) { c.Fatal = func(error) {} })
+			m, committed := l.members[2], l.termAt
+			entered, release := m.state.block()
+			defer release()
+			l.mustSend(0, 12, 12)
+			<-entered
+			l.overwrite(6)
+			reply := make(chan bool, 1)
+			go func() { reply <- accepted(l) }()
+			if ok := receive(t, reply); ok || !errors.Is(m.failed(), ErrDiverged) {
+				t.Errorf("accepted: %t; the member's failure: %v", ok, m.failed())
+			}
+			release()
+			l.kill(2)
+			l.start(2)
+			l.termAt = committed
+			l.wantLog(12)
+		})
+	}
+}
