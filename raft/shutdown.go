@@ -43,11 +43,7 @@ func (n *Node) stop(ctx context.Context) error {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
 	// hraft's messages to other members would only delay its shutdown.
-	if err := n.closeNetwork(); err != nil {
-		n.config.Logger.Warn("raft: network not closed", "err", err)
-	}
-	received := n.snapshots.incomingCheckpoints.close()
-	if err := withTimeout(stopTimeout, func() error { <-received; return nil }); err != nil {
+	if err := withTimeout(stopTimeout, func() error { n.disconnect(); return nil }); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
 	if err := withTimeout(stopTimeout, func() error { return n.raft.Shutdown().Error() }); err != nil {
@@ -68,6 +64,15 @@ func (n *Node) stop(ctx context.Context) error {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
 	return nil
+}
+
+// disconnect closes the network, and waits for the messages and checkpoints that have
+// arrived. Both may wait for the disk.
+func (n *Node) disconnect() {
+	if err := n.closeNetwork(); err != nil {
+		n.config.Logger.Warn("raft: network not closed", "err", err)
+	}
+	<-n.snapshots.incomingCheckpoints.close()
 }
 
 // leaveGracefully accepts no more proposals, transfers leadership, and waits
