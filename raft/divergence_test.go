@@ -4,6 +4,7 @@ package raft
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 
@@ -156,6 +157,31 @@ func TestDivergence_KeepsCommittedEntriesThatAreNotYetApplied(t *testing.T) {
 			l.start(2)
 			l.termAt = committed
 			l.wantLog(12)
+		})
+	}
+}
+
+// The majority uses term 3 again, from entry 6 on. Its entries fit the follower's last
+// committed one, but not those before.
+func TestDivergence_NoticesAReusedTerm(t *testing.T) {
+	for _, applied := range []uint64{3, 10} {
+		t.Run(fmt.Sprint("applied ", applied), func(t *testing.T) {
+			l := newScriptedLeader(t, logstore.WAL, func(c *Config) { c.Fatal = func(error) {} })
+			m := l.members[2]
+			l.overwrite(11)
+			l.mustSend(0, 12, applied)
+			if err := m.awaitApplied(timeout(t), applied); err != nil {
+				t.Fatal(err)
+			}
+			_, release := m.state.block()
+			defer release()
+			l.mustSend(12, 12, 12)
+			l.term = 2
+			l.overwrite(6)
+			l.term = 4
+			if ok := l.send(8, 8, 0); ok || !errors.Is(m.failed(), ErrDiverged) {
+				t.Errorf("accepted: %t; the member's failure: %v", ok, m.failed())
+			}
 		})
 	}
 }

@@ -13,10 +13,10 @@ import (
 // How a follower notices a leader that lacks what it has committed.
 //
 // The leader of the current term has every committed entry, and the terms in its log do
-// not decrease. So each entry that it names fits on one log with the follower's snapshot and
-// last committed entry. If one does not, a majority has lost entries, as after a start from
-// old disk images, and the follower may have their last copy. It stops before the leader
-// replaces its log, or sends a checkpoint.
+// not decrease. So each entry that it names fits on one log with the follower's snapshot, its
+// last applied entry, and the committed entries after that. If one does not, a majority has
+// lost entries, as after a start from old disk images, and the follower may have their last
+// copy. It stops before the leader replaces its log, or sends a checkpoint.
 //
 // A checkpoint beyond the last committed entry, and of its term or a later one, cannot be
 // told from a legitimate one.
@@ -27,37 +27,41 @@ func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 	if err := t.config.Failed(); err != nil {
 		return err
 	}
-	snapshot, committed := t.config.Store.Snapshots.Newest(), t.lastCommitted(request.Term)
-	// The term is read last, so that both were committed in it or before.
+	snapshot, applied := t.config.Store.Snapshots.Newest(), *t.config.LastApplied()
+	commit := applied.Index
+	if r := t.config.Raft(); r != nil && applied.Term < request.Term { // otherwise all later entries are this leader's
+		commit = max(commit, r.CommitIndex())
+	}
+	// The term is read last, so that all were committed in it or before.
 	if term := t.currentTerm(); term == 0 || request.Term < term {
 		return nil
 	}
 	named := storage.Position{Index: request.PrevLogEntry, Term: request.PrevLogTerm}
-	for i := 0; !named.Contradicts(snapshot) && !named.Contradicts(committed); i++ {
-		if i == len(request.Entries) || request.Entries[i].Index > committed.Index {
-			return nil
+	for i := 0; ; i++ {
+		for _, own := range []storage.Position{snapshot, applied, t.unapplied(min(named.Index, commit), applied.Index)} {
+			if named.Contradicts(own) {
+				t.config.Fail(fmt.Errorf("%w: the leader has entry %d in term %d, and this member has committed another history, with entry %d in term %d",
+					storage.ErrDiverged, named.Index, named.Term, own.Index, own.Term))
+			}
+		}
+		if err := t.config.Failed(); err != nil || i == len(request.Entries) || request.Entries[i].Index > commit {
+			return err
 		}
 		named = storage.Position{Index: request.Entries[i].Index, Term: request.Entries[i].Term}
 	}
-	err := fmt.Errorf("%w: the leader has entry %d in term %d, and this member has applied another history up to entry %d in term %d",
-		storage.ErrDiverged, named.Index, named.Term, committed.Index, committed.Term)
-	t.config.Fail(err)
-	return err
 }
 
-// lastCommitted returns the entry with which to compare the leader of a term. The machine
-// may lag behind the commit index. The log is read only until the machine has reached that
-// term, because all later entries come from the same leader.
-func (t *Transport) lastCommitted(term uint64) storage.Position {
-	applied, r := *t.config.LastApplied(), t.config.Raft()
-	if r == nil || applied.Term >= term {
-		return applied
+// unapplied returns the log's entry at an index above applied, and otherwise the zero value.
+// A read fails if a snapshot has just truncated the entry, or it stops the member.
+func (t *Transport) unapplied(index, applied uint64) storage.Position {
+	if index <= applied {
+		return storage.Position{}
 	}
 	var entry hraft.Log
-	if index := r.CommitIndex(); index > applied.Index && t.config.Store.Log.GetLog(index, &entry) == nil {
-		return storage.Position{Index: entry.Index, Term: entry.Term}
+	if t.config.Store.Log.GetLog(index, &entry) != nil {
+		return storage.Position{}
 	}
-	return *t.config.LastApplied() // a truncated entry was applied meanwhile, and a read error stops the member
+	return storage.Position{Index: entry.Index, Term: entry.Term}
 }
 
 // showHistory names the last entry of a checkpoint that was not delivered. A member that
