@@ -60,7 +60,7 @@ func (n *Node) stop(ctx context.Context) error {
 		n.config.Logger.Warn("raft: clean stop not recorded", "err", err)
 	}
 	n.metrics.unregister()
-	if err := n.store.Close(); err != nil {
+	if err := withTimeout(stopTimeout, n.store.Close); err != nil {
 		return fmt.Errorf("raft: stop: %w", err)
 	}
 	return nil

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestShutdown_AnswersAllProposals(t *testing.T) {
@@ -150,4 +152,30 @@ func TestShutdown_EndsRepeatedRequests(t *testing.T) {
 	if _, err := m.awaitLeader(timeout(t)); !errors.Is(err, ErrStopped) {
 		t.Errorf("%v, want ErrStopped", err)
 	}
+}
+
+// unclosableLog is a store whose Close waits for a read from a disk that hangs.
+type unclosableLog struct {
+	logstore.Store
+	release chan struct{}
+}
+
+func (s unclosableLog) Close() error {
+	<-s.release
+	return s.Store.Close()
+}
+
+func TestShutdown_GivesUpOnALogThatDoesNotClose(t *testing.T) {
+	t.Parallel()
+	release := make(chan struct{})
+	t.Cleanup(func() { close(release) }) // after the directory is removed
+	m := open(t, t.TempDir(), func(c *Config) {
+		c.faults.log = func(s logstore.Store) logstore.Store { return unclosableLog{s, release} }
+	})
+	stopped := make(chan error, 1)
+	go func() { stopped <- m.Shutdown(t.Context()) }()
+	if receive(t, stopped) == nil {
+		t.Error("Shutdown reports success, and the log is open")
+	}
+	m.stopErr = nil // for the cleanup
 }
