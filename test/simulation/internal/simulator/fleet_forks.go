@@ -112,6 +112,9 @@ type forking struct {
 func (c *cluster) playFork() {
 	c.playApplicants(newDice(c.plan.seed, 35))
 	c.playRetirement(newDice(c.plan.seed, 36))
+	if c.plan.fleet.keyRotation == onceFormed {
+		c.playKeyRotation(newDice(c.plan.seed, 39))
+	}
 	if c.plan.fleet.relocates {
 		c.playRelocation(newDice(c.plan.seed, 37))
 	}

@@ -65,6 +65,7 @@ func (c *cluster) startVoters(voters []*machine) {
 			j.awaitVote(founder)
 		})
 	}
+	defer c.rotateKeyWhileForming(founder)()
 	defer c.reloadWhileForming(d)()
 	time.Sleep(time.Nanosecond) // a fault must not start a machine that has no settings
 	c.formUnderFaults()

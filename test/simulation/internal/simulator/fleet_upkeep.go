@@ -107,21 +107,6 @@ func (m *machine) upgradeIfTooOld(exit error) bool {
 	return true
 }
 
-func rotateKeyMeanwhile(i *injection) func() {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		i.cluster.rotateKey(i.dice)
-	}()
-	return func() { <-done }
-}
-
-func (c *cluster) rotateKey(d dice) {
-	if _, err := c.ask(d, "ca", "key", "rotate", "--wait", "2s"); err == nil { // it may fail
-		c.reach(stateKeyRotated)
-	}
-}
-
 // rotate replaces the cluster key or a certificate of the CA. Commands may fail, and a
 // rotation may stay unfinished: the cluster has to work at every step.
 func rotate(i *injection) func() {

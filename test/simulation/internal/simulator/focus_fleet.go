@@ -15,6 +15,7 @@ type fleetPlan struct {
 	failingFiles string           // a part of their paths
 	retirement   retirement       // empty: none
 	relocates    bool
+	keyRotation  keyRotation // empty: none
 }
 
 // focusOnFleet has two kinds of runs: many short ones that end in a fork, and a few in
@@ -60,6 +61,7 @@ func (p *plan) drawPrelude() {
 	if f.fork.images != ofLoneFounder {
 		f.retirement = deal(p, 4, unfinished, underAlarm, acrossRestart)
 		f.relocates = deal(p, 5, true, false, false)
+		f.keyRotation = deal(p, 6, "", whileForming, onceFormed)
 	}
 }
 
