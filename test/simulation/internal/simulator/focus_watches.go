@@ -36,6 +36,9 @@ func focusOnWatches(p *plan, d dice) {
 		}
 		p.episodes = append(p.episodes, e)
 	}
+	if deal(p, 6, true, false) {
+		p.episodes[1].drills = []func(*cluster, dice){(*cluster).checkAgentStops}
+	}
 }
 
 // watchBuffers are small, so that watchers fall behind. A zero keeps the default.

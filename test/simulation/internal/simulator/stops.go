@@ -5,11 +5,13 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"net/http"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/test/simulation/internal/host"
@@ -49,6 +51,27 @@ func (c *cluster) checkBusyStop(d dice) {
 		heal = cut(linksBetween([]*machine{m}, allBut(c.members(), m)))
 	}
 	together(heal, m.stopAndWait(m.terminate))()
+	c.checkRecovery()
+}
+
+// checkAgentStops stops each agent while clients stall before their handshake or request.
+func (c *cluster) checkAgentStops(d dice) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	for _, m := range allBut(c.machines, c.members()...) {
+		m.logf("DRILL stop with stalled clients")
+		if d.oneIn(2) {
+			_, _ = c.probes[m].NewStream(ctx, new(grpc.StreamDesc), pb.KV_Range_FullMethodName) // its request never follows
+		}
+		for _, dial := range []func(context.Context, string) (net.Conn, error){m.DialLocal, m.dialSocket} {
+			if conn, err := dial(ctx, agentAddress); err == nil { // other rules notice an agent that is down
+				defer conn.Close()
+				_, _ = io.WriteString(conn, pick(d, "", "GET /", http2.ClientPreface, http2.ClientPreface)) // it may be refused
+			}
+		}
+		time.Sleep(d.duration(time.Millisecond, 100*time.Millisecond))
+		m.stopAndWait(m.terminate)()
+	}
 	c.checkRecovery()
 }
 
