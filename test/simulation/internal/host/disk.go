@@ -51,6 +51,7 @@ type DiskFault struct {
 	Hangs     bool
 	Fails     syscall.Errno // of each write and sync
 	SyncsOnly bool          // writes succeed, as they do into the page cache
+	Creations bool          // only bind and open with O_CREAT fail, as without free inodes; it needs an empty Path
 	Spares    int           // so many calls before the first that fails
 	Once      bool          // only that one fails
 	Full      syscall.Errno // of each write that needs a new block
@@ -124,8 +125,17 @@ func (d *Disk) accept(p *Process, file *inode, sync bool) syscall.Errno {
 
 // failure returns the error of a call that has reached the disk.
 func (d *Disk) failure(file *inode, sync bool) syscall.Errno {
+	return d.failureBy(file, func(f *DiskFault) bool { return f.SyncsOnly == sync && !f.Creations })
+}
+
+// create returns the error of a call that may create a file or a socket.
+func (d *Disk) create() syscall.Errno {
+	return d.failureBy(nil, func(f *DiskFault) bool { return f.Creations })
+}
+
+func (d *Disk) failureBy(file *inode, applies func(*DiskFault) bool) syscall.Errno {
 	for _, f := range d.faultsOf(file) {
-		if f.Fails == 0 || f.SyncsOnly != sync {
+		if f.Fails == 0 || !applies(f) {
 			continue
 		}
 		if f.Spares--; f.Spares == -1 || f.Spares < 0 && !f.Once {

@@ -46,6 +46,9 @@ func beforeSyscall(trap uintptr, args [4]uintptr) syscall.Errno {
 	case unix.SYS_COPY_FILE_RANGE, unix.SYS_SENDFILE, unix.SYS_SPLICE:
 		return unix.ENOSYS // Go then reads and writes
 	}
+	if trap == unix.SYS_BIND || trap == unix.SYS_OPENAT && args[2]&unix.O_CREAT != 0 {
+		return d.create()
+	}
 	if file == nil {
 		return 0
 	}

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -70,6 +71,7 @@ func failStarts(i *injection) func() {
 	for _, path := range []string{"", pick(i.dice, "data/raft", "data/state", ".db")} {
 		m.failStart(i.breakdown(path))
 	}
+	deal(i.cluster.plan, 42, i.failEachCreation, i.failStartsInCompactions)()
 	if i.cluster.plan.voters == 1 { // others are ready before they replay their log
 		i.leaveBacklog()
 		f := i.breakdown(pick(i.dice, ".sst", ".blob"))
@@ -98,6 +100,47 @@ func (i *injection) leaveBacklog() {
 		_ = w.put(i.noise(usual / 10)) // any backlog will do
 	}
 	m.kill()
+}
+
+// failEachCreation lets each start create one more file, until the member gets ready.
+func (i *injection) failEachCreation() {
+	m := i.machine
+	m.settings["access-log"] = m.path("access.log")
+	defer delete(m.settings, "access-log")
+	for spares := 0; spares == 0 || spares < 30 && !errors.Is(m.process.Err(), host.ErrKilled); spares++ {
+		m.failStart(host.DiskFault{Fails: pick(i.dice, diskErrors...), Creations: true, Spares: spares})
+	}
+}
+
+// failStartsInCompactions leaves Pebble compactions for the next starts. These are late at
+// random places, so that the disk fails in the background at any of their steps.
+func (i *injection) failStartsInCompactions() {
+	const pebble = "github.com/cockroachdb/pebble/v2"
+	m := i.machine
+	if m.start(); !m.awaitReady() {
+		return
+	}
+	end := m.process.Delay(host.Delays{OneIn: 1, Chance: 1, Longest: time.Hour, Packages: []string{pebble + ".(*DB).compact."}})
+	w := m.newWriter(i.dice)
+	for range 12 {
+		_ = w.put(i.noise(i.cluster.plan.sizes.memtable / 2)) // any flushes will do
+	}
+	w.close()
+	m.kill()
+	end()
+	m.settings["quota-backend-bytes"] = fmt.Sprint(1 << 30) // the start then measures the store
+	defer delete(m.settings, "quota-backend-bytes")
+	for range 8 {
+		disarm := m.Disk.BeforeChange(1, func(path string) bool { return strings.Contains(path, "MANIFEST") }, func() {
+			time.AfterFunc(100*time.Millisecond, m.process.Delay(host.Delays{
+				OneIn: 1, Chance: pick(i.dice, 0.5, 0.2, 0.05), Longest: 100 * time.Millisecond, Packages: []string{pick(i.dice, pebble, module+"kv", module)},
+				Callers: []string{module + pick(i.dice, "daemon.Open", "kv.Open", "kv.(*Store)")},
+			}))
+		})
+		// Pebble writes and syncs a new manifest first. A failed write leaves the compaction for the next start.
+		m.failStart(host.DiskFault{Path: "MANIFEST", Fails: pick(i.dice, diskErrors...), Spares: 2})
+		disarm()
+	}
 }
 
 func (m *machine) failStart(f host.DiskFault) {
