@@ -63,12 +63,13 @@ const (
 	stateNamesake         = "a namesake is refused"
 	stateSuccession       = "a member changes the configuration after it has installed a checkpoint"
 	stateUpgraded         = "the data format rises"
+	stateKeyMissed        = "a machine misses a rotation of the cluster key"
 	stateKeyRotated       = "the cluster key is rotated"
 )
 
 var fleetStates = []string{
 	stateFormsUnderFaults, stateReplacedByToken, stateInvited, stateRejoined, statePromoted, stateRotRefused, stateSwapped,
-	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated, stateJoinInterrupted, stateForkReported, stateForkDiverges, stateSuccession,
+	stateImageRefused, stateNamesake, stateUpgraded, stateKeyRotated, stateKeyMissed, stateJoinInterrupted, stateForkReported, stateForkDiverges, stateSuccession,
 }
 
 // fleet is what the operator remembers of the cluster.
@@ -79,6 +80,7 @@ type fleet struct {
 	addresses   int        // handed out so far
 	loneFounder files      // an image of the founder before anybody joined
 	rotates     bool       // a rotation of the CA may have begun
+	replacedKey string     // ID of a cluster key that was certainly rotated
 	successor   *member    // the last voter that was left behind, and has installed a checkpoint
 
 	quiet     quiet

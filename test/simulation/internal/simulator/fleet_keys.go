@@ -44,8 +44,11 @@ func (c *cluster) rotateKey(d dice) {
 func (m *machine) rotateKeyWithout(absent *machine, d dice) {
 	m.logf("KEY ROTATION without %s", absent)
 	returns := pick(d, absent.freeze, func() func() { return down(absent, pick(d, absent.kill, absent.PowerOff)) })()
-	if _, err := m.command("ca", "key", "rotate", "--wait", "1s"); err == nil { // the quorum may need the other
-		m.cluster.reach(stateKeyRotated)
+	old, _ := m.clusterKey() // without it, the members are only compared with each other
+	// While the cluster forms, the quorum may need the absent machine.
+	if _, err := m.command("ca", "key", "rotate", "--wait", "1s"); err == nil {
+		m.cluster.fleet.replacedKey = old.GetId()
+		m.cluster.reach(stateKeyMissed)
 	}
 	time.Sleep(d.duration(10*time.Millisecond, m.cluster.plan.timeout))
 	if !d.oneIn(3) {
@@ -83,22 +86,26 @@ func (c *cluster) playKeyRotation(d dice) {
 	c.checkRecovery()
 }
 
-// checkClusterKey requires that all members have opened the CA with the same key.
+// checkClusterKey requires that all members have opened the CA with the newest key.
 func (c *cluster) checkClusterKey() {
 	c.requireSoon(ruleSharesKey, func() error {
 		first := ""
 		for _, m := range c.members() {
-			var s *admin.StatusResponse
-			err := m.callSocket(5*time.Second, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-				s, err = admin.NewAdminClient(conn).Status(ctx, new(admin.StatusRequest))
-				return err
-			})
-			key := s.GetClusterKey()
-			if key.GetId() == "" || key.Locked != "" || first != "" && key.Id != first {
+			key, err := m.clusterKey()
+			if key.GetId() == "" || key.Id == c.fleet.replacedKey || key.Locked != "" || first != "" && key.Id != first {
 				return fmt.Errorf("%s has {%v}, and others the key %q; error: %v", m, key, first, err)
 			}
 			first = key.Id
 		}
 		return nil
 	})
+}
+
+func (m *machine) clusterKey() (key *admin.ClusterKey, err error) {
+	err = m.callSocket(5*time.Second, func(ctx context.Context, conn *grpc.ClientConn) error {
+		s, err := admin.NewAdminClient(conn).Status(ctx, new(admin.StatusRequest))
+		key = s.GetClusterKey()
+		return err
+	})
+	return key, err
 }
