@@ -14,8 +14,12 @@ func TestMetrics_CountWhatMembersExchange(t *testing.T) {
 	ca := newAuthority(t)
 	one, _ := start(t, &identity{authority: ca, t: t, member: 1, life: time.Hour}, echo)
 	two, at := start(t, &identity{authority: ca, t: t, member: 0xb, life: time.Hour}, echo)
-	if _, err := one.Call(timeout(t), 0xb, at, make([]byte, 5000)); err != nil {
-		t.Fatal(err)
+	// A write is counted when it returns, which may be after the response has arrived,
+	// but is before the connection's next write.
+	for _, size := range []int{5000, 1} {
+		if _, err := one.Call(timeout(t), 0xb, at, make([]byte, size)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	if _, err := one.Dial(timeout(t), 0xc, at); err == nil {
 		t.Fatal("a member with another ID was accepted")
