@@ -72,6 +72,16 @@ func (s *snapshotter) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, erro
 	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, func() { s.sendingCheckpoints.Add(-1) }), nil
 }
 
+// offerCheckpoint is openCheckpoint for hraft, which would send the member nothing but
+// heartbeats after an error. So the error goes to the transport, which knows the member.
+func (s *snapshotter) offerCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
+	meta, c, err := s.openCheckpoint()
+	if last := s.applier.lastApplied.Load(); err != nil && last.Index > 0 {
+		return &hraft.SnapshotMeta{Index: last.Index, Term: last.Term}, transport.MissingCheckpoint{Cause: err}, nil
+	}
+	return meta, c, err
+}
+
 // checkpoint takes a checkpoint after the last applied entry.
 func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 	a.mu.Lock()

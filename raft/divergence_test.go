@@ -57,29 +57,47 @@ func TestDivergence_KeepsTheStateFromALeaderThatLacksIt(t *testing.T) {
 	}
 }
 
-func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
-	l := followerAt20(t)
-	refused := withTransport(func(c *transport.Config) {
-		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error {
-			return errors.New("older than the store")
-		}
-	})
-	leader := l.start(1, refused)
-	for leader.sync(t); leader.raft.CurrentTerm() <= l.term; leader.sync(t) {
+// startInLaterTerm starts member 1 as a sole voter whose short history ends in a later term.
+func (l *scriptedLeader) startInLaterTerm(with ...func(*Config)) *member {
+	leader := l.start(1, with...)
+	for leader.sync(l.t); leader.raft.CurrentTerm() <= l.term; leader.sync(l.t) {
 		l.kill(1)
-		leader = l.start(1, refused)
+		leader = l.start(1, with...)
 	}
-	meta, checkpoint, err := leader.snapshots.openCheckpoint()
+	return leader
+}
+
+// wantDivergenceShown lets the leader try to send a checkpoint to member 2, as hraft would.
+func (l *scriptedLeader) wantDivergenceShown(leader *member, cause error) {
+	l.t.Helper()
+	meta, checkpoint, err := leader.store.Snapshots.Open("newest")
 	if err != nil || meta.Index >= 20 {
-		t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
+		l.t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
 	}
 	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.Header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
-	if leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint) == nil {
-		t.Error("the checkpoint was delivered")
+	err = leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint)
+	if !errors.Is(err, cause) {
+		l.t.Errorf("sent with %v, want %v", err, cause)
 	}
 	if err := l.members[2].failed(); !errors.Is(err, ErrDiverged) {
-		t.Errorf("the follower has stopped with %v, want %v", err, ErrDiverged)
+		l.t.Errorf("the follower has stopped with %v, want %v", err, ErrDiverged)
 	}
+}
+
+func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
+	l, refusal := followerAt20(t), errors.New("older than the store")
+	leader := l.startInLaterTerm(withTransport(func(c *transport.Config) {
+		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error { return refusal }
+	}))
+	l.wantDivergenceShown(leader, refusal)
+}
+
+// The follower's digest disputes the leader's, as long as no third member decides.
+func TestDivergence_ShowsInACheckpointThatIsWithheld(t *testing.T) {
+	l := followerAt20(t)
+	leader := l.startInLaterTerm()
+	leader.digests.disputed.Store(20)
+	l.wantDivergenceShown(leader, errDisputed)
 }
 
 // Another goroutine closes the network of a member that has failed, and may be late.

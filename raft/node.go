@@ -67,7 +67,7 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 	}()
 	n.store, err = storage.Open(config.storageConfig(), machine.AppliedIndex(), storage.Hooks{
 		Fail: n.fail, Applied: n.progress.applied.Load, WritesAsync: n.writesAsync,
-		Wrote: n.snapshots.onLogWrite, OpenCheckpoint: n.snapshots.openCheckpoint,
+		Wrote: n.snapshots.onLogWrite, OpenCheckpoint: n.snapshots.offerCheckpoint,
 	})
 	if err != nil {
 		return nil, err

@@ -53,6 +53,13 @@ func (c *OutgoingCheckpoint) Close() (err error) {
 	return err
 }
 
+// MissingCheckpoint stands for a checkpoint that could not be taken. The member learns
+// only the entry at which it would have ended.
+type MissingCheckpoint struct{ Cause error }
+
+func (c MissingCheckpoint) Read([]byte) (int, error) { return 0, c.Cause }
+func (MissingCheckpoint) Close() error               { return nil }
+
 // ErrNothingApplied is the error of a member that cannot take a checkpoint yet.
 var ErrNothingApplied = errors.New("raft: no checkpoint for another member yet: nothing has been applied")
 

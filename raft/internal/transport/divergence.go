@@ -64,8 +64,8 @@ func (t *Transport) unapplied(index, applied uint64) storage.Position {
 	return storage.Position{Index: entry.Index, Term: entry.Term}
 }
 
-// showHistory names the last entry of a checkpoint that was not delivered. A member that
-// has applied more refuses the checkpoint unread, and gets no other entries to check. It
+// showHistory names the last entry of a checkpoint that was not taken or not delivered, as
+// when the member has applied more and refuses it unread. It gets no other entries to check, and
 // would follow this leader until a later checkpoint passes its state and replaces it.
 func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) {
 	probe := &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: c.LastLogIndex, PrevLogTerm: c.LastLogTerm}

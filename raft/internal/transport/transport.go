@@ -294,6 +294,11 @@ func (t *Transport) RequestPreVote(id hraft.ServerID, a hraft.ServerAddress,
 
 func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.InstallSnapshotRequest, resp *hraft.InstallSnapshotResponse, data io.Reader) error {
+	if missing, ok := data.(MissingCheckpoint); ok {
+		t.showHistory(t.target(id, a), args)
+		t.awaitReachable(id)
+		return missing.Cause
+	}
 	c, ok := data.(*OutgoingCheckpoint)
 	if !ok { // this member is installing a checkpoint itself
 		return ErrNothingApplied
