@@ -25,7 +25,8 @@ import (
 //
 //	leader                                     member
 //	openCheckpoint takes a checkpoint
-//	Transport.InstallSnapshot: sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
+//	Transport.InstallSnapshot: showHistory ────► checkHistory stops a member with another history
+//	                           sendCheckpoint ─► ReceiveCheckpoint prepares it beside the
 //	                                             current state (Installation.Hold)
 //	hraft's InstallSnapshot with the token ────► Transport.HandleInstallSnapshot passes it on,
 //	                                             unless the log has the checkpoint's last entry
@@ -77,7 +78,7 @@ func (s *snapshotter) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, erro
 func (s *snapshotter) offerCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	meta, c, err := s.openCheckpoint()
 	if last := s.applier.lastApplied.Load(); err != nil && last.Index > 0 {
-		return &hraft.SnapshotMeta{Index: last.Index, Term: last.Term}, transport.MissingCheckpoint{Cause: err}, nil
+		return &hraft.SnapshotMeta{Index: last.Index, Term: last.Term}, transport.MissingCheckpoint(err), nil
 	}
 	return meta, c, err
 }

@@ -68,16 +68,17 @@ func (l *scriptedLeader) startInLaterTerm(with ...func(*Config)) *member {
 }
 
 // wantDivergenceShown lets the leader try to send a checkpoint to member 2, as hraft would.
-func (l *scriptedLeader) wantDivergenceShown(leader *member, cause error) {
+func (l *scriptedLeader) wantDivergenceShown(leader *member) {
 	l.t.Helper()
 	meta, checkpoint, err := leader.store.Snapshots.Open("newest")
-	if err != nil || meta.Index >= 20 {
-		l.t.Fatalf("checkpoint %+v, %v; want one before entry 20", meta, err)
+	if err != nil {
+		l.t.Fatal(err)
 	}
+	defer checkpoint.Close()
 	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.Header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
 	err = leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint)
-	if !errors.Is(err, cause) {
-		l.t.Errorf("sent with %v, want %v", err, cause)
+	if err == nil {
+		l.t.Error("the checkpoint was delivered")
 	}
 	if err := l.members[2].failed(); !errors.Is(err, ErrDiverged) {
 		l.t.Errorf("the follower has stopped with %v, want %v", err, ErrDiverged)
@@ -89,7 +90,7 @@ func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 	leader := l.startInLaterTerm(withTransport(func(c *transport.Config) {
 		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error { return refusal }
 	}))
-	l.wantDivergenceShown(leader, refusal)
+	l.wantDivergenceShown(leader)
 }
 
 // The follower's digest disputes the leader's, as long as no third member decides.
@@ -97,7 +98,33 @@ func TestDivergence_ShowsInACheckpointThatIsWithheld(t *testing.T) {
 	l := followerAt20(t)
 	leader := l.startInLaterTerm()
 	leader.digests.disputed.Store(20)
-	l.wantDivergenceShown(leader, errDisputed)
+	l.wantDivergenceShown(leader)
+}
+
+// The follower was down while the leader truncated the entry that hraft would send next.
+// Its entry 20 has term 3, and the checkpoint by itself looks like a continuation.
+func TestDivergence_ShowsInTheLogBeforeACheckpoint(t *testing.T) {
+	for name, laterTerm := range map[string]bool{"an earlier term": false, "a later term": true} {
+		t.Run(name, func(t *testing.T) {
+			l := followerAt20(t)
+			want := l.commands(20)
+			l.overwrite(21)
+			l.mustSend(20, 40, 20) // not committed, so the end of its log proves nothing
+			if laterTerm {
+				l.startInLaterTerm()
+			} else {
+				l.start(1)
+			}
+			for i := range 25 {
+				l.members[1].write(t, fmt.Sprint("other ", i))
+			}
+			l.kill(1)
+			l.wantDivergenceShown(l.startInLaterTerm())
+			if got := l.members[2].state.commands(); !slices.Equal(got, want) {
+				t.Errorf("the state is now %q", got)
+			}
+		})
+	}
 }
 
 // Another goroutine closes the network of a member that has failed, and may be late.

@@ -27,16 +27,21 @@ const (
 // from it.
 type OutgoingCheckpoint struct {
 	bytes.Reader
-	State  Checkpoint
-	Index  uint64
-	closed func() // called once
-	once   sync.Once
+	State   Checkpoint
+	Index   uint64
+	closed  func() // called once
+	once    sync.Once
+	missing error // why State is nil
 }
 
 // NewOutgoingCheckpoint wraps the machine's checkpoint at an index. Its first Close calls closed.
 func NewOutgoingCheckpoint(state Checkpoint, index uint64, closed func()) *OutgoingCheckpoint {
 	return &OutgoingCheckpoint{State: state, Index: index, closed: closed}
 }
+
+// MissingCheckpoint stands for one that could not be taken. The member is only shown the
+// leader's history.
+func MissingCheckpoint(cause error) *OutgoingCheckpoint { return &OutgoingCheckpoint{missing: cause} }
 
 // Checkpoint is raft.Checkpoint.
 type Checkpoint interface {
@@ -46,19 +51,15 @@ type Checkpoint interface {
 
 // Close may be called more than once.
 func (c *OutgoingCheckpoint) Close() (err error) {
+	if c.missing != nil {
+		return nil
+	}
 	c.once.Do(func() {
 		c.closed()
 		err = c.State.Close()
 	})
 	return err
 }
-
-// MissingCheckpoint stands for a checkpoint that could not be taken. The member learns
-// only the entry at which it would have ended.
-type MissingCheckpoint struct{ Cause error }
-
-func (c MissingCheckpoint) Read([]byte) (int, error) { return 0, c.Cause }
-func (MissingCheckpoint) Close() error               { return nil }
 
 // ErrNothingApplied is the error of a member that cannot take a checkpoint yet.
 var ErrNothingApplied = errors.New("raft: no checkpoint for another member yet: nothing has been applied")

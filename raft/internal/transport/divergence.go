@@ -3,7 +3,9 @@
 package transport
 
 import (
+	"errors"
 	"fmt"
+	"sort"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -18,8 +20,8 @@ import (
 // lost entries, as after a start from old disk images, and the follower may have their last
 // copy. It stops before the leader replaces its log, or sends a checkpoint.
 //
-// A checkpoint beyond the last committed entry, and of its term or a later one, cannot be
-// told from a legitimate one.
+// If the leader's log begins after the last committed entry, a checkpoint of that entry's
+// term or a later one cannot be told from a legitimate one.
 
 // checkHistory stops this member if a request contradicts what it has committed.
 func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
@@ -52,23 +54,45 @@ func (t *Transport) checkHistory(request *hraft.AppendEntriesRequest) error {
 }
 
 // unapplied returns the log's entry at an index above applied, and otherwise the zero value.
-// A read fails if a snapshot has just truncated the entry, or it stops the member.
 func (t *Transport) unapplied(index, applied uint64) storage.Position {
 	if index <= applied {
 		return storage.Position{}
 	}
-	var entry hraft.Log
-	if t.config.Store.Log.GetLog(index, &entry) != nil {
-		return storage.Position{}
-	}
-	return storage.Position{Index: entry.Index, Term: entry.Term}
+	return storage.Position{Index: index, Term: t.termAt(index)}
 }
 
-// showHistory names the last entry of a checkpoint that was not taken or not delivered, as
-// when the member has applied more and refuses it unread. It gets no other entries to check, and
-// would follow this leader until a later checkpoint passes its state and replaces it.
-func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) {
-	probe := &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: c.LastLogIndex, PrevLogTerm: c.LastLogTerm}
-	t.awaitUnmuted()
-	_ = t.exchange(target, probe, new(hraft.AppendEntriesResponse), nil) // the next attempt repeats it
+// showHistory lets a member check the leader's history before a checkpoint replaces its own.
+// hraft may have sent it no entry at all, even if their logs overlap. It names the checkpoint's
+// last entry, and the first and last entry of each term within the overlap: an entry that
+// differs from the leader's contradicts one of those.
+func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) error {
+	var reply hraft.AppendEntriesResponse
+	show := func(index, term uint64) error {
+		t.awaitUnmuted()
+		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &reply, nil)
+	}
+	if err := show(c.LastLogIndex, c.LastLogTerm); err != nil {
+		return err
+	}
+	for first, end := t.config.Store.Log.CachedFirstIndex(), min(reply.LastLog, c.LastLogIndex); 0 < first && first <= end; {
+		term := t.termAt(first)
+		last := first + uint64(sort.Search(int(end-first), func(i int) bool { return t.termAt(first+1+uint64(i)) != term }))
+		if term != 0 {
+			if err := errors.Join(show(first, term), show(last, term)); err != nil {
+				return err
+			}
+		}
+		first = last + 1
+	}
+	return nil
+}
+
+// termAt returns 0 for an entry that cannot be read: the snapshot covers it, or the read
+// has stopped the member.
+func (t *Transport) termAt(index uint64) uint64 {
+	var entry hraft.Log
+	if t.config.Store.Log.GetLog(index, &entry) != nil {
+		return 0
+	}
+	return entry.Term
 }

@@ -294,11 +294,6 @@ func (t *Transport) RequestPreVote(id hraft.ServerID, a hraft.ServerAddress,
 
 func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.InstallSnapshotRequest, resp *hraft.InstallSnapshotResponse, data io.Reader) error {
-	if missing, ok := data.(MissingCheckpoint); ok {
-		t.showHistory(t.target(id, a), args)
-		t.awaitReachable(id)
-		return missing.Cause
-	}
 	c, ok := data.(*OutgoingCheckpoint)
 	if !ok { // this member is installing a checkpoint itself
 		return ErrNothingApplied
@@ -306,7 +301,10 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	if err := t.checkTerm(args.Term); err != nil {
 		return err
 	}
-	err := t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
+	err := errors.Join(c.missing, t.showHistory(t.target(id, a), args))
+	if err == nil {
+		err = t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
+	}
 	if err == nil {
 		err = retryBroken(func() error {
 			c.Reset(make([]byte, TokenSize)) // each attempt reads it
@@ -315,7 +313,6 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	}
 	if err != nil {
 		err = errors.Join(err, c.Close()) // an unreachable member gets a newer one later
-		t.showHistory(t.target(id, a), args)
 		t.awaitReachable(id)
 	}
 	return err
