@@ -75,7 +75,11 @@ func (l *scriptedLeader) wantDivergenceShown(leader *member) {
 		l.t.Fatal(err)
 	}
 	defer checkpoint.Close()
-	request := &hraft.InstallSnapshotRequest{RPCHeader: leader.transport.Header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term}
+	request := &hraft.InstallSnapshotRequest{
+		RPCHeader: leader.transport.Header(), Term: meta.Term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
+		SnapshotVersion: meta.Version, Size: meta.Size,
+		Configuration: hraft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex,
+	}
 	err = leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint)
 	if err == nil {
 		l.t.Error("the checkpoint was delivered")
