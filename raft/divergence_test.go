@@ -67,8 +67,8 @@ func (l *scriptedLeader) startInLaterTerm(with ...func(*Config)) *member {
 	return leader
 }
 
-// wantDivergenceShown lets the leader try to send a checkpoint to member 2, as hraft would.
-func (l *scriptedLeader) wantDivergenceShown(leader *member) {
+// offerCheckpointOf lets the leader try to send a checkpoint to member 2, as hraft would.
+func (l *scriptedLeader) offerCheckpointOf(leader *member) (*hraft.InstallSnapshotResponse, error) {
 	l.t.Helper()
 	meta, checkpoint, err := leader.store.Snapshots.Open("newest")
 	if err != nil {
@@ -80,8 +80,13 @@ func (l *scriptedLeader) wantDivergenceShown(leader *member) {
 		SnapshotVersion: meta.Version, Size: meta.Size,
 		Configuration: hraft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex,
 	}
-	err = leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, new(hraft.InstallSnapshotResponse), checkpoint)
-	if err == nil {
+	reply := new(hraft.InstallSnapshotResponse)
+	return reply, leader.transport.InstallSnapshot(serverID(2), hraft.ServerAddress(address(2)), request, reply, checkpoint)
+}
+
+func (l *scriptedLeader) wantDivergenceShown(leader *member) {
+	l.t.Helper()
+	if _, err := l.offerCheckpointOf(leader); err == nil {
 		l.t.Error("the checkpoint was delivered")
 	}
 	if err := l.members[2].failed(); !errors.Is(err, ErrDiverged) {
@@ -128,6 +133,17 @@ func TestDivergence_ShowsInTheLogBeforeACheckpoint(t *testing.T) {
 				t.Errorf("the state is now %q", got)
 			}
 		})
+	}
+}
+
+// Old disk images have old terms, and the follower ignores such a leader's entries.
+func TestDivergence_DeposesALeaderWithoutACheckpoint(t *testing.T) {
+	l := followerAt20(t)
+	leader := l.start(1)
+	leader.sync(t)
+	leader.digests.disputed.Store(20)
+	if reply, err := l.offerCheckpointOf(leader); err != nil || reply.Success || reply.Term != l.term {
+		t.Errorf("hraft gets %+v, %v; want a refusal in term %d, which makes it step down", reply, err, l.term)
 	}
 }
 

@@ -3,7 +3,6 @@
 package transport
 
 import (
-	"errors"
 	"fmt"
 	"sort"
 
@@ -64,27 +63,24 @@ func (t *Transport) unapplied(index, applied uint64) storage.Position {
 // showHistory lets a member check the leader's history before a checkpoint replaces its own.
 // hraft may have sent it no entry at all, even if their logs overlap. It names the checkpoint's
 // last entry, and the first and last entry of each term within the overlap: an entry that
-// differs from the leader's contradicts one of those.
-func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) error {
+// differs from the leader's contradicts one of those. It returns the member's term.
+func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnapshotRequest) (uint64, error) {
 	var reply hraft.AppendEntriesResponse
 	show := func(index, term uint64) error {
 		t.awaitUnmuted()
 		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &reply, nil)
 	}
-	if err := show(c.LastLogIndex, c.LastLogTerm); err != nil {
-		return err
-	}
-	for first, end := t.config.Store.Log.CachedFirstIndex(), min(reply.LastLog, c.LastLogIndex); 0 < first && first <= end; {
-		term := t.termAt(first)
-		last := first + uint64(sort.Search(int(end-first), func(i int) bool { return t.termAt(first+1+uint64(i)) != term }))
+	err := show(c.LastLogIndex, c.LastLogTerm)
+	index, end := t.config.Store.Log.CachedFirstIndex(), min(reply.LastLog, c.LastLogIndex)
+	for err == nil && 0 < index && index <= end {
+		term := t.termAt(index)
 		if term != 0 {
-			if err := errors.Join(show(first, term), show(last, term)); err != nil {
-				return err
-			}
+			err = show(index, term)
 		}
-		first = last + 1
+		restOfTerm := sort.Search(int(end-index), func(i int) bool { return t.termAt(index+1+uint64(i)) != term })
+		index += uint64(max(restOfTerm, 1))
 	}
-	return nil
+	return reply.Term, err
 }
 
 // termAt returns 0 for an entry that cannot be read: the snapshot covers it, or the read

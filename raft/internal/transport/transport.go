@@ -301,8 +301,12 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 	if err := t.checkTerm(args.Term); err != nil {
 		return err
 	}
-	err := errors.Join(c.missing, t.showHistory(t.target(id, a), args))
-	if err == nil {
+	term, err := t.showHistory(t.target(id, a), args)
+	if term > args.Term {
+		resp.Term = term // hraft steps down; a member checks no history of an earlier term
+		return nil
+	}
+	if err = errors.Join(c.missing, err); err == nil {
 		err = t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
 	}
 	if err == nil {
