@@ -10,6 +10,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // finishTimeout is how long each step of Finish may take.
@@ -123,8 +124,7 @@ func (c *client) compareState() error {
 		}
 	}
 	// The response to a write takes another way than that to a read.
-	some := rangeOp(&pb.RangeRequest{Key: []byte("a"), RangeEnd: allKeys.end, Limit: 20})
-	writing := txnOf(append(slices.Repeat([]*pb.RequestOp{some}, 20), deleteOp(&pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}))...)
+	writing := txnOf(append(c.w.repeatedReads(), deleteOp(&pb.DeleteRangeRequest{Key: append([]byte("none"), c.bytes(16)...)}))...)
 	if err := c.write(pb.KV_Txn_FullMethodName, writing, new(pb.TxnResponse)); err != nil {
 		return err
 	}
@@ -142,6 +142,21 @@ func (c *client) compareState() error {
 		c.timeToLive(id)
 	}
 	return err
+}
+
+// maxRepeatedBytes is below the 12 MiB that a connection gets at an agent with the least memory.
+const maxRepeatedBytes = 8 << 20
+
+// repeatedReads returns operations with a large response that every target must deliver.
+func (w *Workload) repeatedReads() []*pb.RequestOp {
+	const limit, repeats = 20, 20
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	keys := span{[]byte("a"), allKeys.end}
+	found := w.list(keys, w.revision())
+	bytes := proto.Size(&pb.RangeResponse{Kvs: found[:min(len(found), limit)]})
+	read := rangeOp(&pb.RangeRequest{Key: keys.key, RangeEnd: keys.end, Limit: limit})
+	return slices.Repeat([]*pb.RequestOp{read}, min(repeats, maxRepeatedBytes/max(bytes, 1)))
 }
 
 func (w *Workload) close() {
