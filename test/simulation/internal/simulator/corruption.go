@@ -95,6 +95,15 @@ func (m *member) hasOtherValue() bool {
 	return err == nil && len(found.Records) == 1 && bytes.Contains(found.Records[0], []byte(otherValue))
 }
 
+// isFrozenWithout reports whether the member has the alarm CORRUPT and lacks a lease.
+func (m *member) isFrozenWithout(lease int64) bool {
+	if !slices.ContainsFunc(m.state.Alarms(), func(a state.Alarm) bool { return a.Type == pb.AlarmType_CORRUPT }) {
+		return false
+	}
+	_, exists := m.state.Leases().Lookup(lease)
+	return !exists
+}
+
 func (c *cluster) checkCorruptionAlarm() {
 	d := newDice(c.plan.seed, 43)
 	members := slices.DeleteFunc(c.members(), func(m *machine) bool { return m.running() == nil })
@@ -122,6 +131,9 @@ func (c *cluster) checkCorruptionAlarm() {
 	}
 	if err != nil {
 		c.failf(ruleAlarm, "%s has another value, but writes go on: %v", c.corrupted, err)
+	}
+	if slices.ContainsFunc(members, func(m *machine) bool { return m.member.isFrozenWithout(lease) }) {
+		lease = 0 // on a slow link, it may have expired before the alarm
 	}
 	want := state.Alarm{Type: pb.AlarmType_CORRUPT}
 	if len(members) > 2 { // else there is no majority
