@@ -147,10 +147,15 @@ func TestMemberCertificate_IsReplacedAfterItExpired(t *testing.T) {
 	dir := t.TempDir()
 	p := start(t, dir, nil, "--cert-ttl", "1s").ready()
 	alice := p.issue("alice", time.Hour)
-	before := p.shown(alice)
 	if code := p.end(syscall.SIGKILL); code != -1 {
 		t.Fatalf("exit code %d", code)
 	}
+	path := filepath.Join(dir, "data", "pki", "member.pem") // it was renewed until the kill
+	stored, err := tls.LoadX509KeyPair(path, path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := stored.Leaf
 	<-time.After(time.Until(before.NotAfter))
 	again := start(t, dir, nil, "--cert-ttl", "1h").ready()
 	if again.shown(alice).Equal(before) {
