@@ -237,6 +237,9 @@ func (c *cluster) limitSpace() {
 	for _, m := range c.members() {
 		m.Disk.Resize(int64(c.plan.space.reserve + spareRoom))
 		m.space.seenFree = map[string]int64{}
+		if f := m.space.store; f != nil {
+			f.nearSince = host.Now() // its disk was large until now
+		}
 		m.Disk.OnRefusal, m.Disk.OnPreallocation, m.Disk.OnMeasurement = m.checkRefusal, m.checkPreallocation, m.noteMeasurement
 	}
 	if c.plan.space.idles {
