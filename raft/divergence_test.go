@@ -99,6 +99,9 @@ func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 	leader := l.startInLaterTerm(withTransport(func(c *transport.Config) {
 		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error { return refusal }
 	}))
+	if applied := leader.Status().Applied; applied >= 20 {
+		t.Fatalf("the checkpoint would be at entry %d; want one before entry 20", applied)
+	}
 	l.wantDivergenceShown(leader)
 }
 
