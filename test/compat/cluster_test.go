@@ -84,7 +84,7 @@ func (c *cluster) status(m *member) (*pb.StatusResponse, error) {
 }
 
 // leader waits until all members that run know the same leader and the cluster's
-// version and have applied the same entries, and returns the leader's index.
+// version and have applied all committed entries, and returns the leader's index.
 func (c *cluster) leader() (index int) {
 	c.Helper()
 	testprocess.Eventually(c.TB, c.name+" has a leader and equal members", func() error {
@@ -112,6 +112,11 @@ func (c *cluster) agreedLeader() (leader int, err error) {
 		}
 		if r.Leader == 0 || r.Leader != first.Leader || r.RaftAppliedIndex != first.RaftAppliedIndex {
 			return 0, fmt.Errorf("member %d has the status %v, the first %v", i, r, first)
+		}
+		// etcd responds to a write before it advances its applied index, so equal indexes
+		// may all precede an acknowledged write. Its commit index never does.
+		if r.RaftAppliedIndex != r.RaftIndex {
+			return 0, fmt.Errorf("member %d has applied %d of %d entries", i, r.RaftAppliedIndex, r.RaftIndex)
 		}
 		if r.Leader == m.id {
 			leader = i
