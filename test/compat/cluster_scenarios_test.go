@@ -61,15 +61,16 @@ func TestCluster_MembersTogether(t *testing.T) {
 // leases renews a lease through every member, and has another one expire under
 // watches at every member.
 func (m *allMembers) leases() {
-	m.members[1].send(&pb.LeaseGrantRequest{ID: 7, TTL: 1000}, &pb.LeaseGrantRequest{ID: 8, TTL: 2}, txnThen(op(&pb.PutRequest{Key: []byte("b"), Lease: 8}), op(&pb.PutRequest{Key: []byte("a"), Lease: 8})))
+	m.members[1].send(&pb.LeaseGrantRequest{ID: 7, TTL: 1000})
 	var watches []*watchStream
 	for _, at := range m.members {
-		at.send(get("a", ""), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true}, &pb.LeaseGrantRequest{ID: 7, TTL: 5}, &pb.PutRequest{Key: []byte("c"), Lease: 7})
+		at.send(get("c", ""), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true}, &pb.LeaseGrantRequest{ID: 7, TTL: 5}, &pb.PutRequest{Key: []byte("c"), Lease: 7})
 		at.keepAlive(7, 9)
 		w := at.openWatch()
 		w.watch("a", "c", 2)
 		watches = append(watches, w)
 	}
+	m.members[1].send(&pb.LeaseGrantRequest{ID: 8, TTL: 2}, txnThen(op(&pb.PutRequest{Key: []byte("b"), Lease: 8}), op(&pb.PutRequest{Key: []byte("a"), Lease: 8})))
 	for i, w := range watches {
 		w.awaitRevision(0, 6)
 		w.finish()
@@ -190,16 +191,23 @@ func (m *allMembers) syncedClient() {
 	m.recordResult("sync", nil, c.Sync(ctx))
 	m.record("endpoints", fmt.Sprint(len(c.Endpoints())))
 	met := map[uint64]bool{}
+	testprocess.Eventually(m, "the client uses every member", func() error {
+		get, err := c.Get(ctx, "a")
+		if err != nil {
+			return err
+		}
+		met[get.Header.MemberId] = true
+		if len(met) < clusterSize {
+			return fmt.Errorf("%d members have responded", len(met))
+		}
+		return nil
+	})
 	for i := range 4 * clusterSize {
 		put, err := c.Put(ctx, "a", fmt.Sprint(i))
 		m.recordResult("put", (*pb.PutResponse)(put), err)
 		get, err := c.Get(ctx, "a")
-		if err == nil {
-			met[get.Header.MemberId] = true
-		}
 		m.recordResult("get", (*pb.RangeResponse)(get), err)
 	}
-	m.record("members that answered", fmt.Sprint(len(met)))
 	for _, endpoint := range c.Endpoints() {
 		_, err := c.Status(ctx, endpoint)
 		m.recordResult("status", nil, err)

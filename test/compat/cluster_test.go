@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -202,9 +204,14 @@ func (c *cluster) reset(t testing.TB) []entry {
 	leases := do(&pb.LeaseLeasesRequest{}).(*pb.LeaseLeasesResponse).Leases
 	slices.SortFunc(leases, func(a, b *pb.LeaseStatus) int { return cmp.Compare(a.ID, b.ID) })
 	for _, l := range leases {
-		do(&pb.LeaseRevokeRequest{ID: l.ID})
+		_, err := call(ctx, s.conn, &pb.LeaseRevokeRequest{ID: l.ID})
+		if expired := errors.Is(err, rpctypes.ErrGRPCLeaseNotFound); err != nil && !expired {
+			t.Fatalf("%s: reset: revoke lease %x: %v", c.name, l.ID, err)
+		}
 	}
-	do(put("last", "")) // so that the revision of the deletion is not compacted
+	// The hashes are of this revision, which is not compacted and has a key. Without a
+	// key, etcd's hash depends on how far its background compaction has come.
+	do(put("last", ""))
 	c.baseRevision = do(del("\x00", "\x00")).(*pb.DeleteRangeResponse).Header.Revision - 1
 	c.leader()
 	var hashes []entry
@@ -212,7 +219,7 @@ func (c *cluster) reset(t testing.TB) []entry {
 		if m.learner || m.down {
 			continue // a learner of etcd refuses the request
 		}
-		r := &pb.HashKVRequest{Revision: c.baseRevision + 1}
+		r := &pb.HashKVRequest{Revision: c.baseRevision}
 		reply, err := call(ctx, m.control.conn, r)
 		hashes = append(hashes, entry{step: "hash of a member", outcome: outcome(r, reply, err)})
 	}
@@ -310,6 +317,7 @@ func addCleatd(c *cluster, learner bool) *member {
 	process := startProcess(c.TB, cleatd, slices.Concat([]string{
 		fmt.Sprint("--name=m", len(c.members)), "--data-dir=" + filepath.Join(dir, "data"), "--socket=" + socket,
 		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1",
+		"--election-timeout=1s", // etcd's default: an election changes the outcome of a scenario
 	}, inMemory(c.TB), c.flags)...)
 	found := process.Await(c.TB, readyLine, 1)
 	if len(c.members) == 0 {

@@ -134,7 +134,7 @@ func TestLeaseKeepAlive(t *testing.T) { compareWithEtcd(t, tenantVariants, keepA
 
 func keepAlives(s *server) {
 	s.keepAlive(99, 0, -1, 99)
-	s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 1000}, &pb.LeaseGrantRequest{ID: 8, TTL: 0})
+	s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 1000}, &pb.LeaseGrantRequest{ID: 8, TTL: 500})
 	s.keepAlive(7, 7, 99, 8)
 	s.send(put("a", ""))
 	s.keepAlive(7)

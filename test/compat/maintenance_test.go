@@ -158,6 +158,9 @@ func maintenance(s *server) {
 	s.post("/v3/maintenance/hashkv", `{"revision":"999999"}`, `{"revision":"-x"}`)
 	s.post("/v3/cluster/member/add", `{}`, `{"peerURLs":["x"]}`, `{"peerURLs":["x"],"isLearner":true}`)
 	s.post("/v3/cluster/member/remove", `{"ID":"9"}`)
+	if s.cluster != nil {
+		s.cluster.awaitReconfiguration(s.TB)
+	}
 	s.post("/v3/cluster/member/promote", `{"ID":"9"}`)
 	s.post("/v3/cluster/member/update", `{"ID":"9","peerURLs":["https://127.0.0.1:1"]}`)
 	for _, path := range []string{"/v3/maintenance/status", "/v3/maintenance/hash", "/v3/maintenance/hashkv", "/v3/cluster/member/list"} {

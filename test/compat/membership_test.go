@@ -83,20 +83,22 @@ func TestClusterMembership(t *testing.T) {
 	t.Run("removals", func(t *testing.T) { cs.removeMembers(t) })
 }
 
-// awaitMemberAdd waits until etcd accepts new members, which it does when all have
-// been connected for five seconds.
+// awaitMemberAdd waits until each member of etcd accepts new ones, which it does when
+// the others have been connected to it for five seconds.
 func (cs *clusters) awaitMemberAdd(t *testing.T) {
 	t.Helper()
 	for _, c := range []*cluster{cs.etcd, cs.cleat} {
-		var r proto.Message
-		control := c.members[0].control
-		testprocess.Eventually(t, "etcd accepts new members", func() (err error) {
-			r, err = call(t.Context(), control.conn, &pb.MemberAddRequest{PeerURLs: []string{closedURL(t, "127.0.0.1", 9)}, IsLearner: true})
-			return err
-		})
-		c.awaitReconfiguration(t)
-		if _, err := call(t.Context(), control.conn, &pb.MemberRemoveRequest{ID: r.(*pb.MemberAddResponse).Member.ID}); err != nil {
-			t.Fatal(err)
+		for i, m := range c.members {
+			var r proto.Message
+			testprocess.Eventually(t, "etcd accepts new members", func() (err error) {
+				r, err = call(t.Context(), m.control.conn, &pb.MemberAddRequest{PeerURLs: []string{closedURL(t, "127.0.0.1", 9+i)}, IsLearner: true})
+				return err
+			})
+			c.awaitReconfiguration(t)
+			if _, err := call(t.Context(), m.control.conn, &pb.MemberRemoveRequest{ID: r.(*pb.MemberAddResponse).Member.ID}); err != nil {
+				t.Fatal(err)
+			}
+			c.awaitReconfiguration(t)
 		}
 	}
 }
@@ -213,6 +215,7 @@ func (cs *clusters) removeMembers(t *testing.T) {
 		c.kill(lost)
 		if c == cs.etcd {
 			s.awaitPeers(1)
+			follower.awaitPeers(1)
 		}
 		for _, at := range []*server{s, follower} {
 			at.sendAs("remove the follower of two remaining members", &pb.MemberRemoveRequest{ID: other.id})
