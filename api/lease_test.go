@@ -27,7 +27,11 @@ func TestLeaseGrant_ProposesAFixedIDAndTTL(t *testing.T) {
 	for _, ttl := range []int64{-5, 0, 1} {
 		raised, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: ttl})
 		if err != nil || raised.TTL != 2 {
-			t.Errorf("TTL %d: got %v, %v; want the minimum of 2", ttl, raised, err)
+			t.Fatalf("TTL %d: got %v, %v; want the minimum of 2", ttl, raised, err)
+		}
+		stored, err := leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: raised.ID})
+		if err != nil || stored.GrantedTTL != 2 {
+			t.Errorf("TTL %d: stored %v, %v; want the minimum of 2", ttl, stored, err)
 		}
 	}
 	for _, c := range []struct {
