@@ -194,7 +194,7 @@ func (m *allMembers) syncedClient() {
 	testprocess.Eventually(m, "the client uses every member", func() error {
 		get, err := c.Get(ctx, "a")
 		if err != nil {
-			return err
+			m.Fatalf("%s: %d members have responded: %v", m.name, len(met), err)
 		}
 		met[get.Header.MemberId] = true
 		if len(met) < clusterSize {

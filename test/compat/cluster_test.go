@@ -209,6 +209,12 @@ func (c *cluster) reset(t testing.TB) []entry {
 			t.Fatalf("%s: reset: revoke lease %x: %v", c.name, l.ID, err)
 		}
 	}
+	testprocess.Eventually(t, c.name+" lists no lease", func() error {
+		if left := do(&pb.LeaseLeasesRequest{}).(*pb.LeaseLeasesResponse).Leases; len(left) > 0 {
+			return fmt.Errorf("it lists %v", left)
+		}
+		return nil
+	})
 	// The hashes are of this revision, which is not compacted and has a key. Without a
 	// key, etcd's hash depends on how far its background compaction has come.
 	do(put("last", ""))
