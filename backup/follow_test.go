@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -50,5 +51,42 @@ func TestReplay_StopsNowhereThatHidesTheGap(t *testing.T) {
 	source.compact(7)
 	if got, want := follower.replay(source), []int64{2, 4, 7}; !slices.Equal(got, want) {
 		t.Errorf("the follower had the revisions %v, want %v", got, want)
+	}
+}
+
+// The source has returned from an old disk image, and compacted past the follower's revision.
+func TestReplay_RefusesAnotherHistoryBeforeTheFirstCommand(t *testing.T) {
+	for name, puts := range map[string][][2]string{
+		"another value":    {{"a", "1"}, {"b", "2"}},
+		"another key":      {{"a", "1"}, {"c", "1"}},
+		"another revision": {{"b", "1"}, {"a", "1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			source, follower := newTestState(t), newTestState(t)
+			follower.put("a", "1", 0)
+			follower.put("b", "1", 0)
+			for _, p := range puts {
+				source.put(p[0], p[1], 0)
+			}
+			source.put("later", "1", 0)
+			source.compact(4)
+			snapshot, err := file.Open(source.save(), false)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer snapshot.Close()
+			found, err := Check(snapshot.Reader, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			commands := 0
+			err = Replay(snapshot.Reader, found, follower.store, func([]byte) error {
+				commands++
+				return nil
+			})
+			if !errors.Is(err, ErrOtherHistory) || commands > 0 {
+				t.Errorf("Replay returned %v after %d commands, want ErrOtherHistory after none", err, commands)
+			}
+		})
 	}
 }
