@@ -107,6 +107,39 @@ func TestOpen_ErasesATornBatchAgainAfterAFailedSync(t *testing.T) {
 	closeStore(t, reopen())
 }
 
+// The torn batch is longer than what each start rewrites.
+func TestOpen_ErasesALargeTornBatchAgainAfterAFailedSync(t *testing.T) {
+	o := logWithOneEntry(t, 2*maxRewrite)
+	store := func(data string) error {
+		t.Helper()
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeStore(t, s)
+		return s.StoreLog(entry(2, data))
+	}
+	if err := store(strings.Repeat("x", maxRewrite+8*blockBytes)); err != nil {
+		t.Fatal(err)
+	}
+	names, _ := filepath.Glob(filepath.Join(o.Path, "*.wal"))
+	image, _ := os.ReadFile(names[0])
+	clear(image[maxRewrite+4*blockBytes:]) // a power loss tears entry 2
+	if err := os.WriteFile(names[0], image, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o.Disk = &pagedDisk{failsIn: 2, dirty: map[int64]bool{}, image: image}
+	if err := store("b"); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("the erasure returned %v, want EIO", err)
+	}
+	if err := store("b"); err != nil {
+		t.Fatal(err)
+	}
+	if !isZero(image[blockBytes:]) {
+		t.Error("the disk still has a part of the torn batch")
+	}
+}
+
 // A process is killed between the erasure of a torn batch and its fsync, and the fsync of
 // the next start fails.
 func TestOpen_StoresAnErasureThatOnlyThePageCacheHas(t *testing.T) {
