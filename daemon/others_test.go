@@ -22,6 +22,8 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testprocess"
+	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/raft"
 )
 
 // awaitFinding waits until cleatctl status would report a problem.
@@ -154,6 +156,25 @@ func TestRecover_OldMajorityStopsWriting(t *testing.T) {
 		must(t, m.shutdown(), os.Remove(filepath.Join(options[1+i].Config.DataDir, datadir.SupersededNote)))
 	}
 	must(t, startTogether(t, options[1:])[0].put("later", 10))
+}
+
+// The recovered member starts at an address that has left the old cluster's configuration.
+func TestRecover_OldMajorityProbesItsFormerAddresses(t *testing.T) {
+	unraced.Skip(t, "a harmless data race in hraft, see TestMemberUpdate_ChangesTheAddress")
+	options := recoverFirst(t, startThree(t))
+	former := options[1].Config.ListenPeer
+	options[0].Config.ListenPeer, options[1].Config.ListenPeer = former, testprocess.FreeAddress(t, 24_000)
+	old := startTogether(t, options[1:])
+	for _, m := range old {
+		testprocess.Eventually(t, "raft has the new address", func() error {
+			return want(slices.ContainsFunc(m.member().node.Members(), func(r raft.Member) bool { return r.Address == former }), false)
+		})
+	}
+	must(t, old[0].put("old", 10))
+	recovered := startMember(t, options[0])
+	for _, m := range old {
+		m.awaitFinding(doctor.Fault, "was recovered as cluster "+hexid.Padded(recovered.d.dir.ClusterID())+", so this cluster accepts no more writes")
+	}
 }
 
 func TestRecover_OldSoleVoterEnds(t *testing.T) {

@@ -101,6 +101,21 @@ func TestRecover_RunningMember(t *testing.T) {
 	sameHistory(t, two, three)
 }
 
+func TestRecover_ClosesTheStoreIfItCannotLoadTheState(t *testing.T) {
+	older := testOptions(t, shortDir(t))
+	newer := older
+	newer.newestFormat = newerFormat
+	m := startMember(t, newer)
+	testprocess.Eventually(t, "the format is raised", func() error { return want(m.member().machine.Format(), newerFormat) })
+	must(t, m.shutdown())
+	if _, err := Recover(older); err == nil || !strings.Contains(err.Error(), "this version reads up to") {
+		t.Fatalf("the recovery by an older version returned %v, want a refusal of the format", err)
+	}
+	if _, err := Recover(newer); err != nil {
+		t.Errorf("the next recovery failed: %v", err)
+	}
+}
+
 func TestRecover_StoppedMember(t *testing.T) {
 	members := startThree(t)
 	o := Options{Config: *members[2].d.config(), Level: members[2].d.level, Logger: members[2].d.log}
