@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -126,23 +125,16 @@ func bootstrapCleat(s settings) func(context.Context, cluster) error {
 			return err
 		}
 		for _, m := range all {
-			if err := m.retry(ctx, func() error {
-				_, err := m.ctl(ctx, s, "endpoint", "health")
-				return err
-			}); err != nil {
+			if err := m.waitHealthy(ctx, s); err != nil {
 				return err
 			}
 		}
-		out, err := all[0].ctl(ctx, s, "invite", fmt.Sprintf("--uses=%d", len(all)-1))
+		join, err := all[0].invite(ctx, s, len(all)-1)
 		if err != nil {
 			return err
 		}
-		join := strings.Fields(string(out))
-		if len(join) < 2 || join[1] != "join" {
-			return fmt.Errorf("cleatctl invite printed %q, want a join command", out)
-		}
 		for _, m := range all[1:] {
-			if _, err := m.ctl(ctx, s, join[1:]...); err != nil {
+			if _, err := m.ctl(ctx, s, join...); err != nil {
 				return err
 			}
 		}
@@ -194,6 +186,7 @@ type member struct {
 	peerAddress string
 	cluster     cluster     // includes this member
 	tls         *tls.Config // nil: plaintext
+	joining     bool        // its cluster exists before it starts
 
 	cmd    *exec.Cmd
 	stderr bytes.Buffer  // to be read only after done is closed
@@ -240,7 +233,9 @@ func (m *member) start() error {
 }
 
 // waitReady returns when the member serves a linearizable get.
-func (m *member) waitReady(ctx context.Context) error {
+func (m *member) waitReady(ctx context.Context) error { return m.waitServing(ctx, false) }
+
+func (m *member) waitServing(ctx context.Context, serializable bool) error {
 	conn, err := m.dial()
 	if err != nil {
 		return err
@@ -248,7 +243,7 @@ func (m *member) waitReady(ctx context.Context) error {
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
 	return m.retry(ctx, func() error {
-		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("ready")})
+		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("ready"), Serializable: serializable})
 		return err
 	})
 }

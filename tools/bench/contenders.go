@@ -33,6 +33,11 @@ type contender struct {
 	// clientTLS returns the client's TLS configuration, or nil for plaintext.
 	// The member's process runs by then.
 	clientTLS func(context.Context, *member) (*tls.Config, error)
+	// add starts a new member of a session's cluster, and drop removes one by its ID.
+	add  func(context.Context, *session, *member) error
+	drop func(context.Context, *session, uint64) error
+	// joinable makes a sole member listen for others.
+	joinable bool
 }
 
 func contenders(s settings, root string) ([]contender, error) {
@@ -47,9 +52,9 @@ func contenders(s settings, root string) ([]contender, error) {
 	mutual := func(context.Context, *member) (*tls.Config, error) { return config, nil }
 	plaintext := func(context.Context, *member) (*tls.Config, error) { return nil, nil }
 	return []contender{
-		{cleatTLS, cleatCommand(s), bootstrapCleat(s), issueClientCertificate(s)},
-		{etcdTLS, etcdCommand(s, &files), startAll, mutual},
-		{etcdPlain, etcdCommand(s, nil), startAll, plaintext},
+		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issueClientCertificate(s), add: addCleat, drop: dropCleat},
+		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, add: addEtcd, drop: dropEtcd},
+		{name: etcdPlain, command: etcdCommand(s, nil), bootstrap: startAll, clientTLS: plaintext},
 	}, nil
 }
 
@@ -57,7 +62,7 @@ func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
 	return func(m *member) (*exec.Cmd, error) {
 		args := []string{"--name", m.memberName(), "--data-dir", m.dataDir(), "--socket", m.socket(),
 			"--listen-client", m.address, "--log-level", "warn"}
-		if len(m.cluster) > 1 {
+		if len(m.cluster) > 1 || m.joinable {
 			args = append(args, "--listen-peer", m.peerAddress, "--listen-ca", "127.0.0.1:0", "--advertise", "127.0.0.1")
 		}
 		return exec.Command(s.cleatd, args...), nil
@@ -100,11 +105,15 @@ func etcdCommand(s settings, c *credentials) func(*member) (*exec.Cmd, error) {
 		for _, each := range m.cluster {
 			members = append(members, each.memberName()+"="+scheme+each.peerAddress)
 		}
+		state := "new"
+		if m.joining {
+			state = "existing"
+		}
 		return exec.Command(s.etcd, append(secure,
 			"--name", m.memberName(), "--data-dir", m.dataDir(), "--log-level", "error", "--quota-backend-bytes", "8589934592",
 			"--listen-client-urls", scheme+m.address, "--advertise-client-urls", scheme+m.address,
 			"--listen-peer-urls", scheme+m.peerAddress, "--initial-advertise-peer-urls", scheme+m.peerAddress,
-			"--initial-cluster", strings.Join(members, ","))...), nil
+			"--initial-cluster-state", state, "--initial-cluster", strings.Join(members, ","))...), nil
 	}
 }
 

@@ -23,7 +23,7 @@ type settings struct {
 	kubernetesOnly                  bool
 	rounds                          int
 	keys                            int // of the storage workload
-	nodes                           int // of -kubernetes
+	nodes, pods                     int // of -kubernetes
 	warmup, window                  time.Duration
 	settleTimeout                   time.Duration // for background writes to end
 	quick                           bool
@@ -44,23 +44,24 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.renderFile, "render", "", "measure nothing; write tables from this `file` of raw results")
 	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except storage and catch-up; results are medians")
 	flags.BoolVar(&s.quick, "quick", false, "one round with windows of a second and a tenth of the keys")
-	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure the requests of Kubernetes' apiservers to three members, into docs/bench/kubernetes")
+	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
 	flags.IntVar(&s.nodes, "nodes", publishedNodes, "how many nodes -kubernetes has")
+	flags.IntVar(&s.pods, "pods", publishedPods, "how many pods the workload pods of -kubernetes has")
 	workloads := flags.String("run", "", "only workloads that match this regexp")
 	contenders := flags.String("contender", "", "only contenders that match this regexp")
 	seconds := flags.Float64("seconds", 2, "length of each measurement window")
 	if err := flags.Parse(args); err != nil {
 		return settings{}, err
 	}
-	if s.rounds < 1 || *seconds <= 0 {
-		return settings{}, errors.New("-rounds and -seconds must be above 0")
+	if s.rounds < 1 || s.pods < 1 || *seconds <= 0 {
+		return settings{}, errors.New("-rounds, -pods and -seconds must be above 0")
 	}
-	partial := s.quick || s.nodes != publishedNodes || *workloads != "" || *contenders != ""
+	partial := s.quick || s.nodes != publishedNodes || s.pods != publishedPods || *workloads != "" || *contenders != ""
 	if s.kubernetesOnly {
 		*seconds = max(*seconds, 60) // all nodes renew six times
 	}
 	if s.quick {
-		s.rounds, s.keys, s.nodes = 1, s.keys/10, s.nodes/10
+		s.rounds, s.keys, s.nodes, s.pods = 1, s.keys/10, s.nodes/10, max(s.pods/10, 1)
 		*seconds, s.warmup, s.settleTimeout = 1, 200*time.Millisecond, 12*time.Second
 	}
 	s.window = time.Duration(*seconds * float64(time.Second))

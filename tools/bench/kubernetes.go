@@ -51,7 +51,7 @@ const (
 	overloadTimeout    = 10 * time.Minute // an overloaded store never finishes the list of all pods
 
 	// Sizes of objects in the form that the apiserver stores.
-	leaseBytes, eventBytes, podBytes, nodeBytes = 350, 800, 3000, 6000
+	leaseBytes, eventBytes, smallPodBytes, nodeBytes = 350, 800, 3000, 6000
 )
 
 // resources are prefixes that every apiserver watches, over a connection each. The
@@ -185,7 +185,7 @@ func (r *report) kubernetesTable() table {
 	note := fmt.Sprintf("The requests of %d apiservers to a store of %d members. %s nodes renew their leases every %.0f s; each changes one of its pods, and adds an event, with every %dth renewal. "+
 		"%s pods of %d bytes exist. The apiservers watch %d prefixes each, and %s more watches follow single objects. Latency counts from when an update was due. CPU, memory and disk are sums over the members.",
 		apiservers, kubernetesMembers, formatCount(float64(first.Nodes)), renewInterval.Seconds(), podInterval,
-		formatCount(float64(first.Pods)), podBytes, len(resources), formatCount(float64(first.Nodes)))
+		formatCount(float64(first.Pods)), smallPodBytes, len(resources), formatCount(float64(first.Nodes)))
 	return sideBySide("Control plane of Kubernetes", note, r.Kubernetes, []row[kubernetesStats]{
 		{"updates a second", "", 0, func(k kubernetesStats) float64 { return k.Rate }},
 		{"update, p50", " ms", 1, func(k kubernetesStats) float64 { return k.P50 }},

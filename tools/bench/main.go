@@ -122,6 +122,12 @@ type bench struct {
 // measureAll runs the workloads that the flags select.
 func (b bench) measureAll(ctx context.Context, r *report) error {
 	if b.kubernetesOnly {
+		if err := b.podLifeCycle(ctx, r); err != nil {
+			return err
+		}
+		if err := b.catchUp(ctx, r); err != nil {
+			return err
+		}
 		return b.kubernetes(ctx, r)
 	}
 	if err := b.runScenarios(ctx, scenarios(), r); err != nil {

@@ -27,6 +27,7 @@ type report struct {
 	Results    []result          `json:"rows"`
 	Ratios     []comparison      `json:"ratios"`
 	Storage    []storageStats    `json:"storage,omitempty"`
+	Pods       []podStats        `json:"pods,omitempty"`
 	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
 	Kubernetes []kubernetesStats `json:"kubernetes,omitempty"`
 }

@@ -52,7 +52,7 @@ func (s *session) newControlPlane(ctx context.Context, nodes int) (*controlPlane
 	for _, kind := range []struct {
 		count, size int
 		name        func(int) string
-	}{{nodes, leaseBytes, leaseKey}, {nodes, nodeBytes, nodeKey}, {nodes, eventBytes, configMapKey}, {nodes * podsPerNode, podBytes, podKey}} {
+	}{{nodes, leaseBytes, leaseKey}, {nodes, nodeBytes, nodeKey}, {nodes, eventBytes, configMapKey}, {nodes * podsPerNode, smallPodBytes, podKey}} {
 		if err := s.putKeyRange(ctx, writers, 0, kind.count, kind.size, kind.name); err != nil {
 			return nil, err
 		}
@@ -128,7 +128,7 @@ func (p *controlPlane) node(ctx context.Context, node int, due time.Time) error 
 		}
 		if renewals%podInterval == 0 {
 			pod := node*podsPerNode + renewals/podInterval%podsPerNode
-			if err := p.update(ctx, node, podKey(pod), podBytes, &p.pods[pod], due); err != nil {
+			if err := p.update(ctx, node, podKey(pod), smallPodBytes, &p.pods[pod], due); err != nil {
 				return ignoreCanceled(ctx, err)
 			}
 			created := new(int64)

@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"fmt"
+)
+
+// podStats are the costs of Kubernetes' pods in one member.
+type podStats struct {
+	Contender     string  `json:"contender"`
+	Pods          int     `json:"pods"`
+	CreateCPU     float64 `json:"server_cpu_us_per_create"`
+	UpdateCPU     float64 `json:"server_cpu_us_per_update"`
+	ListCPU       float64 `json:"server_cpu_us_per_listed_pod"`
+	Written       float64 `json:"written_bytes_per_update"`
+	Anonymous     float64 `json:"rss_anonymous_peak_bytes"` // during the updates
+	CompactionCPU float64 `json:"compaction_cpu_s"`
+	Snapshot      float64 `json:"snapshot_s"`
+	Delete        float64 `json:"delete_prefix_s"`
+	Join          float64 `json:"join_s"`              // to the new member's first linearizable get
+	OtherCPU      float64 `json:"cpu_share_of_others"` // the highest of all phases but the join
+}
+
+func (p podStats) noise() float64    { return p.OtherCPU }
+func (p podStats) contender() string { return p.Contender }
+
+const (
+	podsWorkload  = "pods"
+	publishedPods = 40_000
+	podWriters    = 64
+	podUpdates    = 2 // of each pod
+	podLists      = 5
+	pageSize      = 500
+)
+
+// podLifeCycle measures pods from their creation to their deletion.
+func (b bench) podLifeCycle(ctx context.Context, report *report) (err error) {
+	report.Pods, err = measureRounds(b, podsWorkload, b.rounds, func(c contender) (podStats, error) {
+		return b.measurePods(ctx, c)
+	})
+	return err
+}
+
+func (b bench) measurePods(ctx context.Context, c contender) (podStats, error) {
+	c.joinable = true
+	all, err := startCluster(ctx, c, b.root, 1)
+	if err != nil {
+		return podStats{}, err
+	}
+	defer all.close()
+	s, err := newSession(ctx, b.settings, all, 1)
+	if err != nil {
+		return podStats{}, err
+	}
+	defer s.close()
+	second, err := newMember(c, b.root)
+	if err != nil {
+		return podStats{}, err
+	}
+	defer second.close()
+	return b.measurePodPhases(ctx, s, second)
+}
+
+func (b bench) measurePodPhases(ctx context.Context, s *session, second *member) (podStats, error) {
+	p := newPodSet(s.clients[0], b.pods)
+	var created, updated, listed, compacted, saved, joined, deleted cost
+	for _, phase := range []struct {
+		name       string
+		cost       *cost
+		operations int
+		do         func(context.Context) error
+	}{
+		{"create", &created, b.pods, p.write},
+		{"update", &updated, podUpdates * b.pods, repeated(podUpdates, p.write)},
+		{"list", &listed, podLists * b.pods, repeated(podLists, p.list)},
+		{"compact", &compacted, b.pods, s.compact},
+		{"snapshot", &saved, b.pods, s.readSnapshot},
+		{"join", &joined, b.pods, func(ctx context.Context) error { return s.join(ctx, second) }},
+		{"remove", new(cost), b.pods, func(ctx context.Context) error {
+			defer second.close()
+			if err := p.checkCopy(ctx, second); err != nil {
+				return err
+			}
+			return s.remove(ctx, second)
+		}},
+		{"delete", &deleted, b.pods, p.delete},
+	} {
+		fmt.Fprintf(b.log, "pods  %-10s  %-8s  starts, pid %d\n", s.member.name, phase.name, s.member.pid())
+		c, err := s.costOf(ctx, phase.do)
+		if err != nil {
+			return podStats{}, fmt.Errorf("%s: %w", phase.name, err)
+		}
+		fmt.Fprintf(b.log, "pods  %-10s  %-8s  %.3f s, CPU %.2f s, peak %d MB; per pod %.1f µs, %d bytes written\n", s.member.name, phase.name,
+			c.seconds, c.cpu.Seconds(), c.peak/1e6, c.microsecondsPer(phase.operations), c.written/int64(phase.operations))
+		*phase.cost = c
+	}
+	return podStats{
+		Contender: s.member.name, Pods: b.pods,
+		CreateCPU: created.microsecondsPer(b.pods), UpdateCPU: updated.microsecondsPer(podUpdates * b.pods), ListCPU: listed.microsecondsPer(podLists * b.pods),
+		Written: float64(updated.written) / float64(podUpdates*b.pods), Anonymous: float64(updated.peak),
+		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, Delete: deleted.seconds, Join: joined.seconds,
+		OtherCPU: max(created.otherCPU, updated.otherCPU, listed.otherCPU, compacted.otherCPU, saved.otherCPU, deleted.otherCPU),
+	}, nil
+}
+
+// repeated wraps a function so that it runs n times.
+func repeated(n int, do func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		for range n {
+			if err := do(ctx); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func (r *report) podsTable() table {
+	if len(r.Pods) == 0 {
+		return table{}
+	}
+	note := fmt.Sprintf("One member has %s pods of %.1f KB, each of which compresses about six to one. %d writers on one connection create them and update each %d times "+
+		"with compare-and-swap, while one watch receives all events with prev_kv. CPU time and written bytes include background work. "+
+		"Snapshot, join and delete follow the compaction, without a defragmentation. The new member joins as a learner, beside 20 puts a second; its time counts until its first linearizable get.",
+		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates)
+	return sideBySide("Pods", note, r.Pods, []row[podStats]{
+		{"server CPU per create", " µs", 0, func(p podStats) float64 { return p.CreateCPU }},
+		{"server CPU per update", " µs", 0, func(p podStats) float64 { return p.UpdateCPU }},
+		{fmt.Sprint("server CPU per pod of a list in pages of ", pageSize), " µs", 1, func(p podStats) float64 { return p.ListCPU }},
+		{"written to disk per update", " KB", 1, func(p podStats) float64 { return p.Written / 1e3 }},
+		{"peak anonymous memory during updates", " MB", 0, func(p podStats) float64 { return p.Anonymous / 1e6 }},
+		{"CPU of a history compaction", " s", 2, func(p podStats) float64 { return p.CompactionCPU }},
+		{"snapshot of the idle member", " s", 2, func(p podStats) float64 { return p.Snapshot }},
+		{"delete the prefix", " s", 3, func(p podStats) float64 { return p.Delete }},
+		{"a new member catches up", " s", 2, func(p podStats) float64 { return p.Join }},
+	})
+}
