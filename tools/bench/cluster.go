@@ -181,12 +181,13 @@ func (m *member) ctl(ctx context.Context, s settings, args ...string) ([]byte, e
 // state they are in.
 type member struct {
 	contender
-	dir         string
-	address     string // for clients
-	peerAddress string
-	cluster     cluster     // includes this member
-	tls         *tls.Config // nil: plaintext
-	joining     bool        // its cluster exists before it starts
+	dir            string
+	address        string // for clients
+	peerAddress    string
+	metricsAddress string      // only of an etcd that joins
+	cluster        cluster     // includes this member
+	tls            *tls.Config // nil: plaintext
+	joining        bool        // its cluster exists before it starts
 
 	cmd    *exec.Cmd
 	stderr bytes.Buffer  // to be read only after done is closed
@@ -233,9 +234,7 @@ func (m *member) start() error {
 }
 
 // waitReady returns when the member serves a linearizable get.
-func (m *member) waitReady(ctx context.Context) error { return m.waitServing(ctx, false) }
-
-func (m *member) waitServing(ctx context.Context, serializable bool) error {
+func (m *member) waitReady(ctx context.Context) error {
 	conn, err := m.dial()
 	if err != nil {
 		return err
@@ -243,7 +242,7 @@ func (m *member) waitServing(ctx context.Context, serializable bool) error {
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
 	return m.retry(ctx, func() error {
-		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("ready"), Serializable: serializable})
+		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("ready")})
 		return err
 	})
 }

@@ -33,8 +33,9 @@ type contender struct {
 	// clientTLS returns the client's TLS configuration, or nil for plaintext.
 	// The member's process runs by then.
 	clientTLS func(context.Context, *member) (*tls.Config, error)
-	// add starts a new member of a session's cluster, and drop removes one by its ID.
-	add  func(context.Context, *session, *member) error
+	// add starts a new member of a session's cluster and waits until it serves.
+	add func(context.Context, *session, *member) (caughtUp time.Time, err error)
+	// drop removes a member by its ID.
 	drop func(context.Context, *session, uint64) error
 	// joinable makes a sole member listen for others.
 	joinable bool
@@ -93,10 +94,10 @@ func issueClientCertificate(s settings) func(context.Context, *member) (*tls.Con
 // cleat has no other than the disk; everything else is etcd's default.
 func etcdCommand(s settings, c *credentials) func(*member) (*exec.Cmd, error) {
 	return func(m *member) (*exec.Cmd, error) {
-		scheme, secure := "http://", []string(nil)
+		scheme, args := "http://", []string(nil)
 		if c != nil {
 			scheme = "https://"
-			secure = []string{
+			args = []string{
 				"--client-cert-auth", "--trusted-ca-file", c.ca, "--cert-file", c.cert, "--key-file", c.key,
 				"--peer-client-cert-auth", "--peer-trusted-ca-file", c.ca, "--peer-cert-file", c.cert, "--peer-key-file", c.key,
 			}
@@ -105,15 +106,14 @@ func etcdCommand(s settings, c *credentials) func(*member) (*exec.Cmd, error) {
 		for _, each := range m.cluster {
 			members = append(members, each.memberName()+"="+scheme+each.peerAddress)
 		}
-		state := "new"
 		if m.joining {
-			state = "existing"
+			args = append(args, "--initial-cluster-state", "existing", "--listen-metrics-urls", "http://"+m.metricsAddress)
 		}
-		return exec.Command(s.etcd, append(secure,
+		return exec.Command(s.etcd, append(args,
 			"--name", m.memberName(), "--data-dir", m.dataDir(), "--log-level", "error", "--quota-backend-bytes", "8589934592",
 			"--listen-client-urls", scheme+m.address, "--advertise-client-urls", scheme+m.address,
 			"--listen-peer-urls", scheme+m.peerAddress, "--initial-advertise-peer-urls", scheme+m.peerAddress,
-			"--initial-cluster-state", state, "--initial-cluster", strings.Join(members, ","))...), nil
+			"--initial-cluster", strings.Join(members, ","))...), nil
 	}
 }
 

@@ -5,40 +5,49 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
 )
 
 // join adds an empty member to the cluster and returns when it serves a linearizable
-// get. The session neither measures that member nor closes it.
-func (s *session) join(ctx context.Context, m *member) error {
+// get. The member may have caught up earlier. The session neither measures that member
+// nor closes it.
+func (s *session) join(ctx context.Context, m *member) (caughtUp time.Duration, err error) {
 	m.cluster, m.tls, m.joining = append(slices.Clone(s.cluster), m), s.member.tls, true
 	// After a snapshot, etcd 3.7.3 does not start to serve until it has applied one more entry.
 	put := func() error { return s.putWithRetry(ctx, 0, "joining", "") }
-	return pollWhile(ctx, 50*time.Millisecond, put, func(ctx context.Context) error {
-		if err := m.add(ctx, s, m); err != nil {
-			return err
-		}
-		return m.waitReady(ctx)
+	err = pollWhile(ctx, joinInterval, put, func(ctx context.Context) error {
+		start := time.Now()
+		end, err := m.add(ctx, s, m)
+		caughtUp = end.Sub(start)
+		return err
 	})
+	return caughtUp, err
 }
+
+const joinInterval = 50 * time.Millisecond
 
 // addCleat starts a member and joins it. Until then it has a CA of its own, so no
 // client of the cluster can take its empty store for the cluster's.
-func addCleat(ctx context.Context, s *session, m *member) error {
+func addCleat(ctx context.Context, s *session, m *member) (caughtUp time.Time, err error) {
 	if err := m.start(); err != nil {
-		return err
+		return caughtUp, err
 	}
 	join, err := s.member.invite(ctx, s.settings, 1)
 	if err != nil {
-		return err
+		return caughtUp, err
 	}
 	if err := m.waitHealthy(ctx, s.settings); err != nil {
-		return err
+		return caughtUp, err
 	}
-	_, err = m.ctl(ctx, s.settings, slices.Insert(join, 1, "--no-wait")...)
-	return err
+	if _, err := m.ctl(ctx, s.settings, slices.Insert(join, 1, "--no-wait")...); err != nil {
+		return caughtUp, err
+	}
+	err = m.waitReady(ctx)
+	return time.Now(), err
 }
 
 // invite returns the arguments of cleatctl with which n members can join.
@@ -63,21 +72,65 @@ func (m *member) waitHealthy(ctx context.Context, s settings) error {
 
 // addEtcd adds a learner, as cleat does: a second voter would cost the leader its quorum.
 // It promotes the learner, because etcd's learners serve no linearizable gets.
-func addEtcd(ctx context.Context, s *session, m *member) error {
+//
+// A new etcd member often serves nothing until the proposal of its name has timed out,
+// after a multiple of 7 s. That is no cost of catching up, so its applied index decides.
+func addEtcd(ctx context.Context, s *session, m *member) (caughtUp time.Time, err error) {
+	if m.metricsAddress, err = unusedAddress(); err != nil {
+		return caughtUp, err
+	}
+	leader, err := s.clients[0].Status(ctx, s.member.address)
+	if err != nil {
+		return caughtUp, err
+	}
 	added, err := s.clients[0].MemberAddAsLearner(ctx, []string{"https://" + m.peerAddress})
+	if err != nil {
+		return caughtUp, err
+	}
+	if err := m.start(); err != nil {
+		return caughtUp, err
+	}
+	if err := m.retry(ctx, func() error {
+		time.Sleep(joinInterval) // Each request costs the member milliseconds.
+		return checkApplied(ctx, "http://"+m.metricsAddress+"/metrics", leader.RaftIndex)
+	}); err != nil {
+		return caughtUp, err
+	}
+	caughtUp = time.Now()
+	if err := m.retry(ctx, func() error {
+		_, err := s.clients[0].MemberPromote(ctx, added.Member.ID)
+		return err
+	}); err != nil {
+		return caughtUp, err
+	}
+	return caughtUp, m.waitReady(ctx)
+}
+
+// checkApplied returns an error unless etcd's metrics show that it has applied an index.
+func checkApplied(ctx context.Context, url string, index uint64) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	if err := m.start(); err != nil {
+	request.Header.Set("Accept-Encoding", "identity")
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
 		return err
 	}
-	if err := m.waitServing(ctx, true); err != nil {
+	defer response.Body.Close()
+	metrics, err := io.ReadAll(response.Body)
+	if err != nil {
 		return err
 	}
-	return m.retry(ctx, func() error {
-		_, err := s.clients[0].MemberPromote(ctx, added.Member.ID)
-		return err
-	})
+	_, rest, _ := strings.Cut(string(metrics), "\netcd_server_proposals_applied_total ")
+	var applied float64
+	if _, err := fmt.Sscan(rest, &applied); err != nil {
+		return fmt.Errorf("find the applied index in %s: %w", url, err)
+	}
+	if applied < float64(index) {
+		return fmt.Errorf("the applied index is %.0f, want %d", applied, index)
+	}
+	return nil
 }
 
 // remove undoes join. It retries, because etcd refuses in a member's first seconds.

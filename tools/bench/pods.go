@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"time"
 )
 
 // podStats are the costs of Kubernetes' pods in one member.
@@ -19,6 +20,7 @@ type podStats struct {
 	CompactionCPU float64 `json:"compaction_cpu_s"`
 	Snapshot      float64 `json:"snapshot_s"`
 	Delete        float64 `json:"delete_prefix_s"`
+	CaughtUp      float64 `json:"caught_up_s"`
 	Join          float64 `json:"join_s"`              // to the new member's first linearizable get
 	OtherCPU      float64 `json:"cpu_share_of_others"` // the highest of all phases but the join
 }
@@ -65,6 +67,7 @@ func (b bench) measurePods(ctx context.Context, c contender) (podStats, error) {
 
 func (b bench) measurePodPhases(ctx context.Context, s *session, second *member) (podStats, error) {
 	p := newPodSet(s.clients[0], b.pods)
+	var caughtUp time.Duration
 	var created, updated, listed, compacted, saved, joined, deleted cost
 	for _, phase := range []struct {
 		name       string
@@ -77,7 +80,10 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 		{"list", &listed, podLists * b.pods, repeated(podLists, p.list)},
 		{"compact", &compacted, b.pods, s.compact},
 		{"snapshot", &saved, b.pods, s.readSnapshot},
-		{"join", &joined, b.pods, func(ctx context.Context) error { return s.join(ctx, second) }},
+		{"join", &joined, b.pods, func(ctx context.Context) (err error) {
+			caughtUp, err = s.join(ctx, second)
+			return err
+		}},
 		{"remove", new(cost), b.pods, func(ctx context.Context) error {
 			defer second.close()
 			if err := p.checkCopy(ctx, second); err != nil {
@@ -100,7 +106,7 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 		Contender: s.member.name, Pods: b.pods,
 		CreateCPU: created.microsecondsPer(b.pods), UpdateCPU: updated.microsecondsPer(podUpdates * b.pods), ListCPU: listed.microsecondsPer(podLists * b.pods),
 		Written: float64(updated.written) / float64(podUpdates*b.pods), Anonymous: float64(updated.peak),
-		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, Delete: deleted.seconds, Join: joined.seconds,
+		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, Delete: deleted.seconds, CaughtUp: caughtUp.Seconds(), Join: joined.seconds,
 		OtherCPU: max(created.otherCPU, updated.otherCPU, listed.otherCPU, compacted.otherCPU, saved.otherCPU, deleted.otherCPU),
 	}, nil
 }
@@ -123,7 +129,8 @@ func (r *report) podsTable() table {
 	}
 	note := fmt.Sprintf("One member has %s pods of %.1f KB, each of which compresses about six to one. %d writers on one connection create them and update each %d times "+
 		"with compare-and-swap, while one watch receives all events with prev_kv. CPU time and written bytes include background work. "+
-		"Snapshot, join and delete follow the compaction, without a defragmentation. The new member joins as a learner, beside 20 puts a second; its time counts until its first linearizable get.",
+		"Snapshot, join and delete follow the compaction, without a defragmentation. The new member joins as a learner, beside 20 puts a second. "+
+		"cleat's has caught up at its first linearizable get, and etcd's when it has applied the snapshot, because it may then wait for a timeout of 7 s.",
 		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates)
 	return sideBySide("Pods", note, r.Pods, []row[podStats]{
 		{"server CPU per create", " µs", 0, func(p podStats) float64 { return p.CreateCPU }},
@@ -134,6 +141,7 @@ func (r *report) podsTable() table {
 		{"CPU of a history compaction", " s", 2, func(p podStats) float64 { return p.CompactionCPU }},
 		{"snapshot of the idle member", " s", 2, func(p podStats) float64 { return p.Snapshot }},
 		{"delete the prefix", " s", 3, func(p podStats) float64 { return p.Delete }},
-		{"a new member catches up", " s", 2, func(p podStats) float64 { return p.Join }},
+		{"a new member catches up", " s", 2, func(p podStats) float64 { return p.CaughtUp }},
+		{"its first linearizable get", " s", 2, func(p podStats) float64 { return p.Join }},
 	})
 }
