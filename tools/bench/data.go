@@ -71,21 +71,23 @@ func valueOf(size int) string {
 
 // putKeys puts n keys in transactions of 100, with concurrent writers.
 func (s *session) putKeys(ctx context.Context, writers, n int, name func(int) string) error {
-	return s.putKeyRange(ctx, writers, 0, n, valueBytes, name)
+	return s.putObjects(ctx, writers, n, putsPerTxn, name, randomValues(valueBytes))
 }
 
-// putKeyRange puts the keys with numbers in [from, to) and values of size bytes.
-func (s *session) putKeyRange(ctx context.Context, writers, from, to, size int, name func(int) string) error {
+func randomValues(size int) func(int) string { return func(int) string { return valueOf(size) } }
+
+// putObjects puts n keys in transactions, with concurrent writers.
+func (s *session) putObjects(ctx context.Context, writers, n, perTxn int, name, value func(int) string) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(writers)
-	for first := from; first < to && ctx.Err() == nil; first += putsPerTxn {
+	for first := 0; first < n && ctx.Err() == nil; first += perTxn {
 		group.Go(func() error {
 			var puts []clientv3.Op
-			for i := first; i < min(first+putsPerTxn, to); i++ {
-				puts = append(puts, clientv3.OpPut(name(i), valueOf(size)))
+			for i := first; i < min(first+perTxn, n); i++ {
+				puts = append(puts, clientv3.OpPut(name(i), value(i)))
 			}
 			put := func() error {
-				_, err := s.clientOf(first / putsPerTxn).Txn(ctx).Then(puts...).Commit()
+				_, err := s.clientOf(first / perTxn).Txn(ctx).Then(puts...).Commit()
 				return err
 			}
 			err := put()

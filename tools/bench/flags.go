@@ -49,7 +49,7 @@ func parse(args []string) (settings, error) {
 	flags.IntVar(&s.pods, "pods", publishedPods, "how many pods the workload pods of -kubernetes has")
 	workloads := flags.String("run", "", "only workloads that match this regexp")
 	contenders := flags.String("contender", "", "only contenders that match this regexp")
-	seconds := flags.Float64("seconds", 2, "length of each measurement window")
+	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes, the time between compactions, 300 by default")
 	if err := flags.Parse(args); err != nil {
 		return settings{}, err
 	}
@@ -57,6 +57,9 @@ func parse(args []string) (settings, error) {
 		return settings{}, errors.New("-rounds, -pods and -seconds must be above 0")
 	}
 	partial := s.quick || s.nodes != publishedNodes || s.pods != publishedPods || *workloads != "" || *contenders != ""
+	if s.kubernetesOnly && !isSet(flags, "seconds") {
+		*seconds = cycleInterval.Seconds()
+	}
 	if s.kubernetesOnly {
 		*seconds = max(*seconds, 60) // all nodes renew six times
 	}
@@ -67,6 +70,11 @@ func parse(args []string) (settings, error) {
 	s.window = time.Duration(*seconds * float64(time.Second))
 	s.chooseDirs(partial)
 	return s, s.compileFilters(*workloads, *contenders)
+}
+
+func isSet(flags *flag.FlagSet, name string) (set bool) {
+	flags.Visit(func(f *flag.Flag) { set = set || f.Name == name })
+	return set
 }
 
 // commandLine quotes arguments with spaces or characters that a shell would expand.

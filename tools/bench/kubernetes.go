@@ -27,6 +27,8 @@ type kubernetesStats struct {
 	Max        float64 `json:"update_longest_ms"`
 	EventP50   float64 `json:"event_p50_ms"` // from when the update was due to the event at an apiserver
 	EventP99   float64 `json:"event_p99_ms"`
+	ReadP50    float64 `json:"consistent_read_p50_ms"`
+	ReadP99    float64 `json:"consistent_read_p99_ms"`
 	Cores      float64 `json:"server_cores"`
 	Anonymous  float64 `json:"rss_anonymous_bytes"`
 	FileBacked float64 `json:"rss_file_backed_bytes"`
@@ -48,13 +50,14 @@ const (
 	podsPerNode        = 15
 	renewInterval      = 10 * time.Second // of a kubelet's lease
 	podInterval        = 10               // renewals of a node between two changes of its pods
+	readInterval       = time.Second      // of consistent reads; an assumption, since it depends on the controllers
 	overloadTimeout    = 10 * time.Minute // an overloaded store never finishes the list of all pods
 
 	// Sizes of objects in the form that the apiserver stores.
-	leaseBytes, eventBytes, smallPodBytes, nodeBytes = 350, 800, 3000, 6000
+	leaseBytes, eventBytes, nodeBytes = 350, 800, 6000
 )
 
-// resources are prefixes that every apiserver watches, over a connection each. The
+// resources are prefixes for each of which every apiserver has a connection. The
 // first have the objects of this workload.
 var resources = []string{
 	"leases", "pods", "events", "minions", "configmaps",
@@ -65,6 +68,9 @@ var resources = []string{
 	"serviceaccounts", "services/endpoints", "services/specs", "statefulsets", "storageclasses", "validatingwebhookconfigurations",
 	"volumeattachments", "apiextensions.k8s.io/customresourcedefinitions",
 }
+
+// readResources get consistent reads at each apiserver.
+var readResources = []string{"pods", "minions", "configmaps"}
 
 func prefixOf(resource string) string { return "/registry/" + resource + "/" }
 
@@ -101,11 +107,6 @@ func (b bench) measureKubernetes(ctx context.Context, c contender) (k kubernetes
 	if err != nil {
 		return k, fmt.Errorf("load: %w", err)
 	}
-	kubelets, err := s.openWatchers(ctx, b.nodes, configMapKey)
-	if err != nil {
-		return k, err
-	}
-	defer func() { err = errors.Join(err, kubelets.close()) }()
 	within, stop := context.WithTimeout(ctx, b.window+overloadTimeout)
 	defer stop()
 	running, within := errgroup.WithContext(within)
@@ -118,23 +119,24 @@ func (b bench) measureKubernetes(ctx context.Context, c contender) (k kubernetes
 		return k, errors.Join(err, running.Wait())
 	}
 	stop()
-	k.Contender, k.Nodes, k.Pods, k.Watches = c.name, b.nodes, b.nodes*podsPerNode, b.nodes+apiservers*len(resources)
+	k.Contender, k.Nodes, k.Pods, k.Watches = c.name, b.nodes, b.nodes*podsPerNode, len(p.caches)
 	return k, running.Wait()
 }
 
-// measure takes the figures of the steady load, then of an apiserver that starts and
-// lists all pods, then of a compaction.
+// measure takes the figures of the steady load, then of the compaction of its history,
+// then of an apiserver that starts and lists all pods.
 func (p *controlPlane) measure(ctx context.Context, window time.Duration) (k kubernetesStats, err error) {
 	if err := waitUntil(ctx, time.Now().Add(renewInterval)); err != nil { // each node has renewed once
 		return k, err
 	}
-	compactAt, err := p.revision(ctx)
-	if err != nil {
-		return k, err
-	}
 	p.updates.take()
 	p.events.take()
-	used, err := p.meterWhile(func() error { return waitUntil(ctx, time.Now().Add(window)) })
+	p.reads.take()
+	var compactAt int64
+	used, err := p.meterWhile(func() (err error) {
+		compactAt, err = p.cycle(ctx, window)
+		return err
+	})
 	if err != nil {
 		return k, err
 	}
@@ -142,7 +144,8 @@ func (p *controlPlane) measure(ctx context.Context, window time.Duration) (k kub
 	steady, delivered := updates.stats(), events.stats()
 	k.Rate, k.P50, k.P99, k.Max = steady.Throughput, steady.P50, steady.P99, updates.maxLatency()
 	k.EventP50, k.EventP99 = delivered.P50, delivered.P99
-	k.Cores, k.OtherCPU = used.cpu.Seconds()/used.elapsed.Seconds(), used.otherCPU
+	reads := measurement{usage: used, latencies: p.reads.take()}.stats()
+	k.ReadP50, k.ReadP99 = reads.P50, reads.P99
 	k.Anonymous, k.FileBacked = steady.Anonymous, steady.FileBacked
 	for _, m := range p.cluster {
 		disk, err := diskUsage(m.dataDir())
@@ -151,22 +154,26 @@ func (p *controlPlane) measure(ctx context.Context, window time.Duration) (k kub
 		}
 		k.Disk += float64(disk)
 	}
+	compacted, err := p.meterWhile(func() (err error) {
+		if err := repeat(ctx, func() error {
+			_, err := p.clients[0].Compact(ctx, compactAt)
+			return err
+		}); err != nil && !errors.Is(err, rpctypes.ErrCompacted) { // by an attempt before
+			return fmt.Errorf("compact: %w", err)
+		}
+		k.MaxClean, err = p.longestUpdate(ctx)
+		return err
+	})
+	if err != nil {
+		return k, err
+	}
+	k.Cores, k.OtherCPU = (used.cpu+compacted.cpu).Seconds()/(used.elapsed+compacted.elapsed).Seconds(), used.otherCPU
 	start := time.Now()
 	if _, err := p.list(ctx, "pods"); err != nil {
 		return k, fmt.Errorf("list all pods: %w", err)
 	}
 	k.List = time.Since(start).Seconds()
 	k.MaxList, err = p.longestUpdate(ctx)
-	if err != nil {
-		return k, err
-	}
-	if err := p.repeat(ctx, func() error {
-		_, err := p.clients[0].Compact(ctx, compactAt)
-		return err
-	}); err != nil && !errors.Is(err, rpctypes.ErrCompacted) { // by an attempt before
-		return k, fmt.Errorf("compact: %w", err)
-	}
-	k.MaxClean, err = p.longestUpdate(ctx)
 	return k, err
 }
 
@@ -183,9 +190,10 @@ func (r *report) kubernetesTable() table {
 	}
 	first := r.Kubernetes[0]
 	note := fmt.Sprintf("The requests of %d apiservers to a store of %d members. %s nodes renew their leases every %.0f s; each changes one of its pods, and adds an event, with every %dth renewal. "+
-		"%s pods of %d bytes exist. The apiservers watch %d prefixes each, and %s more watches follow single objects. Latency counts from when an update was due. CPU, memory and disk are sums over the members.",
+		"%s pods of %.1f KB exist. Each apiserver watches %d prefixes, lists their keys every minute, and serves %d consistent reads a second, for which it requests progress notifications. "+
+		"In the window, each lists all objects once with RangeStream; a compaction follows, and counts for CPU. Latency counts from when an update was due. CPU, memory and disk are sums over the members.",
 		apiservers, kubernetesMembers, formatCount(float64(first.Nodes)), renewInterval.Seconds(), podInterval,
-		formatCount(float64(first.Pods)), smallPodBytes, len(resources), formatCount(float64(first.Nodes)))
+		formatCount(float64(first.Pods)), podBytes/1e3, len(resources)-1, len(readResources))
 	return sideBySide("Control plane of Kubernetes", note, r.Kubernetes, []row[kubernetesStats]{
 		{"updates a second", "", 0, func(k kubernetesStats) float64 { return k.Rate }},
 		{"update, p50", " ms", 1, func(k kubernetesStats) float64 { return k.P50 }},
@@ -193,6 +201,8 @@ func (r *report) kubernetesTable() table {
 		{"longest update", " ms", 0, func(k kubernetesStats) float64 { return k.Max }},
 		{"event at an apiserver, p50", " ms", 1, func(k kubernetesStats) float64 { return k.EventP50 }},
 		{"event at an apiserver, p99", " ms", 1, func(k kubernetesStats) float64 { return k.EventP99 }},
+		{"consistent read, p50", " ms", 1, func(k kubernetesStats) float64 { return k.ReadP50 }},
+		{"consistent read, p99", " ms", 1, func(k kubernetesStats) float64 { return k.ReadP99 }},
 		{"CPU, cores", "", 2, func(k kubernetesStats) float64 { return k.Cores }},
 		{"anonymous memory", " MB", 0, func(k kubernetesStats) float64 { return k.Anonymous / 1e6 }},
 		{"file-backed memory", " MB", 0, func(k kubernetesStats) float64 { return k.FileBacked / 1e6 }},
@@ -206,7 +216,7 @@ func (r *report) kubernetesTable() table {
 // list reads all objects of a resource in one stream, as an apiserver does at its
 // start, and returns their revisions.
 func (p *controlPlane) list(ctx context.Context, resource string, options ...clientv3.OpOption) (revisions []int64, err error) {
-	err = p.repeat(ctx, func() (err error) {
+	err = repeat(ctx, func() (err error) {
 		revisions, err = p.listOnce(ctx, resource, options...)
 		return err
 	})
@@ -231,7 +241,7 @@ func (p *controlPlane) listOnce(ctx context.Context, resource string, options ..
 
 func (p *controlPlane) revision(ctx context.Context) (int64, error) {
 	var r *clientv3.GetResponse
-	err := p.repeat(ctx, func() (err error) {
+	err := repeat(ctx, func() (err error) {
 		r, err = p.clients[0].Get(ctx, "compact_rev_key")
 		return err
 	})

@@ -39,8 +39,8 @@ func sampleReport() *report {
 		},
 		CatchUps: []catchUpStats{{cleatTLS, 3.5, 11, 33, 0.02}},
 		Kubernetes: []kubernetesStats{
-			{cleatTLS, 100, 1500, 220, 12, 2, 9, 30, 3, 10, 0.4, 900e6, 100e6, 2e9, 4, 50, 60, 0.02},
-			{etcdTLS, 100, 1500, 220, 12, 4, 18, 90, 6, 20, 0.8, 1800e6, 2e9, 3e9, 8, 500, 600, 0.02},
+			{cleatTLS, 100, 1500, 220, 12, 2, 9, 30, 3, 10, 3, 104, 0.4, 900e6, 100e6, 2e9, 4, 50, 60, 0.02},
+			{etcdTLS, 100, 1500, 220, 12, 4, 18, 90, 6, 20, 3, 104, 0.8, 1800e6, 2e9, 3e9, 8, 500, 600, 0.02},
 		},
 	}
 	put, keys := workload{name: "put, <1> client", unit: "puts"}, workload{name: "range", unit: "ranges"}
