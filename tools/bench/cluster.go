@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -250,7 +251,7 @@ func (m *member) waitReady(ctx context.Context) error {
 // retry calls try until it succeeds, the process exits or readyTimeout passes. It
 // polls, because the contenders share no other sign of readiness.
 func (m *member) retry(ctx context.Context, try func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(m.patience, readyTimeout))
 	defer cancel()
 	for {
 		err := try()

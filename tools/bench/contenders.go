@@ -39,6 +39,8 @@ type contender struct {
 	drop func(context.Context, *session, uint64) error
 	// joinable makes a sole member listen for others.
 	joinable bool
+	// patience overrides readyTimeout in retries.
+	patience time.Duration
 }
 
 func contenders(s settings, root string) ([]contender, error) {
@@ -65,6 +67,9 @@ func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
 			"--listen-client", m.address, "--log-level", "warn"}
 		if len(m.cluster) > 1 || m.joinable {
 			args = append(args, "--listen-peer", m.peerAddress, "--listen-ca", "127.0.0.1:0", "--advertise", "127.0.0.1")
+		}
+		if s.recordOnly {
+			args = append(args, "--memory-bytes", fmt.Sprint(int64(recordMemory)))
 		}
 		return exec.Command(s.cleatd, args...), nil
 	}

@@ -20,10 +20,11 @@ type settings struct {
 	tablesDir, rawDir               string
 	renderFile                      string // raw results to render instead of a run
 	workloadFilter, contenderFilter *regexp.Regexp
-	kubernetesOnly                  bool
+	kubernetesOnly, recordOnly      bool
 	rounds                          int
 	keys                            int // of the storage workload
 	nodes, pods                     int // of -kubernetes
+	objects                         int // of -record
 	warmup, window                  time.Duration
 	settleTimeout                   time.Duration // for background writes to end
 	quick                           bool
@@ -47,24 +48,29 @@ func parse(args []string) (settings, error) {
 	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
 	flags.IntVar(&s.nodes, "nodes", publishedNodes, "how many nodes -kubernetes has")
 	flags.IntVar(&s.pods, "pods", publishedPods, "how many pods the workload pods of -kubernetes has")
+	flags.BoolVar(&s.recordOnly, "record", false, "measure lease updates in one large member of cleat, through compactions, a backup and a join, into docs/bench/record")
+	flags.IntVar(&s.objects, "objects", recordObjects, "how many objects -record has")
 	workloads := flags.String("run", "", "only workloads that match this regexp")
 	contenders := flags.String("contender", "", "only contenders that match this regexp")
-	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes, the time between compactions, 300 by default")
+	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes or -record, the time between compactions, 300 by default")
 	if err := flags.Parse(args); err != nil {
 		return settings{}, err
 	}
-	if s.rounds < 1 || s.pods < 1 || *seconds <= 0 {
-		return settings{}, errors.New("-rounds, -pods and -seconds must be above 0")
+	if s.rounds < 1 || s.pods < 1 || s.objects < 1 || *seconds <= 0 {
+		return settings{}, errors.New("-rounds, -pods, -objects and -seconds must be above 0")
 	}
-	partial := s.quick || s.nodes != publishedNodes || s.pods != publishedPods || *workloads != "" || *contenders != ""
-	if s.kubernetesOnly && !isSet(flags, "seconds") {
+	if s.kubernetesOnly && s.recordOnly {
+		return settings{}, errors.New("-kubernetes and -record are separate runs; give one of them")
+	}
+	partial := s.quick || s.nodes != publishedNodes || s.pods != publishedPods || s.objects != recordObjects || *workloads != "" || *contenders != ""
+	if (s.kubernetesOnly || s.recordOnly) && !isSet(flags, "seconds") {
 		*seconds = cycleInterval.Seconds()
 	}
 	if s.kubernetesOnly {
 		*seconds = max(*seconds, 60) // all nodes renew six times
 	}
 	if s.quick {
-		s.rounds, s.keys, s.nodes, s.pods = 1, s.keys/10, s.nodes/10, max(s.pods/10, 1)
+		s.rounds, s.keys, s.nodes, s.pods, s.objects = 1, s.keys/10, s.nodes/10, max(s.pods/10, 1), s.objects/10
 		*seconds, s.warmup, s.settleTimeout = 1, 200*time.Millisecond, 12*time.Second
 	}
 	s.window = time.Duration(*seconds * float64(time.Second))
@@ -94,6 +100,9 @@ func (s *settings) chooseDirs(partial bool) {
 	kind := ""
 	if s.kubernetesOnly {
 		kind = "kubernetes"
+	}
+	if s.recordOnly {
+		kind = "record"
 	}
 	s.rawDir = filepath.Join(".build", "bench", kind)
 	switch {

@@ -10,8 +10,8 @@ import (
 func TestFlags_PartialRunsDoNotReplacePublishedResults(t *testing.T) {
 	for args, want := range map[string]string{
 		"": "docs/bench", "-quick": ".build/bench", "-run=put": ".build/bench", "-contender=etcd": ".build/bench",
-		"-kubernetes -pods=100": ".build/bench/kubernetes",
-		"-rounds=5":             "docs/bench", "-kubernetes": "docs/bench/kubernetes", "-kubernetes -nodes=100": ".build/bench/kubernetes",
+		"-record": "docs/bench/record", "-record -objects=100": ".build/bench/record", "-kubernetes -pods=100": ".build/bench/kubernetes",
+		"-rounds=5": "docs/bench", "-kubernetes": "docs/bench/kubernetes", "-kubernetes -nodes=100": ".build/bench/kubernetes",
 	} {
 		s, err := parse(strings.Fields(args))
 		if err != nil || s.tablesDir != want {
@@ -21,7 +21,7 @@ func TestFlags_PartialRunsDoNotReplacePublishedResults(t *testing.T) {
 	if s, err := parse([]string{"-quick", "-run", "^(put|get lin)"}); err != nil || s.args != `-quick -run "^(put|get lin)"` {
 		t.Errorf("the command line is %s (%v)", s.args, err)
 	}
-	for _, bad := range []string{"-rounds=0", "-pods=0", "-seconds=-1", "-run=(", "-contender=("} {
+	for _, bad := range []string{"-rounds=0", "-pods=0", "-objects=0", "-record -kubernetes", "-seconds=-1", "-run=(", "-contender=("} {
 		if _, err := parse(strings.Fields(bad)); err == nil {
 			t.Errorf("%s was accepted", bad)
 		}

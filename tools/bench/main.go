@@ -121,6 +121,9 @@ type bench struct {
 
 // measureAll runs the workloads that the flags select.
 func (b bench) measureAll(ctx context.Context, r *report) error {
+	if b.recordOnly {
+		return b.hostedRecord(ctx, r)
+	}
 	if b.kubernetesOnly {
 		if err := b.podLifeCycle(ctx, r); err != nil {
 			return err

@@ -30,6 +30,7 @@ type report struct {
 	Pods       []podStats        `json:"pods,omitempty"`
 	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
 	Kubernetes []kubernetesStats `json:"kubernetes,omitempty"`
+	Record     recordStats       `json:"record,omitzero"`
 }
 
 type machine struct {

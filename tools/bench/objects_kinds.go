@@ -10,15 +10,29 @@ import (
 
 const (
 	podBytes     = 18_700 // on average
+	objectBytes  = 3_200  // of smallObject, on average
 	applications = 64     // templates of a kind, which differ in their names and settings
 )
 
-var podTemplates = templates("Pod", (*template).pod)
+var (
+	podTemplates  = templates("Pod", (*template).pod)
+	jobTemplates  = templates("Job", (*template).job)
+	leaseTemplate = newTemplate("Lease", 0, (*template).lease)
+)
 
 // podObject returns a version of the i-th pod. Versions differ in their status.
+//
+// Size and compression, six to one, are those of the YAML of Kubernetes' own benchmark pod.
+// In protobuf that pod has only 10.1 KB, which compress 3.4 to one.
 func podObject(i, version int) []byte {
 	return podTemplates()[i/replicas%applications].object(i, version)
 }
+
+// smallObject stands for the average object of a large cluster.
+func smallObject(i int) []byte { return jobTemplates()[i/replicas%applications].object(i, 0) }
+
+// leaseObject returns a version of the i-th node's lease.
+func leaseObject(i, version int) []byte { return leaseTemplate.object(i, version) }
 
 // templates returns a function that makes a template for each application, once.
 func templates(kind string, write func(*template) string) func() []*template {
@@ -63,6 +77,24 @@ func (t *template) pod() string {
 	metadata := t.metadata(6, ownsBelow("spec", ownsBelow("containers", containers.owned...), ownsBelow("volumes", volumes.owned...),
 		owns("dnsPolicy", "enableServiceLinks", "restartPolicy", "schedulerName", "securityContext", "terminationGracePeriodSeconds", "tolerations")))
 	return message(metadata+t.managedBy("kubelet", perVersion, ownsBelow("status", status.owned...)), spec, status.encoded)
+}
+
+// job has one container. The size of its environment depends on the application.
+func (t *template) job() string {
+	volumes, mounts := t.volumes(1)
+	name := t.words(2, "-")
+	var containers section
+	addContainer(&containers, name, "registry.example.com/"+name+"@sha256:"+t.blank(perOwner, hexDigits, 64), t.env(3+t.random.IntN(17)), mounts)
+	owned := ownsBelow("spec", ownsBelow("containers", containers.owned...), ownsBelow("volumes", volumes.owned...))
+	return message(t.metadata(3, owned), volumes.encoded+containers.encoded, field(2, t.time(perObject)))
+}
+
+func (t *template) lease() string {
+	node := "node-" + t.blank(perObject, decimalDigits, 7)
+	metadata := message(node, "", "kube-node-lease", "", t.uid(perObject), "") + field(8, t.time(perObject)) +
+		field(13, message("Node", "", node, t.uid(perObject), "v1")) +
+		t.managedBy("kubelet", perVersion, ownsBelow("spec", owns("holderIdentity", "leaseDurationSeconds", "renewTime")))
+	return message(metadata, message(node)+field(3, t.time(perObject))+field(4, t.time(perVersion)))
 }
 
 // metadata is that of an object which a controller has created.

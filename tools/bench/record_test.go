@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestRecord_RefusesSmallDisk(t *testing.T) {
+	b := fakeBench(t, "")
+	b.objects = 1 << 40
+	b.contenders[0].command = nil // It must not start.
+	if err := b.hostedRecord(t.Context(), new(report)); err == nil || !strings.Contains(err.Error(), "fewer -objects") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+	if err := checkFree(b.root, 1); err != nil {
+		t.Error(err)
+	}
+}
