@@ -57,7 +57,7 @@ func (r *replica) propose(ctx context.Context, c call, command []byte) (state.Re
 	}
 	var reply state.Reply
 	err := r.traceStep(ctx, "agree", func(ctx context.Context) error {
-		result, err := r.node.Propose(r.deadlines.context(ctx, c.start), command)
+		result, err := r.node.Propose(r.deadlines.context(ctx, c.start), r.machine.Compress(command))
 		if err != nil {
 			return r.deadlines.waitError(ctx, err)
 		}

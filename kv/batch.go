@@ -20,13 +20,14 @@ type Batch struct {
 	tables      *pebble.Batch // writes to side tables, which the batch can read back; nil before the first one
 	revision    int64         // after the batch's transactions so far
 	compacted   int64         // after the batch's compactions so far
-	events      []Event
+	events      []storedEvent
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
 	incomplete  bool     // the replayed history lacks changes
 	uncountable bool     // the events do not tell which keys were created and deleted
 	txns        int      // with more than one change or range, for the metrics
 	err         error    // the first disk error; Commit returns it
+	upgraded    bool     // see Upgrade
 	committed   bool
 }
 
@@ -39,7 +40,20 @@ func (b *Batch) Size() int { return b.batch.Len() }
 // NewBatch starts a batch.
 func (s *Store) NewBatch() *Batch {
 	s.batchReader.begin()
-	return &Batch{store: s, batch: s.db.NewBatch(), history: s.db.NewBatch(), revision: s.Revision(), compacted: s.Compacted()}
+	return &Batch{
+		store: s, batch: s.db.NewBatch(), history: s.db.NewBatch(),
+		revision: s.Revision(), compacted: s.Compacted(), upgraded: s.upgraded.Load(),
+	}
+}
+
+// Upgrade lets this batch and all later ones store compressed values, and checksums in the
+// history. Existing data stays as it is. Versions of the program that lack this method
+// refuse the store and its checkpoints from then on.
+func (b *Batch) Upgrade() {
+	if !b.upgraded {
+		b.upgraded = true
+		b.setMeta(metaFormat, upgradedFormat)
+	}
 }
 
 // Get returns a value of a side table, including the batch's own writes. It
@@ -147,6 +161,7 @@ func (b *Batch) Commit(applied uint64) error {
 		return s.fail(err)
 	}
 	b.committed = true
+	s.upgraded.Store(b.upgraded)
 	s.committedBytes.Add(int64(b.batch.Len()))
 	s.batchReader.committed()
 	s.applied.Store(applied)

@@ -143,7 +143,7 @@ func (b *batchReader) iterLocked() (*pebble.Iterator, error) {
 
 // latest returns the newest record of a key, nil if there is none. With headOnly it
 // may lack the value, which takes longer to read.
-func (b *batchReader) latest(key []byte, headOnly bool) (Record, error) {
+func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
 	b.store.batchSteps.Add(1)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -179,7 +179,7 @@ func (b *batchReader) latest(key []byte, headOnly bool) (Record, error) {
 	if !headOnly {
 		return bytes.Clone(record), nil
 	}
-	return record.withLeaseOnly(), nil
+	return storedRecord(record.head().withLeaseOnly()), nil
 }
 
 func (b *batchReader) addPending(key []byte, v version) {
@@ -280,14 +280,14 @@ func (s *Store) iteratorError(it *pebble.Iterator) error {
 }
 
 // recordAt returns a copy of the record under the iterator.
-func (s *Store) recordAt(it *pebble.Iterator) (Record, error) {
+func (s *Store) recordAt(it *pebble.Iterator) (storedRecord, error) {
 	record, err := s.recordViewAt(it)
 	return bytes.Clone(record), err
 }
 
 // recordViewAt returns the record under the iterator; it is valid until the
 // iterator moves.
-func (s *Store) recordViewAt(it *pebble.Iterator) (Record, error) {
+func (s *Store) recordViewAt(it *pebble.Iterator) (storedRecord, error) {
 	v, err := it.ValueAndErr()
 	if err != nil {
 		return nil, s.readFailed(err)

@@ -6,8 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -65,11 +65,28 @@ func (c *compactor) hash(next *compaction) error {
 		default:
 		}
 		var err error
-		if from, err = s.hashChunk(&h.sum, from, next.rev, h.previous, next.rev); err != nil {
+		if from, err = s.hashEntries(&h.sum, from, next.rev); err != nil {
 			return err
 		}
 	}
 	return s.db.Set(metaKey(metaHash), h.encode(), pebble.NoSync)
+}
+
+// hashEntries adds a chunk of the changes from a revision up to rev, and returns where the
+// next chunk starts. It reads no records if the history has their checksums.
+func (s *Store) hashEntries(sum *checksum, from, rev int64) (next int64, err error) {
+	changes, next, err := s.history(everythingAndEmptyKey, from, rev, maxChunkBytes)
+	if err != nil {
+		return 0, err
+	}
+	if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.length == 0 }) {
+		return next, s.hashRecords(sum, changes)
+	}
+	for _, c := range changes {
+		sum.addChange(c, nil)
+		*sum = sum.followedBy(c.sum)
+	}
+	return next, nil
 }
 
 // hashBeforeCompaction returns the hash that the history up to rev had before
@@ -136,48 +153,4 @@ func decodeCompactionHash(b []byte) (compactionHash, error) {
 	}
 	n := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[1+8*i:])) }
 	return compactionHash{compacted: n(0), previous: n(1), sum: checksum{crc: uint32(n(2)), length: n(3)}}, nil
-}
-
-// checksum is the CRC-32C of some bytes, with their number.
-type checksum struct {
-	crc    uint32
-	length int64
-}
-
-// newHistoryChecksum returns the checksum with which etcd begins.
-func newHistoryChecksum() checksum {
-	var c checksum
-	c.add([]byte("key")) // the name of etcd's bucket
-	return c
-}
-
-func (c *checksum) add(p []byte) {
-	c.crc = crc32.Update(c.crc, castagnoli, p)
-	c.length += int64(len(p))
-}
-
-// followedBy returns the checksum of c's bytes and then next's. A CRC is the
-// remainder of a polynomial, so appending n bytes multiplies it by x^8n.
-func (c checksum) followedBy(next checksum) checksum {
-	shifted, power := c.crc, uint32(1)<<(31-8) // x^8: the highest bit is x^0
-	for n := next.length; n > 0; n >>= 1 {
-		if n&1 != 0 {
-			shifted = multiply(shifted, power)
-		}
-		power = multiply(power, power)
-	}
-	return checksum{crc: shifted ^ next.crc, length: c.length + next.length}
-}
-
-// multiply multiplies two polynomials modulo that of CRC-32C.
-func multiply(a, b uint32) uint32 {
-	product := uint32(0)
-	for ; a != 0; a <<= 1 {
-		if a>>31 != 0 {
-			product ^= b
-		}
-		carry := b & 1
-		b = b>>1 ^ carry*crc32.Castagnoli
-	}
-	return product
 }

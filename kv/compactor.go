@@ -296,7 +296,8 @@ func (s *Store) readHistoryStep(from revision, rev int64) (changes []change, nex
 }
 
 // previousVersions returns, for each change, the version of its key before it;
-// the zero value means that there is none.
+// the zero value means that there is none. It does not look before a creation: that could
+// only find a tombstone, which has a history entry of its own.
 func (s *Store) previousVersions(changes []change) (found []oldVersion, err error) {
 	found = make([]oldVersion, len(changes))
 	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
@@ -305,7 +306,8 @@ func (s *Store) previousVersions(changes []change) (found []oldVersion, err erro
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var seek []byte
-	for i, c := range changes {
+	for _, i := range inKeyOrder(changes, func(c change) bool { return !c.created }) {
+		c := changes[i]
 		seek = appendVersionedKey(seek[:0], c.key, seekVersion(c.main-1))
 		if !it.SeekGE(seek) {
 			if err := it.Error(); err != nil {

@@ -19,8 +19,8 @@
 // which comes with Pebble): the key, a zero byte, and for versions eight bytes
 // and their length. The versions of a key are stored together, newest first.
 //
-//	k<key> 00 <version>      -> format, sub-revision, record (mvccpb.KeyValue)
-//	r<main><sub> 00          -> format, kind, key: the history in order
+//	k<key> 00 <version>      -> format, sub-revision, record (see storedRecord)
+//	r<main><sub> 00          -> the history in order (see historyEntry)
 //	t<table><key> 00         -> side tables for state: leases, ledger, meta
 //	m<name> 00               -> format, revision, applied index, compaction
 //

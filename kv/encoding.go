@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -13,6 +14,9 @@ import (
 
 // format is the first byte of every value on disk.
 const format = 1
+
+// upgradedFormat replaces format under metaFormat after [Batch.Upgrade].
+const upgradedFormat = 2
 
 // The first byte of every key on disk.
 const (
@@ -71,19 +75,19 @@ func decodeVersionedKey(k []byte) (key []byte, main int64, deleted bool, err err
 
 // encodeVersionedValue returns the value of a versioned key; a tombstone has no
 // record.
-func encodeVersionedValue(sub uint32, r Record) []byte {
+func encodeVersionedValue(sub uint32, r storedRecord) []byte {
 	return appendVersionedValue(make([]byte, 0, versionedValueSize(sub, r)), sub, r)
 }
 
-func appendVersionedValue(dst []byte, sub uint32, r Record) []byte {
+func appendVersionedValue(dst []byte, sub uint32, r storedRecord) []byte {
 	return append(binary.AppendUvarint(append(dst, format), uint64(sub)), r...)
 }
 
-func versionedValueSize(sub uint32, r Record) int {
+func versionedValueSize(sub uint32, r storedRecord) int {
 	return 1 + protowire.SizeVarint(uint64(sub)) + len(r)
 }
 
-func decodeVersionedValue(v []byte) (sub uint32, r Record, err error) {
+func decodeVersionedValue(v []byte) (sub uint32, r storedRecord, err error) {
 	if len(v) < 2 || v[0] != format {
 		return 0, nil, fmt.Errorf("%w: value of %d bytes", errCorrupt, len(v))
 	}
@@ -91,7 +95,8 @@ func decodeVersionedValue(v []byte) (sub uint32, r Record, err error) {
 	if size <= 0 || n > 1<<32-1 {
 		return 0, nil, fmt.Errorf("%w: sub-revision", errCorrupt)
 	}
-	return uint32(n), Record(v[1+size:]), nil
+	r, err = parseStoredRecord(v[1+size:])
+	return uint32(n), r, err
 }
 
 const historyKeySize = 14
@@ -112,32 +117,63 @@ func decodeHistoryKey(k []byte) (revision, error) {
 	return revision{int64(binary.BigEndian.Uint64(k[1:])), binary.BigEndian.Uint32(k[9:])}, nil
 }
 
+// The value of a history entry is one of
+//
+//	format | kindPut or kindDelete   | key
+//	format | kindUpdate or kindCreate | CRC-32C of the record | its length | key
+//
+// The second form needs upgradedFormat. With it a compaction reads no record.
 const (
 	kindPut    = 0
 	kindDelete = 1
+	kindUpdate = 2
+	kindCreate = 3
 )
 
-func encodeHistory(key []byte, deleted bool) []byte {
-	return appendHistory(make([]byte, 0, historyValueOverhead+len(key)), key, deleted)
+// historyEntry is the value of a history key.
+type historyEntry struct {
+	key     []byte
+	deleted bool
+	sum     checksum // of the expanded record; zero if unknown
+	created bool     // certainly, the key did not exist at the revision before; stored only with sum
 }
 
-// historyValueOverhead is the number of bytes that a history value has beside
-// its key.
-const historyValueOverhead = 2
-
-func appendHistory(dst, key []byte, deleted bool) []byte {
-	kind := byte(kindPut)
-	if deleted {
-		kind = kindDelete
+func (e historyEntry) size() int {
+	if e.sum.length == 0 {
+		return 2 + len(e.key)
 	}
-	return append(append(dst, format, kind), key...)
+	return 2 + 4 + protowire.SizeVarint(uint64(e.sum.length)) + len(e.key)
 }
 
-func decodeHistory(v []byte) (key []byte, deleted bool, err error) {
-	if len(v) < 2 || v[0] != format || v[1] > kindDelete {
-		return nil, false, fmt.Errorf("%w: history value of %d bytes", errCorrupt, len(v))
+func (e historyEntry) appendTo(dst []byte) []byte {
+	switch {
+	case e.deleted:
+		return append(append(dst, format, kindDelete), e.key...)
+	case e.sum.length == 0:
+		return append(append(dst, format, kindPut), e.key...)
+	case e.created:
+		dst = append(dst, format, kindCreate)
+	default:
+		dst = append(dst, format, kindUpdate)
 	}
-	return v[2:], v[1] == kindDelete, nil
+	dst = binary.BigEndian.AppendUint32(dst, e.sum.crc)
+	return append(binary.AppendUvarint(dst, uint64(e.sum.length)), e.key...)
+}
+
+// decodeHistory reverses appendTo. The key shares v's memory.
+func decodeHistory(v []byte) (historyEntry, error) {
+	if len(v) >= 2 && v[0] == format && v[1] <= kindDelete {
+		return historyEntry{key: v[2:], deleted: v[1] == kindDelete}, nil
+	}
+	if len(v) < 2+4 || v[0] != format || v[1] > kindCreate {
+		return historyEntry{}, fmt.Errorf("%w: history value of %d bytes", errCorrupt, len(v))
+	}
+	length, n := binary.Uvarint(v[2+4:])
+	if n <= 0 || length == 0 || length > math.MaxInt32 {
+		return historyEntry{}, fmt.Errorf("%w: history value without a length", errCorrupt)
+	}
+	sum := checksum{binary.BigEndian.Uint32(v[2:]), int64(length)}
+	return historyEntry{key: v[2+4+n:], sum: sum, created: v[1] == kindCreate}, nil
 }
 
 func tableKey(table byte, key []byte) []byte {
@@ -156,7 +192,7 @@ func encodeNumber(n uint64) []byte {
 
 func decodeNumber(v []byte) (uint64, error) {
 	if len(v) > 0 && v[0] > format { // Open reads a number first
-		return 0, formatError(uint64(v[0]))
+		return 0, fmt.Errorf("%w %d of a number, this version reads up to %d", ErrFormat, v[0], format)
 	}
 	if len(v) != 9 || v[0] != format {
 		return 0, fmt.Errorf("%w: number of %d bytes", errCorrupt, len(v))

@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
@@ -21,7 +22,7 @@ func FuzzKeyOrder(f *testing.F) {
 		x, y := appendVersionedKey(nil, a, uint64(va)+1), appendVersionedKey(nil, b, uint64(vb)+1)
 		want := strings.Compare(string(a), string(b))
 		if want == 0 {
-			want = compareChanges(change{key: a, revision: revision{main: int64(va)}}, change{key: b, revision: revision{main: int64(vb)}})
+			want = cmp.Compare(vb, va)
 		}
 		got := cockroachkvs.Comparer.Compare(x, y)
 		if got != want {

@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"slices"
 	"sort"
 	"sync"
 	"sync/atomic"
@@ -15,12 +16,30 @@ type Event struct {
 	Record Record
 }
 
+// storedEvent is an Event whose record is not expanded yet.
+type storedEvent struct {
+	deleted bool
+	record  storedRecord
+}
+
 // newEvent returns the event of a change. It ignores the record of a deletion.
-func newEvent(key []byte, main int64, deleted bool, record Record) Event {
+func newEvent(key []byte, main int64, deleted bool, record storedRecord) storedEvent {
 	if deleted {
-		record = NewRecord(key, nil, 0, main, 0, 0)
+		record = storedRecord(NewRecord(key, nil, 0, main, 0, 0))
 	}
-	return Event{Delete: deleted, Record: record}
+	return storedEvent{deleted: deleted, record: record}
+}
+
+func (s *Store) expandEvents(stored []storedEvent) ([]Event, error) {
+	events := slices.Grow([]Event(nil), len(stored))
+	for _, e := range stored {
+		record, err := s.expand(e.record)
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, Event{Delete: e.deleted, Record: record})
+	}
+	return events, nil
 }
 
 // eventCache holds the most recent events in whole revisions, up to a size
@@ -43,7 +62,7 @@ const retainedFactor = 4
 
 type cachedRevision struct {
 	main   int64
-	events []Event
+	events []storedEvent
 	bytes  int
 }
 
@@ -66,19 +85,19 @@ func (s *Store) resetEvents(next int64) {
 }
 
 // append adds the events of a batch whose newest revision is last.
-func (c *eventCache) append(events []Event, last int64) {
+func (c *eventCache) append(events []storedEvent, last int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	older, olderBytes := len(c.revisions), c.bytes
 	for len(events) > 0 {
-		main := events[0].Record.ModRevision()
+		main := events[0].record.head().ModRevision()
 		n := 1
-		for n < len(events) && events[n].Record.ModRevision() == main {
+		for n < len(events) && events[n].record.head().ModRevision() == main {
 			n++
 		}
 		part := cachedRevision{main: main, events: events[:n:n]}
 		for _, e := range part.events {
-			part.bytes += len(e.Record) + 64 // memory of an event beside its record
+			part.bytes += len(e.record) + 64 // memory of an event beside its record
 		}
 		c.revisions, c.bytes = append(c.revisions, part), c.bytes+part.bytes
 		events = events[n:]
@@ -100,7 +119,7 @@ func (c *eventCache) append(events []Event, last int64) {
 
 // read returns the events of r in [from, to], and the first revision that the
 // result does not cover. ok is false if the cache does not reach back to from.
-func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
+func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []storedEvent, next int64, ok bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if from < c.first {
@@ -113,8 +132,8 @@ func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []Event
 			return events, c.revisions[i].main, true
 		}
 		for _, e := range c.revisions[i].events {
-			if r.contains(e.Record.Key()) {
-				events, size = append(events, e), size+len(e.Record)
+			if r.contains(e.record.head().Key()) {
+				events, size = append(events, e), size+e.record.size()
 			}
 		}
 	}
@@ -125,10 +144,10 @@ func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []Event
 // revisions, minus those that were deleted. ok is false if the cache does not have
 // all revisions.
 func (c *eventCache) countDelta(r Range, from, to int64) (keys int64, ok bool) {
-	ok = c.visit(r, from, to, func(e Event) bool {
-		if e.Delete {
+	ok = c.visit(r, from, to, func(e storedEvent) bool {
+		if e.deleted {
 			keys--
-		} else if e.Record.Version() == 1 {
+		} else if e.record.head().Version() == 1 {
 			keys++
 		}
 		return true
@@ -138,7 +157,7 @@ func (c *eventCache) countDelta(r Range, from, to int64) (keys int64, ok bool) {
 
 // visit calls fn with the events of r in [from, to]. It returns false if fn does,
 // or if the cache does not have all revisions.
-func (c *eventCache) visit(r Range, from, to int64, fn func(Event) bool) bool {
+func (c *eventCache) visit(r Range, from, to int64, fn func(storedEvent) bool) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced
@@ -147,7 +166,7 @@ func (c *eventCache) visit(r Range, from, to int64, fn func(Event) bool) bool {
 	i := sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
 	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
 		for _, e := range c.revisions[i].events {
-			if r.contains(e.Record.Key()) && !fn(e) {
+			if r.contains(e.record.head().Key()) && !fn(e) {
 				return false
 			}
 		}

@@ -14,9 +14,8 @@ import (
 // change is one entry of the history. Its record is read separately.
 type change struct {
 	revision
-	deleted bool
-	key     []byte
-	record  Record
+	historyEntry
+	record storedRecord
 }
 
 // maxChunkChanges and maxChunkBytes limit how many changes are read together.
@@ -34,6 +33,15 @@ const (
 // Recent events come from memory, older ones from disk. Reading a single key
 // costs only as much as its own changes.
 func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, next int64, err error) {
+	stored, next, err := s.storedEvents(r, from, to, maxBytes)
+	if err != nil {
+		return nil, 0, err
+	}
+	events, err = s.expandEvents(stored)
+	return events, next, err
+}
+
+func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []storedEvent, next int64, err error) {
 	if from < s.Compacted() {
 		return nil, 0, ErrCompacted
 	}
@@ -70,8 +78,9 @@ func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, n
 // following the history before a compaction: it also returns compacted events.
 // ok is false if the event cache does not have revision from.
 func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
-	events, next, ok = s.events.read(r, from, min(to, s.Revision()), maxBytes)
-	return events, next, ok && next > from
+	stored, next, ok := s.events.read(r, from, min(to, s.Revision()), maxBytes)
+	events, err := s.expandEvents(stored) // an error stops the store
+	return events, next, ok && next > from && err == nil
 }
 
 // RetainEvents asks the event cache to keep the revisions from a revision on,
@@ -118,14 +127,14 @@ func (s *Store) history(r Range, from, to int64, maxBytes int) (changes []change
 		seen = c.main
 		if r.contains(c.key) {
 			changes = append(changes, c)
-			size += len(c.key) + estimatedRecordBytes
+			size += len(c.key) + max(int(c.sum.length), estimatedRecordBytes)
 		}
 	}
 	return changes, to + 1, s.iteratorError(it)
 }
 
-// estimatedRecordBytes is the assumed size of a record that has not been read
-// yet.
+// estimatedRecordBytes is the least size assumed for a record that has not been
+// read yet.
 const estimatedRecordBytes = 512
 
 func (s *Store) changeAt(it *pebble.Iterator) (change, error) {
@@ -137,11 +146,12 @@ func (s *Store) changeAt(it *pebble.Iterator) (change, error) {
 	if err != nil {
 		return change{}, s.readFailed(err)
 	}
-	key, deleted, err := decodeHistory(v)
+	entry, err := decodeHistory(v)
 	if err != nil {
 		return change{}, s.readFailed(err)
 	}
-	return change{revision: rev, deleted: deleted, key: bytes.Clone(key)}, nil
+	entry.key = bytes.Clone(entry.key)
+	return change{revision: rev, historyEntry: entry}, nil
 }
 
 // readRecordsUpTo reads the records of changes. The history is sorted by
@@ -150,16 +160,10 @@ func (s *Store) changeAt(it *pebble.Iterator) (change, error) {
 // whenever they exceed maxBytes, it drops the newer half of the revisions,
 // until one is left. It returns the changes that it kept.
 func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, err error) {
-	order := make([]int, 0, len(changes))
-	for i, c := range changes {
-		if !c.deleted {
-			order = append(order, i)
-		}
-	}
+	order := inKeyOrder(changes, func(c change) bool { return !c.deleted })
 	if len(order) == 0 {
 		return changes, nil
 	}
-	slices.SortFunc(order, func(a, b int) int { return compareChanges(changes[a], changes[b]) })
 	it, err := s.newIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
 	if err != nil {
 		return nil, s.readFailed(err)
@@ -176,11 +180,11 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 		if c.record, err = s.readRecord(it, seek, c.revision); err != nil {
 			return nil, err
 		}
-		size += len(c.record)
+		size += c.record.size()
 		for size > maxBytes && changes[0].main != changes[len(changes)-1].main {
 			n := splitPoint(changes)
 			for j := range changes[n:] {
-				size -= len(changes[n+j].record)
+				size -= changes[n+j].record.size()
 				changes[n+j].record = nil
 			}
 			changes = changes[:n]
@@ -190,7 +194,7 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 }
 
 // readRecord reads the record of a change, which is stored under the key seek.
-func (s *Store) readRecord(it *pebble.Iterator, seek []byte, rev revision) (Record, error) {
+func (s *Store) readRecord(it *pebble.Iterator, seek []byte, rev revision) (storedRecord, error) {
 	if it.SeekGE(seek) && bytes.Equal(it.Key(), seek) {
 		return s.recordAt(it)
 	}
@@ -214,10 +218,19 @@ func splitPoint(changes []change) int {
 	return slices.IndexFunc(changes, func(c change) bool { return c.main > main })
 }
 
-// compareChanges sorts by key, then newest first, which is the order of the
-// records on disk.
-func compareChanges(a, b change) int {
-	return cmp.Or(bytes.Compare(a.key, b.key), cmp.Compare(b.main, a.main))
+// inKeyOrder returns the indexes of the wanted changes by key, then newest first, which
+// is the order of the records on disk.
+func inKeyOrder(changes []change, wanted func(change) bool) (order []int) {
+	for i, c := range changes {
+		if wanted(c) {
+			order = append(order, i)
+		}
+	}
+	slices.SortFunc(order, func(i, j int) int {
+		a, b := &changes[i], &changes[j]
+		return cmp.Or(bytes.Compare(a.key, b.key), cmp.Compare(b.main, a.main))
+	})
+	return order
 }
 
 // changesOfKey is changesByRevision for a single key. It reads the versions of
@@ -243,14 +256,14 @@ func (s *Store) changesOfKey(r Range, from, to int64, maxBytes int) (changes []c
 		if size >= maxBytes && size > 0 {
 			return changes, main, nil
 		}
-		c := change{revision: revision{main: main}, deleted: deleted, key: key}
+		c := change{revision: revision{main: main}, historyEntry: historyEntry{key: key, deleted: deleted}}
 		if !deleted {
 			if c.record, err = s.recordAt(it); err != nil {
 				return nil, 0, err
 			}
 		}
 		changes = append(changes, c)
-		size += len(key) + len(c.record)
+		size += len(key) + c.record.size()
 	}
 	return changes, to + 1, s.iteratorError(it)
 }

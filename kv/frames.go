@@ -62,25 +62,28 @@ type frames struct {
 	blocks [][]byte
 }
 
-// add copies a record and returns the copy.
-func (f *frames) add(r Record) Record {
+// add expands or copies a record, and returns the result.
+func (f *frames) add(r storedRecord) (Record, error) {
 	if size := f.newBlockSize(r); size > 0 {
 		f.blocks = append(f.blocks, newBlock(size))
 	}
 	last := len(f.blocks) - 1
 	b := append(f.blocks[last], frameTag)
-	b = binary.AppendUvarint(b, uint64(len(r)))
+	b = binary.AppendUvarint(b, uint64(r.size()))
 	at := len(b)
-	b = append(b, r...)
+	b, err := r.appendTo(b)
+	if err != nil {
+		return nil, err
+	}
 	f.blocks[last] = b
-	return Record(b[at:len(b):len(b)])
+	return Record(b[at:len(b):len(b)]), nil
 }
 
 // newBlockSize returns the size of the block that add has to allocate for r, or
 // zero if r fits into the last one. The first block has about the size of its
 // record, because most results have only one.
-func (f *frames) newBlockSize(r Record) int {
-	need := 1 + protowire.SizeBytes(len(r))
+func (f *frames) newBlockSize(r storedRecord) int {
+	need := 1 + protowire.SizeBytes(r.size())
 	switch n := len(f.blocks); {
 	case n == 0 && need < minBlock:
 		return need

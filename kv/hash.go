@@ -132,23 +132,32 @@ func (s *Store) hashChunk(sum *checksum, from, rev, compacted, keep int64) (next
 	if err != nil {
 		return 0, err
 	}
-	for left := append(kept, recent...); len(left) > 0; {
-		read, err := s.readRecordsUpTo(left, maxChunkBytes)
+	return next, s.hashRecords(sum, append(kept, recent...))
+}
+
+// hashRecords reads the records of changes, and adds them.
+func (s *Store) hashRecords(sum *checksum, changes []change) error {
+	var buffer []byte
+	for len(changes) > 0 {
+		read, err := s.readRecordsUpTo(changes, maxChunkBytes)
 		if err != nil {
-			return 0, err
+			return err
 		}
 		for i, c := range read {
-			sum.addChange(c)
+			record, err := s.expandIn(&buffer, c.record)
+			if err != nil {
+				return err
+			}
+			sum.addChange(c, record)
 			read[i].record = nil // frees the memory
 		}
-		left = left[len(read):]
+		changes = changes[len(read):]
 	}
-	return next, nil
+	return nil
 }
 
 // addChange adds a change as etcd stores it.
-func (c *checksum) addChange(changed change) {
-	value := []byte(changed.record)
+func (c *checksum) addChange(changed change, value Record) {
 	if changed.deleted {
 		value = NewRecord(changed.key, nil, 0, 0, 0, 0)
 	}
@@ -179,7 +188,7 @@ func (s *Store) newestAt(changes []change, main int64) ([]change, error) {
 	}
 	probes := make([]change, len(changes))
 	for i, c := range changes {
-		probes[i] = change{revision: revision{main: main + 1}, key: c.key}
+		probes[i] = change{revision: revision{main: main + 1}, historyEntry: historyEntry{key: c.key}}
 	}
 	newest, err := s.previousVersions(probes)
 	if err != nil {
@@ -196,7 +205,7 @@ func (s *Store) newestAt(changes []change, main int64) ([]change, error) {
 
 // etcdRevision returns the key under which etcd stores a change.
 func etcdRevision(c change) []byte {
-	k := binary.BigEndian.AppendUint64(nil, uint64(c.main))
+	k := binary.BigEndian.AppendUint64(make([]byte, 0, 8+1+8+1), uint64(c.main))
 	k = append(k, '_')
 	k = binary.BigEndian.AppendUint64(k, uint64(c.sub))
 	if c.deleted {

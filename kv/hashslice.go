@@ -101,6 +101,7 @@ type sliceHasher struct {
 	sum    checksum
 	spent  int64  // of Cost
 	header []byte // buffer for add
+	record []byte // buffer for addVersion
 }
 
 // full is false before the first entry, so that every slice advances.
@@ -136,11 +137,11 @@ func (h *sliceHasher) walkHistory(it *pebble.Iterator) (next Cursor, err error) 
 		if err != nil {
 			return next, err
 		}
-		key, deleted, err := decodeHistory(value)
+		entry, err := decodeHistory(value)
 		if err != nil {
 			return next, err
 		}
-		h.add(key, int64(encodeVersion(at.main, deleted)), int64(at.sub))
+		h.add(entry.key, int64(encodeVersion(at.main, entry.deleted)), int64(at.sub))
 		h.spent++
 	}
 	return Cursor{Stage: StageKeys}, it.Error()
@@ -189,7 +190,10 @@ func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, de
 	if err != nil {
 		return err
 	}
-	h.add(record, int64(sub))
+	if h.record, err = record.appendTo(h.record[:0]); err != nil {
+		return err
+	}
+	h.add(h.record, int64(sub))
 	h.spent += recordCost
 	return nil
 }

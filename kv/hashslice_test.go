@@ -74,7 +74,7 @@ func TestHashSlice_FindsEveryDifference(t *testing.T) {
 	version := func(key string, main int64) []byte {
 		return appendVersionedKey(nil, []byte(key), encodeVersion(main, false))
 	}
-	other := encodeVersionedValue(0, NewRecord([]byte("b"), []byte("other"), 3, 3, 1, 0))
+	other := encodeVersionedValue(0, storedRecord(NewRecord([]byte("b"), []byte("other"), 3, 3, 1, 0)))
 	for name, corrupt := range map[string]func(*pebble.DB) error{
 		"a value below the compact revision": func(db *pebble.DB) error { return db.Set(version("a", 2), other, pebble.NoSync) },
 		"an old value":                       func(db *pebble.DB) error { return db.Set(version("b", 3), other, pebble.NoSync) },

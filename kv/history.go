@@ -38,7 +38,8 @@ func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error)
 	}
 	full, err := read(&chunk)
 	h.ended = !full
-	return chunk.events, err
+	events, corrupt := h.store.expandEvents(chunk.events)
+	return events, cmp.Or(err, corrupt)
 }
 
 // historyChunk collects the changes of one call of Next.
@@ -46,15 +47,15 @@ type historyChunk struct {
 	limit, maxBytes int
 	check           func() error
 
-	events      []Event
+	events      []storedEvent
 	bytes, seen int
 }
 
 func (c *historyChunk) full() bool { return len(c.events) >= c.limit || c.bytes >= c.maxBytes }
 
-func (c *historyChunk) add(e Event) {
+func (c *historyChunk) add(e storedEvent) {
 	c.events = append(c.events, e)
-	c.bytes += len(e.Record)
+	c.bytes += e.record.size()
 }
 
 func (c *historyChunk) visit() error {
@@ -140,7 +141,7 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 			return false, err
 		}
 		h.before = revision{main: main}
-		var record Record
+		var record storedRecord
 		if !deleted {
 			if record, err = s.recordAt(it); err != nil {
 				return false, err

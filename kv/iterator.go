@@ -13,10 +13,11 @@ import (
 // yet. A move returns false at the end or after an error; see [Iterator.Err]. One
 // goroutine uses it at a time, and closes it.
 type Iterator struct {
-	store *Store
-	it    *pebble.Iterator
-	seek  []byte
-	err   error
+	store  *Store
+	it     *pebble.Iterator
+	seek   []byte
+	record []byte // buffer for Record
+	err    error
 
 	key      []byte
 	revision int64
@@ -50,7 +51,13 @@ func (i *Iterator) Version() (key []byte, revision int64, deleted bool) {
 }
 
 // Record reads the current version. It is valid until the next move.
-func (i *Iterator) Record() (Record, error) { return i.store.recordViewAt(i.it) }
+func (i *Iterator) Record() (Record, error) {
+	record, err := i.store.recordViewAt(i.it)
+	if err != nil {
+		return nil, err
+	}
+	return i.store.expandIn(&i.record, record)
+}
 
 // Err returns the first error of a move.
 func (i *Iterator) Err() error { return i.err }

@@ -154,8 +154,8 @@ func rangeLayout(it *pebble.Iterator, db *pebble.DB, l layout, first int) (n int
 type byKey struct{ chunk int }
 
 func (byKey) put(b *pebble.Batch, key []byte, main int64, record Record) {
-	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), encodeVersionedValue(0, record), nil)
-	_ = b.Set(historyKey(revision{main: main}), encodeHistory(key, false), nil)
+	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), encodeVersionedValue(0, storedRecord(record)), nil)
+	_ = b.Set(historyKey(revision{main: main}), historyEntry{key: key}.appendTo(nil), nil)
 }
 
 func (byKey) get(it *pebble.Iterator, _ *pebble.DB, key []byte) []byte { return newest(it, key) }
@@ -194,7 +194,7 @@ type byRevision struct{}
 
 func (byRevision) put(b *pebble.Batch, key []byte, main int64, record Record) {
 	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), []byte{format, 0}, nil)
-	_ = b.Set(historyKey(revision{main: main}), encodeVersionedValue(0, record), nil)
+	_ = b.Set(historyKey(revision{main: main}), encodeVersionedValue(0, storedRecord(record)), nil)
 }
 
 func (l byRevision) get(it *pebble.Iterator, db *pebble.DB, key []byte) []byte {
@@ -220,7 +220,7 @@ func (byRevision) walk(db *pebble.DB, fn func([]byte)) { walkHistory(db, fn) }
 type both struct{}
 
 func (both) put(b *pebble.Batch, key []byte, main int64, record Record) {
-	value := encodeVersionedValue(0, record)
+	value := encodeVersionedValue(0, storedRecord(record))
 	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), value, nil)
 	_ = b.Set(historyKey(revision{main: main}), value, nil)
 }

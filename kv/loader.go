@@ -51,12 +51,12 @@ func (l *Loader) Add(c Change) error {
 	}
 	l.dropDuplicate(c)
 	l.last = rev
-	record := c.Record
+	record := storedRecord(c.Record)
 	if c.Deleted {
 		record = nil
 	}
 	l.set(appendVersionedKey(nil, c.Key, encodeVersion(c.Main, c.Deleted)), encodeVersionedValue(c.Sub, record))
-	l.set(historyKey(rev), encodeHistory(c.Key, c.Deleted))
+	l.set(historyKey(rev), historyEntry{key: c.Key, deleted: c.Deleted}.appendTo(nil))
 	if l.err == nil && l.batch.Len() > loadBatchBytes {
 		l.commit()
 	}

@@ -87,14 +87,14 @@ func (m *metrics) observeCommit(start time.Time) {
 	}
 }
 
-func (m *metrics) countEvents(events []Event) {
+func (m *metrics) countEvents(events []storedEvent) {
 	deleted, bytes := 0, 0
 	for _, e := range events {
-		if e.Delete {
+		if e.deleted {
 			deleted++
 			continue
 		}
-		bytes += len(e.Record.Key()) + len(e.Record.Value())
+		bytes += len(e.record.head().Key()) + e.record.valueLen()
 	}
 	m.putBytes.Add(float64(bytes))
 	m.deletes.Add(float64(deleted))

@@ -15,15 +15,23 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/cleatd/cleat/internal/compressed"
 	"github.com/cleatd/cleat/internal/unraced"
 )
 
 // model is a simple model of the store: the list of all changes.
 type model struct {
-	changes   []change
+	changes   []modelChange
 	revision  int64
 	compacted int64
 	previous  int64 // the compact revision before
+}
+
+type modelChange struct {
+	revision
+	deleted bool
+	key     []byte
+	record  Record
 }
 
 func newModel() *model { return &model{revision: 1, compacted: -1, previous: -1} }
@@ -52,11 +60,11 @@ func (m *model) put(key, value string, lease int64) {
 		create, version = old[0].CreateRevision(), old[0].Version()+1
 	}
 	record := NewRecord([]byte(key), []byte(value), create, m.revision+1, version, lease)
-	m.add(change{key: []byte(key), record: record})
+	m.add(modelChange{key: []byte(key), record: record})
 }
 
 // add adds a change to the next revision, in the place of one of the same key.
-func (m *model) add(c change) {
+func (m *model) add(c modelChange) {
 	c.main = m.revision + 1
 	for i, earlier := range m.changes {
 		if earlier.main != c.main {
@@ -87,7 +95,7 @@ func (m *model) hash(rev int64) uint32 {
 // versions, except during a compaction.
 func (m *model) hashStored(rev int64, compacting bool) uint32 {
 	keep := make(map[revision]bool)
-	newest := make(map[string]change)
+	newest := make(map[string]modelChange)
 	for _, c := range m.changes {
 		if c.main <= rev {
 			newest[string(c.key)] = c
@@ -118,7 +126,7 @@ func (m *model) hashStored(rev int64, compacting bool) uint32 {
 }
 
 // removedBy reports whether the compaction has deleted a change.
-func (m *model) removedBy(c change) bool {
+func (m *model) removedBy(c modelChange) bool {
 	if c.deleted {
 		return c.main < m.compacted
 	}
@@ -176,9 +184,7 @@ func (p *pair) write() {
 					continue
 				}
 				touched[key] = true
-				value, lease := fmt.Sprint(p.rand.IntN(1000)), p.rand.Int64N(2)
-				txn.Put([]byte(key), []byte(value), lease)
-				p.model.put(key, value, lease)
+				p.put(txn, key)
 			case 2:
 				p.deleteRange(txn, touched, repeats)
 			case 3:
@@ -199,6 +205,18 @@ func (p *pair) write() {
 	p.save()
 }
 
+// put compresses some values after the first entries, which upgrades the store.
+func (p *pair) put(txn *Txn, key string) {
+	value, lease := fmt.Append(nil, p.rand.IntN(1000)), p.rand.Int64N(2)
+	if p.index > 30 && p.rand.IntN(3) == 0 {
+		value = compressible(p.rand, compressed.MinLen)
+		txn.PutCompressed([]byte(key), compressed.Compress(value), lease)
+	} else {
+		txn.Put([]byte(key), value, lease)
+	}
+	p.model.put(key, string(value), lease)
+}
+
 func (p *pair) deleteRange(txn *Txn, touched map[string]bool, repeats bool) {
 	r := p.someRange()
 	doomed := p.model.at(r, p.model.revision+1)
@@ -213,7 +231,7 @@ func (p *pair) deleteRange(txn *Txn, touched map[string]bool, repeats bool) {
 	}
 	for _, record := range doomed {
 		touched[string(record.Key())] = true
-		p.model.add(change{key: record.Key(), deleted: true})
+		p.model.add(modelChange{key: record.Key(), deleted: true})
 	}
 }
 
@@ -241,7 +259,7 @@ func (p *pair) compareRead(current int64, read func(Range, ReadOptions) (Result,
 	if got.Frames != nil {
 		again := frames{}
 		for _, record := range got.Records {
-			again.add(record)
+			_, _ = again.add(storedRecord(record))
 		}
 		if !bytes.Equal(bytes.Join(got.Frames, nil), bytes.Join(again.blocks, nil)) {
 			p.t.Fatalf("range %q %+v: frames %x do not hold %x", r, o, got.Frames, got.Records)
@@ -252,7 +270,7 @@ func (p *pair) compareRead(current int64, read func(Range, ReadOptions) (Result,
 	if lean, err := read(r, o); err == nil && lean.Frames != nil {
 		again := frames{}
 		for _, record := range got.Records {
-			again.add(record)
+			_, _ = again.add(storedRecord(record))
 		}
 		if !bytes.Equal(bytes.Join(lean.Frames, nil), bytes.Join(again.blocks, nil)) || lean.More != got.More || lean.Count != got.Count {
 			p.t.Fatalf("range %q %+v: frames alone differ: %+v", r, o, lean)
@@ -375,6 +393,29 @@ func (p *pair) compact() {
 	p.save()
 	if p.rand.IntN(2) == 0 {
 		<-done
+		p.compareLeftovers()
+	}
+}
+
+// compareLeftovers checks the versions and history entries that a finished compaction has left.
+func (p *pair) compareLeftovers() {
+	want := len(slices.DeleteFunc(slices.Clone(p.model.changes), p.model.removedBy))
+	it, err := p.store.newIter(nil)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	defer it.Close()
+	got := map[byte]int{}
+	for ok := it.First(); ok; ok = it.Next() {
+		got[it.Key()[0]]++
+	}
+	if got[spaceKeys] != want || got[spaceHistory] != want {
+		p.t.Fatalf("%d versions and %d history entries are left, want %d", got[spaceKeys], got[spaceHistory], want)
+	}
+	if rev := p.model.compacted; rev > 0 {
+		if h, err := p.store.HashKV(rev); err != nil || h.Hash != p.model.hash(rev) {
+			p.t.Fatalf("hash at the compact revision %d: %x %v, want %x", rev, h.Hash, err, p.model.hash(rev))
+		}
 	}
 }
 

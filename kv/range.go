@@ -132,6 +132,7 @@ func (o ReadOptions) inBounds(r Record) bool {
 
 // collector collects the records of a read, which come in key order.
 type collector struct {
+	store      *Store
 	options    ReadOptions
 	limit      int64 // options.readLimit()
 	bounded    bool  // options.bounded()
@@ -150,8 +151,8 @@ type collector struct {
 	counter *rangeCounter // nil: every key is counted
 }
 
-func newCollector(o ReadOptions) *collector {
-	return &collector{options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
+func (s *Store) newCollector(o ReadOptions) *collector {
+	return &collector{store: s, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
 }
 
 // keysPerCheck is the number of keys after which a read calls Reserve to ask
@@ -173,23 +174,26 @@ func (c *collector) full() bool {
 }
 
 // add adds a copy of r.
-func (c *collector) add(r Record) error {
+func (c *collector) add(r storedRecord) error {
 	c.count++
-	if c.full() || c.bounded && !c.options.inBounds(r) {
+	if c.full() || c.bounded && !c.options.inBounds(r.head()) {
 		return nil
 	}
 	if c.options.KeysOnly && c.options.SortTarget != pb.RangeRequest_VALUE {
-		r = r.withoutValue()
+		r = storedRecord(r.head().withoutValue())
 	}
 	if size := c.frames.newBlockSize(r); size > 0 && c.options.Reserve != nil {
 		if err := c.options.Reserve(size); err != nil {
 			return err
 		}
 	}
-	r = c.frames.add(r)
-	c.bytes += len(r)
+	record, err := c.frames.add(r)
+	if err != nil {
+		return c.store.readFailed(err)
+	}
+	c.bytes += len(record)
 	if c.taken++; !c.framesOnly {
-		c.records = append(c.records, r)
+		c.records = append(c.records, record)
 	}
 	return nil
 }
@@ -250,7 +254,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
-		c := newCollector(o)
+		c := s.newCollector(o)
 		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly) {
 			c.counter = &rangeCounter{cache: s.rangeCounts, end: r.End, main: main}
 		}
@@ -337,13 +341,20 @@ func (s *Store) rangeNewest(key []byte) (Result, error) {
 		if v.deleted() {
 			return Result{Revision: rev}, nil
 		}
-		return Result{Records: []Record{v.record}, Count: 1, Revision: rev, Frames: large.blocks}, nil
+		record := Record(v.record)
+		if v.record.isCompressed() {
+			var err error
+			if record, err = large.add(v.record); err != nil {
+				return Result{Revision: rev}, s.readFailed(err)
+			}
+		}
+		return Result{Records: []Record{record}, Count: 1, Revision: rev, Frames: large.blocks}, nil
 	}
 }
 
 // readNewestVersion reads a key from Pebble at a revision. last reports that
 // there is no newer version. A missing key has no record. A record above
-// maxCachedRead is added to large.
+// maxCachedRead is added to large, unless it is compressed.
 func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v version, last bool, err error) {
 	it, err := s.readIter(Range{Key: key})
 	if err != nil {
@@ -370,8 +381,9 @@ func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v versi
 			return v, last, nil
 		}
 		record, err := s.recordViewAt(it)
-		if len(key)+len(record) > maxCachedRead {
-			v.record = large.add(record)
+		if len(key)+len(record) > maxCachedRead && !record.isCompressed() {
+			copied, _ := large.add(record) // only expanding can fail
+			v.record = storedRecord(copied)
 		} else {
 			v.record = bytes.Clone(record)
 		}

@@ -19,7 +19,7 @@ const (
 )
 
 // Record is an encoded mvccpb.KeyValue with its fields in order and zero fields
-// left out, as protobuf writes it. It is sent as it is stored. Records are
+// left out, as protobuf writes it. It is sent without decoding. Records are
 // immutable, so callers may keep them. The nil Record reads as a missing key.
 type Record []byte
 

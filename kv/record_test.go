@@ -25,7 +25,7 @@ func FuzzRecord(f *testing.F) {
 		_, _, _, _, _, _ = r.Key(), r.Value(), r.CreateRevision(), r.ModRevision(), r.Version(), r.Lease()
 		_ = r.withLeaseOnly()
 		_, _, _ = decodeVersionedValue(b)
-		_, _, _ = decodeHistory(b)
+		_, _ = decodeHistory(b)
 		_, _, _, _ = decodeVersionedKey(b)
 		_, _ = decodeHistoryKey(b)
 		_, _ = decodeNumber(b)

@@ -39,7 +39,7 @@ type recordCache struct {
 // does not exist at that revision.
 type version struct {
 	main   int64
-	record Record
+	record storedRecord
 }
 
 func (v version) deleted() bool { return v.record == nil }
@@ -104,7 +104,7 @@ func (c *recordCache) find(key []byte, headOnly bool) (v version, known bool, ge
 	if record == nil {
 		return version{}, false, c.generation
 	}
-	return version{record.ModRevision(), record}, true, c.generation
+	return version{record.head().ModRevision(), record}, true, c.generation
 }
 
 // addCommitted adds the newest version of each key in a batch. It is called
@@ -144,11 +144,11 @@ func (c *recordCache) addRead(generation uint64, key []byte, v version) {
 }
 
 // addLargeRead copies the record without the lock, for which commits wait.
-func (c *recordCache) addLargeRead(generation uint64, key []byte, record Record) {
+func (c *recordCache) addLargeRead(generation uint64, key []byte, record storedRecord) {
 	c.mu.RLock()
 	wanted := c.large.wants(string(key), len(record))
 	c.mu.RUnlock()
-	var kept Record
+	var kept storedRecord
 	if wanted {
 		kept = slices.Clip(bytes.Clone(record))
 	}

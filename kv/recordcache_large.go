@@ -14,7 +14,7 @@ type largeRecords struct {
 
 type largeRecord struct {
 	bytes  int
-	record Record // nil while the room is only reserved
+	record storedRecord // nil while the room is only reserved
 }
 
 // largeRecordShare is the size of the ring, compared to that of all large records.
@@ -32,7 +32,7 @@ func (l *largeRecords) wants(key string, size int) bool {
 
 // set reserves room for a key's record of that size, in place of random others, and
 // keeps the record unless it is nil.
-func (l *largeRecords) set(key string, size int, record Record) {
+func (l *largeRecords) set(key string, size int, record storedRecord) {
 	size = largeEntryBytes(key, size)
 	if size > l.limit {
 		return

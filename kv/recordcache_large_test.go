@@ -9,7 +9,7 @@ import (
 )
 
 func largeVersion(key []byte, rev int64) version {
-	return version{rev, NewRecord(key, bytes.Repeat([]byte("v"), maxCachedRead), rev, rev, 1, 0)}
+	return version{rev, storedRecord(NewRecord(key, bytes.Repeat([]byte("v"), maxCachedRead), rev, rev, 1, 0))}
 }
 
 func TestLargeRecords_AreCachedFromTheFirstReadUntilFullThenFromTheSecond(t *testing.T) {
@@ -66,7 +66,7 @@ func TestLargeRecords_AreLimitedInSize(t *testing.T) {
 		c.addRead(c.generation, key, largeVersion(key, 2))
 	}
 	for range 2 {
-		c.addRead(c.generation, []byte("huge"), version{2, make(Record, limit)})
+		c.addRead(c.generation, []byte("huge"), version{2, make(storedRecord, limit)})
 	}
 	kept := 0
 	for _, e := range c.large.entries {

@@ -115,14 +115,14 @@ func TestRecordCache_IsLimitedInSize(t *testing.T) {
 	r.limit = 64 << 10
 	most := 0
 	for i := range 10_000 {
-		r.addRead(r.generation, fmt.Append(nil, "read", i), version{main: 1, record: make(Record, 100)})
-		r.addCommitted(map[string]pendingVersions{fmt.Sprint("written", i): {newest: version{main: 2, record: make(Record, 100)}}})
+		r.addRead(r.generation, fmt.Append(nil, "read", i), version{main: 1, record: make(storedRecord, 100)})
+		r.addCommitted(map[string]pendingVersions{fmt.Sprint("written", i): {newest: version{main: 2, record: make(storedRecord, 100)}}})
 		most = max(most, len(r.current)+len(r.previous))
 	}
 	if bound := 2*r.limit/(100+recordCacheOverhead) + 2; most > bound {
 		t.Errorf("%d versions were kept at once, want %d at most", most, bound)
 	}
-	r.addCommitted(map[string]pendingVersions{"huge": {newest: version{main: 3, record: make(Record, 3*r.limit)}}})
+	r.addCommitted(map[string]pendingVersions{"huge": {newest: version{main: 3, record: make(storedRecord, 3*r.limit)}}})
 	if _, known, _ := r.find([]byte("huge"), false); known {
 		t.Error("a record larger than the cache is cached")
 	}

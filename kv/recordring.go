@@ -60,11 +60,11 @@ func (r *recordRing) close() { _ = unix.Munmap(r.memory) } // fails only for oth
 
 // at returns the record at an offset, in the ring's memory, whether it is only a
 // head, and the size of its entry.
-func (r *recordRing) at(offset int) (record Record, head bool, size int) {
+func (r *recordRing) at(offset int) (record storedRecord, head bool, size int) {
 	entry := r.memory[offset:]
 	length := int(binary.LittleEndian.Uint16(entry[2:]))
 	head, length = length&headMark != 0, length&^headMark
-	return Record(entry[ringHeader : ringHeader+length]), head, int(binary.LittleEndian.Uint16(entry)) * ringUnit
+	return storedRecord(entry[ringHeader : ringHeader+length]), head, int(binary.LittleEndian.Uint16(entry)) * ringUnit
 }
 
 // find returns the offset and the size of a key's entry; the size is zero if there
@@ -76,7 +76,7 @@ func (r *recordRing) find(key []byte) (offset, size int) {
 	}
 	offset = int(position) * ringUnit
 	record, _, size := r.at(offset)
-	if !bytes.Equal(record.Key(), key) {
+	if !bytes.Equal(record.head().Key(), key) {
 		return 0, 0
 	}
 	return offset, size
@@ -84,7 +84,7 @@ func (r *recordRing) find(key []byte) (offset, size int) {
 
 // get returns a copy of a key's record, nil if it is missing. With headOnly it
 // may lack the value.
-func (r *recordRing) get(key []byte, headOnly bool) Record {
+func (r *recordRing) get(key []byte, headOnly bool) storedRecord {
 	offset, size := r.find(key)
 	if size == 0 {
 		return nil
@@ -97,7 +97,7 @@ func (r *recordRing) get(key []byte, headOnly bool) Record {
 }
 
 // replace notes what a commit has made of a key; nil is a deletion.
-func (r *recordRing) replace(key []byte, record Record) {
+func (r *recordRing) replace(key []byte, record storedRecord) {
 	offset, room := r.find(key)
 	switch {
 	case record == nil:
@@ -105,7 +105,7 @@ func (r *recordRing) replace(key []byte, record Record) {
 		r.write(key, record, false, offset, room)
 		return
 	default:
-		if head := record.withLeaseOnly(); len(head) <= maxRingRecord {
+		if head := storedRecord(record.head().withLeaseOnly()); len(head) <= maxRingRecord {
 			r.write(key, head, true, offset, room)
 			return
 		}
@@ -117,13 +117,13 @@ func (r *recordRing) replace(key []byte, record Record) {
 
 // set keeps the newest record of a key that was read, of at most maxRingRecord
 // bytes.
-func (r *recordRing) set(key []byte, record Record) {
+func (r *recordRing) set(key []byte, record storedRecord) {
 	offset, room := r.find(key)
 	r.write(key, record, false, offset, room)
 }
 
 // write writes a record over the key's entry, if there is room, or into a new one.
-func (r *recordRing) write(key []byte, record Record, head bool, offset, room int) {
+func (r *recordRing) write(key []byte, record storedRecord, head bool, offset, room int) {
 	size := max(room, (ringHeader+len(record)+ringUnit-1)/ringUnit*ringUnit)
 	if size > room {
 		offset = r.reserve(size)
@@ -154,7 +154,7 @@ func (r *recordRing) reserve(size int) int {
 func (r *recordRing) forget(before int) {
 	for r.oldest < min(before, r.end) {
 		record, _, size := r.at(r.oldest)
-		if hash := r.hash(record.Key()); r.positions[hash] == uint32(r.oldest/ringUnit) {
+		if hash := r.hash(record.head().Key()); r.positions[hash] == uint32(r.oldest/ringUnit) {
 			delete(r.positions, hash)
 		}
 		r.oldest += size

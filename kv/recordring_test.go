@@ -34,7 +34,7 @@ func TestRecordRing_HasOnlyTheNewestRecords(t *testing.T) {
 						t.Fatalf("seed %d, step %d: %s has the record %x, want %x", seed, i, key, got, want)
 					}
 				} else if want != nil && len(want) <= maxRingRecord && rng.IntN(2) == 0 {
-					r.set(key, want) // after a read
+					r.set(key, storedRecord(want)) // after a read
 				}
 			case 1:
 				delete(newest, string(key))
@@ -46,8 +46,8 @@ func TestRecordRing_HasOnlyTheNewestRecords(t *testing.T) {
 				}
 				record := NewRecord(key, make([]byte, size), 1, int64(i+2), 1, rng.Int64N(2))
 				newest[string(key)] = record
-				r.replace(key, record)
-				if got := r.get(key, len(record) > smallRecord); got.ModRevision() != int64(i+2) || got.Lease() != record.Lease() {
+				r.replace(key, storedRecord(record))
+				if got := r.get(key, len(record) > smallRecord).head(); got.ModRevision() != int64(i+2) || got.Lease() != record.Lease() {
 					t.Fatalf("seed %d, step %d: %s has the record %x after %x was put", seed, i, key, got, record)
 				}
 			}
@@ -67,7 +67,7 @@ func TestRecordRing_KeepsAsMuchAsFits(t *testing.T) {
 	r.hash = func(key []byte) uint32 { return crc32.ChecksumIEEE(key) } // which differs for all these keys
 	name := func(i int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(i)) }
 	for i := range 100_000 {
-		r.replace(name(i), NewRecord(name(i), make([]byte, entry-ringHeader-4-10), 1, 1, 1, 0))
+		r.replace(name(i), storedRecord(NewRecord(name(i), make([]byte, entry-ringHeader-4-10), 1, 1, 1, 0)))
 	}
 	kept := 0
 	for i := range 100_000 {

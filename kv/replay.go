@@ -13,20 +13,24 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 	if at := (revision{c.Main, c.Sub}); c.Main < b.revision || c.Main == b.revision && (b.replayed.main != c.Main || at.sub <= b.replayed.sub) {
 		return nil, false
 	}
-	previous, err := b.store.batchReader.latest(c.Key, false)
+	replaced, err := b.store.batchReader.latest(c.Key, false)
+	if err == nil {
+		previous, err = b.store.expand(replaced)
+	}
 	if err != nil {
 		_ = b.keepError(err) // Commit returns it
 		return nil, true
 	}
+	record := storedRecord(c.Record)
 	if c.Deleted {
-		c.Record = nil
+		record = nil
 	}
-	b.storeVersion(revision{c.Main, c.Sub}, c.Key, c.Record, c.Deleted)
-	b.store.batchReader.addPending(c.Key, version{main: c.Main, record: c.Record})
+	b.storeVersion(revision{c.Main, c.Sub}, historyEntry{key: c.Key, deleted: c.Deleted}, record)
+	b.store.batchReader.addPending(c.Key, version{main: c.Main, record: record})
 	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
 	b.incomplete = b.incomplete || !follows
 	if len(c.Key) > 0 {
-		b.events = append(b.events, newEvent(c.Key, c.Main, c.Deleted, c.Record))
+		b.events = append(b.events, newEvent(c.Key, c.Main, c.Deleted, record))
 	}
 	b.replayed, b.revision, b.uncountable = revision{c.Main, c.Sub}, c.Main, true
 	return previous, true

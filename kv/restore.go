@@ -85,8 +85,8 @@ func (p *PreparedRestore) validate() error {
 	switch f, known := p.tables.numbers[metaFormat]; {
 	case !known:
 		return fmt.Errorf("%w: it has no format", ErrDamagedCheckpoint)
-	case f > format:
-		return fmt.Errorf("%w %d of a checkpoint, this version reads up to %d", ErrFormat, f, format)
+	case f > upgradedFormat:
+		return fmt.Errorf("%w %d of a checkpoint, this version reads up to %d", ErrFormat, f, upgradedFormat)
 	}
 	if have := p.store.AppliedIndex(); p.Index() < have {
 		return fmt.Errorf("%w: it is at index %d, the store at %d", ErrOldCheckpoint, p.Index(), have)

@@ -94,6 +94,7 @@ type Store struct {
 	revision  atomic.Int64
 	compacted atomic.Int64
 	applied   atomic.Uint64
+	upgraded  atomic.Bool // see Batch.Upgrade
 
 	durable atomic.Uint64 // written only by Flush
 
@@ -206,9 +207,10 @@ func (s *Store) loadMeta() error {
 	if err != nil {
 		return err
 	}
-	if have > format {
-		return formatError(have)
+	if have > upgradedFormat {
+		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, have, upgradedFormat)
 	}
+	s.upgraded.Store(have == upgradedFormat)
 	if have == 0 {
 		if err := s.db.Set(metaKey(metaFormat), encodeNumber(format), pebble.NoSync); err != nil {
 			return err
@@ -234,10 +236,6 @@ func (s *Store) loadMeta() error {
 	s.applied.Store(uint64(applied))
 	s.durable.Store(uint64(applied))
 	return nil
-}
-
-func formatError(newer uint64) error {
-	return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, newer, format)
 }
 
 func (s *Store) metaNumberOr(name string, missing int64) (int64, error) {

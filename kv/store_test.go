@@ -213,7 +213,7 @@ func flip(t *testing.T, fs vfs.FS, path string, at int64) {
 func TestFormat_NewerDirectoryIsRefused(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, fs)
-	if err := s.db.Set(metaKey(metaFormat), encodeNumber(format+1), pebble.NoSync); err != nil {
+	if err := s.db.Set(metaKey(metaFormat), encodeNumber(upgradedFormat+1), pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

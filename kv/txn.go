@@ -2,6 +2,8 @@
 
 package kv
 
+import "github.com/cleatd/cleat/internal/compressed"
+
 // Txn is one transaction of a Batch. All its changes have the same revision,
 // and it may change a key only once, unless [Txn.AllowRepeats] was called. Each transaction sees the changes of those
 // before it.
@@ -41,7 +43,8 @@ func (t *Txn) Compacted() int64 { return t.batch.compacted }
 func (t *Txn) End() int64 {
 	if t.changed != nil {
 		for sub, e := range t.batch.events[len(t.batch.events)-len(t.changed):] {
-			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, e.Record.Key(), e.Record, e.Delete)
+			entry := historyEntry{key: e.record.head().Key(), deleted: e.deleted} // version 1 may replace a record here
+			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, entry, e.record)
 		}
 	}
 	t.batch.revision = t.Revision()
@@ -54,34 +57,47 @@ func (t *Txn) End() int64 {
 // Latest returns the newest record of a key, including the transaction's own
 // changes.
 func (t *Txn) Latest(key []byte) (Record, bool) {
-	return t.found(t.batch.store.batchReader.latest(key, false))
+	r, err := t.batch.store.expand(t.latest(key, false))
+	_ = t.batch.keepError(err) // Commit returns it
+	return r, r != nil
 }
 
 // LatestHead is [Txn.Latest] for callers who do not need the value, which takes
 // longer to read. The record may lack it.
 func (t *Txn) LatestHead(key []byte) (Record, bool) {
-	return t.found(t.batch.store.batchReader.latest(key, true))
+	r := t.latest(key, true).head()
+	return r, r != nil
 }
 
-func (t *Txn) found(r Record, err error) (Record, bool) {
-	if err != nil {
-		_ = t.batch.keepError(err) // Commit returns it
-		return nil, false
-	}
-	return r, r != nil
+func (t *Txn) latest(key []byte, headOnly bool) storedRecord {
+	r, err := t.batch.store.batchReader.latest(key, headOnly)
+	_ = t.batch.keepError(err) // Commit returns it
+	return r
 }
 
 // Put stores a value and returns the record that it replaces, or nil. That record
 // may lack its value. Put does not keep key and value.
 func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
-	previous, found := t.LatestHead(key)
-	main := t.base + 1
-	create, version := main, int64(1)
-	if found {
-		create, version = previous.CreateRevision(), previous.Version()+1
-	}
-	t.write(key, NewRecord(key, value, create, main, version, lease))
+	previous, _ = t.LatestHead(key)
+	t.write(key, storedRecord(t.nextRecord(previous, key, value, lease)))
 	return previous
+}
+
+// PutCompressed is [Txn.Put] for a value that stays compressed until it is read. It implies
+// [Batch.Upgrade].
+func (t *Txn) PutCompressed(key []byte, value compressed.Value, lease int64) (previous Record) {
+	t.batch.Upgrade()
+	previous, _ = t.LatestHead(key)
+	t.write(key, newCompressedRecord(t.nextRecord(previous, key, nil, lease), value))
+	return previous
+}
+
+func (t *Txn) nextRecord(previous Record, key, value []byte, lease int64) Record {
+	main := t.base + 1
+	if previous == nil {
+		return NewRecord(key, value, main, main, 1, lease)
+	}
+	return NewRecord(key, value, previous.CreateRevision(), main, previous.Version()+1, lease)
 }
 
 // Delete removes the keys of a range and returns their last records in key
@@ -102,15 +118,18 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 			if !k.Exists {
 				return nil
 			}
-			record, err := k.Record()
+			record, err := k.stored()
 			if err != nil {
 				return err
 			}
 			if !values {
-				record = record.withLeaseOnly()
+				record = storedRecord(record.head().withoutValue())
 			}
-			removed = append(removed, copies.add(record))
-			return nil
+			copied, err := copies.add(record)
+			if err == nil {
+				removed = append(removed, copied)
+			}
+			return err
 		})) // Commit returns it
 	}
 	for _, record := range removed {
@@ -120,13 +139,14 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 }
 
 // write adds a new version of a key; a nil record deletes it.
-func (t *Txn) write(key []byte, record Record) {
+func (t *Txn) write(key []byte, record storedRecord) {
 	b := t.batch
 	deleted := record == nil
 	event := newEvent(key, t.base+1, deleted, record)
 	b.store.batchReader.addPending(key, version{main: t.base + 1, record: record})
 	if t.changed == nil {
-		b.storeVersion(revision{t.base + 1, t.sub}, key, record, deleted)
+		entry := historyEntry{key: key, deleted: deleted, created: record.head().CreateRevision() == t.base+1}
+		b.storeVersion(revision{t.base + 1, t.sub}, entry, record)
 	} else if i, repeated := t.changed[string(key)]; repeated {
 		b.events[i], b.uncountable = event, true
 		return
@@ -143,22 +163,25 @@ const maxHistoryApart = 1 << 20
 
 // storeVersion writes one version of a key. The history's part is kept apart until
 // Commit: Pebble adds keys that follow one another much faster.
-func (b *Batch) storeVersion(at revision, key []byte, record Record, deleted bool) {
+func (b *Batch) storeVersion(at revision, entry historyEntry, record storedRecord) {
 	b.store.batchSteps.Add(1)
-	if deleted {
+	if entry.deleted {
 		record = nil
 	}
+	if b.upgraded {
+		entry.sum = record.checksum()
+	}
 	// encoded directly into the batch's memory
-	op := b.batch.SetDeferred(len(key)+versionedKeyOverhead, versionedValueSize(at.sub, record))
-	appendVersionedKey(op.Key[:0], key, encodeVersion(at.main, deleted))
+	op := b.batch.SetDeferred(len(entry.key)+versionedKeyOverhead, versionedValueSize(at.sub, record))
+	appendVersionedKey(op.Key[:0], entry.key, encodeVersion(at.main, entry.deleted))
 	appendVersionedValue(op.Value[:0], at.sub, record)
 	history := b.history
 	if history.Len() > maxHistoryApart {
 		history = b.batch
 	}
-	op = history.SetDeferred(historyKeySize, historyValueOverhead+len(key))
+	op = history.SetDeferred(historyKeySize, entry.size())
 	appendHistoryKey(op.Key[:0], at)
-	appendHistory(op.Value[:0], key, deleted)
+	entry.appendTo(op.Value[:0])
 }
 
 // Range reads including the transaction's own changes. Result.Revision is
@@ -171,9 +194,9 @@ func (t *Txn) Range(r Range, o ReadOptions) (Result, error) {
 	if err != nil {
 		return Result{Revision: rev}, err
 	}
-	c := newCollector(o)
+	c := t.batch.store.newCollector(o)
 	if len(r.End) == 0 && main == rev {
-		if record, found := t.Latest(r.Key); found {
+		if record := t.latest(r.Key, false); record != nil {
 			err = c.add(record)
 		}
 	} else {
@@ -184,7 +207,7 @@ func (t *Txn) Range(r Range, o ReadOptions) (Result, error) {
 			if c.full() {
 				return c.add(nil) // only counts
 			}
-			record, err := k.Record()
+			record, err := k.stored()
 			if err != nil {
 				return err
 			}

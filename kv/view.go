@@ -7,6 +7,8 @@ import (
 	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/internal/compressed"
 )
 
 // View is a read-only view of the store at one moment, for reading all of it.
@@ -72,7 +74,7 @@ func (v *View) Range(r Range, o ReadOptions) (_ Result, err error) {
 		return Result{Revision: v.revision}, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	c := newCollector(o)
+	c := v.store.newCollector(o)
 	if err := v.store.collect(it, r, main, c); err != nil {
 		return Result{Revision: v.revision}, err
 	}
@@ -97,7 +99,11 @@ func (v *View) MaxSize() (int64, error) {
 		}
 	}
 	m := v.store.db.Metrics()
-	return int64(size + m.BlobFiles.ValueSize + m.MemTable.Size), nil
+	size += m.BlobFiles.ValueSize + m.MemTable.Size
+	if v.store.upgraded.Load() {
+		size *= compressed.MaxRatio
+	}
+	return int64(size), nil
 }
 
 // Change is one version of a key, or its deletion, which has no record.
@@ -120,7 +126,7 @@ func (v *View) Changes(fn func(Change) error) (err error) {
 		return s.readFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	var last []byte
+	var last, buffer []byte
 	compacted := false // a version at or before the compaction was seen
 	for ok := it.First(); ok; ok = it.Next() {
 		key, main, deleted, err := decodeVersionedKey(it.Key())
@@ -143,9 +149,13 @@ func (v *View) Changes(fn func(Change) error) (err error) {
 		if err != nil {
 			return s.readFailed(err)
 		}
-		sub, record, err := decodeVersionedValue(value)
+		sub, stored, err := decodeVersionedValue(value)
 		if err != nil {
 			return s.readFailed(err)
+		}
+		record, err := s.expandIn(&buffer, stored)
+		if err != nil {
+			return err
 		}
 		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key, Record: record}); err != nil {
 			return err

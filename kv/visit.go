@@ -17,13 +17,21 @@ type Visited struct {
 	// Older tombstones are left out: the compactor may have removed them.
 	Exists bool
 
-	record Record // nil: the record is under the iterator
+	record storedRecord // nil: the record is under the iterator
 	store  *Store
 	it     *pebble.Iterator
 }
 
-// Record reads the record of a key that exists, without copying it.
+// Record reads the record of a key that exists. It copies only a compressed one.
 func (v Visited) Record() (Record, error) {
+	record, err := v.stored()
+	if err != nil {
+		return nil, err
+	}
+	return v.store.expand(record)
+}
+
+func (v Visited) stored() (storedRecord, error) {
 	if v.record != nil {
 		return v.record, nil
 	}

@@ -119,6 +119,7 @@ type applier struct {
 	scratch        [4]byte     // of digestCommand
 
 	command     []byte                    // the current one
+	compressed  compressedPuts            // of the current command
 	response    *response                 // its payload, if the reply has none yet
 	unawaited   func(command []byte) bool // of the current entry
 	entrySpent  int64                     // what its commands have read (see budget.go)
@@ -152,7 +153,7 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	a.caller, a.command, a.response = auth.Caller(id), command, nil
+	a.caller, a.command, a.compressed, a.response = auth.Caller(id), command, nil, nil
 	var reply Reply
 	err = a.alarms.forbids(k, body)
 	if err == nil {
@@ -185,10 +186,10 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	switch k {
 	case kindPut:
 		var r pb.PutRequest
-		return with(body, &r, a.put)
+		return withValues(a, body, &r, a.put)
 	case kindTxn:
 		var r pb.TxnRequest
-		return with(body, &r, a.txn)
+		return withValues(a, body, &r, a.txn)
 	case kindDeleteRange:
 		var r pb.DeleteRangeRequest
 		return with(body, &r, a.deleteRange)

@@ -215,7 +215,7 @@ func TestBudget_DeletedKeysAreNotLimited(t *testing.T) {
 		b := m.store.NewBatch()
 		defer b.Close()
 		r := &pb.TxnRequest{Success: ops}
-		return newPlan(r, branches{succeeded: true}).measure(txnView{b.Begin()}, &budget{limit: keyBytes, exceeded: ErrReadLimit})
+		return newPlan(r, branches{succeeded: true}).measure(txnView{b.Begin()}, &budget{limit: keyBytes, exceeded: ErrReadLimit}, nil)
 	}
 	remove, get := deleteOp("long/", "long0"), getOp(&pb.RangeRequest{Key: []byte("long/"), RangeEnd: []byte("long0")})
 	remove.GetRequestDeleteRange().PrevKv = false

@@ -93,6 +93,7 @@ const (
 const (
 	flagRoot     = 1
 	flagRevision = 2 // the auth revision follows the name
+	flagTagged   = 4 // values may be compressed (see compress.go)
 )
 
 // ErrCommand: the bytes are not a command of this format.

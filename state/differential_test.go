@@ -37,6 +37,9 @@ func (w workload) keys() (key, end []byte) {
 func (w workload) put(key int) *pb.PutRequest {
 	r := &pb.PutRequest{Key: w.key(key), PrevKv: w.IntN(4) == 0}
 	r.Value = bytes.Repeat([]byte{byte(w.IntN(3))}, []int{0, 1, 120, 300, 4100}[w.IntN(5)])
+	for i := range len(r.Value) / 8 { // so that it is worth compressing, but not too much
+		r.Value[i] = byte(w.Int())
+	}
 	switch w.IntN(20) {
 	case 0:
 		r.Value, r.IgnoreValue = nil, true
@@ -152,7 +155,7 @@ func coldLog(t *testing.T, random *rand.Rand, n int) (m *Machine, log []Entry, r
 			e.Commands = [][]byte{MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}), FormatCommand(Format)}
 		}
 		for range 1 + w.IntN(6) {
-			e.Commands = append(e.Commands, w.command())
+			e.Commands = append(e.Commands, m.Compress(w.command()))
 		}
 		log, results = append(log, e), append(results, m.Apply([]Entry{e}))
 		if w.IntN(50) == 0 {

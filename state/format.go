@@ -23,7 +23,7 @@ import (
 
 // Format is the newest format of the replicated state that this program
 // supports.
-const Format = 6
+const Format = 7
 
 // firstFormat is the format of a new cluster, and of a member that announces
 // none.
@@ -59,6 +59,9 @@ func (a *applier) raiseFormat(body []byte) (Reply, error) {
 		return Reply{}, unsupportedFormat(format, a.machine.maxFormat)
 	}
 	a.format, a.entrySpent = format, 0 // before budgetFormat, members spend differently
+	if format >= compressedFormat {
+		a.batch.Upgrade()
+	}
 	return a.updateCluster(func() { a.batch.Set(tableMeta, metaFormat, body) })
 }
 

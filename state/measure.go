@@ -15,16 +15,17 @@ import (
 // It reads the unchanged state, so it adds what the transaction's own writes may
 // add to its ranges: the cost is an upper bound.
 type measurer struct {
-	view    view
-	budget  *budget
-	plan    *plan
-	deleted keyInterval // contains all keys that earlier requests delete
-	deletes bool        // there are such requests
+	view       view
+	budget     *budget
+	plan       *plan
+	compressed compressedPuts
+	deleted    keyInterval // contains all keys that earlier requests delete
+	deletes    bool        // there are such requests
 }
 
 // measure charges for executing the plan and for its response.
-func (p *plan) measure(v view, b *budget) error {
-	m := measurer{view: v, budget: b, plan: p}
+func (p *plan) measure(v view, b *budget, compressed compressedPuts) error {
+	m := measurer{view: v, budget: b, plan: p, compressed: compressed}
 	for _, op := range p.leaves {
 		var err error
 		switch {
@@ -59,8 +60,9 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 		if !keys.contains(put.Key) {
 			break
 		}
-		m.budget.returned += int64(len(put.Key) + len(put.Value))
-		if err := m.budget.charge(keyCost + len(put.Key) + len(put.Value)); err != nil {
+		size := len(put.Key) + m.compressed.valueLen(put)
+		m.budget.returned += int64(size)
+		if err := m.budget.charge(keyCost + size); err != nil {
 			return err
 		}
 	}
@@ -151,7 +153,7 @@ func (m *Machine) ReadCost(id Identity, r *pb.TxnRequest, reserve func(bytes int
 		if err != nil {
 			return err
 		}
-		return newPlan(r, chosen).measure(v, &b)
+		return newPlan(r, chosen).measure(v, &b, nil)
 	})
 	if isRequestError(err) && !overBudget(err) {
 		return Estimate{}, nil

@@ -191,7 +191,7 @@ func (w *txnWriter) prepare(r *pb.TxnRequest) (branches, error) {
 		}
 		w.txn.AllowRepeats()
 	}
-	if err = w.plan.measure(v, &spending); overBudget(err) && !mayRefuse {
+	if err = w.plan.measure(v, &spending, a.compressed); overBudget(err) && !mayRefuse {
 		w.response, err = nil, nil
 	}
 	return b, err
@@ -238,7 +238,7 @@ func (w txnWriter) put(r *pb.PutRequest) error {
 	if r.IgnoreLease {
 		leaseID = old.Lease()
 	}
-	oldLease := w.txn.Put(r.Key, value, leaseID).Lease()
+	oldLease := w.store(r, value, leaseID).Lease()
 	if err := w.applier.attach(r.Key, oldLease, leaseID); err != nil {
 		return fmt.Errorf("attach a key to a checked lease: %v", err)
 	}

@@ -4,6 +4,7 @@ package workload
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -59,6 +60,9 @@ func (c *client) bytes(n int) []byte {
 	}
 	for i := 16; i < n-16; i++ {
 		b[i] = b[i%16] + byte(i>>4&7)
+	}
+	if n >= 1<<10 && b[0] != 'a' { // members do not compress what shrinks too much
+		_, _ = rand.NewChaCha8([32]byte(b)).Read(b[16 : n/4]) // never fails
 	}
 	return b
 }

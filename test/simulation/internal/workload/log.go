@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/klauspost/compress/s2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -144,7 +145,7 @@ func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
 		case errors.Is(err, state.ErrFormat):
 		case requestKinds[kind] != nil:
 			request := requestKinds[kind].ProtoReflect().New().Interface()
-			if err := proto.Unmarshal(body, request); err != nil {
+			if err := w.decodeRequest(c, body, request); err != nil {
 				w.failf(ruleState, "entry %d has a malformed command: %v", e.Index, err)
 				continue
 			}
@@ -174,6 +175,31 @@ func splitCommand(c []byte) (kind byte, who caller, body []byte) {
 		body = body[n:]
 	}
 	return c[1], who, body
+}
+
+// decodeRequest decodes the body of a command, and expands its values.
+func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {
+	const taggedFlag, compressedHeader = 4, 5
+	if err := proto.Unmarshal(body, request); err != nil || command[2]&taggedFlag == 0 {
+		return err
+	}
+	w.config.Reach(reachCompressed)
+	txn, isTxn := request.(*pb.TxnRequest)
+	if !isTxn {
+		txn = txnOf(putOp(request.(*pb.PutRequest)))
+	}
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		switch put := op.GetRequestPut(); {
+		case len(put.GetValue()) == 0:
+		case put.Value[0] == 0:
+			put.Value = put.Value[1:]
+		default:
+			if put.Value, err = s2.Decode(nil, put.Value[compressedHeader:]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // requestLocked executes a request whose result on the member was err.

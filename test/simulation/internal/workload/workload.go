@@ -64,6 +64,7 @@ const (
 
 const (
 	reachLateWrite     = "a write is applied after its client gave up"
+	reachCompressed    = "a command has a compressed value"
 	reachRepeat        = "a transaction puts and deletes one key"
 	reachStaleRead     = "a serializable read is stale"
 	reachCompactedRead = "a read finds its revision compacted"
@@ -91,7 +92,7 @@ const (
 
 // States are the rare states that a long run must reach.
 var States = []string{
-	reachLateWrite, reachRepeat, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
+	reachLateWrite, reachRepeat, reachCompressed, reachStaleRead, reachCompactedRead, reachChunks, reachDenied, reachToken,
 	reachExpiry, reachStaleExpiry, reachLateRenewal, reachResumed, reachCompacted, reachRevoked, reachFragment, reachProgress, reachLockWait,
 	reachFull, reachLargeDelete, reachCheckpoint, reachRetention, reachReadLimit, reachEntryFull, reachForeignLease, reachSnapshot,
 }

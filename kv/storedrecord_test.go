@@ -1,0 +1,173 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/internal/compressed"
+)
+
+// compressible returns a value that shrinks to about a quarter.
+func compressible(r *rand.Rand, size int) []byte {
+	value := make([]byte, size)
+	for i := range size / 4 {
+		value[i] = byte(r.Int())
+	}
+	return value
+}
+
+// commit commits one transaction as the next log entry.
+func commit(t testing.TB, s *Store, write func(*Txn)) {
+	t.Helper()
+	b := s.NewBatch()
+	defer b.Close()
+	txn := b.Begin()
+	write(txn)
+	txn.End()
+	if err := b.Commit(s.AppliedIndex() + 1); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// readers read the key k in every way that returns its value or a hash of it.
+var readers = map[string]func(*Store, *View) (any, error){
+	"get": func(s *Store, _ *View) (any, error) {
+		r, err := s.Range(Range{Key: []byte("k")}, ReadOptions{})
+		return r.Records, err
+	},
+	"range":   func(_ *Store, v *View) (any, error) { return v.Range(everything, ReadOptions{}) },
+	"hash":    func(s *Store, _ *View) (any, error) { return s.HashKV(0) },
+	"history": func(s *Store, _ *View) (any, error) { return s.History(everything, 0).Next(10, 1<<20, nil) },
+	"events": func(s *Store, _ *View) (any, error) {
+		events, _, err := s.Events(everything, 2, 2, 1)
+		return events, err
+	},
+	"slice": func(s *Store, _ *View) (any, error) {
+		hash, _, err := s.HashSlice(Slice{From: Cursor{Stage: StageKeys}, Revision: 2, Horizon: 2, Cost: 1000})
+		return hash, err
+	},
+	"changes": func(_ *Store, v *View) (got any, err error) {
+		err = v.Changes(func(c Change) error { got = string(c.Record); return nil })
+		return got, err
+	},
+	"visit": func(s *Store, _ *View) (got any, err error) {
+		err = s.Visit(everything, 0, func(k Visited) error { r, err := k.Record(); got = string(r); return err })
+		return got, err
+	},
+	"iterator": func(_ *Store, v *View) (any, error) {
+		it, err := v.Iterator(everything)
+		if err != nil {
+			return nil, err
+		}
+		defer it.Close()
+		it.SeekGE([]byte("k"))
+		r, err := it.Record()
+		return string(r), err
+	},
+	"latest": func(s *Store, _ *View) (any, error) {
+		b := s.NewBatch()
+		defer b.Close()
+		r, _ := b.Begin().Latest([]byte("k"))
+		return r, b.Commit(2)
+	},
+	"delete": func(s *Store, _ *View) (any, error) {
+		b := s.NewBatch()
+		defer b.Close()
+		txn := b.Begin()
+		removed := txn.Delete(everything, true)
+		txn.End()
+		return removed, b.Commit(2)
+	},
+}
+
+// readAfter calls a reader on a new store with one transaction.
+func readAfter(t *testing.T, reader string, write func(*Txn)) (string, error) {
+	t.Helper()
+	s, err := Open(Options{Dir: "db", FS: vfs.NewMem()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	commit(t, s, write)
+	v, err := s.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Close()
+	got, err := readers[reader](s, v)
+	return fmt.Sprint(got), err
+}
+
+func TestCompressedRecord_ReadsLikeAPlainOne(t *testing.T) {
+	for _, size := range []int{compressed.MinLen, 8 * maxCachedRead} {
+		value := compressible(rand.New(rand.NewPCG(1, 1)), size)
+		for name := range readers {
+			want, wantErr := readAfter(t, name, func(txn *Txn) { txn.Put([]byte("k"), value, -7) })
+			got, err := readAfter(t, name, func(txn *Txn) { txn.PutCompressed([]byte("k"), compressed.Compress(value), -7) })
+			if err != nil || wantErr != nil || got != want {
+				t.Errorf("%s of %d bytes: %.80q, %v; want %.80q, %v", name, size, got, err, want, wantErr)
+			}
+		}
+	}
+}
+
+func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
+	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
+	value[len(value)/2]++
+	for name := range readers {
+		if _, err := readAfter(t, name, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) }); !errors.Is(err, ErrFailed) {
+			t.Errorf("%s: %v, want ErrFailed", name, err)
+		}
+	}
+}
+
+// Older versions refuse a store by its format, and read only the short history entries.
+func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
+	fs := vfs.NewMem()
+	s := open(t, fs)
+	want := func(wantFormat uint64, wantKind byte) {
+		t.Helper()
+		put(t, s, s.AppliedIndex()+1, "k", "v")
+		got, _, err := s.metaNumber(metaFormat)
+		entry, _ := s.get(historyKey(revision{main: s.Revision()}))
+		if err != nil || got != wantFormat || entry[1] != wantKind {
+			t.Errorf("format %d, history entry %x, %v; want %d and kind %d", got, entry, err, wantFormat, wantKind)
+		}
+	}
+	discarded := s.NewBatch()
+	discarded.Upgrade()
+	discarded.Close()
+	want(format, kindPut)
+
+	commit(t, s, func(txn *Txn) { txn.batch.Upgrade() })
+	want(upgradedFormat, kindUpdate)
+
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, fs)
+	defer s.Close()
+	want(upgradedFormat, kindUpdate)
+}
+
+func FuzzStoredRecord(f *testing.F) {
+	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
+	f.Add([]byte(newCompressedRecord(NewRecord([]byte("k"), nil, 2, 3, 4, 5), value)))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		r, err := parseStoredRecord(b)
+		if err != nil {
+			return
+		}
+		expanded, err := r.appendTo(nil)
+		var want checksum
+		if want.add(expanded); err == nil && (r.size() != len(expanded) || r.checksum() != want) {
+			t.Errorf("size %d and checksum %v, want %v", r.size(), r.checksum(), want)
+		}
+	})
+}

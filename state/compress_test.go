@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package state
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv"
+)
+
+func machineOfFormat(t *testing.T, format uint32) *Machine {
+	t.Helper()
+	m := openWith(t, kv.Options{FS: vfs.NewMem()})
+	mustApply(t, m, 1, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: format}), FormatCommand(format))
+	return m
+}
+
+// compressiblePut has a value that shrinks to about an eighth.
+func compressiblePut(size int) *pb.PutRequest {
+	value := make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value[:size/8]) // never fails
+	return &pb.PutRequest{Key: []byte("k"), Value: value}
+}
+
+func TestCompress_ChangesNoResultOrHash(t *testing.T) {
+	old, current := machineOfFormat(t, compressedFormat-1), machineOfFormat(t, compressedFormat)
+	random, shrunk := rand.New(rand.NewPCG(1, 7)), 0
+	for index := uint64(2); index < 1000; index++ {
+		command := workload{random, old.Store().Revision(), true}.command()
+		short := current.Compress(command)
+		if len(short) < len(command) {
+			shrunk++
+		}
+		if got, want := mustApply(t, current, index, short)[0], mustApply(t, old, index, command)[0]; !bytes.Equal(got, want) {
+			t.Fatalf("entry %d has the result %q, want %q", index, got, want)
+		}
+	}
+	if got, want := hashOf(t, current), hashOf(t, old); got != want || shrunk < 50 {
+		t.Errorf("hash %v, want %v; %d commands have shrunk", got, want, shrunk)
+	}
+}
+
+func TestCompress_WaitsForTheClustersFormat(t *testing.T) {
+	old, command := machineOfFormat(t, compressedFormat-1), PutCommand(Identity{Root: true}, compressiblePut(4000))
+	if got := old.Compress(command); !bytes.Equal(got, command) {
+		t.Errorf("%d bytes became %d", len(command), len(got))
+	}
+	early := machineOfFormat(t, compressedFormat).Compress(command)
+	if _, err := ParseResult(mustApply(t, old, 2, early)[0]); !errors.Is(err, ErrFormat) {
+		t.Errorf("got %v, want ErrFormat", err)
+	}
+}
+
+func TestCompress_DoesNotLowerTheCostOfReads(t *testing.T) {
+	const size = 1 << 20
+	m, put := machineOfFormat(t, compressedFormat), &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: compressiblePut(size)}}
+	reads := times(MaxReadCost/size, getOp(&pb.RangeRequest{Key: []byte("k")}))
+	for i, c := range []struct {
+		ops  []*pb.RequestOp
+		want error
+	}{{append(times(1, put), reads...), ErrReadLimit}, {times(1, put), nil}, {reads, ErrReadLimit}} {
+		command := m.Compress(TxnCommand(Identity{Root: true}, &pb.TxnRequest{Success: c.ops}))
+		if _, err := ParseResult(mustApply(t, m, uint64(2+i), command)[0]); !errors.Is(err, c.want) || len(command) > size/2 {
+			t.Errorf("command %d of %d bytes: %v, want %v", i, len(command), err, c.want)
+		}
+	}
+}
+
+func FuzzCompressor(f *testing.F) {
+	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: compressiblePut(compressed.MinLen)}}
+	seed, _ := proto.Marshal(&pb.TxnRequest{Success: times(1, put), Failure: times(1, nestedOp(&pb.TxnRequest{Success: times(1, put)}))})
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, body []byte) {
+		var c compressor
+		want, got := new(pb.TxnRequest), new(pb.TxnRequest)
+		if !c.compress(body, txnValuePath) || proto.Unmarshal(body, want) != nil {
+			return
+		}
+		_, _ = untag(proto.Clone(want)) // must not panic
+		if err := proto.Unmarshal(c.rewrite(nil, body, txnValuePath), got); err != nil {
+			t.Fatal(err)
+		}
+		puts, err := untag(got)
+		for put := range puts {
+			put.Value, _ = compressed.Value(put.Value).AppendTo(nil)
+		}
+		if err != nil || !proto.Equal(got, want) {
+			t.Errorf("%v became %v, %v", want, got, err)
+		}
+	})
+}
