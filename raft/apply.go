@@ -9,9 +9,11 @@ import (
 	"sort"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/internal/pace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -24,6 +26,7 @@ type applier struct {
 	failed   func() error // why the node has failed, or nil
 	fail     func(error)
 	progress *progress
+	commits  *pace.Latency
 
 	// skipTo is the index that the machine had when it was opened, or got with
 	// a checkpoint: it has applied the entries up to there.
@@ -138,6 +141,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 	a.progress.advance(newest.Index)
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
+		a.commits.Observe(time.Since(g.group.created))
 	}
 	return true
 }

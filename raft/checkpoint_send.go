@@ -114,9 +114,9 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *trans
 		}
 	}()
 	s.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
-	start := time.Now()
+	start, pacer := time.Now(), s.NewPacer()
 	watch := &stallWatch{checkpoint: c.State, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
-		yield: func(took time.Duration) { s.transport.YieldToWrites(ctx, took) }}
+		pause: func() error { return pacer.Pause(ctx) }}
 	defer watch.timer.Stop()
 	err := s.config.Network.SendCheckpoint(ctx, memberOf(id), address, watch)
 	if err != nil {
@@ -140,12 +140,11 @@ type stallWatch struct {
 	to         io.Writer
 	timer      *time.Timer
 	bytes      int64
-	yield      func(took time.Duration) // throttles the sender after each write
-	began      time.Time                // of the work for the next write
+	pause      func() error // throttles the sender after each write
 }
 
 func (s *stallWatch) WriteTo(to io.Writer) (int64, error) {
-	s.to, s.began = to, time.Now()
+	s.to = to
 	return s.checkpoint.WriteTo(s)
 }
 
@@ -153,7 +152,8 @@ func (s *stallWatch) Write(b []byte) (int, error) {
 	written, err := s.to.Write(b)
 	s.bytes += int64(written)
 	s.timer.Reset(stallTimeout)
-	s.yield(time.Since(s.began))
-	s.began = time.Now()
-	return written, err
+	if err != nil {
+		return written, err
+	}
+	return written, s.pause()
 }

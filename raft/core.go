@@ -12,6 +12,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
+	"github.com/cleatd/cleat/internal/pace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 	"github.com/cleatd/cleat/raft/internal/transport"
 )
@@ -35,6 +36,7 @@ type core struct {
 	addresses   announcedAddresses
 	isSoleVoter func() bool // soleVoter, or a test's function
 	removedOnce sync.Once
+	load        pace.Load
 }
 
 func newCore(config Config, machine Machine, m *metrics) *core {
@@ -48,6 +50,9 @@ func newCore(config Config, machine Machine, m *metrics) *core {
 	}
 	return c
 }
+
+// NewPacer returns a throttle for bulk work that could slow down this member's clients.
+func (c *core) NewPacer() *pace.Pacer { return c.load.NewPacer() }
 
 // configuration returns the newest one, which the caller must not change.
 func (c *core) configuration() hraft.Configuration {

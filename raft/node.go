@@ -95,7 +95,7 @@ func newNode(config Config, machine Machine) *Node {
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
 	n.forwarder = newForwarder(n.core, n.queue.large)
 	n.applier = &applier{
-		machine: machine, queue: n.queue, progress: n.progress, install: n.install,
+		machine: machine, queue: n.queue, progress: n.progress, commits: &n.load.Commits, install: n.install,
 		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved,
 		awaitSynced: func(first, last uint64) (uint64, error) { return n.store.Log.AwaitSynced(first, last) },
 		onResults:   n.forwarder.keepResults, unawaited: n.forwarder.unawaited, onCommit: n.broadcastCommit,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 )
 
 // How proposals become log entries (group commit).
@@ -49,6 +50,7 @@ type outcome struct {
 // group is the proposals of one log entry.
 type group struct {
 	proposals  []*proposal
+	created    time.Time
 	data       []byte // of the entry; the address of its first byte identifies the entry when it is applied
 	index      uint64 // of the entry; set by the apply goroutine before it completes the group
 	committing bool   // under proposalQueue.mu: submitted, and not yet committed
@@ -123,7 +125,7 @@ func (q *proposalQueue) readyLocked() bool {
 }
 
 func (q *proposalQueue) newGroupLocked(proposals []*proposal) *group {
-	g := &group{proposals: proposals, committing: true}
+	g := &group{proposals: proposals, created: time.Now(), committing: true}
 	q.committing = true
 	q.submitted = append(q.submitted, g)
 	return g

@@ -31,6 +31,7 @@ type snapshotter struct {
 // onLogWrite is called after each write to the log.
 func (s *snapshotter) onLogWrite(took time.Duration, bytes int64) {
 	s.metrics.wrote(took, bytes)
+	s.load.LogWrites.Observe(took)
 	if s.store.Log.BytesSinceSnapshot() >= s.config.SnapshotBytes {
 		s.requestSnapshot()
 	}

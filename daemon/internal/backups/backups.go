@@ -200,7 +200,7 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 	total.Store(2 * snapshot.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)
-		return snapshot.pacer.sleep()
+		return snapshot.pause()
 	}
 	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, data, pause)
 	if err != nil {
@@ -276,14 +276,14 @@ func (s *Service) fetchBackup(ctx context.Context, b archive.Backup, done *atomi
 	if err != nil {
 		return nil, err
 	}
-	pace := &pacer{ctx: ctx, resumed: time.Now()}
+	pause := s.newPause(ctx)
 	return store.Open(ctx, b, s.dir, func() error {
 		done.Add(archive.BlockSize)
 		free, err := s.reserve.FreeAboveReserve()
 		if err == nil && free < 0 {
 			err = fmt.Errorf("%w: the backup does not fit into %s", backup.ErrNoSpace, s.dir)
 		}
-		return errors.Join(err, pace.sleep())
+		return errors.Join(err, pause())
 	})
 }
 

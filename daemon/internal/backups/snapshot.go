@@ -13,7 +13,6 @@ import (
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // Snapshot writes a snapshot in etcd's format to a temporary file without a
@@ -43,9 +42,9 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 		return nil, 0, err
 	}
 	revision = view.Revision()
-	pace := &pacer{ctx: ctx, resumed: time.Now()}
+	pause := s.newPause(ctx)
 	saved, err := backup.Save(backup.Source{
-		View: view, Term: s.Node.Status().Term, Dir: s.dir, Free: s.reserve.FreeAboveReserve, Pause: pace.pause,
+		View: view, Term: s.Node.Status().Term, Dir: s.dir, Free: s.reserve.FreeAboveReserve, Pause: pause,
 	})
 	if err = errors.Join(err, view.Close()); err != nil && saved != nil {
 		err = errors.Join(err, saved.Close())
@@ -56,7 +55,7 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	case err != nil:
 		return nil, 0, err
 	}
-	return &PacedSnapshot{Snapshot: saved, pacer: pace}, revision, nil
+	return &PacedSnapshot{Snapshot: saved, pause: pause}, revision, nil
 }
 
 func (s *Service) errNotReplayed() error {
@@ -77,52 +76,21 @@ func (s *Service) catchUp(ctx context.Context) bool {
 	return s.Node.AwaitReadIndex(ctx) == nil
 }
 
-// Writing and sending a snapshot would take all cores from other requests. It
-// therefore pauses pauseTime after every workTime, so that a request waits no
-// longer than workTime.
-const (
-	workTime  = 500 * time.Microsecond
-	pauseTime = 750 * time.Microsecond
-	// bytesPerPause replaces workTime while the snapshot is sent, because most of the
-	// time goes into encryption and network, outside of the reader.
-	bytesPerPause = 128 << 10
-)
-
-// pacer throttles the work on one snapshot.
-type pacer struct {
-	ctx     context.Context
-	resumed time.Time // after the last pause
+// newPause returns the throttle for the work on one snapshot. It fails with ctx's cause.
+func (s *Service) newPause(ctx context.Context) func() error {
+	pacer := s.Node.NewPacer()
+	return func() error { return pacer.Pause(ctx) }
 }
 
-// pause sleeps if workTime is over. It returns ctx's error.
-func (p *pacer) pause() error {
-	if time.Since(p.resumed) < workTime {
-		return nil
-	}
-	return p.sleep()
-}
-
-func (p *pacer) sleep() error {
-	if backoff.Sleep(p.ctx, pauseTime) != nil {
-		return context.Cause(p.ctx)
-	}
-	p.resumed = time.Now()
-	return nil
-}
-
-// PacedSnapshot pauses its reader after every bytesPerPause.
+// PacedSnapshot throttles its reader.
 type PacedSnapshot struct {
 	*backup.Snapshot
-	pacer *pacer
-	read  int // since the last pause
+	pause func() error
 }
 
 func (s *PacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
-	if s.read += len(b); s.read > bytesPerPause {
-		s.read = 0
-		if err := s.pacer.sleep(); err != nil {
-			return 0, err
-		}
+	if err := s.pause(); err != nil {
+		return 0, err
 	}
 	return s.Snapshot.ReadAt(b, at)
 }

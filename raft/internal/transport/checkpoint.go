@@ -4,24 +4,16 @@ package transport
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"io"
 	"sync"
-	"time"
 )
 
-const (
-	// TokenSize is what hraft takes for the size of a snapshot. It multiplies
-	// the timeout of InstallSnapshot with it (see TimeoutScale in
-	// New): what remains to be done then does not depend on the size
-	// of the state.
-	TokenSize = 12
-	// maxCheckpointPause limits the pause after each part of a checkpoint. While
-	// others write, the leader pauses for as long as a part took: both members
-	// would otherwise keep CPUs and disks so busy that writes wait.
-	maxCheckpointPause = 100 * time.Millisecond
-)
+// TokenSize is what hraft takes for the size of a snapshot. It multiplies
+// the timeout of InstallSnapshot with it (see TimeoutScale in
+// New): what remains to be done then does not depend on the size
+// of the state.
+const TokenSize = 12
 
 // OutgoingCheckpoint is a checkpoint for another member. hraft reads the token
 // from it.
@@ -63,14 +55,3 @@ func (c *OutgoingCheckpoint) Close() (err error) {
 
 // ErrNothingApplied is the error of a member that cannot take a checkpoint yet.
 var ErrNothingApplied = errors.New("raft: no checkpoint for another member yet: nothing has been applied")
-
-// YieldToWrites is called after each part of a checkpoint, with the time that it took.
-func (t *Transport) YieldToWrites(ctx context.Context, took time.Duration) {
-	if !t.commitsLately() {
-		return
-	}
-	select {
-	case <-time.After(min(took, maxCheckpointPause)):
-	case <-ctx.Done():
-	}
-}

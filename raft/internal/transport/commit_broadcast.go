@@ -71,13 +71,6 @@ func (t *Transport) BroadcastCommit(now time.Time) {
 	}
 }
 
-// commitsLately reports whether something was committed in the last second.
-func (t *Transport) commitsLately() bool {
-	t.followersMu.Lock()
-	defer t.followersMu.Unlock()
-	return time.Since(t.lastCommit) < time.Second
-}
-
 // flushCommits sends the delayed commit index once nothing was committed for
 // commitDelay.
 func (t *Transport) flushCommits() {

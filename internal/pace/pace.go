@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package pace throttles bulk work, such as a checkpoint or a backup, by what it does to
+// clients:
+//
+//	no requests              it does not pause
+//	requests                 it pauses for a quarter of the time, so that they find a core
+//	writes are slowed down   it pauses for three fifths of the time
+//
+// The invariant: the work keeps the rest of the time, so it finishes on an overloaded
+// member too.
+//
+// Neighbours: raft measures the requests; it and daemon's backups do the work.
+package pace
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatd/cleat/internal/backoff"
+)
+
+const (
+	// The averages of a Latency reach about that far back. The usual one outlasts most
+	// work, so that the next does not take its latency for normal.
+	recentOperations = 8
+	usualTime        = 10 * time.Minute
+	// tolerance is what operations may take beyond twice their usual time.
+	tolerance = 5 * time.Millisecond
+	// idleTime after the last request, nobody is slowed down.
+	idleTime = 100 * time.Millisecond
+
+	// The length of a pause, as a multiple of the work before it.
+	servingPause, slowedPause = 1.0 / 3, 1.5
+	// minWork is the least work between two pauses.
+	minWork = 500 * time.Microsecond
+	// maxPause applies to work that was mostly waiting for a slow network, and to a
+	// process that was frozen during a pause.
+	maxPause = 100 * time.Millisecond
+)
+
+// Load is what a member does for clients. The zero value is ready, and may be used
+// concurrently.
+type Load struct {
+	Commits   Latency       // from submitting an entry until it is applied; only a leader has any
+	LogWrites Latency       // with their fsync
+	Reads     atomic.Uint64 // counts the linearizable ones
+}
+
+// Latency follows how long one kind of operation takes.
+type Latency struct {
+	mu            sync.Mutex // protects what follows
+	recent, usual time.Duration
+	busy          time.Duration // the time that usual covers
+	last          time.Time
+}
+
+// Observe adds an operation that has just finished.
+func (l *Latency) Observe(took time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	weight := max(min(now.Sub(l.last), idleTime), 1)
+	l.busy, l.last = min(l.busy+weight, usualTime), now
+	l.recent += (took - l.recent) / recentOperations
+	l.usual += scale(took-l.usual, float64(weight)/float64(l.busy))
+}
+
+func (l *Latency) limit() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return 2*l.usual + tolerance
+}
+
+// pause returns the multiple of the work for which it should pause. Operations are seen
+// only when they finish, so slow ones count for longer.
+func (l *Latency) pause(limit time.Duration) float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case time.Since(l.last) >= idleTime+recentOperations*l.recent:
+		return 0
+	case l.recent > limit:
+		return slowedPause
+	}
+	return servingPause
+}
+
+// Pacer throttles one piece of work. One goroutine uses it at a time.
+type Pacer struct {
+	load                  *Load
+	commitLimit, logLimit time.Duration // from before the work began
+
+	reads   uint64        // the last count
+	read    time.Time     // when it had changed
+	resumed time.Time     // after the last pause
+	credit  time.Duration // work that the last pause has paid for, because it ended late
+}
+
+// NewPacer returns a Pacer for work that begins now.
+func (l *Load) NewPacer() *Pacer {
+	return &Pacer{load: l, commitLimit: l.Commits.limit(), logLimit: l.LogWrites.limit(), reads: l.Reads.Load(), resumed: time.Now()}
+}
+
+// Pause is called after each small step of the work. It returns ctx's cause.
+func (p *Pacer) Pause(ctx context.Context) error {
+	now := time.Now()
+	worked := now.Sub(p.resumed) - p.credit
+	if worked < minWork {
+		return context.Cause(ctx)
+	}
+	p.resumed, p.credit = now, 0
+	if factor := p.factor(now); factor > 0 {
+		pause := min(scale(worked, factor), maxPause)
+		_ = backoff.Sleep(ctx, pause) // the cause is returned below
+		p.resumed = time.Now()
+		p.credit = scale(min(p.resumed.Sub(now)-pause, maxPause), 1/factor)
+	}
+	return context.Cause(ctx)
+}
+
+func (p *Pacer) factor(now time.Time) float64 {
+	factor := max(p.load.Commits.pause(p.commitLimit), p.load.LogWrites.pause(p.logLimit))
+	if reads := p.load.Reads.Load(); reads != p.reads {
+		p.reads, p.read = reads, now
+	}
+	if now.Sub(p.read) < idleTime {
+		return max(factor, servingPause)
+	}
+	return factor
+}
+
+func scale(d time.Duration, factor float64) time.Duration { return time.Duration(float64(d) * factor) }
