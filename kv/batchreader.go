@@ -69,6 +69,7 @@ func (b *batchReader) run() {
 		// Pebble reports a compaction with its lock held, and then changes the
 		// files that iterators read. This waits for the lock.
 		b.store.throttle.update(b.store.db)
+		b.store.blockCache.update(b.store.db)
 		var again <-chan time.Time
 		if !b.store.filters.update(b.store.db) {
 			again = time.After(statisticsDelay)

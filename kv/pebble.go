@@ -181,6 +181,9 @@ func (s *Store) openPebble(o Options) (*pebble.DB, error) {
 		if err := s.removeOrphans(); err != nil {
 			s.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
+		s.options.Cache = pebble.NewCache(s.options.CacheSize)
+		defer s.options.Cache.Unref() // Pebble has a reference of its own
+		s.blockCache.reserve(s.options.Cache, o.CacheBytes)
 		release := s.scheduler.holdWhileOpening()
 		db, err := pebble.Open(o.Dir, s.options)
 		if err == nil {

@@ -265,6 +265,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
+		s.blockCache.noteRead(c.bytes)
 		return c.result(rev), nil
 	}
 }
@@ -333,6 +334,7 @@ func (s *Store) rangeNewest(key []byte) (Result, error) {
 			if err != nil {
 				return Result{Revision: rev}, err
 			}
+			s.blockCache.noteRead(len(read.record))
 			if last {
 				s.recordCache.addRead(generation, key, read)
 			}

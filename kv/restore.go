@@ -137,6 +137,7 @@ func (p *PreparedRestore) Install() error {
 		return s.err()
 	}
 	s.throttle.update(s.db)
+	s.blockCache.update(s.db)
 	s.recordCache.reset() // readers of the new revision must not find old versions
 	if err := s.loadMeta(); err != nil {
 		return s.fail(fmt.Errorf("restore: %w", err))

@@ -38,7 +38,7 @@ type Options struct {
 	Dir string
 	FS  vfs.FS // nil: the operating system's
 
-	CacheBytes           int64 // size of the block cache; zero: 96 MiB
+	CacheBytes           int64 // size to which the block cache may grow; zero: 96 MiB
 	MemtableBytes        int64 // zero: 32 MiB
 	TableBytes           int64 // limits tables, and with them the space that a Pebble compaction needs; zero: 64 MiB
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
@@ -84,6 +84,7 @@ type Store struct {
 	batchReader *batchReader
 	throttle    throttle
 	filters     bloomFilters
+	blockCache  blockCache
 	blobFS      *blobFS
 	space       spaceGuard
 	scheduler   compactionScheduler
