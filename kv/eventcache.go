@@ -18,8 +18,9 @@ type Event struct {
 
 // storedEvent is an Event whose record is not expanded yet.
 type storedEvent struct {
-	deleted bool
-	record  storedRecord
+	deleted  bool
+	record   storedRecord
+	previous storedRecord // nil if it has to be looked up; see Store.Previous
 }
 
 // newEvent returns the event of a change. It ignores the record of a deletion.
@@ -97,7 +98,7 @@ func (c *eventCache) append(events []storedEvent, last int64) {
 		}
 		part := cachedRevision{main: main, events: events[:n:n]}
 		for _, e := range part.events {
-			part.bytes += len(e.record) + 64 // memory of an event beside its record
+			part.bytes += len(e.record) + len(e.previous) + 64 // memory of an event beside its records
 		}
 		c.revisions, c.bytes = append(c.revisions, part), c.bytes+part.bytes
 		events = events[n:]
@@ -125,7 +126,7 @@ func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []store
 	if from < c.first {
 		return nil, 0, false
 	}
-	i := sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
+	i := c.searchLocked(from)
 	size := 0
 	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
 		if size >= maxBytes && size > 0 {
@@ -163,7 +164,7 @@ func (c *eventCache) visit(r Range, from, to int64, fn func(storedEvent) bool) b
 	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced
 		return false
 	}
-	i := sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
+	i := c.searchLocked(from)
 	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
 		for _, e := range c.revisions[i].events {
 			if r.contains(e.record.head().Key()) && !fn(e) {
@@ -172,4 +173,9 @@ func (c *eventCache) visit(r Range, from, to int64, fn func(storedEvent) bool) b
 		}
 	}
 	return true
+}
+
+// searchLocked returns the index of the first cached revision from a revision on.
+func (c *eventCache) searchLocked(from int64) int {
+	return sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
 }

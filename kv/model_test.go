@@ -353,6 +353,17 @@ func (p *pair) compareEvents() {
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		p.t.Fatalf("events of %v from %d:\n got %v\nwant %v", r, from, got, want)
 	}
+	for _, e := range got[max(len(got)-20, 0):] {
+		p.comparePrevious(e.Record.Key(), e.Record.ModRevision())
+	}
+}
+
+func (p *pair) comparePrevious(key []byte, rev int64) {
+	got, err := p.store.Previous(key, rev)
+	want, wantErr := p.model.read(Range{Key: key}, ReadOptions{Revision: rev - 1}, p.model.revision)
+	if !errors.Is(err, wantErr) || !bytes.Equal(got, append(want.Records, nil)[0]) {
+		p.t.Fatalf("%s before revision %d: %x %v, want %x %v", key, rev, got, err, want.Records, wantErr)
+	}
 }
 
 func (p *pair) compareHash() {

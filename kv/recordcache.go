@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 )
 
 // recordCache caches the newest version of recently written or read keys.
@@ -26,6 +27,8 @@ import (
 type recordCache struct {
 	limit     int   // of one generation
 	ringBytes int64 // size of the ring
+
+	previousWanted atomic.Bool // Store.Previous was called
 
 	mu                sync.RWMutex // guards the fields below
 	generation        uint64
@@ -115,8 +118,12 @@ func (c *recordCache) addCommitted(pending map[string]pendingVersions) {
 	for key, w := range pending {
 		c.addLocked(key, w.newest)
 		c.large.remove(key)
-		if c.ring != nil {
-			c.ring.replace([]byte(key), w.newest.record)
+		switch record := w.newest.record; {
+		case c.ring == nil:
+		case c.previousWanted.Load() && len(record) <= maxCarriedRecord && record.head().Version() > 1:
+			c.ring.set([]byte(key), record) // for the event of its next update
+		default:
+			c.ring.replace([]byte(key), record)
 		}
 	}
 	c.rotateLocked()

@@ -115,7 +115,7 @@ func (r *recordRing) replace(key []byte, record storedRecord) {
 	}
 }
 
-// set keeps the newest record of a key that was read, of at most maxRingRecord
+// set keeps the newest record of a key with its value, of at most maxRingRecord
 // bytes.
 func (r *recordRing) set(key []byte, record storedRecord) {
 	offset, room := r.find(key)

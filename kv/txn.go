@@ -78,18 +78,18 @@ func (t *Txn) latest(key []byte, headOnly bool) storedRecord {
 // Put stores a value and returns the record that it replaces, or nil. That record
 // may lack its value. Put does not keep key and value.
 func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
-	previous, _ = t.LatestHead(key)
-	t.write(key, storedRecord(t.nextRecord(previous, key, value, lease)))
-	return previous
+	replaced := t.latest(key, true)
+	t.write(key, storedRecord(t.nextRecord(replaced.head(), key, value, lease)), replaced)
+	return replaced.head()
 }
 
 // PutCompressed is [Txn.Put] for a value that stays compressed until it is read. It implies
 // [Batch.Upgrade].
 func (t *Txn) PutCompressed(key []byte, value compressed.Value, lease int64) (previous Record) {
 	t.batch.Upgrade()
-	previous, _ = t.LatestHead(key)
-	t.write(key, newCompressedRecord(t.nextRecord(previous, key, nil, lease), value))
-	return previous
+	replaced := t.latest(key, true)
+	t.write(key, newCompressedRecord(t.nextRecord(replaced.head(), key, nil, lease), value), replaced)
+	return replaced.head()
 }
 
 func (t *Txn) nextRecord(previous Record, key, value []byte, lease int64) Record {
@@ -133,19 +133,21 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 		})) // Commit returns it
 	}
 	for _, record := range removed {
-		t.write(record.Key(), nil)
+		t.write(record.Key(), nil, nil)
 	}
 	return removed
 }
 
-// write adds a new version of a key; a nil record deletes it.
-func (t *Txn) write(key []byte, record storedRecord) {
+// write adds a new version of a key; a nil record deletes it. A put passes the record
+// that it replaces, if there is one, with or without its value.
+func (t *Txn) write(key []byte, record, replaced storedRecord) {
 	b := t.batch
 	deleted := record == nil
 	event := newEvent(key, t.base+1, deleted, record)
+	event.previous = t.carried(replaced)
 	b.store.batchReader.addPending(key, version{main: t.base + 1, record: record})
 	if t.changed == nil {
-		entry := historyEntry{key: key, deleted: deleted, created: record.head().CreateRevision() == t.base+1}
+		entry := historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}
 		b.storeVersion(revision{t.base + 1, t.sub}, entry, record)
 	} else if i, repeated := t.changed[string(key)]; repeated {
 		b.events[i], b.uncountable = event, true

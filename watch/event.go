@@ -52,14 +52,27 @@ func (e *Event) Previous() (kv.Record, error) {
 }
 
 func (e *Event) fetchPrevious() (kv.Record, error) {
-	result, err := e.source.Range(kv.Range{Key: e.Record.Key()}, kv.ReadOptions{Revision: e.Revision - 1})
-	switch {
-	case errors.Is(err, kv.ErrCompacted):
-		return nil, nil
-	case err != nil:
+	record, err := e.readPrevious()
+	if err != nil && !errors.Is(err, kv.ErrCompacted) {
 		return nil, fmt.Errorf("read what revision %d replaced: %w", e.Revision, err)
-	case len(result.Records) == 0:
-		return nil, nil
+	}
+	return record, nil
+}
+
+// previousSource is a Source that finds previous records faster than by Range.
+type previousSource interface {
+	Previous(key []byte, rev int64) (kv.Record, error)
+}
+
+var _ previousSource = (*kv.Store)(nil)
+
+func (e *Event) readPrevious() (kv.Record, error) {
+	if source, ok := e.source.(previousSource); ok {
+		return source.Previous(e.Record.Key(), e.Revision)
+	}
+	result, err := e.source.Range(kv.Range{Key: e.Record.Key()}, kv.ReadOptions{Revision: e.Revision - 1})
+	if err != nil || len(result.Records) == 0 {
+		return nil, err
 	}
 	return result.Records[0], nil
 }
