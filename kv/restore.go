@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
-	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -28,6 +28,8 @@ const (
 	// restoreSyncBytes are written to the disk at a time. A whole table at once
 	// would delay everybody else's writes.
 	restoreSyncBytes = 512 << 10
+	// restoreWriteBytes replaces Pebble's buffer, with which each block is a system call.
+	restoreWriteBytes = 256 << 10
 )
 
 // PreparedRestore is a checkpoint that is ready to replace the store's content.
@@ -203,19 +205,28 @@ func (b *tableBuilder) open() error {
 		return fmt.Errorf("kv: restore: %w", err)
 	}
 	b.paths = append(b.paths, path)
-	f = tableFile{vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes}), f}
-	b.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), s.options.MakeWriterOptions(6, s.db.TableFormat()))
+	syncing := vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes})
+	b.table = sstable.NewWriter(tableFile{bufio.NewWriterSize(syncing, restoreWriteBytes), f}, s.options.MakeWriterOptions(6, s.db.TableFormat()))
 	return nil
 }
 
-// tableFile is a syncing file that Close does not sync: Pebble's stays open if that fails.
-// The writer has synced a complete table by then.
+// tableFile is the file of a table that is being built. Unlike Pebble's, it is closed
+// after a failed sync too.
 type tableFile struct {
-	vfs.File
-	plain vfs.File
+	buffer *bufio.Writer
+	file   vfs.File
 }
 
-func (f tableFile) Close() error { return f.plain.Close() }
+func (f tableFile) Write(p []byte) error {
+	_, err := f.buffer.Write(p)
+	return err
+}
+
+func (f tableFile) Finish() error {
+	return errors.Join(f.buffer.Flush(), f.file.Sync(), f.file.Close())
+}
+
+func (f tableFile) Abort() { _ = f.file.Close() } // the caller has an error, and deletes the file
 
 // close finishes a table and makes it durable.
 func (b *tableBuilder) close() error {

@@ -13,7 +13,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-const chunkBytes = 256 << 10
+// chunkBytes keeps a message within 32 KiB. For a larger one, gRPC clears a buffer of 1 MiB
+// on each side.
+const chunkBytes = 32<<10 - 16
 
 // SendCheckpoint sends a checkpoint to a member's raft node. It uses a connection of its
 // own, so that calls need not wait behind it.
