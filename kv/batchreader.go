@@ -4,6 +4,7 @@ package kv
 
 import (
 	"bytes"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -181,6 +182,18 @@ func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
 		return bytes.Clone(record), nil
 	}
 	return storedRecord(record.head().withLeaseOnly()), nil
+}
+
+// reserve makes room for many more pending keys at once. Growing step by step leaves more
+// garbage than they take.
+func (b *batchReader) reserve(keys int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if keys > max(maxPending, len(b.pending)) {
+		larger := make(map[string]pendingVersions, len(b.pending)+keys)
+		maps.Copy(larger, b.pending)
+		b.pending, b.pendingKeys = larger, pendingKeys{} // the next range sorts them again
+	}
 }
 
 func (b *batchReader) addPending(key []byte, v version) {

@@ -80,6 +80,8 @@ const (
 	recordCacheOverhead = 96
 	// maxCachedRead is the size above which a record that was read counts as large.
 	maxCachedRead = 4 << 10
+	// keysPerLock is how many keys a commit adds while readers wait.
+	keysPerLock = 1024
 )
 
 func newRecordCache(ringBytes int64) *recordCache {
@@ -111,11 +113,18 @@ func (c *recordCache) find(key []byte, headOnly bool) (v version, known bool, ge
 }
 
 // addCommitted adds the newest version of each key in a batch. It is called
-// before the batch's revision is visible.
+// before the batch's revision is visible, so readers may come between two keys: the
+// versions that are not replaced yet are those of their revision.
 func (c *recordCache) addCommitted(pending map[string]pendingVersions) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	added := 0
 	for key, w := range pending {
+		if added++; added%keysPerLock == 0 {
+			c.rotateLocked()
+			c.mu.Unlock()
+			c.mu.Lock() // after the readers that wait
+		}
 		c.addLocked(key, w.newest)
 		c.large.remove(key)
 		switch record := w.newest.record; {

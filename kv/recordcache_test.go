@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -191,5 +192,41 @@ func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+	}
+}
+
+// Gets run while the cache takes the keys of a large commit, and rotates several times.
+func TestRecordCache_ShowsALargeCommitAtOnce(t *testing.T) {
+	const keys, last = 5 * keysPerLock, 7
+	s := newStore(t)
+	s.recordCache.limit = 128 << 10
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	check := func(i int) {
+		r, err := s.Range(Range{Key: leaseKey(i % keys)}, ReadOptions{})
+		if exists := r.Revision%2 == 0; err != nil || exists != (r.Count == 1) || exists && r.Records[0].ModRevision() != r.Revision {
+			t.Errorf("at revision %d: %x, %v", r.Revision, r.Records, err)
+		}
+	}
+	reader.Go(func() {
+		for i := 0; s.Revision() < last && !t.Failed(); i++ {
+			check(i)
+		}
+	})
+	for s.Revision() < last {
+		commit(t, s, func(txn *Txn) {
+			for i := range keys {
+				txn.Put(leaseKey(i), []byte("v"), 0)
+			}
+		})
+		commit(t, s, func(txn *Txn) {
+			txn.Delete(everything, false)
+			if r, err := txn.Range(everything, ReadOptions{}); err != nil || r.Count != 0 {
+				t.Errorf("the transaction sees %d keys after its delete, %v", r.Count, err)
+			}
+		})
+	}
+	for i := 0; i < keys && !t.Failed(); i++ {
+		check(i)
 	}
 }

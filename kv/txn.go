@@ -2,7 +2,11 @@
 
 package kv
 
-import "github.com/cleatd/cleat/internal/compressed"
+import (
+	"slices"
+
+	"github.com/cleatd/cleat/internal/compressed"
+)
 
 // Txn is one transaction of a Batch. All its changes have the same revision,
 // and it may change a key only once, unless [Txn.AllowRepeats] was called. Each transaction sees the changes of those
@@ -131,6 +135,8 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 			}
 			return err
 		})) // Commit returns it
+		t.batch.store.batchReader.reserve(len(removed))
+		t.batch.events = slices.Grow(t.batch.events, len(removed))
 	}
 	for _, record := range removed {
 		t.write(record.Key(), nil, nil)

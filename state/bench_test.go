@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -77,4 +78,62 @@ func processorTime(b *testing.B) time.Duration {
 		b.Fatal(err)
 	}
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+// BenchmarkApply_CompareAndSwap applies what Kubernetes sends to renew leases. Its time is
+// that of the one goroutine that applies commands.
+func BenchmarkApply_CompareAndSwap(b *testing.B) {
+	const keys, perEntry = 100_000, 256
+	m, revisions, value := benchMachine(b), make([]int64, keys), make([]byte, 350)
+	var applying time.Duration
+	for n := 0; b.Loop(); {
+		e := Entry{Index: m.AppliedIndex() + 1, Term: term}
+		for i := range int64(perEntry) {
+			n = (n + 7919) % keys
+			key := fmt.Appendf(nil, "/registry/leases/kube-node-lease/node-%07d", n)
+			e.Commands = append(e.Commands, TxnCommand(Identity{Name: "apiserver"}, &pb.TxnRequest{
+				Compare: []*pb.Compare{{Key: key, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: revisions[n]}}},
+				Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}},
+				Failure: times(1, getOp(&pb.RangeRequest{Key: key})),
+			}))
+			revisions[n] = m.Store().Revision() + 1 + i
+		}
+		start := time.Now()
+		if m.Apply([]Entry{e}) == nil || m.Store().Revision() != revisions[n] {
+			b.Fatal("an update has failed")
+		}
+		applying += time.Since(start)
+	}
+	b.ReportMetric(float64(applying.Nanoseconds())/float64(b.N*perEntry), "ns/op")
+}
+
+// BenchmarkApply_DeleteRange deletes a million keys. It reports what that allocates, and the
+// longest get meanwhile.
+func BenchmarkApply_DeleteRange(b *testing.B) {
+	b.ReportAllocs()
+	var longest time.Duration
+	for b.Loop() {
+		b.StopTimer()
+		m := benchMachine(b)
+		for i := range 1000 {
+			var puts [][]byte
+			for j := range 1000 {
+				puts = append(puts, PutCommand(Identity{}, &pb.PutRequest{Key: fmt.Appendf(nil, "k%015d%016d", i, j), Value: make([]byte, 256)}))
+			}
+			mustApply(b, m, m.AppliedIndex()+1, puts...)
+		}
+		var reader sync.WaitGroup
+		before := m.Store().Revision()
+		reader.Go(func() {
+			for tick := time.Tick(time.Millisecond); m.Store().Revision() == before && !b.Failed(); <-tick {
+				start := time.Now()
+				_, _ = m.Range(Identity{}, &pb.RangeRequest{Key: []byte("other")}, nil) // an error is fatal
+				longest = max(longest, time.Since(start))
+			}
+		})
+		b.StartTimer()
+		mustApply(b, m, m.AppliedIndex()+1, DeleteRangeCommand(Identity{}, &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}))
+		reader.Wait()
+	}
+	b.ReportMetric(float64(longest.Milliseconds()), "ms/get")
 }
