@@ -28,6 +28,7 @@ type Batch struct {
 	txns        int      // with more than one change or range, for the metrics
 	err         error    // the first disk error; Commit returns it
 	upgraded    bool     // see Upgrade
+	saved       int64    // see metaSaved
 	committed   bool
 }
 
@@ -42,7 +43,7 @@ func (s *Store) NewBatch() *Batch {
 	s.batchReader.begin()
 	return &Batch{
 		store: s, batch: s.db.NewBatch(), history: s.db.NewBatch(),
-		revision: s.Revision(), compacted: s.Compacted(), upgraded: s.upgraded.Load(),
+		revision: s.Revision(), compacted: s.Compacted(), upgraded: s.upgraded.Load(), saved: s.saved.Load(),
 	}
 }
 
@@ -149,6 +150,9 @@ func (b *Batch) Commit(applied uint64) error {
 		b.setMeta(metaCompacted, uint64(b.compacted))
 		b.setMeta(metaPrevious, uint64(b.compactions[len(b.compactions)-1].previous))
 	}
+	if b.saved != s.saved.Load() {
+		b.setMeta(metaSaved, uint64(b.saved))
+	}
 	_ = b.keepError(b.batch.Apply(b.history, nil))
 	if b.tables != nil {
 		_ = b.keepError(b.batch.Apply(b.tables, nil))
@@ -162,6 +166,7 @@ func (b *Batch) Commit(applied uint64) error {
 	}
 	b.committed = true
 	s.upgraded.Store(b.upgraded)
+	s.saved.Store(b.saved)
 	s.committedBytes.Add(int64(b.batch.Len()))
 	s.batchReader.committed()
 	s.applied.Store(applied)

@@ -15,8 +15,9 @@ import (
 // format is the first byte of every value on disk.
 const format = 1
 
-// upgradedFormat replaces format under metaFormat after [Batch.Upgrade].
-const upgradedFormat = 2
+// upgradedFormat replaces format under metaFormat after [Batch.Upgrade]. Older versions show
+// it in their refusal, so it is the number of the cluster's format that operators know.
+const upgradedFormat = 7
 
 // The first byte of every key on disk.
 const (

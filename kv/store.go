@@ -65,6 +65,7 @@ const (
 	metaPrevious  = "previous"  // the compact revision before
 	metaRemoved   = "removed"   // the revision up to which the compactor has deleted old versions
 	metaHash      = "hash"      // what HashKV needs at the compact revision
+	metaSaved     = "saved"     // the bytes that compression has saved in all values ever put
 	metaReclaim   = "unsettled" // present until Pebble has freed the space of deleted versions
 )
 
@@ -95,7 +96,8 @@ type Store struct {
 	revision  atomic.Int64
 	compacted atomic.Int64
 	applied   atomic.Uint64
-	upgraded  atomic.Bool // see Batch.Upgrade
+	upgraded  atomic.Bool  // see Batch.Upgrade
+	saved     atomic.Int64 // see metaSaved
 
 	durable atomic.Uint64 // written only by Flush
 
@@ -212,6 +214,11 @@ func (s *Store) loadMeta() error {
 		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, have, upgradedFormat)
 	}
 	s.upgraded.Store(have == upgradedFormat)
+	saved, err := s.metaNumberOr(metaSaved, 0)
+	if err != nil {
+		return err
+	}
+	s.saved.Store(saved)
 	if have == 0 {
 		if err := s.db.Set(metaKey(metaFormat), encodeNumber(format), pebble.NoSync); err != nil {
 			return err

@@ -127,6 +127,28 @@ func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
 	}
 }
 
+func TestMaxSize_CountsCompressedValuesInFull(t *testing.T) {
+	const keys, size = 16, 1 << 20
+	s, err := Open(Options{Dir: "db", FS: vfs.NewMem(), MemtableBytes: size})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), size))
+	for i := range byte(keys) {
+		commit(t, s, func(txn *Txn) { txn.PutCompressed([]byte{i}, value, 0) })
+	}
+	flushErr := s.Flush()
+	v, err := s.View()
+	if err != nil || flushErr != nil {
+		t.Fatal(err, flushErr)
+	}
+	defer v.Close()
+	if got, err := v.MaxSize(); err != nil || got < keys*size || got > keys*size*3/2 {
+		t.Errorf("%d bytes, %v; want %d or a little more", got, err, keys*size)
+	}
+}
+
 // Older versions refuse a store by its format, and read only the short history entries.
 func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
 	fs := vfs.NewMem()

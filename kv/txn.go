@@ -91,6 +91,7 @@ func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
 // [Batch.Upgrade].
 func (t *Txn) PutCompressed(key []byte, value compressed.Value, lease int64) (previous Record) {
 	t.batch.Upgrade()
+	t.batch.saved += int64(value.Len() - len(value))
 	replaced := t.latest(key, true)
 	t.write(key, newCompressedRecord(t.nextRecord(replaced.head(), key, nil, lease), value), replaced)
 	return replaced.head()
@@ -130,10 +131,11 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 				record = storedRecord(record.head().withoutValue())
 			}
 			copied, err := copies.add(record)
-			if err == nil {
-				removed = append(removed, copied)
+			if err != nil {
+				return t.batch.store.readFailed(err)
 			}
-			return err
+			removed = append(removed, copied)
+			return nil
 		})) // Commit returns it
 		t.batch.store.batchReader.reserve(len(removed))
 		t.batch.events = slices.Grow(t.batch.events, len(removed))

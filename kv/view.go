@@ -20,6 +20,7 @@ type View struct {
 	revision  int64
 	compacted int64
 	applied   uint64
+	saved     int64 // see metaSaved
 }
 
 // View returns a view of the store after the newest commit.
@@ -35,6 +36,9 @@ func (s *Store) View() (*View, error) {
 	v.revision, err = s.numberAt(it, metaRevision, 1)
 	if err == nil {
 		v.compacted, err = s.numberAt(it, metaCompacted, -1)
+	}
+	if err == nil {
+		v.saved, err = s.numberAt(it, metaSaved, 0)
 	}
 	if err == nil {
 		v.applied, err = s.indexAt(it)
@@ -99,11 +103,8 @@ func (v *View) MaxSize() (int64, error) {
 		}
 	}
 	m := v.store.db.Metrics()
-	size += m.BlobFiles.ValueSize + m.MemTable.Size
-	if v.store.upgraded.Load() {
-		size *= compressed.MaxRatio
-	}
-	return int64(size), nil
+	stored := int64(size + m.BlobFiles.ValueSize + m.MemTable.Size)
+	return min(stored+v.saved, stored*compressed.MaxRatio), nil
 }
 
 // Change is one version of a key, or its deletion, which has no record.

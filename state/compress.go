@@ -40,6 +40,8 @@ type fieldPath [][]protowire.Number
 // Compress returns a command with the same effects and result, whose large values are
 // compressed. It returns its argument if there are none, or if the cluster's format does
 // not allow it. It may be called concurrently.
+//
+// The allowance of a command shrinks with its length, so ErrEntryFull becomes more likely.
 func (m *Machine) Compress(command []byte) []byte {
 	if len(command) < compressed.MinLen || command[0] != commandVersion || m.Format() < compressedFormat {
 		return command
