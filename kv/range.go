@@ -246,7 +246,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 	start := time.Now()
 	defer func() { s.metrics.observeRead(start, err) }()
 	if len(r.End) == 0 && o.newestOnly() {
-		return s.rangeNewest(r.Key)
+		return s.rangeNewest(r.Key, o.Reserve)
 	}
 	for {
 		rev := s.Revision()
@@ -318,80 +318,6 @@ func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) 
 		c.counter.finish(c.count)
 	}
 	return err
-}
-
-// rangeNewest is Range for the newest version of one key.
-func (s *Store) rangeNewest(key []byte) (Result, error) {
-	for {
-		var large frames
-		rev := s.Revision()
-		v, known, generation := s.recordCache.find(key, false)
-		if !known || v.main > rev { // a newer version is about to be committed
-			read, last, err := s.readNewestVersion(key, rev, &large)
-			if errors.Is(err, ErrCompacted) {
-				continue // newer revisions were committed and compacted meanwhile
-			}
-			if err != nil {
-				return Result{Revision: rev}, err
-			}
-			s.blockCache.noteRead(len(read.record))
-			if last {
-				s.recordCache.addRead(generation, key, read)
-			}
-			v = read
-		}
-		if v.deleted() {
-			return Result{Revision: rev}, nil
-		}
-		record := Record(v.record)
-		if v.record.isCompressed() {
-			var err error
-			if record, err = large.add(v.record); err != nil {
-				return Result{Revision: rev}, s.readFailed(err)
-			}
-		}
-		return Result{Records: []Record{record}, Count: 1, Revision: rev, Frames: large.blocks}, nil
-	}
-}
-
-// readNewestVersion reads a key from Pebble at a revision. last reports that
-// there is no newer version. A missing key has no record. A record above
-// maxCachedRead is added to large, unless it is compressed.
-func (s *Store) readNewestVersion(key []byte, rev int64, large *frames) (v version, last bool, err error) {
-	it, err := s.readIter(Range{Key: key})
-	if err != nil {
-		return version{}, false, err
-	}
-	defer func() { err = cmp.Or(err, it.Close()) }()
-	// A compaction may have happened before the iterator was created.
-	if rev < s.Compacted() {
-		return version{}, false, ErrCompacted
-	}
-	last = true
-	for found := it.SeekPrefixGE(appendPrefix(nil, key)); found; {
-		_, main, deleted, err := decodeVersionedKey(it.Key())
-		if err != nil {
-			return version{}, false, s.readFailed(err)
-		}
-		if main > rev {
-			last = false
-			found = it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(rev)))
-			continue
-		}
-		v.main = main
-		if deleted {
-			return v, last, nil
-		}
-		record, err := s.recordViewAt(it)
-		if len(key)+len(record) > maxCachedRead && !record.isCompressed() {
-			copied, _ := large.add(record) // only expanding can fail
-			v.record = storedRecord(copied)
-		} else {
-			v.record = bytes.Clone(record)
-		}
-		return v, last, err
-	}
-	return version{main: rev}, last, s.iteratorError(it)
 }
 
 func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.newIter, r) }

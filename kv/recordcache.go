@@ -22,8 +22,8 @@ import (
 //
 // When the first generation is full, the ring begins. It has these versions too,
 // and keeps them for longer: every commit replaces what it has of its keys.
-// Large records that were read have a place of their own, from which every commit
-// removes its keys.
+// Large records that were read have a place of their own, in expanded form, from which
+// every commit removes its keys.
 type recordCache struct {
 	limit     int   // of one generation
 	ringBytes int64 // size of the ring
@@ -96,13 +96,14 @@ func newRecordCache(ringBytes int64) *recordCache {
 func (c *recordCache) find(key []byte, headOnly bool) (v version, known bool, generation uint64) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if v, known = c.current[string(key)]; !known {
-		v, known = c.previous[string(key)]
-	}
-	if known {
+	v, known = c.recentLocked(key)
+	if known && !v.record.isCompressed() {
 		return v, true, c.generation
 	}
 	record := c.large.entries[string(key)].record
+	if record == nil {
+		record = v.record
+	}
 	if record == nil && c.ring != nil {
 		record = c.ring.get(key, headOnly)
 	}
@@ -110,6 +111,13 @@ func (c *recordCache) find(key []byte, headOnly bool) (v version, known bool, ge
 		return version{}, false, c.generation
 	}
 	return version{record.head().ModRevision(), record}, true, c.generation
+}
+
+func (c *recordCache) recentLocked(key []byte) (v version, known bool) {
+	if v, known = c.current[string(key)]; !known {
+		v, known = c.previous[string(key)]
+	}
+	return v, known
 }
 
 // addCommitted adds the newest version of each key in a batch. It is called
@@ -138,8 +146,8 @@ func (c *recordCache) addCommitted(pending map[string]pendingVersions) {
 	c.rotateLocked()
 }
 
-// addRead adds a copy of a version that was read from Pebble, unless the
-// generation has changed since.
+// addRead adds a copy of a version that was read from Pebble or expanded, unless
+// the key or the generation has changed since.
 func (c *recordCache) addRead(generation uint64, key []byte, v version) {
 	if len(key)+len(v.record) > maxCachedRead {
 		c.addLargeRead(generation, key, v.record)
@@ -170,7 +178,9 @@ func (c *recordCache) addLargeRead(generation uint64, key []byte, record storedR
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.unchangedLocked(generation, key) {
+	recent, _ := c.recentLocked(key)
+	expanded := c.generation == generation && recent.record.isCompressed() && recent.main == record.head().ModRevision()
+	if expanded || c.unchangedLocked(generation, key) {
 		c.large.set(string(key), len(record), kept)
 	}
 }
@@ -178,9 +188,8 @@ func (c *recordCache) addLargeRead(generation uint64, key []byte, record storedR
 // unchangedLocked reports whether a key that was missing in a generation was certainly
 // not written since.
 func (c *recordCache) unchangedLocked(generation uint64, key []byte) bool {
-	_, current := c.current[string(key)]
-	_, previous := c.previous[string(key)]
-	return c.generation == generation && !current && !previous
+	_, written := c.recentLocked(key)
+	return c.generation == generation && !written
 }
 
 func (c *recordCache) addLocked(key string, v version) {

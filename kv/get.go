@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"cmp"
+	"errors"
+)
+
+// rangeNewest is Range for the newest version of one key. A cached record is shared unless
+// it is compressed. A large copy is in the result's frames, and reserved.
+func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, error) {
+	for {
+		res := Result{Revision: s.Revision()}
+		v, known, generation := s.recordCache.find(key, false)
+		var cache bool
+		var err error
+		switch {
+		case !known || v.main > res.Revision: // a newer version is about to be committed
+			v, cache, err = s.readNewestVersion(key, &res, reserve)
+			s.blockCache.noteRead(len(v.record))
+		case v.record.isCompressed():
+			v.record, err = s.copyRecord(v.record, &res, reserve)
+			cache = res.Frames != nil // for other readers to share
+		}
+		if errors.Is(err, ErrCompacted) {
+			continue // newer revisions were committed and compacted meanwhile
+		}
+		if err != nil {
+			return Result{Revision: res.Revision}, err
+		}
+		if cache {
+			s.recordCache.addRead(generation, key, v)
+		}
+		if !v.deleted() {
+			res.Records, res.Count = []Record{Record(v.record)}, 1
+		}
+		return res, nil
+	}
+}
+
+// readNewestVersion reads a key from Pebble at the result's revision, with copyRecord.
+// last reports that there is no newer version. A missing key has no record.
+func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes int) error) (v version, last bool, err error) {
+	it, err := s.readIter(Range{Key: key})
+	if err != nil {
+		return version{}, false, err
+	}
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	rev := res.Revision
+	// A compaction may have happened before the iterator was created.
+	if rev < s.Compacted() {
+		return version{}, false, ErrCompacted
+	}
+	last = true
+	for found := it.SeekPrefixGE(appendPrefix(nil, key)); found; {
+		_, main, deleted, err := decodeVersionedKey(it.Key())
+		if err != nil {
+			return version{}, false, s.readFailed(err)
+		}
+		if main > rev {
+			last = false
+			found = it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(rev)))
+			continue
+		}
+		v.main = main
+		if deleted {
+			return v, last, nil
+		}
+		if v.record, err = s.recordViewAt(it); err == nil {
+			v.record, err = s.copyRecord(v.record, res, reserve)
+		}
+		return v, last, err
+	}
+	return version{main: rev}, last, s.iteratorError(it)
+}
+
+// copyRecord returns an expanded copy. Above maxCachedRead that is in the result's frames.
+func (s *Store) copyRecord(r storedRecord, res *Result, reserve func(bytes int) error) (storedRecord, error) {
+	if size := r.size(); size <= maxCachedRead {
+		copied, err := r.appendTo(make([]byte, 0, size))
+		if err != nil {
+			return nil, s.readFailed(err)
+		}
+		return copied, nil
+	}
+	c := s.newCollector(ReadOptions{Reserve: reserve})
+	if err := c.add(r); err != nil {
+		return nil, err
+	}
+	res.Frames = c.frames.blocks
+	return storedRecord(c.records[0]), nil
+}
