@@ -66,6 +66,7 @@ func parse(args []string) (settings, error) {
 	if (s.kubernetesOnly || s.recordOnly) && !isSet(flags, "seconds") {
 		*seconds = cycleInterval.Seconds()
 	}
+	partial = partial || (s.kubernetesOnly || s.recordOnly) && *seconds < cycleInterval.Seconds()
 	if s.kubernetesOnly {
 		*seconds = max(*seconds, 60) // all nodes renew six times
 	}

@@ -79,6 +79,7 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 		{"update", &updated, podUpdates * b.pods, repeated(podUpdates, p.write)},
 		{"list", &listed, podLists * b.pods, repeated(podLists, p.list)},
 		{"compact", &compacted, b.pods, s.compact},
+		{"defrag", new(cost), b.pods, s.defragment},
 		{"snapshot", &saved, b.pods, s.readSnapshot},
 		{"join", &joined, b.pods, func(ctx context.Context) (err error) {
 			caughtUp, err = s.join(ctx, second)
@@ -111,6 +112,12 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 	}, nil
 }
 
+// defragment removes the free pages from etcd's file, which its snapshots would include.
+func (s *session) defragment(ctx context.Context) error {
+	_, err := s.clients[0].Defragment(ctx, s.member.address)
+	return err
+}
+
 // repeated wraps a function so that it runs n times.
 func repeated(n int, do func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
@@ -129,7 +136,7 @@ func (r *report) podsTable() table {
 	}
 	note := fmt.Sprintf("One member has %s pods of %.1f KB, each of which compresses about six to one. %d writers on one connection create them and update each %d times "+
 		"with compare-and-swap, while one watch receives all events with prev_kv. CPU time and written bytes include background work. "+
-		"Snapshot, join and delete follow the compaction, without a defragmentation. The new member joins as a learner, beside 20 puts a second. "+
+		"Snapshot, join and delete follow the compaction and a defragmentation, so both stores hold the same data. The new member joins as a learner, beside 20 puts a second. "+
 		"cleat's has caught up at its first linearizable get, and etcd's when it has applied the snapshot, because it may then wait for a timeout of 7 s.",
 		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates)
 	return sideBySide("Pods", note, r.Pods, []row[podStats]{

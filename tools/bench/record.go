@@ -38,8 +38,8 @@ const (
 	recordPatience    = 2 * time.Hour // for the join
 	objectsPerLease   = 100
 
-	// Two members, and the temporary files of one, each take half of an object's size.
-	diskPerObject = objectBytes * 3 / 2
+	// The member takes two thirds of an object's size, and the temporary files of its backup the rest.
+	diskPerObject = 3 * objectBytes
 	diskReserve   = 2 << 30
 )
 
@@ -205,7 +205,7 @@ func (r *report) recordTable() table {
 	t := table{title: "Hosted record",
 		note: fmt.Sprintf("One member of cleat with memory-bytes at %d GiB is loaded with %s objects, %.1f GB before compression. "+
 			"In all later phases, %s writers update %s leases of %d bytes with compare-and-swap, in a closed loop and without a watch. "+
-			"CPU time includes the phase's task. Memory and disk are sampled every second. The member that joins shares the machine, and counts as other CPU.",
+			"CPU time includes the phase's task. Memory and disk are sampled every second; disk excludes the backup's temporary files. The member that joins shares the machine, and counts as other CPU.",
 			recordMemory>>30, formatCount(float64(r.Record.Objects)), float64(r.Record.Objects)*objectBytes/1e9,
 			formatCount(recordWriters), formatCount(float64(r.Record.Leases)), leaseBytes),
 		head: []string{"phase", "seconds", "writes/s", "CPU µs/op", "p99 ms", "peak anonymous MB", "peak disk GB", "other CPU", "clients' CPU µs/op"}}
