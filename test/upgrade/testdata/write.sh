@@ -76,6 +76,9 @@ login() {
 	ctl login "$ca" --token "$token" --context released
 }
 
+# compressible prints a value that format 7 stores compressed.
+compressible() { seq -f 'line %g of a value that repeats itself' 40; }
+
 revision() { ctl -w json get k | sed 's/.*"revision":\([0-9]*\).*/\1/'; }
 
 # snapshot has the member write so much log that raft makes a snapshot and cuts
@@ -104,7 +107,9 @@ for log in wal boltdb; do
 	accounts
 	certificates
 	login
+	[ "$2" -lt 7 ] || compressible | ctl put --lease="$lease" long-in-table
 	snapshot
+	[ "$2" -lt 7 ] || compressible | ctl put long-in-log
 	revisions late
 	if [ "$2" -ge 6 ]; then # puts and deletes k5
 		curl -sf --unix-socket "$work/cleat.sock" http://cleat/v3/kv/txn \
