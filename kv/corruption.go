@@ -11,6 +11,8 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/internal/compressed"
 )
 
 // Files in the store's directory, so that they are deleted with it. Pebble and older
@@ -131,12 +133,12 @@ func (n *corruptionNote) write(text string) error {
 }
 
 // failRead is fail for the error of a read, which a salvaged store survives if a
-// corrupt file caused it.
+// corrupt file or value caused it.
 func (s *Store) failRead(cause error) error {
 	switch {
 	case errors.Is(cause, ErrUnreadable):
 		return cause
-	case s.Salvaging() && errors.Is(cause, ErrCorruptFile):
+	case s.Salvaging() && (errors.Is(cause, ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
 		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
 	}
 	return s.fail(cause)

@@ -127,6 +127,33 @@ func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
 	}
 }
 
+// A value that was corrupt before it reached the log is so on every member.
+func TestCompressedRecord_CanBeSalvagedAroundOrDeletedIfItIsCorrupt(t *testing.T) {
+	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
+	value[len(value)/2]++
+	s := newStore(t) // the test fails if it stops
+	commit(t, s, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) })
+	s.corruption.salvaging = true
+	if _, err := s.Range(everything, ReadOptions{}); !errors.Is(err, ErrUnreadable) {
+		t.Errorf("while salvaging: %v, want ErrUnreadable", err)
+	}
+	s.corruption.salvaging = false
+
+	if r, err := s.Range(everything, ReadOptions{KeysOnly: true}); err != nil || r.Count != 1 {
+		t.Errorf("%d keys, %v", r.Count, err)
+	}
+	commit(t, s, func(txn *Txn) { txn.Delete(Range{Key: []byte("k")}, false) })
+	var done <-chan struct{}
+	commit(t, s, func(txn *Txn) { done, _ = txn.batch.Compact(s.Revision()) })
+	select {
+	case <-done:
+	case <-s.failed:
+	}
+	if _, err := s.HashKV(0); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestMaxSize_CountsCompressedValuesInFull(t *testing.T) {
 	const keys, size = 16, 1 << 20
 	s, err := Open(Options{Dir: "db", FS: vfs.NewMem(), MemtableBytes: size})
