@@ -73,6 +73,9 @@ func (t *Txn) LatestHead(key []byte) (Record, bool) {
 	return r, r != nil
 }
 
+// LatestSize returns the length of the result of [Txn.Latest], without expanding it.
+func (t *Txn) LatestSize(key []byte) int { return t.latest(key, false).size() }
+
 func (t *Txn) latest(key []byte, headOnly bool) storedRecord {
 	r, err := t.batch.store.batchReader.latest(key, headOnly)
 	_ = t.batch.keepError(err) // Commit returns it

@@ -31,6 +31,13 @@ func (v Visited) Record() (Record, error) {
 	return v.store.expand(record)
 }
 
+// Head is Record for callers who do not need the value, which the result may lack. size is
+// that of the whole record.
+func (v Visited) Head() (head Record, size int, err error) {
+	record, err := v.stored()
+	return record.head(), record.size(), err
+}
+
 func (v Visited) stored() (storedRecord, error) {
 	if v.record != nil {
 		return v.record, nil

@@ -97,14 +97,17 @@ func (e *comparer) read(c *pb.Compare) (bool, error) {
 	found := false
 	err := e.budget.visit(e.view, rangeOf(c.Key, c.RangeEnd), 0, func(k kv.Visited) error {
 		found = true
-		record, err := k.Record()
+		record, size, err := k.Head()
+		if err == nil && c.Target == pb.Compare_VALUE {
+			record, err = k.Record()
+		}
 		if err == nil {
 			err = e.hold(record)
 		}
 		if err != nil {
 			return err
 		}
-		if err := e.budget.charge(max(keyCost, len(record))); err != nil || compareRecord(c, record) {
+		if err := e.budget.charge(max(keyCost, size)); err != nil || compareRecord(c, record) {
 			return err
 		}
 		return errCompareFails

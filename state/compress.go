@@ -15,7 +15,7 @@ import (
 )
 
 // The member that accepts a request compresses its large values, and the log, the store
-// and checkpoints carry them like that. Apply does not expand them.
+// and checkpoints carry them like that. Apply expands them only for a command that reads them.
 //
 // A command with flagTagged is a put or a transaction, and requires compressedFormat. In the
 // put, or in those of the transaction's own branches, the value is tagged unless it is empty:

@@ -74,6 +74,20 @@ func TestCompress_DoesNotLowerTheCostOfReads(t *testing.T) {
 	}
 }
 
+// Expanding this corrupt value would stop the machine.
+func TestApply_ExpandsNoValueThatItDoesNotNeed(t *testing.T) {
+	m, key, end := machineOfFormat(t, compressedFormat), []byte("k"), []byte("l")
+	put := m.Compress(PutCommand(Identity{Root: true}, compressiblePut(4000)))
+	put[len(put)/2]++
+	results := mustApply(t, m, 2, put, TxnCommand(Identity{Root: true}, &pb.TxnRequest{
+		Compare: []*pb.Compare{{Key: key, RangeEnd: end, Target: pb.Compare_VERSION, Result: pb.Compare_GREATER}},
+		Success: []*pb.RequestOp{getOp(&pb.RangeRequest{Key: key, CountOnly: true}), getOp(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true})},
+	}))
+	if reply, err := ParseResult(results[1]); err != nil || !bytes.Contains(reply.Payload, key) {
+		t.Errorf("the response %q lacks the key, %v", reply.Payload, err)
+	}
+}
+
 func FuzzCompressor(f *testing.F) {
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: compressiblePut(compressed.MinLen)}}
 	seed, _ := proto.Marshal(&pb.TxnRequest{Success: times(1, put), Failure: times(1, nestedOp(&pb.TxnRequest{Success: times(1, put)}))})

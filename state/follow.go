@@ -233,7 +233,7 @@ func (a *applier) attachAll() error {
 		if !k.Exists {
 			return nil
 		}
-		record, err := k.Record()
+		record, _, err := k.Head()
 		if err == nil && record.Lease() != 0 {
 			all = append(all, attachment{slices.Clone(k.Key), record.Lease()})
 		}

@@ -47,11 +47,14 @@ func (p *plan) measure(v view, b *budget, compressed compressedPuts) error {
 
 // latest charges for the newest record of a key, which the response may contain.
 func (m *measurer) latest(key []byte, returned bool) error {
-	record, err := m.budget.latest(m.view, key)
-	if returned {
-		m.budget.returned += int64(len(record))
+	size, err := m.view.LatestSize(key)
+	if err != nil {
+		return err
 	}
-	return err
+	if returned {
+		m.budget.returned += int64(size)
+	}
+	return m.budget.charge(max(keyCost, size))
 }
 
 func (m *measurer) rangeOp(r *pb.RangeRequest) error {
@@ -80,12 +83,12 @@ func (m *measurer) rangeOp(r *pb.RangeRequest) error {
 		if count++; len(r.RangeEnd) > 0 && (r.CountOnly || limited && count > r.Limit) {
 			return m.budget.charge(max(least, len(k.Key)))
 		}
-		record, err := k.Record()
+		_, size, err := k.Head()
 		if err != nil {
 			return err
 		}
-		total, largest = total+int64(len(record)), max(largest, int64(len(record)))
-		return m.budget.charge(max(least, len(record)))
+		total, largest = total+int64(size), max(largest, int64(size))
+		return m.budget.charge(max(least, size))
 	})
 	if r.Limit > 0 && r.Limit < count { // a sorted or filtered range reads more than it returns
 		total = min(total, r.Limit*largest)
@@ -118,12 +121,12 @@ func (m *measurer) deleteOp(r *pb.DeleteRangeRequest) error {
 			if err := charge(max(keyCost, len(k.Key))); err != nil || !k.Exists || !r.PrevKv {
 				return err
 			}
-			record, err := k.Record()
+			_, size, err := k.Head()
 			if err != nil {
 				return err
 			}
-			m.budget.returned += int64(len(record))
-			return m.budget.charge(len(record))
+			m.budget.returned += int64(size)
+			return m.budget.charge(size)
 		})
 		if err != nil {
 			return err

@@ -20,6 +20,7 @@ type view interface {
 	Visit(r kv.Range, revision int64, fn func(kv.Visited) error) error
 	Latest(key []byte) (record kv.Record, found bool, err error)
 	LatestHead(key []byte) (record kv.Record, found bool, err error) // may lack its value
+	LatestSize(key []byte) (int, error)
 }
 
 // txnView reads in a writing transaction, including its own changes. The commit
@@ -35,6 +36,8 @@ func (v txnView) LatestHead(key []byte) (kv.Record, bool, error) {
 	record, found := v.Txn.LatestHead(key)
 	return record, found, nil
 }
+
+func (v txnView) LatestSize(key []byte) (int, error) { return v.Txn.LatestSize(key), nil }
 
 type revisionView struct {
 	store    keyReader
@@ -82,6 +85,11 @@ func (v revisionView) Latest(key []byte) (kv.Record, bool, error) {
 }
 
 func (v revisionView) LatestHead(key []byte) (kv.Record, bool, error) { return v.Latest(key) }
+
+func (v revisionView) LatestSize(key []byte) (int, error) {
+	record, _, err := v.Latest(key)
+	return len(record), err
+}
 
 func rangeOf(key, end []byte) kv.Range { return kv.Range{Key: key, End: end} }
 
