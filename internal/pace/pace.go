@@ -51,10 +51,11 @@ type Load struct {
 
 // Latency follows how long one kind of operation takes.
 type Latency struct {
-	mu            sync.Mutex // protects what follows
-	recent, usual time.Duration
-	busy          time.Duration // the time that usual covers
-	last          time.Time
+	mu     sync.Mutex // protects what follows
+	recent time.Duration
+	usual  float64       // in nanoseconds; one operation may change it by less
+	busy   time.Duration // the time that usual covers
+	last   time.Time
 }
 
 // Observe adds an operation that has just finished.
@@ -65,13 +66,13 @@ func (l *Latency) Observe(took time.Duration) {
 	weight := max(min(now.Sub(l.last), idleTime), 1)
 	l.busy, l.last = min(l.busy+weight, usualTime), now
 	l.recent += (took - l.recent) / recentOperations
-	l.usual += scale(took-l.usual, float64(weight)/float64(l.busy))
+	l.usual += (float64(took) - l.usual) * float64(weight) / float64(l.busy)
 }
 
 func (l *Latency) limit() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return 2*l.usual + tolerance
+	return time.Duration(2*l.usual) + tolerance
 }
 
 // pause returns the multiple of the work for which it should pause. Operations are seen
@@ -101,7 +102,9 @@ type Pacer struct {
 
 // NewPacer returns a Pacer for work that begins now.
 func (l *Load) NewPacer() *Pacer {
-	return &Pacer{load: l, commitLimit: l.Commits.limit(), logLimit: l.LogWrites.limit(), reads: l.Reads.Load(), resumed: time.Now()}
+	p := &Pacer{load: l, logLimit: l.LogWrites.limit(), reads: l.Reads.Load(), resumed: time.Now()}
+	p.commitLimit = max(l.Commits.limit(), p.logLimit) // a new leader has no commits to compare with
+	return p
 }
 
 // Pause is called after each small step of the work. It returns ctx's cause.

@@ -67,6 +67,16 @@ func TestPacer_PausesForReadsButNotOnAnIdleMember(t *testing.T) {
 	})
 }
 
+func TestPacer_OfANewLeaderComparesWithItsLogWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var load Load
+		observe(&load.LogWrites, 6*ms, time.Second)
+		p := load.NewPacer()
+		observe(&load.Commits, 8*ms, time.Second)
+		wantPause(t, "usual commits", p, 6*ms, 2*ms)
+	})
+}
+
 // lateContext delays whoever waits for it, as busy cores do.
 type lateContext struct{ context.Context }
 
