@@ -127,7 +127,6 @@ func TestCompressedRecord_StopsTheStoreIfItIsCorrupt(t *testing.T) {
 	}
 }
 
-// A value that was corrupt before it reached the log is so on every member.
 func TestCompressedRecord_CanBeSalvagedAroundOrDeletedIfItIsCorrupt(t *testing.T) {
 	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
 	value[len(value)/2]++

@@ -51,7 +51,7 @@ func (e *comparer) one(c *pb.Compare) (bool, error) {
 		e.lookups++
 		record, _, err := e.view.LatestHead(c.Key)
 		if err == nil {
-			err = e.hold(record)
+			err = e.hold(len(record))
 		}
 		return compareRecord(c, record), err
 	}
@@ -72,11 +72,11 @@ func (e *comparer) one(c *pb.Compare) (bool, error) {
 
 // hold reserves the memory of a large record while it is compared, one at a time.
 // That is no part of the budget, and Apply reserves nothing.
-func (e *comparer) hold(record kv.Record) error {
-	if e.budget.reserve == nil || len(record) < largeRecordBytes {
+func (e *comparer) hold(size int) error {
+	if e.budget.reserve == nil || size < largeRecordBytes {
 		return nil
 	}
-	more := max(len(record)-e.largest, 0)
+	more := max(size-e.largest, 0)
 	e.largest += more
 	return e.budget.reserve(more)
 }
@@ -90,7 +90,7 @@ func (e *comparer) read(c *pb.Compare) (bool, error) {
 	if len(c.RangeEnd) == 0 {
 		record, err := e.budget.latest(e.view, c.Key)
 		if err == nil {
-			err = e.hold(record)
+			err = e.hold(len(record))
 		}
 		return (record != nil || c.Target != pb.Compare_VALUE) && compareRecord(c, record), err
 	}
@@ -102,7 +102,7 @@ func (e *comparer) read(c *pb.Compare) (bool, error) {
 			record, err = k.Record()
 		}
 		if err == nil {
-			err = e.hold(record)
+			err = e.hold(size)
 		}
 		if err != nil {
 			return err

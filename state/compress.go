@@ -3,7 +3,7 @@
 package state
 
 import (
-	"fmt"
+	"errors"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -125,6 +125,10 @@ func (p fieldPath) firstField(message []byte) (field protowire.Number, content [
 // compressedPuts are the puts of a request whose Value is a compressed.Value.
 type compressedPuts map[*pb.PutRequest]bool
 
+// errCorruptValue is the result of a command whose value was corrupted on its way into the
+// log. Once stored, it would stop every member that reads it.
+var errCorruptValue = errors.New("state: a value was corrupted before it was applied; check the members' memory")
+
 // untag removes the tags from the plain values of a request, and returns the other puts.
 func untag(request proto.Message) (compressedPuts, error) {
 	var puts []*pb.PutRequest
@@ -143,8 +147,8 @@ func untag(request proto.Message) (compressedPuts, error) {
 		case value[0] == plainTag:
 			put.Value = value[1:]
 		default:
-			if _, err := compressed.Parse(value); err != nil {
-				return nil, fmt.Errorf("%w: %w", ErrCommand, err)
+			if v, err := compressed.Parse(value); err != nil || !v.Intact() {
+				return nil, errCorruptValue
 			}
 			found[put] = true
 		}

@@ -74,16 +74,42 @@ func TestCompress_DoesNotLowerTheCostOfReads(t *testing.T) {
 	}
 }
 
+func TestApply_RefusesAValueThatWasCorruptedBeforeTheLog(t *testing.T) {
+	m := machineOfFormat(t, compressedFormat)
+	put := m.Compress(PutCommand(Identity{Root: true}, compressiblePut(4000)))
+	put[len(put)/2]++
+	if _, err := ParseResult(mustApply(t, m, 2, put)[0]); !errors.Is(err, errCorruptValue) || m.Store().Revision() != 1 {
+		t.Errorf("%v at revision %d, want errCorruptValue and no change", err, m.Store().Revision())
+	}
+}
+
+func TestCompare_ReservesTheMemoryOfACompressedRecord(t *testing.T) {
+	const size = 1 << 20
+	m, reserved := machineOfFormat(t, compressedFormat), 0
+	mustApply(t, m, 2, m.Compress(PutCommand(Identity{Root: true}, compressiblePut(size))))
+	r := &pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("k"), RangeEnd: []byte("l"), Target: pb.Compare_VERSION}}}
+	if _, err := m.Txn(Identity{Root: true}, r, func(n int) error { reserved += n; return nil }); err != nil || reserved < size {
+		t.Errorf("%d bytes are reserved, %v", reserved, err)
+	}
+}
+
 // Expanding this corrupt value would stop the machine.
 func TestApply_ExpandsNoValueThatItDoesNotNeed(t *testing.T) {
 	m, key, end := machineOfFormat(t, compressedFormat), []byte("k"), []byte("l")
-	put := m.Compress(PutCommand(Identity{Root: true}, compressiblePut(4000)))
-	put[len(put)/2]++
-	results := mustApply(t, m, 2, put, TxnCommand(Identity{Root: true}, &pb.TxnRequest{
+	value, b := compressed.Compress(compressiblePut(4000).Value), m.Store().NewBatch()
+	defer b.Close()
+	value[len(value)/2]++
+	txn := b.Begin()
+	txn.PutCompressed(key, value, 0)
+	txn.End()
+	if err := b.Commit(2); err != nil {
+		t.Fatal(err)
+	}
+	results := mustApply(t, m, 3, TxnCommand(Identity{Root: true}, &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: key, RangeEnd: end, Target: pb.Compare_VERSION, Result: pb.Compare_GREATER}},
 		Success: []*pb.RequestOp{getOp(&pb.RangeRequest{Key: key, CountOnly: true}), getOp(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true})},
 	}))
-	if reply, err := ParseResult(results[1]); err != nil || !bytes.Contains(reply.Payload, key) {
+	if reply, err := ParseResult(results[0]); err != nil || !bytes.Contains(reply.Payload, key) {
 		t.Errorf("the response %q lacks the key, %v", reply.Payload, err)
 	}
 }

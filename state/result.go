@@ -57,6 +57,7 @@ var resultErrors = []error{
 	ErrReadLimit,
 	ErrEntryFull,
 	ErrNoResponse,
+	errCorruptValue,
 
 	40: auth.ErrRootUserNotExist,
 	auth.ErrRootRoleNotExist,

@@ -3,7 +3,9 @@
 // Package compressed is the form in which the log, the store and checkpoints carry
 // a large value:
 //
-//	method 1 | CRC-32C of the value, big-endian | S2 block, which begins with the value's length
+//	method 1 | CRC-32C of what follows | CRC-32C of the value | S2 block
+//
+// The checksums are big-endian. The block begins with the value's length.
 //
 // The invariant: a Value expands to exactly what was compressed, or fails.
 //
@@ -32,7 +34,8 @@ const (
 	MaxRatio = 32
 
 	methodS2    = 1
-	headerBytes = 1 + 4
+	valueCRCAt  = 1 + 4
+	headerBytes = valueCRCAt + 4
 )
 
 // ErrCorrupt: the bytes are not what Compress returned.
@@ -61,8 +64,9 @@ func Compress(value []byte) Value {
 	if size > len(value)-len(value)/4 || len(value) > MaxRatio*size {
 		return nil
 	}
-	v := append(make(Value, 0, size), methodS2)
+	v := append(make(Value, 0, size), methodS2, 0, 0, 0, 0)
 	v = append(binary.BigEndian.AppendUint32(v, crc32.Checksum(value, castagnoli)), s.block...)
+	binary.BigEndian.PutUint32(v[1:], crc32.Checksum(v[valueCRCAt:], castagnoli))
 
 	// Every member will have only this copy, so a fault of the encoder would lose the value.
 	var err error
@@ -83,6 +87,12 @@ func Parse(b []byte) (Value, error) {
 	return b, nil
 }
 
+// Intact reports whether the bytes are still those that Compress has checked. It is far
+// cheaper than expanding them.
+func (v Value) Intact() bool {
+	return binary.BigEndian.Uint32(v[1:]) == crc32.Checksum(v[valueCRCAt:], castagnoli)
+}
+
 // Len returns the length of the expanded value.
 func (v Value) Len() int {
 	n, _ := s2.DecodedLen(v[headerBytes:]) // Parse has checked it
@@ -90,7 +100,7 @@ func (v Value) Len() int {
 }
 
 // CRC returns the CRC-32C of the expanded value.
-func (v Value) CRC() uint32 { return binary.BigEndian.Uint32(v[1:]) }
+func (v Value) CRC() uint32 { return binary.BigEndian.Uint32(v[valueCRCAt:]) }
 
 // AppendTo appends the expanded value. It fails with ErrCorrupt.
 func (v Value) AppendTo(dst []byte) ([]byte, error) {

@@ -49,6 +49,9 @@ func TestValue_NeverExpandsToOtherBytes(t *testing.T) {
 		flipped := bytes.Clone(v)
 		flipped[bit/8] ^= 1 << (bit % 8)
 		for _, b := range [][]byte{flipped, v[:bit/8]} {
+			if parsed, err := Parse(b); err == nil && parsed.Intact() || !v.Intact() {
+				t.Fatalf("Intact does not tell %x from %x", b, v)
+			}
 			if got, err := expand(b); !errors.Is(err, ErrCorrupt) && !bytes.Equal(got, want) {
 				t.Fatalf("%x expands to %x, %v", b, got, err)
 			}

@@ -179,7 +179,7 @@ func splitCommand(c []byte) (kind byte, who caller, body []byte) {
 
 // decodeRequest decodes the body of a command, and expands its values.
 func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {
-	const taggedFlag, compressedHeader = 4, 5
+	const taggedFlag, compressedHeader = 4, 9
 	if err := proto.Unmarshal(body, request); err != nil || command[2]&taggedFlag == 0 {
 		return err
 	}
