@@ -3,6 +3,7 @@
 package state
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 
@@ -20,13 +21,13 @@ import (
 // A command with flagTagged is a put or a transaction, and requires compressedFormat. In the
 // put, or in those of the transaction's own branches, the value is tagged unless it is empty:
 //
-//	0 | the value
-//	a compressed.Value, which does not begin with 0
+//	plainTag | the value
+//	a compressed.Value, whose first byte differs from that in every bit
 //
 // The puts of nested transactions are unchanged.
 const (
 	compressedFormat = 7
-	plainTag         = 0
+	plainTag         = 0xfe
 )
 
 // The fields that lead from a command's body to its tagged values, level by level.
@@ -130,7 +131,8 @@ type compressedPuts map[*pb.PutRequest]bool
 var errCorruptValue = errors.New("state: a value was corrupted before it was applied; check the members' memory")
 
 // untag removes the tags from the plain values of a request, and returns the other puts.
-func untag(request proto.Message) (compressedPuts, error) {
+// body is what the request was decoded from.
+func untag(request proto.Message, body []byte) (compressedPuts, error) {
 	var puts []*pb.PutRequest
 	switch r := request.(type) {
 	case *pb.PutRequest:
@@ -146,14 +148,20 @@ func untag(request proto.Message) (compressedPuts, error) {
 		case len(value) == 0:
 		case value[0] == plainTag:
 			put.Value = value[1:]
-		default:
-			if v, err := compressed.Parse(value); err != nil || !v.Intact() {
-				return nil, errCorruptValue
-			}
+		case isIntact(value):
 			found[put] = true
+		case bytes.Contains(body, value): // as on every member with the same digest
+			return nil, errCorruptValue
+		default:
+			return nil, errors.New("state: a value was corrupted in this machine's memory")
 		}
 	}
 	return found, nil
+}
+
+func isIntact(value []byte) bool {
+	v, err := compressed.Parse(value)
+	return err == nil && v.Intact()
 }
 
 // valueLen returns the length of the value that the client has sent.
@@ -170,7 +178,7 @@ func withValues[M proto.Message](a *applier, body []byte, r M, fn func(M) (Reply
 		return with(body, r, fn)
 	}
 	return with(body, r, func(r M) (_ Reply, err error) {
-		if a.compressed, err = untag(r); err != nil {
+		if a.compressed, err = untag(r, body); err != nil {
 			return Reply{}, err
 		}
 		return fn(r)

@@ -75,11 +75,23 @@ func TestCompress_DoesNotLowerTheCostOfReads(t *testing.T) {
 }
 
 func TestApply_RefusesAValueThatWasCorruptedBeforeTheLog(t *testing.T) {
-	m := machineOfFormat(t, compressedFormat)
-	put := m.Compress(PutCommand(Identity{Root: true}, compressiblePut(4000)))
-	put[len(put)/2]++
-	if _, err := ParseResult(mustApply(t, m, 2, put)[0]); !errors.Is(err, errCorruptValue) || m.Store().Revision() != 1 {
-		t.Errorf("%v at revision %d, want errCorruptValue and no change", err, m.Store().Revision())
+	m, r := machineOfFormat(t, compressedFormat), compressiblePut(compressed.MinLen)
+	for bit := range 8 * len(compressed.Compress(r.Value)) {
+		put := m.Compress(PutCommand(Identity{Root: true}, r))
+		put[len(put)-1-bit/8] ^= 1 << (bit % 8)
+		if _, err := ParseResult(mustApply(t, m, uint64(2+bit), put)[0]); !errors.Is(err, errCorruptValue) || m.Store().Revision() != 1 {
+			t.Fatalf("bit %d: %v at revision %d, want errCorruptValue and no change", bit, err, m.Store().Revision())
+		}
+	}
+}
+
+// The other members apply the command, and the digest would not show the difference.
+func TestUntag_StopsAMemberWhoseOwnCopyIsCorrupt(t *testing.T) {
+	r := &pb.PutRequest{Value: compressed.Compress(compressiblePut(4000).Value)}
+	body, _ := proto.Marshal(r)
+	r.Value[len(r.Value)/2]++
+	if _, err := untag(r, body); err == nil || isRequestError(err) {
+		t.Errorf("got %v, want an error that is no result", err)
 	}
 }
 
@@ -124,11 +136,11 @@ func FuzzCompressor(f *testing.F) {
 		if !c.compress(body, txnValuePath) || proto.Unmarshal(body, want) != nil {
 			return
 		}
-		_, _ = untag(proto.Clone(want)) // must not panic
+		_, _ = untag(proto.Clone(want), body) // must not panic
 		if err := proto.Unmarshal(c.rewrite(nil, body, txnValuePath), got); err != nil {
 			t.Fatal(err)
 		}
-		puts, err := untag(got)
+		puts, err := untag(got, nil)
 		for put := range puts {
 			put.Value, _ = compressed.Value(put.Value).AppendTo(nil)
 		}

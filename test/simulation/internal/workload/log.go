@@ -179,7 +179,7 @@ func splitCommand(c []byte) (kind byte, who caller, body []byte) {
 
 // decodeRequest decodes the body of a command, and expands its values.
 func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {
-	const taggedFlag, compressedHeader = 4, 9
+	const taggedFlag, plainTag, compressedHeader = 4, 0xfe, 9
 	if err := proto.Unmarshal(body, request); err != nil || command[2]&taggedFlag == 0 {
 		return err
 	}
@@ -191,7 +191,7 @@ func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (e
 	for _, op := range slices.Concat(txn.Success, txn.Failure) {
 		switch put := op.GetRequestPut(); {
 		case len(put.GetValue()) == 0:
-		case put.Value[0] == 0:
+		case put.Value[0] == plainTag:
 			put.Value = put.Value[1:]
 		default:
 			if put.Value, err = s2.Decode(nil, put.Value[compressedHeader:]); err != nil {
