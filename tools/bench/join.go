@@ -91,7 +91,7 @@ func addEtcd(ctx context.Context, s *session, m *member) (caughtUp time.Time, er
 		return caughtUp, err
 	}
 	if err := m.retry(ctx, func() error {
-		time.Sleep(joinInterval) // Each request costs the member milliseconds.
+		time.Sleep(joinInterval) // The applied index can only be polled, and faster polling would slow the member down.
 		return checkApplied(ctx, "http://"+m.metricsAddress+"/metrics", leader.RaftIndex)
 	}); err != nil {
 		return caughtUp, err

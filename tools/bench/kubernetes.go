@@ -57,7 +57,7 @@ const (
 	leaseBytes, eventBytes, nodeBytes = 350, 800, 6000
 )
 
-// resources are prefixes for each of which every apiserver has a connection. The
+// resources are key prefixes. An apiserver has one connection per resource. The
 // first have the objects of this workload.
 var resources = []string{
 	"leases", "pods", "events", "minions", "configmaps",

@@ -134,7 +134,7 @@ func (r *report) podsTable() table {
 	if len(r.Pods) == 0 {
 		return table{}
 	}
-	note := fmt.Sprintf("One member has %s pods of %.1f KB, each of which compresses about six to one. %d writers on one connection create them and update each %d times "+
+	note := fmt.Sprintf("One member has %s pods of %.1f KB, with a gzip compression ratio of about 6:1. %d writers on one connection create them and update each %d times "+
 		"with compare-and-swap, while one watch receives all events with prev_kv. CPU time and written bytes include background work. "+
 		"Snapshot, join and delete follow the compaction and a defragmentation, so both stores hold the same data. The new member joins as a learner, beside 20 puts a second. "+
 		"cleat's has caught up at its first linearizable get, and etcd's when it has applied the snapshot, because it may then wait for a timeout of 7 s.",
