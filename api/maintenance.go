@@ -4,9 +4,6 @@ package api
 
 import (
 	"context"
-	"crypto/sha256"
-	"errors"
-	"io"
 	"math"
 	"regexp"
 	"strings"
@@ -182,52 +179,3 @@ func (s *maintenanceServer) downgrade(_ context.Context, _ call, r *pb.Downgrade
 // versionFormat matches what etcd accepts as a version: two numbers, or a
 // semantic version.
 var versionFormat = regexp.MustCompile(`^\d+\.\d+(\.\d+(-[0-9A-Za-z.-]+)?(\+[0-9A-Za-z.-]+)?)?$`)
-
-// Snapshot is a file that is sent to a client.
-type Snapshot interface {
-	Size() int64
-	io.ReaderAt
-	io.Closer
-}
-
-// snapshotChunkBytes is the size of one message's part of a snapshot, as in
-// etcd.
-const snapshotChunkBytes = 32 << 10
-
-// snapshot sends this member's state in etcd's file format, followed by its
-// SHA-256, with which client tools verify it.
-func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
-	if err := stream.receive(&pb.SnapshotRequest{}); err != nil {
-		return err
-	}
-	if s.newSnapshot == nil {
-		return status.Error(codes.Unimplemented, "cleat: this member makes no snapshots")
-	}
-	began := time.Now()
-	saved, err := s.newSnapshot(stream.ctx)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, saved.Close()) }()
-	made := time.Now()
-	hash := sha256.New()
-	chunk := make([]byte, snapshotChunkBytes)
-	for offset, size := int64(0), saved.Size(); offset < size; {
-		n := int(min(size-offset, snapshotChunkBytes))
-		if _, err := saved.ReadAt(chunk[:n], offset); err != nil {
-			return err
-		}
-		hash.Write(chunk[:n])
-		offset += int64(n)
-		if err := stream.send(&pb.SnapshotResponse{RemainingBytes: uint64(size - offset), Blob: chunk[:n], Version: storageVersion}); err != nil {
-			return err
-		}
-	}
-	if err := stream.send(&pb.SnapshotResponse{Blob: hash.Sum(nil), Version: storageVersion}); err != nil {
-		return err
-	}
-	s.metrics.snapshots.Observe(time.Since(began).Seconds())
-	s.log.Info("snapshot sent", "bytes", saved.Size(),
-		"making", made.Sub(began).Round(time.Millisecond), "sending", time.Since(made).Round(time.Millisecond))
-	return nil
-}

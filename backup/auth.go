@@ -52,22 +52,11 @@ func encode(m proto.Message) []byte {
 	return raw
 }
 
-func writeAuth(w *file.Writer, c auth.Content) {
+func writeAuth(w *tableWriter, c auth.Content) {
 	buckets := authBuckets(c)
 	for _, name := range []string{file.Auth, file.AuthRoles, file.AuthUsers} {
 		putAll(w, name, buckets[name])
 	}
-}
-
-// maxAuthSize returns the maximum size of what writeAuth writes. Long names
-// count more than once: branch pages contain keys too.
-func maxAuthSize(c auth.Content) (size int64) {
-	for _, pairs := range authBuckets(c) {
-		for key, value := range pairs {
-			size += file.MaxEntrySize(int64(len(key)+len(value))) + 2*file.MaxEntrySize(int64(len(key)))
-		}
-	}
-	return size
 }
 
 // readAuth reads users and roles. It returns ErrDamaged for records that etcd

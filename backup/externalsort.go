@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"slices"
@@ -22,12 +23,13 @@ import (
 type externalSort struct {
 	file   *os.File
 	memory int
-	pause  func() error // called after every pauseEvery pairs
+	pause  func() error // called after every pauseEvery pairs that it writes
 
 	buffer []byte // encoded as in a run
 	index  []pairRef
 	runs   []fileRange
-	size   int64 // of the file
+	size   int64  // of the file
+	sum    uint64 // of the pairs' checksums
 }
 
 // pairRef refers to a pair in buffer. It contains the first bytes of the key to
@@ -54,6 +56,9 @@ const (
 	minReadAhead = 4 << 10
 	maxReadAhead = 256 << 10
 
+	// maxFieldBytes is more than any record has.
+	maxFieldBytes = 1 << 30
+
 	// pauseEvery is the number of pairs between two pauses.
 	pauseEvery = 64
 )
@@ -74,10 +79,19 @@ func (s *externalSort) add(key, value []byte) error {
 	if size := len(s.buffer) + need; size > smallSortMemory && cap(s.buffer) < s.memory {
 		s.buffer = append(make([]byte, 0, s.memory), s.buffer...)
 	}
+	s.sum += pairSum(key, value)
 	s.index = append(s.index, pairRef{firstBytes(key), len(s.buffer)})
 	s.buffer = appendPair(s.buffer, key, value)
 	return nil
 }
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func pairSum(key, value []byte) uint64 {
+	return uint64(crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value))
+}
+
+var errCorruptRun = errors.New("sort: a temporary file has other data than was written; check the disk")
 
 func firstBytes(key []byte) uint64 {
 	var b [8]byte
@@ -138,12 +152,21 @@ func (s *externalSort) spill() error {
 	return nil
 }
 
-// each calls fn for all pairs in order. The slices are valid only during the
-// call. An error from fn stops it. The sort cannot be used afterwards.
-func (s *externalSort) each(fn func(key, value []byte) error) error {
-	fn = paused(s.pause, fn)
+// finish is called after the last pair.
+func (s *externalSort) finish() error {
 	if len(s.runs) == 0 {
 		s.sort()
+		return nil
+	}
+	err := s.spill()
+	s.buffer, s.index = nil, nil
+	return err
+}
+
+// each calls fn for all pairs of a finished sort in order. The slices are valid only during
+// the call. An error from fn stops it. A corrupt file may be noticed only at the end.
+func (s *externalSort) each(fn func(key, value []byte) error) error {
+	if len(s.runs) == 0 {
 		for _, p := range s.index {
 			key, value, _ := pairAt(s.buffer[p.at:])
 			if err := fn(key, value); err != nil {
@@ -152,10 +175,6 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 		}
 		return nil
 	}
-	if err := s.spill(); err != nil {
-		return err
-	}
-	s.buffer, s.index = nil, nil
 	ahead := min(max(s.memory/len(s.runs), minReadAhead), maxReadAhead)
 	var runs runHeap
 	for _, r := range s.runs {
@@ -167,12 +186,14 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	}
 	heap.Init(&runs)
 	var value []byte
+	var sum uint64
 	for len(runs) > 0 {
 		h := runs[0]
 		var err error
 		if value, err = readField(h.from, value); err != nil {
 			return fmt.Errorf("sort: read: %w", unexpectedEOF(err))
 		}
+		sum += pairSum(h.key, value)
 		if err := fn(h.key, value); err != nil {
 			return err
 		}
@@ -185,6 +206,9 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 		default:
 			heap.Fix(&runs, 0)
 		}
+	}
+	if sum != s.sum {
+		return errCorruptRun
 	}
 	return nil
 }
@@ -227,6 +251,9 @@ func readField(r *bufio.Reader, into []byte) ([]byte, error) {
 	n, err := binary.ReadUvarint(r)
 	if err != nil {
 		return nil, err
+	}
+	if n > maxFieldBytes {
+		return nil, errCorruptRun
 	}
 	into = slices.Grow(into[:0], int(n))[:n]
 	_, err = io.ReadFull(r, into)

@@ -36,6 +36,9 @@ func TestExternalSort_MergesRuns(t *testing.T) {
 		}
 		slices.Sort(want)
 		var got []string
+		if err := s.finish(); err != nil {
+			t.Fatal(err)
+		}
 		if err := s.each(func(key, _ []byte) error { got = append(got, string(key)); return nil }); err != nil {
 			t.Fatal(err)
 		}
@@ -61,6 +64,9 @@ func TestExternalSort_LargeValuesNeedLittleMemory(t *testing.T) {
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
+	if err := s.finish(); err != nil {
+		t.Fatal(err)
+	}
 	if err := s.each(func(_, value []byte) error { return nil }); err != nil {
 		t.Fatal(err)
 	}

@@ -13,19 +13,11 @@ import (
 // keys, and issued and revoked certificates. It gets a bucket of its own, which
 // etcd and its tools keep and ignore.
 
-func (s *Source) writeLedger(w *file.Writer) error {
+func (s *Source) writeLedger(w *tableWriter) error {
 	if err := w.Bucket(file.Ledger); err != nil {
 		return err
 	}
-	return s.View.Ledger(paused(s.Pause, w.Put))
-}
-
-func (s *Source) maxLedgerSize() (size int64, err error) {
-	err = s.View.Ledger(func(key, value []byte) error {
-		size += file.MaxEntrySize(int64(len(key)+len(value))) + file.MaxEntrySize(int64(len(key)))
-		return nil
-	})
-	return size, err
+	return s.View.Ledger(w.Put)
 }
 
 // WalkLedger calls fn for each ledger item in a snapshot; one from etcd has

@@ -14,22 +14,14 @@ import (
 // etcd keeps no times and users of revisions, so they get a bucket of their own, as
 // the ledger does. It is missing if the cluster has none.
 
-func (s *Source) writeOrigins(w *file.Writer) error {
+func (s *Source) writeOrigins(w *tableWriter) error {
 	begin := sync.OnceValue(func() error { return w.Bucket(file.Origins) })
-	return s.View.Origins(time.Now(), paused(s.Pause, func(key, value []byte) error {
+	return s.View.Origins(time.Now(), func(key, value []byte) error {
 		if err := begin(); err != nil {
 			return err
 		}
 		return w.Put(key, value)
-	}))
-}
-
-func (s *Source) maxOriginsSize() (size int64, err error) {
-	err = s.View.Origins(time.Now(), func(key, value []byte) error {
-		size += file.MaxEntrySize(int64(len(key) + len(value)))
-		return nil
 	})
-	return size, err
 }
 
 func checkOrigins(s *file.Reader) error {

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -18,10 +19,36 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
+// writeTables writes everything except keys and ledger.
+func (s *Source) writeTables(w *tableWriter) error {
+	leases, err := s.View.Leases()
+	if err != nil {
+		return err
+	}
+	membership, err := s.View.Membership()
+	if err != nil {
+		return err
+	}
+	rules, err := s.View.Rules()
+	if err != nil {
+		return err
+	}
+	// Clients may choose negative IDs, whose keys come last.
+	slices.SortFunc(leases, func(a, b lease.Lease) int { return cmp.Compare(uint64(a.ID), uint64(b.ID)) })
+	_ = w.Bucket(file.Lease) // the writer keeps its first error, here and below
+	for _, l := range leases {
+		_ = w.Put(encodeLease(l))
+	}
+	s.writeMeta(w, membership)
+	writeMembership(w, membership)
+	writeAuth(w, rules.Content())
+	return nil
+}
+
 // The buckets for members, alarms and settings only show where a snapshot comes
 // from. A restored cluster gets new ones.
 
-func (s *Source) writeMeta(w *file.Writer, membership state.Membership) {
+func (s *Source) writeMeta(w *tableWriter, membership state.Membership) {
 	conf := confState{Voters: []uint64{}}
 	for _, m := range membership.Members {
 		switch {
@@ -68,14 +95,14 @@ func encodeJSON(v any) []byte {
 	return raw
 }
 
-func putAll(w *file.Writer, bucket string, pairs map[string][]byte) {
-	_ = w.Bucket(bucket) // the writer keeps its first error until Close
+func putAll(w *tableWriter, bucket string, pairs map[string][]byte) {
+	_ = w.Bucket(bucket) // the writer keeps its first error
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
 		_ = w.Put([]byte(key), pairs[key])
 	}
 }
 
-func writeMembership(w *file.Writer, membership state.Membership) {
+func writeMembership(w *tableWriter, membership state.Membership) {
 	alarms, members, removed := map[string][]byte{}, map[string][]byte{}, map[string][]byte{}
 	for _, a := range membership.Alarms {
 		alarms[string(encode(&pb.AlarmMember{MemberID: a.Member, Alarm: a.Type}))] = nil

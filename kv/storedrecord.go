@@ -16,7 +16,7 @@ import (
 //
 //	0 | length of the head | head: the Record without its value | compressed.Value
 //
-// No protobuf message begins with a zero. Only expanded records leave the package, so
+// No protobuf message begins with a zero. Other packages can read only expanded records, so
 // no result, cost or hash depends on the form.
 type storedRecord []byte
 

@@ -5,6 +5,7 @@ package kv
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -92,6 +93,12 @@ func (v *View) clone(o *pebble.IterOptions) (*pebble.Iterator, error) {
 // MaxSize returns an upper bound for the bytes of all keys and values, from
 // Pebble's statistics. It includes compacted versions that are not deleted yet.
 func (v *View) MaxSize() (int64, error) {
+	stored, err := v.MaxPackedSize()
+	return min(stored+v.saved, stored*compressed.MaxRatio), err
+}
+
+// MaxPackedSize is [View.MaxSize] for values that stay compressed.
+func (v *View) MaxPackedSize() (int64, error) {
 	levels, err := v.store.db.SSTables(pebble.WithProperties())
 	if err != nil {
 		return 0, v.store.readFailed(err)
@@ -103,8 +110,7 @@ func (v *View) MaxSize() (int64, error) {
 		}
 	}
 	m := v.store.db.Metrics()
-	stored := int64(size + m.BlobFiles.ValueSize + m.MemTable.Size)
-	return min(stored+v.saved, stored*compressed.MaxRatio), nil
+	return int64(size + m.BlobFiles.ValueSize + m.MemTable.Size), nil
 }
 
 // Change is one version of a key, or its deletion, which has no record.
@@ -120,14 +126,43 @@ type Change struct {
 // the newest version of each key before it, as a compaction keeps them. The
 // order is by key, newest first. The slices are valid only during the call. An
 // error from fn stops it.
-func (v *View) Changes(fn func(Change) error) (err error) {
+func (v *View) Changes(fn func(Change) error) error {
+	var buffer []byte
+	return v.PackedChanges(func(c Change, r PackedRecord) (err error) {
+		if c.Record, err = v.store.expandIn(&buffer, storedRecord(r)); err != nil {
+			return err
+		}
+		return fn(c)
+	})
+}
+
+// PackedRecord is a [Record], or a shorter form of one that only this process may read.
+type PackedRecord []byte
+
+// Len returns the length of the Record.
+func (p PackedRecord) Len() (int, error) {
+	r, err := parseStoredRecord(p)
+	return r.size(), err
+}
+
+// AppendTo appends the Record.
+func (p PackedRecord) AppendTo(dst []byte) ([]byte, error) {
+	r, err := parseStoredRecord(p)
+	if err != nil {
+		return nil, err
+	}
+	return r.appendTo(dst)
+}
+
+// PackedChanges is [View.Changes] with a packed record instead of the change's own.
+func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	s := v.store
 	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
 	if err != nil {
 		return s.readFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	var last, buffer []byte
+	var last []byte
 	compacted := false // a version at or before the compaction was seen
 	for ok := it.First(); ok; ok = it.Next() {
 		key, main, deleted, err := decodeVersionedKey(it.Key())
@@ -154,11 +189,10 @@ func (v *View) Changes(fn func(Change) error) (err error) {
 		if err != nil {
 			return s.readFailed(err)
 		}
-		record, err := s.expandIn(&buffer, stored)
-		if err != nil {
-			return err
+		if _, value := stored.split(); value != nil && !value.Intact() {
+			return s.readFailed(fmt.Errorf("%w of revision %d: %w", errCorrupt, main, compressed.ErrCorrupt))
 		}
-		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key, Record: record}); err != nil {
+		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key}, PackedRecord(stored)); err != nil {
 			return err
 		}
 	}

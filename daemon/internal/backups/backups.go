@@ -14,7 +14,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -196,13 +195,15 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
-	data := io.NewSectionReader(snapshot.Snapshot, 0, snapshot.Size())
+	if err := s.checkFolderSpace(store, snapshot.Size()); err != nil {
+		return archive.Backup{}, err
+	}
 	total.Store(2 * snapshot.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)
 		return snapshot.pause()
 	}
-	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, data, pause)
+	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, snapshot.Stream, pause)
 	if err != nil {
 		return saved, err
 	}

@@ -5,19 +5,23 @@ package backups
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/backup"
+	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 )
 
-// Snapshot writes a snapshot in etcd's format to a temporary file without a
-// name. It writes one at a time, so that the check for free disk space is right
-// for each.
+// Snapshot returns a snapshot in etcd's format. It writes the temporary files of one at a
+// time, so that the check for free disk space is right for each.
 func (s *Service) Snapshot(ctx context.Context) (api.Snapshot, error) {
 	saved, _, err := s.TakeSnapshot(ctx)
 	if err != nil {
@@ -43,7 +47,7 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	}
 	revision = view.Revision()
 	pause := s.newPause(ctx)
-	saved, err := backup.Save(backup.Source{
+	saved, err := backup.NewStream(backup.Source{
 		View: view, Term: s.Node.Status().Term, Dir: s.dir, Free: s.reserve.FreeAboveReserve, Pause: pause,
 	})
 	if err = errors.Join(err, view.Close()); err != nil && saved != nil {
@@ -55,7 +59,7 @@ func (s *Service) TakeSnapshot(ctx context.Context) (_ *PacedSnapshot, revision 
 	case err != nil:
 		return nil, 0, err
 	}
-	return &PacedSnapshot{Snapshot: saved, pause: pause}, revision, nil
+	return &PacedSnapshot{Stream: saved, pause: pause}, revision, nil
 }
 
 func (s *Service) errNotReplayed() error {
@@ -82,15 +86,46 @@ func (s *Service) newPause(ctx context.Context) func() error {
 	return func() error { return pacer.Pause(ctx) }
 }
 
-// PacedSnapshot throttles its reader.
+// PacedSnapshot is a stream as an api.Snapshot.
 type PacedSnapshot struct {
-	*backup.Snapshot
+	*backup.Stream
 	pause func() error
+	next  int64 // offset
 }
 
+// ReadAt throttles its caller, who must read in order.
 func (s *PacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
+	if at != s.next {
+		return 0, fmt.Errorf("backups: a snapshot is read at offset %d instead of %d", at, s.next)
+	}
 	if err := s.pause(); err != nil {
 		return 0, err
 	}
-	return s.Snapshot.ReadAt(b, at)
+	n, err := io.ReadFull(s.Stream, b)
+	s.next += int64(n)
+	return n, err
+}
+
+// checkFolderSpace refuses a backup that would take the reserve of the data directory.
+func (s *Service) checkFolderSpace(store archive.Store, size int64) error {
+	folder, isFolder := store.(archive.Folder)
+	if !isFolder || device(folder.Path) != device(s.dir) {
+		return nil
+	}
+	free, err := s.reserve.FreeAboveReserve()
+	if err != nil || size <= free {
+		return err
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"cleat: %v: the file needs %d MiB in %s, %d MiB are available: free disk space, or set backup-to to another disk",
+		backup.ErrNoSpace, size>>20+1, folder.Path, max(free, 0)>>20)
+}
+
+// device returns that of a directory, or of its parent if it is yet to be created.
+func device(dir string) uint64 {
+	var info unix.Stat_t
+	if unix.Stat(dir, &info) != nil {
+		_ = unix.Stat(filepath.Dir(filepath.Clean(dir)), &info) // the backup fails with the cause
+	}
+	return uint64(info.Dev)
 }

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"crypto/sha256"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Snapshot is a file that is sent to a client. It is read once, in order.
+type Snapshot interface {
+	Size() int64
+	io.ReaderAt
+	io.Closer
+}
+
+// snapshotChunkBytes keeps a message within 32 KiB. For a larger one, gRPC's client clears a
+// buffer of 1 MiB.
+const snapshotChunkBytes = 31 << 10
+
+// snapshotBlockBytes are read and hashed at a time.
+const snapshotBlockBytes = 8 * snapshotChunkBytes
+
+// snapshot sends this member's state in etcd's file format, followed by its
+// SHA-256, with which client tools verify it.
+func (s *maintenanceServer) snapshot(stream *rpcStream) (err error) {
+	if err := stream.receive(&pb.SnapshotRequest{}); err != nil {
+		return err
+	}
+	if s.newSnapshot == nil {
+		return status.Error(codes.Unimplemented, "cleat: this member makes no snapshots")
+	}
+	began := time.Now()
+	saved, err := s.newSnapshot(stream.ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, saved.Close()) }()
+	made := time.Now()
+	if err := sendSnapshot(stream, saved); err != nil {
+		return err
+	}
+	s.metrics.snapshots.Observe(time.Since(began).Seconds())
+	s.log.Info("snapshot sent", "bytes", saved.Size(),
+		"making", made.Sub(began).Round(time.Millisecond), "sending", time.Since(made).Round(time.Millisecond))
+	return nil
+}
+
+// sendSnapshot hashes a block while it sends that and reads the next. Without instructions
+// for SHA-256, the hash takes as long as the rest.
+func sendSnapshot(stream *rpcStream, saved Snapshot) error {
+	hash := sha256.New()
+	var hashing sync.WaitGroup
+	defer hashing.Wait()
+	free, hashed := make([]byte, snapshotBlockBytes), make([]byte, snapshotBlockBytes)
+	for left := saved.Size(); left > 0; free, hashed = hashed, free {
+		block := free[:min(left, snapshotBlockBytes)]
+		if _, err := saved.ReadAt(block, saved.Size()-left); err != nil {
+			return err
+		}
+		hashing.Wait()
+		hashing.Go(func() { hash.Write(block) })
+		for chunk := range slices.Chunk(block, snapshotChunkBytes) {
+			left -= int64(len(chunk))
+			if err := stream.send(&pb.SnapshotResponse{RemainingBytes: uint64(left), Blob: chunk, Version: storageVersion}); err != nil {
+				return err
+			}
+		}
+	}
+	hashing.Wait()
+	return stream.send(&pb.SnapshotResponse{Blob: hash.Sum(nil), Version: storageVersion})
+}
