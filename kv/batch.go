@@ -30,13 +30,16 @@ type Batch struct {
 	upgraded    bool     // see Upgrade
 	saved       int64    // see metaSaved
 	committed   bool
+
+	// About what Txn.DeleteKeys writes, and the part of that which is not in batch.
+	deletedBytes, largeBytes int
 }
 
 // Revision returns the revision after the transactions so far.
 func (b *Batch) Revision() int64 { return b.revision }
 
 // Size returns about how many bytes the batch has written.
-func (b *Batch) Size() int { return b.batch.Len() }
+func (b *Batch) Size() int { return b.batch.Len() + b.largeBytes }
 
 // NewBatch starts a batch.
 func (s *Store) NewBatch() *Batch {
@@ -161,13 +164,12 @@ func (b *Batch) Commit(applied uint64) error {
 		return s.failRead(b.err)
 	}
 	defer s.countCommit(b.batch.Count())()
-	if err := b.batch.Commit(pebble.NoSync); err != nil {
+	if err := b.write(); err != nil {
 		return s.fail(err)
 	}
 	b.committed = true
 	s.upgraded.Store(b.upgraded)
 	s.saved.Store(b.saved)
-	s.committedBytes.Add(int64(b.batch.Len()))
 	s.batchReader.committed()
 	s.applied.Store(applied)
 	if s.Salvaging() {
@@ -187,14 +189,23 @@ func (b *Batch) Commit(applied uint64) error {
 	for _, r := range b.compactions {
 		s.compactor.enqueue(r)
 	}
-	s.throttle.wait(b.batch.Len(), s.metrics)
+	s.throttle.wait(b.Size(), s.metrics)
 	return nil
+}
+
+func (b *Batch) write() error {
+	if b.largeBytes > 0 {
+		return b.ingest()
+	}
+	err := b.batch.Commit(pebble.NoSync)
+	b.store.committedBytes.Add(int64(b.batch.Len()))
+	return err
 }
 
 // cacheEvents keeps the batch's events for watchers, unless some are missing.
 // Cached counts do not rely on replayed changes, because a compacted
 // history does not begin with the creation of its keys, nor on a transaction that
-// has changed a key twice.
+// has changed a key twice, nor on a large delete.
 func (s *Store) cacheEvents(b *Batch) {
 	if b.incomplete {
 		s.resetEvents(b.revision + 1)

@@ -14,9 +14,10 @@ import (
 
 // batchReader reads keys for the open batch, including what the batch has
 // written. A new Pebble iterator for each look-up would cost more than the put
-// itself, so it keeps one and combines three sources:
+// itself, so it keeps one and combines four sources:
 //
 //	pending       the versions that the open batch has written
+//	deletes       its large deletes
 //	record cache  the newest versions committed since the iterator was created, and more
 //	iterator      the committed data at the time the iterator was created
 //
@@ -39,6 +40,7 @@ type batchReader struct {
 	pending     map[string]pendingVersions
 	pendingKeys pendingKeys // of pending
 	mostPending int         // the most keys that this map has held
+	deletes     largeDeletes
 
 	seek []byte // buffer for keys
 }
@@ -152,6 +154,9 @@ func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
 	if p, known := b.pending[string(key)]; known {
 		return p.newest.record, nil
 	}
+	if b.deletes.revisionOf(key) != 0 {
+		return nil, nil
+	}
 	v, known, generation := b.store.recordCache.find(key, headOnly)
 	if known {
 		return v.record, nil
@@ -206,11 +211,28 @@ func (b *batchReader) addPending(key []byte, v version) {
 	b.pending[string(key)] = p.with(v)
 }
 
-// committed moves the batch's versions to the record cache.
+// addLargeDelete adds a version to the keys that are pending, so that those have all
+// versions from their first on.
+func (b *batchReader) addLargeDelete(d *largeDelete) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for key := range d.keys.within(everythingAndEmptyKey) {
+		b.store.batchSteps.Add(1)
+		if p, known := b.pending[string(key)]; known {
+			b.pending[string(key)] = p.with(version{main: d.first.main})
+		}
+	}
+	b.deletes = append(b.deletes, d)
+}
+
+// committed moves the batch's versions to the record cache. A large delete empties that.
 func (b *batchReader) committed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.pending) > 0 {
+	if len(b.deletes) > 0 {
+		b.store.recordCache.reset()
+		b.closeIterLocked()
+	} else if len(b.pending) > 0 {
 		b.store.recordCache.addCommitted(b.pending)
 		b.behind = true
 	}
@@ -225,7 +247,7 @@ func (b *batchReader) discard() {
 
 func (b *batchReader) discardLocked() {
 	keys := len(b.pending)
-	b.pendingKeys = pendingKeys{}
+	b.pendingKeys, b.deletes = pendingKeys{}, nil
 	b.mostPending = max(b.mostPending, keys)
 	if keys > maxPending || keys > 0 && b.mostPending > maxPendingSlack*keys {
 		b.pending, b.mostPending = make(map[string]pendingVersions), 0
@@ -248,9 +270,13 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	}
 	cursor := b.pendingKeys.from(r.Key, b.pending)
 	pending, more := cursor.next(r)
+	deletes := b.deletes.within(r)
 	// visit is called for each key once, with what is on disk.
 	visit := func(key []byte, newest int64, exists bool) error {
 		k := Visited{Key: key, Exists: exists, store: b.store, it: it}
+		if deleted := deletes.revisionOf(key); deleted != 0 {
+			k.Exists, newest = exists && main < deleted, deleted
+		}
 		if more && pending == string(key) {
 			p := b.pending[pending]
 			if v, found := p.at(main); found {

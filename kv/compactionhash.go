@@ -75,18 +75,16 @@ func (c *compactor) hash(next *compaction) error {
 // hashEntries adds a chunk of the changes from a revision up to rev, and returns where the
 // next chunk starts. It reads no records if the history has their checksums.
 func (s *Store) hashEntries(sum *checksum, from, rev int64) (next int64, err error) {
-	changes, next, err := s.history(everythingAndEmptyKey, from, rev, maxChunkBytes)
-	if err != nil {
-		return 0, err
-	}
-	if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.length == 0 }) {
-		return next, s.hashRecords(sum, changes)
-	}
-	for _, c := range changes {
-		sum.addChange(c, nil)
-		*sum = sum.followedBy(c.sum)
-	}
-	return next, nil
+	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
+		if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.length == 0 }) {
+			return s.hashRecords(sum, changes)
+		}
+		for _, c := range changes {
+			sum.addChange(c, nil)
+			*sum = sum.followedBy(c.sum)
+		}
+		return nil
+	})
 }
 
 // hashBeforeCompaction returns the hash that the history up to rev had before

@@ -21,6 +21,7 @@ type storedEvent struct {
 	deleted  bool
 	record   storedRecord
 	previous storedRecord // nil if it has to be looked up; see Store.Previous
+	large    *largeDelete // if set, the event stands for all of its keys
 }
 
 // newEvent returns the event of a change. It ignores the record of a deletion.
@@ -31,9 +32,14 @@ func newEvent(key []byte, main int64, deleted bool, record storedRecord) storedE
 	return storedEvent{deleted: deleted, record: record}
 }
 
-func (s *Store) expandEvents(stored []storedEvent) ([]Event, error) {
+// expandEvents takes only the keys of r from a large delete.
+func (s *Store) expandEvents(stored []storedEvent, r Range) ([]Event, error) {
 	events := slices.Grow([]Event(nil), len(stored))
 	for _, e := range stored {
+		if e.large != nil {
+			events = slices.AppendSeq(events, e.large.events(r))
+			continue
+		}
 		record, err := s.expand(e.record)
 		if err != nil {
 			return nil, err
@@ -65,6 +71,7 @@ type cachedRevision struct {
 	main   int64
 	events []storedEvent
 	bytes  int
+	large  bool // it has a large delete
 }
 
 func newEventCache(limit int, next int64) *eventCache {
@@ -99,6 +106,9 @@ func (c *eventCache) append(events []storedEvent, last int64) {
 		part := cachedRevision{main: main, events: events[:n:n]}
 		for _, e := range part.events {
 			part.bytes += len(e.record) + len(e.previous) + 64 // memory of an event beside its records
+			if e.large != nil {
+				part.bytes, part.large = part.bytes+e.large.keys.bytes, true
+			}
 		}
 		c.revisions, c.bytes = append(c.revisions, part), c.bytes+part.bytes
 		events = events[n:]
@@ -129,11 +139,13 @@ func (c *eventCache) read(r Range, from, to int64, maxBytes int) (events []store
 	i := c.searchLocked(from)
 	size := 0
 	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
-		if size >= maxBytes && size > 0 {
+		if size >= maxBytes && size > 0 || c.revisions[i].large && c.revisions[i].main > from {
 			return events, c.revisions[i].main, true
 		}
 		for _, e := range c.revisions[i].events {
-			if r.contains(e.record.head().Key()) {
+			if e.large != nil {
+				events, size = append(events, e), size+e.large.keys.bytes
+			} else if r.contains(e.record.head().Key()) {
 				events, size = append(events, e), size+e.record.size()
 			}
 		}
@@ -173,6 +185,16 @@ func (c *eventCache) visit(r Range, from, to int64, fn func(storedEvent) bool) b
 		}
 	}
 	return true
+}
+
+// revision returns the zero value for one that is not cached. Its events never change.
+func (c *eventCache) revision(main int64) cachedRevision {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if i := c.searchLocked(main); i < len(c.revisions) && c.revisions[i].main == main {
+		return c.revisions[i]
+	}
+	return cachedRevision{}
 }
 
 // searchLocked returns the index of the first cached revision from a revision on.

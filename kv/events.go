@@ -37,7 +37,7 @@ func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, n
 	if err != nil {
 		return nil, 0, err
 	}
-	events, err = s.expandEvents(stored)
+	events, err = s.expandEvents(stored, r)
 	return events, next, err
 }
 
@@ -79,7 +79,7 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []st
 // ok is false if the event cache does not have revision from.
 func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
 	stored, next, ok := s.events.read(r, from, min(to, s.Revision()), maxBytes)
-	events, err := s.expandEvents(stored) // an error stops the store
+	events, err := s.expandEvents(stored, r) // an error stops the store
 	return events, next, ok && next > from && err == nil
 }
 
@@ -108,29 +108,52 @@ func (s *Store) changesByRevision(r Range, from, to int64, maxBytes int) (change
 // history reads the history entries of r in [from, to], without records. It
 // stops between two revisions once it has about maxBytes.
 func (s *Store) history(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
+	var parts [][]change
+	next, err = s.scanHistory(r, from, to, maxBytes, func(part []change) error {
+		parts = append(parts, part)
+		return nil
+	})
+	if len(parts) == 1 {
+		return parts[0], next, err
+	}
+	return slices.Concat(parts...), next, err
+}
+
+// scanHistory is history in parts, because one revision may have millions of changes.
+func (s *Store) scanHistory(r Range, from, to int64, maxBytes int, fn func([]change) error) (next int64, err error) {
 	it, err := s.newIter(&pebble.IterOptions{
 		LowerBound: historyKey(revision{main: from}), UpperBound: historyKey(revision{main: to + 1}),
 	})
 	if err != nil {
-		return nil, 0, s.readFailed(err)
+		return 0, s.readFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	size, seen := 0, int64(0)
+	var part []change
+	count, size, seen := 0, 0, int64(0)
 	for ok := it.First(); ok; ok = it.Next() {
 		c, err := s.changeAt(it)
 		if err != nil {
-			return nil, 0, err
+			return 0, err
 		}
-		if c.main != seen && (size >= maxBytes || len(changes) >= maxChunkChanges) {
-			return changes, c.main, nil
+		if c.main != seen && (size >= maxBytes || count >= maxChunkChanges) {
+			return c.main, fn(part)
+		}
+		if len(part) == maxChunkChanges {
+			if err := fn(part); err != nil {
+				return 0, err
+			}
+			part = nil
 		}
 		seen = c.main
 		if r.contains(c.key) {
-			changes = append(changes, c)
+			part, count = append(part, c), count+1
 			size += len(c.key) + max(int(c.sum.length), estimatedRecordBytes)
 		}
 	}
-	return changes, to + 1, s.iteratorError(it)
+	if err := s.iteratorError(it); err != nil {
+		return 0, err
+	}
+	return to + 1, fn(part)
 }
 
 // estimatedRecordBytes is the least size assumed for a record that has not been

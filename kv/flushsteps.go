@@ -12,11 +12,14 @@ type stepFS struct {
 	step func()
 }
 
+// ingestCategory marks the tables that a commit writes itself.
+const ingestCategory = "commit"
+
 func (f stepFS) Unwrap() vfs.FS { return f.FS }
 
 func (f stepFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := f.FS.Create(name, category)
-	if err != nil || category != "pebble-memtable-flush" && category != "pebble-manifest" {
+	if err != nil || category != "pebble-memtable-flush" && category != "pebble-manifest" && category != ingestCategory {
 		return file, err
 	}
 	f.step()

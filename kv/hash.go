@@ -123,16 +123,14 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 // key at revision keep, and no tombstones: older versions of etcd delete the one
 // at compacted and newer ones keep it. It returns where the next chunk starts.
 func (s *Store) hashChunk(sum *checksum, from, rev, compacted, keep int64) (next int64, err error) {
-	changes, next, err := s.history(everythingAndEmptyKey, from, rev, maxChunkBytes)
-	if err != nil {
-		return 0, err
-	}
-	old, recent := splitAtRevision(changes, compacted)
-	kept, err := s.newestAt(old, keep)
-	if err != nil {
-		return 0, err
-	}
-	return next, s.hashRecords(sum, append(kept, recent...))
+	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
+		old, recent := splitAtRevision(changes, compacted)
+		kept, err := s.newestAt(old, keep)
+		if err != nil {
+			return err
+		}
+		return s.hashRecords(sum, append(kept, recent...))
+	})
 }
 
 // hashRecords reads the records of changes, and adds them.

@@ -38,7 +38,7 @@ func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error)
 	}
 	full, err := read(&chunk)
 	h.ended = !full
-	events, corrupt := h.store.expandEvents(chunk.events)
+	events, corrupt := h.store.expandEvents(chunk.events, everything)
 	return events, cmp.Or(err, corrupt)
 }
 

@@ -88,15 +88,19 @@ func (m *metrics) observeCommit(start time.Time) {
 }
 
 func (m *metrics) countEvents(events []storedEvent) {
-	deleted, bytes := 0, 0
+	puts, deleted, bytes := 0, 0, 0
 	for _, e := range events {
-		if e.deleted {
+		switch {
+		case e.large != nil:
+			deleted += e.large.keys.count
+		case e.deleted:
 			deleted++
-			continue
+		default:
+			puts++
+			bytes += len(e.record.head().Key()) + e.record.valueLen()
 		}
-		bytes += len(e.record.head().Key()) + e.record.valueLen()
 	}
 	m.putBytes.Add(float64(bytes))
 	m.deletes.Add(float64(deleted))
-	m.puts.Add(float64(len(events) - deleted))
+	m.puts.Add(float64(puts))
 }

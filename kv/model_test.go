@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -47,6 +48,7 @@ func (p *pair) someRange() Range {
 
 // write commits a batch of a few transactions and compares what they read.
 func (p *pair) write() {
+	p.store.largeDeleteBytes = 1 + p.rand.IntN(400)
 	b := p.store.NewBatch()
 	defer b.Close()
 	for range 1 + p.rand.IntN(4) {
@@ -104,13 +106,26 @@ func (p *pair) deleteRange(txn *Txn, touched map[string]bool, repeats bool) {
 			return
 		}
 	}
-	removed := txn.Delete(r, true)
-	if fmt.Sprintf("%x", removed) != fmt.Sprintf("%x", doomed) {
+	if p.rand.IntN(3) > 0 {
+		p.deleteKeys(txn, r, doomed)
+	} else if removed := txn.Delete(r, true); fmt.Sprintf("%x", removed) != fmt.Sprintf("%x", doomed) {
 		p.t.Fatalf("delete %q removed %q, want %q", r, removed, doomed)
 	}
 	for _, record := range doomed {
 		touched[string(record.Key())] = true
 		p.model.add(modelChange{key: record.Key(), deleted: true})
+	}
+}
+
+func (p *pair) deleteKeys(txn *Txn, r Range, doomed []Record) {
+	got, want := map[string]int64{}, map[string]int64{}
+	for _, record := range doomed {
+		if record.Lease() != 0 {
+			want[string(record.Key())] = record.Lease()
+		}
+	}
+	if n := txn.DeleteKeys(r, func(key []byte, lease int64) { got[string(key)] = lease }); n != len(doomed) || !maps.Equal(got, want) {
+		p.t.Fatalf("delete %q removed %d keys with the leases %v, want %d and %v", r, n, got, len(doomed), want)
 	}
 }
 

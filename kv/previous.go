@@ -45,13 +45,7 @@ func (t *Txn) carried(previous storedRecord) storedRecord {
 
 // previous returns nil unless the event is cached and carries its previous record.
 func (c *eventCache) previous(key []byte, main int64) storedRecord {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	i := c.searchLocked(main)
-	if i == len(c.revisions) || c.revisions[i].main != main {
-		return nil
-	}
-	events := c.revisions[i].events
+	events := c.revision(main).events
 	for _, e := range events[:min(len(events), maxCarryingEvents)] {
 		if e.previous != nil && bytes.Equal(e.previous.head().Key(), key) {
 			return e.previous

@@ -219,7 +219,7 @@ func (c *recordCache) dropLocked() {
 	c.previous, c.current, c.bytes = nil, make(map[string]version), 0
 }
 
-// reset empties the cache after the store's content was replaced.
+// reset empties the cache after Pebble has ingested tables.
 func (c *recordCache) reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
-	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -25,11 +23,6 @@ const (
 	restoreDir = "restore"
 	// restoreTableBytes is the size of those tables.
 	restoreTableBytes = 64 << 20
-	// restoreSyncBytes are written to the disk at a time. A whole table at once
-	// would delay everybody else's writes.
-	restoreSyncBytes = 512 << 10
-	// restoreWriteBytes replaces Pebble's buffer, with which each block is a system call.
-	restoreWriteBytes = 256 << 10
 )
 
 // PreparedRestore is a checkpoint that is ready to replace the store's content.
@@ -51,7 +44,8 @@ func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, 
 	if err := s.err(); err != nil {
 		return nil, err
 	}
-	p := &PreparedRestore{store: s, tables: &tableBuilder{store: s, dir: s.restorePath(), visitTable: visitTable, numbers: map[string]uint64{}}}
+	w := tableWriter{store: s, dir: s.restorePath(), category: vfs.WriteCategoryUnspecified, tableBytes: restoreTableBytes}
+	p := &PreparedRestore{store: s, tables: &tableBuilder{tableWriter: w, visitTable: visitTable, numbers: map[string]uint64{}}}
 	if err := errors.Join(p.Close(), s.fs.MkdirAll(p.tables.dir, 0o700)); err != nil {
 		return nil, fmt.Errorf("kv: prepare: %w", err)
 	}
@@ -122,21 +116,12 @@ func (p *PreparedRestore) Install() error {
 		left = append(left, newest)
 	}
 	everything := pebble.KeyRange{Start: []byte{0, 0}, End: []byte{0xff, 0}}
-	ingested := make(chan error, 1)
-	go func() {
-		s.installing.Lock()
-		defer s.installing.Unlock()
+	err := s.addTables(func() error {
 		_, err := s.db.IngestAndExcise(context.Background(), p.tables.paths, nil, nil, everything)
-		ingested <- err
-	}()
-	select {
-	case err := <-ingested:
-		if err != nil {
-			return s.fail(fmt.Errorf("restore: %w", err))
-		}
-	case <-s.failed: // the ingestion may never end, or go on and panic in a closed Pebble
-		s.halting.Do(func() { close(s.halted) })
-		return s.err()
+		return err
+	})
+	if err != nil {
+		return s.fail(fmt.Errorf("restore: %w", err))
 	}
 	s.throttle.update(s.db)
 	s.blockCache.update(s.db)
@@ -151,15 +136,12 @@ func (p *PreparedRestore) Install() error {
 	return nil
 }
 
-// tableBuilder writes sorted pairs into tables.
+// tableBuilder checks the pairs of a checkpoint, and writes them into tables.
 type tableBuilder struct {
-	store      *Store
-	dir        string
+	tableWriter
 	visitTable func(table byte, key, value []byte) error // may be nil
 	numbers    map[string]uint64                         // of the meta keys
-	paths      []string
-	table      *sstable.Writer
-	last       []byte // key
+	last       []byte                                    // key
 }
 
 func (b *tableBuilder) add(key, value []byte) error {
@@ -184,59 +166,5 @@ func (b *tableBuilder) add(key, value []byte) error {
 			b.numbers[name] = n
 		}
 	}
-	if b.table != nil && b.table.Raw().EstimatedSize() > restoreTableBytes {
-		if err := b.close(); err != nil {
-			return err
-		}
-	}
-	if b.table == nil {
-		if err := b.open(); err != nil {
-			return err
-		}
-	}
-	return b.table.Set(key, value)
-}
-
-func (b *tableBuilder) open() error {
-	s := b.store
-	path := s.fs.PathJoin(b.dir, fmt.Sprintf("%06d.sst", len(b.paths)))
-	f, err := s.fs.Create(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return fmt.Errorf("kv: restore: %w", err)
-	}
-	b.paths = append(b.paths, path)
-	syncing := vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: restoreSyncBytes})
-	b.table = sstable.NewWriter(tableFile{bufio.NewWriterSize(syncing, restoreWriteBytes), f}, s.options.MakeWriterOptions(6, s.db.TableFormat()))
-	return nil
-}
-
-// tableFile is the file of a table that is being built. Unlike Pebble's, it is closed
-// after a failed sync too.
-type tableFile struct {
-	buffer *bufio.Writer
-	file   vfs.File
-}
-
-func (f tableFile) Write(p []byte) error {
-	_, err := f.buffer.Write(p)
-	return err
-}
-
-func (f tableFile) Finish() error {
-	return errors.Join(f.buffer.Flush(), f.file.Sync(), f.file.Close())
-}
-
-func (f tableFile) Abort() { _ = f.file.Close() } // the caller has an error, and deletes the file
-
-// close finishes a table and makes it durable.
-func (b *tableBuilder) close() error {
-	if b.table == nil {
-		return nil
-	}
-	err := b.table.Close()
-	b.table = nil
-	if err != nil {
-		return fmt.Errorf("kv: restore: %w", err)
-	}
-	return nil
+	return b.tableWriter.add(pointWrite{key: key, value: value})
 }

@@ -44,6 +44,7 @@ type Options struct {
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
 	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
 	RecordCacheBytes     int64 // size of the cache of records, outside of Go's heap; zero: 64 MiB
+	LargeDeleteBytes     int   // range deletes that write this much bypass the memtable; zero: an eighth of that
 
 	Space Space // until SetSpace; Pebble may compact before Open returns
 
@@ -91,6 +92,8 @@ type Store struct {
 	scheduler   compactionScheduler
 	corruption  corruptionNote
 
+	largeDeleteBytes int
+
 	// Written only by Commit, in this order: data, recordCache, compacted,
 	// revision.
 	revision  atomic.Int64
@@ -121,8 +124,8 @@ type Store struct {
 	revisionChanged chan struct{} // guarded by mu; closed and replaced at every new revision
 	waiting         bool          // guarded by mu; somebody waits for revisionChanged
 
-	// installing is held while Install replaces the content: an iterator
-	// created meanwhile would see neither the old nor the new content.
+	// installing is held while Pebble ingests tables: an iterator
+	// created meanwhile might see neither the old nor the new content.
 	installing sync.RWMutex
 
 	compactor         *compactor
@@ -163,9 +166,10 @@ func Open(o Options) (*Store, error) {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
 	s.db, s.fs = db, o.FS
+	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.options.MemTableSize/8))
 	err = s.loadMeta()
 	if err == nil {
-		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.corruption.removeObsolete()) // the first is left by a crash
+		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.fs.RemoveAll(s.ingestPath()), s.corruption.removeObsolete()) // a crash leaves the directories
 	}
 	select {
 	case <-s.halted: // a compaction holds Pebble's locks for good

@@ -140,13 +140,18 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 			removed = append(removed, copied)
 			return nil
 		})) // Commit returns it
-		t.batch.store.batchReader.reserve(len(removed))
-		t.batch.events = slices.Grow(t.batch.events, len(removed))
+		t.reserve(len(removed))
 	}
 	for _, record := range removed {
 		t.write(record.Key(), nil, nil)
 	}
 	return removed
+}
+
+// reserve makes room for many changes.
+func (t *Txn) reserve(changes int) {
+	t.batch.store.batchReader.reserve(changes)
+	t.batch.events = slices.Grow(t.batch.events, changes)
 }
 
 // write adds a new version of a key; a nil record deletes it. A put passes the record

@@ -175,7 +175,7 @@ func TestApply_IsTheSameOnDifferentMembers(t *testing.T) {
 	for seed := range uint64(3) {
 		random := rand.New(rand.NewPCG(seed, 7))
 		cold, log, results := coldLog(t, random, 400)
-		warm := openWith(t, kv.Options{FS: vfs.NewMem(), MemtableBytes: 256 << 10, RecordCacheBytes: 2 << 10 << (3 * seed), EventCacheBytes: 4 << 10})
+		warm := openWith(t, kv.Options{FS: vfs.NewMem(), MemtableBytes: 256 << 10, RecordCacheBytes: 2 << 10 << (3 * seed), EventCacheBytes: 4 << 10, LargeDeleteBytes: 1 << (4 * seed)})
 		unawaited := func(command []byte) bool { return len(command)%2 == 0 }
 		for i := 0; i < len(log); {
 			batch := log[i:min(i+1+random.IntN(8), len(log))]

@@ -119,13 +119,17 @@ func (a *applier) attach(key []byte, from, to int64) error {
 		return nil
 	}
 	if from != 0 {
-		a.machine.leases.Detach(leaseTable{a.batch}, from, key)
+		a.detach(key, from)
 	}
 	if to == 0 {
 		return nil
 	}
 	a.machine.writers.attached(to, key)
 	return a.machine.leases.Attach(leaseTable{a.batch}, to, key)
+}
+
+func (a *applier) detach(key []byte, from int64) {
+	a.machine.leases.Detach(leaseTable{a.batch}, from, key)
 }
 
 // revocationObservers learn which keys a lease had when this member revoked it.

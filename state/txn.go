@@ -250,6 +250,10 @@ func (w txnWriter) put(r *pb.PutRequest) error {
 
 func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
 	previous := r.PrevKv && w.response != nil
+	if !previous && len(r.RangeEnd) > 0 {
+		w.deleteKeys(r)
+		return nil
+	}
 	var removed []kv.Record
 	for _, part := range w.plan.deletedBy(r) {
 		removed = append(removed, w.txn.Delete(part, previous)...)
@@ -264,6 +268,15 @@ func (w txnWriter) deleteRange(r *pb.DeleteRangeRequest) error {
 		w.response.addRecords(deletePrevKVs, removed...)
 	}
 	return nil
+}
+
+// deleteKeys is deleteRange for a range whose records nobody gets. It may have millions.
+func (w txnWriter) deleteKeys(r *pb.DeleteRangeRequest) {
+	deleted := 0
+	for _, part := range w.plan.deletedBy(r) {
+		deleted += w.txn.DeleteKeys(part, w.applier.detach)
+	}
+	w.response.addInt(deleteDeleted, int64(deleted))
 }
 
 // isRequestError reports whether an error is caused by the request and the same

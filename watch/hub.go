@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 
 	"github.com/cleatd/cleat/kv"
@@ -97,6 +99,10 @@ func (h *Hub) follow(ctx context.Context) error {
 		if err := h.source.Wait(ctx, from); err != nil {
 			return err
 		}
+		if events := h.largeRevision(from); events != nil {
+			h.dispatchRevision(events, from)
+			continue
+		}
 		events, next, err := h.events(everything, from, h.source.Revision())
 		switch {
 		case errors.Is(err, kv.ErrCompacted):
@@ -111,6 +117,21 @@ func (h *Hub) follow(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// largeSource is a Source that streams a revision with very many events, so that the hub
+// holds only those that are watched.
+type largeSource interface {
+	LargeRevision(rev int64) iter.Seq[kv.Event]
+}
+
+var _ largeSource = (*kv.Store)(nil)
+
+func (h *Hub) largeRevision(rev int64) iter.Seq[kv.Event] {
+	if source, ok := h.source.(largeSource); ok {
+		return source.LargeRevision(rev)
+	}
+	return nil
 }
 
 // events reads a batch of the history, from memory if it is compacted.
@@ -165,7 +186,7 @@ func (h *Hub) dispatch(events []kv.Event, next int64) {
 		for n < len(events) && events[n].Record.ModRevision() == rev {
 			n++
 		}
-		h.dispatchRevision(events[:n], rev)
+		h.dispatchRevision(slices.Values(events[:n]), rev)
 		events = events[n:]
 	}
 	h.mu.Lock()
@@ -175,10 +196,10 @@ func (h *Hub) dispatch(events []kv.Event, next int64) {
 
 // dispatchRevision adds all events of one revision while it holds the lock, so
 // that nobody sees only some of them.
-func (h *Hub) dispatchRevision(events []kv.Event, rev int64) {
+func (h *Hub) dispatchRevision(events iter.Seq[kv.Event], rev int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, e := range events {
+	for e := range events {
 		var shared *Event
 		h.matches = h.index.match(h.matches[:0], e.Record.Key())
 		for _, s := range h.matches {

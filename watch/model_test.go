@@ -41,7 +41,7 @@ func tight(h *Hub) {
 }
 
 func newModel(t *testing.T, seed uint64) *model {
-	h := openStore(t, kv.Options{Dir: "store", FS: vfs.NewMem(), EventCacheBytes: 3000}, tight)
+	h := openStore(t, kv.Options{Dir: "store", FS: vfs.NewMem(), EventCacheBytes: 3000, LargeDeleteBytes: int(seed % 2 * 80)}, tight)
 	return &model{fixture: h, random: rand.New(rand.NewPCG(seed, 2)), live: make(map[string]string), rev: 1, compacted: -1}
 }
 
@@ -67,7 +67,7 @@ func (m *model) change() {
 			m.live[k] = v
 			m.events = append(m.events, modelEvent{m.rev + 1, k, fmt.Sprintf("%d %s=%s", m.rev+1, k, v), old})
 		case old != "":
-			txn.Delete(key(k), false)
+			txn.DeleteKeys(key(k), nil)
 			delete(m.live, k)
 			m.events = append(m.events, modelEvent{m.rev + 1, k, fmt.Sprintf("%d -%s", m.rev+1, k), old})
 		}

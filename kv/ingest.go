@@ -1,0 +1,183 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/cockroachkvs"
+)
+
+// ingestDir is the directory below the store's own in which a commit builds tables.
+const ingestDir = "ingest"
+
+func (s *Store) ingestPath() string { return s.fs.PathJoin(s.dir, ingestDir) }
+
+// ingest commits a batch with large deletes. All that it writes goes into tables, which
+// Pebble adds in one durable step. So earlier batches are flushed before.
+func (b *Batch) ingest() (err error) {
+	s := b.store
+	if err := s.Flush(); err != nil {
+		return err
+	}
+	w := &tableWriter{store: s, dir: s.ingestPath(), category: ingestCategory, tableBytes: uint64(s.options.TargetFileSizes[0])}
+	if err := s.fs.MkdirAll(w.dir, 0o700); err != nil {
+		return err
+	}
+	defer func() { _ = s.fs.RemoveAll(w.dir) }() // otherwise Open does
+	if err := cmp.Or(b.writeTables(w), w.close()); err != nil {
+		return err
+	}
+	defer s.batchReader.invalidate()
+	return s.addTables(func() error { return s.db.Ingest(context.Background(), w.paths) })
+}
+
+// addTables runs an ingestion, and returns early if the store fails.
+func (s *Store) addTables(ingest func() error) error {
+	ingested := make(chan error, 1)
+	go func() {
+		s.installing.Lock()
+		defer s.installing.Unlock()
+		ingested <- ingest()
+	}()
+	select {
+	case err := <-ingested:
+		return err
+	case <-s.failed: // the ingestion may never end, or go on and panic in a closed Pebble
+		s.halting.Do(func() { close(s.halted) })
+		return s.err()
+	}
+}
+
+func (b *Batch) writeTables(w *tableWriter) error {
+	points, ranges, err := sortedWrites(b.batch)
+	if err != nil {
+		return err
+	}
+	sources := []writeSource{func(next *pointWrite) bool {
+		if len(points) == 0 {
+			return false
+		}
+		*next, points = points[0], points[1:]
+		return true
+	}}
+	for _, e := range b.events {
+		if e.large != nil {
+			sources = append(sources, e.large.writes(encodeTombstone), e.large.writes(encodeDeletion))
+		}
+	}
+	for p := range mergeWrites(sources) {
+		b.store.batchSteps.Add(1)
+		if p.key[0] == spaceTables && len(ranges) > 0 {
+			w.tableBytes = math.MaxUint64 // tables must not overlap
+		}
+		if err := w.add(p); err != nil {
+			return err
+		}
+	}
+	// They delete nothing of their own table, which has all writes to side tables.
+	for _, start := range slices.Sorted(maps.Keys(ranges)) {
+		if err := w.table.DeleteRange([]byte(start), ranges[start]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pointWrite sets or deletes one of Pebble's keys.
+type pointWrite struct {
+	key, value []byte
+	deletes    bool
+}
+
+func comparePoints(a, b pointWrite) int { return cockroachkvs.Compare(a.key, b.key) }
+
+// sortedWrites returns the last write to each key of a batch, and the ends of its range
+// deletions by their starts. Those come from [Batch.DeleteBefore], so others do not overlap.
+func sortedWrites(b *pebble.Batch) (points []pointWrite, ranges map[string][]byte, _ error) {
+	points, ranges = make([]pointWrite, 0, b.Count()), map[string][]byte{}
+	for r := b.Reader(); len(r) > 0; {
+		kind, key, value, _, err := r.Next()
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case kind == pebble.InternalKeyKindSet, kind == pebble.InternalKeyKindDelete:
+			points = append(points, pointWrite{key, value, kind == pebble.InternalKeyKindDelete})
+		case kind != pebble.InternalKeyKindRangeDelete:
+			return nil, nil, fmt.Errorf("a batch has a write of kind %s", kind)
+		case cockroachkvs.Compare(key, value) < 0:
+			points = slices.DeleteFunc(points, func(p pointWrite) bool {
+				return cockroachkvs.Compare(key, p.key) <= 0 && cockroachkvs.Compare(p.key, value) < 0
+			})
+			if end, known := ranges[string(key)]; !known || cockroachkvs.Compare(end, value) < 0 {
+				ranges[string(key)] = value
+			}
+		}
+	}
+	slices.Reverse(points)
+	slices.SortStableFunc(points, comparePoints)
+	return slices.CompactFunc(points, func(a, b pointWrite) bool { return bytes.Equal(a.key, b.key) }), ranges, nil
+}
+
+// writeSource replaces its last write by the next in key order, or returns false.
+type writeSource func(*pointWrite) bool
+
+// writes returns one write for each deleted key.
+func (d *largeDelete) writes(encode func(p *pointWrite, key []byte, at revision)) writeSource {
+	keys, at := keyListReader{blocks: d.keys.blocks}, d.first
+	return func(p *pointWrite) bool {
+		if !keys.next() {
+			return false
+		}
+		encode(p, keys.key, at)
+		at.sub++
+		return true
+	}
+}
+
+func encodeTombstone(p *pointWrite, key []byte, at revision) {
+	p.key, p.value = appendVersionedKey(p.key[:0], key, encodeVersion(at.main, true)), appendVersionedValue(p.value[:0], at.sub, nil)
+}
+
+func encodeDeletion(p *pointWrite, key []byte, at revision) {
+	p.key, p.value = appendHistoryKey(p.key[:0], at), historyEntry{key: key, deleted: true}.appendTo(p.value[:0])
+}
+
+// mergeWrites yields the writes of all sources in key order. Each is valid until the next.
+func mergeWrites(sources []writeSource) iter.Seq[pointWrite] {
+	type head struct {
+		pointWrite
+		next writeSource
+	}
+	return func(yield func(pointWrite) bool) {
+		var heads []*head // the least one is last, where it usually stays
+		advance := func(h *head) {
+			if !h.next(&h.pointWrite) {
+				return
+			}
+			at := len(heads)
+			for at > 0 && comparePoints(heads[at-1].pointWrite, h.pointWrite) < 0 {
+				at--
+			}
+			heads = slices.Insert(heads, at, h)
+		}
+		for _, source := range sources {
+			advance(&head{next: source})
+		}
+		for len(heads) > 0 {
+			least := heads[len(heads)-1]
+			if heads = heads[:len(heads)-1]; !yield(least.pointWrite) {
+				return
+			}
+			advance(least)
+		}
+	}
+}

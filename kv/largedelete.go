@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"iter"
+	"slices"
+)
+
+// largeDelete is a deletion of so many keys that it has one entry, instead of one for each
+// key, in the batch, in its reader and in the event cache. Commit writes its tombstones
+// straight to tables (see ingest.go). Nothing that is read or stored tells it from others.
+type largeDelete struct {
+	first revision // of the first key; the others have the next sub-revisions
+	keys  keyList
+}
+
+const (
+	// tombstoneOverhead is about what a deletion writes, beside its key twice.
+	tombstoneOverhead = 40
+	// Several deletions of a batch count together, if each has at least this fraction of
+	// Options.LargeDeleteBytes. Reads of the batch search each one.
+	leastLargeDeleteShare = 16
+)
+
+// DeleteKeys is [Txn.Delete] for a caller that needs only the number of keys, and their
+// leases. A large range takes less memory than its keys have bytes. detach is called for each
+// key with a lease; it must not keep the key, and may use only the batch's side tables.
+func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted int) {
+	b := t.batch
+	d, size := &largeDelete{first: revision{t.base + 1, t.sub}}, 0
+	err := b.store.batchReader.walk(r, t.Revision(), b.compacted, func(k Visited) error {
+		if !k.Exists {
+			return nil
+		}
+		head, _, err := k.Head()
+		if lease := head.Lease(); lease != 0 {
+			detach(k.Key, lease)
+		}
+		d.keys.add(k.Key)
+		size += 2*len(k.Key) + tombstoneOverhead
+		return err
+	})
+	if b.keepError(err) != nil { // Commit returns it
+		return 0
+	}
+	if b.deletedBytes += size; t.isLarge(size) {
+		t.writeLarge(d)
+		b.largeBytes += size
+		return d.keys.count
+	}
+	t.reserve(d.keys.count)
+	for key := range d.keys.within(r) {
+		t.write(key, nil, nil)
+	}
+	return d.keys.count
+}
+
+// isLarge leaves out a store that is salvaged, because an ingestion reads its tables.
+func (t *Txn) isLarge(size int) bool {
+	s := t.batch.store
+	return t.batch.deletedBytes >= s.largeDeleteBytes && size > s.largeDeleteBytes/leastLargeDeleteShare && t.changed == nil && !s.Salvaging()
+}
+
+func (t *Txn) writeLarge(d *largeDelete) {
+	b := t.batch
+	b.store.batchReader.addLargeDelete(d)
+	event := newEvent(d.keys.last, d.first.main, true, nil)
+	event.large = d
+	b.events, b.uncountable = append(b.events, event), true
+	t.sub += uint32(d.keys.count)
+}
+
+// events yields those of r.
+func (d *largeDelete) events(r Range) iter.Seq[Event] {
+	return func(yield func(Event) bool) {
+		for key := range d.keys.within(r) {
+			if !yield(Event{Delete: true, Record: Record(newEvent(key, d.first.main, true, nil).record)}) {
+				return
+			}
+		}
+	}
+}
+
+// largeDeletes are those of one batch, oldest first.
+type largeDeletes []*largeDelete
+
+// revisionOf returns the first revision at which they delete a key, or zero.
+func (all largeDeletes) revisionOf(key []byte) int64 {
+	for _, d := range all {
+		if d.keys.overlaps(Range{Key: key}) {
+			return d.first.main
+		}
+	}
+	return 0
+}
+
+func (all largeDeletes) within(r Range) largeDeletes {
+	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.overlaps(r) })
+}
+
+// LargeRevision returns all events of a recent revision one at a time, if they are too many
+// to hold at once, and otherwise nil. Like [Store.RecentEvents] it ignores compactions.
+// A chunk of recent events has such a revision only at its beginning.
+func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
+	cached := s.events.revision(rev)
+	if !cached.large {
+		return nil
+	}
+	records := make([]Record, len(cached.events))
+	for i, e := range cached.events {
+		var err error
+		if records[i], err = s.expand(e.record); err != nil {
+			return nil // Events returns it
+		}
+	}
+	return func(yield func(Event) bool) {
+		for i, stored := range cached.events {
+			events := slices.Values([]Event{{Delete: stored.deleted, Record: records[i]}})
+			if stored.large != nil {
+				events = stored.large.events(everything)
+			}
+			for e := range events {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package kv
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/internal/unraced"
+)
+
+func TestKeyList_FindsTheKeysOfARange(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	key := func() []byte { return fmt.Appendf(nil, "%b", random.IntN(1000)) }
+	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 300} {
+		var keys [][]byte
+		for len(keys) < n {
+			if k := key(); !slices.ContainsFunc(keys, Range{Key: k}.contains) {
+				keys = append(keys, k)
+			}
+		}
+		slices.SortFunc(keys, bytes.Compare)
+		var list keyList
+		for _, k := range keys {
+			list.add(k)
+		}
+		for i := range 1000 {
+			r := Range{Key: key(), End: [][]byte{nil, {0}, key()}[i%3]}
+			want := slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool { return !r.contains(k) })
+			var got [][]byte
+			for k := range list.within(r) {
+				got = append(got, bytes.Clone(k))
+			}
+			if !slices.EqualFunc(got, want, bytes.Equal) || list.overlaps(r) != (len(want) > 0) {
+				t.Fatalf("%q of %d keys: %q (overlaps: %t), want %q", r, n, got, list.overlaps(r), want)
+			}
+		}
+	}
+}
+
+// mixedBatch commits random writes of all kinds, and returns what they have read.
+func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
+	random := rand.New(rand.NewPCG(seed, 5))
+	key := func() []byte { return fmt.Appendf(nil, "k%03d", random.IntN(300)) }
+	b := s.NewBatch()
+	defer b.Close()
+	for range 400 {
+		txn, table := b.Begin(), byte(random.IntN(2))
+		switch n := random.IntN(100); {
+		case n < 2:
+			deleted := txn.DeleteKeys(Range{Key: key(), End: key()}, func(key []byte, _ int64) { b.Delete(table, key) })
+			read = append(read, fmt.Sprint(deleted))
+		case n < 3:
+			b.DeleteBefore(table, slices.MinFunc([][]byte{key(), key(), key()}, bytes.Compare))
+		case n < 6:
+			read = append(read, visitAll(t, txn.Visit, Range{Key: key(), End: key()}, txn.Revision()-random.Int64N(300))...)
+		case n < 40:
+			b.Set(table, key(), fmt.Append(nil, random.Uint64(), random.Uint64()))
+		default:
+			read = append(read, fmt.Sprint(txn.Put(key(), key(), random.Int64N(2)).ModRevision()))
+		}
+		txn.End()
+	}
+	if err := b.Commit(seed + 1); err != nil {
+		t.Fatal(err)
+	}
+	return read
+}
+
+func TestLargeDelete_ReadsAndStoresTheSameAsASmallOne(t *testing.T) {
+	small, large := newStore(t), newStore(t)
+	large.largeDeleteBytes, large.options.TargetFileSizes[0] = 1, 1<<10
+	for seed := range uint64(12) {
+		if got, want := mixedBatch(t, large, seed), mixedBatch(t, small, seed); !slices.Equal(got, want) {
+			t.Fatalf("batch %d has read %q, want %q", seed, got, want)
+		}
+		if !bytes.Equal(checkpointOf(t, large), checkpointOf(t, small)) {
+			t.Fatalf("the stores differ after batch %d", seed)
+		}
+	}
+	if l, s := large.db.Metrics().Ingest.Count, small.db.Metrics().Ingest.Count; l < 10 || s > 0 {
+		t.Errorf("%d and %d ingestions", l, s)
+	}
+}
+
+func putNumbered(t *testing.T, s *Store, keys int) {
+	for from := 0; from < keys; from += 1000 {
+		commit(t, s, func(txn *Txn) {
+			for i := from; i < min(from+1000, keys); i++ {
+				txn.Put(leaseKey(i), nil, 0)
+			}
+		})
+	}
+}
+
+func TestLargeDelete_IsAtomicAtEveryCrash(t *testing.T) {
+	const keys = 500
+	var mu sync.Mutex
+	var crashes []*vfs.MemFS
+	var recording atomic.Bool
+	fs, random := vfs.NewCrashableMem(), rand.New(rand.NewPCG(1, 1))
+	s := open(t, errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if recording.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			crashes = append(crashes, fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: len(crashes) % 2 * 100, RNG: random}))
+		}
+		return nil
+	})))
+	s.largeDeleteBytes, s.options.TargetFileSizes[0] = 1, 4<<10
+	states := map[int64][]byte{}
+	putNumbered(t, s, keys)
+	states[s.Revision()] = checkpointOf(t, s)
+	recording.Store(true)
+	commit(t, s, func(txn *Txn) { txn.DeleteKeys(everything, nil) })
+	states[s.Revision()] = checkpointOf(t, s)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	seen := map[int64]bool{}
+	for i, disk := range crashes {
+		s := open(t, disk)
+		if seen[s.Revision()] = true; s.Revision() > 1 && !bytes.Equal(checkpointOf(t, s), states[s.Revision()]) {
+			t.Errorf("crash %d: the store at revision %d has other content", i, s.Revision())
+		}
+		if _, err := disk.Stat(s.ingestPath()); err == nil {
+			t.Errorf("crash %d: unfinished tables are left", i)
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(seen) != 3 {
+		t.Errorf("the crashes have left the revisions %v", seen)
+	}
+}
+
+func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
+	unraced.Skip(t, "measures memory")
+	const keys = 100_000
+	s := newStore(t)
+	putNumbered(t, s, keys)
+	live := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	commit(t, s, func(txn *Txn) {
+		before := live()
+		txn.DeleteKeys(everything, nil)
+		if got, most := live()-before, int64(keys*len(leaseKey(0))); got > most {
+			t.Errorf("the batch holds %d bytes, want at most %d", got, most)
+		}
+	})
+	want, n := newHistoryChecksum(), 0
+	for e := range s.LargeRevision(s.Revision()) {
+		if !e.Delete || !bytes.Equal(e.Record, NewRecord(leaseKey(n), nil, 0, s.Revision(), 0, 0)) {
+			t.Fatalf("event %d is %v", n, e)
+		}
+		want.addChange(change{revision: revision{s.Revision(), uint32(n)}, historyEntry: historyEntry{key: leaseKey(n), deleted: true}}, nil)
+		n++
+	}
+	got := newHistoryChecksum()
+	if _, err := s.hashEntries(&got, s.Revision(), s.Revision()); n != keys || got != want || err != nil {
+		t.Errorf("%d events; their hash on disk is %v, want %v: %v", n, got, want, err)
+	}
+}
