@@ -42,6 +42,10 @@ type batchReader struct {
 	mostPending int         // the most keys that this map has held
 	deletes     largeDeletes
 
+	// The last look-up of the open batch that reached committed data. A compare-and-swap repeats it.
+	lastKey  []byte // empty: none
+	lastHead storedRecord
+
 	seek []byte // buffer for keys
 }
 
@@ -157,6 +161,18 @@ func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
 	if b.deletes.revisionOf(key) != 0 {
 		return nil, nil
 	}
+	if headOnly && len(key) > 0 && bytes.Equal(key, b.lastKey) {
+		return b.lastHead, nil
+	}
+	record, err := b.committedLocked(key, headOnly)
+	if err == nil {
+		b.lastKey, b.lastHead = append(b.lastKey[:0], key...), record
+	}
+	return record, err
+}
+
+// committedLocked is latest without the batch's own changes.
+func (b *batchReader) committedLocked(key []byte, headOnly bool) (storedRecord, error) {
 	v, known, generation := b.store.recordCache.find(key, headOnly)
 	if known {
 		return v.record, nil
@@ -246,6 +262,7 @@ func (b *batchReader) discard() {
 }
 
 func (b *batchReader) discardLocked() {
+	b.lastKey, b.lastHead = b.lastKey[:0], nil
 	keys := len(b.pending)
 	b.pendingKeys, b.deletes = pendingKeys{}, nil
 	b.mostPending = max(b.mostPending, keys)
