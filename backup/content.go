@@ -85,8 +85,8 @@ func (c *content) writeFile(to io.WriterAt, pause func() error, unpack func(kv.P
 	return err
 }
 
-// tableWriter records the calls of a file.Writer for all buckets but that of the keys, in
-// pairs that sort in the same order. It keeps its first error too.
+// tableWriter records the calls of a file.Writer for all buckets but that of the keys, as
+// pairs for a sort, so keys may come in any order. It keeps its first error.
 //
 //	number of the bucket           -> its name
 //	number of the bucket | 0 | key -> value

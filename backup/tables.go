@@ -3,7 +3,6 @@
 package backup
 
 import (
-	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -33,8 +32,6 @@ func (s *Source) writeTables(w *tableWriter) error {
 	if err != nil {
 		return err
 	}
-	// Clients may choose negative IDs, whose keys come last.
-	slices.SortFunc(leases, func(a, b lease.Lease) int { return cmp.Compare(uint64(a.ID), uint64(b.ID)) })
 	_ = w.Bucket(file.Lease) // the writer keeps its first error, here and below
 	for _, l := range leases {
 		_ = w.Put(encodeLease(l))

@@ -5,6 +5,7 @@ package daemon
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -249,5 +250,25 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 	o.Config.BackupS3Addressing = "path"
 	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.Revision != last.Revision {
 		t.Errorf("%+v, %v, want revision %d", r, err, last.Revision)
+	}
+}
+
+// The file is larger than the store, whose values are compressed.
+func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
+	dir := shortDir(t)
+	o := testOptions(t, dir)
+	var spare atomic.Int64
+	spare.Store(1 << 30)
+	o.Config.ReserveBytes = fakeReserve
+	o.faults.diskSpace = func(string) (int64, int64, error) { return fakeReserve + spare.Load(), 1 << 40, nil }
+	m := startMember(t, o)
+	for i := range 20 {
+		m.mustPut(fmt.Sprint(i), strings.Repeat(fmt.Sprint(rand.New(rand.NewPCG(1, 1)).Perm(10_000)), 10))
+	}
+	spare.Store(5 << 20)
+	c := *m.d.config()
+	c.BackupTo = filepath.Join(dir, "backups")
+	if _, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64)); err == nil || !strings.Contains(err.Error(), "another disk") {
+		t.Errorf("a backup of 10 MB: %v", err)
 	}
 }

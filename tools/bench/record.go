@@ -38,8 +38,8 @@ const (
 	recordPatience    = 2 * time.Hour // for the join
 	objectsPerLease   = 100
 
-	// The member takes two thirds of an object's size, and the temporary files of its backup the rest.
-	diskPerObject = 3 * objectBytes
+	// The member takes two thirds of an object's size, and so does its backup or the second member.
+	diskPerObject = objectBytes * 3 / 2
 	diskReserve   = 2 << 30
 )
 
