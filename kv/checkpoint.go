@@ -47,7 +47,7 @@ type Checkpoint struct {
 
 // Checkpoint returns a view of the store after the newest commit.
 func (s *Store) Checkpoint() (*Checkpoint, error) {
-	it, err := s.db.NewIter(nil)
+	it, err := s.newIter(nil)
 	if err != nil {
 		return nil, s.readFailed(err)
 	}

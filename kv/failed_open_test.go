@@ -41,7 +41,7 @@ func openBesideHaltedCompaction(t *testing.T, lastStepErr error) {
 			compacting.Store(true)
 		case op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, "MANIFEST") && compacting.Load():
 			return syscall.EIO
-		case op.Kind == errorfs.OpRemoveAll:
+		case op.Kind == errorfs.OpRemoveAll && strings.HasSuffix(op.Path, ingestDir):
 			close(lastStep)
 			<-halted
 			return lastStepErr

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -37,17 +38,27 @@ func (b *Batch) ingest() (err error) {
 		return err
 	}
 	defer s.batchReader.invalidate()
-	return s.addTables(func() error { return s.db.Ingest(context.Background(), w.paths) })
+	return s.addTables(func() error {
+		// A new iterator takes Pebble's files first, and then its sequence number. One that
+		// has the new tables but the old number needs what they replace. One that has the
+		// old files must get its number before the next batch.
+		replaced := s.db.NewSnapshot()
+		err := s.db.Ingest(context.Background(), w.paths)
+		s.awaitNewIterators()
+		return errors.Join(err, replaced.Close())
+	})
+}
+
+// awaitNewIterators waits for those that are being created.
+func (s *Store) awaitNewIterators() {
+	s.installing.Lock()
+	defer s.installing.Unlock()
 }
 
 // addTables runs an ingestion, and returns early if the store fails.
 func (s *Store) addTables(ingest func() error) error {
 	ingested := make(chan error, 1)
-	go func() {
-		s.installing.Lock()
-		defer s.installing.Unlock()
-		ingested <- ingest()
-	}()
+	go func() { ingested <- ingest() }()
 	select {
 	case err := <-ingested:
 		return err

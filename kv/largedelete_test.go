@@ -175,3 +175,27 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 		t.Errorf("%d events; their hash on disk is %v, want %v: %v", n, got, want, err)
 	}
 }
+
+// Each write to the disk waits for a read, which must see all keys or none.
+func TestLargeDelete_LetsReadsContinue(t *testing.T) {
+	const keys = 100
+	var store atomic.Pointer[Store]
+	var reads atomic.Int64
+	s := open(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if s := store.Load(); s != nil && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			reads.Add(1)
+			if r, err := s.Range(everything, ReadOptions{}); err != nil || r.Count != (3-r.Revision)*keys {
+				t.Errorf("%d keys at revision %d: %v", r.Count, r.Revision, err)
+			}
+		}
+		return nil
+	})))
+	defer s.Close()
+	s.largeDeleteBytes = 1
+	putNumbered(t, s, keys)
+	store.Store(s)
+	commit(t, s, func(txn *Txn) { txn.DeleteKeys(everything, nil) })
+	if store.Store(nil); reads.Load() == 0 {
+		t.Error("the commit has not written to the disk")
+	}
+}

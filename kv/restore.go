@@ -117,6 +117,8 @@ func (p *PreparedRestore) Install() error {
 	}
 	everything := pebble.KeyRange{Start: []byte{0, 0}, End: []byte{0xff, 0}}
 	err := s.addTables(func() error {
+		s.installing.Lock()
+		defer s.installing.Unlock()
 		_, err := s.db.IngestAndExcise(context.Background(), p.tables.paths, nil, nil, everything)
 		return err
 	})

@@ -124,8 +124,8 @@ type Store struct {
 	revisionChanged chan struct{} // guarded by mu; closed and replaced at every new revision
 	waiting         bool          // guarded by mu; somebody waits for revisionChanged
 
-	// installing is held while Pebble ingests tables: an iterator
-	// created meanwhile might see neither the old nor the new content.
+	// installing is held while Install replaces the content: an iterator
+	// created meanwhile would see neither the old nor the new content. See also Batch.ingest.
 	installing sync.RWMutex
 
 	compactor         *compactor

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -316,7 +317,7 @@ func allocations(t *testing.T, others int) float64 {
 		t.Fatal(err)
 	}
 	cost := testing.AllocsPerRun(100, func() {
-		h.hub.dispatchRevision(events, 3)
+		h.hub.dispatchRevision(slices.Values(events), 3)
 		if n := len(h.hub.matches); n != 1 {
 			t.Fatalf("%d watched ranges were visited", n)
 		}
