@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"os"
 	"regexp"
@@ -201,5 +202,20 @@ func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
 	must(t, other.member().node.Remove(testContext(t), target.d.dir.MemberID()))
 	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a write at the removed member: %v; want Unavailable", err)
+	}
+}
+
+func TestPeers_GetValuesCompressed(t *testing.T) {
+	const name, puts, ratio = "etcd_network_peer_sent_bytes_total", 50, 5
+	members := leaderFirst(t)
+	leader, part := members[0], make([]byte, 4000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(part) // never fails
+	before := leader.metric(name)
+	for i := range puts {
+		leader.mustPut(fmt.Sprint(i), strings.Repeat(string(part), ratio))
+	}
+	share := (leader.metric(name) - before) / float64((len(members)-1)*puts*ratio*len(part))
+	if t.Logf("the leader has sent %.2f of the values' bytes", share); share == 0 || share > 0.45 {
+		t.Errorf("want about %.2f", 1.0/ratio)
 	}
 }
