@@ -66,7 +66,7 @@ func (c *content) writeFile(to io.WriterAt, pause func() error, unpack func(kv.P
 	err := c.keys.each(paused(pause, func(revision, packed []byte) error {
 		record, err := unpack(packed)
 		if err != nil {
-			return err
+			return errCorruptRun // the store has checked its own copy
 		}
 		return w.Put(revision, record)
 	}))

@@ -7,7 +7,7 @@
 // history since the compaction, leases, users and roles, members, alarms. It
 // reads a view of the state at one moment and does not block writers. The store
 // is sorted by key and the file by revision, so the records are sorted on the
-// way: in memory up to a few MiB, beyond that in a temporary file, in which
+// way: unless they are very few, in a temporary file, in which
 // values stay compressed. The pages are built twice, and never stored: first without
 // the values, because the file begins with its size and its root.
 //

@@ -25,11 +25,12 @@ type externalSort struct {
 	memory int
 	pause  func() error // called after every pauseEvery pairs that it writes
 
-	buffer []byte // encoded as in a run
-	index  []pairRef
-	runs   []fileRange
-	size   int64  // of the file
-	sum    uint64 // of the pairs' checksums
+	buffer  []byte // encoded as in a run
+	index   []pairRef
+	runs    []fileRange
+	size    int64  // of the file
+	sum     uint64 // of the pairs' checksums
+	longest int    // key or value
 }
 
 // pairRef refers to a pair in buffer. It contains the first bytes of the key to
@@ -56,9 +57,6 @@ const (
 	minReadAhead = 4 << 10
 	maxReadAhead = 256 << 10
 
-	// maxFieldBytes is more than any record has.
-	maxFieldBytes = 1 << 30
-
 	// pauseEvery is the number of pairs between two pauses.
 	pauseEvery = 64
 )
@@ -79,6 +77,7 @@ func (s *externalSort) add(key, value []byte) error {
 	if size := len(s.buffer) + need; size > smallSortMemory && cap(s.buffer) < s.memory {
 		s.buffer = append(make([]byte, 0, s.memory), s.buffer...)
 	}
+	s.longest = max(s.longest, len(key), len(value))
 	s.sum += pairSum(key, value)
 	s.index = append(s.index, pairRef{firstBytes(key), len(s.buffer)})
 	s.buffer = appendPair(s.buffer, key, value)
@@ -152,9 +151,10 @@ func (s *externalSort) spill() error {
 	return nil
 }
 
-// finish is called after the last pair.
+// finish is called after the last pair. It keeps only a small buffer, because each may take
+// as long as a client likes.
 func (s *externalSort) finish() error {
-	if len(s.runs) == 0 {
+	if len(s.runs) == 0 && len(s.buffer) <= smallSortMemory/2 {
 		s.sort()
 		return nil
 	}
@@ -178,7 +178,7 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	ahead := min(max(s.memory/len(s.runs), minReadAhead), maxReadAhead)
 	var runs runHeap
 	for _, r := range s.runs {
-		h := &runReader{from: bufio.NewReaderSize(io.NewSectionReader(s.file, r.from, r.to-r.from), ahead)}
+		h := &runReader{from: bufio.NewReaderSize(io.NewSectionReader(s.file, r.from, r.to-r.from), ahead), longest: s.longest}
 		if err := h.next(); err != nil {
 			return err
 		}
@@ -190,7 +190,7 @@ func (s *externalSort) each(fn func(key, value []byte) error) error {
 	for len(runs) > 0 {
 		h := runs[0]
 		var err error
-		if value, err = readField(h.from, value); err != nil {
+		if value, err = h.readField(value); err != nil {
 			return fmt.Errorf("sort: read: %w", unexpectedEOF(err))
 		}
 		sum += pairSum(h.key, value)
@@ -229,15 +229,16 @@ func paused(pause func() error, fn func(key, value []byte) error) func(key, valu
 // needed, because there may be thousands of runs and values of several
 // megabytes.
 type runReader struct {
-	from  *bufio.Reader
-	first uint64
-	key   []byte
+	from    *bufio.Reader
+	longest int
+	first   uint64
+	key     []byte
 }
 
 // next reads the next key. It returns io.EOF after the last one.
 func (h *runReader) next() error {
 	var err error
-	if h.key, err = readField(h.from, h.key); err != nil {
+	if h.key, err = h.readField(h.key); err != nil {
 		if errors.Is(err, io.EOF) {
 			return io.EOF
 		}
@@ -247,16 +248,16 @@ func (h *runReader) next() error {
 	return nil
 }
 
-func readField(r *bufio.Reader, into []byte) ([]byte, error) {
-	n, err := binary.ReadUvarint(r)
+func (h *runReader) readField(into []byte) ([]byte, error) {
+	n, err := binary.ReadUvarint(h.from)
 	if err != nil {
 		return nil, err
 	}
-	if n > maxFieldBytes {
+	if n > uint64(h.longest) {
 		return nil, errCorruptRun
 	}
 	into = slices.Grow(into[:0], int(n))[:n]
-	_, err = io.ReadFull(r, into)
+	_, err = io.ReadFull(h.from, into)
 	return into, unexpectedEOF(err)
 }
 

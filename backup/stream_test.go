@@ -61,6 +61,10 @@ func TestStream_FailsIfItsTemporaryFileChanges(t *testing.T) {
 	}
 	for name, damage := range map[string]func(f *os.File, size int64) error{
 		"truncated": func(f *os.File, size int64) error { return f.Truncate(size - 10) },
+		"wrong length": func(f *os.File, size int64) error {
+			_, err := f.WriteAt(bytes.Repeat([]byte{0xff, 0xff, 0xff, 0x7f}, 50_000), size-200_000)
+			return err
+		},
 		"flipped": func(f *os.File, size int64) error {
 			_, err := f.WriteAt([]byte("w"), size-10)
 			return err

@@ -257,18 +257,24 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 	dir := shortDir(t)
 	o := testOptions(t, dir)
-	var spare atomic.Int64
-	spare.Store(1 << 30)
-	o.Config.ReserveBytes = fakeReserve
-	o.faults.diskSpace = func(string) (int64, int64, error) { return fakeReserve + spare.Load(), 1 << 40, nil }
+	to := filepath.Join(dir, "backups")
+	o.Config.ReserveBytes = 1 << 20
+	o.faults.diskSpace = func(string) (int64, int64, error) {
+		if _, err := os.Stat(to); err == nil { // another program has filled the disk
+			return 5 << 20, 1 << 40, nil
+		}
+		return 1 << 30, 1 << 40, nil
+	}
 	m := startMember(t, o)
 	for i := range 20 {
 		m.mustPut(fmt.Sprint(i), strings.Repeat(fmt.Sprint(rand.New(rand.NewPCG(1, 1)).Perm(10_000)), 10))
 	}
-	spare.Store(5 << 20)
 	c := *m.d.config()
-	c.BackupTo = filepath.Join(dir, "backups")
-	if _, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64)); err == nil || !strings.Contains(err.Error(), "another disk") {
-		t.Errorf("a backup of 10 MB: %v", err)
+	c.BackupTo = to
+	for _, when := range []string{"during", "before"} {
+		_, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
+		if left, _ := os.ReadDir(to); err == nil || !strings.Contains(err.Error(), "another disk") || len(left) > 0 {
+			t.Errorf("with 5 MiB from %s a backup of 10 MB: %v, and %v is left", when, err, left)
+		}
 	}
 }

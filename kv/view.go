@@ -5,7 +5,6 @@ package kv
 import (
 	"bytes"
 	"cmp"
-	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -190,7 +189,9 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 			return s.readFailed(err)
 		}
 		if _, value := stored.split(); value != nil && !value.Intact() {
-			return s.readFailed(fmt.Errorf("%w of revision %d: %w", errCorrupt, main, compressed.ErrCorrupt))
+			if _, err := s.expand(stored); err != nil { // otherwise only that checksum is wrong
+				return err
+			}
 		}
 		if err := fn(Change{Main: main, Sub: sub, Deleted: deleted, Key: key}, PackedRecord(stored)); err != nil {
 			return err

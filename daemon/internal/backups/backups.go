@@ -195,13 +195,15 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
-	if err := s.checkFolderSpace(store, snapshot.Size()); err != nil {
+	checkSpace, left := s.spaceCheck(store), snapshot.Size()
+	if err := checkSpace(left); err != nil {
 		return archive.Backup{}, err
 	}
 	total.Store(2 * snapshot.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)
-		return snapshot.pause()
+		left -= archive.BlockSize
+		return cmp.Or(snapshot.pause(), checkSpace(left))
 	}
 	saved, err := store.Save(ctx, archive.Backup{Time: began, Revision: revision, Manual: manual}, snapshot.Stream, pause)
 	if err != nil {

@@ -106,19 +106,23 @@ func (s *PacedSnapshot) ReadAt(b []byte, at int64) (int, error) {
 	return n, err
 }
 
-// checkFolderSpace refuses a backup that would take the reserve of the data directory.
-func (s *Service) checkFolderSpace(store archive.Store, size int64) error {
+// spaceCheck returns a function that fails if a backup, with that many bytes left to write,
+// would take the reserve of the data directory.
+func (s *Service) spaceCheck(store archive.Store) func(left int64) error {
 	folder, isFolder := store.(archive.Folder)
-	if !isFolder || device(folder.Path) != device(s.dir) {
-		return nil
+	sharesDisk := isFolder && device(folder.Path) == device(s.dir)
+	return func(left int64) error {
+		if !sharesDisk || left <= 0 {
+			return nil
+		}
+		free, err := s.reserve.FreeAboveReserve()
+		if err != nil || left <= free {
+			return err
+		}
+		return status.Errorf(codes.FailedPrecondition,
+			"cleat: %v: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
+			backup.ErrNoSpace, (left-free)>>20+1, folder.Path)
 	}
-	free, err := s.reserve.FreeAboveReserve()
-	if err != nil || size <= free {
-		return err
-	}
-	return status.Errorf(codes.FailedPrecondition,
-		"cleat: %v: the file needs %d MiB in %s, %d MiB are available: free disk space, or set backup-to to another disk",
-		backup.ErrNoSpace, size>>20+1, folder.Path, max(free, 0)>>20)
 }
 
 // device returns that of a directory, or of its parent if it is yet to be created.

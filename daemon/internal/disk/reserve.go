@@ -245,6 +245,6 @@ func Space(path string) (free, total int64, err error) {
 // FreeAboveReserve returns the disk space that a snapshot may use without
 // stopping writes.
 func (r *Reserve) FreeAboveReserve() (int64, error) {
-	free, total, err := Space(r.path)
+	free, total, err := r.statfs(r.path)
 	return free + r.ballast.size() - reserveBytes(r.reserve.Load(), total), err
 }
