@@ -32,6 +32,9 @@ type storageStats struct {
 
 	Start       float64 `json:"start_s"`            // to the first linearizable get
 	StartKilled float64 `json:"start_after_kill_s"` // the same after SIGKILL
+
+	Delete       float64 `json:"delete_s"`
+	DeleteMemory float64 `json:"rss_anonymous_growth_bytes_during_delete"`
 }
 
 func (h storageStats) noise() float64    { return h.OtherCPU }
@@ -39,7 +42,7 @@ func (h storageStats) contender() string { return h.Contender }
 
 const storageWorkload = "storage"
 
-// storage loads a member, compacts its history, saves a snapshot and restarts it.
+// storage loads a member, compacts its history, saves a snapshot, restarts and empties it.
 func (b bench) storage(ctx context.Context, report *report) (err error) {
 	report.Storage, err = measureRounds(b, storageWorkload, 1, func(c contender) (storageStats, error) {
 		return b.measureStorage(ctx, c)
@@ -71,7 +74,32 @@ func (b bench) measureStorage(ctx context.Context, c contender) (storageStats, e
 	if h.StartKilled, err = timeRestart(ctx, s.member, syscall.SIGKILL); err != nil {
 		return h, fmt.Errorf("restart after SIGKILL: %w", err)
 	}
+	if err := s.measureDelete(ctx, &h); err != nil {
+		return h, fmt.Errorf("delete: %w", err)
+	}
 	return h, nil
+}
+
+// measureDelete deletes all keys with one request, while another key is watched. A hash
+// fills the caches before.
+func (s *session) measureDelete(ctx context.Context, h *storageStats) error {
+	client := s.clients[0]
+	if _, err := client.HashKV(ctx, s.member.address, 0); err != nil {
+		return err
+	}
+	<-client.Watch(ctx, "other", clientv3.WithCreatedNotify())
+	before, err := residentMemory(s.member.pid())
+	if err != nil {
+		return err
+	}
+	c, err := s.costOf(ctx, func(ctx context.Context) error {
+		return s.member.retry(ctx, func() error { // a request that times out is still applied
+			_, err := client.Delete(ctx, "", clientv3.WithFromKey())
+			return err
+		})
+	})
+	h.Delete, h.DeleteMemory = c.seconds, float64(max(c.peak-before.anonymous, 0))
+	return err
 }
 
 const loadClients = 8
@@ -205,5 +233,7 @@ func (r *report) storageTable() table {
 		{"longest put during it", " ms", 0, func(h storageStats) float64 { return h.MaxSnapshot }},
 		{"start to first linearizable get", " s", 2, func(h storageStats) float64 { return h.Start }},
 		{"the same after SIGKILL", " s", 2, func(h storageStats) float64 { return h.StartKilled }},
+		{"delete all keys", " s", 2, func(h storageStats) float64 { return h.Delete }},
+		{"growth of anonymous memory during it", " MB", 0, func(h storageStats) float64 { return h.DeleteMemory / 1e6 }},
 	})
 }
