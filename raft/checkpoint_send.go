@@ -46,7 +46,7 @@ const stallTimeout = time.Minute
 var errDisputed = errors.New("raft: no checkpoint for another member while members differ in what they have applied")
 
 // openCheckpoint takes a checkpoint for another member. The log after it is
-// kept until the checkpoint is closed.
+// kept until the checkpoint is closed, and then as a backlog.
 func (s *snapshotter) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, error) {
 	// No majority need confirm the digest: the receiver may be part of every one.
 	_ = s.digests.confirmDigest(s.callCtx, s.progress.applied.Load())
@@ -126,6 +126,7 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *trans
 		s.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", watch.bytes, "cause", err)
 		return err
 	}
+	s.keepBacklog(l, id, c.Index)
 	s.metrics.delivered.Inc()
 	s.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.Index,
 		"bytes", watch.bytes, "took", time.Since(start).Round(time.Millisecond))

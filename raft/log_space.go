@@ -59,15 +59,18 @@ const soleMemberTrailingBytes = 1 << 20
 // nextTrailingBytes returns how much log the next snapshot keeps. While writes go on,
 // that is at least SnapshotBytes: a follower that lags by less needs no checkpoint, for
 // which it may have no space.
-func (s *snapshotter) nextTrailingBytes() int64 {
+func (s *snapshotter) nextTrailingBytes(trim *int64) int64 {
 	keep := s.config.TrailingBytes
 	if s.isSoleVoter() && len(s.servers()) == 1 {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
-	if space := s.store.Log.Space(); space.Measured {
+	space, backlog := s.store.Log.Space(), s.backlogBytes()
+	if !space.Measured || space.Spare/2 > keep+s.config.SnapshotBytes {
+		keep += backlog // it is on the disk already
+	} else {
 		keep = min(keep, max(space.Spare/2, s.config.SnapshotBytes))
 	}
-	if trim := s.trimTo.Swap(nil); trim != nil {
+	if trim != nil {
 		keep = min(keep, *trim)
 	}
 	return keep

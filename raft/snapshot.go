@@ -23,6 +23,7 @@ type snapshotter struct {
 	snapshotSlot chan struct{}         // holds one: a snapshot is being taken, or must not be
 
 	sendingCheckpoints  atomic.Int32
+	backlogs            backlogs
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
 	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
 	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
@@ -72,7 +73,7 @@ func (s *snapshotter) takeSnapshots() {
 // It does nothing while a checkpoint is sent to another member, which will need
 // the log after it, or while this member installs one.
 func (s *snapshotter) takeSnapshot() {
-	keep := s.nextTrailingBytes()
+	trim := s.trimTo.Swap(nil)
 	select {
 	case s.snapshotSlot <- struct{}{}:
 		defer func() { <-s.snapshotSlot }()
@@ -84,7 +85,7 @@ func (s *snapshotter) takeSnapshot() {
 	}
 	s.store.Log.MarkSnapshot()
 	reload := s.raft.ReloadableConfig()
-	reload.TrailingLogs = s.store.Log.TrailingEntries(keep)
+	reload.TrailingLogs = s.store.Log.TrailingEntries(s.nextTrailingBytes(trim))
 	err := s.raft.ReloadConfig(reload)
 	if err == nil {
 		err = s.raft.Snapshot().Error()

@@ -63,6 +63,13 @@ func (r *Log) Bytes() int64 {
 	return r.sizes.total - r.sizes.marks[0].total
 }
 
+// BytesAfter returns at least the size of the log's entries after an index.
+func (r *Log) BytesAfter(index uint64) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.sizes.bytesAfter(index)
+}
+
 var errNoRoom = errors.New("raft: the member's disk is full; it catches up when it has space")
 
 // maxOverdraft is how many bytes of entries a member that the quorum needs accepts although

@@ -171,6 +171,16 @@ func (f *follower) needsNotice(callersWait bool) bool {
 	return f.sentCommit < f.commit.Index && f.commit.Index <= has
 }
 
+// MatchIndex returns the last entry that a follower has confirmed in a term, or zero.
+func (t *Transport) MatchIndex(id hraft.ServerID, term uint64) uint64 {
+	t.followersMu.Lock()
+	defer t.followersMu.Unlock()
+	if f := t.followers[id]; f != nil && f.header.Term == term {
+		return f.matchIndex
+	}
+	return 0
+}
+
 // AwaitReplicated returns when count of the followers have confirmed, in this
 // leader's term, that they have the entry at index.
 func (t *Transport) AwaitReplicated(ctx context.Context, term, index uint64, count int, followers ...hraft.ServerID) error {
