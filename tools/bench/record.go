@@ -38,6 +38,10 @@ const (
 	recordPatience    = 2 * time.Hour // for the join
 	objectsPerLease   = 100
 
+	// Fewer writers saturate two cores too. Go gives bulk work the share of one of them, so
+	// beside all it would take hours.
+	writersBesideBulk = 128
+
 	// The member takes two thirds of an object's size, and so does its backup or the second member.
 	diskPerObject = objectBytes * 3 / 2
 	diskReserve   = 2 << 30
@@ -96,8 +100,8 @@ type recordTask struct {
 }
 
 func (r recordRun) tasks(second *member) []recordTask {
-	beside := func(name string, do func(context.Context) error) recordTask {
-		return recordTask{name, func(ctx context.Context) (measurement, error) { return r.renewWhile(ctx, do) }}
+	beside := func(name string, writers int, do func(context.Context) error) recordTask {
+		return recordTask{name, func(ctx context.Context) (measurement, error) { return r.renewWhile(ctx, writers, do) }}
 	}
 	wait := func(ctx context.Context) error { return waitUntil(ctx, time.Now().Add(r.window)) }
 	join := func(ctx context.Context) error {
@@ -106,9 +110,9 @@ func (r recordRun) tasks(second *member) []recordTask {
 	}
 	all := []recordTask{{"load", r.load}}
 	for i := range recordCompactions {
-		all = append(all, beside(fmt.Sprint("updates ", i+1), wait), beside(fmt.Sprint("compaction ", i+1), r.compact))
+		all = append(all, beside(fmt.Sprint("updates ", i+1), recordWriters, wait), beside(fmt.Sprint("compaction ", i+1), recordWriters, r.compact))
 	}
-	return append(all, beside("backup", r.readSnapshot), beside("join", join))
+	return append(all, beside("backup", writersBesideBulk, r.readSnapshot), beside("join", writersBesideBulk, join))
 }
 
 // measure stops a task before it fills the disk.
@@ -158,13 +162,13 @@ func objectKey(i int) string {
 
 // renewWhile updates leases in a closed loop while do runs. It lets updates in flight
 // finish, so that all revisions stay known.
-func (r recordRun) renewWhile(ctx context.Context, do func(context.Context) error) (measurement, error) {
+func (r recordRun) renewWhile(ctx context.Context, writers int, do func(context.Context) error) (measurement, error) {
 	var done atomic.Bool
 	var all latencies
 	group, ctx := errgroup.WithContext(ctx)
-	for writer := range recordWriters {
+	for writer := range writers {
 		group.Go(func() error {
-			for i := writer; !done.Load(); i += recordWriters {
+			for i := writer; !done.Load(); i += writers {
 				if i >= len(r.leases) {
 					i = writer
 				}
@@ -204,10 +208,10 @@ func checkFree(dir string, need float64) error {
 func (r *report) recordTable() table {
 	t := table{title: "Hosted record",
 		note: fmt.Sprintf("One member of cleat with memory-bytes at %d GiB is loaded with %s objects, %.1f GB before compression. "+
-			"In all later phases, %s writers update %s leases of %d bytes with compare-and-swap, in a closed loop and without a watch. "+
+			"In all later phases, %s writers (%d beside backup and join) update %s leases of %d bytes with compare-and-swap, in a closed loop and without a watch. "+
 			"CPU time includes the phase's task. Memory and disk are sampled every second; disk excludes the backup's temporary files. The member that joins shares the machine, and counts as other CPU.",
 			recordMemory>>30, formatCount(float64(r.Record.Objects)), float64(r.Record.Objects)*objectBytes/1e9,
-			formatCount(recordWriters), formatCount(float64(r.Record.Leases)), leaseBytes),
+			formatCount(recordWriters), writersBesideBulk, formatCount(float64(r.Record.Leases)), leaseBytes),
 		head: []string{"phase", "seconds", "writes/s", "CPU µs/op", "p99 ms", "peak anonymous MB", "peak disk GB", "other CPU", "clients' CPU µs/op"}}
 	for _, p := range r.Record.Phases {
 		t.rows = append(t.rows, []string{p.Name, formatFloat(p.Seconds, 1), formatCount(p.Throughput), formatFloat(p.CPU, 1), latencyCell(p.P99),
