@@ -195,10 +195,7 @@ func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual boo
 		return archive.Backup{}, err
 	}
 	defer func() { err = errors.Join(err, snapshot.Close()) }()
-	checkSpace, left := s.spaceCheck(store), snapshot.Size()
-	if err := checkSpace(left); err != nil {
-		return archive.Backup{}, err
-	}
+	checkSpace, left := s.spaceCheck(store), snapshot.Size() // not before Save, which deletes abandoned files
 	total.Store(2 * snapshot.Size())
 	pause := func() error {
 		done.Add(archive.BlockSize)

@@ -119,8 +119,7 @@ func (s *Service) spaceCheck(store archive.Store) func(left int64) error {
 		if err != nil || left <= free {
 			return err
 		}
-		return status.Errorf(codes.FailedPrecondition,
-			"cleat: %v: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
+		return fmt.Errorf("%w: the file needs %d MiB more than are available in %s: free disk space, or set backup-to to another disk",
 			backup.ErrNoSpace, (left-free)>>20+1, folder.Path)
 	}
 }
