@@ -2,7 +2,10 @@
 
 package raft
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 import hraft "github.com/hashicorp/raft"
 
 // backlogs are the entries that members lack after their checkpoints. More than the trailing
@@ -10,6 +13,7 @@ import hraft "github.com/hashicorp/raft"
 // the next checkpoint, for as long as the writes go on.
 type backlogs struct {
 	mu       sync.Mutex
+	sending  []uint64                    // guarded by mu; the indexes of the open checkpoints
 	byMember map[hraft.ServerID]*backlog // guarded by mu
 }
 
@@ -17,6 +21,29 @@ type backlog struct {
 	leadership *leadership
 	index      uint64 // the last entry that the member has
 	limit      int64  // bytes from which the member counts as gone or too slow
+}
+
+// open notes a checkpoint until closed is called.
+func (b *backlogs) open(index uint64) (closed func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.sending = append(b.sending, index)
+	return func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		i := slices.Index(b.sending, index)
+		b.sending = slices.Delete(b.sending, i, i+1)
+	}
+}
+
+// oldestOpen returns the lowest index of an open checkpoint, or zero.
+func (b *backlogs) oldestOpen() uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.sending) == 0 {
+		return 0
+	}
+	return slices.Min(b.sending)
 }
 
 // keepBacklog is called when a member has received the checkpoint at an index.
@@ -32,12 +59,17 @@ func (s *snapshotter) keepBacklog(l *leadership, id hraft.ServerID, index uint64
 // backlogBytes returns the size of the largest backlog, and forgets those that have ended.
 func (s *snapshotter) backlogBytes() (largest int64) {
 	l, _ := s.leadership.current()
+	servers := s.servers()
 	s.backlogs.mu.Lock()
 	defer s.backlogs.mu.Unlock()
 	for id, b := range s.backlogs.byMember {
 		b.index = max(b.index, s.transport.MatchIndex(id, s.raft.CurrentTerm()))
 		size := s.store.Log.BytesAfter(b.index)
-		if b.leadership != l || size <= s.config.TrailingBytes/2 || size > b.limit {
+		if size > b.limit {
+			s.config.Logger.Warn("member falls further behind after its checkpoint, and will need another", "member", string(id), "bytes", size)
+		}
+		listed := slices.ContainsFunc(servers, func(s hraft.Server) bool { return s.ID == id })
+		if b.leadership != l || !listed || size <= s.config.TrailingBytes/2 || size > b.limit {
 			delete(s.backlogs.byMember, id)
 			continue
 		}

@@ -5,22 +5,32 @@ package raft
 import (
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 )
 
-func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
-	const entryBytes = 300 << 10 // above the resolution of the log's sizes
-	grow := func(t *testing.T, leader *member, entries int) {
-		for range entries {
-			leader.write(t, fmt.Sprint(leader.Status().Last, strings.Repeat("x", entryBytes)))
-		}
+const entryBytes = 300 << 10 // above the resolution of the log's sizes
+
+func grow(t *testing.T, leader *member, entries int) {
+	for range entries {
+		leader.write(t, fmt.Sprint(leader.Status().Last, strings.Repeat("x", entryBytes)))
 	}
+}
+
+func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
 	for name, release := range map[string]func(*testing.T, *cluster, *member){
 		"caught up": func(t *testing.T, c *cluster, leader *member) {
 			c.members[2].SetSpace(Space{})
 			c.agree(t)
 			if got := c.members[2].installedTimes(); got != 1 {
 				t.Errorf("the member got %d checkpoints, want 1", got)
+			}
+		},
+		"removed": func(t *testing.T, c *cluster, leader *member) {
+			c.kill(2)
+			if err := leader.Remove(timeout(t), 2); err != nil {
+				t.Fatal(err)
 			}
 		},
 		"gone":       func(t *testing.T, _ *cluster, leader *member) { grow(t, leader, 9) },
@@ -35,10 +45,10 @@ func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
 				leader.snapshots.takeSnapshot()
 				return leader.Status().First
 			}
-			awaitSending := func(want int32) {
+			awaitSending := func(want bool) {
 				eventually(t, func() error {
-					if got := leader.snapshots.sendingCheckpoints.Load(); got != want {
-						return fmt.Errorf("%d checkpoints are being sent", got)
+					if got := leader.snapshots.backlogs.oldestOpen() > 0; got != want {
+						return fmt.Errorf("a checkpoint is being sent: %t", got)
 					}
 					return nil
 				})
@@ -49,14 +59,14 @@ func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
 			if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
 				t.Fatal(err)
 			}
-			awaitSending(1)
+			awaitSending(true)
 			needed := leader.Status().Last + 1
 			grow(t, leader, 5)
 			m.state.mu.Lock()
 			m.state.onInstalled = func() { m.SetSpace(Space{Measured: true, Margin: 1, Dispensable: true}) } // it refuses entries
 			m.state.mu.Unlock()
 			<-m.snapshots.snapshotSlot
-			awaitSending(0)
+			awaitSending(false)
 			if first := firstAfterSnapshot(); first > needed {
 				t.Fatalf("the log begins at entry %d, the member needs %d", first, needed)
 			}
@@ -68,5 +78,55 @@ func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
 				return nil
 			})
 		})
+	}
+}
+
+func TestSnapshot_TruncatesBelowOverlappingCheckpoints(t *testing.T) {
+	m := open(t, t.TempDir(), smallLog, func(c *Config) { c.TrailingBytes = 3 * entryBytes })
+	m.write(t, "x")
+	_, older, err := m.snapshots.openCheckpoint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	grow(t, m, 8)
+	meta, newer, err := m.snapshots.openCheckpoint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer newer.Close()
+	grow(t, m, 6)
+	if err := older.Close(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, func() error {
+		m.snapshots.takeSnapshot()
+		if first := m.Status().First; first < meta.Index-5 || first > meta.Index {
+			return fmt.Errorf("the log begins at entry %d, the checkpoint is at %d", first, meta.Index)
+		}
+		return nil
+	})
+}
+
+func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
+	const electionTimeout = 50 * time.Millisecond
+	c := newCluster(t)
+	c.with = func(o *Config) { smallLog(o); o.ElectionTimeout = electionTimeout }
+	leader, m := c.start(1), c.start(2)
+	truncateLog(t, leader, 5)
+	installing := make(chan struct{})
+	m.state.mu.Lock()
+	m.state.onInstalled = sync.OnceFunc(func() {
+		close(installing)
+		<-time.After(130 * electionTimeout) // a disk that is slower than the token's timeout
+	})
+	m.state.mu.Unlock()
+	if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
+		t.Fatal(err)
+	}
+	<-installing
+	leader.write(t, "meanwhile")
+	c.agree(t)
+	if got := m.installedTimes(); got != 1 {
+		t.Errorf("the member got %d checkpoints, want 1", got)
 	}
 }

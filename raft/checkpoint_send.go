@@ -69,8 +69,7 @@ func (s *snapshotter) openCheckpoint() (*hraft.SnapshotMeta, io.ReadCloser, erro
 		return nil, nil, err
 	}
 	meta.Size = transport.TokenSize
-	s.sendingCheckpoints.Add(1)
-	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, func() { s.sendingCheckpoints.Add(-1) }), nil
+	return meta, transport.NewOutgoingCheckpoint(c, meta.Index, s.backlogs.open(meta.Index)), nil
 }
 
 // offerCheckpoint is openCheckpoint for hraft, which would send the member nothing but

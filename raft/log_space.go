@@ -64,11 +64,12 @@ func (s *snapshotter) nextTrailingBytes(trim *int64) int64 {
 	if s.isSoleVoter() && len(s.servers()) == 1 {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
-	space, backlog := s.store.Log.Space(), s.backlogBytes()
-	if !space.Measured || space.Spare/2 > keep+s.config.SnapshotBytes {
-		keep += backlog // it is on the disk already
-	} else {
+	space := s.store.Log.Space()
+	if space.Measured {
 		keep = min(keep, max(space.Spare/2, s.config.SnapshotBytes))
+	}
+	if backlog := s.backlogBytes(); !space.Measured || space.Spare > s.config.SnapshotBytes {
+		keep += backlog // it is on the disk already
 	}
 	if trim != nil {
 		keep = min(keep, *trim)

@@ -22,7 +22,6 @@ type snapshotter struct {
 	trimTo       atomic.Pointer[int64] // bytes that the next snapshot keeps; nil: no TrimLog is pending
 	snapshotSlot chan struct{}         // holds one: a snapshot is being taken, or must not be
 
-	sendingCheckpoints  atomic.Int32
 	backlogs            backlogs
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
 	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
@@ -70,8 +69,8 @@ func (s *snapshotter) takeSnapshots() {
 // stops the member where it happens; after other errors, such as a
 // configuration change in progress, the next snapshot succeeds.
 //
-// It does nothing while a checkpoint is sent to another member, which will need
-// the log after it, or while this member installs one.
+// It does nothing while this member installs a checkpoint. It keeps the log after those that
+// it sends; when they overlap, it must not wait until there are none.
 func (s *snapshotter) takeSnapshot() {
 	trim := s.trimTo.Swap(nil)
 	select {
@@ -80,12 +79,16 @@ func (s *snapshotter) takeSnapshot() {
 	default:
 		return
 	}
-	if s.sendingCheckpoints.Load() > 0 {
-		return
+	var least int64
+	if oldest := s.backlogs.oldestOpen(); oldest > 0 {
+		least = s.store.Log.BytesAfter(oldest) + s.config.TrailingBytes
+		if s.store.Log.Bytes() <= least+s.config.SnapshotBytes {
+			return
+		}
 	}
 	s.store.Log.MarkSnapshot()
 	reload := s.raft.ReloadableConfig()
-	reload.TrailingLogs = s.store.Log.TrailingEntries(s.nextTrailingBytes(trim))
+	reload.TrailingLogs = s.store.Log.TrailingEntries(max(least, s.nextTrailingBytes(trim)))
 	err := s.raft.ReloadConfig(reload)
 	if err == nil {
 		err = s.raft.Snapshot().Error()

@@ -6,7 +6,10 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"os"
 	"sync"
+
+	hraft "github.com/hashicorp/raft"
 )
 
 // TokenSize is what hraft takes for the size of a snapshot. It multiplies
@@ -14,6 +17,20 @@ import (
 // New): what remains to be done then does not depend on the size
 // of the state.
 const TokenSize = 12
+
+// tokenAttempts limits how many timeouts an installation may take.
+const tokenAttempts = 10
+
+// retryLate sends a token again after a timeout, while the member answers heartbeats. It goes
+// on installing the checkpoint, and after an error hraft would send a whole new one.
+func (t *Transport) retryLate(id hraft.ServerID, term uint64, send func() error) error {
+	for attempt := 1; ; attempt++ {
+		err := retryBroken(send)
+		if !errors.Is(err, os.ErrDeadlineExceeded) || attempt == tokenAttempts || t.checkTerm(term) != nil || t.IsUnreachable(hraft.Server{ID: id}) {
+			return err
+		}
+	}
+}
 
 // OutgoingCheckpoint is a checkpoint for another member. hraft reads the token
 // from it.
