@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 )
@@ -20,7 +21,7 @@ type backlogs struct {
 type backlog struct {
 	leadership *leadership
 	index      uint64 // the last entry that the member has
-	limit      int64  // bytes from which the member counts as gone or too slow
+	limit      int64  // bytes from which the member counts as gone or too slow; zero until the installation has ended
 }
 
 // open notes a checkpoint until closed is called.
@@ -53,27 +54,38 @@ func (s *snapshotter) keepBacklog(l *leadership, id hraft.ServerID, index uint64
 	if s.backlogs.byMember == nil {
 		s.backlogs.byMember = map[hraft.ServerID]*backlog{}
 	}
-	s.backlogs.byMember[id] = &backlog{l, index, 2*s.store.Log.BytesAfter(index) + s.config.TrailingBytes}
+	s.backlogs.byMember[id] = &backlog{leadership: l, index: index}
 }
 
-// backlogBytes returns the size of the largest backlog, and forgets those that have ended.
-func (s *snapshotter) backlogBytes() (largest int64) {
+// firstNeeded returns the first entry that open checkpoints and backlogs need, or zero. It
+// forgets the backlogs that have ended. All end when the log has to make room.
+func (s *snapshotter) firstNeeded(trimming bool) uint64 {
 	l, _ := s.leadership.current()
-	servers := s.servers()
+	servers, space := s.servers(), s.store.Log.Space()
+	yields := trimming || space.Measured && space.Spare <= s.config.SnapshotBytes
 	s.backlogs.mu.Lock()
 	defer s.backlogs.mu.Unlock()
+	needed := slices.Clone(s.backlogs.sending)
 	for id, b := range s.backlogs.byMember {
-		b.index = max(b.index, s.transport.MatchIndex(id, s.raft.CurrentTerm()))
-		size := s.store.Log.BytesAfter(b.index)
-		if size > b.limit {
-			s.config.Logger.Warn("member falls further behind after its checkpoint, and will need another", "member", string(id), "bytes", size)
-		}
-		listed := slices.ContainsFunc(servers, func(s hraft.Server) bool { return s.ID == id })
-		if b.leadership != l || !listed || size <= s.config.TrailingBytes/2 || size > b.limit {
-			delete(s.backlogs.byMember, id)
+		if b.limit == 0 && slices.Contains(s.backlogs.sending, b.index) {
 			continue
 		}
-		largest = max(largest, size)
+		b.index = max(b.index, s.transport.MatchIndex(id, s.raft.CurrentTerm()))
+		size := s.store.Log.BytesAfter(b.index)
+		b.limit = cmp.Or(b.limit, 2*size+s.config.TrailingBytes)
+		listed := slices.ContainsFunc(servers, func(s hraft.Server) bool { return s.ID == id })
+		switch {
+		case b.leadership != l || !listed || size <= s.config.TrailingBytes/2:
+			delete(s.backlogs.byMember, id)
+		case yields || size > b.limit:
+			s.config.Logger.Warn("member lags too far after its checkpoint, and may need another", "member", string(id), "bytes", size)
+			delete(s.backlogs.byMember, id)
+		default:
+			needed = append(needed, b.index)
+		}
 	}
-	return largest
+	if len(needed) == 0 {
+		return 0
+	}
+	return slices.Min(needed)
 }

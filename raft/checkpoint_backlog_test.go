@@ -100,7 +100,7 @@ func TestSnapshot_TruncatesBelowOverlappingCheckpoints(t *testing.T) {
 	}
 	eventually(t, func() error {
 		m.snapshots.takeSnapshot()
-		if first := m.Status().First; first < meta.Index-5 || first > meta.Index {
+		if first := m.Status().First; first != meta.Index {
 			return fmt.Errorf("the log begins at entry %d, the checkpoint is at %d", first, meta.Index)
 		}
 		return nil

@@ -42,7 +42,7 @@ func (n *Node) LacksSpace() bool { return n.store.Log.LacksSpace() }
 
 // TrimLog requests a snapshot that keeps only so many bytes of the log, if it has more.
 // A member that lacks older entries then gets a checkpoint. It never waits, and the
-// request is dropped while a checkpoint is in flight.
+// request may be dropped while a checkpoint is in flight.
 func (n *Node) TrimLog(keep int64) {
 	if s := n.Status(); s.First >= s.Last || keep > 0 && n.store.Log.Bytes() <= keep { // one entry always stays
 		return
@@ -64,12 +64,8 @@ func (s *snapshotter) nextTrailingBytes(trim *int64) int64 {
 	if s.isSoleVoter() && len(s.servers()) == 1 {
 		keep = min(keep, soleMemberTrailingBytes)
 	}
-	space := s.store.Log.Space()
-	if space.Measured {
+	if space := s.store.Log.Space(); space.Measured {
 		keep = min(keep, max(space.Spare/2, s.config.SnapshotBytes))
-	}
-	if backlog := s.backlogBytes(); !space.Measured || space.Spare > s.config.SnapshotBytes {
-		keep += backlog // it is on the disk already
 	}
 	if trim != nil {
 		keep = min(keep, *trim)

@@ -79,16 +79,15 @@ func (s *snapshotter) takeSnapshot() {
 	default:
 		return
 	}
-	var least int64
-	if oldest := s.backlogs.oldestOpen(); oldest > 0 {
-		least = s.store.Log.BytesAfter(oldest) + s.config.TrailingBytes
-		if s.store.Log.Bytes() <= least+s.config.SnapshotBytes {
-			return
-		}
+	log := s.store.Log
+	if open := s.backlogs.oldestOpen(); open > 0 && log.Bytes()-log.BytesAfter(open) <= s.config.TrailingBytes+s.config.SnapshotBytes {
+		return // it would free too little
 	}
+	log.KeepFrom.Store(s.firstNeeded(trim != nil))
+	defer log.KeepFrom.Store(0)
 	s.store.Log.MarkSnapshot()
 	reload := s.raft.ReloadableConfig()
-	reload.TrailingLogs = s.store.Log.TrailingEntries(max(least, s.nextTrailingBytes(trim)))
+	reload.TrailingLogs = s.store.Log.TrailingEntries(s.nextTrailingBytes(trim))
 	err := s.raft.ReloadConfig(reload)
 	if err == nil {
 		err = s.raft.Snapshot().Error()

@@ -38,6 +38,8 @@ type Log struct {
 	snapshot     func() Position // the newest one; nil: there is none
 	onUnreadable func(error)     // called for an entry that the snapshot covers
 
+	KeepFrom atomic.Uint64 // the first entry that a snapshot must not truncate; zero: none
+
 	writeError   atomic.Pointer[error] // of the first failed write; later writes fail with it
 	latency      writeLatency
 	space        logSpace

@@ -119,6 +119,9 @@ func (g *GuardedLog) deleteSnapshotted(first, last uint64) error {
 			last--
 		}
 	}
+	if keep := g.KeepFrom.Load(); keep > 0 && last < end { // other deletions reach the end
+		last = min(last, keep-1)
+	}
 	if last < first {
 		return nil
 	}

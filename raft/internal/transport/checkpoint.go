@@ -26,7 +26,8 @@ const tokenAttempts = 10
 func (t *Transport) retryLate(id hraft.ServerID, term uint64, send func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := retryBroken(send)
-		if !errors.Is(err, os.ErrDeadlineExceeded) || attempt == tokenAttempts || t.checkTerm(term) != nil || t.IsUnreachable(hraft.Server{ID: id}) {
+		late := errors.Is(streamError(err), os.ErrDeadlineExceeded)
+		if !late || attempt == tokenAttempts || t.checkTerm(term) != nil || t.IsUnreachable(hraft.Server{ID: id}) {
 			return err
 		}
 	}

@@ -237,11 +237,19 @@ func retryBroken(send func() error) error {
 	return err
 }
 
+// streamError returns the cause of an error of hraft's codec, which has no Unwrap.
+func streamError(err error) error {
+	if codec, ok := err.(interface{ Cause() error }); ok {
+		return codec.Cause()
+	}
+	return err
+}
+
 // isBroken reports whether the other end has closed the stream. A member that was
 // never reached does not count.
 func isBroken(err error) bool {
 	for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE} {
-		if errors.Is(err, gone) {
+		if errors.Is(streamError(err), gone) {
 			return !errors.Is(err, ErrUnreachable)
 		}
 	}
