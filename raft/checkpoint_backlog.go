@@ -21,7 +21,7 @@ type backlogs struct {
 type backlog struct {
 	leadership *leadership
 	index      uint64 // the last entry that the member has
-	limit      int64  // bytes from which the member counts as gone or too slow; zero until the installation has ended
+	limit      int64  // bytes from which the member counts as gone or too slow; zero while its checkpoint is open
 }
 
 // open notes a checkpoint until closed is called.

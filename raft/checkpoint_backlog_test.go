@@ -3,6 +3,8 @@
 package raft
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -108,16 +110,17 @@ func TestSnapshot_TruncatesBelowOverlappingCheckpoints(t *testing.T) {
 }
 
 func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
-	const electionTimeout = 50 * time.Millisecond
 	c := newCluster(t)
-	c.with = func(o *Config) { smallLog(o); o.ElectionTimeout = electionTimeout }
+	c.with = func(o *Config) { smallLog(o); o.ElectionTimeout = 50 * time.Millisecond }
 	leader, m := c.start(1), c.start(2)
 	truncateLog(t, leader, 5)
 	installing := make(chan struct{})
+	blocked, unblock := context.WithCancel(t.Context())
+	defer unblock()
 	m.state.mu.Lock()
 	m.state.onInstalled = sync.OnceFunc(func() {
 		close(installing)
-		<-time.After(130 * electionTimeout) // a disk that is slower than the token's timeout
+		<-blocked.Done()
 	})
 	m.state.mu.Unlock()
 	if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
@@ -125,6 +128,13 @@ func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
 	}
 	<-installing
 	leader.write(t, "meanwhile")
+	eventually(t, func() error {
+		if leader.snapshots.backlogs.oldestOpen() > 0 {
+			return errors.New("the checkpoint is open: its token has not timed out")
+		}
+		return nil
+	})
+	unblock()
 	c.agree(t)
 	if got := m.installedTimes(); got != 1 {
 		t.Errorf("the member got %d checkpoints, want 1", got)

@@ -23,13 +23,14 @@ const tokenAttempts = 10
 
 // retryLate sends a token again after a timeout, while the member answers heartbeats. It goes
 // on installing the checkpoint, and after an error hraft would send a whole new one.
-func (t *Transport) retryLate(id hraft.ServerID, term uint64, send func() error) error {
+func (t *Transport) retryLate(id hraft.ServerID, term uint64, c *OutgoingCheckpoint, send func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := retryBroken(send)
 		late := errors.Is(streamError(err), os.ErrDeadlineExceeded)
 		if !late || attempt == tokenAttempts || t.checkTerm(term) != nil || t.IsUnreachable(hraft.Server{ID: id}) {
 			return err
 		}
+		_ = c.Close() // delivered; a member that hangs must not pin the leader's log and files
 	}
 }
 

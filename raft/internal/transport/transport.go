@@ -310,7 +310,7 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 		err = t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
 	}
 	if err == nil {
-		err = t.retryLate(id, args.Term, func() error {
+		err = t.retryLate(id, args.Term, c, func() error {
 			c.Reset(make([]byte, TokenSize)) // each attempt reads it
 			return t.NetworkTransport.InstallSnapshot(id, t.target(id, a), args, resp, c)
 		})
