@@ -151,8 +151,8 @@ func (s *externalSort) spill() error {
 	return nil
 }
 
-// finish is called after the last pair. It keeps only a small buffer, because each may take
-// as long as a client likes.
+// finish is called after the last pair. It keeps only a small buffer, because a client may
+// read slowly.
 func (s *externalSort) finish() error {
 	if len(s.runs) == 0 && len(s.buffer) <= smallSortMemory/2 {
 		s.sort()

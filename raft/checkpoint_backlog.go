@@ -6,8 +6,9 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+
+	hraft "github.com/hashicorp/raft"
 )
-import hraft "github.com/hashicorp/raft"
 
 // backlogs are the entries that members lack after their checkpoints. More than the trailing
 // log may be written while a large one is sent. If that were truncated, the member would need
