@@ -50,7 +50,7 @@ func parse(args []string) (settings, error) {
 	flags.IntVar(&s.pods, "pods", publishedPods, "how many pods the workload pods of -kubernetes has")
 	flags.BoolVar(&s.recordOnly, "record", false, "measure lease updates in one large member of cleat, through compactions, a backup and a join, into docs/bench/record")
 	flags.IntVar(&s.objects, "objects", recordObjects, "how many objects -record has")
-	workloads := flags.String("run", "", "only workloads that match this regexp")
+	workloads := flags.String("run", "", "only workloads, or phases of -record after the load, that match this regexp")
 	contenders := flags.String("contender", "", "only contenders that match this regexp")
 	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes or -record, the time between compactions, 300 by default")
 	if err := flags.Parse(args); err != nil {

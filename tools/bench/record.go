@@ -99,6 +99,7 @@ type recordTask struct {
 	run  func(context.Context) (measurement, error)
 }
 
+// tasks returns the load, and the phases that -run selects.
 func (r recordRun) tasks(second *member) []recordTask {
 	beside := func(name string, writers int, do func(context.Context) error) recordTask {
 		return recordTask{name, func(ctx context.Context) (measurement, error) { return r.renewWhile(ctx, writers, do) }}
@@ -108,11 +109,13 @@ func (r recordRun) tasks(second *member) []recordTask {
 		_, err := r.join(ctx, second)
 		return err
 	}
-	all := []recordTask{{"load", r.load}}
+	var all []recordTask
 	for i := range recordCompactions {
 		all = append(all, beside(fmt.Sprint("updates ", i+1), recordWriters, wait), beside(fmt.Sprint("compaction ", i+1), recordWriters, r.compact))
 	}
-	return append(all, beside("backup", writersBesideBulk, r.readSnapshot), beside("join", writersBesideBulk, join))
+	all = append(all, beside("backup", writersBesideBulk, r.readSnapshot), beside("join", writersBesideBulk, join))
+	all = slices.DeleteFunc(all, func(t recordTask) bool { return !r.workloadFilter.MatchString(t.name) })
+	return slices.Insert(all, 0, recordTask{"load", r.load})
 }
 
 // measure stops a task before it fills the disk.

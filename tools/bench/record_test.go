@@ -18,3 +18,17 @@ func TestRecord_RefusesSmallDisk(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestRecord_RunsTheLoadAndTheSelectedPhases(t *testing.T) {
+	s, err := parse([]string{"-record", "-run", "2|join"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var names []string
+	for _, task := range (recordRun{session: &session{settings: s}}).tasks(nil) {
+		names = append(names, task.name)
+	}
+	if got, want := strings.Join(names, ", "), "load, updates 2, compaction 2, join"; got != want {
+		t.Errorf("phases %q, want %q", got, want)
+	}
+}

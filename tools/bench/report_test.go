@@ -34,8 +34,8 @@ func sampleReport() *report {
 		Machine:  machine{CPU: "Two & Co", Cores: 2, Memory: 25e9, Kernel: "6.1"},
 		Versions: map[string]string{"cleat": "1.0", "etcd": "3.7.3", "client/v3": "v3.7.3", "go": "go1.26"},
 		Storage: []storageStats{
-			{cleatTLS, 1e6, 0.01, 98765, 12.3, 300e6, 40e6, 600e6, 3.1, 40, 150, 19, 41, 0.3, 0.4},
-			{etcdTLS, 1e6, 0.09, 43210, 45.6, 400e6, 500e6, 800e6, 2.6, 19, 1243, 8, 2191, 7.2, 8},
+			{cleatTLS, 1e6, 0.01, 98765, 12.3, 300e6, 40e6, 600e6, 3.1, 40, 150, 19, 41, 0.3, 0.4, 2.5, 30e6},
+			{etcdTLS, 1e6, 0.09, 43210, 45.6, 400e6, 500e6, 800e6, 2.6, 19, 1243, 8, 2191, 7.2, 8, 5, 600e6},
 		},
 		CatchUps: []catchUpStats{{cleatTLS, 3.5, 11, 33, 0.02}},
 		Kubernetes: []kubernetesStats{
