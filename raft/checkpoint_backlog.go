@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 // backlogs are the entries that members lack after their checkpoints. More than the trailing
@@ -21,8 +23,9 @@ type backlogs struct {
 
 type backlog struct {
 	leadership *leadership
+	checkpoint *transport.OutgoingCheckpoint
 	index      uint64 // the last entry that the member has
-	limit      int64  // bytes from which the member counts as gone or too slow; zero while its checkpoint is open
+	limit      int64  // bytes from which the member counts as gone or too slow; zero while it installs
 }
 
 // open notes a checkpoint until closed is called.
@@ -48,14 +51,14 @@ func (b *backlogs) oldestOpen() uint64 {
 	return slices.Min(b.sending)
 }
 
-// keepBacklog is called when a member has received the checkpoint at an index.
-func (s *snapshotter) keepBacklog(l *leadership, id hraft.ServerID, index uint64) {
+// keepBacklog is called when a member has received a checkpoint.
+func (s *snapshotter) keepBacklog(l *leadership, id hraft.ServerID, c *transport.OutgoingCheckpoint) {
 	s.backlogs.mu.Lock()
 	defer s.backlogs.mu.Unlock()
 	if s.backlogs.byMember == nil {
 		s.backlogs.byMember = map[hraft.ServerID]*backlog{}
 	}
-	s.backlogs.byMember[id] = &backlog{leadership: l, index: index}
+	s.backlogs.byMember[id] = &backlog{leadership: l, checkpoint: c, index: c.Index}
 }
 
 // firstNeeded returns the first entry that open checkpoints and backlogs need, or zero. It
@@ -64,21 +67,22 @@ func (s *snapshotter) firstNeeded(trimming bool) uint64 {
 	l, _ := s.leadership.current()
 	servers, space := s.servers(), s.store.Log.Space()
 	yields := trimming || space.Measured && space.Spare <= s.config.SnapshotBytes
+	trailing := s.nextTrailingBytes(nil)
 	s.backlogs.mu.Lock()
 	defer s.backlogs.mu.Unlock()
 	needed := slices.Clone(s.backlogs.sending)
 	for id, b := range s.backlogs.byMember {
-		if b.limit == 0 && slices.Contains(s.backlogs.sending, b.index) {
-			continue
-		}
 		b.index = max(b.index, s.transport.MatchIndex(id, s.raft.CurrentTerm()))
 		size := s.store.Log.BytesAfter(b.index)
-		b.limit = cmp.Or(b.limit, 2*size+s.config.TrailingBytes)
+		replicating := b.checkpoint.TokenEnded.Load() // until then, the size says nothing about the member
+		if replicating {
+			b.limit = cmp.Or(b.limit, 2*size+s.config.TrailingBytes)
+		}
 		listed := slices.ContainsFunc(servers, func(s hraft.Server) bool { return s.ID == id })
 		switch {
-		case b.leadership != l || !listed || size <= s.config.TrailingBytes/2:
+		case b.leadership != l || !listed || replicating && size <= trailing/2:
 			delete(s.backlogs.byMember, id)
-		case yields || size > b.limit:
+		case yields || replicating && size > b.limit:
 			s.config.Logger.Warn("member lags too far after its checkpoint, and may need another", "member", string(id), "bytes", size)
 			delete(s.backlogs.byMember, id)
 		default:

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 const entryBytes = 300 << 10 // above the resolution of the log's sizes
@@ -83,6 +85,25 @@ func TestSnapshot_KeepsWhatWasWrittenDuringACheckpoint(t *testing.T) {
 	}
 }
 
+func TestBacklog_OutlastsATrailingLogThatTheDiskShortens(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) { smallLog(o); o.SnapshotBytes, o.TrailingBytes = 2*entryBytes, 24*entryBytes }
+	leader := c.start(1)
+	leader.write(t, "x")
+	if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
+		t.Fatal(err)
+	}
+	leader.SetSpace(Space{Measured: true, Room: 1 << 30, Spare: 8 * entryBytes})
+	l, _ := leader.snapshots.leadership.current()
+	sent := &transport.OutgoingCheckpoint{Index: leader.Status().Last}
+	leader.snapshots.keepBacklog(l, serverID(2), sent)
+	grow(t, leader, 8)
+	sent.TokenEnded.Store(true)
+	if got := leader.snapshots.firstNeeded(false); got != sent.Index {
+		t.Errorf("the log is kept from entry %d, want %d", got, sent.Index)
+	}
+}
+
 func TestSnapshot_TruncatesBelowOverlappingCheckpoints(t *testing.T) {
 	m := open(t, t.TempDir(), smallLog, func(c *Config) { c.TrailingBytes = 3 * entryBytes })
 	m.write(t, "x")
@@ -111,9 +132,13 @@ func TestSnapshot_TruncatesBelowOverlappingCheckpoints(t *testing.T) {
 
 func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
 	c := newCluster(t)
-	c.with = func(o *Config) { smallLog(o); o.ElectionTimeout = 50 * time.Millisecond }
+	c.with = func(o *Config) {
+		smallLog(o)
+		o.ElectionTimeout, o.SnapshotBytes, o.TrailingBytes = 50*time.Millisecond, 1<<30, entryBytes
+	}
 	leader, m := c.start(1), c.start(2)
-	truncateLog(t, leader, 5)
+	grow(t, leader, 3)
+	leader.snapshots.takeSnapshot()
 	installing := make(chan struct{})
 	blocked, unblock := context.WithCancel(t.Context())
 	defer unblock()
@@ -127,13 +152,16 @@ func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-installing
-	leader.write(t, "meanwhile")
 	eventually(t, func() error {
 		if leader.snapshots.backlogs.oldestOpen() > 0 {
 			return errors.New("the checkpoint is open: its token has not timed out")
 		}
 		return nil
 	})
+	for range 8 {
+		grow(t, leader, 1)
+		leader.snapshots.takeSnapshot()
+	}
 	unblock()
 	c.agree(t)
 	if got := m.installedTimes(); got != 1 {

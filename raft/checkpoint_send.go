@@ -125,7 +125,7 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *trans
 		s.config.Logger.Warn("checkpoint not delivered", "member", string(id), "index", c.Index, "bytes", watch.bytes, "cause", err)
 		return err
 	}
-	s.keepBacklog(l, id, c.Index)
+	s.keepBacklog(l, id, c)
 	s.metrics.delivered.Inc()
 	s.config.Logger.Info("checkpoint delivered", "member", string(id), "index", c.Index,
 		"bytes", watch.bytes, "took", time.Since(start).Round(time.Millisecond))

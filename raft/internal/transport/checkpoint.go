@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -24,6 +25,7 @@ const tokenAttempts = 10
 // retryLate sends a token again after a timeout, while the member answers heartbeats. It goes
 // on installing the checkpoint, and after an error hraft would send a whole new one.
 func (t *Transport) retryLate(id hraft.ServerID, term uint64, c *OutgoingCheckpoint, send func() error) error {
+	defer c.TokenEnded.Store(true)
 	for attempt := 1; ; attempt++ {
 		err := retryBroken(send)
 		late := errors.Is(streamError(err), os.ErrDeadlineExceeded)
@@ -43,6 +45,8 @@ type OutgoingCheckpoint struct {
 	closed  func() // called once
 	once    sync.Once
 	missing error // why State is nil
+
+	TokenEnded atomic.Bool // the member has installed it, or the leader has stopped waiting for that
 }
 
 // NewOutgoingCheckpoint wraps the machine's checkpoint at an index. Its first Close calls closed.
