@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"syscall"
@@ -16,7 +17,7 @@ import (
 type storageStats struct {
 	Contender string  `json:"contender"`
 	Keys      int     `json:"keys"`
-	OtherCPU  float64 `json:"cpu_share_of_others"` // the highest of load, compaction and snapshot
+	OtherCPU  float64 `json:"cpu_share_of_others"` // the highest of load, compaction, snapshot and delete
 
 	LoadPerSecond float64 `json:"load_keys_per_s"`
 	CPU           float64 `json:"server_cpu_us_per_key"`
@@ -80,25 +81,30 @@ func (b bench) measureStorage(ctx context.Context, c contender) (storageStats, e
 	return h, nil
 }
 
-// measureDelete deletes all keys with one request, while another key is watched. A hash
-// fills the caches before.
+// measureDelete deletes all keys with one request, while another key is watched. It follows
+// a restart, so that no garbage of other phases hides the memory that it takes.
 func (s *session) measureDelete(ctx context.Context, h *storageStats) error {
 	client := s.clients[0]
-	if _, err := client.HashKV(ctx, s.member.address, 0); err != nil {
+	<-client.Watch(ctx, "other", clientv3.WithCreatedNotify())
+	if err := s.waitIdle(ctx); err != nil {
 		return err
 	}
-	<-client.Watch(ctx, "other", clientv3.WithCreatedNotify())
 	before, err := residentMemory(s.member.pid())
 	if err != nil {
 		return err
 	}
 	c, err := s.costOf(ctx, func(ctx context.Context) error {
-		return s.member.retry(ctx, func() error { // a request that times out is still applied
-			_, err := client.Delete(ctx, "", clientv3.WithFromKey())
+		_, failed := client.Delete(ctx, "", clientv3.WithFromKey()) // if it times out, it is still applied
+		return s.member.retry(ctx, func() error {
+			got, err := client.Get(ctx, keyAt(0))
+			if err == nil && got.Count > 0 {
+				return errors.Join(errors.New("a key remains"), failed)
+			}
 			return err
 		})
 	})
 	h.Delete, h.DeleteMemory = c.seconds, float64(max(c.peak-before.anonymous, 0))
+	h.OtherCPU = max(h.OtherCPU, c.otherCPU)
 	return err
 }
 
