@@ -32,7 +32,7 @@ func (t *Transport) retryLate(id hraft.ServerID, term uint64, c *OutgoingCheckpo
 		if !late || attempt == tokenAttempts || t.checkTerm(term) != nil || t.IsUnreachable(hraft.Server{ID: id}) {
 			return err
 		}
-		_ = c.Close() // delivered; a member that hangs must not pin the leader's log and files
+		_ = c.Close() // delivered; a member that hangs must not pin the leader's files, or its log on a full disk
 	}
 }
 
