@@ -289,6 +289,28 @@ func (c *client) putAndDelete() {
 	c.txn(txnOf(txnOp(txnOf(putOp(put))), read, txnOp(txnOf(deleteOp(d), deleteOp(&pb.DeleteRangeRequest{Key: put.Key}))), read))
 }
 
+// deletePrefix fills a prefix and deletes it. Random ranges seldom have several keys.
+func (c *client) deletePrefix() {
+	base, lease := c.inside(pick(c.Rand, c.keys...)), c.liveLease()
+	key := func(i int) []byte { return fmt.Appendf(nil, "%s/%d", base, i) }
+	fill := new(pb.TxnRequest)
+	for i := range 2 + c.IntN(6) {
+		fill.Success = append(fill.Success, putOp(&pb.PutRequest{Key: key(i), Value: c.bytes(20), Lease: pick(c.Rand, 0, lease)}))
+	}
+	c.txn(fill)
+	one := &pb.RangeRequest{Key: key(c.IntN(2))}
+	_, _ = c.get(one)
+	all := &pb.DeleteRangeRequest{Key: key(0), RangeEnd: key(8)}
+	ops := []*pb.RequestOp{deleteOp(all), rangeOp(one), rangeOp(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd}),
+		deleteOp(&pb.DeleteRangeRequest{Key: one.Key}), putOp(&pb.PutRequest{Key: base, Value: c.bytes(20)})}
+	c.Shuffle(len(ops), func(i, j int) { ops[i], ops[j] = ops[j], ops[i] })
+	c.txn(txnOf(ops...))
+	_, _ = c.get(one)
+	if lease != 0 {
+		c.timeToLive(lease)
+	}
+}
+
 // heavyTxn takes long to apply, or makes a large revision.
 func (c *client) heavyTxn() {
 	r := new(pb.TxnRequest)

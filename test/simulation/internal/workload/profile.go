@@ -31,6 +31,7 @@ func allKinds() []kind {
 		{"read-txn", 8, func(c *client) { c.txn(c.txnRequest(0, true, new(writeSet))) }},
 		{"swap", 6, (*client).swap},
 		{"repeat", 2, (*client).putAndDelete},
+		{"prefix", 4, (*client).deletePrefix},
 		{"heavy", 1, (*client).heavyTxn},
 		{"invalid", 1, (*client).invalid},
 		{"compact", 3, (*client).compact},
