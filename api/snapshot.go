@@ -22,9 +22,8 @@ type Snapshot interface {
 	io.Closer
 }
 
-// snapshotChunkBytes keeps a message within 32 KiB. For a larger one, gRPC's client clears a
-// buffer of 1 MiB.
-const snapshotChunkBytes = 31 << 10
+// snapshotChunkBytes is the same as etcd's.
+const snapshotChunkBytes = 32 << 10
 
 // snapshotBlockBytes are read and hashed at a time.
 const snapshotBlockBytes = 8 * snapshotChunkBytes

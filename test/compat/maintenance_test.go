@@ -219,7 +219,7 @@ func snapshotChunks(s *server) {
 		}
 		large = max(large, len(blob))
 	}
-	s.record("chunks", fmt.Sprint(large <= 32<<10, left, remaining[last], sortedKeys(versions)))
+	s.record("chunks", fmt.Sprint(large, left, remaining[last], sortedKeys(versions)))
 	s.record("hash in the last chunk", fmt.Sprint(string(sum.Sum(nil)) == string(blobs[last])))
 }
 
