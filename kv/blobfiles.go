@@ -203,33 +203,3 @@ func (s *Store) valueSeparation(bytes int) func() pebble.ValueSeparationPolicy {
 		}
 	}
 }
-
-// firstInRevision marks a separated record that is the first change of its
-// revision, which most are. A compaction then knows the sub-revision without
-// reading the blob file.
-const firstInRevision pebble.ShortAttribute = 1
-
-func shortAttribute(key []byte, _ int, value []byte) (pebble.ShortAttribute, error) {
-	if key[0] != spaceKeys {
-		return 0, nil
-	}
-	if sub, _, err := decodeVersionedValue(value); err != nil || sub != 0 {
-		return 0, err
-	}
-	return firstInRevision, nil
-}
-
-// subRevisionAt returns the sub-revision of the version under the iterator. It
-// reads the record only if the mark is missing.
-func subRevisionAt(it *pebble.Iterator) (uint32, error) {
-	value := it.LazyValue()
-	if a, known := value.TryGetShortAttribute(); known && a == firstInRevision {
-		return 0, nil
-	}
-	v, err := it.ValueAndErr()
-	if err != nil {
-		return 0, err
-	}
-	sub, _, err := decodeVersionedValue(v)
-	return sub, err
-}

@@ -33,8 +33,8 @@ func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted
 		if !k.Exists {
 			return nil
 		}
-		head, _, err := k.Head()
-		if lease := head.Lease(); lease != 0 {
+		lease, err := k.lease()
+		if lease != 0 {
 			detach(k.Key, lease)
 		}
 		d.keys.add(k.Key)

@@ -38,6 +38,15 @@ func (v Visited) Head() (head Record, size int, err error) {
 	return record.head(), record.size(), err
 }
 
+// lease returns that of a key that exists.
+func (v Visited) lease() (int64, error) {
+	if v.record == nil && hasAttribute(v.it, withoutLease) {
+		return 0, nil
+	}
+	record, err := v.stored()
+	return record.head().Lease(), err
+}
+
 func (v Visited) stored() (storedRecord, error) {
 	if v.record != nil {
 		return v.record, nil
