@@ -43,7 +43,7 @@ func focusOnRaft(p *plan, d dice) {
 		return
 	}
 	last.drills = append(last.drills, checkSuccession((*succession).restarted, voter), checkSuccession((*succession).shortLived, voter),
-		checkSuccession((*succession).diverged), checkSuccession((*succession).reconnecting))
+		checkSuccession((*succession).diverged), checkSuccession((*succession).reconnecting), checkSuccession((*succession).busy))
 }
 
 // growLog writes about ten segments, all of which the snapshots must keep.

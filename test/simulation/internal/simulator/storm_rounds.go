@@ -338,10 +338,15 @@ func (r *rounds) electAt(e event) {
 
 // write adds up to a segment to the log, and nothing to the state. The machine may be nil.
 func (r *rounds) write(m *machine) (done func() bool) {
-	p, size, returned := r.cluster.plan, 0, m == nil
+	p, size := r.cluster.plan, 0
 	if !p.space.tight() {
 		size = pick(r.dice, 0, r.IntN(p.sizes.segment), p.sizes.segment, p.sizes.segment)
 	}
+	return r.writeBytes(m, size)
+}
+
+func (r *rounds) writeBytes(m *machine, size int) (done func() bool) {
+	p, returned := r.cluster.plan, m == nil
 	if m != nil {
 		go func() {
 			ctx, cancel := context.WithTimeout(context.Background(), p.timeout/4)

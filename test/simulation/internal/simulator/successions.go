@@ -53,7 +53,7 @@ func (s *succession) holdRequests(matches func(from *machine, e consensus.Exchan
 		}
 		return consensus.Fate{Held: ctx.Done(), Lost: true}
 	}
-	return together(release, s.cluster.addMessageFault(&messageFault{direction: requests, chances: allMessages(), dice: s.dice, hit: hold}))
+	return together(release, s.intercept(requests, hold))
 }
 
 // stallCheckpoint leaves a member behind the others' logs, and holds the order to install

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -304,7 +305,17 @@ func (c *client) deletePrefix() {
 	ops := []*pb.RequestOp{deleteOp(all), rangeOp(one), rangeOp(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd}),
 		deleteOp(&pb.DeleteRangeRequest{Key: one.Key}), putOp(&pb.PutRequest{Key: base, Value: c.bytes(20)})}
 	c.Shuffle(len(ops), func(i, j int) { ops[i], ops[j] = ops[j], ops[i] })
+	var racing sync.WaitGroup
+	for range c.IntN(4) { // some share the delete's batch
+		f := c.asRoot()
+		racing.Go(func() {
+			if f.sleep(f.upTo(200 * time.Microsecond)) {
+				f.txn(txnOf(putOp(&pb.PutRequest{Key: key(f.IntN(4)), PrevKv: f.chance(50)})))
+			}
+		})
+	}
 	c.txn(txnOf(ops...))
+	racing.Wait()
 	_, _ = c.get(one)
 	if lease != 0 {
 		c.timeToLive(lease)

@@ -60,6 +60,7 @@ func allKinds() []kind {
 		{"history", 2, (*client).history},
 		{"locate", 1, (*client).locate},
 		{"hash", 1, func(c *client) { _ = c.hash(c.someRevision()) }},
+		{"snapshot", 0, func(c *client) { c.fork().asRoot().spawn((*client).snapshot) }},
 		{"status", 1, func(c *client) { c.status() }},
 		{"rules", 2, (*client).changeRules},
 		{"users", 1, func(c *client) { _ = c.readRules() }},

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/cleatd/cleat/test/simulation/internal/consensus"
+)
+
+const ruleOneCheckpoint = "one checkpoint is enough for a member of a busy cluster"
+
+// backlogEnds is the record with which a leader stops keeping its log for a member.
+const backlogEnds event = "member lags too far after its checkpoint, and may need another"
+
+// tokenTimeouts is the number of election timeouts for which a leader awaits an installation.
+const tokenTimeouts = 120
+
+// busy keeps the leader, which writes more than its trailing log while the member's reply to
+// an installation is late, and again before the first entries arrive.
+func (s *succession) busy() {
+	c, before := s.cluster, s.cluster.leadership()
+	late, reply := context.WithCancel(context.Background())
+	defer reply()
+	installed := false
+	defer s.intercept(replies, func(from *machine, e consensus.Exchange) (f consensus.Fate) {
+		if from == s.behind && e.Kind == consensus.Installation {
+			installed, f.Held = true, late.Done()
+		}
+		return f
+	})()
+	s.resume()
+	if !s.within(3, func() bool { return installed }) {
+		return
+	}
+	over, excused := make(chan struct{}), false
+	defer close(over)
+	go func() { excused = c.awaitFrom(backlogEnds, over, s.old) }() // clients may write much more
+	defer s.intercept(requests, func(_ *machine, e consensus.Exchange) consensus.Fate {
+		toBehind := e.To == s.behind.member.id
+		if toBehind && e.Kind == consensus.Checkpoint && !excused && c.leadership() == before {
+			c.failf(ruleOneCheckpoint, "%s sends %s another", s.old, s.behind)
+		}
+		return consensus.Fate{Lost: toBehind && e.Kind == consensus.Entries}
+	})()
+	s.overflowLog()
+	time.Sleep(deal[time.Duration](c.plan, 9, 0, 0, 0, 0, 2, tokenTimeouts+5) * c.plan.timeout)
+	reply()
+	time.Sleep(s.pace)
+	s.overflowLog()
+	time.Sleep(c.plan.timeout)
+}
+
+// overflowLog makes the leader take a snapshot that keeps no earlier entry as trailing log.
+func (s *succession) overflowLog() {
+	sizes := s.cluster.plan.sizes
+	for range 4 {
+		s.within(1, s.writeBytes(s.old, (sizes.snapshot+sizes.trailing)/3+sizes.segment))
+	}
+}
+
+func (s *succession) intercept(d direction, hit func(*machine, consensus.Exchange) consensus.Fate) (heal func()) {
+	return s.cluster.addMessageFault(&messageFault{direction: d, chances: allMessages(), dice: s.dice, hit: hit})
+}
