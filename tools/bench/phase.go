@@ -38,6 +38,9 @@ func (s *session) costOf(ctx context.Context, do func(context.Context) error) (c
 		if err := pollWhile(ctx, 50*time.Millisecond, sample, timed(&c.seconds, do)); err != nil {
 			return err
 		}
+		if err := sample(); err != nil {
+			return err
+		}
 		return s.waitIdle(ctx)
 	})
 	if err != nil {

@@ -85,7 +85,9 @@ func (b bench) measureStorage(ctx context.Context, c contender) (storageStats, e
 // a restart, so that no garbage of other phases hides the memory that it takes.
 func (s *session) measureDelete(ctx context.Context, h *storageStats) error {
 	client := s.clients[0]
-	<-client.Watch(ctx, "other", clientv3.WithCreatedNotify())
+	if r := <-client.Watch(ctx, "other", clientv3.WithCreatedNotify()); !r.Created || r.Err() != nil {
+		return errors.Join(errors.New("no watch was created"), r.Err())
+	}
 	if err := s.waitIdle(ctx); err != nil {
 		return err
 	}
