@@ -39,8 +39,9 @@ type history struct {
 	pasts     map[uint64]*past // by member ID
 	abandoned bool
 
-	applied    map[uint64]*application // by index
-	appliedEnd uint64
+	applied      map[uint64]*application // by index
+	appliedEnd   uint64
+	appliedBytes int
 }
 
 type term struct {

@@ -25,7 +25,7 @@ func (p probe) ConfigureStore(o *kv.Options) {
 	o.CacheBytes, o.MemtableBytes, o.TableBytes = 1<<20, int64(s.memtable), p.tableBytes(o.TableBytes)
 	o.FS = p.watchManifest(p.watchStore(o.FS))
 	o.EventCacheBytes, o.RecordCacheBytes = s.eventCache, int64(s.recordCache)
-	o.LargeDeleteBytes = pick(newDice(p.cluster.plan.seed, 71), 0, 1, 80, 200)
+	o.LargeDeleteBytes = pick(newDice(p.cluster.plan.seed, 71), 0, 1, 80, 200, 1000)
 }
 
 func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (*raft.Node, error) {

@@ -11,9 +11,6 @@ import (
 
 const ruleOneCheckpoint = "one checkpoint is enough for a member of a busy cluster"
 
-// backlogEnds is the record with which a leader stops keeping its log for a member.
-const backlogEnds event = "member lags too far after its checkpoint, and may need another"
-
 // tokenTimeouts is the number of election timeouts for which a leader awaits an installation.
 const tokenTimeouts = 120
 
@@ -34,22 +31,28 @@ func (s *succession) busy() {
 	if !s.within(3, func() bool { return installed }) {
 		return
 	}
-	over, excused := make(chan struct{}), false
-	defer close(over)
-	go func() { excused = c.awaitFrom(backlogEnds, over, s.old) }() // clients may write much more
+	repeated, written := false, s.old.member.observer.AppliedBytes
 	defer s.intercept(requests, func(_ *machine, e consensus.Exchange) consensus.Fate {
 		toBehind := e.To == s.behind.member.id
-		if toBehind && e.Kind == consensus.Checkpoint && !excused && c.leadership() == before {
-			c.failf(ruleOneCheckpoint, "%s sends %s another", s.old, s.behind)
-		}
+		repeated = repeated || toBehind && e.Kind == consensus.Checkpoint
 		return consensus.Fate{Lost: toBehind && e.Kind == consensus.Entries}
 	})()
+	start := written()
 	s.overflowLog()
-	time.Sleep(deal[time.Duration](c.plan, 9, 0, 0, 0, 0, 2, tokenTimeouts+5) * c.plan.timeout)
+	s.overflowLog()
+	time.Sleep(deal[time.Duration](c.plan, 9, 0, 0, 2, tokenTimeouts+5) * c.plan.timeout)
+	backlog := written() - start
 	reply()
 	time.Sleep(s.pace)
 	s.overflowLog()
 	time.Sleep(c.plan.timeout)
+	// A leader may give up a backlog that has doubled, and clients write too.
+	if c.leadership() != before || written()-start > backlog*7/4 {
+		return
+	}
+	if c.reach(stateBacklog); repeated {
+		c.failf(ruleOneCheckpoint, "%s has sent %s another", s.old, s.behind)
+	}
 }
 
 // overflowLog makes the leader take a snapshot that keeps no earlier entry as trailing log.
