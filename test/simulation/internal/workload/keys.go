@@ -71,7 +71,7 @@ func (c *client) bytes(n int) []byte {
 func (c *client) value() []byte {
 	n := pick(c.Rand, c.w.profile.sizes...)
 	if c.chance(15) {
-		n = 1100 // just large enough to be compressed
+		n = compressedSize
 	}
 	if n > 200 {
 		n += c.IntN(n/8) - n/16

@@ -143,6 +143,9 @@ func (w *Workload) executeLocked(e state.Entry, results [][]byte) {
 		kind, who, body := splitCommand(c)
 		switch {
 		case errors.Is(err, state.ErrFormat):
+			if c[2]&taggedFlag != 0 {
+				w.failf(ruleState, "entry %d has compressed values before the cluster's format allows them", e.Index)
+			}
 		case requestKinds[kind] != nil:
 			request := requestKinds[kind].ProtoReflect().New().Interface()
 			if err := w.decodeRequest(c, body, request); err != nil {
@@ -177,9 +180,12 @@ func splitCommand(c []byte) (kind byte, who caller, body []byte) {
 	return c[1], who, body
 }
 
+// taggedFlag marks a command with compressed values.
+const taggedFlag = 4
+
 // decodeRequest decodes the body of a command, and expands its values.
 func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {
-	const taggedFlag, plainTag, compressedHeader = 4, 0xfe, 9
+	const plainTag, compressedHeader = 0xfe, 9
 	if err := proto.Unmarshal(body, request); err != nil || command[2]&taggedFlag == 0 {
 		return err
 	}

@@ -32,6 +32,7 @@ func allKinds() []kind {
 		{"swap", 6, (*client).swap},
 		{"repeat", 2, (*client).putAndDelete},
 		{"prefix", 4, (*client).deletePrefix},
+		{"lifecycle", 0, (*client).lifecycle},
 		{"heavy", 1, (*client).heavyTxn},
 		{"invalid", 1, (*client).invalid},
 		{"compact", 3, (*client).compact},

@@ -31,7 +31,7 @@ const (
 // topics has the weights of kinds.
 var topics = map[Topic]map[string]int{
 	Registers:   {"put": 10, "get": 10, "swap": 3, "delete": 2, "prefix": 2, "txn": 2, "poll": 1, "lock": 1, "elect": 1, "rules": 2},
-	Isolation:   {"put": 4, "read-txn": 12, "compact": 6, "range": 3, "stream": 2, "heavy": 1, "history": 1, "hash": 1, "snapshot": 1, "rules": 1},
+	Isolation:   {"put": 4, "read-txn": 12, "compact": 6, "range": 3, "stream": 2, "heavy": 1, "history": 1, "hash": 1, "snapshot": 1, "lifecycle": 2, "rules": 1},
 	Leases:      {"put": 2, "grant": 4, "renew": 6, "ttl": 8, "revoke": 2, "share": 3, "leases": 1, "rules": 2},
 	Permissions: {"put": 4, "rules": 8, "get": 4, "range": 2, "stream": 1, "txn": 2, "renew": 1, "ttl": 1, "login": 3, "password": 3, "users": 2, "lend": 2},
 	Expiries:    {"abandon": 1},

@@ -13,7 +13,7 @@ import (
 func shapeWatches(p *profile, r *rand.Rand, round uint64) {
 	weights := map[string]int{
 		"put": 40, "delete": 14, "get": 8, "range": 3, "poll": 9, "reread": 3, "txn": 4, "heavy": 1,
-		"history": 1, "prefix": 2, "watch": 6, "warm": 1, "compact": pick(r, 2, 4, 6),
+		"history": 1, "prefix": 2, "lifecycle": 1, "watch": 6, "warm": 1, "compact": pick(r, 2, 4, 6),
 	}
 	others := slices.DeleteFunc(p.kinds, func(k kind) bool { return weights[k.name] > 0 })
 	if round%3 > 0 {
