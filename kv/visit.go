@@ -38,7 +38,7 @@ func (v Visited) Head() (head Record, size int, err error) {
 	return record.head(), record.size(), err
 }
 
-// lease returns that of a key that exists.
+// lease returns the lease ID of an existing key.
 func (v Visited) lease() (int64, error) {
 	if v.record == nil && hasAttribute(v.it, withoutLease) {
 		return 0, nil
