@@ -11,7 +11,7 @@ import (
 
 const ruleOneCheckpoint = "one checkpoint is enough for a member of a busy cluster"
 
-// tokenTimeouts is the number of election timeouts for which a leader awaits an installation.
+// tokenTimeouts is the number of election timeouts after which a leader repeats a token.
 const tokenTimeouts = 120
 
 // busy keeps the leader, which writes more than its trailing log while the member's reply to
@@ -50,7 +50,10 @@ func (s *succession) busy() {
 	if c.leadership() != before || written()-start > backlog*7/4 {
 		return
 	}
-	if c.reach(stateBacklog); repeated {
+	if sizes := c.plan.sizes; backlog > sizes.trailing && written()-start > backlog+sizes.snapshot {
+		c.reach(stateBacklog)
+	}
+	if repeated {
 		c.failf(ruleOneCheckpoint, "%s has sent %s another", s.old, s.behind)
 	}
 }

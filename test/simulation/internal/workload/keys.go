@@ -296,10 +296,14 @@ func (c *client) deletePrefix() {
 	key := func(i int) []byte { return fmt.Appendf(nil, "%s/%d", base, i) }
 	fill := new(pb.TxnRequest)
 	for i := range 2 + c.IntN(6) {
-		fill.Success = append(fill.Success, putOp(&pb.PutRequest{Key: key(i), Value: c.bytes(20), Lease: pick(c.Rand, 0, lease)}))
+		fill.Success = append(fill.Success, putOp(&pb.PutRequest{Key: key(i), Value: c.bytes(pick(c.Rand, 20, 300)), Lease: pick(c.Rand, 0, lease)}))
 	}
 	c.txn(fill)
-	one := &pb.RangeRequest{Key: key(c.IntN(2))}
+	if c.chance(50) { // a large delete flushes the other keys
+		c.txn(txnOf(deleteOp(&pb.DeleteRangeRequest{Key: key(4), RangeEnd: key(8)})))
+	}
+	read := c.IntN(2)
+	one := &pb.RangeRequest{Key: key(read)}
 	_, _ = c.get(one)
 	all := &pb.DeleteRangeRequest{Key: key(0), RangeEnd: key(8)}
 	ops := []*pb.RequestOp{deleteOp(all), rangeOp(one), rangeOp(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd}),
@@ -310,7 +314,7 @@ func (c *client) deletePrefix() {
 		f := c.asRoot()
 		racing.Go(func() {
 			if f.sleep(f.upTo(200 * time.Microsecond)) {
-				f.txn(txnOf(putOp(&pb.PutRequest{Key: key(f.IntN(4)), PrevKv: f.chance(50)})))
+				f.txn(txnOf(putOp(&pb.PutRequest{Key: key(1 - read), PrevKv: f.chance(50)})))
 			}
 		})
 	}

@@ -29,6 +29,9 @@ func (c *client) lifecycle() {
 		return
 	}
 	r := &pb.CompactionRequest{Revision: removed.Header.Revision, Physical: true}
+	if next := new(pb.PutResponse); c.chance(70) && c.write(pb.KV_Put_FullMethodName, c.putRequest(), next) == nil {
+		r.Revision = next.Header.Revision // a tombstone at the compact revision is kept
+	}
 	if c.write(pb.KV_Compact_FullMethodName, r, new(pb.CompactionResponse)) == nil {
 		_ = c.hash(r.Revision)
 	}

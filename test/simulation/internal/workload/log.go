@@ -185,9 +185,12 @@ const taggedFlag = 4
 
 // decodeRequest decodes the body of a command, and expands its values.
 func (w *Workload) decodeRequest(command, body []byte, request proto.Message) (err error) {
-	const plainTag, compressedHeader = 0xfe, 9
+	const compressedFormat, plainTag, compressedHeader = 7, 0xfe, 9
 	if err := proto.Unmarshal(body, request); err != nil || command[2]&taggedFlag == 0 {
 		return err
+	}
+	if command[0] < compressedFormat {
+		return errors.New("compressed values in a command of an older format")
 	}
 	w.config.Reach(reachCompressed)
 	txn, isTxn := request.(*pb.TxnRequest)
