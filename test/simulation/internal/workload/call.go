@@ -9,6 +9,7 @@ import (
 	"io"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -145,6 +146,9 @@ func (c *client) noteError(k *call, err error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c.failed = true
+	if strings.Contains(err.Error(), "failed to unmarshal") { // gRPC has no code of its own for it
+		w.failf(ruleResponse, "%v gets a malformed response: %v", k, err)
+	}
 	if !k.mayFail && c.ctx.Err() == nil && !(is(err, rpctypes.ErrGRPCNoSpace) && (w.config.Tight || w.config.Now() < w.alarmUntil)) {
 		w.failures = append(w.failures, failure{k, err})
 	}
