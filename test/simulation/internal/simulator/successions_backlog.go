@@ -40,12 +40,12 @@ func (s *succession) busy() {
 	start := written()
 	s.overflowLog()
 	s.overflowLog()
-	time.Sleep(deal[time.Duration](c.plan, 9, 0, 0, 2, tokenTimeouts+5) * c.plan.timeout)
+	time.Sleep(deal[time.Duration](c.plan, 9, 0, 0, 2, tokenTimeouts+5) * c.plan.timeout) // simulated time: the reply is late
 	backlog := written() - start
 	reply()
-	time.Sleep(s.pace)
+	time.Sleep(s.pace) // the reply arrives
 	s.overflowLog()
-	time.Sleep(c.plan.timeout)
+	time.Sleep(c.plan.timeout) // the leader retries, and finds what its log lacks
 	// A leader may give up a backlog that has doubled, and clients write too.
 	if c.leadership() != before || written()-start > backlog*7/4 {
 		return
