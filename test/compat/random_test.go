@@ -193,7 +193,6 @@ func (c *comparison) start(ctx context.Context, r proto.Message) (finish func() 
 func (c *comparison) compare(t testing.TB, r proto.Message, want, got answer) proto.Message {
 	t.Helper()
 	c.remember(r, want, got)
-	alignTTL(want.reply, got.reply)
 	for _, a := range []answer{want, got} {
 		if a.err == nil {
 			mask(r, a.reply)
@@ -211,17 +210,6 @@ func (c *comparison) compare(t testing.TB, r proto.Message, want, got answer) pr
 	}
 	c.compareEvents(t)
 	return want.reply
-}
-
-// alignTTL is for leases that are older than mask expects. The two servers neither grant nor
-// inspect a lease at the same instant.
-func alignTTL(want, got proto.Message) {
-	const skew = 5 // seconds
-	w, _ := want.(*pb.LeaseTimeToLiveResponse)
-	g, _ := got.(*pb.LeaseTimeToLiveResponse)
-	if w.GetTTL() > 0 && g.GetTTL() > 0 && g.TTL <= g.GrantedTTL && max(w.TTL-g.TTL, g.TTL-w.TTL) <= skew {
-		g.TTL = w.TTL
-	}
 }
 
 // remember keeps tokens, revisions and other state before the response is masked.
