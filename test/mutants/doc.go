@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package mutants holds small patches that each put one bug into cleat. The
-// share of them that test/simulation catches measures the simulator.
+// Package mutants holds small patches that each put one bug into cleat. Those that
+// test/simulation misses show its gaps. The package keeps every bug that no ordinary
+// test pins, and about 60 others across all areas.
 //
 // Each folder is a set of mutants; those in fixes reverse the fix of a real bug.
 // Those in blind were written without knowledge of the simulator, so they
@@ -14,10 +15,10 @@
 //
 //	Breaks: the documented invariant, and where it is documented
 //	Effect: what a user would see, and what has to happen for that
-//	Focus: that of the simulator's seeds which are tried first
+//	Focus: that of the runs which make mutants tries
 //	Reverses: the commits of the fix; required in fixes
 //	Test: a package and a test that fails or hangs with the patch; optional
 //
 // To try a mutant, run git apply on its file. A change that keeps a patch from
-// applying also updates that patch.
+// applying also updates that patch, or deletes it if it has a Test.
 package mutants
