@@ -124,6 +124,9 @@ faults: setup build faulty ## break members, disks, clocks and networks for long
 fleet: setup build ## run SEQUENCES (300) of random operator and fleet events on real members
 	@$(GO_TEST) ./test/fleet -run Fleet_ -seed 1 -sequences $(or $(SEQUENCES),300) -at-once 16
 
+# Without this, the simulator skips itself on a Go that its runtime patch does not fit.
+simulate reach mutants: export CLEAT_REQUIRE_SIMULATOR := 1
+
 .PHONY: simulate
 simulate: toolchain ## search for FOR (15m) for a bug, in simulated clusters under faults
 	@$(GO_TEST) -v -timeout 0 ./test/simulation -run KeepsAllRules -seed 0 -for $(or $(FOR),15m)
@@ -133,8 +136,8 @@ reach: toolchain ## measure the statements that a search of FOR (15m) covers, in
 	@$(GO_TEST) -v -timeout 0 ./test/simulation -run CoversTheCore -seed 0 -for $(or $(FOR),15m) -coverage $(CURDIR)/.build/simulation.cover
 
 .PHONY: mutants
-mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds, and how fast
-	@cd test/simulation && go test -tags $(TAGS),integration -timeout 0 -run Mutants_ -seed 0 -mutants '$(or $(MUTANTS),.)'
+mutants: toolchain ## print which planted bugs (MUTANTS, a pattern) the simulator finds in SEEDS (20) runs each
+	@cd test/simulation && go test -tags $(TAGS),integration -timeout 0 -run Mutants_ -runs $(or $(SEEDS),20) -mutants '$(or $(MUTANTS),.)'
 
 .PHONY: model
 model: setup ## check the Promela model of replication with spin, at its large bounds

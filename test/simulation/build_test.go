@@ -5,6 +5,7 @@
 package simulation
 
 import (
+	"errors"
 	"maps"
 	"os"
 	"os/exec"
@@ -42,16 +43,19 @@ func moduleRoot(t *testing.T) string {
 // the module are given by their paths and content.
 func goCommand(t *testing.T, changed map[string]string, verb string, args ...string) *exec.Cmd {
 	t.Helper()
-	dependOnSources(t)
 	// Go refuses an overlay in the module cache, where it keeps a toolchain that it has downloaded.
 	goroot := filepath.Join(t.TempDir(), "go")
 	if err := os.Symlink(output(t, exec.Command("go", "env", "GOROOT")), goroot); err != nil {
 		t.Fatal(err)
 	}
 	files, err := overlay.Files(goroot, moduleRoot(t))
+	if errors.Is(err, overlay.ErrVersion) && os.Getenv("CLEAT_REQUIRE_SIMULATOR") == "" {
+		t.Skip(err)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	dependOnSources(t)
 	maps.Copy(files, changed)
 	list, err := overlay.Write(t.TempDir(), files)
 	if err != nil {
@@ -81,7 +85,7 @@ func dependOnSources(t *testing.T) {
 // build builds the simulator.
 func build(t *testing.T, changed map[string]string, flags ...string) *simulator {
 	t.Helper()
-	s := &simulator{path: filepath.Join(t.TempDir(), "simulator")}
+	s := &simulator{path: filepath.Join(t.TempDir(), "simulator"), with: *with}
 	output(t, goCommand(t, changed, "build", append(flags, "-o", s.path, "./internal/simulator")...))
 	return s
 }

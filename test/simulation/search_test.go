@@ -33,6 +33,7 @@ const (
 // simulator is the built program.
 type simulator struct {
 	path     string
+	with     string // what every run must have
 	mutant   int    // its number, if the program is a schema
 	counters string // directory for the coverage of each run; empty: none
 }
@@ -63,7 +64,7 @@ func (s *simulator) run(ctx context.Context, seed uint64, without []string) (*ou
 		return nil, err
 	}
 	limit := fmt.Sprintf(`ulimit -t %d && unset PWD OLDPWD && exec "$@"`, maxCPUTime)
-	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", "../simulator", "-seed", fmt.Sprint(seed), "-with", *with, "-without", strings.Join(without, ","))
+	cmd := exec.CommandContext(ctx, "sh", "-c", limit, "sh", "../simulator", "-seed", fmt.Sprint(seed), "-with", s.with, "-without", strings.Join(without, ","))
 	cmd.Dir = filepath.Join(parent, strings.Repeat("d", 64-len(parent))) // as long in every run
 	if err := os.Mkdir(cmd.Dir, 0o700); err != nil {
 		return nil, err

@@ -15,11 +15,19 @@ package overlay
 import (
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 )
+
+// release is the one for which the patch is written. Another may accept all edits, and
+// still fail to compile them or to repeat a run.
+const release = "go1.26"
+
+// ErrVersion is returned for a Go that the patch does not fit.
+var ErrVersion = errors.New("the simulator's runtime patch does not fit this Go; use the version in go.mod, or adapt test/simulation/internal/overlay")
 
 //go:embed std
 var added embed.FS
@@ -105,6 +113,10 @@ var edits = []edit{
 // Files returns the content of the changed and added files by their paths. The module
 // is this project's root.
 func Files(goroot, module string) (map[string]string, error) {
+	version, _ := os.ReadFile(filepath.Join(goroot, "VERSION")) // a development tree has none
+	if name, _, _ := strings.Cut(string(version), "\n"); !strings.HasPrefix(name, release+".") {
+		return nil, fmt.Errorf("%w: it is %q, not %s", ErrVersion, name, release)
+	}
 	src := filepath.Join(goroot, "src")
 	files := map[string]string{}
 	for _, e := range edits {
@@ -117,7 +129,7 @@ func Files(goroot, module string) (map[string]string, error) {
 			files[path] = string(text)
 		}
 		if n := strings.Count(files[path], e.old); n != 1 {
-			return nil, fmt.Errorf("%s contains %q %d times: adapt package overlay to this version of Go", path, e.old, n)
+			return nil, fmt.Errorf("%w: %s contains %q %d times", ErrVersion, path, e.old, n)
 		}
 		files[path] = strings.Replace(files[path], e.old, strings.Replace(e.replacement, "@", e.old, 1), 1)
 	}
