@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/internal/diskspace"
 )
 
 func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	_, total, err := disk.Space(m.d.dir.Path())
+	_, total, err := diskspace.Measure(m.d.dir.Path())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/internal/unraced"
 )
@@ -34,7 +34,7 @@ func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {
 			if err := m.shutdown(); err != nil {
 				t.Fatal(err)
 			}
-			free, _, err := disk.Space(mount)
+			free, _, err := diskspace.Measure(mount)
 			if err != nil {
 				t.Fatal(err)
 			}

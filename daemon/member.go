@@ -31,6 +31,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
@@ -138,7 +139,7 @@ func (m *member) openState() error {
 		CacheBytes: memory.CacheBytes(m.memoryBytes), RecordCacheBytes: memory.RecordCacheBytes(m.memoryBytes),
 		Logger: m.log, Registerer: m.registry, Fatal: m.fail,
 	}
-	if _, total, err := disk.Space(m.dir.Path()); err == nil {
+	if _, total, err := diskspace.Measure(m.dir.Path()); err == nil {
 		o.TableBytes = disk.TableBytes(total)
 	}
 	if m.faults.kv != nil {

@@ -5,10 +5,10 @@ package raft
 import (
 	"cmp"
 	"path/filepath"
-	"syscall"
 
 	wal "github.com/hashicorp/raft-wal"
 
+	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -79,11 +79,14 @@ const minStepBytes = 1 << 20
 // fitDisk makes segments and snapshot intervals a twentieth of a small disk. The log
 // grows and shrinks in these steps, and several must fit into the disk's reserve.
 func (c *Config) fitDisk() {
-	var st syscall.Statfs_t
-	if syscall.Statfs(c.Dir, &st) != nil && syscall.Statfs(filepath.Dir(c.Dir), &st) != nil || st.Blocks == 0 {
+	_, total, err := diskspace.Measure(c.Dir)
+	if err != nil {
+		_, total, err = diskspace.Measure(filepath.Dir(c.Dir))
+	}
+	if err != nil || total == 0 {
 		return // Open reports a directory that cannot be used
 	}
-	step := max(int64(st.Blocks)*st.Bsize/20/minStepBytes, 1) * minStepBytes
+	step := max(total/20/minStepBytes, 1) * minStepBytes
 	c.SegmentBytes = cmp.Or(c.SegmentBytes, int(min(step, int64(wal.DefaultSegmentSize))))
 	c.SnapshotBytes = cmp.Or(c.SnapshotBytes, min(step, defaultSnapshotBytes))
 }

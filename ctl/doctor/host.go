@@ -17,7 +17,8 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
-	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/internal/diskspace"
 )
 
 const (
@@ -112,8 +113,8 @@ func (e *examination) disk() {
 		e.add(Skipped, "disk", "", "the data directory is unknown")
 		return
 	}
-	var space unix.Statfs_t
-	if err := unix.Statfs(e.dataDir, &space); err != nil {
+	free, _, err := diskspace.Measure(e.dataDir)
+	if err != nil {
 		e.noPermission("disk", err)
 		return
 	}
@@ -127,7 +128,7 @@ func (e *examination) disk() {
 	}
 	median, worst := took[len(took)/2], took[len(took)-1]
 	const advice = "use a local SSD that is not shared with other programs: every write waits for the disks of a majority"
-	measured := fmt.Sprintf("%s free; fsync takes %s (median), %s (maximum)", humanize.Bytes(space.Bavail*uint64(space.Bsize)), roundDuration(median), roundDuration(worst))
+	measured := fmt.Sprintf("%s free; fsync takes %s (median), %s (maximum)", humanize.Bytes(uint64(free)), roundDuration(median), roundDuration(worst))
 	switch {
 	case worst > stalledFsync:
 		e.add(Warning, "disk", advice, "%s, long enough to cause a leader election", measured)

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	hraft "github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/types"
 
+	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/durable"
 )
 
@@ -54,8 +54,7 @@ var _ Disk = (*OS)(nil)
 // last free space to start, and to apply deletes.
 func (o *OS) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	allocate := size
-	var st syscall.Statfs_t
-	if syscall.Statfs(dir, &st) == nil && st.Bavail*uint64(st.Bsize) < 2*size {
+	if free, _, err := diskspace.Measure(dir); err == nil && uint64(free) < 2*size {
 		allocate = 0
 	}
 	f, err := o.FS.Create(dir, name, allocate)

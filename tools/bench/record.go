@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cleatd/cleat/internal/diskspace"
 )
 
 // recordStats describe one member at the size that hosted Kubernetes services publish.
@@ -198,12 +199,12 @@ func (r recordRun) renew(ctx context.Context, i int) error {
 
 // checkFree returns an error unless the disk of dir has that many free bytes.
 func checkFree(dir string, need float64) error {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(dir, &disk); err != nil {
-		return fmt.Errorf("measure the disk of %s: %w", dir, err)
+	free, _, err := diskspace.Measure(dir)
+	if err != nil {
+		return err
 	}
-	if free := float64(disk.Bavail) * float64(disk.Bsize); free < need {
-		return fmt.Errorf("the disk of %s has %.1f GB free, but %.1f GB are needed; free some or use fewer -objects", dir, free/1e9, need/1e9)
+	if float64(free) < need {
+		return fmt.Errorf("the disk of %s has %.1f GB free, but %.1f GB are needed; free some or use fewer -objects", dir, float64(free)/1e9, need/1e9)
 	}
 	return nil
 }

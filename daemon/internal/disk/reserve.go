@@ -5,15 +5,14 @@ package disk
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"path/filepath"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -45,7 +44,7 @@ const (
 // can start. It keeps some, because this start may not be the last.
 func OpenReserve(path string, reserve int64, statfs func(string) (int64, int64, error), log *slog.Logger) (*Reserve, error) {
 	if statfs == nil {
-		statfs = Space
+		statfs = diskspace.Measure
 	}
 	r := &Reserve{path: path, statfs: statfs, ballast: ballast(filepath.Join(path, datadir.BallastFile)), log: log}
 	r.reserve.Store(reserve)
@@ -232,15 +231,6 @@ func reserveBytes(setting, total int64) int64 {
 // free their space only in a Pebble compaction, which rewrites about ten tables and must
 // fit into the reserve. From 40 GiB on it is the store's default.
 func TableBytes(total int64) int64 { return max(reserveBytes(-1, total)/32, 2<<20) }
-
-// Space returns the free and the total bytes of the file system at path.
-func Space(path string) (free, total int64, err error) {
-	var st syscall.Statfs_t
-	if err := syscall.Statfs(path, &st); err != nil {
-		return 0, 0, fmt.Errorf("free disk space of %s: %w", path, err)
-	}
-	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize, nil
-}
 
 // FreeAboveReserve returns the disk space that a snapshot may use without
 // stopping writes.
