@@ -78,6 +78,7 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 		Credential:      key,
 		Members:         func() []uint64 { return m.view.MemberIDs() },
 		FetchClusterKey: m.fetchKey,
+		ConfirmedTime:   m.machine.ConfirmedTime,
 
 		Ledger:  ledger{m},
 		Replica: localLedger{m.machine},

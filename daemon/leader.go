@@ -35,6 +35,10 @@ func (m *member) superviseAsLeader(run context.Context, name string, task func(c
 const (
 	collectInterval = time.Minute
 	collectBatch    = 1000 // records in one command
+
+	// collectUptime is the uptime until which a cluster deletes no records. Before, a single
+	// wrong reading of the clock, as at a restore or an upgrade, would confirm itself.
+	collectUptime = 24 * time.Hour
 )
 
 func (m *member) collectExpired(ctx context.Context) error {
@@ -46,9 +50,18 @@ func (m *member) collectExpired(ctx context.Context) error {
 	return nil
 }
 
-// collect deletes everything that has expired at now, in several commands if
-// necessary.
+// collect advances the cluster's clock, and deletes what has expired both by it and by
+// now, the time of day.
 func (m *member) collect(ctx context.Context, now time.Time) error {
+	if err := m.view.AdvanceClock(ctx, now); err != nil || m.machine.Uptime() < collectUptime {
+		return err
+	}
+	return m.deleteExpired(ctx, m.machine.ConfirmedTime(now))
+}
+
+// deleteExpired deletes everything that has expired at now, in several commands if
+// necessary.
+func (m *member) deleteExpired(ctx context.Context, now time.Time) error {
 	for {
 		due, err := m.machine.LedgerHasExpired(now)
 		if err != nil || !due {
@@ -64,7 +77,7 @@ func (m *member) collect(ctx context.Context, now time.Time) error {
 const timeInterval = time.Second
 
 // recordTimes records when revisions were made, while this member leads in term. An
-// idle cluster writes nothing, and the first change after that gets its time at once.
+// idle cluster records nothing, and the first change after that gets its time at once.
 func (m *member) recordTimes(ctx context.Context, term uint64) error {
 	for m.awaitState(ctx, m.machine.RecordsTimes) == nil { // otherwise another member leads
 		last, err := m.machine.LastTimed()

@@ -115,7 +115,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{401 * day, []string{"pki/acme_accounts"}},
 	} {
 		now := began.Add(c.after)
-		if err := m.member().collect(testContext(t), now); err != nil {
+		if err := m.member().deleteExpired(testContext(t), now); err != nil {
 			t.Fatal(err)
 		}
 		before := left
@@ -135,6 +135,73 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 	}
 }
 
+func TestLedgerExpiry_IgnoresAClockThatJumps(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	for name, c := range map[string]struct {
+		uptime, firstReading time.Duration // the reading is relative to the true time
+		deletes              bool
+	}{
+		"an old cluster":                     {uptime: year, deletes: true},
+		"a cluster restored with that clock": {uptime: time.Hour, firstReading: year},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := startMember(t, testOptions(t, shortDir(t)))
+			serial := serialOf(m.issue())
+			m.revoke(serial)
+			m.setClock(c.uptime, c.firstReading)
+			expired := pki.Op{Bucket: "test", Key: []byte("k"), Value: []byte{1}, Expires: time.Now().Add(-time.Hour - c.firstReading)}
+			if _, err := (ledger{m.member()}).Commit(testContext(t), []pki.Op{expired}); err != nil {
+				t.Fatal(err)
+			}
+			if err := m.member().collect(testContext(t), time.Now().Add(year)); err != nil {
+				t.Fatal(err)
+			}
+			left := bucketsOf(m.ledger())
+			if !slices.Contains(left, "pki/revoked_x509_certs") || !slices.Contains(left, "pki/x509_certs") || slices.Contains(left, "test") == c.deletes {
+				t.Errorf("left: %q", left)
+			}
+		})
+	}
+}
+
+// setClock gives the cluster an uptime, and makes it expect a time of day that differs from
+// the true one by offset.
+func (m *testMember) setClock(uptime, offset time.Duration) {
+	m.t.Helper()
+	record := fmt.Appendf(nil, `{"uptime": %d, "epochs": [%d]}`, uptime, time.Now().Add(offset-uptime).UnixMilli())
+	if _, err := (ledger{m.member()}).Commit(testContext(m.t), []pki.Op{{Bucket: "clock", Key: []byte("uptime"), Value: record}}); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func TestLedger_KeepsItemsWhileTheClockIsWrong(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	m := startMember(t, testOptions(t, shortDir(t)))
+	l, key := ledger{m.member()}, []byte("k")
+	put := func(expires time.Time, condition pki.Condition) bool {
+		done, err := l.Commit(testContext(t), []pki.Op{{Bucket: "test", Key: key, Value: []byte{1}, Expires: expires, If: condition}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return done
+	}
+
+	m.setClock(year, -year) // so the time of day is a year ahead
+	put(time.Now().Add(time.Hour-year), pki.Always)
+	value, _ := l.Get(testContext(t), "test", key)
+	items, _ := l.List(testContext(t), "test", nil)
+	local, _ := localLedger{l.machine}.List("test", nil)
+	if value == nil || len(items) != 1 || len(local) != 1 || put(time.Time{}, pki.Absent) {
+		t.Errorf("a clock that is ahead hides an item: %v, %v, %v", value, items, local)
+	}
+
+	m.setClock(year, year) // a year behind
+	put(time.Now().Add(time.Hour), pki.Always)
+	if expires := m.ledger()[[2]string{"test", "k"}]; expires.Before(time.Now().Add(year)) {
+		t.Errorf("the item expires at %v, before the corrected time", expires)
+	}
+}
+
 func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	ends := time.Now().Add(time.Hour)
@@ -147,7 +214,7 @@ func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := m.member().collect(testContext(t), ends); err != nil {
+	if err := m.member().deleteExpired(testContext(t), ends); err != nil {
 		t.Fatal(err)
 	}
 	if left := bucketsOf(m.ledger()); slices.Contains(left, "test") {

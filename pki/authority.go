@@ -67,6 +67,10 @@ type Config struct {
 	Members         func() []uint64
 	FetchClusterKey func(context.Context, ClusterKeyRequest) ([]byte, error)
 
+	// ConfirmedTime returns the latest time that has certainly passed if the time of day is
+	// now. A rotation waits for certificates and tokens to expire by it. Nil: now.
+	ConfirmedTime func(now time.Time) time.Time
+
 	Ledger     Ledger
 	Replica    Replica               // nil: this member does not follow changes of the ledger
 	Logger     *slog.Logger          // nil: none
@@ -129,6 +133,9 @@ type Certificate struct {
 func Open(ctx context.Context, c Config) (*Authority, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.ConfirmedTime == nil {
+		c.ConfirmedTime = func(now time.Time) time.Time { return now }
 	}
 	hosts, err := memberHosts(c.Name, c.Hosts)
 	if err != nil {

@@ -143,8 +143,9 @@ func (a *Authority) admittedMachines(ctx context.Context, members []uint64) ([]u
 		return nil, err
 	}
 	var out []uint64
+	now := a.config.ConfirmedTime(time.Now())
 	for _, t := range tokens {
-		if t.Client != "" || !t.Revoked.IsZero() || !time.Now().Before(t.Expires) {
+		if t.Client != "" || !t.Revoked.IsZero() || !now.Before(t.Expires) {
 			continue
 		}
 		for _, id := range t.Joined {
@@ -219,7 +220,7 @@ func (a *Authority) dependentCertificates(ctx context.Context, g generation) ([]
 	for _, item := range revocations {
 		revoked[string(item.Key)] = true
 	}
-	found, now := map[string]*DependentCertificates{}, time.Now()
+	found, now := map[string]*DependentCertificates{}, a.config.ConfirmedTime(time.Now())
 	for _, item := range items {
 		leaf, err := x509.ParseCertificate(item.Value)
 		if err != nil {

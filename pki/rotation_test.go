@@ -386,6 +386,23 @@ func TestRotation_CanBeAbortedAtEachStep(t *testing.T) {
 
 // A member that was down has only its ca.json when it returns. The new generation
 // must not issue certificates before that file contains it.
+func TestRotation_WaitsForCertificatesWhileTheClockIsAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, 1)
+		first, began := f.members[0], time.Now()
+		first.config.ConfirmedTime = func(time.Time) time.Time { return began }
+		f.run()
+		issueFor(t, first, "alice", time.Hour)
+		if err := first.Rotate(t.Context(), RotateRoot, ""); err != nil {
+			t.Fatal(err)
+		}
+		pass(2 * time.Hour)
+		if f.caStatus().Rotation == nil {
+			t.Error("the old generation was dropped by the time of day alone")
+		}
+	})
+}
+
 func TestRotation_WaitsForEveryMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 3)

@@ -66,6 +66,7 @@ type Machine struct {
 	writers    leaseWriters
 
 	digests recentDigests
+	clock   clock
 
 	cluster atomic.Pointer[cluster]     // written under mu; never nil after New
 	rules   atomic.Pointer[activeRules] // written under mu; never nil after New
@@ -113,6 +114,7 @@ func New(c Config) *Machine {
 	if m.tokens == nil {
 		m.tokens = auth.NewTokens(tokenTTL)
 	}
+	m.clock.start()
 	m.cluster.Store(&cluster{format: firstFormat, changed: make(chan struct{})})
 	m.rules.Store(&activeRules{Rules: auth.NewRules()})
 	m.recordRules(m.Rules())

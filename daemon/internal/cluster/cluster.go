@@ -6,6 +6,7 @@
 package cluster
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -132,6 +133,14 @@ func (v View) MemberName(id uint64) string {
 		return row.Name
 	}
 	return hexid.Padded(id)
+}
+
+// AdvanceClock proposes the command of [state.Machine.AdvanceClock]. Only the leader calls it.
+func (v View) AdvanceClock(ctx context.Context, now time.Time) error {
+	return v.Machine.AdvanceClock(now, func(command []byte) error {
+		_, err := Committed(v.Node.Propose(ctx, command))
+		return err
+	})
 }
 
 // IsCorrupt reports whether a CORRUPT alarm stands.
