@@ -34,7 +34,7 @@ type agentRole struct {
 
 func (a *agentRole) start(ctx context.Context) error {
 	var run context.Context
-	a.registry = newRegistry()
+	a.registry = a.newRegistry()
 	a.tasks, run = startTasks(ctx, a.process)
 	return a.runSteps(a.advisor, []step{
 		{"open the agent's listeners", func() error { return a.listeners.Apply(listen.AgentAddresses(a.config())) }},

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/probe"
@@ -42,7 +43,7 @@ type Options struct {
 	Config  settings.Config
 	Reload  func() (settings.Config, error) // reads the settings again; nil: a reload changes none
 	Level   *slog.LevelVar                  // the level of Logger, which a reload changes
-	Logger  *slog.Logger
+	Logger  *slog.Logger                    // Open puts a bounded queue in front of it, so it may block
 	Version string
 	Probe   probe.Probe // for the simulator and cleattest only
 	Steps   probe.Steps // for the simulator only
@@ -91,7 +92,7 @@ type role interface {
 // serves requests. If a step fails, Open closes what the steps before it have
 // opened. Errors that the administrator can fix wrap ErrConfig.
 func Open(ctx context.Context, o Options) (*Daemon, error) {
-	d := &Daemon{process: newProcess(o), loadConfig: o.Reload, sighup: make(chan os.Signal, 1)}
+	d := newDaemon(o)
 	if o.Embedded {
 		d.restoreCredentials = credential.Ignore()
 	} else {
@@ -116,6 +117,14 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 		return nil, err
 	}
 	return d, nil
+}
+
+func newDaemon(o Options) *Daemon {
+	logs := logqueue.Wrap(o.Logger.Handler())
+	o.Logger = slog.New(logs)
+	d := &Daemon{process: newProcess(o), loadConfig: o.Reload, sighup: make(chan os.Signal, 1)}
+	d.logs = logs
+	return d
 }
 
 // errJoinInstead aborts the start of a member that joins another cluster instead.

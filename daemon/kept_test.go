@@ -160,7 +160,7 @@ func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	members, o := startRejoining(t, options), options[1]
 	members[0].remove(members[1])
-	d := &Daemon{process: newProcess(o), sighup: make(chan os.Signal, 1)}
+	d := newDaemon(o)
 	must(t, d.openDataDir(), d.openListeners())
 	must(t, d.joiner.AtStart(testContext(t))) // it stops between the admission and the catch-up
 	path := d.dir.KeptPath(d.dir.KeptNames()[0])

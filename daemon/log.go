@@ -5,6 +5,7 @@ package daemon
 import (
 	"io"
 	"log/slog"
+	"time"
 
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
@@ -14,5 +15,16 @@ import (
 // standard error is connected to it, and otherwise writes lines to w.
 func NewLogger(w io.Writer, level slog.Leveler) *slog.Logger { return systemd.NewLogger(w, level) }
 
-// PrintError writes the error with which the program exits to w, as one line.
-func PrintError(w io.Writer, err error) { systemd.PrintError(w, diagnosis.OneLine(err)) }
+// PrintError writes the error with which the program exits to w, as one line. If w
+// blocks, it gives up after a second, so that the program still exits.
+func PrintError(w io.Writer, err error) {
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		systemd.PrintError(w, diagnosis.OneLine(err))
+	}()
+	select {
+	case <-written:
+	case <-time.After(time.Second):
+	}
+}

@@ -90,7 +90,7 @@ type member struct {
 // it is called before anybody can connect to a member that is alone.
 func (m *member) start(ctx context.Context, mayServe func(*member) error) error {
 	var run context.Context
-	m.registry = newRegistry()
+	m.registry = m.newRegistry()
 	m.tasks, run = startTasks(ctx, m.process)
 	err := m.runSteps(m.advisor, []step{
 		{"open the network listeners", m.openNetworkListeners},

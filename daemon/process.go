@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/live"
+	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -35,6 +36,7 @@ type process struct {
 	settings     *live.Settings
 	level        *slog.LevelVar
 	log          *slog.Logger
+	logs         *logqueue.Handler // that of log; nil in a recovery or a restore
 	systemd      systemd.Notifier
 	embedded     bool
 	version      string

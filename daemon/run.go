@@ -115,6 +115,7 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next restart, err error) {
 // cancels requests. After closeTimeout more, it returns an error and abandons
 // what still runs.
 func (d *Daemon) Close() error {
+	defer d.logs.Flush()
 	timeout := d.stopTimeout
 	if d.embedded {
 		timeout = embeddedStopTimeout

@@ -73,8 +73,11 @@ func (t *tasks) serveUntilRetired(run context.Context, name string, l *listen.Li
 	})
 }
 
-func newRegistry() *prometheus.Registry {
+func (p *process) newRegistry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "cleat_log_dropped_total", Help: "Log messages that were dropped because their destination was stalled or closed.",
+	}, func() float64 { return float64(p.logs.Dropped()) }))
 	return r
 }

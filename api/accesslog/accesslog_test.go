@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -196,5 +197,31 @@ func TestLogFile_IsReopenedAfterAFailedRotation(t *testing.T) {
 	}
 	if err := errors.Join(os.Mkdir(dir, 0o700), file.followRotation()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestLog_DoesNotWaitForAStalledFIFO(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	rules, _ := ParseRules(nil)
+	if _, err := Open(path, rules, slog.New(slog.DiscardHandler)); !errors.Is(err, syscall.ENXIO) {
+		t.Fatalf("without a reader: %v", err)
+	}
+	reader, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	l, err := Open(path, rules, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 * queueSize {
+		l.Record(&Access{User: "a", Keys: []Range{{Key: make([]byte, 100)}}})
+	}
+	if err := l.Close(); err == nil {
+		t.Error("Close does not report the entries that wait")
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/journal"
@@ -25,6 +25,8 @@ const (
 	queueSize = 16 << 10
 	// queueBytes limits their keys. The entry that exceeds it is the last one accepted.
 	queueBytes = 16 << 20
+	// closeTimeout keeps a stalled target from blocking a reload or a stop.
+	closeTimeout = time.Second
 )
 
 // Log writes accesses. Its methods may be called concurrently. Close is called once.
@@ -36,7 +38,7 @@ type Log struct {
 	waiting atomic.Int64  // bytes in queue
 	lost    atomic.Int64  // entries that the log has not reported as lost yet
 	quit    chan struct{} // closed by Close
-	writer  sync.WaitGroup
+	closed  chan error    // gets the result of closing the target
 
 	unflushed int64 // entries that are lost if the target fails now; the writer's own
 }
@@ -50,7 +52,7 @@ type target interface {
 // Open opens a log: Journal, or the path of a file, which is appended to and reopened
 // when something has renamed or deleted it.
 func Open(where string, rules Rules, log *slog.Logger) (*Log, error) {
-	l := &Log{rules: rules, log: log, queue: make(chan *queued, queueSize), quit: make(chan struct{})}
+	l := &Log{rules: rules, log: log, queue: make(chan *queued, queueSize), quit: make(chan struct{}), closed: make(chan error, 1)}
 	if where == Journal {
 		if !journal.Enabled() {
 			return nil, errors.New("this machine has no journal: use the path of a file")
@@ -63,7 +65,10 @@ func Open(where string, rules Rules, log *slog.Logger) (*Log, error) {
 		}
 		l.target = f
 	}
-	l.writer.Go(l.write)
+	go func() {
+		l.write()
+		l.closed <- l.target.Close()
+	}()
 	return l, nil
 }
 
@@ -86,15 +91,19 @@ func (l *Log) Record(a *Access) {
 	}
 }
 
-// Close writes what is queued. Later entries are lost. A nil log has nothing to
-// close.
+// Close writes what is queued. Later entries are lost. If that takes more than a second,
+// Close returns an error and the writer continues. A nil log has nothing to close.
 func (l *Log) Close() error {
 	if l == nil {
 		return nil
 	}
 	close(l.quit)
-	l.writer.Wait()
-	return l.target.Close()
+	select {
+	case err := <-l.closed:
+		return err
+	case <-time.After(closeTimeout):
+		return fmt.Errorf("the destination is stalled: %d entries still wait, and %d are lost", len(l.queue), l.lost.Load())
+	}
 }
 
 // write writes entries until Close, and then those that are queued.
@@ -172,7 +181,7 @@ type logFile struct {
 const rotationCheckInterval = time.Second
 
 func (f *logFile) open() error {
-	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY|syscall.O_NONBLOCK, 0o600) // a FIFO may have no reader
 	if err != nil {
 		return err
 	}

@@ -4,13 +4,16 @@ package command
 
 import (
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/grpclog"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/internal/logqueue"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 )
@@ -88,6 +91,14 @@ func logChangedName(log *slog.Logger, host, name string) {
 
 func changedName(host, name string) bool { return name != host && name == settings.MemberName(host) }
 
+// redirectLibraries keeps libraries from writing to standard error themselves, which may block.
+func redirectLibraries(log *slog.Logger) {
+	slog.SetDefault(log)
+	if os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL") == "" {
+		grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, slog.NewLogLogger(log.Handler(), slog.LevelError).Writer()))
+	}
+}
+
 func (b Build) run(c *cli.Context) error {
 	if c.Args().Present() {
 		return fmt.Errorf("%w: unexpected argument %q; cleatd --help lists the commands and flags", daemon.ErrConfig, c.Args().First())
@@ -98,7 +109,9 @@ func (b Build) run(c *cli.Context) error {
 	}
 	o := b.options(config, config.LogLevel)
 	o.Reload = func() (settings.Config, error) { return load(c) }
+	o.Logger = slog.New(logqueue.Wrap(o.Logger.Handler())) // Open would, but other lines come first
 	log := o.Logger
+	redirectLibraries(log)
 	logUnknownVariables(log, os.Environ())
 	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
 		return err
