@@ -11,6 +11,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -28,6 +29,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/state"
@@ -220,6 +223,30 @@ func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 	if left := bucketsOf(m.ledger()); slices.Contains(left, "test") {
 		t.Errorf("left: %q", left)
 	}
+}
+
+func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	put := func() int64 {
+		r, err := m.client.Put(testContext(t), "k", "v")
+		must(t, err, m.member().collect(testContext(t), time.Now()))
+		return r.Header.Revision
+	}
+	old, l := put(), ledger{m.member()}
+	var record map[string]any
+	raw, err := l.Get(testContext(t), "clock", []byte("uptime"))
+	must(t, err, json.Unmarshal(raw, &record))
+	record["uptime"] = 13 * time.Hour
+	raw, _ = json.Marshal(record)
+	_, err = l.Commit(testContext(t), []pki.Op{{Bucket: "clock", Key: []byte("uptime"), Value: raw}})
+	must(t, err)
+	put()
+	must(t, m.shutdown())
+
+	r := beginReloading(t, o)
+	r.reloadWith(func(c *settings.Config) { c.CompactionRetention = "12h" })
+	testprocess.Eventually(t, "a compaction", func() error { return want(r.member().store.Compacted(), old) })
 }
 
 var leases = flag.Int("leases", 1000, "how many leases a member holds and lets expire")

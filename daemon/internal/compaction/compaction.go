@@ -2,13 +2,13 @@
 
 // Package compaction compacts the history automatically, by etcd's rules:
 //
-//	periodic  Revisions older than the retention are compacted. The first
-//	          compaction comes one retention after the start, the next ones
-//	          every hour, or every retention if that is shorter.
+//	periodic  Revisions older than the retention are compacted every hour, or
+//	          every retention if that is shorter.
 //	revision  All revisions but the newest ones are compacted every 5 minutes.
 //
-// Every member records the revision with its own monotonic clock, but only the
-// leader compacts. So a new leader knows at once how old a revision is.
+// Only the leader compacts. The age of a revision is the cluster's uptime since
+// then, which the state stores. So neither a restart, a reload, a new leader nor
+// the time of day changes it.
 //
 // It only proposes compactions; packages state and kv carry them out.
 package compaction
@@ -17,7 +17,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -34,6 +33,8 @@ type compactor struct {
 	retention time.Duration // periodic mode, else zero
 	revisions int64         // revision mode, else zero
 	revision  func() int64
+	aged      func(time.Duration) int64 // the newest revision of at least that age that is not compacted, or zero
+	mark      func(context.Context)     // records the age of the revisions
 	leading   func() bool
 	compact   func(ctx context.Context, revision int64) error
 	log       *slog.Logger
@@ -41,7 +42,7 @@ type compactor struct {
 
 const (
 	maxCompactionInterval = time.Hour       // periodic mode
-	samplesPerInterval    = 10              // periodic mode: how often the revision is recorded
+	checksPerInterval     = 10              // periodic mode
 	revisionInterval      = 5 * time.Minute // revision mode
 )
 
@@ -57,21 +58,16 @@ func (c *compactor) Run(ctx context.Context) error {
 }
 
 func (c *compactor) runPeriodic(ctx context.Context) {
-	every := min(c.retention, maxCompactionInterval) / samplesPerInterval
-	size := int(c.retention/every) + 1
-	var samples []int64 // revisions, oldest first; once there are size, the first is as old as the retention
-	var last int64
-	for left := size - 1; ; { // samples until the next compaction
-		samples = append(samples, c.revision())
-		if len(samples) > size {
-			samples = slices.Delete(samples, 0, 1)
+	every := min(c.retention, maxCompactionInterval) / checksPerInterval
+	for left := 0; ; left-- { // checks until the next compaction
+		if old := c.aged(c.retention); left <= 0 && old > 0 && c.leading() && c.compactAt(ctx, old) {
+			left = checksPerInterval
 		}
-		if backoff.Sleep(ctx, every) != nil { // after a slow compaction a ticker would sample too soon
+		if backoff.Sleep(ctx, every) != nil {
 			return
 		}
-		left--
-		if old := samples[0]; left <= 0 && old != last && c.leading() && c.compactAt(ctx, old) {
-			last, left = old, samplesPerInterval
+		if c.leading() {
+			c.mark(ctx)
 		}
 	}
 }
@@ -102,8 +98,8 @@ func (c *compactor) compactAt(ctx context.Context, revision int64) bool {
 	return true
 }
 
-// Run compacts according to the settings. When they change, it starts
-// afresh, because the recorded revisions may not reach back far enough.
+// Run compacts according to the settings. When they change, it compacts at once
+// what has become too old.
 func Run(ctx context.Context, v cluster.View, s *live.Settings, log *slog.Logger) error {
 	return s.Run(ctx, []string{"auto-compaction-mode", "auto-compaction-retention"}, func(ctx context.Context, c *settings.Config) error {
 		return newCompactor(v, s, c, log).Run(ctx)
@@ -114,6 +110,19 @@ func newCompactor(v cluster.View, s *live.Settings, c *settings.Config, log *slo
 	retention, revisions := c.Retention()
 	return &compactor{
 		retention: retention, revisions: revisions, revision: v.Store.Revision, log: log,
+		aged: func(age time.Duration) int64 {
+			if old := v.Machine.RevisionAged(age); old > v.Machine.OldestRevision() {
+				return old
+			}
+			return 0
+		},
+		mark: func(ctx context.Context) { // the leader also does it once a minute, and logs a failure then
+			if v.Store.Revision() > v.Machine.OldestRevision() {
+				ctx, cancel := context.WithTimeout(ctx, s.Config().RequestTimeout())
+				defer cancel()
+				_ = v.AdvanceClock(ctx, time.Now())
+			}
+		},
 		leading: func() bool { return v.Node.Status().Leader == v.Self && v.Machine.Source() == 0 },
 		compact: func(ctx context.Context, revision int64) error {
 			ctx, cancel := context.WithTimeout(ctx, s.Config().RequestTimeout())

@@ -32,6 +32,8 @@ func newTestCompactor(h *compactor) *testCompactor {
 	r := &testCompactor{compactor: h, start: time.Now()}
 	h.log = slog.New(slog.DiscardHandler)
 	h.revision = func() int64 { return 1 + int64(time.Since(r.start)/time.Second) }
+	h.aged = func(age time.Duration) int64 { return max(h.revision()-int64(age/time.Second), 0) }
+	h.mark = func(context.Context) {}
 	h.leading = func() bool { return !r.follows.Load() }
 	h.compact = func(_ context.Context, revision int64) error {
 		r.done = append(r.done, fmt.Sprintf("%d at %v", revision, time.Since(r.start)))
@@ -65,10 +67,10 @@ func TestCompactor_Periodic(t *testing.T) {
 		span, during time.Duration
 		want         []string
 	}{
-		"a short retention": {10 * time.Minute, 31 * time.Minute, []string{"1 at 10m0s", "541 at 20m0s", "1141 at 30m0s"}},
-		"an hour":           {time.Hour, 2*time.Hour + time.Minute, []string{"1 at 1h0m0s", "3241 at 2h0m0s"}},
+		"a short retention": {10 * time.Minute, 31 * time.Minute, []string{"1 at 10m0s", "601 at 20m0s", "1201 at 30m0s"}},
+		"an hour":           {time.Hour, 2*time.Hour + time.Minute, []string{"1 at 1h0m0s", "3601 at 2h0m0s"}},
 		"a day": {24 * time.Hour, 26*time.Hour + time.Minute, []string{
-			"1 at 24h0m0s", "3241 at 25h0m0s", "6841 at 26h0m0s"}},
+			"1 at 24h0m0s", "3601 at 25h0m0s", "7201 at 26h0m0s"}},
 		"before the first compaction": {24 * time.Hour, 23 * time.Hour, nil},
 		"no retention":                {0, 1000 * time.Hour, nil},
 	} {
@@ -94,14 +96,13 @@ func TestCompactor_ByRevision(t *testing.T) {
 	})
 }
 
-// A new leader has recorded revisions all the time, so it compacts without a
-// delay.
+// A new leader compacts without a delay.
 func TestCompactor_CompactsOnlyAsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestCompactor(&compactor{retention: time.Hour})
 		r.follows.Store(true)
 		r.run(t, 90*time.Minute+time.Second, 7*time.Minute, 2*time.Hour)
-		if want := []string{"1801 at 1h36m0s"}; !slices.Equal(r.done, want) {
+		if want := []string{"2161 at 1h36m0s"}; !slices.Equal(r.done, want) {
 			t.Errorf("compacted %q, want %q", r.done, want)
 		}
 	})
@@ -120,24 +121,16 @@ func TestCompactor_RetriesAfterAFailure(t *testing.T) {
 	}
 }
 
-// A compaction may take longer than the time between two samples.
-func TestCompactor_SlowCompactionKeepsTheRetention(t *testing.T) {
+// A restart and a reload both start a new compactor.
+func TestCompactor_DoesNotBeginANewRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newTestCompactor(&compactor{retention: 10 * time.Second})
-		r.revision = func() int64 { return 1 + int64(time.Since(r.start)/time.Millisecond) }
-		r.compact = func(_ context.Context, revision int64) error {
-			age := time.Since(r.start) - time.Duration(revision-1)*time.Millisecond
-			if r.done = append(r.done, age.String()); age < r.retention {
-				t.Errorf("compacted revisions that were %v old", age)
-			}
-			if len(r.done) == 1 {
-				time.Sleep(4500 * time.Millisecond) // in synctest's time
-			}
-			return errors.New("no quorum")
-		}
+		r := newTestCompactor(&compactor{retention: 24 * time.Hour})
+		r.run(t, 20*time.Hour)
+		r.run(t, 4*time.Hour)
+		r.retention = 12 * time.Hour
 		r.run(t, time.Minute)
-		if len(r.done) < 30 {
-			t.Errorf("compacted %q", r.done)
+		if want := []string{"1 at 24h0m0s", "43201 at 24h0m0s"}; !slices.Equal(r.done, want) {
+			t.Errorf("compacted %q, want %q", r.done, want)
 		}
 	})
 }
