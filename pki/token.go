@@ -10,6 +10,7 @@ import (
 
 	"go.step.sm/crypto/jose"
 
+	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/token"
 )
@@ -100,8 +101,8 @@ func (a *Authority) OneTimeTokenKey(p Profile) (*jose.JSONWebKey, error) {
 	return a.oneTime.Key(p)
 }
 
-// IssueForToken uses the token and issues its certificate. A request that does not
-// match the token does not use it, so that the client can correct the request. The
+// IssueForToken uses the token and records its certificate in one commit. A request that
+// is refused does not use the token, so that the client can correct the request. The
 // error is ErrTokenUsed, or one of Issue's.
 func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509.CertificateRequest, ttl time.Duration) ([]*x509.Certificate, error) {
 	s, err := profile.CheckRequest(csr, t.Profile)
@@ -117,8 +118,15 @@ func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509
 	if ttl > a.config.ClientTTL {
 		return nil, fmt.Errorf("%w: %v; for a token the maximum is %v", ErrTTL, ttl, a.config.ClientTTL)
 	}
-	if err := a.UseOneTimeToken(ctx, t); err != nil {
+	i, record := *a.ca(), new(opRecorder)
+	i.ledger = record
+	chain, err := i.sign(ctx, csr, t.Profile, s, ttl)
+	if err != nil {
+		return nil, fmt.Errorf("sign a %s certificate: %w", t.Profile, err)
+	}
+	if err := a.oneTime.Use(ctx, t, record.ops...); err != nil {
 		return nil, err
 	}
-	return a.Issue(ctx, csr, t.Profile, ttl)
+	a.auditIssued(ctx, audit.Issue, "certificate issued", chain[0], "", "")
+	return chain, nil
 }

@@ -3,13 +3,19 @@
 package ca
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
+	"github.com/smallstep/certificates/api"
 	"golang.org/x/crypto/acme"
 
 	"github.com/cleatd/cleat/pki"
@@ -86,4 +92,60 @@ func TestClose_CancelsRequestsThatWaitForAQuorum(t *testing.T) {
 			}
 		})
 	}
+}
+
+// leaderlessLedger has no quorum while lost is set. A commit then takes effect, but only
+// after its caller has given up.
+type leaderlessLedger struct {
+	*memoryLedger
+	lost bool
+}
+
+func (l *leaderlessLedger) Get(ctx context.Context, bucket string, key []byte) ([]byte, error) {
+	if l.lost {
+		<-ctx.Done()
+	}
+	return l.memoryLedger.Get(ctx, bucket, key)
+}
+
+func (l *leaderlessLedger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
+	if l.lost {
+		<-ctx.Done()
+	}
+	done, err := l.memoryLedger.Commit(context.WithoutCancel(ctx), ops)
+	return done, errors.Join(err, ctx.Err())
+}
+
+func TestServer_FailsWithoutAQuorumAndKeepsTheToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ledger := &leaderlessLedger{memoryLedger: newLedger()}
+		a, err := pki.Open(t.Context(), pki.Config{Dir: filepath.Join(t.TempDir(), "pki"), ClusterID: 1, MemberID: 1, Name: "green", Ledger: ledger})
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := New(Config{Authority: a})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := served{Server: d, authority: a, address: "localhost"}
+		sign, err := json.Marshal(api.SignRequest{CsrPEM: request(t, newKey(t), "alice"), OTT: s.token(t, pki.Client, "alice")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := func(code int, method, path string, body []byte) {
+			t.Helper()
+			w := httptest.NewRecorder()
+			d.ServeHTTP(w, httptest.NewRequest(method, path, bytes.NewReader(body)))
+			if w.Code != code {
+				t.Errorf("%s: %d %s, want %d", path, w.Code, w.Body, code)
+			}
+		}
+
+		ledger.lost = true
+		want(http.StatusServiceUnavailable, http.MethodGet, "/health", nil)
+		want(http.StatusServiceUnavailable, http.MethodPost, "/sign", sign)
+		ledger.lost = false
+		want(http.StatusOK, http.MethodGet, "/health", nil)
+		want(http.StatusCreated, http.MethodPost, "/sign", sign)
+	})
 }

@@ -37,6 +37,11 @@ const (
 	readTimeout  = 10 * time.Second
 	writeTimeout = 45 * time.Second // includes a validation and a commit
 	idleTimeout  = 30 * time.Second
+
+	// requestTimeout cancels a handler while its response can still be written, also if
+	// smallstep then makes one more call to the ledger, which has a timeout of its own.
+	requestTimeout = 30 * time.Second
+	healthTimeout  = 2 * time.Second
 )
 
 // Config configures a Server.
@@ -92,7 +97,9 @@ func (s *Server) currentPolicy() *Policy { return s.policy.Load() }
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.serving.RLock()
 	defer s.serving.RUnlock()
-	s.handler.ServeHTTP(w, r)
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+	s.handler.ServeHTTP(w, r.WithContext(ctx))
 }
 
 func (s *Server) routes(more map[string]http.Handler) http.Handler {

@@ -4,6 +4,7 @@ package ca
 
 import (
 	"bytes"
+	"context"
 	"crypto"
 	"crypto/sha256"
 	"crypto/x509"
@@ -23,14 +24,13 @@ import (
 
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/internal/ledger"
 )
 
 // routeStep routes step-ca's API, whose clients use paths with and without the
 // version.
 func (s *Server) routeStep(r chi.Router) {
-	r.Get("/health", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, api.HealthResponse{Status: "ok"})
-	})
+	r.Get("/health", s.health)
 	r.Get("/version", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, api.VersionResponse{Version: s.version})
 	})
@@ -55,6 +55,22 @@ func (s *Server) routeStep(r chi.Router) {
 	r.Post("/renew", s.renew)
 	r.Post("/rekey", s.rekey)
 	r.Post("/revoke", s.revoke)
+}
+
+// health succeeds if this member can issue a certificate now.
+func (s *Server) health(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
+	defer cancel()
+	err := s.authority.Locked()
+	if err == nil {
+		_, err = s.authority.Ledger().Get(ctx, ledger.CABucket, []byte(ledger.CAKey))
+	}
+	if err != nil {
+		setCause(w, err)
+		writeError(w, http.StatusServiceUnavailable, "this member has no quorum, or its CA is locked; use another member")
+		return
+	}
+	writeJSON(w, http.StatusOK, api.HealthResponse{Status: "ok"})
 }
 
 // revocationList responds with the current issuer's list, or that of the issuer whose

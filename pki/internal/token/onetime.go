@@ -215,15 +215,22 @@ func (o *OneTime) verifySignature(token *jose.JSONWebToken) (profile.Profile, on
 	return "", claims, fmt.Errorf("%w: no key of this cluster signed it, or the CA has been replaced since; create another one (cleatctl token step)", ErrTokenUnknown)
 }
 
-// Use records the use of the token in the ledger. The error is
+// Use records the use of the token in the ledger, in one commit with ops. The error is
 // ErrTokenUsed if it was used before. After any other error, which is the ledger's,
 // the use may be recorded.
-func (o *OneTime) Use(ctx context.Context, t OneTimeToken) error {
+//
+// It reads first: without a quorum a read fails with no effect, whereas a commit could take
+// effect after the client has gone.
+func (o *OneTime) Use(ctx context.Context, t OneTimeToken, ops ...ledger.Op) error {
 	sum := sha256.Sum256([]byte(t.id))
-	done, err := o.ledger.Commit(ctx, []ledger.Op{{
-		Bucket: usedTokens, Key: []byte(hex.EncodeToString(sum[:])), Value: []byte(profile.FormatTime(time.Now())),
-		If: ledger.Absent, Expires: t.expires.Add(profile.MaxClockDifference),
-	}})
+	key, done := []byte(hex.EncodeToString(sum[:])), false
+	used, err := o.ledger.Get(ctx, usedTokens, key)
+	if err == nil && used == nil {
+		done, err = o.ledger.Commit(ctx, append(ops, ledger.Op{
+			Bucket: usedTokens, Key: key, Value: []byte(profile.FormatTime(time.Now())),
+			If: ledger.Absent, Expires: t.expires.Add(profile.MaxClockDifference),
+		}))
+	}
 	if err != nil {
 		return fmt.Errorf("record the use of the token: %w", err)
 	}
