@@ -199,6 +199,11 @@ func (a *Authority) openIdentity(ctx context.Context) error {
 	if locked := a.Locked(); locked != nil {
 		return a.keepIdentityWhileLocked(id, locked, reason)
 	}
+	if end := a.ca().intermediate.NotAfter; id != nil && time.Now().After(end) { // a rotation needs a running member
+		a.log.Error("the CA has expired, so TLS connections fail; correct the clock, or run cleatctl ca rotate --root", "not_after", end)
+		a.useIdentity(id)
+		return nil
+	}
 	renew := a.renew
 	if a.config.Offline {
 		renew = a.renewUnrecorded

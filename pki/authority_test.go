@@ -126,6 +126,40 @@ func TestCA_IsCreatedByTheFirstStart(t *testing.T) {
 	}
 }
 
+func TestCA_IsValidWhateverTheClockShowedAtTheFirstStart(t *testing.T) {
+	now := time.Now()
+	for _, shown := range []time.Time{now.Add(8 * time.Hour), now.AddDate(20, 0, 0), now.AddDate(-25, 0, 0)} {
+		c := testConfig(t)
+		synctest.Test(t, func(t *testing.T) {
+			pass(time.Until(shown))
+			open(t, c)
+		})
+		a := open(t, c)
+		options := x509.VerifyOptions{Roots: newPool(a.ca().root), Intermediates: a.ca().intermediatePool}
+		if _, err := leafOf(a).Verify(options); err != nil {
+			t.Errorf("first start at %v: %v", shown, err)
+		}
+	}
+}
+
+func TestCA_IsReplacedByARotationAfterItHasExpired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, 1)
+		pass(time.Until(f.members[0].ca().root.NotAfter) + time.Hour)
+		f.members[0] = open(t, f.configs[0])
+		f.run()
+		pass(time.Hour)
+		if err := f.members[0].Rotate(t.Context(), RotateRoot, ""); err != nil {
+			t.Fatal(err)
+		}
+		pass(2 * time.Minute)
+		if s := f.caStatus(); s.Rotation != nil {
+			t.Fatalf("the rotation waits: %q", s.Rotation.Blockers())
+		}
+		f.accepted("afterwards", nil)
+	})
+}
+
 func TestOpen_MakesFilesReadableByTheOwnerOnly(t *testing.T) {
 	c := testConfig(t)
 	open(t, c)

@@ -101,6 +101,11 @@ func intermediatesOf(generations []generation) []*x509.Certificate {
 // caTTL is the lifetime of a root and its intermediate.
 const caTTL = 10 * 365 * 24 * time.Hour
 
+// caEpoch is a time before the first cluster. A CA is valid from then on, and for caTTL
+// after it at least, whatever the clock of its first member shows: members cannot connect
+// to each other with an invalid CA, and so cannot replace it.
+var caEpoch = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
+
 // minRootLife is the time that a root must have left for a new intermediate below
 // it.
 const minRootLife = 365 * 24 * time.Hour
@@ -220,7 +225,7 @@ func crossSign(signed, by generationRecord, key clusterkey.Key) ([]byte, error) 
 	}
 	template := &x509.Certificate{
 		SerialNumber: newSerialNumber(), RawSubject: root.RawSubject, SubjectKeyId: root.SubjectKeyId,
-		NotBefore: time.Now().Add(-profile.Backdate), NotAfter: root.NotAfter,
+		NotBefore: root.NotBefore, NotAfter: root.NotAfter,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, BasicConstraintsValid: true, IsCA: true,
 	}
 	if parent.NotAfter.Before(template.NotAfter) {
@@ -245,10 +250,14 @@ func caTemplate(kind string, cluster uint64, number int, now time.Time, leavesOn
 	if number > 1 {
 		name += fmt.Sprintf(" no. %d", number)
 	}
+	from, to := caEpoch, now
+	if now.Before(caEpoch) {
+		from, to = now, caEpoch
+	}
 	return &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             now.Add(-profile.Backdate),
-		NotAfter:              now.Add(caTTL),
+		NotBefore:             from.Add(-profile.Backdate),
+		NotAfter:              to.Add(caTTL),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,

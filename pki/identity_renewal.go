@@ -45,9 +45,18 @@ func (a *Authority) Run(ctx context.Context) error {
 	wg.Go(func() {
 		a.runPending(ctx, a.confirmPending, a.confirmCA, "CA change not confirmed to the cluster; retrying")
 	})
-	for waitUntil(ctx, a.renewalChanged, func() time.Time { return a.identity.Load().renewAt }) && a.renewWithRetries(ctx) {
+	for waitUntil(ctx, a.renewalChanged, a.nextRenewal) && a.renewWithRetries(ctx) {
 	}
 	return nil
+}
+
+// nextRenewal returns when the certificate is due. One that is not valid yet was issued
+// before the clock was set back, and is due at once.
+func (a *Authority) nextRenewal() time.Time {
+	if id := a.identity.Load(); !id.rejected && time.Now().Before(id.certificate.Leaf.NotBefore) {
+		a.renewNow()
+	}
+	return a.identity.Load().renewAt
 }
 
 // waitUntil returns true when the moment has come, and false when ctx is done. It
@@ -74,6 +83,7 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 	delays := backoff.Delay{Min: max(min(firstRenewalRetry, lifetime/100), minRenewalRetry), Max: min(maxRenewalRetry, lifetime/10)}
 	deadline := leaf.NotAfter.Add(-lifetime / 10) // afterwards it renews without the ledger
 	for {
+		tried := a.ca()
 		err := a.renewBefore(ctx, deadline, lifetime)
 		if err != nil && ctx.Err() == nil && !time.Now().Before(deadline) {
 			a.log.Warn("renewing the certificate without the ledger; recording it later", "err", err)
@@ -99,7 +109,12 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 			level = slog.LevelError // nobody can connect to this member
 		}
 		a.log.Log(ctx, level, "certificate renewal failed", "err", err, "not_after", leaf.NotAfter, "retry_at", retry)
-		if !waitUntil(ctx, nil, func() time.Time { return retry }) {
+		if !waitUntil(ctx, a.renewalChanged, func() time.Time {
+			if !a.ca().intermediate.Equal(tried.intermediate) {
+				return time.Time{} // the CA that had expired may have been replaced
+			}
+			return retry
+		}) {
 			return false
 		}
 	}
@@ -316,7 +331,7 @@ const rejectionInterval = time.Minute
 // once a minute.
 func (a *Authority) CertificateRejected() {
 	last, now := a.rejectedAt.Load(), time.Now().UnixNano()
-	if (last == 0 || now-last > int64(rejectionInterval)) && a.rejectedAt.CompareAndSwap(last, now) {
+	if time.Duration(now-last).Abs() > rejectionInterval && a.rejectedAt.CompareAndSwap(last, now) {
 		a.log.Info("other members reject this member's certificate; replacing it")
 		a.renewNow()
 	}

@@ -296,11 +296,33 @@ func TestRenewal_DoesNotWaitForTheLedgerPastTheExpiry(t *testing.T) {
 	})
 }
 
+// Each synctest bubble begins in the year 2000, so a second one sets the clock back.
+func TestRenewal_ReplacesACertificateFromTheFutureWithoutAQuorum(t *testing.T) {
+	c := testConfig(t)
+	var future *identity
+	synctest.Test(t, func(t *testing.T) {
+		open(t, c)
+		pass(365 * 24 * time.Hour)
+		future = open(t, c).identity.Load()
+	})
+	synctest.Test(t, func(t *testing.T) {
+		a := open(t, c)
+		run(t, a)
+		synctest.Wait()
+		c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
+		a.useIdentity(future)
+		pass(maxTimer)
+		if err := a.checkIdentity(leafOf(a)); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestRenewal_NeverOutlivesTheCA(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testConfig(t)
 		a := open(t, c)
-		pass(caTTL - 48*time.Hour)
+		pass(time.Until(a.ca().intermediate.NotAfter) - 48*time.Hour)
 		if err := a.renew(t.Context()); err != nil {
 			t.Fatal(err)
 		}

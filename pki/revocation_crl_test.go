@@ -16,6 +16,7 @@ import (
 	"github.com/smallstep/certificates/authority"
 
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -202,6 +203,21 @@ func TestCRL_HasMembersThatWereRemovedUnderAnEarlierLeader(t *testing.T) {
 
 // smallstep's own generator uses numbers twice when there are several members, and
 // panics when its authority is shut down twice.
+func TestCRL_FromTheFutureIsReplaced(t *testing.T) {
+	c := testConfig(t)
+	synctest.Test(t, func(t *testing.T) {
+		a := open(t, c)
+		pass(8 * time.Hour)
+		if _, err := a.crls.Update(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	})
+	synctest.Test(t, func(t *testing.T) { // the clock is set back
+		c.Replica = c.Ledger.(*ledgertest.Memory).Replica()
+		publishedEntries(t, open(t, c))
+	})
+}
+
 func TestCRL_IsNotMadeBySmallstep(t *testing.T) {
 	a := open(t, testConfig(t))
 	embedded, err := a.NewStepAuthority(func(*x509.Certificate) error { return nil })

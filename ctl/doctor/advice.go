@@ -19,6 +19,8 @@ const (
 	// slightly different times.
 	maxLag       = 5000
 	maxClockSkew = time.Second // besides half of the round trip, which may look like skew
+
+	maxCAWarning = 2 * 365 * 24 * time.Hour // before the expiry; the CA is backdated by years
 )
 
 // Advise returns the problems that the members of a cluster report, the worst
@@ -198,6 +200,9 @@ func (f *Findings) certificate(name string, c *admin.Certificate, now time.Time)
 	const advice = "on its machine, journalctl -u cleatd shows why the renewal fails"
 	end := c.GetNotAfter().AsTime()
 	switch left := end.Sub(now); {
+	case now.Before(c.GetNotBefore().AsTime()):
+		f.add(Fault, "certificate", "correct the clock of its machine, or of this one; the member then replaces the certificate within a minute",
+			"the certificate of %s is valid only from %s", name, c.GetNotBefore().AsTime().Format(time.RFC3339))
 	case left <= 0:
 		f.add(Fault, "certificate", advice, "the certificate of %s expired on %s", name, end.Format(time.RFC3339))
 	case left < lifetime(c)/5:
@@ -212,9 +217,15 @@ func lifetime(c *admin.Certificate) time.Duration {
 // caCertificates checks the root and the intermediate, which are the same on all
 // members and are not renewed automatically.
 func (f *Findings) caCertificates(s *admin.StatusResponse, now time.Time) {
+	const replace = "check this machine's clock; if it is right, run cleatctl ca rotate --root and issue new certificates"
 	for _, c := range s.GetCertificates() {
-		end := c.GetNotAfter().AsTime()
-		if c.GetKind() != "member" && end.Sub(now) < lifetime(c)/5 {
+		switch begin, end := c.GetNotBefore().AsTime(), c.GetNotAfter().AsTime(); {
+		case c.GetKind() == "member":
+		case now.Before(begin):
+			f.add(Fault, "certificate", replace, "the CA's %s certificate is valid only from %s, so TLS connections fail", c.GetKind(), begin.Format(time.RFC3339))
+		case now.After(end):
+			f.add(Fault, "certificate", replace, "the CA's %s certificate expired on %s, so TLS connections fail", c.GetKind(), end.Format(time.RFC3339))
+		case end.Sub(now) < min(lifetime(c)/5, maxCAWarning):
 			f.add(Warning, "certificate", "replace it before then: cleatctl ca rotate --root, or --intermediate",
 				"the CA's %s certificate expires on %s, and all certificates with it", c.GetKind(), end.Format(time.RFC3339))
 		}

@@ -50,7 +50,10 @@ func (e *examination) certificates() {
 		e.noPermission("certificates", err)
 		return
 	}
-	if err != nil {
+	var invalid x509.CertificateInvalidError
+	if errors.As(err, &invalid) && invalid.Reason == x509.Expired {
+		e.add(Fault, "certificates", "check the clock; a running member replaces its own certificate, and cleatctl ca rotate --root replaces the CA", "%s: %v", dir, err)
+	} else if err != nil {
 		e.add(Fault, "certificates", "restart the member, which issues itself a new certificate if cluster.key and ca.json are intact; otherwise let it join again", "%s: %v", dir, err)
 	}
 	if len(e.Findings) == before {

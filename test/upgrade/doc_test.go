@@ -17,7 +17,7 @@
 // later issues itself a new certificate and forgets what has ended, so the tests
 // expect only what must still be there. With the program of the fault tests, whose
 // clock can be moved (make faulty), they also look at all of it, as on the day when
-// it was written. The CA itself ends after ten years, and no member starts then:
+// it was written. The CA itself ends after ten years, and no client connects then:
 // the data of format 1 can be opened at today's date until December 2036.
 package upgrade
 

@@ -113,7 +113,7 @@ func (p *Publisher) revokeRemovedMembers(ctx context.Context) error {
 
 // awaitCRL returns true when a list may be due, and false when ctx is done.
 func awaitCRL(ctx context.Context, due time.Time, revoked, issuer, removed <-chan struct{}) bool {
-	for ctx.Err() == nil && time.Now().Before(due) {
+	for ctx.Err() == nil && isFresh(time.Now(), due) {
 		select {
 		case <-ctx.Done():
 		case <-revoked:
@@ -126,6 +126,12 @@ func awaitCRL(ctx context.Context, due time.Time, revoked, issuer, removed <-cha
 		}
 	}
 	return ctx.Err() == nil
+}
+
+// isFresh reports whether a list that is due at a time is valid and not due yet. It is not
+// valid if it was signed before the clock was set back.
+func isFresh(now, due time.Time) bool {
+	return now.Before(due) && due.Sub(now) <= profile.Backdate+crlInterval
 }
 
 // Update publishes the lists that are outdated, and returns when the next one is due.
@@ -207,7 +213,7 @@ func (p *Publisher) publish(ctx context.Context, i Issuer, entries []x509.Revoca
 		if err != nil {
 			return time.Time{}, fmt.Errorf("the list in the ledger: %w", err)
 		}
-		if old := last.ThisUpdate.Add(profile.Backdate + crlInterval); now.Before(old) && sameEntries(last.RevokedCertificateEntries, entries) {
+		if old := last.ThisUpdate.Add(profile.Backdate + crlInterval); isFresh(now, old) && sameEntries(last.RevokedCertificateEntries, entries) {
 			return old, nil
 		}
 		number.Add(last.Number, number)

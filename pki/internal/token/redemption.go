@@ -85,6 +85,9 @@ func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err e
 	if !now.Before(r.Expires) {
 		return 0, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
 	}
+	if r.Created.Sub(now) > profile.MaxClockDifference { // it would outlive its TTL by as much
+		return 0, fmt.Errorf("%w: the token was created at %s, here it is %s; create another one", ErrClock, profile.FormatTime(r.Created), profile.FormatTime(now))
+	}
 	key := fmt.Sprintf("%x", sha256.Sum256(by.Key))
 	if at := slices.IndexFunc(r.Used, func(u tokenUse) bool { return u.Key == key }); at >= 0 {
 		return r.Used[at].Member, nil

@@ -137,3 +137,18 @@ func TestTokenRedemption_CheckCountsNoUse(t *testing.T) {
 		t.Errorf("%+v, %v", list, err)
 	}
 }
+
+func TestTokenRedemption_RefusesATokenFromTheFuture(t *testing.T) {
+	l := ledgertest.New()
+	table := newTable(l)
+	var token Token
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(365 * 24 * time.Hour) // in synctest's time
+		token = createToken(t, table, TokenRequest{})
+	})
+	synctest.Test(t, func(t *testing.T) { // the clock is set back
+		if _, err := table.Check(t.Context(), redemption(token, "key")); !errors.Is(err, ErrClock) {
+			t.Errorf("got %v, want ErrClock", err)
+		}
+	})
+}
