@@ -18,7 +18,8 @@ import (
 const chunkBytes = 32<<10 - 16
 
 // SendCheckpoint sends a checkpoint to a member's raft node. It uses a connection of its
-// own, so that calls need not wait behind it.
+// own, so that calls need not wait behind it. That has no keepalive pings: on a slow link
+// they would wait behind it too, and time out. ctx must limit a transfer that stalls.
 func (t *Transport) SendCheckpoint(ctx context.Context, member uint64, address string, checkpoint io.WriterTo) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

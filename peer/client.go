@@ -168,7 +168,7 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 	}
 	c := new(client)
 	var err error
-	if c.grpc, err = t.connect(c, at); err != nil {
+	if c.grpc, err = t.connect(c, at, grpc.WithKeepaliveParams(callKeepalive)); err != nil {
 		return nil, err
 	}
 	c.calls.Add(1)
@@ -185,8 +185,10 @@ func (t *Transport) client(at peerAddress) (*client, error) {
 	return c, nil
 }
 
-func (t *Transport) connect(c *client, at peerAddress) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+at.address,
+var callKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: keepAliveIdle, PermitWithoutStream: true}
+
+func (t *Transport) connect(c *client, at peerAddress, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+at.address, append(options,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // the dialed connection is TLS already
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			l, err := t.dial(ctx, at.member, at.address, callProtocol)
@@ -203,9 +205,8 @@ func (t *Transport) connect(c *client, at peerAddress) (*grpc.ClientConn, error)
 			MinConnectTimeout: dialTimeout,
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: keepAliveIdle, PermitWithoutStream: true}),
 		grpc.WithIdleTimeout(0), grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(),
-	)
+	)...)
 }
 
 // releaseClient removes a client, and closes it after its running calls. The

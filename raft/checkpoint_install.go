@@ -12,6 +12,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 
 	"github.com/cleatd/cleat/raft/internal/storage"
+	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 // ReceiveCheckpoint prepares a checkpoint that another member has sent with
@@ -43,7 +44,7 @@ func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
 		return fmt.Errorf("raft: %s is installing another checkpoint", s.id)
 	}
 	start := time.Now()
-	state, abort := abortable(s.store.Log.LimitCheckpoint(state))
+	state, abort := abortable(s.store.Log.LimitCheckpoint(notingReader{state, s.transport}))
 	defer abort()
 	s.abortReceive.Store(&abort)
 	p, err := s.machine.PrepareCheckpoint(state)
@@ -78,6 +79,20 @@ func (s *snapshotter) checkSameHistory(from, index uint64) error {
 			ErrDiverged, last, serverID(from), index)
 	}
 	return nil
+}
+
+// notingReader lets the sender of a checkpoint know that it is arriving.
+type notingReader struct {
+	from      io.Reader
+	transport *transport.Transport
+}
+
+func (r notingReader) Read(b []byte) (int, error) {
+	n, err := r.from.Read(b)
+	if n > 0 && r.transport != nil {
+		r.transport.NoteReceived()
+	}
+	return n, err
 }
 
 var errSuperseded = errors.New("the leader sends another checkpoint")

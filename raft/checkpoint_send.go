@@ -39,8 +39,8 @@ import (
 // The token's index is that of the checkpoint, not of the leader's snapshot,
 // which is older.
 
-// stallTimeout limits the time between two writes of a checkpoint to a
-// member, and that for its installation to be prepared.
+// stallTimeout limits the time in which nothing of a checkpoint arrives at a member,
+// and that for its installation to be prepared.
 const stallTimeout = time.Minute
 
 var errDisputed = errors.New("raft: no checkpoint for another member while members differ in what they have applied")
@@ -98,25 +98,24 @@ func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 
 // sendCheckpoint sends a checkpoint to a member, which installs it when it gets
 // the token.
-func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *transport.OutgoingCheckpoint) error {
+func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uint64, c *transport.OutgoingCheckpoint) error {
 	l, _ := s.leadership.current()
 	if l == nil {
 		return fmt.Errorf("%w: %s is no longer the leader", ErrNoLeader, s.id)
 	}
 	ctx, cancel := context.WithCancelCause(s.callCtx)
 	defer cancel(nil)
-	go func() {
-		select {
-		case <-l.lost:
-			cancel(errLeadershipLost)
-		case <-ctx.Done():
-		}
-	}()
+	go func() { cancel(s.watchCheckpoint(ctx, l, c.Index)) }()
 	s.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
+	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
+	defer stall.Stop()
+	defer s.transport.OnBusy(id, term, func() { stall.Reset(stallTimeout) })()
 	start, pacer := time.Now(), s.NewPacer()
-	watch := &stallWatch{checkpoint: c.State, timer: time.AfterFunc(stallTimeout, func() { cancel(errStalled) }),
-		pause: func() error { return pacer.Pause(ctx) }}
-	defer watch.timer.Stop()
+	watch := &watchedCheckpoint{checkpoint: c.State, wrote: func(bytes int) error {
+		stall.Reset(stallTimeout)
+		s.transport.NoteCheckpointSent(id, term, bytes)
+		return pacer.Pause(ctx)
+	}}
 	err := s.config.Network.SendCheckpoint(ctx, memberOf(id), address, watch)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
@@ -132,28 +131,56 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, c *trans
 	return nil
 }
 
-var errStalled = fmt.Errorf("raft: the member has taken no data for %s", stallTimeout)
+var (
+	errStalled = fmt.Errorf("raft: the member has taken no data for %s", stallTimeout)
+	errPinned  = errors.New("raft: the checkpoint holds disk space that this member needs; a newer one follows")
+)
 
-// stallWatch resets its timer with each write of a checkpoint.
-type stallWatch struct {
+// watchCheckpoint returns why the transfer of the checkpoint at an index must stop, or nil
+// when ctx is done.
+//
+// A checkpoint pins the log after it and the files that have become obsolete since. Below
+// the reserve it yields, unless that would free too little to matter. The next one begins
+// by pinning nothing, so it arrives if the cluster commits nothing without its receiver.
+func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index uint64) error {
+	tick := time.NewTicker(s.config.ElectionTimeout / 2)
+	defer tick.Stop()
+	log := s.store.Log
+	for byOthers := log.Space().Pinned; ; {
+		select {
+		case <-l.lost:
+			return errLeadershipLost
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		space := log.Space()
+		byOthers = min(byOthers, space.Pinned)
+		pinned := log.BytesAfter(index) + space.Pinned - byOthers
+		if space.Measured && space.Spare < 0 && pinned > max(min(-space.Spare, space.Margin), minStepBytes) {
+			return errPinned
+		}
+	}
+}
+
+// watchedCheckpoint calls wrote after each write.
+type watchedCheckpoint struct {
 	checkpoint Checkpoint
 	to         io.Writer
-	timer      *time.Timer
 	bytes      int64
-	pause      func() error // throttles the sender after each write
+	wrote      func(bytes int) error
 }
 
-func (s *stallWatch) WriteTo(to io.Writer) (int64, error) {
-	s.to = to
-	return s.checkpoint.WriteTo(s)
+func (w *watchedCheckpoint) WriteTo(to io.Writer) (int64, error) {
+	w.to = to
+	return w.checkpoint.WriteTo(w)
 }
 
-func (s *stallWatch) Write(b []byte) (int, error) {
-	written, err := s.to.Write(b)
-	s.bytes += int64(written)
-	s.timer.Reset(stallTimeout)
+func (w *watchedCheckpoint) Write(b []byte) (int, error) {
+	written, err := w.to.Write(b)
+	w.bytes += int64(written)
 	if err != nil {
 		return written, err
 	}
-	return written, s.pause()
+	return written, w.wrote(written)
 }

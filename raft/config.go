@@ -23,6 +23,7 @@ const (
 	defaultElectionTimeout = 500 * time.Millisecond
 	defaultSnapshotBytes   = 32 << 20
 	defaultTrailingBytes   = 256 << 20
+	defaultUnappliedBytes  = 8 << 20
 
 	// maxGroupBytes closes a group of commands, maxCommandBytes limits a single
 	// command. hraft limits messages by entries, not bytes: maxAppendEntries
@@ -99,6 +100,10 @@ type Config struct {
 	// are a little behind; 256 MiB if zero. One that lacks more gets a
 	// checkpoint. Less is kept when the disk fills, see [Space].
 	TrailingBytes int64
+	// UnappliedBytes is how many bytes of committed entries may wait to be applied before
+	// this member holds back its leader; 8 MiB if zero. Twice as many and one message may
+	// be in memory.
+	UnappliedBytes int64
 
 	Logger     *slog.Logger          // required
 	Registerer prometheus.Registerer // nil: no metrics

@@ -97,7 +97,7 @@ func (l *scriptedLeader) wantDivergenceShown(leader *member) {
 func TestDivergence_ShowsInACheckpointThatIsRefused(t *testing.T) {
 	l, refusal := followerAt20(t), errors.New("older than the store")
 	leader := l.startInLaterTerm(withTransport(func(c *transport.Config) {
-		c.SendCheckpoint = func(hraft.ServerID, string, *transport.OutgoingCheckpoint) error { return refusal }
+		c.SendCheckpoint = func(hraft.ServerID, string, uint64, *transport.OutgoingCheckpoint) error { return refusal }
 	}))
 	if applied := leader.Status().Applied; applied >= 20 {
 		t.Fatalf("the checkpoint would be at entry %d; want one before entry 20", applied)

@@ -25,6 +25,8 @@ type Space struct {
 	// Dispensable says that the other voters can commit without this member. Otherwise
 	// entries leave only a quarter of Margin.
 	Dispensable bool
+	// Pinned is the size of the machine's obsolete files, which open checkpoints may keep.
+	Pinned int64
 }
 
 // SetSpace reports a new measurement of the disk. It never waits.

@@ -236,7 +236,7 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	if s.Suffrage == hraft.Voter {
 		return fmt.Errorf("%w: %s has a vote already", ErrWrongMember, s.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*m.config.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.lagTimeout())
 	defer cancel()
 	last, err := m.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
 	if err != nil {
@@ -249,33 +249,25 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 	return nil
 }
 
-// checkQuorumWithout returns nil if a majority of the other voters responds, and has
-// everything that is committed.
+// checkQuorumWithout returns nil if a majority of the other voters can commit now.
 func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
 	voters, self := 0, 0
-	var responding []hraft.ServerID // without this member
-	indexes := m.lastIndexes(ctx)
 	for _, s := range m.servers() {
 		if s.Suffrage != hraft.Voter || s.ID == id {
 			continue
 		}
-		voters++
-		if _, ok := indexes[s.ID]; s.ID == m.id {
+		if voters++; s.ID == m.id {
 			self++
-		} else if ok {
-			responding = append(responding, s.ID)
 		}
 	}
 	needed := voters/2 + 1 - self
 	if needed <= 0 {
 		return nil
 	}
-	if len(responding) < needed {
-		return fmt.Errorf("%w: without %s, %d of %d voters respond", ErrQuorumLoss, id, self+len(responding), voters)
-	}
-	ctx, cancel := context.WithTimeout(ctx, 2*m.config.ElectionTimeout)
-	defer cancel()
-	if m.transport.AwaitReplicated(ctx, m.raft.CurrentTerm(), m.commitIndex(), needed, responding...) != nil {
+	switch able, responding := m.ableVoters(ctx, needed, func(other hraft.ServerID) bool { return other != id }); {
+	case responding < needed:
+		return fmt.Errorf("%w: without %s, %d of %d voters respond", ErrQuorumLoss, id, self+responding, voters)
+	case len(able) < needed:
 		return fmt.Errorf("%w: without %s, a majority needs a voter that is still catching up", ErrQuorumLoss, id)
 	}
 	return nil

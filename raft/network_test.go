@@ -23,6 +23,8 @@ type testNetwork struct {
 	conns       map[*testConn]bool
 	failWriteIn int // the number of the checkpoint write that fails; 0: none
 	replyLimit  int // larger replies are lost; 0: no limit
+
+	slots <-chan time.Time // if set, each slotBytes of a larger write take one; set before the first start
 }
 
 func newTestNetwork() *testNetwork {
@@ -248,7 +250,22 @@ func (c checkpointLink) Write(b []byte) (int, error) {
 	if cut, _ := c.network.isCut(c.from, c.at); cut || c.network.writeFails() {
 		return 0, errors.New("torn")
 	}
-	return c.to.Write(b)
+	return c.network.write(c.to, b)
+}
+
+const slotBytes = 16 << 10
+
+// write limits the bandwidth.
+func (w *testNetwork) write(to io.Writer, b []byte) (written int, _ error) {
+	for w.slots != nil && len(b)-written > slotBytes {
+		<-w.slots
+		n, err := to.Write(b[written : written+slotBytes])
+		if written += n; err != nil {
+			return written, err
+		}
+	}
+	n, err := to.Write(b[written:])
+	return written + n, err
 }
 
 // writeFails says whether the current write of a checkpoint must fail.
@@ -300,7 +317,7 @@ func (x *testConn) Write(p []byte) (int, error) {
 	if lost {
 		return len(p), nil
 	}
-	n, err := x.Conn.Write(p)
+	n, err := x.network.write(x.Conn, p)
 	if errors.Is(err, io.ErrClosedPipe) {
 		err = net.ErrClosed
 	}

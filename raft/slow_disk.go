@@ -4,6 +4,7 @@ package raft
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
@@ -88,8 +89,9 @@ func (n *Node) evacuate() {
 	ctx, cancel := context.WithTimeout(n.callCtx, 4*n.config.ElectionTimeout)
 	defer cancel()
 	own := n.store.Log.MeanWriteLatency()
+	lagging := n.Lagging()
 	for id := range n.lastIndexes(ctx) {
-		if id == n.id {
+		if id == n.id || slices.ContainsFunc(lagging, func(l Lag) bool { return l.Member == memberOf(id) }) {
 			continue
 		}
 		latency, err := n.callNumber(ctx, memberOf(id), callWriteLatency, nil)

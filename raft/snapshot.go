@@ -80,7 +80,11 @@ func (s *snapshotter) takeSnapshot() {
 		return
 	}
 	log := s.store.Log
-	if open := s.backlogs.oldestOpen(); open > 0 && log.Bytes()-log.BytesAfter(open) <= s.config.TrailingBytes+s.config.SnapshotBytes {
+	worthwhile := s.config.TrailingBytes + s.config.SnapshotBytes
+	if trim != nil {
+		worthwhile = *trim
+	}
+	if open := s.backlogs.oldestOpen(); open > 0 && log.Bytes()-log.BytesAfter(open) <= worthwhile {
 		return // it would free too little
 	}
 	log.KeepFrom.Store(s.firstNeeded(trim != nil))

@@ -12,8 +12,8 @@ import (
 	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
-// TransferLeadership makes a voter the leader; 0 chooses the one with the
-// longest log. Any member may be asked. It returns nil when this member knows
+// TransferLeadership makes a voter the leader; 0 chooses one that can
+// commit now. Any member may be asked. It returns nil when this member knows
 // the new leader. No proposal is lost: earlier ones are completed first, and
 // later ones wait for the next leader.
 //
@@ -149,24 +149,19 @@ func (m *membership) startElectionAt(ctx context.Context, l *leadership, success
 	}
 }
 
-// successor returns the voter with the longest log that responds, or the wanted
-// one.
+// successor returns the voter with the most entries among those that can commit now, or
+// the wanted one if it can.
 func (m *membership) successor(ctx context.Context, to uint64) (hraft.Server, error) {
-	var best hraft.Server
-	var longest uint64
-	indexes := m.lastIndexes(ctx)
-	for _, s := range m.servers() {
-		if s.Suffrage != hraft.Voter || s.ID == m.id || to != 0 && s.ID != serverID(to) {
-			continue
-		}
-		if last, ok := indexes[s.ID]; ok && (best.ID == "" || last > longest) {
-			best, longest = s, last
+	able, responding := m.ableVoters(ctx, 1, func(id hraft.ServerID) bool { return to == 0 || id == serverID(to) })
+	if responding == 0 {
+		return hraft.Server{}, fmt.Errorf("%w: no voter that could take over leadership responds", ErrWrongMember)
+	}
+	for _, id := range able {
+		if s, listed := m.server(memberOf(id)); listed {
+			return s, nil
 		}
 	}
-	if best.ID == "" {
-		return best, fmt.Errorf("%w: no voter that could take over leadership responds", ErrWrongMember)
-	}
-	return best, nil
+	return hraft.Server{}, fmt.Errorf("%w: no voter that could take over leadership has caught up", ErrNoLeader)
 }
 
 // awaitSuccessor returns when this member knows another leader than from, which

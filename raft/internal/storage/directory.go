@@ -160,7 +160,7 @@ func verifyEntries(log *Log, t storedState) error {
 			return fmt.Errorf("raft: entry %d of the log %s is of term %d, but %s knows only term %d: it has lost writes",
 				index, log.path, l.Term, t.votePath, t.term)
 		}
-		log.sizes.add(index, int64(len(l.Data))+entryOverhead)
+		log.sizes.add(index, int64(len(l.Data))+EntryOverhead)
 	}
 	return nil
 }

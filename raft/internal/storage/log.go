@@ -87,8 +87,8 @@ func (r *Log) Path() string { return r.path }
 const (
 	checksumVersion = 1
 	checksumLen     = 1 + 4
-	// entryOverhead is roughly what both stores add to an entry's data.
-	entryOverhead = 48
+	// EntryOverhead is roughly what both stores add to an entry's data.
+	EntryOverhead = 48
 )
 
 var crcTable = crc32.MakeTable(crc32.Castagnoli)
@@ -138,7 +138,7 @@ func (r *Log) StoreLogs(logs []*hraft.Log) error {
 func (r *Log) write(logs []*hraft.Log) error {
 	var bytes int64
 	for _, l := range logs {
-		bytes += int64(len(l.Data)) + entryOverhead
+		bytes += int64(len(l.Data)) + EntryOverhead
 	}
 	start := time.Now()
 	r.writeStart.Store(start.UnixNano())
@@ -161,7 +161,7 @@ func (r *Log) write(logs []*hraft.Log) error {
 	r.latency.observe(took)
 	r.mu.Lock()
 	for _, l := range logs {
-		r.sizes.add(l.Index, int64(len(l.Data))+entryOverhead)
+		r.sizes.add(l.Index, int64(len(l.Data))+EntryOverhead)
 	}
 	r.mu.Unlock()
 	r.onWrite(took, bytes)
@@ -297,7 +297,7 @@ func (r *Log) countTrailing(first, last uint64) {
 		end := min(first+step-1, last)
 		var l hraft.Log
 		if logstore.CatchPanic(func() error { return r.store.GetLog(first+rand.Uint64N(end-first+1), &l) }) == nil { // a corrupt sample does not matter
-			r.sizes.addRange(first, end, int64(end-first+1)*(int64(len(l.Data))+entryOverhead))
+			r.sizes.addRange(first, end, int64(end-first+1)*(int64(len(l.Data))+EntryOverhead))
 		}
 	}
 	r.totalAtSnapshot = r.sizes.total

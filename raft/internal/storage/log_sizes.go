@@ -2,7 +2,10 @@
 
 package storage
 
-import "sort"
+import (
+	"math"
+	"sort"
+)
 
 // entrySizes tells how many of the newest entries fit into a number of bytes.
 // It does not store the size of every entry, but a mark every markBytes.
@@ -51,6 +54,16 @@ func (s *entrySizes) bytesAfter(index uint64) int64 {
 	}
 	n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index > index })
 	return s.total - s.marks[max(n-1, 0)].total
+}
+
+// indexAfter counts from the first mark at or after index, so its result is above index.
+func (s *entrySizes) indexAfter(index uint64, bytes int64) uint64 {
+	marks := s.marks[sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index >= index }):]
+	n := sort.Search(len(marks), func(i int) bool { return marks[i].total-marks[0].total > bytes })
+	if n == len(marks) {
+		return math.MaxUint64
+	}
+	return marks[n].index
 }
 
 // fit reports whether the log has entries, and all of them fit into maxBytes.

@@ -16,6 +16,7 @@ type Space struct {
 	Spare        int64
 	Room, Margin int64
 	Dispensable  bool
+	Pinned       int64
 }
 
 // logSpace limits the log. The zero value is ready for use.
@@ -70,6 +71,21 @@ func (r *Log) BytesAfter(index uint64) int64 {
 	return r.sizes.bytesAfter(index)
 }
 
+// IndexAfter returns the first entry with which those after an index certainly exceed a
+// number of bytes, or the largest number if there is none.
+func (r *Log) IndexAfter(index uint64, bytes int64) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.sizes.indexAfter(index, bytes)
+}
+
+// BytesWritten returns a count that rises by the size of each entry written.
+func (r *Log) BytesWritten() int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.sizes.total
+}
+
 var errNoRoom = errors.New("raft: the member's disk is full; it catches up when it has space")
 
 // maxOverdraft is how many bytes of entries a member that the quorum needs accepts although
@@ -89,7 +105,7 @@ func (r *Log) CheckRoom(request *hraft.AppendEntriesRequest) error {
 	}
 	var bytes int64
 	for _, l := range request.Entries {
-		bytes += int64(len(l.Data)) + entryOverhead
+		bytes += int64(len(l.Data)) + EntryOverhead
 	}
 	r.mu.Lock()
 	unmeasured := r.sizes.total - m.logged + bytes

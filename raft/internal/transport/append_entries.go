@@ -130,8 +130,9 @@ func decodeEntriesReply(message []byte, a *hraft.AppendEntriesResponse) error {
 	return nil
 }
 
-// readMessage reads a message of at most limit bytes.
-func readMessage(from *bufio.Reader, limit int) ([]byte, error) {
+// readMessage reads a message of at most limit bytes. It calls partial whenever a part has
+// arrived that is not the last.
+func readMessage(from *bufio.Reader, limit int, partial func()) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(from, length[:]); err != nil {
 		return nil, err
@@ -141,8 +142,14 @@ func readMessage(from *bufio.Reader, limit int) ([]byte, error) {
 		return nil, fmt.Errorf("raft: message of %d bytes, the limit is %d", n, limit)
 	}
 	message := make([]byte, n)
-	if _, err := io.ReadFull(from, message); err != nil {
-		return nil, err
+	for rest := message; len(rest) > 0; {
+		read, err := io.ReadAtLeast(from, rest, 1)
+		if err != nil {
+			return nil, err
+		}
+		if rest = rest[read:]; len(rest) > 0 {
+			partial()
+		}
 	}
 	return message, nil
 }

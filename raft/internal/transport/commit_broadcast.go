@@ -238,7 +238,7 @@ func (t *Transport) sendCommits(id hraft.ServerID, f *follower) {
 
 		var reply hraft.AppendEntriesResponse
 		t.awaitUnmuted()
-		err := t.exchange(t.target(id, address), &message, &reply, nil)
+		err := t.exchange(t.target(id, address), &message, &reply, "")
 
 		t.followersMu.Lock()
 		switch {

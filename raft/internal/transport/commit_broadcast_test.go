@@ -33,7 +33,7 @@ func (f *scriptedFollower) Dial(context.Context, uint64, string) (net.Conn, erro
 			return
 		}
 		for {
-			message, err := readMessage(from, maxEntriesBytes)
+			message, err := readMessage(from, maxEntriesBytes, func() {})
 			if err != nil {
 				return
 			}

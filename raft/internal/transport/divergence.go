@@ -68,7 +68,7 @@ func (t *Transport) showHistory(target hraft.ServerAddress, c *hraft.InstallSnap
 	var reply hraft.AppendEntriesResponse
 	show := func(index, term uint64) error {
 		t.awaitUnmuted()
-		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &reply, nil)
+		return t.exchange(target, &hraft.AppendEntriesRequest{RPCHeader: c.RPCHeader, Term: c.Term, PrevLogEntry: index, PrevLogTerm: term}, &reply, "")
 	}
 	err := show(c.LastLogIndex, c.LastLogTerm)
 	index, end := t.config.Store.Log.CachedFirstIndex(), min(reply.LastLog, c.LastLogIndex)

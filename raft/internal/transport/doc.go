@@ -23,6 +23,9 @@
 //   - Followers get the commit index without waiting for the next entries
 //     (commit_broadcast.go).
 //   - Entries have their own streams and encoding (append_entries.go).
+//   - A transfer that makes progress does not time out (progress.go).
+//   - Entries wait while too many are not applied yet (backpressure.go).
+//   - The leader knows which members lag (lag.go).
 //   - A follower votes for another candidate as soon as its leader was silent
 //     for the election timeout (acceptVoteRequest).
 //   - A message that fails because its stream was broken is sent again

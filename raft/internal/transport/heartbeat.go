@@ -3,6 +3,8 @@
 package transport
 
 import (
+	"errors"
+	"net"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -24,6 +26,25 @@ const heartbeatWaitFraction = 10
 // isHeartbeat reports whether a message only tells that the leader is alive.
 func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
 	return a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
+}
+
+func (t *Transport) sendHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+	t.awaitSilence(id, args.Term)
+	t.awaitUnmuted()
+	err := t.exchange(t.target(id, at), args, resp, "")
+	if errors.Is(err, ErrDeposed) { // says nothing about the member
+		return err
+	}
+	t.noteReachable(id, err)
+	switch {
+	case err != nil:
+		return err
+	case resp.Term > args.Term:
+		return ErrDeposed // hraft would ignore the term, and take the response for support
+	case resp.NoRetryBackoff:
+		t.noteBusy(id, args.Term)
+	}
+	return nil
 }
 
 // silenceFactor: a leader sends heartbeats to a follower from which hraft had no
@@ -48,6 +69,24 @@ func (t *Transport) awaitSilence(id hraft.ServerID, term uint64) {
 	select {
 	case <-due.C:
 	case <-t.closed:
+	}
+}
+
+// handleHeartbeat does not wait for a busy hraft.
+func (t *Transport) handleHeartbeat(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
+	busy := time.NewTimer(t.config.LeaderTimeout / heartbeatWaitFraction)
+	defer busy.Stop()
+	for {
+		select {
+		case t.inbox <- hraft.RPC{Command: request, RespChan: replies}:
+			return awaitReply[hraft.AppendEntriesResponse](t, replies)
+		case <-busy.C:
+			if reply := t.respondToHeartbeat(request); reply != nil {
+				return reply, nil
+			}
+		case <-t.closed:
+			return nil, net.ErrClosed
+		}
 	}
 }
 

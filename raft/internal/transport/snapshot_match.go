@@ -84,8 +84,7 @@ func (t *Transport) HandleInstallSnapshot(request *hraft.InstallSnapshotRequest,
 	if err := t.checkHistory(notice); err != nil {
 		return reply, err
 	}
-	t.skipSnapshotted(notice)
-	matched, err := ask[hraft.AppendEntriesResponse](t, hraft.RPC{Command: notice})
+	matched, err := t.appendEntries(notice, make(chan hraft.RPCResponse, 1))
 	if err != nil {
 		return reply, err
 	}
@@ -192,13 +191,20 @@ func (t *Transport) rewindLastIndex(checkpoint storage.Position) error {
 // ask passes a message to hraft and waits for the reply, or until the transport is
 // closed.
 func ask[Reply any](t *Transport, rpc hraft.RPC) (*Reply, error) {
-	replies := make(chan hraft.RPCResponse, 1)
+	return askWith[Reply](t, rpc, make(chan hraft.RPCResponse, 1))
+}
+
+func askWith[Reply any](t *Transport, rpc hraft.RPC, replies chan hraft.RPCResponse) (*Reply, error) {
 	rpc.RespChan = replies
 	select {
 	case t.inbox <- rpc:
+		return awaitReply[Reply](t, replies)
 	case <-t.closed:
 		return nil, net.ErrClosed
 	}
+}
+
+func awaitReply[Reply any](t *Transport, replies chan hraft.RPCResponse) (*Reply, error) {
 	select {
 	case r := <-replies:
 		reply, _ := r.Response.(*Reply) // nil with an error

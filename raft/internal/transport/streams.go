@@ -256,31 +256,31 @@ func isBroken(err error) bool {
 	return false
 }
 
-// exchange sends entries and waits for the reply. Between the two it calls sent, if
-// that is set.
-func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, sent func()) error {
+// exchange sends a message and waits for the reply. For hraft's own entries, follower names
+// the receiver: they are noted as sent, and do not time out while it is busy with them.
+func (t *Transport) exchange(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, follower hraft.ServerID) error {
 	if err := t.checkTerm(request.Term); err != nil {
 		return err
 	}
-	return retryBroken(func() error { return t.exchangeOnce(target, request, reply, sent) })
+	return retryBroken(func() error {
+		s, err := t.streams.acquire(target, t.timeout)
+		if err != nil {
+			return err
+		}
+		message, err := t.roundTrip(s, request, follower)
+		if err != nil {
+			return errors.Join(err, s.Close())
+		}
+		t.streams.release(target, s)
+		return decodeEntriesReply(message, reply)
+	})
 }
 
-func (t *Transport) exchangeOnce(target hraft.ServerAddress, request *hraft.AppendEntriesRequest, reply *hraft.AppendEntriesResponse, sent func()) error {
-	s, err := t.streams.acquire(target, t.timeout)
-	if err != nil {
-		return err
-	}
-	message, err := s.roundTrip(request, t.timeout, sent)
-	if err != nil {
-		return errors.Join(err, s.Close())
-	}
-	t.streams.release(target, s)
-	return decodeEntriesReply(message, reply)
-}
-
-func (s *entryStream) roundTrip(request *hraft.AppendEntriesRequest, timeout time.Duration, sent func()) ([]byte, error) {
-	if err := s.SetDeadline(time.Now().Add(timeout)); err != nil {
-		return nil, err
+func (t *Transport) roundTrip(s *entryStream, request *hraft.AppendEntriesRequest, follower hraft.ServerID) ([]byte, error) {
+	extend := func() { _ = s.SetDeadline(time.Now().Add(t.timeout)) } // the next write or read reports a closed stream
+	extend()
+	if follower != "" {
+		defer t.OnBusy(follower, request.Term, extend)()
 	}
 	out := encodeEntries(s.buffer, request)
 	if s.buffer = out[:0]; cap(out) > maxBufferBytes {
@@ -289,10 +289,10 @@ func (s *entryStream) roundTrip(request *hraft.AppendEntriesRequest, timeout tim
 	if _, err := s.Write(out); err != nil {
 		return nil, err
 	}
-	if sent != nil {
-		sent()
+	if follower != "" {
+		t.noteSent(follower, request)
 	}
-	return readMessage(s.replies, maxReplyBytes)
+	return readMessage(s.replies, maxReplyBytes, func() {})
 }
 
 const (
@@ -304,7 +304,7 @@ func (t *Transport) serveEntries(c net.Conn) {
 	from, replies := bufio.NewReader(c), make(chan hraft.RPCResponse, 1)
 	var out []byte
 	for {
-		message, err := readMessage(from, maxEntriesBytes)
+		message, err := readMessage(from, maxEntriesBytes, t.NoteReceived)
 		if err != nil {
 			return // the sender opens another stream
 		}
@@ -324,48 +324,28 @@ func (t *Transport) serveEntries(c net.Conn) {
 	}
 }
 
-// HandleAppendEntries passes a request on to hraft, and returns its reply. Heartbeats do not
-// wait for a busy hraft (heartbeat.go).
+// HandleAppendEntries passes a request on to hraft, and returns its reply.
 func (t *Transport) HandleAppendEntries(request *hraft.AppendEntriesRequest, replies chan hraft.RPCResponse) (*hraft.AppendEntriesResponse, error) {
 	if fromDeposedLeader(request) { // an older version may send it
 		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, ErrDeposed
 	}
-	var busy <-chan time.Time
 	if isHeartbeat(request) {
-		timer := time.NewTimer(t.config.LeaderTimeout / heartbeatWaitFraction)
-		defer timer.Stop()
-		busy = timer.C
-	} else {
-		if !t.acquireLog() {
-			return nil, net.ErrClosed
+		reply, err := t.handleHeartbeat(request, replies)
+		if err == nil {
+			reply.NoRetryBackoff = t.reception.busy()
 		}
-		defer t.releaseLog()
-		if err := t.checkHistory(request); err != nil {
-			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
-		}
-		t.skipSnapshotted(request)
-		if err := t.config.Store.Guarded.CheckRoom(request); err != nil {
-			return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
-		}
+		return reply, err
 	}
-	for {
-		select {
-		case t.inbox <- hraft.RPC{Command: request, RespChan: replies}:
-			select {
-			case r := <-replies:
-				return r.Response.(*hraft.AppendEntriesResponse), r.Error
-			case <-t.closed:
-				return nil, net.ErrClosed
-			}
-		case <-busy:
-			if reply := t.respondToHeartbeat(request); reply != nil {
-				return reply, nil
-			}
-			busy = nil
-		case <-t.closed:
-			return nil, net.ErrClosed
-		}
+	t.reception.handling.Add(1)
+	defer t.reception.handling.Add(-1)
+	if !t.acquireLog() {
+		return nil, net.ErrClosed
 	}
+	defer t.releaseLog()
+	if err := t.checkHistory(request); err != nil {
+		return &hraft.AppendEntriesResponse{RPCHeader: t.Header()}, err
+	}
+	return t.appendEntries(request, replies)
 }
 
 var errBusy = errors.New("raft: member is busy writing")

@@ -48,6 +48,7 @@ type Config struct {
 	ElectionTimeout time.Duration
 	LeaderTimeout   time.Duration // how long a silent leader keeps this member's vote
 	CommitTimeout   time.Duration // hraft's
+	UnappliedBytes  int64         // see backpressure.go
 
 	Logger        *slog.Logger
 	LibraryLogger hclog.Logger // for hraft
@@ -58,8 +59,10 @@ type Config struct {
 	Resolve func(hraft.ServerID, hraft.ServerAddress) string
 	// LastApplied returns the last applied entry.
 	LastApplied func() *storage.Position
+	// AwaitApplied returns a channel that is closed once an entry is applied.
+	AwaitApplied func(index uint64) <-chan struct{}
 	// SendCheckpoint returns once the member has prepared the checkpoint.
-	SendCheckpoint func(id hraft.ServerID, address string, c *OutgoingCheckpoint) error
+	SendCheckpoint func(id hraft.ServerID, address string, term uint64, c *OutgoingCheckpoint) error
 	// Fail stops the member, and Failed returns why it has stopped, or nil.
 	Fail   func(error)
 	Failed func() error
@@ -70,7 +73,7 @@ type Transport struct {
 	*hraft.NetworkTransport
 	config        Config
 	streams       *streams
-	timeout       time.Duration  // of one message
+	timeout       time.Duration  // of a message without progress
 	silence       time.Duration  // after which a follower gets a heartbeat
 	inbox         chan hraft.RPC // messages of other members, for hraft
 	logSlot       chan struct{}  // holds one: hraft handles a message that may change the log
@@ -78,6 +81,8 @@ type Transport struct {
 	work          sync.WaitGroup // receive, and the messages that it handles apart
 	currentTerm   func() uint64  // 0 until hraft is started
 	lastHeartbeat atomic.Int64   // when the transport last responded to one itself, in Unix nanoseconds
+	reception     reception
+	links         links
 
 	unreachableMu sync.Mutex
 	unreachable   map[hraft.ServerID]chan struct{} // closed when a message arrives again
@@ -133,9 +138,8 @@ func New(c Config) *Transport {
 	return t
 }
 
-// messageTimeout limits one message. A full message must reach a slow disk
-// within it. After a network failure it also delays the first message on a
-// stream that hangs.
+// messageTimeout limits a message that makes no progress (progress.go). After a network
+// failure it delays the first message on a stream that hangs.
 func messageTimeout(electionTimeout time.Duration) time.Duration { return 10 * electionTimeout }
 
 // unreachableTimeout limits how long entries wait for a heartbeat. hraft sends
@@ -177,19 +181,12 @@ func fromDeposedLeader(args *hraft.AppendEntriesRequest) bool {
 
 func (t *Transport) AppendEntries(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
-	trimRequest(args, t.config.Store.Log.FirstUnsynced())
 	if isHeartbeat(args) {
-		t.awaitSilence(id, args.Term)
+		return t.sendHeartbeat(id, a, args, resp)
 	}
-	t.awaitUnmuted()
-	err := t.exchange(t.target(id, a), args, resp, func() { t.noteSent(id, args) })
+	err := t.sendEntries(id, a, args, resp)
 	switch {
 	case errors.Is(err, ErrDeposed): // says nothing about the member
-	case isHeartbeat(args):
-		t.noteReachable(id, err)
-		if err == nil && resp.Term > args.Term {
-			return ErrDeposed // hraft would ignore the term, and take the response for support
-		}
 	case err != nil:
 		t.noteReplicated(id, a, args, false)
 		t.awaitReachable(id)
@@ -307,7 +304,7 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 		return nil
 	}
 	if err = errors.Join(c.missing, err); err == nil {
-		err = t.config.SendCheckpoint(id, t.config.Resolve(id, a), c)
+		err = t.config.SendCheckpoint(id, t.config.Resolve(id, a), args.Term, c)
 	}
 	if err == nil {
 		err = t.retryLate(id, args.Term, c, func() error {
@@ -315,6 +312,7 @@ func (t *Transport) InstallSnapshot(id hraft.ServerID, a hraft.ServerAddress,
 			return t.NetworkTransport.InstallSnapshot(id, t.target(id, a), args, resp, c)
 		})
 	}
+	t.endCheckpoint(id, args.Term, err == nil && resp.Success)
 	if err != nil {
 		err = errors.Join(err, c.Close()) // an unreachable member gets a newer one later
 		t.awaitReachable(id)
@@ -345,19 +343,4 @@ func (t *Transport) Close() error {
 	err := t.NetworkTransport.Close()
 	t.work.Wait()
 	return err
-}
-
-// trimRequest limits a message to maxMessageBytes, and its commit index to its
-// last entry and to what this member has fsynced. hraft continues after the
-// last entry that it finds in args.
-func trimRequest(args *hraft.AppendEntriesRequest, firstUnsynced uint64) {
-	bytes := 0
-	for i, entry := range args.Entries {
-		bytes += len(entry.Data)
-		if i > 0 && bytes > maxMessageBytes {
-			args.Entries = args.Entries[:i]
-			break
-		}
-	}
-	args.LeaderCommitIndex = min(args.LeaderCommitIndex, args.PrevLogEntry+uint64(len(args.Entries)), firstUnsynced-1)
 }

@@ -33,7 +33,7 @@ func TestTrimRequest_LimitsTheCommitIndex(t *testing.T) {
 		"one large entry":            {entries(maxMessageBytes + 1), 11, all, 1, 11},
 	} {
 		args := &hraft.AppendEntriesRequest{PrevLogEntry: 10, Entries: c.entries, LeaderCommitIndex: c.claimed}
-		trimRequest(args, c.unsettled)
+		trimRequest(args, maxMessageBytes, c.unsettled)
 		if args.LeaderCommitIndex != c.claims || uint64(len(args.Entries)) != c.count {
 			t.Errorf("%s: %d entries, %d committed, want %d and %d",
 				name, len(args.Entries), args.LeaderCommitIndex, c.count, c.claims)
