@@ -4034,7 +4034,9 @@ type Raft struct {
 	LastIndex uint64 `protobuf:"varint,7,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	// replaying is true while the database may be older than what the member
 	// served before a crash.
-	Replaying     bool `protobuf:"varint,8,opt,name=replaying,proto3" json:"replaying,omitempty"`
+	Replaying bool `protobuf:"varint,8,opt,name=replaying,proto3" json:"replaying,omitempty"`
+	// lagging is reported by the leader only. All other voters can commit now.
+	Lagging       []*Lag `protobuf:"bytes,9,rep,name=lagging,proto3" json:"lagging,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4125,6 +4127,85 @@ func (x *Raft) GetReplaying() bool {
 	return false
 }
 
+func (x *Raft) GetLagging() []*Lag {
+	if x != nil {
+		return x.Lagging
+	}
+	return nil
+}
+
+// Lag describes a member that does not respond to the leader, or has not acknowledged
+// an entry within two election timeouts of its commit.
+type Lag struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Member          uint64                 `protobuf:"fixed64,1,opt,name=member,proto3" json:"member,omitempty"`
+	LogBytes        int64                  `protobuf:"varint,2,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`                      // that it lacks; 0 if unknown
+	CheckpointBytes int64                  `protobuf:"varint,3,opt,name=checkpoint_bytes,json=checkpointBytes,proto3" json:"checkpoint_bytes,omitempty"` // sent so far; 0 if none is in flight
+	// losing is true if it has received no more than the leader has written, for 120
+	// election timeouts.
+	Losing        bool `protobuf:"varint,4,opt,name=losing,proto3" json:"losing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lag) Reset() {
+	*x = Lag{}
+	mi := &file_admin_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lag) ProtoMessage() {}
+
+func (x *Lag) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lag.ProtoReflect.Descriptor instead.
+func (*Lag) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *Lag) GetMember() uint64 {
+	if x != nil {
+		return x.Member
+	}
+	return 0
+}
+
+func (x *Lag) GetLogBytes() int64 {
+	if x != nil {
+		return x.LogBytes
+	}
+	return 0
+}
+
+func (x *Lag) GetCheckpointBytes() int64 {
+	if x != nil {
+		return x.CheckpointBytes
+	}
+	return 0
+}
+
+func (x *Lag) GetLosing() bool {
+	if x != nil {
+		return x.Losing
+	}
+	return false
+}
+
 type Database struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Size          int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
@@ -4139,7 +4220,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4151,7 +4232,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4164,7 +4245,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Database) GetSize() int64 {
@@ -4225,7 +4306,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4237,7 +4318,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4250,7 +4331,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Space) GetOk() bool {
@@ -4297,7 +4378,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4390,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4403,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -4376,7 +4457,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4469,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4482,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -4427,7 +4508,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4520,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4533,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -4521,7 +4602,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4533,7 +4614,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4546,7 +4627,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -4582,7 +4663,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4594,7 +4675,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4607,7 +4688,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -4649,7 +4730,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4661,7 +4742,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4674,7 +4755,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -4694,7 +4775,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4706,7 +4787,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4719,7 +4800,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -4738,7 +4819,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4750,7 +4831,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4763,7 +4844,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -4784,7 +4865,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4796,7 +4877,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4809,7 +4890,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -4835,7 +4916,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4847,7 +4928,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4860,7 +4941,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -4896,7 +4977,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +4989,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +5002,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -5063,7 +5144,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +5156,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +5169,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -5165,7 +5246,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5258,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5271,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -5208,7 +5289,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5220,7 +5301,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5233,7 +5314,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 type UnlockCARequest struct {
@@ -5247,7 +5328,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5340,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5353,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -5291,7 +5372,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5384,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5397,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -5337,7 +5418,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5430,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5443,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -5384,7 +5465,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5396,7 +5477,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5409,7 +5490,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -5441,7 +5522,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5453,7 +5534,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5466,7 +5547,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 type ExportClusterKeyResponse struct {
@@ -5481,7 +5562,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5493,7 +5574,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5506,7 +5587,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -5532,7 +5613,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5544,7 +5625,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5557,7 +5638,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -5575,7 +5656,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5668,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5681,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 type RemovePlainKeyRequest struct {
@@ -5611,7 +5692,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5623,7 +5704,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5636,7 +5717,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 type RemovePlainKeyResponse struct {
@@ -5647,7 +5728,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5659,7 +5740,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5672,7 +5753,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type ClusterKeyRequest struct {
@@ -5686,7 +5767,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5698,7 +5779,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5711,7 +5792,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -5737,7 +5818,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5749,7 +5830,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5843,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -5799,7 +5880,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5811,7 +5892,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5824,7 +5905,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -5901,7 +5982,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +5994,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +6007,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -5955,7 +6036,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5967,7 +6048,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5980,7 +6061,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -6013,7 +6094,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6025,7 +6106,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6038,7 +6119,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -6089,7 +6170,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6101,7 +6182,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6114,7 +6195,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -6148,7 +6229,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6160,7 +6241,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6173,7 +6254,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -6224,7 +6305,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6236,7 +6317,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6249,7 +6330,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -6292,7 +6373,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6304,7 +6385,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6317,7 +6398,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Change) GetKey() []byte {
@@ -6388,7 +6469,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6400,7 +6481,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6413,7 +6494,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -6445,7 +6526,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6457,7 +6538,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6470,7 +6551,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -6801,7 +6882,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x129\n" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xd8\x01\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\"\x87\x02\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
@@ -6811,7 +6892,13 @@ const file_admin_proto_rawDesc = "" +
 	"\tlast_term\x18\x06 \x01(\x04R\blastTerm\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\a \x01(\x04R\tlastIndex\x12\x1c\n" +
-	"\treplaying\x18\b \x01(\bR\treplaying\"\xa6\x01\n" +
+	"\treplaying\x18\b \x01(\bR\treplaying\x12-\n" +
+	"\alagging\x18\t \x03(\v2\x13.cleat.admin.v1.LagR\alagging\"}\n" +
+	"\x03Lag\x12\x16\n" +
+	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1b\n" +
+	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12)\n" +
+	"\x10checkpoint_bytes\x18\x03 \x01(\x03R\x0fcheckpointBytes\x12\x16\n" +
+	"\x06losing\x18\x04 \x01(\bR\x06losing\"\xa6\x01\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vsize_in_use\x18\x02 \x01(\x03R\tsizeInUse\x12\x1a\n" +
@@ -7037,7 +7124,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -7100,202 +7187,204 @@ var file_admin_proto_goTypes = []any{
 	(*Doors)(nil),                     // 58: cleat.admin.v1.Doors
 	(*Certificate)(nil),               // 59: cleat.admin.v1.Certificate
 	(*Raft)(nil),                      // 60: cleat.admin.v1.Raft
-	(*Database)(nil),                  // 61: cleat.admin.v1.Database
-	(*Space)(nil),                     // 62: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 63: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 64: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 65: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 66: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 67: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 68: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 69: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 70: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 71: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 72: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 73: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 74: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 75: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 76: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 77: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 78: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 79: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 80: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 81: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 82: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 83: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 84: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 85: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 86: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 87: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 88: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 89: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 90: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 91: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 92: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 93: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 94: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 95: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 96: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 97: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 98: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 99: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 100: google.protobuf.Duration
+	(*Lag)(nil),                       // 61: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 62: cleat.admin.v1.Database
+	(*Space)(nil),                     // 63: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 64: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 65: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 66: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 67: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 68: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 69: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 70: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 71: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 72: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 73: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 74: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 75: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 76: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 77: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 78: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 79: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 80: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 81: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 82: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 83: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 84: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 85: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 86: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 87: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 88: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 89: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 90: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 91: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 92: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 93: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 94: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 95: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 96: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 97: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 98: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 99: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 100: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 101: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	99,  // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	100, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	99,  // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	99,  // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	99,  // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	99,  // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	100, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	100, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	100, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	100, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	99,  // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	100, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
 	44,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
 	25,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
 	25,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
 	28,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
 	28,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
 	29,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	99,  // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	99,  // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	99,  // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	100, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	100, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	100, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
 	30,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
 	31,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	99,  // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	99,  // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	100, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	100, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
 	44,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
 	58,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
 	59,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
 	60,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	61,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	62,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	99,  // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	99,  // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	62,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	63,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	100, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	100, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
 	57,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
 	56,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
 	55,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	92,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	93,  // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
 	48,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
 	51,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
 	47,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	74,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	75,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
 	52,  // 39: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	100, // 40: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	99,  // 41: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	101, // 40: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	100, // 41: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
 	53,  // 42: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
 	54,  // 43: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
 	59,  // 44: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
 	46,  // 45: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	100, // 46: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	100, // 47: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	99,  // 48: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	99,  // 49: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	65,  // 50: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	99,  // 51: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	99,  // 52: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	66,  // 53: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	99,  // 54: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	65,  // 55: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	99,  // 56: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	73,  // 57: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	99,  // 58: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	99,  // 59: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	89,  // 60: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	89,  // 61: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	89,  // 62: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	89,  // 63: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	99,  // 64: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	99,  // 65: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	96,  // 66: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	93,  // 67: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	93,  // 68: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	93,  // 69: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	99,  // 70: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	93,  // 71: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	93,  // 72: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	93,  // 73: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	93,  // 74: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 75: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 76: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 77: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 78: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 79: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 80: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 81: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 82: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 83: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	49,  // 84: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 85: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 86: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 87: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 88: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 89: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	63,  // 90: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	67,  // 91: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	69,  // 92: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	71,  // 93: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	75,  // 94: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	77,  // 95: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	79,  // 96: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	81,  // 97: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	83,  // 98: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	85,  // 99: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 100: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 101: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 102: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 103: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 104: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 105: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 106: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 107: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	87,  // 108: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	90,  // 109: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	94,  // 110: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	97,  // 111: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 112: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 113: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 114: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 115: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 116: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 117: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 118: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 119: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 120: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	50,  // 121: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 122: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 123: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 124: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 125: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 126: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	64,  // 127: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	68,  // 128: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	70,  // 129: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	72,  // 130: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	76,  // 131: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	78,  // 132: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	80,  // 133: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	82,  // 134: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	84,  // 135: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	86,  // 136: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 137: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 138: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 139: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 140: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 141: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 142: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 143: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 144: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	88,  // 145: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	91,  // 146: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	95,  // 147: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	98,  // 148: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	112, // [112:149] is the sub-list for method output_type
-	75,  // [75:112] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	101, // 46: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	101, // 47: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	100, // 48: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	100, // 49: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	61,  // 50: cleat.admin.v1.Raft.lagging:type_name -> cleat.admin.v1.Lag
+	66,  // 51: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	100, // 52: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	100, // 53: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	67,  // 54: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	100, // 55: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	66,  // 56: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	100, // 57: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	74,  // 58: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	100, // 59: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	100, // 60: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	90,  // 61: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	90,  // 62: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	90,  // 63: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	90,  // 64: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	100, // 65: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	100, // 66: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	97,  // 67: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	94,  // 68: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	94,  // 69: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	94,  // 70: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	100, // 71: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	94,  // 72: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	94,  // 73: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	94,  // 74: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	94,  // 75: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 76: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 77: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 78: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 79: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 80: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 81: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 82: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 83: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 84: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	49,  // 85: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 86: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 87: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 88: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 89: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 90: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	64,  // 91: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	68,  // 92: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	70,  // 93: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	72,  // 94: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	76,  // 95: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	78,  // 96: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	80,  // 97: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	82,  // 98: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	84,  // 99: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	86,  // 100: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 101: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 102: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 103: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 104: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 105: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 106: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 107: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 108: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	88,  // 109: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	91,  // 110: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	95,  // 111: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	98,  // 112: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 113: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 114: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 115: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 116: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 117: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 118: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 119: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 120: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 121: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	50,  // 122: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 123: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 124: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 125: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 126: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 127: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	65,  // 128: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	69,  // 129: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	71,  // 130: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	73,  // 131: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	77,  // 132: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	79,  // 133: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	81,  // 134: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	83,  // 135: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	85,  // 136: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	87,  // 137: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 138: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 139: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 140: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 141: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 142: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 143: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 144: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 145: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	89,  // 146: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	92,  // 147: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	96,  // 148: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	99,  // 149: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	113, // [113:150] is the sub-list for method output_type
+	76,  // [76:113] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -7309,7 +7398,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   99,
+			NumMessages:   100,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/quorum"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -252,7 +253,7 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
 	calls := s.admin()
-	progressed, newest := time.Now(), uint64(0)
+	progressed, newest, received := time.Now(), uint64(0), int64(0)
 	for {
 		status, err := pollStatus(ctx, calls)
 		if err == nil && status.GetMemberId() == r.GetMemberId() {
@@ -263,6 +264,9 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 			progress.set(int64(applied), int64(applied)+cluster.Lag(status, status))
 			if applied > newest && cluster.Lag(status, status) > 0 { // an idle cluster commits an entry per minute, which is no progress
 				progressed, newest = time.Now(), applied
+			}
+			if sent := quorum.Lag(r.GetMemberId(), quorum.Leader(status)).GetCheckpointBytes(); sent > received {
+				progressed, received = time.Now(), sent
 			}
 		}
 		if ctx.Err() != nil || time.Since(progressed) > joinTimeout {

@@ -3,7 +3,6 @@
 package ctl
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/quorum"
 )
 
 const (
@@ -62,9 +62,6 @@ type quorumWatch struct {
 	// size is the highest number of voters, future voters and wanted pods so far. It does
 	// not drop between the removal of a dead member and the arrival of its replacement.
 	size int
-	// commit is the index in the previous status. A voter that has not applied it may be
-	// waiting for a snapshot. Under load, a healthy one is always behind the current index.
-	commit uint64
 	// needed counts the statuses in which the quorum needed the member, and spare those since.
 	needed, spare int
 }
@@ -74,7 +71,7 @@ type quorumWatch struct {
 // status looks the same. Members that were held leave in the order of their IDs, so that
 // the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
-	commit := cmp.Or(q.commit, own.GetRaft().GetCommit())
+	leader := quorum.Leader(own)
 	var voters, joining, rank, up, current int // the last two count only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
@@ -92,23 +89,23 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		case m.GetId() == own.GetMemberId():
 			voting = true
 		case s == nil || s.GetSpace().GetStalled():
-		case s.GetRaft().GetReplaying() || s.GetRaft().GetApplied() < commit:
+		case leader == nil || !quorum.CanCommit(s, leader): // only a leader knows who lags
 			up++
 		default:
 			up++
 			current++
 		}
 	}
-	q.size, q.commit = max(q.size, voters+joining), own.GetRaft().GetCommit()
-	quorum := voters/2 + 1
-	if current < quorum && (up+1 >= quorum || q.needed > 0) {
+	q.size = max(q.size, voters+joining)
+	majority := voters/2 + 1
+	if current < majority && (up+1 >= majority || q.needed > 0) {
 		q.needed, q.spare = q.needed+1, 0
 		return voting
 	}
-	if q.spare++; current < quorum {
+	if q.spare++; current < majority {
 		return voting && q.spare == 1 // a second status must confirm that the quorum is lost
 	}
-	return voting && q.needed > 1 && q.spare <= rank*quorumTurnChecks // the first status may only show load
+	return voting && q.needed > 0 && q.spare <= rank*quorumTurnChecks
 }
 
 // expectsSpare reports whether the cluster is to have a quorum without one of its voters.

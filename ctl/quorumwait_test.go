@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/http"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -17,13 +18,12 @@ import (
 )
 
 // scriptedStatus reports one state of the cluster for each call. A state has a letter for
-// each member, by default this one first: u is up, d down, r replaying, b behind, l a learner,
-// L a permanent one, a announced. An empty state is a failed call.
+// each member, by default this one first: u is up, d down, b lagging, l a learner, L a
+// permanent one, a announced. The first u leads, and none if the state has an e, which is up. An empty state is a failed call.
 type scriptedStatus struct {
 	admin.AdminClient
-	states      []string
-	commit, lag uint64 // lag is that of a member that is behind
-	self        uint64
+	states []string
+	self   uint64
 }
 
 func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.CallOption) (*admin.StatusResponse, error) {
@@ -34,15 +34,17 @@ func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.C
 	if s.states = s.states[1:]; state == "" {
 		return nil, context.DeadlineExceeded
 	}
-	s.commit += 10
-	own := &admin.StatusResponse{MemberId: s.self, Raft: &admin.Raft{Commit: s.commit}}
+	own, raft := &admin.StatusResponse{MemberId: s.self}, &admin.Raft{Leader: uint64(strings.IndexByte(state, 'u'))}
+	if strings.Contains(state, "e") {
+		raft.Leader = math.MaxUint64
+	}
 	for id, letter := range state {
 		m := &admin.MemberStatus{Id: uint64(id), Learner: letter == 'l' || letter == 'L', LearnerForGood: letter == 'L', Announced: letter == 'a'}
 		if letter != 'd' && letter != 'a' {
-			m.Status = &admin.StatusResponse{Raft: &admin.Raft{Replaying: letter == 'r', Applied: s.commit}}
+			m.Status = &admin.StatusResponse{MemberId: m.Id, Raft: raft}
 		}
 		if letter == 'b' {
-			m.Status.Raft.Applied -= min(s.lag, s.commit)
+			raft.Lagging = append(raft.Lagging, &admin.Lag{Member: m.Id})
 		}
 		own.Members = append(own.Members, m)
 	}
@@ -53,18 +55,16 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 	for name, c := range map[string]struct {
 		states []string // it returns after the last
 		pods   int
-		lag    uint64
 		self   uint64
 	}{
 		"all are up":                  {states: []string{"uuu"}, pods: 3},
-		"one of three returns":        {states: []string{"udu", "udu", "uru", "uuu"}, pods: 3},
-		"it needs a snapshot":         {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3, lag: 1000},
-		"the only other is behind":    {states: []string{"udb", "uuu"}, pods: 3, lag: 1000},
-		"both trail under load":       {states: []string{"ubb", "ubb"}, pods: 3, lag: 5},
+		"one of three returns":        {states: []string{"udu", "udu", "ubu", "uuu"}, pods: 3},
+		"it needs a snapshot":         {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3},
+		"the only other is behind":    {states: []string{"udb", "uuu"}, pods: 3},
+		"an election hides who lags":  {states: []string{"udu", "ueu", "uuu"}, pods: 3},
 		"one of three is replaced":    {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
 		"one status is missing":       {states: []string{"udu", "udd", "udu", "uuu"}, pods: 3},
 		"the third was removed":       {states: []string{"uu", "uua", "uul", "uuu"}, pods: 3},
-		"load causes no turns":        {states: []string{"bbu", "bbu"}, pods: 3, lag: 5, self: 2},
 		"another is released first":   {states: slices.Concat([]string{"uud", "uud", "uuu", "uuu", "duu"}, slices.Repeat([]string{"uuu"}, quorumTurnChecks+1)), pods: 3, self: 1},
 		"the third is joining":        {states: []string{"uul", "uuu"}, pods: 3},
 		"the third is announced":      {states: []string{"uua", "uuu"}, pods: 3},
@@ -81,7 +81,7 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		"the third is scaled away":    {states: []string{"uul"}, pods: 2},
 		"all pods stop":               {states: []string{"udu"}},
 	} {
-		member := &scriptedStatus{states: c.states, lag: c.lag, self: c.self}
+		member := &scriptedStatus{states: c.states, self: c.self}
 		if err := waitWhileNeeded(t.Context(), member, func(context.Context) int { return c.pods }, 0); err != nil || len(member.states) > 0 {
 			t.Errorf("%s: %v before %v", name, err, member.states)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/quorum"
 )
 
 const (
@@ -131,9 +132,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 		return
 	}
 	own := m.GetStatus()
-	if lag := cluster.Lag(s, own); lag > maxLag {
-		f.add(Warning, "lag", "if it does not catch up, its disk or network is too slow: run cleatctl doctor on its machine", "%s is %s log entries behind", name, humanize.Comma(lag))
-	}
+	f.lag(s, name, own)
 	if own.GetRaft().GetReplaying() {
 		f.add(Warning, "replay", "it catches up once there is a leader; to choose a member to recover, compare logs, not revisions",
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
@@ -159,6 +158,26 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	if skew := m.GetAhead().AsDuration(); skew.Abs()-m.GetRoundTrip().AsDuration()/2 > maxClockSkew {
 		f.add(Warning, "clock", "synchronize both clocks (timedatectl shows their state): certificates and tokens depend on them",
 			"the clock of %s differs by %s from this machine's", name, skew.Abs().Round(time.Millisecond))
+	}
+}
+
+// lag reports a member that responds, but is behind.
+func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusResponse) {
+	lag, state := quorum.Lag(own.GetMemberId(), quorum.Leader(s)), ""
+	if sent := lag.GetCheckpointBytes(); sent > 0 {
+		state = ": " + humanize.Bytes(uint64(sent)) + " of a checkpoint were sent to it"
+	} else if lacks := lag.GetLogBytes(); lacks > 0 {
+		state = ": it lacks " + humanize.Bytes(uint64(lacks)) + " of the log"
+	}
+	switch entries := cluster.Lag(s, own); {
+	case own.GetSpace().GetStalled(): // its disk is reported
+	case lag.GetLosing():
+		f.add(Fault, "lag", "its link or its disk is too slow for the writes, or the leader cannot connect to it: see the leader's log, and run cleatctl doctor on its machine",
+			"%s does not gain on the leader%s", name, state)
+	case lag != nil:
+		f.add(Warning, "lag", "wait for it before you stop another member", "%s is catching up%s", name, state)
+	case entries > maxLag:
+		f.add(Warning, "lag", "if it does not catch up, its disk or network is too slow: run cleatctl doctor on its machine", "%s is %s log entries behind", name, humanize.Comma(entries))
 	}
 }
 
@@ -307,7 +326,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 			short = append(short, cluster.Name(s, m.GetId()))
 		case m.GetStatus() == nil:
 			down++
-		default:
+		case quorum.CanCommit(m.GetStatus(), quorum.Leader(s)):
 			roomy++
 		}
 	}
@@ -319,7 +338,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 	if down > 0 {
 		fix = "start the members that are down, or " + fix
 	}
-	f.add(Fault, "disk", fix, "all members refuse writes: %d of %d voters are reachable and have disk space, and space is short on %s",
+	f.add(Fault, "disk", fix, "all members refuse writes: %d of %d voters are up to date and have disk space, and space is short on %s",
 		roomy, voters, strings.Join(short, ", "))
 }
 

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/quorum"
 )
 
 // healthyCluster is a cluster of three without problems.
@@ -47,6 +48,7 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		}
 		panic("there is no third")
 	}
+	lag := func(s *admin.StatusResponse, l *admin.Lag) { quorum.Leader(s).Raft.Lagging = []*admin.Lag{l} }
 	for name, c := range map[string]struct {
 		spoil func(*admin.StatusResponse)
 		want  string // grade, text and a part of the remedy; empty: no finding
@@ -67,6 +69,10 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 			}
 			third(s).Status.Raft = &admin.Raft{}
 		}, "warning three (3) is 123,456 log entries behind: "},
+		"catching up": {func(s *admin.StatusResponse) { lag(s, &admin.Lag{Member: 3, CheckpointBytes: 5e6}) },
+			"warning three (3) is catching up: 5.0 MB of a checkpoint were sent to it: wait"},
+		"not catching up": {func(s *admin.StatusResponse) { lag(s, &admin.Lag{Member: 3, LogBytes: 12e6, Losing: true}) },
+			"fault three (3) does not gain on the leader: it lacks 12 MB of the log: its link or its disk is too slow"},
 		"a full disk":            {func(s *admin.StatusResponse) { third(s).Status.Space.Ok = false }, "fault three (3) refuses writes: 5.0 GB of its disk is free, 1.0 GB is reserved: delete"},
 		"a nearly full disk":     {func(s *admin.StatusResponse) { third(s).Status.Space.Free = 1.4e9 }, "warning three (3) is running out of disk space: 1.4 GB is free, writes stop below 1.0 GB: delete"},
 		"a disk of unknown size": {func(s *admin.StatusResponse) { third(s).Status.Space = &admin.Space{} }, "warning the free disk space of three (3) is unknown"},

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
@@ -125,6 +126,15 @@ func (v View) KnowsMember(id uint64) bool {
 // HasOtherVoters reports whether raft's configuration has a voter besides this member.
 func (v View) HasOtherVoters() bool {
 	return slices.ContainsFunc(v.Node.Members(), func(m raft.Member) bool { return !m.Learner && m.ID != v.Self })
+}
+
+// Lagging returns the members that lag, as the status reports them; nil unless this one leads.
+func (v View) Lagging() []*admin.Lag {
+	var lags []*admin.Lag
+	for _, l := range v.Node.Lagging() {
+		lags = append(lags, &admin.Lag{Member: l.Member, LogBytes: l.LogBytes, CheckpointBytes: l.CheckpointBytes, Losing: l.Losing})
+	}
+	return lags
 }
 
 // MemberName returns the member's name, or its ID if the name is unknown.

@@ -3,6 +3,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/quorum"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -23,8 +25,9 @@ import (
 // member that is down. A member is short while it is below its reserve.
 //
 //   - A short member refuses growth, trims its log, and rewrites blob files eagerly.
-//   - All members refuse growth if a voter is short, and the voters that respond and are
-//     not short are no majority. A majority then still has space for deletes.
+//   - All members refuse growth if a voter is short, and the voters that can commit now
+//     (package quorum) and are not short are no majority. A majority then still has space
+//     for deletes.
 //   - Otherwise writes go on. A short leader transfers its leadership, and a member that
 //     has used up its reserve refuses entries while the others can commit without it.
 //   - Any member refuses entries and checkpoints that do not fit. It is then stalled, and
@@ -51,7 +54,7 @@ type diskReport struct {
 	free, data int64
 	reserve    int64
 	applied    uint64
-	responds   bool // to the last request
+	status     *admin.StatusResponse // nil: it did not respond to the last request
 }
 
 func newDiskReport(status *admin.StatusResponse) diskReport {
@@ -61,7 +64,7 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 		short:      s.GetStalled() || !s.GetOk() && reserve > 0, // a member that cannot measure reports zeros
 		exhausted:  s.GetStalled() || !s.GetOk() && free < min(reserve/4*3, 4*maxBallast),
 		backlogged: s.GetStalled() && s.GetOk(),
-		free:       free, reserve: reserve, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), responds: true,
+		free:       free, reserve: reserve, data: status.GetDatabase().GetSize(), applied: status.GetRaft().GetApplied(), status: status,
 	}
 }
 
@@ -72,6 +75,7 @@ type clusterDisks struct {
 	mu      sync.Mutex // protects what follows
 	reports map[uint64]diskReport
 	polling map[uint64]bool // a request is in flight
+	leader  uint64          // the last one known
 }
 
 func newClusterDisks() *clusterDisks {
@@ -100,18 +104,29 @@ func (c *clusterDisks) beginPoll(id uint64) bool {
 func (c *clusterDisks) record(id uint64, r diskReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !r.responds {
+	if r.status == nil {
 		r = c.reports[id]
-		r.responds = false
+		r.status = nil
 	}
 	c.reports[id] = r
 	delete(c.polling, id)
 }
 
+// follow names the member whose report says who lags. During an election the last one stands.
+func (c *clusterDisks) follow(leader uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.leader = cmp.Or(leader, c.leader)
+}
+
+func (c *clusterDisks) canCommitLocked(id uint64) bool {
+	return quorum.CanCommit(c.reports[id].status, c.reports[c.leader].status)
+}
+
 type diskVerdict struct {
 	blocking    []uint64 // see clusterDisks.blocking
-	dispensable bool     // it is exhausted, and the voters that are not are a majority
-	successor   uint64   // the voter with most space, if it is short and writes go on
+	dispensable bool     // it is exhausted, and a majority that is not can commit now
+	successor   uint64   // the voter with most space that can commit now, if it is short and writes go on
 }
 
 func (c *clusterDisks) judge(self uint64, members []raft.Member) (v diskVerdict) {
@@ -125,14 +140,14 @@ func (c *clusterDisks) judge(self uint64, members []raft.Member) (v diskVerdict)
 			continue
 		}
 		voters++
-		r := c.reports[m.ID]
-		if r.responds && !r.exhausted {
+		r, commits := c.reports[m.ID], c.canCommitLocked(m.ID)
+		if commits && !r.exhausted {
 			able++
 		}
 		switch {
 		case r.short:
 			short = append(short, m.ID)
-		case r.responds:
+		case commits:
 			roomy++
 			if roomiest == 0 || r.free > c.reports[roomiest].free {
 				roomiest = m.ID
@@ -171,7 +186,7 @@ func (c *clusterDisks) checkpointHelps(members []raft.Member, bytes int64, first
 		r := c.reports[m.ID]
 		frees := bytes < r.free && bytes < r.data/2
 		skipsBacklog := r.backlogged && bytes < r.free/4 // the ballast and the margin take the rest
-		return r.responds && r.exhausted && (frees || skipsBacklog) && r.applied+1 >= first
+		return r.status != nil && r.exhausted && (frees || skipsBacklog) && r.applied+1 >= first
 	})
 }
 
@@ -188,8 +203,12 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 			return err
 		}
 		self, members := g.Self, g.Node.Members()
-		leading := g.Node.Status().Leader == self
-		g.disks.record(self, newDiskReport(&admin.StatusResponse{Space: space.status(g.reserve.Enough(), g.Node.LacksSpace())}))
+		leader := g.Node.Status().Leader
+		leading := leader == self
+		g.disks.follow(leader)
+		g.disks.record(self, newDiskReport(&admin.StatusResponse{
+			MemberId: self, Raft: &admin.Raft{Lagging: g.Lagging()}, Space: space.status(g.reserve.Enough(), g.Node.LacksSpace()),
+		}))
 		due := time.Since(polled) >= g.poll
 		for _, m := range members {
 			if due && m.ID != self && g.Peers != nil && (!m.Learner || leading) && g.disks.beginPoll(m.ID) {
@@ -201,7 +220,12 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 		if len(members) > 1 || len(g.disks.blocking()) > 0 { // a sole member's own reserve says it all
 			g.disks.update(v.blocking, g.log)
 		}
-		g.Node.SetSpace(space.forRaft(v.dispensable))
+		forRaft := space.forRaft(v.dispensable)
+		if leading && len(members) > 1 {
+			total, inUse := g.Store.Size()
+			forRaft.Pinned = total - inUse
+		}
+		g.Node.SetSpace(forRaft)
 		g.Store.SetSpace(space.forStore())
 		if time.Since(trimmed) >= trimInterval {
 			trimmed = time.Now()

@@ -12,8 +12,8 @@ import (
 )
 
 func TestClusterDisks_Judge(t *testing.T) {
-	roomy, down := diskReport{responds: true, free: 1}, diskReport{}
-	short, exhausted := diskReport{responds: true, short: true}, diskReport{responds: true, short: true, exhausted: true}
+	roomy, down := diskReport{status: new(admin.StatusResponse), free: 1}, diskReport{}
+	short, exhausted := diskReport{status: new(admin.StatusResponse), short: true}, diskReport{status: new(admin.StatusResponse), short: true, exhausted: true}
 	stalled := newDiskReport(&admin.StatusResponse{Space: &admin.Space{Ok: true, Stalled: true, Free: 9, Reserve: 5}})
 	for name, c := range map[string]struct {
 		reports []diskReport // of the members 1, which judges, to 3, and of a learner
@@ -24,7 +24,7 @@ func TestClusterDisks_Judge(t *testing.T) {
 		"a majority is short":           {[]diskReport{roomy, short, short, roomy}, diskVerdict{blocking: []uint64{2, 3}}},
 		"one is short, another down":    {[]diskReport{roomy, short, down, roomy}, diskVerdict{blocking: []uint64{2}}},
 		"a majority is down":            {[]diskReport{roomy, down, down, short}, diskVerdict{}},
-		"only this member is short":     {[]diskReport{short, roomy, {responds: true, free: 2}, roomy}, diskVerdict{successor: 3}},
+		"only this member is short":     {[]diskReport{short, roomy, {status: new(admin.StatusResponse), free: 2}, roomy}, diskVerdict{successor: 3}},
 		"only this member is exhausted": {[]diskReport{exhausted, roomy, roomy, roomy}, diskVerdict{dispensable: true, successor: 2}},
 		"the others can commit deletes": {[]diskReport{exhausted, roomy, short, roomy}, diskVerdict{dispensable: true, blocking: []uint64{1, 3}}},
 		"two are exhausted":             {[]diskReport{exhausted, exhausted, roomy, roomy}, diskVerdict{blocking: []uint64{1, 2}}},
@@ -43,10 +43,33 @@ func TestClusterDisks_Judge(t *testing.T) {
 	}
 }
 
+// Member 3 has the most space, because it lacks data.
+func TestClusterDisks_CountsALaggingVoterAsDown(t *testing.T) {
+	members := []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}}
+	for _, leader := range []uint64{1, 2} {
+		disks := newClusterDisks()
+		for id, free := range map[uint64]uint64{1: 10, 2: 1000, 3: 2000} {
+			s := &admin.StatusResponse{MemberId: id, Space: &admin.Space{Ok: free > 100, Free: free, Reserve: 100}}
+			if id == leader {
+				s.Raft = &admin.Raft{Lagging: []*admin.Lag{{Member: 3}}}
+			}
+			disks.record(id, newDiskReport(s))
+		}
+		disks.follow(leader)
+		disks.follow(0)
+		if got, want := disks.judge(1, members), (diskVerdict{blocking: []uint64{1}}); !reflect.DeepEqual(got, want) {
+			t.Errorf("leader %d: %+v, want %+v", leader, got, want)
+		}
+		if room, _ := disks.quorumRoom(1, diskUsage{free: 10}, members); room != 10 {
+			t.Errorf("leader %d: room for deletes of %d bytes, want that of member 1", leader, room)
+		}
+	}
+}
+
 func TestClusterDisks_SilentMemberStaysShort(t *testing.T) {
 	disks := newClusterDisks()
-	disks.record(1, diskReport{responds: true})
-	disks.record(2, diskReport{responds: true, short: true})
+	disks.record(1, diskReport{status: new(admin.StatusResponse)})
+	disks.record(2, diskReport{status: new(admin.StatusResponse), short: true})
 	disks.record(2, diskReport{})
 	if got := disks.judge(1, []raft.Member{{ID: 1}, {ID: 2}}).blocking; !slices.Equal(got, []uint64{2}) {
 		t.Errorf("blocking: %v, want member 2", got)

@@ -3,7 +3,6 @@
 package disk
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -166,29 +165,34 @@ func (g *Guard) refreshDeleteQuota() {
 	g.deletes.room.Store(&deleteRoom{share: share, short: short, store: memberHistory{g.Store, g.Machine}})
 }
 
-// quorumRoom returns the space for deletes that a majority of the voters has.
-// If fewer have responded, it is the least among those.
+// quorumRoom returns the space for deletes that a majority of the voters has, among those
+// that can commit now. If these are too few, it is the least among all that respond.
 func (c *clusterDisks) quorumRoom(self uint64, own diskUsage, members []raft.Member) (room int64, voters int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var rooms []int64
+	var able []int64
+	least := own.forDeletes()
 	for _, m := range members {
 		if m.Learner {
 			continue
 		}
 		voters++
-		switch r := c.reports[m.ID]; {
-		case m.ID == self:
-			rooms = append(rooms, own.forDeletes())
-		case r.responds && (r.free > 0 || r.short): // a member that cannot measure reports zeros
-			rooms = append(rooms, diskUsage{free: r.free, ballast: min(r.free/2, maxBallast), reserve: r.reserve}.forDeletes())
+		r, usage := c.reports[m.ID], own
+		if m.ID != self {
+			if r.status == nil || r.free == 0 && !r.short { // a member that cannot measure reports zeros
+				continue
+			}
+			usage = diskUsage{free: r.free, ballast: min(r.free/2, maxBallast), reserve: r.reserve}
+		}
+		if least = min(least, usage.forDeletes()); c.canCommitLocked(m.ID) {
+			able = append(able, usage.forDeletes())
 		}
 	}
-	if len(rooms) == 0 {
-		return own.forDeletes(), voters
+	if len(able) <= voters/2 {
+		return least, voters
 	}
-	slices.SortFunc(rooms, func(a, b int64) int { return cmp.Compare(b, a) })
-	return rooms[min(voters/2, len(rooms)-1)], voters
+	slices.Sort(able)
+	return able[len(able)-1-voters/2], voters
 }
 
 // AdmitExpiry returns the expired leases whose keys the disks have space to delete, and an

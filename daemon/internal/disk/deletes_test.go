@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -75,7 +76,7 @@ func TestDeleteQuota_NeedsNoCompactionAboveTheReserve(t *testing.T) {
 }
 
 func TestClusterDisks_QuorumRoom(t *testing.T) {
-	free := func(n int64) diskReport { return diskReport{responds: true, free: n} }
+	free := func(n int64) diskReport { return diskReport{status: new(admin.StatusResponse), free: n} }
 	for name, c := range map[string]struct {
 		second, third diskReport
 		want          int64
@@ -87,6 +88,7 @@ func TestClusterDisks_QuorumRoom(t *testing.T) {
 		"both are down":                  {diskReport{}, diskReport{}, 900},
 	} {
 		disks := newClusterDisks()
+		disks.record(1, free(1000))
 		disks.record(2, c.second)
 		disks.record(3, c.third)
 		disks.record(4, free(1000))
@@ -98,7 +100,8 @@ func TestClusterDisks_QuorumRoom(t *testing.T) {
 }
 
 func TestClusterDisks_QuorumRoomLeavesEachVoterItsOwnMargin(t *testing.T) {
-	disks, small := newClusterDisks(), diskReport{responds: true, free: 16 << 20, reserve: 16 << 20}
+	disks, small := newClusterDisks(), diskReport{status: new(admin.StatusResponse), free: 16 << 20, reserve: 16 << 20}
+	disks.record(1, small)
 	disks.record(2, small)
 	disks.record(3, small)
 	large := diskUsage{free: 1 << 40, ballast: maxBallast, reserve: maxReserve}
