@@ -27,6 +27,7 @@ type probes struct {
 	*replica
 	alarms  *alarmSources
 	metrics *metrics
+	hangs   func() bool // may be nil
 }
 
 func (p *probes) serveHealth(w http.ResponseWriter, r *http.Request) {
@@ -69,10 +70,15 @@ func (p *probes) healthProblem(ctx context.Context, excluded []string, serializa
 	return ""
 }
 
+var errHangs = errors.New("cleat: this member hangs: restart it")
+
 // probeRead reads a key as a client would, except that a serializable read does not
 // wait for the replay: liveness probes use it, through /livez and
 // /health?serializable=true, and a restart would not help.
 func (p *probes) probeRead(ctx context.Context, serializable bool) error {
+	if p.hangs != nil && p.hangs() {
+		return errHangs
+	}
 	if !serializable {
 		if err := p.sync(ctx, time.Now()); err != nil {
 			return clientError(p.log, "probe", err)

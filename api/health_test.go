@@ -102,3 +102,12 @@ func TestHealthWatch_RequestStaysCounted(t *testing.T) {
 		t.Errorf("%d bytes are counted: %v", unread, err)
 	}
 }
+
+func TestHealth_FailsWhileTheMemberHangs(t *testing.T) {
+	s := startServer(t, func(c *Config) { c.Hangs = func() bool { return true } })
+	for _, path := range []string{"/livez", "/readyz", "/health", "/health?serializable=true"} {
+		if code, body := s.get(t, path); code != http.StatusServiceUnavailable || !strings.Contains(body, "hangs") {
+			t.Errorf("%s: %d %s", path, code, body)
+		}
+	}
+}

@@ -86,6 +86,9 @@ type Config struct {
 	// not, the member reports a NOSPACE alarm of its own; ReserveSpace takes the
 	// disk into account already. If nil, the disk never runs out.
 	DiskHasSpace func() bool
+	// Hangs reports whether the member has stopped making progress, so that only a
+	// restart helps. Its health checks then fail. It may be nil.
+	Hangs func() bool
 
 	// ShortMembers returns the members whose full disks make this one refuse writes.
 	// It reports a NOSPACE alarm for each. It may be nil.
@@ -201,7 +204,7 @@ func New(c Config) (*Server, error) {
 	}
 	s.dispatcher = &dispatcher{replica: s.replica, admission: s.admission, recorder: s.recorder, streams: &s.streams, metrics: m, tracker: tracker}
 	alarms := &alarmSources{machine: c.Machine, memberID: c.MemberID, diskHasSpace: c.DiskHasSpace, shortMembers: c.ShortMembers}
-	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m}
+	s.probes = &probes{replica: s.replica, alarms: alarms, metrics: m, hangs: s.config.Hangs}
 	s.services = s.newServices(m, alarms)
 	promauto.With(c.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "etcd_debugging_auth_revision", Help: "The revision of users and roles.",

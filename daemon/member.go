@@ -83,6 +83,7 @@ type member struct {
 	accessLog   *accesslog.Log // nil: none
 	ca          *ca.Server
 
+	liveness       liveness
 	serverForPeers atomic.Pointer[api.Server] // other members may call before server is set
 }
 
@@ -207,6 +208,7 @@ func (m *member) assemble() {
 func (m *member) startClusterTasks(run context.Context) error {
 	m.hub = watch.NewHub(m.store, watch.Options{Logger: m.log, Registerer: m.registry, PendingBytes: m.steps.PendingBytes})
 	m.supervise(run, "watch", m.hub.Run)
+	m.supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
 	m.supervise(run, "status", func(ctx context.Context) error { return m.systemd.ReportStatus(ctx, m.statusText) })
 	if m.store.Salvaging() || m.superseded != "" {
 		return nil

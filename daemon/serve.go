@@ -31,6 +31,7 @@ func (m *member) serve(run context.Context) error {
 		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
 		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.listeners.SocketPath(), os.Getuid()),
+		Hangs:               m.liveness.hangs,
 		PartialStatus:       m.adminServer.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(m.log, m.registerAdmin),
 		Tracer:              m.tracing.Tracer(),

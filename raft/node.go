@@ -29,6 +29,7 @@ type Node struct {
 	discovery  *discovery
 	snapshots  *snapshotter
 	replay     *replay
+	loop       loopProbe
 
 	submitted          chan submission // to handleRefusals
 	localProposals     inFlight        // calls of Propose, if there is a network

@@ -39,17 +39,19 @@ func (m Machine) PrepareCheckpoint(from io.Reader) (raft.PreparedCheckpoint, err
 // Progress tells how far a member has applied its log.
 type Progress struct {
 	Committed, Applied uint64 // indexes
-	Steps              uint64 // rises within an entry, too
+	Steps              uint64 // rises within an entry, too, and while a checkpoint is installed
+	Turns              uint64 // raft.Node.LoopTurns
 }
 
 // ProgressOf returns the progress of a member now.
 func ProgressOf(node *raft.Node, machine *state.Machine) Progress {
 	s := node.Status()
-	return Progress{Committed: s.Commit, Applied: s.Applied, Steps: machine.ApplySteps()}
+	return Progress{Committed: s.Commit, Applied: s.Applied, Steps: machine.ApplySteps(), Turns: node.LoopTurns()}
 }
 
-// Stuck reports whether entries wait to be applied and nothing has happened
-// since last. The watchdog then kills the member.
+// Stuck reports whether entries wait to be applied or raft's main loop is blocked, and
+// the store has done nothing since last. The watchdog then kills the member.
 func (p Progress) Stuck(last Progress) bool {
-	return p.Applied < p.Committed && p.Applied == last.Applied && p.Steps == last.Steps
+	blocked := p.Turns != 0 && p.Turns == last.Turns
+	return (p.Applied < p.Committed || blocked) && p.Applied == last.Applied && p.Steps == last.Steps
 }

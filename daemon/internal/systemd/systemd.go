@@ -84,8 +84,8 @@ func inBackground(task func(context.Context)) (stop func()) {
 // more than two, a short pause does not delay a notification too long.
 const watchdogChecks = 4
 
-// watchdog sends watchdog notifications while committed entries are being
-// applied, so that systemd restarts a member that hangs. It returns at once if
+// watchdog sends watchdog notifications unless the member is
+// stuck, so that systemd restarts a member that hangs. It returns at once if
 // the unit has no watchdog.
 func (n Notifier) watchdog(ctx context.Context, progress func() replica.Progress) error {
 	if n.Disabled {
@@ -102,7 +102,7 @@ func (n Notifier) watchdog(ctx context.Context, progress func() replica.Progress
 	for range backoff.Ticks(ctx, interval/watchdogChecks) {
 		now := progress()
 		if now.Stuck(last) {
-			n.Log.Error("committed entries are not being applied: watchdog notification withheld",
+			n.Log.Error("raft's main loop is blocked, or committed entries are not being applied: watchdog notification withheld",
 				"committed", now.Committed, "applied", now.Applied)
 			continue
 		}
