@@ -111,3 +111,20 @@ func TestHealth_FailsWhileTheMemberHangs(t *testing.T) {
 		}
 	}
 }
+
+func TestHealth_NoMethodSucceedsWithoutAQuorum(t *testing.T) {
+	s := startServer(t, nil)
+	s.node.fail(nodeFaults{sync: raft.ErrNoLeader})
+	address := startMetrics(t, s)
+	for method, want := range map[string]int{"GET": 503, "OPTIONS": 503, "HEAD": 405, "POST": 405} {
+		for _, path := range []string{"/health", "/readyz", "/readyz/linearizable_read"} {
+			for host, web := range map[string]*http.Client{"cleat": s.web(t), address: {Transport: &http.Transport{DisableKeepAlives: true}}} {
+				r, _ := http.NewRequest(method, "http://"+host+path, nil)
+				reply, err := web.Do(r)
+				if code, _ := answer(t, reply, err); code != want {
+					t.Errorf("%s %s at %s: got %d, want %d", method, path, host, code, want)
+				}
+			}
+		}
+	}
+}

@@ -83,15 +83,15 @@ func (s *Server) serveVersion(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(text) // the client may have disconnected
 }
 
-// requireGet responds to all other methods. As in etcd, OPTIONS succeeds: load
-// balancers probe with it.
+// requireGet refuses all other methods except OPTIONS, which counts as GET: HAProxy
+// probes with it, so it must get the result of the check.
 func requireGet(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method == http.MethodGet {
 		return true
 	}
 	w.Header().Set("Allow", "GET")
 	if r.Method == http.MethodOptions {
-		return false // the status is 200 unless something else is written
+		return true
 	}
 	http.Error(w, "Method Not Allowed", http.StatusMethodNotAllowed)
 	return false

@@ -41,7 +41,7 @@ func TestMetricsListener_ServesOnlyHealthAndMetrics(t *testing.T) {
 			body         string
 		}{
 			{"GET", "/health", 200, `{"health":"true","reason":""}`},
-			{"OPTIONS", "/health", 200, ""},
+			{"OPTIONS", "/health", 200, `{"health":"true","reason":""}`},
 			{"POST", "/health", 405, "Method Not Allowed\n"},
 			{"GET", "/livez", 200, "ok\n"},
 			{"GET", "/readyz", 200, "ok\n"},
