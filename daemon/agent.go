@@ -37,7 +37,9 @@ func (a *agentRole) start(ctx context.Context) error {
 	a.registry = a.newRegistry()
 	a.tasks, run = startTasks(ctx, a.process)
 	return a.runSteps(a.advisor, []step{
-		{"open the agent's listeners", func() error { return a.listeners.Apply(listen.AgentAddresses(a.config())) }},
+		{"open the agent's listeners", func() error {
+			return a.listeners.Apply(ctx, listen.AgentAddresses(a.config()), a.startProgress.SetWaiting)
+		}},
 		{"open the agent", a.openAgent},
 		{"serve requests", func() error { return a.serveAgent(run) }},
 	})

@@ -94,7 +94,7 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 	m.registry = m.newRegistry()
 	m.tasks, run = startTasks(ctx, m.process)
 	err := m.runSteps(m.advisor, []step{
-		{"open the network listeners", m.openNetworkListeners},
+		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
 		{"check the data directory", m.checkDataDir},
 		{"open the store", m.openState}, // before the log, which replays into it
 		{"check the cluster ID", m.checkCluster},
@@ -120,8 +120,8 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 	})
 }
 
-func (m *member) openNetworkListeners() error {
-	return m.listeners.Apply(listen.MemberAddresses(m.config(), m.advertisedWith(m.config())))
+func (m *member) openNetworkListeners(ctx context.Context) error {
+	return m.listeners.Apply(ctx, listen.MemberAddresses(m.config(), m.advertisedWith(m.config())), m.startProgress.SetWaiting)
 }
 
 // checkDataDir reads the notes that decide how the member starts.

@@ -121,7 +121,7 @@ func (p *process) openListeners() (err error) {
 	if p.embedded {
 		open = listen.OpenPrivate
 	}
-	p.listeners, err = open(p.config().Socket, func() string { return p.advertisedWith(p.config()) })
+	p.listeners, err = open(p.config().Socket, func() string { return p.advertisedWith(p.config()) }, p.log)
 	p.joiner = join.New(p.dir, p.reserve, p.settings, p.listeners, &p.startProgress, p.newestFormat, p.log)
 	return err
 }

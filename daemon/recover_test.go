@@ -130,7 +130,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if _, err := members[2].client.Get(testContext(t), "k"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Recover(o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "in use") {
+	if _, err := Recover(o); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("recover a member that runs: %v", err)
 	}
 	for _, m := range members {

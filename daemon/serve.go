@@ -107,9 +107,8 @@ func (m *member) openTracing(ctx context.Context) (err error) {
 	return err
 }
 
-// openAccessLog opens the log that the settings name; it is nil without one. Errors wrap
-// ErrConfig, unless the disk has failed. A reload opens it anew, which is cheap, whether its
-// settings have changed or not.
+// openAccessLog opens the log that the settings name; it is nil without one. A reload
+// opens it anew, which is cheap, whether its settings have changed or not.
 func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 	if c.AuditLog == "" {
 		return nil, nil
@@ -121,10 +120,7 @@ func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
 			return l, nil
 		}
 	}
-	if datadir.RestartMayHelp(err) {
-		return nil, fmt.Errorf("access-log: %v", err) // not %w: the advice would name the disk of data-dir
-	}
-	return nil, fmt.Errorf("%w: access-log: %w", ErrConfig, err)
+	return nil, datadir.SettingError("access-log", err)
 }
 
 // replaceAccessLog makes the server use another log, or none, and closes the one before.

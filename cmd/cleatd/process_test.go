@@ -214,8 +214,6 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 	if err := os.WriteFile(bad, []byte("data-dri = \"/x\"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	running := start(t, filepath.Join(dir, "running"), nil).ready()
-	busy := running.await(`client=(\S+)`)[1]
 	start(t, filepath.Join(dir, "stopped"), nil).ready().end(syscall.SIGTERM)
 	stopped, newer := filepath.Join(dir, "stopped", "data"), filepath.Join(dir, "newer")
 	copyAsFormat(t, stopped, newer, "99")
@@ -224,18 +222,15 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 		args []string
 		want string
 	}{
-		"an unknown key":     {args: []string{"--config", bad}, want: `unknown setting "data-dri"`},
-		"a missing file":     {args: []string{"--config", bad + "x"}, want: "no such file"},
-		"an unknown flag":    {args: []string{"--nmae", "x"}, want: "nmae"},
-		"an argument":        {args: []string{"start"}, want: `unexpected argument "start"`},
-		"a bad value":        {args: []string{"--max-txn-ops", "many"}, want: "max-txn-ops"},
-		"a bad variable":     {env: []string{"CLEATD_RAFT_LOG=tape"}, want: `variable CLEATD_RAFT_LOG: "tape" is neither wal nor boltdb`},
-		"a directory in use": {args: []string{"--data-dir", filepath.Join(dir, "running", "data")}, want: "in use by another process"},
-		"a newer directory":  {args: []string{"--data-dir", newer}, want: newer + " has format 99, but this cleatd supports only 1: install a newer cleatd"},
+		"an unknown key":    {args: []string{"--config", bad}, want: `unknown setting "data-dri"`},
+		"a missing file":    {args: []string{"--config", bad + "x"}, want: "no such file"},
+		"an unknown flag":   {args: []string{"--nmae", "x"}, want: "nmae"},
+		"an argument":       {args: []string{"start"}, want: `unexpected argument "start"`},
+		"a bad value":       {args: []string{"--max-txn-ops", "many"}, want: "max-txn-ops"},
+		"a bad variable":    {env: []string{"CLEATD_RAFT_LOG=tape"}, want: `variable CLEATD_RAFT_LOG: "tape" is neither wal nor boltdb`},
+		"a newer directory": {args: []string{"--data-dir", newer}, want: newer + " has format 99, but this cleatd supports only 1: install a newer cleatd"},
 		"another raft log": {args: []string{"--data-dir", stopped, "--raft-log", "boltdb"},
 			want: stopped + ` was created with raft-log = "wal", but the setting is "boltdb": change the setting back`},
-		"a port in use":   {args: []string{"--listen-client", busy}, want: "address already in use"},
-		"a socket in use": {args: []string{"--socket", running.socket}, want: "another process listens"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := start(t, filepath.Join(t.TempDir(), "d"), c.env, c.args...)
@@ -251,6 +246,32 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 		})
 	}
 	start(t, filepath.Join(dir, "stopped"), nil).ready() // the refusals left it as it was
+}
+
+// The other process may be about to exit, so systemd must try again.
+func TestExit_WhatIsInUseIsCodeOne(t *testing.T) {
+	dir := t.TempDir()
+	running := start(t, dir, nil).ready()
+	for want, args := range map[string][]string{
+		"in use by another process (pid ": {"--data-dir", filepath.Join(dir, "data")},
+		"address already in use":          {"--listen-client", running.await(`client=(\S+)`)[1]},
+		"another process listens":         {"--socket", running.socket},
+	} {
+		if p := start(t, t.TempDir(), nil, args...); p.code() != 1 || !strings.Contains(p.said(), want) {
+			t.Errorf("exit code %d after %q, want 1 after %q", p.code(), p.said(), want)
+		}
+	}
+}
+
+func TestStart_WaitsForItsAddress(t *testing.T) {
+	dir := t.TempDir()
+	notified := listenNotify(t, filepath.Join(dir, "notify"))
+	p := start(t, dir, []string{"NOTIFY_SOCKET=" + filepath.Join(dir, "notify")}, "--listen-client", "192.0.2.1:2379")
+	p.await("waiting for an address")
+	notified.await("STATUS=starting: waiting for listen-client")
+	if code := p.end(syscall.SIGTERM); code != 0 {
+		t.Errorf("exit code %d after SIGTERM", code)
+	}
 }
 
 // copyAsFormat copies a data directory and changes its format number.

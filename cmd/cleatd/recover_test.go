@@ -35,7 +35,7 @@ func TestRecover_NeedsForceAndReportsTheLoss(t *testing.T) {
 	if _, err := p.client().Put(limited(t), "foo", "bar"); err != nil {
 		t.Fatal(err)
 	}
-	if running := recovery("--force-new-cluster"); running.code() != 2 || !strings.Contains(running.said(), "in use by another process") {
+	if running := recovery("--force-new-cluster"); running.code() != 1 || !strings.Contains(running.said(), "in use by another process") {
 		t.Errorf("recover of a running member: %q", running.said())
 	}
 	if code := p.end(syscall.SIGKILL); code != -1 {

@@ -17,6 +17,7 @@ import (
 	"unicode"
 
 	"github.com/cleatd/cleat/backup/s3"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/usertext"
 	"github.com/cleatd/cleat/pki"
@@ -65,7 +66,7 @@ func Path(name string) (string, error) {
 			return path, nil
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
-			return "", fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, name, err)
+			return "", datadir.SettingError("credential "+name, err)
 		}
 	}
 	return "", nil
@@ -83,7 +84,7 @@ func JoinAddresses(c *settings.Config) ([]string, error) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, joinCredential, err)
+		return nil, datadir.SettingError("credential "+joinCredential, err)
 	}
 	addresses := strings.FieldsFunc(string(usertext.Decode(raw)), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 	for _, address := range addresses {
@@ -115,7 +116,7 @@ func ClusterToken(c *settings.Config) (pki.ClusterToken, error) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return pki.ClusterToken{}, fmt.Errorf("%w: cluster-token-file: %v", settings.ErrConfig, err)
+		return pki.ClusterToken{}, datadir.SettingError("cluster-token-file", err)
 	}
 	token, err := pki.ParseClusterToken(string(raw))
 	if err != nil {
@@ -136,7 +137,7 @@ func S3Keys() (s3.Keys, error) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return s3.Keys{}, fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, s3Credential, err)
+		return s3.Keys{}, datadir.SettingError("credential "+s3Credential, err)
 	}
 	keys, err := s3.ParseKeys(raw)
 	if err != nil {
@@ -162,7 +163,7 @@ func JoinToken(c *settings.Config, addresses []string) (pki.Token, error) {
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return pki.Token{}, fmt.Errorf("%w: token-file: %v", settings.ErrConfig, err)
+		return pki.Token{}, datadir.SettingError("token-file", err)
 	}
 	token, err := pki.ParseToken(strings.TrimSpace(string(raw)))
 	if err != nil {

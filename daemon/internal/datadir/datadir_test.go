@@ -41,7 +41,6 @@ func TestDataDir_RefusesWhatDoesNotMatch(t *testing.T) {
 		spoil func(t *testing.T, path string)
 		want  string
 	}{
-		"in use": {func(t *testing.T, path string) { mustOpenDir(t, path) }, "in use by another process (pid "},
 		"another raft log": {func(t *testing.T, path string) {
 			member(t, path, `{"format":1,"cluster_id":"1","member_id":"2","raft_log":"boltdb"}`)
 		}, `created with raft-log = "boltdb", but the setting is "wal"`},

@@ -5,6 +5,8 @@ package datadir
 import (
 	"errors"
 	"fmt"
+	"net"
+	"slices"
 	"syscall"
 
 	"github.com/cleatd/cleat/daemon/settings"
@@ -22,16 +24,29 @@ func IsDiskFailure(err error) bool {
 	return IsDiskFull(err) || errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
 }
 
-// RestartMayHelp reports whether an error of opening a file is the disk's, and not that of
-// the settings. A path that is read-only from the start is more likely outside the unit's
-// writable paths.
-func RestartMayHelp(err error) bool { return IsDiskFailure(err) && !errors.Is(err, syscall.EROFS) }
+// SettingError is the error of a file or an address that a setting names. It wraps
+// ErrConfig unless the cause may pass: a system call has failed for another reason than
+// the name or the permissions, or a host name does not resolve. It hides the cause, for
+// which the advice would name the disk of data-dir.
+func SettingError(setting string, err error) error {
+	errno, failedCall := errors.AsType[syscall.Errno](err)
+	if _, unresolved := errors.AsType[*net.DNSError](err); unresolved || failedCall && !slices.Contains(wrongName, errno) {
+		return fmt.Errorf("%s: %v", setting, err)
+	}
+	return fmt.Errorf("%w: %s: %v", settings.ErrConfig, setting, err)
+}
 
-// dataDirError wraps ErrConfig around an error of accessing the data directory, unless
-// the disk has failed.
+// wrongName has the errors that waiting does not cure. A path that is read-only from the
+// start is more likely outside the unit's writable paths than on a failed disk.
+var wrongName = []syscall.Errno{
+	syscall.ENOENT, syscall.ENOTDIR, syscall.EISDIR, syscall.EEXIST, syscall.ELOOP, syscall.ENAMETOOLONG,
+	syscall.EACCES, syscall.EPERM, syscall.EROFS, syscall.EINVAL, syscall.EAFNOSUPPORT,
+}
+
+// dataDirError is SettingError for the data directory. It keeps the error of a failed disk.
 func dataDirError(err error) error {
-	if RestartMayHelp(err) {
+	if IsDiskFailure(err) && !errors.Is(err, syscall.EROFS) {
 		return fmt.Errorf("data-dir: %w", err)
 	}
-	return fmt.Errorf("%w: data-dir: %v", settings.ErrConfig, err)
+	return SettingError("data-dir", err)
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 
@@ -29,7 +30,7 @@ func LoginError(err error) error {
 		return status.Error(codes.InvalidArgument, err.Error())
 	case errors.Is(err, client.ErrCluster), errors.Is(err, agent.ErrCluster):
 		return outsiderError{err}
-	case errors.As(err, &refused) && refused.Code < 500:
+	case errors.As(err, &refused) && refused.Code < 500 && refused.Code != http.StatusTooManyRequests:
 		return status.Error(codes.PermissionDenied, err.Error())
 	}
 	return status.Error(codes.Unavailable, err.Error())
@@ -50,7 +51,7 @@ func (j *Joiner) LogInFromCredential(ctx context.Context) error {
 	}
 	token, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("%w: credential %s: %v", settings.ErrConfig, credential.AgentToken, err)
+		return datadir.SettingError("credential "+credential.AgentToken, err)
 	}
 	addresses, err := credential.JoinAddresses(j.settings.Config())
 	if err == nil && len(addresses) == 0 {

@@ -36,7 +36,7 @@ var errAwaiting = errors.New("this member has seen a cluster and serves no secon
 // joinOrFound joins the cluster of the members at the addresses, or founds it if this
 // one is the founder. With an empty founder it agrees to no new cluster.
 func (j *Joiner) joinOrFound(ctx context.Context, t pki.ClusterToken, addresses []string, founder string) error {
-	if err := j.listeners.Apply(listen.Addresses{Peer: j.settings.Config().PeerAddress(j.settings.Config().Advertise)}); err != nil {
+	if err := j.listeners.Apply(ctx, listen.Addresses{Peer: j.settings.Config().PeerAddress(j.settings.Config().Advertise)}, j.progress.SetWaiting); err != nil {
 		return err
 	}
 	stop, err := adminserver.ServeNewcomer(t, founder, j.listeners.Borrow(listen.Peer)...)

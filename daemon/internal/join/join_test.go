@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/http"
 	"os"
 	"strings"
 	"syscall"
@@ -16,9 +17,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/daemon/internal/live"
 	"github.com/cleatd/cleat/daemon/internal/systemd"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -82,4 +85,11 @@ func TestRepeatJoin_LogsEachNewCauseOnce(t *testing.T) {
 			}
 		}
 	})
+}
+
+// After a power loss all agents log in at once, and the CA limits their rate.
+func TestLoginError_RateLimitIsRetried(t *testing.T) {
+	if err := LoginError(&client.Refused{Code: http.StatusTooManyRequests}); !rpcerror.Unserved(err) {
+		t.Errorf("%v is final", err)
+	}
 }

@@ -12,15 +12,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/activation"
 	"golang.org/x/sys/unix"
 
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backoff"
 )
 
 // The names of the listeners in FileDescriptorName= of systemd socket units.
@@ -42,6 +46,7 @@ const (
 type Set struct {
 	socket     []*Listener
 	advertised func() string // see Open
+	log        *slog.Logger
 
 	mu        sync.Mutex // guards the fields below
 	network   map[string][]*Listener
@@ -71,13 +76,13 @@ func (ls *Set) Borrow(name string) (borrowed []net.Listener) {
 
 // Open takes the sockets that systemd has passed, and opens the Unix
 // socket if it is not among them. advertised returns the host at which others reach
-// this machine, "" if none is known. Errors wrap ErrConfig.
-func Open(socket string, advertised func() string) (*Set, error) {
+// this machine, "" if none is known.
+func Open(socket string, advertised func() string, log *slog.Logger) (*Set, error) {
 	inherited, err := activation.ListenersWithNames()
 	if err != nil {
 		return nil, fmt.Errorf("%w: inherited sockets: %v", settings.ErrConfig, err)
 	}
-	d := newSet(advertised)
+	d := newSet(advertised, log)
 	if err := nameNetworkSockets(inherited); err != nil {
 		return nil, err
 	}
@@ -106,18 +111,18 @@ func Open(socket string, advertised func() string) (*Set, error) {
 
 // OpenPrivate is Open for a member inside another program: it inherits no sockets and does
 // not change the umask. The socket's directory must keep other users out.
-func OpenPrivate(socket string, advertised func() string) (*Set, error) {
+func OpenPrivate(socket string, advertised func() string, log *slog.Logger) (*Set, error) {
 	l, err := net.Listen("unix", socket)
 	if err != nil {
-		return nil, fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
+		return nil, socketError(err)
 	}
-	ls := newSet(advertised)
+	ls := newSet(advertised, log)
 	ls.socket = []*Listener{reusable(l)}
 	return ls, nil
 }
 
-func newSet(advertised func() string) *Set {
-	return &Set{advertised: advertised, network: map[string][]*Listener{}, addresses: map[string]string{}}
+func newSet(advertised func() string, log *slog.Logger) *Set {
+	return &Set{advertised: advertised, log: log, network: map[string][]*Listener{}, addresses: map[string]string{}}
 }
 
 func nameNetworkSockets(inherited map[string][]net.Listener) error {
@@ -161,8 +166,7 @@ type Move struct {
 }
 
 // OpenMoved opens the network listeners whose address has changed. Listeners
-// inherited from systemd keep theirs. Errors wrap ErrConfig; then no listener
-// was opened.
+// inherited from systemd keep theirs. After an error no listener was opened.
 func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -183,8 +187,11 @@ func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
 		}
 		if m.address != "" {
 			l, err := listenOverlapping(m.address, m.Closing)
+			if _, unresolved := errors.AsType[*net.DNSError](err); unresolved || errors.Is(err, syscall.EADDRNOTAVAIL) {
+				return moves, fmt.Errorf("listen-%s: %w: %v", m.Name, errNoAddress, err)
+			}
 			if err != nil {
-				return moves, fmt.Errorf("%w: listen-%s: %v", settings.ErrConfig, m.Name, err)
+				return moves, datadir.SettingError("listen-"+m.Name, err)
 			}
 			m.Opened = []*Listener{reusable(l)}
 		}
@@ -207,9 +214,24 @@ func (ls *Set) CommitMoves(moves []Move) {
 	}
 }
 
-// Apply opens or moves the listeners while no server uses them.
-func (ls *Set) Apply(at Addresses) error {
+var errNoAddress = errors.New("this machine does not have the address")
+
+// Apply opens or moves the listeners while no server uses them. It waits for an address or
+// a host name that does not exist yet, as at boot: systemd would give up on a process that
+// exits instead. It tells setWaiting what it waits for, and "" at the end.
+func (ls *Set) Apply(ctx context.Context, at Addresses, setWaiting func(string)) error {
 	moves, err := ls.OpenMoved(at)
+	if errors.Is(err, errNoAddress) {
+		ls.log.Warn("waiting for an address; if it is wrong, correct the setting and restart cleatd", "cause", err)
+		defer setWaiting("")
+	}
+	for errors.Is(err, errNoAddress) {
+		setWaiting("waiting for " + err.Error())
+		if backoff.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+		moves, err = ls.OpenMoved(at)
+	}
 	if err != nil {
 		return err
 	}

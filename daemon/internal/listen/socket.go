@@ -38,7 +38,7 @@ func listenUnix(path string) (net.Listener, error) {
 	default:
 		if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
 			_ = c.Close()
-			return nil, fmt.Errorf("%w: socket: another process listens on %s", settings.ErrConfig, path)
+			return nil, fmt.Errorf("socket: another process listens on %s", path)
 		}
 		if err := os.Remove(path); err != nil {
 			return nil, socketError(err)
@@ -58,14 +58,7 @@ func listenUnix(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// socketError wraps ErrConfig around an error of creating the socket, unless its file system
-// is full or has failed: a restart may succeed then.
-func socketError(err error) error {
-	if datadir.RestartMayHelp(err) {
-		return fmt.Errorf("socket: %v", err) // not %w: the advice would name the disk of data-dir
-	}
-	return fmt.Errorf("%w: socket: %v", settings.ErrConfig, err)
-}
+func socketError(err error) error { return datadir.SettingError("socket", err) }
 
 func shareWithGroup(path string) error {
 	if g, err := user.LookupGroup(socketGroup); err == nil {

@@ -21,7 +21,7 @@ func TestListenUnix_ReplacesOnlyStaleSockets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listenUnix(path); !errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), "another process listens") {
+	if _, err := listenUnix(path); err == nil || errors.Is(err, settings.ErrConfig) || !strings.Contains(err.Error(), "another process listens") {
 		t.Errorf("a live socket: %v", err)
 	}
 	info, err := os.Stat(path)
