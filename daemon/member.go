@@ -138,7 +138,7 @@ func (m *member) openState() error {
 	o := kv.Options{
 		Dir: filepath.Join(m.dir.Path(), "state"), FS: m.faults.state, Space: m.reserve.InitialStoreSpace(),
 		CacheBytes: memory.CacheBytes(m.memoryBytes), RecordCacheBytes: memory.RecordCacheBytes(m.memoryBytes),
-		Logger: m.log, Registerer: m.registry, Fatal: m.fail,
+		Logger: m.log, Registerer: m.registry, Fatal: m.fail, OpenFiles: listen.StoreFiles(),
 	}
 	if _, total, err := diskspace.Measure(m.dir.Path()); err == nil {
 		o.TableBytes = disk.TableBytes(total)

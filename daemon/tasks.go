@@ -79,5 +79,8 @@ func (p *process) newRegistry() *prometheus.Registry {
 	r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "cleat_log_dropped_total", Help: "Log messages that were dropped because their destination was stalled or closed.",
 	}, func() float64 { return float64(p.logs.Dropped()) }))
+	r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "cleat_fd_refused_total", Help: "Connections that were closed to keep file descriptors for the store and the log.",
+	}, func() float64 { return float64(p.listeners.Refused()) }))
 	return r
 }

@@ -56,7 +56,7 @@ func (s *Store) pebbleOptions(o Options) *pebble.Options {
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(1, runtime.GOMAXPROCS(0)/2) }, // more than one if compactions are behind
 		DisableAutomaticCompactions: s.corruption.salvaging,
 		MaxManifestFileSize:         table / 16, // deletes do not shrink it, and Pebble keeps two
-		MaxOpenFiles:                1000,
+		MaxOpenFiles:                min(cmp.Or(o.OpenFiles, 1000), 1000),
 		Logger:                      pebbleLogger{s},
 		EventListener: &pebble.EventListener{
 			BackgroundError: s.noteBackgroundError,

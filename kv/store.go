@@ -54,6 +54,9 @@ type Options struct {
 	// Fatal is called once, after the first failed write, flush or background
 	// job. Later writes fail with ErrFailed.
 	Fatal func(error)
+
+	// OpenFiles limits the files that the store keeps open. The default and maximum is 1000.
+	OpenFiles int
 }
 
 const defaultCacheBytes = 96 << 20

@@ -16,11 +16,13 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/activation"
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -47,6 +49,8 @@ type Set struct {
 	socket     []*Listener
 	advertised func() string // see Open
 	log        *slog.Logger
+	refused    atomic.Uint64
+	warnings   rate.Sometimes // of refused connections
 
 	mu        sync.Mutex // guards the fields below
 	network   map[string][]*Listener
@@ -93,7 +97,7 @@ func Open(socket string, advertised func() string, log *slog.Logger) (*Set, erro
 				settings.ErrConfig, name, len(listeners), Socket, Client, Peer, CA, listenersNet)
 		}
 		for _, l := range listeners {
-			d.network[name] = append(d.network[name], reusable(l))
+			d.network[name] = append(d.network[name], d.limited(name, l))
 		}
 	}
 	d.socket = d.network[Socket]
@@ -104,7 +108,7 @@ func Open(socket string, advertised func() string, log *slog.Logger) (*Set, erro
 			d.Close()
 			return nil, err
 		}
-		d.socket = []*Listener{reusable(l)}
+		d.socket = []*Listener{d.limited(Socket, l)}
 	}
 	return d, nil
 }
@@ -117,12 +121,12 @@ func OpenPrivate(socket string, advertised func() string, log *slog.Logger) (*Se
 		return nil, socketError(err)
 	}
 	ls := newSet(advertised, log)
-	ls.socket = []*Listener{reusable(l)}
+	ls.socket = []*Listener{ls.limited(Socket, l)}
 	return ls, nil
 }
 
 func newSet(advertised func() string, log *slog.Logger) *Set {
-	return &Set{advertised: advertised, log: log, network: map[string][]*Listener{}, addresses: map[string]string{}}
+	return &Set{advertised: advertised, log: log, warnings: rate.Sometimes{Interval: time.Minute}, network: map[string][]*Listener{}, addresses: map[string]string{}}
 }
 
 func nameNetworkSockets(inherited map[string][]net.Listener) error {
@@ -193,7 +197,7 @@ func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
 			if err != nil {
 				return moves, datadir.SettingError("listen-"+m.Name, err)
 			}
-			m.Opened = []*Listener{reusable(l)}
+			m.Opened = []*Listener{ls.limited(m.Name, l)}
 		}
 		moves = append(moves, m)
 	}

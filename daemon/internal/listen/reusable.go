@@ -15,10 +15,9 @@ import (
 // queue.
 type Listener struct {
 	net.Listener
+	admit   func(net.Conn) bool
 	retired atomic.Bool
 }
-
-func reusable(l net.Listener) *Listener { return &Listener{Listener: l} }
 
 // Retired reports whether Retire has closed the listener. Its server must then report no
 // error.
@@ -58,6 +57,10 @@ func (l *borrowedListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 	c, err := l.Listener.Accept()
+	for err == nil && !l.admit(c) {
+		_ = c.Close() // nothing was sent
+		c, err = l.Listener.Accept()
+	}
 	if err != nil && (l.closed.Load() || errors.Is(err, net.ErrClosed)) { // Close or Retire has interrupted it
 		return nil, net.ErrClosed
 	}

@@ -17,7 +17,7 @@ func TestReusableListener_QueuesConnections(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			listener := reusable(inner)
+			listener := new(Set).limited(Client, inner)
 			defer listener.Close()
 			for range 3 {
 				first := listener.Borrow()
@@ -63,7 +63,7 @@ func TestReusableListener_Retired(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	listener := reusable(inner)
+	listener := new(Set).limited(Client, inner)
 	borrowed := listener.Borrow()
 	listener.Retire()
 	if _, err := borrowed.Accept(); !errors.Is(err, net.ErrClosed) {
