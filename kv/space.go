@@ -4,6 +4,7 @@ package kv
 
 import (
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -98,6 +99,9 @@ type guardedFS struct {
 }
 
 func (f guardedFS) Unwrap() vfs.FS { return f.FS }
+
+// MkdirAll keeps the store private whatever the umask is. Pebble asks for 0755.
+func (f guardedFS) MkdirAll(dir string, _ os.FileMode) error { return f.FS.MkdirAll(dir, 0o700) }
 
 func (f guardedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if category != "pebble-compaction" && category != "pebble-blob-file-rewrite" {

@@ -36,6 +36,7 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE) // or a write to standard error kills the process once its reader has exited
+	syscall.Umask(0o077)           // for the files that libraries create
 	app := b.App()
 	err := app.RunContext(ctx, argumentsLast(commandFirst(app, args)))
 	if err == nil {

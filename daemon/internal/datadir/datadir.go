@@ -7,7 +7,7 @@
 //	member.json  format, cluster ID, member ID, log store; written once
 //	state/       keys, leases, ledger (Pebble)
 //	raft/        log, term and vote, snapshots
-//	pki/         this member's key and certificate, the cluster key (0700)
+//	pki/         this member's key and certificate, the cluster key
 //	joining/     the new identity while the member joins a cluster, see joiningDir
 //	kept/        the directories of former members, see keptDir
 //	removed, ... facts about the member, see notes
@@ -129,6 +129,7 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 		return nil, err
 	}
 	d := &Dir{path: path, lock: lock}
+	d.makePrivate()
 	if err = d.syncNames(); err == nil {
 		err = prepare(d, raftLog)
 	}

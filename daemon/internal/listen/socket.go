@@ -25,6 +25,7 @@ const socketGroup = "cleat"
 // listenUnix opens the Unix socket. It replaces a socket file that a killed
 // process has left, but not one on which a process listens.
 func listenUnix(path string) (net.Listener, error) {
+	defer syscall.Umask(syscall.Umask(0o022)) // the socket's group must reach it
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, socketError(err)
 	}
