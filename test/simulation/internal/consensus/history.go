@@ -39,9 +39,8 @@ type history struct {
 	pasts     map[uint64]*past // by member ID
 	abandoned bool
 
-	applied      map[uint64]*application // by index
-	appliedEnd   uint64
-	appliedBytes int
+	applied    map[uint64]*application // by index
+	appliedEnd uint64
 }
 
 type term struct {

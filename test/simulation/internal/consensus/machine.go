@@ -36,12 +36,6 @@ func (s machine) Apply(entries []raft.Entry) [][]byte {
 	return results
 }
 
-// entryOverhead is about what a log stores beside the commands of an entry.
-const entryOverhead = 64
-
-// AppliedBytes estimates the size of all entries that the member's cluster has applied.
-func (m *Member) AppliedBytes() int { return m.history.appliedBytes }
-
 func (m *Member) applying(e raft.Entry) {
 	h, p := m.history, position{e.Index, e.Term}
 	m.commit("applies", p)
@@ -56,9 +50,8 @@ func (m *Member) applying(e raft.Entry) {
 			m.failf(ruleApplies, "skips entry %d, which %s has applied", index, a.by)
 		}
 	}
-	sum, size := uint32(0), entryOverhead
+	var sum uint32
 	for _, command := range e.Commands {
-		size += len(command)
 		sum = crc32.Update(sum+1, crc32.IEEETable, command)
 	}
 	switch a := h.applied[e.Index]; {
@@ -66,7 +59,6 @@ func (m *Member) applying(e raft.Entry) {
 		m.failf(ruleApplies, "applies %s, which %s has skipped", p, h.applied[h.appliedEnd].by)
 	case a == nil:
 		h.applied[e.Index], h.appliedEnd = &application{by: m.Name, commands: sum}, e.Index
-		h.appliedBytes += size
 	case a.commands != sum:
 		m.failf(ruleApplies, "applies other commands in %s than %s", p, a.by)
 	}

@@ -33,17 +33,14 @@ func focusOnRaft(p *plan, d dice) {
 			(*cluster).checkSlowFollowers, (*cluster).checkAbsentFollower, (*cluster).checkTransfers, checkSuccession((*succession).hanging),
 		}
 	}
-	last.drills = append(last.drills, checkSuccession((*succession).afterCheckpoint), checkSuccession((*succession).duringSnapshot),
-		checkSuccession(deal(p, 8, (*succession).unnoticed, (*succession).flapping)), (*cluster).checkBusyStop)
+	last.drills = append(last.drills, (*cluster).checkBusyStop)
 	if p.keepsLog {
 		last.drills = append(last.drills, (*cluster).growLog)
 		return
 	}
-	if p.voters > 4 && !d.oneIn(4) { // the same states cost twice as much
-		return
+	for range 24 / (p.voters + p.learners) {
+		last.drills = append(last.drills, checkSuccession((*succession).disturb))
 	}
-	last.drills = append(last.drills, checkSuccession((*succession).restarted, voter), checkSuccession((*succession).shortLived, voter),
-		checkSuccession((*succession).diverged), checkSuccession((*succession).reconnecting), checkSuccession((*succession).busy))
 }
 
 // growLog writes about ten segments, all of which the snapshots must keep.

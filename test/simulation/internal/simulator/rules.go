@@ -17,7 +17,6 @@ const (
 	stateBareMajority = "a bare majority commits and reads"
 	statePausedLeader = "a paused leader wakes up deposed"
 	stateCrashAtWrite = "the power fails between two writes"
-	stateBacklog      = "a member lacks more than the trailing log after its checkpoint"
 )
 
-var rareStates = []string{stateBareMajority, statePausedLeader, stateCrashAtWrite, stateBacklog}
+var rareStates = []string{stateBareMajority, statePausedLeader, stateCrashAtWrite}

@@ -156,16 +156,11 @@ func (r *rounds) leadMinority() {
 	}
 }
 
-// delayLogStore makes a member's log store late, above all in what it does in the background
-// after a write. That work then meets the next leader's entries.
+// delayLogStore makes a member's log store late at random places. Its work then meets the
+// next leader's entries.
 func (r *rounds) delayLogStore(m *machine) (heal func()) {
-	const wal = "github.com/hashicorp/raft-wal.(*WAL)"
-	d := host.Delays{Salt: r.Uint64(), OneIn: 1, Chance: 1, Longest: 500 * r.pace, Packages: []string{wal + ".runRotate"}}
-	if r.oneIn(4) {
-		d.OneIn, d.Packages = 4, []string{wal, module + "raft/logstore"}
-	}
-	m.logf("STORM delays in %v", d.Packages)
-	return m.delay(d)
+	m.logf("STORM delays the log store")
+	return m.delay(host.Delays{Salt: r.Uint64(), OneIn: 4, Chance: 1, Longest: 500 * r.pace, Packages: []string{"github.com/hashicorp/raft-wal.", module + "raft/logstore"}})
 }
 
 // overtake lets the others commit without a leader, which then returns with entries that
@@ -342,11 +337,7 @@ func (r *rounds) write(m *machine) (done func() bool) {
 	if !p.space.tight() {
 		size = pick(r.dice, 0, r.IntN(p.sizes.segment), p.sizes.segment, p.sizes.segment)
 	}
-	return r.writeBytes(m, size)
-}
-
-func (r *rounds) writeBytes(m *machine, size int) (done func() bool) {
-	p, returned := r.cluster.plan, m == nil
+	returned := m == nil
 	if m != nil {
 		go func() {
 			ctx, cancel := context.WithTimeout(context.Background(), p.timeout/4)

@@ -3,7 +3,7 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -12,10 +12,7 @@ import (
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
-const (
-	ruleStepsDown = "a leader steps down if a majority is in a later term"
-	ruleMuted     = "a leader replicates nothing while its log write hangs"
-)
+const ruleMuted = "a leader replicates nothing while its log write hangs"
 
 // succession replaces a leader in the middle of a checkpoint for another member. A storm does
 // that too, but its next round frees whoever is stuck, and no timeout has time to expire.
@@ -26,16 +23,13 @@ type succession struct {
 }
 
 // checkSuccession returns a drill, after which all members must serve again.
-// The member that is behind has one of the roles, if any are given.
-func checkSuccession(replace func(*succession), roles ...memberRole) func(*cluster, dice) {
+func checkSuccession(replace func(*succession)) func(*cluster, dice) {
 	return func(c *cluster, d dice) {
 		s := &succession{rounds: rounds{dice: d, cluster: c, pace: 4 * time.Millisecond}, old: c.newestLeader()}
 		if s.next = s.candidate([]*machine{s.old}); s.old == nil || s.next == nil || c.plan.voters < 3 {
 			return
 		}
-		s.behind = pick(d, slices.DeleteFunc(allBut(c.members(), s.old, s.next), func(m *machine) bool {
-			return roles != nil && !slices.Contains(roles, m.role)
-		})...)
+		s.behind = pick(d, allBut(c.members(), s.old, s.next)...)
 		s.old.logf("DRILL succession by %s, while %s needs a checkpoint", s.next, s.behind)
 		s.stallCheckpoint()
 		replace(s)
@@ -53,7 +47,7 @@ func (s *succession) holdRequests(matches func(from *machine, e consensus.Exchan
 		}
 		return consensus.Fate{Held: ctx.Done(), Lost: true}
 	}
-	return together(release, s.intercept(requests, hold))
+	return together(release, s.cluster.addMessageFault(&messageFault{direction: requests, chances: allMessages(), dice: s.dice, hit: hold}))
 }
 
 // stallCheckpoint leaves a member behind the others' logs, and holds the order to install
@@ -94,46 +88,34 @@ func (s *succession) within(timeouts time.Duration, done func() bool) bool {
 	return done()
 }
 
-// duringSnapshot is afterCheckpoint in the middle of a slow snapshot.
-func (s *succession) duringSnapshot() {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	go s.cluster.await(trigger{event: persists, count: 1, stall: s.duration(10*s.pace, 50*s.pace)}, ctx.Done())
-	time.Sleep(s.pace)
-	s.next.trimLog()
-	time.Sleep(s.pace)
-	s.afterCheckpoint()
-}
-
-// afterCheckpoint elects a member that has just been sent the checkpoint too.
-func (s *succession) afterCheckpoint() {
-	m := s.next.member
-	if sender, data := s.behind.member.observer.LastCheckpoint(); data != nil {
-		m.process.Go(func() { _ = m.node.ReceiveCheckpoint(context.Background(), sender, bytes.NewReader(data)) }) // it may refuse
+// disturb lets elections and brief faults of any kind hit random steps of the checkpoint.
+// Then a bare majority must serve that needs the member that is behind, if that votes.
+func (s *succession) disturb() {
+	c := s.cluster
+	lost := pick(s.dice, s.old, s.next)
+	majority := slices.Concat([]*machine{s.behind}, shuffled(s.dice, allBut(c.members(), s.behind, lost)))
+	majority = slices.DeleteFunc(majority, func(m *machine) bool { return m.role != voter })[:c.plan.voters/2+1]
+	for range 1 + s.IntN(3) {
+		if s.oneIn(2) {
+			go s.elect(pick(s.dice, lost, s.next), pick(s.dice, s.behind, nil))
+		} else {
+			s.resume()
+		}
+		step := trigger{event: pick(s.dice, sends, streams, streams, receives, installs), count: 1, delay: s.duration(s.pace/8, s.pace), stall: 2 * s.pace}
+		source := c.await(step, after(c.plan.timeout/4))
+		if s.oneIn(3) {
+			break
+		}
+		k, m := pick(s.dice, slices.Concat(processFaults, networkFaults, messageFaults)...), cmp.Or(source, pick(s.dice, majority...))
+		m.logf("DRILL %s", k.name)
+		heal := k.inject(&injection{fault{kind: k, size: s.Float64()}, s.dice, c, m})
+		time.Sleep(s.duration(s.pace, 10*s.pace))
+		heal()
 	}
-	time.Sleep(s.duration(s.pace/2, 3*s.pace))
-	s.elect(s.next, nil)
-}
-
-// unnoticed leaves the old leader only its heartbeats to learn of its successor.
-func (s *succession) unnoticed() {
-	old := s.old.member
-	defer s.holdRequests(func(from *machine, e consensus.Exchange) bool {
-		return e.To == old.id || from == s.old && e.Kind != consensus.Heartbeat
-	})()
-	s.elect(s.next, nil)
-	if s.cluster.newestLeader() == s.next && !s.within(6, func() bool { return s.old.running() != old || old.leads == 0 }) {
-		s.cluster.failf(ruleStepsDown, "%s still leads in term %d, long after the election of %s", s.old, old.leads, s.next)
-	}
-}
-
-// flapping elects a member again and again, faster than its background goroutines follow.
-func (s *succession) flapping() {
-	defer s.next.delay(host.Delays{OneIn: 1, Chance: 1, Longest: 20 * s.pace, Packages: []string{module + "raft.(*Node).watch"}})()
-	for range 16 + s.IntN(16) {
-		s.next.member.observer.Campaign()
-		time.Sleep(s.duration(s.pace, 2*s.pace))
-	}
+	c.logf("all but %v freeze", majority)
+	defer each(allBut(c.members(), majority...), (*machine).freeze)()
+	s.resume()
+	c.checkMajority(majority)
 }
 
 // logHangs is the record with which a member announces its silence.
