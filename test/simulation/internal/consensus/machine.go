@@ -13,6 +13,7 @@ import (
 type application struct {
 	by       string
 	commands uint32 // their checksum
+	bytes    int
 	digest   uint32 // zero: unknown
 }
 
@@ -36,6 +37,17 @@ func (s machine) Apply(entries []raft.Entry) [][]byte {
 	return results
 }
 
+// BytesBetween returns the size of the commands from one index to another, as far as any
+// member has applied them.
+func (m *Member) BytesBetween(first, last uint64) (bytes int) {
+	for index := first; index <= last; index++ {
+		if a := m.history.applied[index]; a != nil {
+			bytes += a.bytes
+		}
+	}
+	return bytes
+}
+
 func (m *Member) applying(e raft.Entry) {
 	h, p := m.history, position{e.Index, e.Term}
 	m.commit("applies", p)
@@ -50,15 +62,16 @@ func (m *Member) applying(e raft.Entry) {
 			m.failf(ruleApplies, "skips entry %d, which %s has applied", index, a.by)
 		}
 	}
-	var sum uint32
+	sum, bytes := uint32(0), 0
 	for _, command := range e.Commands {
+		bytes += len(command)
 		sum = crc32.Update(sum+1, crc32.IEEETable, command)
 	}
 	switch a := h.applied[e.Index]; {
 	case a == nil && e.Index < h.appliedEnd:
 		m.failf(ruleApplies, "applies %s, which %s has skipped", p, h.applied[h.appliedEnd].by)
 	case a == nil:
-		h.applied[e.Index], h.appliedEnd = &application{by: m.Name, commands: sum}, e.Index
+		h.applied[e.Index], h.appliedEnd = &application{by: m.Name, commands: sum, bytes: bytes}, e.Index
 	case a.commands != sum:
 		m.failf(ruleApplies, "applies other commands in %s than %s", p, a.by)
 	}

@@ -182,6 +182,9 @@ func (m *Member) has(p position) bool { return m.history.contains(m.end, p) }
 // HasLogOf reports whether the member's log is new enough to get the other's vote.
 func (m *Member) HasLogOf(other *Member) bool { return !m.end.olderThan(other.end) }
 
+// HasLed reports whether this start of the member has won an election.
+func (m *Member) HasLed() bool { return m.led != 0 }
+
 // promise notes that others rely on an entry of the member.
 func (m *Member) promise(p position) {
 	if p.index > m.past.entry.index {

@@ -53,7 +53,7 @@ func (c *conn) Write(b []byte) (int, error) {
 		c.out.lose()
 		time.AfterFunc(2*transit, func() { c.reset(syscall.ECONNRESET) })
 	}
-	c.out.add(b, Now()+transit)
+	c.out.add(b, c.transmit(len(b))+transit)
 	return len(b), nil
 }
 
@@ -144,6 +144,7 @@ type pipe struct {
 	size            int // of all segments
 	reader, writer  alarmClock
 	readBy, writeBy deadline
+	busyUntil       time.Duration // with sending on a link of limited bandwidth
 
 	readError, writeError error
 
@@ -230,6 +231,15 @@ func (p *pipe) add(b []byte, arrives time.Duration) {
 	if len(p.segments) == 1 && !p.cut {
 		p.reader.setTo(p.nextEvent())
 	}
+}
+
+// hurry delivers what has waited for bandwidth.
+func (p *pipe) hurry() {
+	p.busyUntil = 0
+	for i := range p.segments {
+		p.segments[i].arrives = min(p.segments[i].arrives, deadline(Now()+retransmission))
+	}
+	p.reader.ring()
 }
 
 // lose drops all further writes.

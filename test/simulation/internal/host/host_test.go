@@ -159,6 +159,43 @@ func TestCut_DelaysAndThenBreaksAConnection(t *testing.T) {
 	}
 }
 
+func TestByteTime_LimitsAllConnectionsOfALinkTogether(t *testing.T) {
+	from, to := newTestMachine(), newTestMachine()
+	defer Inject(LinkFault{Links: []Link{{from, to}}, ByteTime: time.Microsecond})()
+	from.Start(nil, func(*Process) error {
+		l, err := net.Listen("tcp", ":80")
+		must(err)
+		for {
+			c, err := l.Accept()
+			must(err)
+			go func() {
+				defer c.Close()
+				for range 1000 {
+					_, _ = c.Write(make([]byte, 1000)) // the reader counts
+				}
+			}()
+		}
+	})
+	began := Now()
+	var readers sync.WaitGroup
+	for range 2 {
+		readers.Go(func() {
+			err := run(to, func(*Process) error {
+				c, err := net.Dial("tcp", from.Address.String()+":80")
+				must(err)
+				_, err = io.CopyN(io.Discard, c, 1e6)
+				return err
+			})
+			if err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	if readers.Wait(); (Now() - began).Round(time.Second/2) != 2*time.Second {
+		t.Errorf("2 MB take %s at 1 MB/s", Now()-began)
+	}
+}
+
 func TestPowerOff_AConnectionWithoutKeepAliveStaysHalfOpen(t *testing.T) {
 	from, to := newTestMachine(), newTestMachine()
 	to.Start(nil, func(*Process) error {

@@ -35,7 +35,8 @@ type LinkFault struct {
 	Stall float64       // chance that this connection alone is late
 	Late  time.Duration // by up to so much
 
-	ResetAt int // each connection breaks at this write, counted from 1
+	ByteTime time.Duration // limits the bandwidth of each link, which its connections share
+	ResetAt  int           // each connection breaks at this write, counted from 1
 }
 
 var (
@@ -54,11 +55,41 @@ func Inject(f LinkFault) (heal func()) {
 	return func() {
 		linkFaults = slices.DeleteFunc(linkFaults, func(o *LinkFault) bool { return o == &f })
 		updateCuts()
+		for _, c := range conns {
+			if f.ByteTime > 0 && slices.Contains(f.Links, c.link) && c.link.byteTime() == 0 {
+				c.out.hurry()
+			}
+		}
 	}
 }
 
 func (l Link) cut() bool {
 	return slices.ContainsFunc(linkFaults, func(f *LinkFault) bool { return f.Cut && slices.Contains(f.Links, l) })
+}
+
+// byteTime is zero for a link without a limit.
+func (l Link) byteTime() (d time.Duration) {
+	for _, f := range linkFaults {
+		if slices.Contains(f.Links, l) {
+			d = max(d, f.ByteTime)
+		}
+	}
+	return d
+}
+
+// transmit returns when the link has sent a write. Its busy connections get equal shares.
+func (c *conn) transmit(bytes int) (sent time.Duration) {
+	now, alone := Now(), c.link.byteTime()*time.Duration(bytes)
+	if alone == 0 {
+		return now
+	}
+	c.out.busyUntil = max(c.out.busyUntil, now) + alone
+	for _, other := range conns {
+		if other != c && other.link == c.link && other.out.size > 0 && other.out.busyUntil > now {
+			c.out.busyUntil += min(alone, other.out.busyUntil-now)
+		}
+	}
+	return c.out.busyUntil
 }
 
 func updateCuts() {

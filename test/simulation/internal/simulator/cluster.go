@@ -33,6 +33,10 @@ type cluster struct {
 	sockets      int                           // made so far
 	armed        []*armed
 	lastTarget   *machine
+	staying      []func()      // heal the faults that stay during the checks
+	backlog      int           // bytes that were written during outages
+	catchUp      time.Duration // that members may need for these, under the faults that stay
+	ledger       []clientCertificate
 	fleet        fleet
 	pressure     pressure
 	corrupted    *machine // whose data the simulator changes

@@ -11,6 +11,9 @@ import (
 // play injects the faults of an episode, heals them, and checks that the cluster recovers.
 func (c *cluster) play(e episode) {
 	c.prepareStrays(e)
+	if e.outage.kind != nil {
+		c.leaveBehind(e.outage)
+	}
 	c.logf("episode of %s", e.length)
 	over := make(chan struct{})
 	var faults sync.WaitGroup
@@ -40,6 +43,12 @@ func (c *cluster) play(e episode) {
 	c.checkSpace()
 	c.checkRecovery()
 	c.checkMemberList()
+	together(c.staying...)()
+	c.staying = nil
+	c.checkLedger()
+	if e.outage.kind != nil {
+		c.checkBounds(c.members())
+	}
 	if e.calm > 0 {
 		c.checkCalm(e.calm)
 		if d := newDice(c.plan.seed, uint64(e.calm)); e.drills == nil && d.oneIn(3) || c.plan.wants("slow followers") {
@@ -86,9 +95,15 @@ func (c *cluster) inject(f fault, over <-chan struct{}) {
 	if f.target != source {
 		i.machine = c.resolve(f.target, i.dice)
 	}
-	c.lastTarget = i.machine
+	if !f.stays {
+		c.lastTarget = i.machine
+	}
 	i.machine.logf("FAULT %s", f)
 	heal := f.kind.inject(i)
+	if f.stays {
+		c.staying = append(c.staying, heal)
+		return
+	}
 	sleep(f.lasts, over)
 	i.machine.logf("HEAL %d", f.number)
 	heal()

@@ -21,7 +21,8 @@ type kind struct {
 	inject func(*injection) (heal func())
 }
 
-var kinds = slices.Concat(processFaults, networkFaults, messageFaults, stormFaults, diskFaults, storageFaults, fleetFaults, backupFaults, watchFaults, raceFaults)
+var kinds = slices.Concat(processFaults, networkFaults, messageFaults, stormFaults, diskFaults, storageFaults, fleetFaults, backupFaults, watchFaults, raceFaults,
+	handicaps, []*kind{clockJumpFault, revocationFault})
 
 var processFaults = []*kind{
 	{"kill", 1, func(i *injection) func() { return down(i.machine, i.machine.kill) }},

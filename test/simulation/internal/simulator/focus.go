@@ -16,7 +16,7 @@ var (
 	onSpace = &focus{"space", focusOnSpace}
 	areas   = []*focus{
 		{"raft", focusOnRaft}, {"clients", focusOnClients}, {"watches", focusOnWatches}, {"storage", focusOnStorage},
-		onFleet, {"disasters", focusOnDisasters}, onSpace,
+		onFleet, {"disasters", focusOnDisasters}, onSpace, {"endurance", focusOnEndurance},
 	}
 	mixed = &focus{"mixed", mixAll}
 

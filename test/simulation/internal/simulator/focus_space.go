@@ -29,6 +29,9 @@ func focusOnSpace(p *plan, d dice) {
 	if p.wants("long keys") {
 		v = variant{3, space{data: longKeys, harsh: d.oneIn(2)}}
 	}
+	if p.wants("lag") {
+		v = three
+	}
 	p.voters, p.learners, p.agents, p.idleness = v.voters, 0, 0, 10
 	p.timeout = min(p.timeout, 400*time.Millisecond)
 	p.drawKinds(d, slices.Concat(processFaults, networkFaults, diskFaults))

@@ -17,7 +17,7 @@ const healthKey = "simulator/health"
 
 // recovery is how long members may need to answer again after the last fault. A message
 // on a connection that hangs takes ten election timeouts to fail.
-func (c *cluster) recovery() time.Duration { return 15*time.Second + 25*c.plan.timeout }
+func (c *cluster) recovery() time.Duration { return 15*time.Second + 25*c.plan.timeout + c.catchUp }
 
 // leadership is who leads in which term.
 type leadership struct {

@@ -31,7 +31,7 @@ func (j *journal) printf(who, format string, args ...any) {
 
 func (j *journal) trace() string { return fmt.Sprintf("%016x", j.hash.Sum64()) }
 
-// machineLog passes the records of a machine's programs to the journal.
+// machineLog is the standard error of a machine's programs. It passes records to the journal.
 type machineLog struct {
 	machine *machine
 	attrs   []slog.Attr
@@ -45,6 +45,12 @@ func (l machineLog) WithAttrs(attrs []slog.Attr) slog.Handler {
 }
 
 func (l machineLog) Handle(_ context.Context, r slog.Record) error {
+	if h := &l.machine.handicap; h.logBlocks > 0 {
+		<-h.logReading
+	}
+	if r.Message == filler {
+		return nil
+	}
 	var text strings.Builder
 	r.AddAttrs(l.attrs...)
 	r.Attrs(func(a slog.Attr) bool {

@@ -37,19 +37,20 @@ type machine struct {
 	role     memberRole
 	settings map[string]string // beside those of all machines; read at each start
 
-	process *host.Process      // the last one
-	stop    context.CancelFunc // its SIGTERM
-	ready   bool               // it has said so
-	member  *member            // the last one that has opened its log; nil for an agent
-	holds   int                // reasons for which cleatd stays down
-	refused error              // why it has ended with exit code 2, after which nothing restarts it
-	excuses map[*excuse]bool
-	stalled chan struct{} // closing it releases the goroutine that a trigger has stalled last
-	stalls  int           // goroutines that triggers stall now
-	slowed  *host.Process // the last one whose stop may exceed its timeout
-	fleet   machineFleet
-	served  served
-	space   machineSpace
+	process  *host.Process      // the last one
+	stop     context.CancelFunc // its SIGTERM
+	ready    bool               // it has said so
+	member   *member            // the last one that has opened its log; nil for an agent
+	holds    int                // reasons for which cleatd stays down
+	refused  error              // why it has ended with exit code 2, after which nothing restarts it
+	excuses  map[*excuse]bool
+	stalled  chan struct{} // closing it releases the goroutine that a trigger has stalled last
+	stalls   int           // goroutines that triggers stall now
+	slowed   *host.Process // the last one whose stop may exceed its timeout
+	fleet    machineFleet
+	served   served
+	handicap handicap
+	space    machineSpace
 
 	interrupted time.Duration // when its member last started or began to install a checkpoint
 }

@@ -3,8 +3,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -31,7 +33,8 @@ func (p probe) ConfigureStore(o *kv.Options) {
 func (p probe) OpenRaft(c raft.Config, machine raft.Machine, state *state.Machine) (*raft.Node, error) {
 	s := p.cluster.plan.sizes
 	c.SegmentBytes, c.SnapshotBytes, c.TrailingBytes, c.ReplyBytes = s.segment, int64(s.snapshot), int64(s.trailing), s.reply
-	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state}
+	c.UnappliedBytes = cmp.Or(int64(s.unapplied), c.UnappliedBytes)
+	m := &member{Machine: machine, id: c.Member, machine: p.machine, process: host.Current(), state: state, logger: c.Logger}
 	start := consensus.Start{
 		Name: p.Name, ID: c.Member, Disk: p.raftFiles(), Go: m.process.Go, Intercept: p.intercept, KeepsLog: p.cluster.plan.keepsLog,
 		Emit: func(e consensus.Event) { p.cluster.emit(p.machine, event(e)) },
@@ -64,7 +67,8 @@ type member struct {
 	state    *state.Machine
 	node     *raft.Node
 	observer *consensus.Member
-	leads    uint64 // the term in which it believes that it leads, or zero
+	logger   *slog.Logger // cleatd's own
+	leads    uint64       // the term in which it believes that it leads, or zero
 }
 
 // followLeadership runs until the member stops.
@@ -82,6 +86,8 @@ func (m *member) emit(e event) { host.Outside(func() { m.machine.cluster.emit(m.
 
 func (m *member) Apply(entries []raft.Entry) [][]byte {
 	host.Outside(func() { m.showWorkload(entries, nil) })
+	m.checkQueue()
+	m.machine.spendApplyTime(entries)
 	defer m.watchApply(entries)()
 	results := m.Machine.Apply(m.misread(entries))
 	if results != nil {

@@ -41,11 +41,12 @@ type plan struct {
 
 // sizes are tiny, so that what a member does once an hour happens all the time.
 type sizes struct {
-	segment, snapshot, trailing, reply, memtable, table, eventCache, recordCache int
+	segment, snapshot, trailing, reply, memtable, table, eventCache, recordCache, unapplied int
 }
 
 // episode is faults at about the same time, after which the cluster must recover.
 type episode struct {
+	outage       outage  // before it
 	faults       []fault // in the order of their beginning
 	length       time.Duration
 	until        trigger                // for which a bare majority then waits, at most as long again
@@ -61,14 +62,19 @@ type fault struct {
 	begins  time.Duration // since the start of the episode
 	trigger trigger       // for which it waits then
 	lasts   time.Duration // at most until the end of the episode
+	stays   bool          // instead, until the checks of the episode have passed
 	target  role
 	size    float64 // between 0 and 1; its meaning depends on the kind
 	seed    uint64  // of its other choices
 }
 
 func (f fault) String() string {
+	lasts := f.lasts.Round(time.Millisecond).String()
+	if f.stays {
+		lasts = "good"
+	}
 	return fmt.Sprintf("%d: after %s%s for %s: %s, %s, size %.2f",
-		f.number, f.begins.Round(time.Millisecond), f.trigger, f.lasts.Round(time.Millisecond), f.kind.name, f.target, f.size)
+		f.number, f.begins.Round(time.Millisecond), f.trigger, lasts, f.kind.name, f.target, f.size)
 }
 
 // role selects a machine when a fault begins.
@@ -126,7 +132,7 @@ func (p *plan) wantsAny() bool {
 
 // features are what a run can be told to have, beside a focus, faults and disasters.
 var features = []string{
-	"automatic compaction", "corruption check", "forming", "lease checkpoints", "little memory", "long keys", "quota",
+	"automatic compaction", "corruption check", "forming", "lag", "lease checkpoints", "little memory", "long keys", "quota",
 	"short certificates", "slow followers", "small disks", "tenants",
 }
 
@@ -205,6 +211,7 @@ func (p *plan) drawFault(d dice, number int, length time.Duration, triggered flo
 		number: number, kind: pick(d, p.kinds...), target: pick(d, anyone, leader, leader, follower, previous), size: d.Float64(), seed: d.Uint64(),
 		begins: time.Duration(d.Float64() * d.Float64() * float64(length)), lasts: d.duration(p.timeout, 2*length),
 	}
+	f.stays = f.kind == blockedLogFault
 	if d.oneIn(4) {
 		f.lasts = d.duration(time.Millisecond, p.timeout)
 	}

@@ -86,6 +86,7 @@ type squeeze struct {
 	victims role
 	leaves  level
 	absent  bool // they are down while the client writes
+	lags    bool // meanwhile another voter catches up on a slow link
 	rejoins bool // afterwards one needs a checkpoint, is removed, and joins again
 }
 
@@ -200,6 +201,9 @@ func (p *plan) drawSqueezes(d dice) {
 	default:
 		v := pick(d, leader, leader, leader, pick(d, leader, aMajority, allMembers))
 		deck = []squeeze{{victims: v, leaves: aboveReserve, rejoins: v == leader}, {victims: follower, leaves: aboveReserve, absent: true}}
+		if p.voters == 3 && (d.oneIn(2) || p.wants("lag")) {
+			deck = []squeeze{{victims: pick(d, leader, follower), leaves: aboveReserve, lags: true}}
+		}
 	}
 	s.squeezes = shuffled(d, deck)
 }
@@ -227,6 +231,8 @@ type pressure struct {
 	episode  int
 	keyBytes int // of each key of the bulk data, at least
 	machines []*machine
+	laggard  *machine // nil: none
+	endLag   func()
 }
 
 // limitSpace gives the members their small disks.
@@ -321,6 +327,10 @@ func (c *cluster) fill(b workload.Bulk, seed uint64) {
 func (c *cluster) fillUpToReserve(b workload.Bulk) {
 	p := &c.pressure
 	p.machines = c.resolveVictims()
+	if p.lags {
+		c.beginLag(b)
+		b.Bytes, b.Churn = c.plan.space.reserve, 0 // with the log, more than the victim has
+	}
 	spare := p.bytes(2<<20, 3<<20)
 	if c.plan.space.data == smallValues { // the tables must exceed the reserve
 		spare += 2 << 20
@@ -333,6 +343,30 @@ func (c *cluster) fillUpToReserve(b workload.Bulk) {
 		m.take(int64(c.plan.space.reserve+spare) - m.ballast())
 	}
 	c.fill(b, p.Uint64())
+}
+
+// beginLag lets a voter that is no victim miss writes. It returns on a link so slow that it
+// still lacks them when the quorum is checked.
+func (c *cluster) beginLag(b workload.Bulk) {
+	p := &c.pressure
+	voters := slices.DeleteFunc(allBut(c.members(), p.machines...), func(m *machine) bool { return m.role != voter })
+	if leads := c.leadership().machine; leads != nil {
+		voters = allBut(voters, leads)
+	}
+	m := pick(p.dice, voters...)
+	restart := m.stopAndWait(m.kill)
+	b.Churn = 0
+	c.fill(b, p.Uint64())
+	if p.oneIn(2) { // it needs a checkpoint
+		for _, other := range c.members() {
+			other.trimLog()
+		}
+	}
+	inward := slices.DeleteFunc(linksBetween([]*machine{m}, allBut(c.members(), m)), func(l host.Link) bool { return l.To != m.Machine })
+	m.logf("it lags")
+	p.laggard, p.endLag = m, host.Inject(host.LinkFault{Links: inward, ByteTime: time.Second / time.Duration(p.bytes(50<<10, 125<<10))})
+	restart()
+	time.Sleep(p.duration(time.Second, 5*time.Second))
 }
 
 // fillAndSqueeze takes the victims' space after the writes or between them, and again

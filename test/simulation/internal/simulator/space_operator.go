@@ -31,6 +31,9 @@ func (c *cluster) checkSpace() {
 	}
 	p := &c.pressure
 	c.checkQuorum()
+	if p.laggard != nil {
+		p.endLag()
+	}
 	c.checkShortMembers()
 	c.checkRelease()
 	c.checkGrowth()
@@ -92,7 +95,7 @@ func (c *cluster) roomyMajority() bool {
 func (c *cluster) checkQuorum() {
 	c.expect(ruleKeepsQuorum, func(ctx context.Context) error {
 		voters := slices.DeleteFunc(c.members(), func(m *machine) bool {
-			return m.role != voter || m.space.starved || m.space.takes > 0 && c.plan.voters > 1
+			return m.role != voter || m == c.pressure.laggard || m.space.starved || m.space.takes > 0 && c.plan.voters > 1
 		})
 		if len(voters) <= c.plan.voters/2 {
 			return nil

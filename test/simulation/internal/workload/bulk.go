@@ -3,6 +3,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -25,17 +26,19 @@ var bulkKeys = span{[]byte(BulkPrefix), []byte{BulkPrefix[0] + 1}}
 type Bulk struct {
 	Bytes      int // at most
 	Key, Value int // lengths; a key has at least 16 bytes
+	Batch      int // bytes of a request; zero: 64 KiB
 	Rate       int // bytes a second
 	Churn      int // percent of the writes that a delete follows
 }
-
-// bulkBatch is the size of a request of Fill.
-const bulkBatch = 64 << 10
 
 // In runs about space, the bulk data takes nearly all the time.
 func init() {
 	shapes["space"] = func(p *profile, _ *rand.Rand, _ uint64) {
 		p.filler, p.streams, p.width, p.snapshots, p.passwords = 0, 1, 4, false, false
+	}
+	shapes["endurance"] = func(p *profile, r *rand.Rand, round uint64) {
+		shapes["space"](p, r, round)
+		p.tighten()
 	}
 }
 
@@ -50,7 +53,7 @@ func (p *profile) tighten() {
 func (w *Workload) Fill(ctx context.Context, seed uint64, b Bulk) {
 	c := w.bulkClient(ctx, seed)
 	stays := c.chance(50)
-	puts := max(1, min(100, bulkBatch/(b.Key+b.Value)))
+	puts := max(1, min(100, cmp.Or(b.Batch, 64<<10)/(b.Key+b.Value)))
 	batch := puts * (b.Key + b.Value)
 	pause := time.Second * time.Duration(batch) / time.Duration(b.Rate)
 	for written := 0; written < b.Bytes && c.sleep(pause); {
