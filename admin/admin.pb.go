@@ -4036,9 +4036,10 @@ type Raft struct {
 	// served before a crash.
 	Replaying bool `protobuf:"varint,8,opt,name=replaying,proto3" json:"replaying,omitempty"`
 	// lagging is reported by the leader only. All other voters can commit now.
-	Lagging       []*Lag `protobuf:"bytes,9,rep,name=lagging,proto3" json:"lagging,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Lagging         []*Lag `protobuf:"bytes,9,rep,name=lagging,proto3" json:"lagging,omitempty"`
+	CheckpointBytes int64  `protobuf:"varint,10,opt,name=checkpoint_bytes,json=checkpointBytes,proto3" json:"checkpoint_bytes,omitempty"` // how much of the last checkpoint has arrived at this member
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Raft) Reset() {
@@ -4132,6 +4133,13 @@ func (x *Raft) GetLagging() []*Lag {
 		return x.Lagging
 	}
 	return nil
+}
+
+func (x *Raft) GetCheckpointBytes() int64 {
+	if x != nil {
+		return x.CheckpointBytes
+	}
+	return 0
 }
 
 // Lag describes a member that does not respond to the leader, or has not acknowledged
@@ -6882,7 +6890,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x129\n" +
 	"\n" +
 	"not_before\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tnotBefore\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\tR\x06serial\"\x87\x02\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\"\xb2\x02\n" +
 	"\x04Raft\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\x06R\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
@@ -6893,7 +6901,9 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"last_index\x18\a \x01(\x04R\tlastIndex\x12\x1c\n" +
 	"\treplaying\x18\b \x01(\bR\treplaying\x12-\n" +
-	"\alagging\x18\t \x03(\v2\x13.cleat.admin.v1.LagR\alagging\"}\n" +
+	"\alagging\x18\t \x03(\v2\x13.cleat.admin.v1.LagR\alagging\x12)\n" +
+	"\x10checkpoint_bytes\x18\n" +
+	" \x01(\x03R\x0fcheckpointBytes\"}\n" +
 	"\x03Lag\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1b\n" +
 	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12)\n" +

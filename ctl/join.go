@@ -22,7 +22,6 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/quorum"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -253,20 +252,17 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 	ctx, cancel := withOptionalTimeout(s.c.Context, s.c)
 	defer cancel()
 	calls := s.admin()
-	progressed, newest, received := time.Now(), uint64(0), int64(0)
+	progressed, furthest := time.Now(), joinPosition{}
 	for {
 		status, err := pollStatus(ctx, calls)
 		if err == nil && status.GetMemberId() == r.GetMemberId() {
 			if caughtUp(status) {
 				return !status.GetRaft().GetLearner(), nil
 			}
-			applied := status.GetRaft().GetApplied()
-			progress.set(int64(applied), int64(applied)+cluster.Lag(status, status))
-			if applied > newest && cluster.Lag(status, status) > 0 { // an idle cluster commits an entry per minute, which is no progress
-				progressed, newest = time.Now(), applied
-			}
-			if sent := quorum.Lag(r.GetMemberId(), quorum.Leader(status)).GetCheckpointBytes(); sent > received {
-				progressed, received = time.Now(), sent
+			applied := int64(status.GetRaft().GetApplied())
+			progress.set(applied, applied+cluster.Lag(status, status))
+			if furthest.advance(status) {
+				progressed = time.Now()
 			}
 		}
 		if ctx.Err() != nil || time.Since(progressed) > joinTimeout {
@@ -274,6 +270,23 @@ func (s *session) waitCaughtUp(r *admin.JoinResponse) (voter bool, err error) {
 		}
 		_ = backoff.Sleep(ctx, pollInterval)
 	}
+}
+
+// joinPosition is how far a joining member has come.
+type joinPosition struct {
+	applied         uint64
+	checkpointBytes int64
+}
+
+// advance reports whether the member is further than ever. An idle cluster commits an
+// entry per minute, which is no progress.
+func (p *joinPosition) advance(s *admin.StatusResponse) bool {
+	before := *p
+	if cluster.Lag(s, s) > 0 {
+		p.applied = max(p.applied, s.GetRaft().GetApplied())
+	}
+	p.checkpointBytes = max(p.checkpointBytes, s.GetRaft().GetCheckpointBytes())
+	return *p != before
 }
 
 // pollStatus has its own timeout, because a restarting member may not respond.

@@ -100,3 +100,21 @@ func TestMemberAddress_WithoutWhatCopyingAdds(t *testing.T) {
 		}
 	}
 }
+
+func TestJoinPosition_AdvancesWithEntriesAndCheckpoints(t *testing.T) {
+	var p joinPosition
+	for i, step := range []struct {
+		raft *admin.Raft
+		want bool
+	}{
+		{&admin.Raft{}, false},
+		{&admin.Raft{CheckpointBytes: 20}, true},
+		{&admin.Raft{CheckpointBytes: 10}, false}, // it began again
+		{&admin.Raft{Applied: 5, Commit: 9}, true},
+		{&admin.Raft{Applied: 10, Commit: 10}, false},
+	} {
+		if got := p.advance(&admin.StatusResponse{Raft: step.raft}); got != step.want {
+			t.Errorf("status %d: %t, want %t", i, got, step.want)
+		}
+	}
+}

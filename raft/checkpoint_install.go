@@ -12,7 +12,6 @@ import (
 	hraft "github.com/hashicorp/raft"
 
 	"github.com/cleatd/cleat/raft/internal/storage"
-	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
 // ReceiveCheckpoint prepares a checkpoint that another member has sent with
@@ -44,7 +43,8 @@ func (s *snapshotter) receiveCheckpoint(from uint64, state io.Reader) error {
 		return fmt.Errorf("raft: %s is installing another checkpoint", s.id)
 	}
 	start := time.Now()
-	state, abort := abortable(s.store.Log.LimitCheckpoint(notingReader{state, s.transport}))
+	s.received.Store(0)
+	state, abort := abortable(s.store.Log.LimitCheckpoint(notingReader{state, s}))
 	defer abort()
 	s.abortReceive.Store(&abort)
 	p, err := s.machine.PrepareCheckpoint(state)
@@ -81,16 +81,16 @@ func (s *snapshotter) checkSameHistory(from, index uint64) error {
 	return nil
 }
 
-// notingReader lets the sender of a checkpoint know that it is arriving.
+// notingReader lets the status and the sender know that a checkpoint is arriving.
 type notingReader struct {
-	from      io.Reader
-	transport *transport.Transport
+	from io.Reader
+	to   *snapshotter
 }
 
 func (r notingReader) Read(b []byte) (int, error) {
 	n, err := r.from.Read(b)
-	if n > 0 && r.transport != nil {
-		r.transport.NoteReceived()
+	if r.to.received.Add(int64(n)); n > 0 && r.to.transport != nil {
+		r.to.transport.NoteReceived()
 	}
 	return n, err
 }

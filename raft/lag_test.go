@@ -60,9 +60,13 @@ func TestEvacuation_SkipsAVoterThatLags(t *testing.T) {
 	c, drags := newSlowDiskCluster(t, func(o *Config) { o.ElectionTimeout = 4 * testElectionTimeout })
 	leader := c.leader()
 	full := c.others(leader.config.Member)[0]
+	for range 16 { // until it knows its latency
+		leader.write(t, fmt.Sprint(leader.Status().Last))
+		full.sync(t)
+	}
 	for id, d := range drags {
 		if id != full.config.Member {
-			d.set(nil, testElectionTimeout/4)
+			d.set(nil, testElectionTimeout/2)
 		}
 	}
 	full.SetSpace(Space{Measured: true, Margin: 1, Dispensable: true}) // its disk is the fastest
@@ -165,7 +169,7 @@ func TestCheckpoint_YieldsToTheReserve(t *testing.T) {
 				t.Helper()
 				eventually(t, func() error {
 					open := leader.snapshots.backlogs.oldestOpen()
-					if lags := leader.Lagging(); open <= first || c.members[2].snapshots.abortReceive.Load() == nil || len(lags) == 0 {
+					if open <= first || c.members[2].Status().CheckpointBytes == 0 {
 						return fmt.Errorf("the open checkpoint is at entry %d", open)
 					}
 					first = open

@@ -25,6 +25,7 @@ type snapshotter struct {
 	backlogs            backlogs
 	receiveSlot         chan struct{}          // holds one: a checkpoint is being received
 	abortReceive        atomic.Pointer[func()] // of the last checkpoint that was received
+	received            atomic.Int64           // its bytes
 	incomingCheckpoints inFlight               // calls of ReceiveCheckpoint
 }
 

@@ -20,16 +20,18 @@ type Status struct {
 	// it was started. It ends, for good, when they are applied again or
 	// AwaitReadIndex succeeds. Both need a leader.
 	Replaying bool
+	// CheckpointBytes is how much of the last checkpoint has arrived at this member.
+	CheckpointBytes int64
 }
 
 // Status never waits.
 func (n *Node) Status() Status {
 	s := n.status()
-	s.Replaying = n.replay.replaying()
+	s.Replaying, s.CheckpointBytes = n.replay.replaying(), n.snapshots.received.Load()
 	return s
 }
 
-// status returns every field except Replaying.
+// status returns every field except the last two.
 func (c *core) status() Status {
 	_, leader := c.raft.LeaderWithID()
 	s := Status{
