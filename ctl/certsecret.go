@@ -218,14 +218,15 @@ func (t *secretTarget) due(ctx context.Context, s *session, files map[string][]b
 }
 
 // certificateDue reports whether a Secret needs another certificate: it has none of the
-// user, an expired one, or one from before the given time.
+// user, one that is not valid now, or one from before the given time.
 func certificateDue(text []byte, user string, oldest time.Time) bool {
 	block, _ := pem.Decode(text)
 	if block == nil {
 		return true
 	}
 	leaf, err := x509.ParseCertificate(block.Bytes)
-	return err != nil || leaf.Subject.CommonName != user || leaf.NotBefore.Before(oldest) || time.Now().After(leaf.NotAfter)
+	now := time.Now()
+	return err != nil || leaf.Subject.CommonName != user || leaf.NotBefore.Before(oldest) || now.Before(leaf.NotBefore) || now.After(leaf.NotAfter)
 }
 
 // followsCA reports whether a chain has the intermediate that issues now, and a bundle

@@ -159,6 +159,11 @@ func TestCertificateDue_ByAgeAndUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	template.NotBefore, template.NotAfter = now.AddDate(1, 0, 0), now.AddDate(1, 0, 7)
+	if der, err = x509.CreateCertificate(rand.Reader, template, template, key.Public(), key); err != nil {
+		t.Fatal(err)
+	}
+	future := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	for name, c := range map[string]struct {
 		text []byte
 		user string
@@ -167,6 +172,7 @@ func TestCertificateDue_ByAgeAndUser(t *testing.T) {
 	}{
 		"a fresh one":       {text, "app", 2 * time.Hour, false},
 		"an old one":        {text, "app", time.Minute, true},
+		"a future one":      {future, "app", 2 * time.Hour, true},
 		"one of another":    {text, "other", 2 * time.Hour, true},
 		"none":              {nil, "app", 2 * time.Hour, true},
 		"a damaged one":     {text[:80], "app", 2 * time.Hour, true},
