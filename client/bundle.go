@@ -217,10 +217,10 @@ func (b *Bundle) RenewAt() time.Time {
 }
 
 // lifetime starts when the certificate was received. Its NotBefore is earlier, for
-// machines whose clock is behind.
+// machines whose clock is behind. A receipt after the expiry was read from a wrong clock.
 func (b *Bundle) lifetime(leaf *x509.Certificate) (issued time.Time, life time.Duration) {
 	issued = leaf.NotBefore
-	if a, err := b.info(); err == nil && a.Serial == leaf.SerialNumber.String() && a.Issued.After(issued) {
+	if a, err := b.info(); err == nil && a.Serial == leaf.SerialNumber.String() && a.Issued.After(issued) && a.Issued.Before(leaf.NotAfter) {
 		issued = a.Issued
 	}
 	return issued, leaf.NotAfter.Sub(issued)

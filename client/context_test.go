@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -157,6 +158,24 @@ func TestBundleRenewal_TimesAreSpread(t *testing.T) {
 	}
 	if len(moments) < 10 {
 		t.Errorf("%d different times for 20 certificates", len(moments))
+	}
+}
+
+func TestBundleRenewal_PrecedesTheExpiryIfTheClockWasAhead(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	b, _ := bundle(t, "prod", "alice")
+	leaf := b.Certificate()
+	about, err := b.info()
+	if err != nil {
+		t.Fatal(err)
+	}
+	about.Serial, about.Issued = leaf.SerialNumber.String(), leaf.NotAfter.Add(time.Hour)
+	text, _ := json.Marshal(about)
+	if err := os.WriteFile(filepath.Join(b.Dir(), infoFile), text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if !b.RenewAt().Before(leaf.NotAfter) {
+		t.Errorf("renewal at %v, expiry at %v", b.RenewAt(), leaf.NotAfter)
 	}
 }
 
