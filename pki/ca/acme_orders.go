@@ -15,13 +15,14 @@ import (
 
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // An order is one record with its authorizations and challenges. It is created by
 // one commit, and any member changes it by compare-and-swap:
 //
 //	pki/acme_orders:          <order>  ->  orderRecord, in JSON
-//	pki/acme_account_orders:  <account> "/" <order>  ->  nothing
+//	pki/acme_account_orders:  <account> "/" <order>  ->  its expiry, RFC 3339; empty from earlier versions
 //
 // The n-th authorization of an order has the id <order>-<n>, and its m-th challenge
 // <order>-<n>-<m>. An unfinished order expires after an hour. Its record is deleted
@@ -135,7 +136,7 @@ func (t *acmeDatabase) checkMemberNames(ctx context.Context, ids []acme.Identifi
 // CreateOrder writes the order with its authorizations and challenges.
 func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
 	now := time.Now().UTC().Truncate(time.Second)
-	recent, err := t.ledger.List(ctx, accountOrdersBucket, []byte(o.AccountID+"/"))
+	recent, err := t.recentOrders(ctx, o.AccountID)
 	if err != nil {
 		return err
 	}
@@ -152,9 +153,31 @@ func (t *acmeDatabase) CreateOrder(ctx context.Context, o *acme.Order) error {
 	}
 	op := record.op(o.ID, nil)
 	_, err = t.ledger.Commit(ctx, []pki.Op{op, {
-		Bucket: accountOrdersBucket, Key: []byte(o.AccountID + "/" + o.ID), Value: []byte{}, Expires: o.ExpiresAt,
+		Bucket: accountOrdersBucket, Key: []byte(o.AccountID + "/" + o.ID), Value: []byte(o.ExpiresAt.Format(time.RFC3339)), Expires: o.ExpiresAt,
 	}})
 	return err
+}
+
+// recentOrders returns the ids of the orders that an account has created in the last
+// orderTTL.
+func (t *acmeDatabase) recentOrders(ctx context.Context, account string) ([]string, error) {
+	items, err := t.ledger.List(ctx, accountOrdersBucket, []byte(account+"/"))
+	if err != nil {
+		return nil, err
+	}
+	var ids []string
+	for _, item := range items {
+		id := strings.TrimPrefix(string(item.Key), account+"/")
+		expires, err := time.Parse(time.RFC3339, string(item.Value))
+		if err != nil {
+			r, _, _ := t.readOrder(ctx, id) // an order that cannot be read does not count
+			expires = r.Expires
+		}
+		if left := time.Until(expires); left > 0 && left <= orderTTL+profile.MaxClockDifference {
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
 }
 
 func (r orderRecord) op(id string, old []byte) pki.Op {
@@ -228,14 +251,13 @@ func (t *acmeDatabase) UpdateOrder(ctx context.Context, o *acme.Order) error {
 
 // GetOrdersByAccountID returns the account's pending orders.
 func (t *acmeDatabase) GetOrdersByAccountID(ctx context.Context, account string) ([]string, error) {
-	items, err := t.ledger.List(ctx, accountOrdersBucket, []byte(account+"/"))
+	recent, err := t.recentOrders(ctx, account)
 	if err != nil {
 		return nil, err
 	}
 	ids := []string{}
-	for _, item := range items {
-		id := strings.TrimPrefix(string(item.Key), account+"/")
-		if r, _, err := t.readOrder(ctx, id); err == nil && r.Status == acme.StatusPending && time.Now().Before(r.Expires) {
+	for _, id := range recent {
+		if r, _, err := t.readOrder(ctx, id); err == nil && r.Status == acme.StatusPending {
 			ids = append(ids, id)
 		}
 	}

@@ -7,9 +7,11 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/smallstep/certificates/acme"
 	"go.step.sm/crypto/jose"
@@ -72,6 +74,39 @@ func TestACMEOrders_OfOneAccountDoNotConflict(t *testing.T) {
 	}
 	if n := servers[0].ledger.count(t, accountOrdersBucket); len(want) != 2 || n != 2 {
 		t.Errorf("the account has %d orders, want those of %q", n, want)
+	}
+}
+
+// The ledger keeps expired items after a downtime, or if a clock was wrong.
+func TestACMEOrders_AreLimitedByTheTimeOfDay(t *testing.T) {
+	s := cluster(t, 1, local(t))[0]
+	for name, c := range map[string]struct {
+		expiresIn        time.Duration
+		unstamped, limit bool // unstamped: an earlier version wrote the index
+	}{
+		"recent":            {expiresIn: orderTTL, limit: true},
+		"expired":           {expiresIn: -time.Minute},
+		"from the future":   {expiresIn: 24 * time.Hour},
+		"recent unstamped":  {expiresIn: orderTTL, unstamped: true, limit: true},
+		"expired unstamped": {expiresIn: -time.Minute, unstamped: true},
+	} {
+		tables, account := s.acmeDatabase(), newAccount(t, s)
+		record := orderRecord{Format: orderFormat, Account: account, Expires: time.Now().Add(c.expiresIn)}
+		var ops []pki.Op
+		for i := range maxOrders {
+			id := fmt.Sprint(account, i)
+			index := pki.Op{Bucket: accountOrdersBucket, Key: []byte(account + "/" + id), Value: []byte{}}
+			if !c.unstamped {
+				index.Value = []byte(record.Expires.Format(time.RFC3339))
+			}
+			ops = append(ops, record.op(id, nil), index)
+		}
+		if _, err := tables.ledger.Commit(t.Context(), ops); err != nil {
+			t.Fatal(err)
+		}
+		if err := tables.CreateOrder(t.Context(), &acme.Order{AccountID: account}); (err != nil) != c.limit {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 

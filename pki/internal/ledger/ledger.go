@@ -35,6 +35,7 @@ var (
 )
 
 // Ledger is the replicated storage of the CA. Nobody else writes to its buckets.
+// An item can outlive its expiry by any time, so no validity or limit may rely on that.
 type Ledger interface {
 	// Get returns the current value, or nil if there is none. It is linearizable.
 	Get(ctx context.Context, bucket string, key []byte) ([]byte, error)
