@@ -68,7 +68,7 @@ type Config struct {
 	FetchClusterKey func(context.Context, ClusterKeyRequest) ([]byte, error)
 
 	// ConfirmedTime returns the latest time that has certainly passed if the time of day is
-	// now. A rotation waits for certificates and tokens to expire by it. Nil: now.
+	// now. Rotations and revocations count certificates and tokens as expired by it. Nil: now.
 	ConfirmedTime func(now time.Time) time.Time
 
 	Ledger     Ledger
@@ -163,7 +163,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	})
 	a.tokens = token.NewTable(c.Ledger, currentCA{a}, a.audit)
 	a.oneTime = token.NewOneTime(c.Ledger, currentCA{a}, a.audit)
-	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit)
+	a.issued = revocation.NewRegistry(c.Ledger, currentCA{a}, a.audit, c.ConfirmedTime)
 	a.crls = revocation.NewPublisher(a.issued, c.Replica, revocation.Removals{Has: c.Removed, Changed: c.RemovedChanged}, c.Logger)
 	if a.revoked, err = revocation.OpenSet(c.Dir, c.Replica, c.Logger); err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
@@ -44,6 +45,26 @@ func TestRevocation_RefusesBadRequests(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}
 	}
+}
+
+func TestRevocation_SkipsNoCertificateWhileTheClockIsAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, began := configWithReplica(t), time.Now()
+		c.MemberTTL, c.ConfirmedTime = time.Hour, func(time.Time) time.Time { return began }
+		a := open(t, c)
+		issueFor(t, a, "alice", 4*time.Hour)
+		issueFor(t, a, "alice", 24*time.Hour)
+		pass(8 * time.Hour)
+		if done, err := a.Revoke(t.Context(), RevokeRequest{Which: "alice"}); err != nil || len(done) != 2 {
+			t.Errorf("revoked %d of 2 certificates: %v", len(done), err)
+		}
+		if err := a.RevokeMember(t.Context(), c.MemberID); err != nil {
+			t.Fatal(err)
+		}
+		if left, err := a.ListIssued(t.Context(), func(i IssuedCertificate) bool { return i.Revoked == nil }); err != nil || len(left) != 0 {
+			t.Errorf("%d certificates are not revoked: %v", len(left), err)
+		}
+	})
 }
 
 func TestRevocation_KeepsTheFirstTimeAndReason(t *testing.T) {

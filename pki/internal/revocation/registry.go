@@ -94,13 +94,17 @@ type Revocation struct {
 // Registry is the certificates and revocations in the ledger. It is safe for concurrent
 // use.
 type Registry struct {
-	ledger ledger.Ledger
-	ca     CA
-	audit  *audit.Log
+	ledger    ledger.Ledger
+	ca        CA
+	audit     *audit.Log
+	confirmed func(now time.Time) time.Time
 }
 
-// NewRegistry returns the registry in the ledger.
-func NewRegistry(l ledger.Ledger, ca CA, log *audit.Log) *Registry { return &Registry{l, ca, log} }
+// NewRegistry returns the registry in the ledger. Confirmed returns the latest time that has
+// certainly passed; a revocation skips only certificates that have expired by it.
+func NewRegistry(l ledger.Ledger, ca CA, log *audit.Log, confirmed func(now time.Time) time.Time) *Registry {
+	return &Registry{l, ca, log, confirmed}
+}
 
 // List returns the certificates that match, by expiry. A nil fits matches all.
 func (g *Registry) List(ctx context.Context, fits func(IssuedCertificate) bool) ([]IssuedCertificate, error) {

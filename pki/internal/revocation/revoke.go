@@ -92,7 +92,8 @@ func (g *Registry) Revoke(ctx context.Context, r RevokeRequest) ([]IssuedCertifi
 			return nil, err
 		}
 		now := time.Now()
-		good := slices.DeleteFunc(found, func(i IssuedCertificate) bool { return now.After(i.NotAfter) })
+		passed := g.confirmed(now)
+		good := slices.DeleteFunc(found, func(i IssuedCertificate) bool { return passed.After(i.NotAfter) })
 		if len(good) == 0 {
 			return nil, fmt.Errorf("%w: nobody accepts it any more, so there is nothing to revoke", ErrCertificateExpired)
 		}
@@ -174,7 +175,8 @@ func (g *Registry) RevokeMember(ctx context.Context, member uint64) error {
 func (g *Registry) revokeMatching(ctx context.Context, fits func(IssuedCertificate) bool) error {
 	for range ledger.MaxAttempts {
 		now := time.Now()
-		found, err := g.List(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && now.Before(i.NotAfter) && fits(i) })
+		passed := g.confirmed(now)
+		found, err := g.List(ctx, func(i IssuedCertificate) bool { return i.Revoked == nil && passed.Before(i.NotAfter) && fits(i) })
 		if err != nil {
 			return err
 		}
