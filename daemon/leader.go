@@ -38,6 +38,7 @@ const (
 
 	// collectUptime is the uptime until which a cluster deletes no records. Before, a single
 	// wrong reading of the clock, as at a restore or an upgrade, would confirm itself.
+	// The confirmed time has no such guard: a rotation would wait a day with a right clock.
 	collectUptime = 24 * time.Hour
 )
 

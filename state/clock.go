@@ -15,8 +15,8 @@ import (
 // measured since the last update. Time in which no member runs, and a little at each
 // restart, is not counted, so the uptime never advances faster than true time.
 //
-// The count is one item of the ledger, which older versions store like any other. It
-// also has two histories:
+// The count is one item of the ledger, which older versions store like any other. An
+// update has the old and the new value, up to about 15 KB. The item also has two histories:
 //
 //   - Marks say which revision was current at an uptime. They give the age of revisions.
 //   - Epochs are readings of the time of day, minus the uptime. Each one predicts the
