@@ -31,6 +31,9 @@ func (s *entrySizes) remove(first, last uint64) {
 		n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index >= first })
 		s.marks = s.marks[:n]
 		s.last = min(s.last, first-1)
+		for i := range s.marks { // total never falls, and the removed bytes must not count after any mark
+			s.marks[i].total += s.total - s.marks[n-1].total
+		}
 		return
 	}
 	n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index >= last })

@@ -2,7 +2,10 @@
 
 package storage
 
-import "testing"
+import (
+	"math"
+	"testing"
+)
 
 func TestEntrySizes_CountNewest(t *testing.T) {
 	var s entrySizes
@@ -23,5 +26,22 @@ func TestEntrySizes_CountNewest(t *testing.T) {
 	s.add(98, 1)
 	if s.last != 98 {
 		t.Errorf("last %d, want 98", s.last)
+	}
+}
+
+// A follower would wait forever for the application of bytes that it no longer has.
+func TestEntrySizes_ForgetEntriesThatALeaderReplaces(t *testing.T) {
+	for _, before := range []int64{1, markBytes} {
+		var s entrySizes
+		s.add(1, before)
+		s.add(2, 100*markBytes)
+		s.remove(2, 2)
+		s.add(2, 1)
+		s.add(3, 1)
+		for index := range uint64(3) {
+			if got := s.indexAfter(index, 2*markBytes); got != math.MaxUint64 {
+				t.Errorf("the entries from %d to %d are too large", index+1, got)
+			}
+		}
 	}
 }
