@@ -71,7 +71,7 @@ type quorumWatch struct {
 // status looks the same. Members that were held leave in the order of their IDs, so that
 // the later one sees the earlier one stop.
 func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
-	leader := quorum.Leader(own)
+	lagging := quorum.ReportOrEstimate(own)
 	var voters, joining, rank, up, current int // the last two count only other voters
 	voting := false
 	for _, m := range own.GetMembers() {
@@ -89,7 +89,7 @@ func (q *quorumWatch) needs(own *admin.StatusResponse) bool {
 		case m.GetId() == own.GetMemberId():
 			voting = true
 		case s == nil || s.GetSpace().GetStalled():
-		case leader == nil || !quorum.CanCommit(s, leader): // only a leader knows who lags
+		case !quorum.CanCommit(s, lagging):
 			up++
 		default:
 			up++

@@ -19,7 +19,7 @@ import (
 
 // scriptedStatus reports one state of the cluster for each call. A state has a letter for
 // each member, by default this one first: u is up, d down, b lagging, l a learner, L a
-// permanent one, a announced. The first u leads, and none if the state has an e, which is up. An empty state is a failed call.
+// permanent one, a announced. With an e, whose log is short, no leader reports who lags. An empty state is a failed call.
 type scriptedStatus struct {
 	admin.AdminClient
 	states []string
@@ -34,17 +34,20 @@ func (s *scriptedStatus) Status(context.Context, *admin.StatusRequest, ...grpc.C
 	if s.states = s.states[1:]; state == "" {
 		return nil, context.DeadlineExceeded
 	}
-	own, raft := &admin.StatusResponse{MemberId: s.self}, &admin.Raft{Leader: uint64(strings.IndexByte(state, 'u'))}
+	own, report := &admin.StatusResponse{MemberId: s.self, Raft: &admin.Raft{Commit: 10}}, new(admin.LagReport)
 	if strings.Contains(state, "e") {
-		raft.Leader = math.MaxUint64
+		report = nil
 	}
 	for id, letter := range state {
 		m := &admin.MemberStatus{Id: uint64(id), Learner: letter == 'l' || letter == 'L', LearnerForGood: letter == 'L', Announced: letter == 'a'}
 		if letter != 'd' && letter != 'a' {
-			m.Status = &admin.StatusResponse{MemberId: m.Id, Raft: raft}
+			m.Status = &admin.StatusResponse{MemberId: m.Id, Raft: &admin.Raft{LastIndex: 10, LagReport: report}}
 		}
-		if letter == 'b' {
-			raft.Lagging = append(raft.Lagging, &admin.Lag{Member: m.Id})
+		switch letter {
+		case 'b':
+			report.Members = append(report.Members, &admin.Lag{Member: m.Id})
+		case 'e':
+			m.Status.Raft.LastIndex = 5
 		}
 		own.Members = append(own.Members, m)
 	}
@@ -61,7 +64,7 @@ func TestWaitWhileNeeded_UntilTheQuorumCanSpareTheMember(t *testing.T) {
 		"one of three returns":        {states: []string{"udu", "udu", "ubu", "uuu"}, pods: 3},
 		"it needs a snapshot":         {states: []string{"udu", "ubu", "ubu", "uuu"}, pods: 3},
 		"the only other is behind":    {states: []string{"udb", "uuu"}, pods: 3},
-		"an election hides who lags":  {states: []string{"udu", "ueu", "uuu"}, pods: 3},
+		"no leader reports who lags":  {states: []string{"udu", "ueu", "uuu"}, pods: 3},
 		"one of three is replaced":    {states: []string{"udu", "uu", "uua", "uul", "uuu"}, pods: 3},
 		"one status is missing":       {states: []string{"udu", "udd", "udu", "uuu"}, pods: 3},
 		"the third was removed":       {states: []string{"uu", "uua", "uul", "uuu"}, pods: 3},

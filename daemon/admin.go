@@ -34,7 +34,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
-			s.Raft.Lagging = m.view.Lagging()
+			s.Raft.LagReport = m.view.LagReport()
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),

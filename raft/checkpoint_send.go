@@ -139,7 +139,7 @@ var (
 // watchCheckpoint returns why the transfer of the checkpoint at an index must stop, or nil
 // when ctx is done.
 //
-// A checkpoint pins the log after it and the files that have become obsolete since. Below
+// A checkpoint pins the entries applied after it, and the files that have become obsolete since. Below
 // the reserve it yields, unless that would free too little to matter. The next one begins
 // by pinning nothing, so it arrives if the cluster commits nothing without its receiver.
 func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index uint64) error {
@@ -156,7 +156,7 @@ func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index 
 		}
 		space := log.Space()
 		byOthers = min(byOthers, space.Pinned)
-		pinned := log.BytesAfter(index) + space.Pinned - byOthers
+		pinned := log.BytesAfter(index) - log.BytesAfter(s.progress.applied.Load()) + space.Pinned - byOthers
 		if space.Measured && space.Spare < 0 && pinned > max(min(-space.Spare, space.Margin), minStepBytes) {
 			return errPinned
 		}

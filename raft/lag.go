@@ -15,8 +15,8 @@ import (
 
 // Which voters can commit now.
 //
-// A member lags if it does not respond, or has not acknowledged an entry within two
-// election timeouts of its commit. The cause does not matter: a slow link, a checkpoint, a
+// A member lags if it does not respond, or has not acknowledged an entry that the leader
+// has had for two election timeouts. The cause does not matter: a slow link, a checkpoint, a
 // full disk or backpressure. All other voters can commit now. Only the leader knows, so
 // whoever counts a majority or picks a successor asks it, or reads its status.
 
@@ -30,11 +30,12 @@ type Lag struct {
 	Losing bool
 }
 
-// Lagging returns the voters and learners that lag, and nil unless this member leads. It
-// never waits.
-func (n *Node) Lagging() []Lag {
-	if n.transport == nil || n.raft.State() != hraft.Leader {
-		return nil
+// Lagging returns the voters and learners that lag. Only a member that has led for two
+// election timeouts knows them. It never waits.
+func (n *Node) Lagging() (lags []Lag, known bool) {
+	l, _ := n.leadership.current()
+	if n.transport == nil || l == nil || time.Since(l.began) < n.lagTimeout() {
+		return nil, false
 	}
 	var others []hraft.ServerID
 	for _, s := range n.configuration().Servers {
@@ -42,22 +43,21 @@ func (n *Node) Lagging() []Lag {
 			others = append(others, s.ID)
 		}
 	}
-	var lags []Lag
 	found := n.transport.Lagging(n.raft.CurrentTerm(), others)
 	for _, id := range others {
 		if l, ok := found[id]; ok {
 			lags = append(lags, Lag{memberOf(id), l.LogBytes, l.CheckpointBytes, l.Losing})
 		}
 	}
-	return lags
+	return lags, true
 }
 
-// lagTimeout is how long a member may take to acknowledge a committed entry.
+// lagTimeout is how long a member may take to acknowledge an entry.
 func (c *core) lagTimeout() time.Duration { return transport.LagTimeouts * c.config.ElectionTimeout }
 
 // ableVoters returns the other voters that can commit now, those with the most entries first.
 // It is for steps that cannot be taken back, so it does not rely on the past: the voters
-// must respond to a call, and have all that is committed. It waits up to lagTimeout for
+// must respond to a call, and have this leader's whole log. It waits up to lagTimeout for
 // want of them. Only those for which eligible returns true count.
 func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.ServerID) bool) (able []hraft.ServerID, responding int) {
 	var candidates []hraft.ServerID
@@ -71,11 +71,11 @@ func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.Ser
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.lagTimeout())
 	defer cancel()
-	term, commit := c.raft.CurrentTerm(), c.commitIndex()
-	_ = c.transport.AwaitReplicated(ctx, term, commit, want, candidates...) // the caller counts the result
+	term, last := c.raft.CurrentTerm(), c.raft.LastIndex()
+	_ = c.transport.AwaitReplicated(ctx, term, last, want, candidates...) // the caller counts the result
 	match := map[hraft.ServerID]uint64{}
 	for _, id := range candidates {
-		if match[id] = c.transport.MatchIndex(id, term); match[id] >= commit {
+		if match[id] = c.transport.MatchIndex(id, term); match[id] >= last {
 			able = append(able, id)
 		}
 	}

@@ -3,12 +3,14 @@
 package raft
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -16,10 +18,11 @@ func awaitLagging(t *testing.T, leader *member, want ...uint64) {
 	t.Helper()
 	eventually(t, func() error {
 		var got []uint64
-		for _, l := range leader.Lagging() {
+		lags, known := leader.Lagging()
+		for _, l := range lags {
 			got = append(got, l.Member)
 		}
-		if !slices.Equal(got, want) {
+		if !known || !slices.Equal(got, want) {
 			return fmt.Errorf("members %v lag, want %v", got, want)
 		}
 		return nil
@@ -54,6 +57,37 @@ func TestLagging_NamesMembersThatCannotCommit(t *testing.T) {
 
 	c.kill(2) // it has every entry
 	awaitLagging(t, leader, 2)
+}
+
+// A full member must learn that the quorum needs it.
+func TestLagging_NamesAVoterForWhichCommitsWait(t *testing.T) {
+	var gate sync.RWMutex
+	c := newCluster(t)
+	c.with = func(o *Config) { o.ElectionTimeout = 4 * testElectionTimeout }
+	leader := c.start(1)
+	c.start(2, entriesWaitFor(&gate))
+	if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
+		t.Fatal(err)
+	}
+	c.promote(2)
+	awaitLagging(t, leader)
+	var proposal sync.WaitGroup
+	defer proposal.Wait()
+	gate.Lock()
+	defer gate.Unlock()
+	proposal.Go(func() { _, _ = leader.Propose(timeout(t), []byte("x")) }) // its outcome does not matter
+	awaitLagging(t, leader, 2)
+}
+
+// Every member would seem to lag, and a cluster with one full disk would refuse writes.
+func TestLagging_IsUnknownToANewLeader(t *testing.T) {
+	c := newCluster(t)
+	c.with = func(o *Config) { o.ElectionTimeout = time.Hour }
+	leader := c.start(1)
+	leader.write(t, "x")
+	if lags, known := leader.Lagging(); known {
+		t.Errorf("it reports %v", lags)
+	}
 }
 
 func TestEvacuation_SkipsAVoterThatLags(t *testing.T) {
@@ -96,6 +130,23 @@ func TestProgress_KeepsASlowMessageFromTimingOut(t *testing.T) {
 	})
 }
 
+func TestProgress_KeepsTheLeaderWhoseHeartbeatsWaitBehindATransfer(t *testing.T) {
+	c := newCluster(t)
+	c.slots, c.queue = time.Tick(20*time.Millisecond), 2*testElectionTimeout
+	leader := c.start(1)
+	c.join(2)
+	c.promote(2)
+	for attempt := 0; ; attempt++ { // a busy machine may cost a leadership, but not each one
+		_, err := leader.Propose(timeout(t), fmt.Appendf(nil, "%d%s", attempt, strings.Repeat("x", 128*slotBytes)))
+		if err == nil {
+			return
+		}
+		if attempt == 5 {
+			t.Fatal(err)
+		}
+	}
+}
+
 const testUnappliedBytes = 2 * entryBytes
 
 // checkUnapplied waits until the leader has noticed that a blocked member takes nothing more.
@@ -103,7 +154,7 @@ func checkUnapplied(t *testing.T, leader, m *member) {
 	t.Helper()
 	leader.write(t, "last")
 	eventually(t, func() error {
-		if len(leader.Lagging()) == 0 && m.Status().Commit < leader.Status().Commit || m.Status().Commit == 0 {
+		if lags, _ := leader.Lagging(); len(lags) == 0 && m.Status().Commit < leader.Status().Commit || m.Status().Commit == 0 {
 			return errors.New("the member still takes entries")
 		}
 		return nil
@@ -181,4 +232,25 @@ func TestCheckpoint_YieldsToTheReserve(t *testing.T) {
 			awaitNewer()
 		})
 	}
+}
+
+// A newer checkpoint would pin these entries too, and the quorum may need its receiver.
+func TestCheckpoint_DoesNotYieldForUnappliedEntries(t *testing.T) {
+	m := open(t, t.TempDir(), func(c *Config) { c.ElectionTimeout = 10 * time.Millisecond })
+	m.write(t, "x")
+	index := m.Status().Applied
+	entered, release := m.state.block()
+	var proposal sync.WaitGroup
+	defer proposal.Wait()
+	defer release()
+	proposal.Go(func() { _, _ = m.Propose(timeout(t), make([]byte, 8*entryBytes)) }) // its outcome does not matter
+	<-entered
+	m.SetSpace(Space{Measured: true, Spare: -1, Room: 1 << 30})
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := m.snapshots.watchCheckpoint(ctx, new(leadership), index); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -89,7 +89,7 @@ func (n *Node) evacuate() {
 	ctx, cancel := context.WithTimeout(n.callCtx, 4*n.config.ElectionTimeout)
 	defer cancel()
 	own := n.store.Log.MeanWriteLatency()
-	lagging := n.Lagging()
+	lagging, _ := n.Lagging() // the transfer checks again
 	for id := range n.lastIndexes(ctx) {
 		if id == n.id || slices.ContainsFunc(lagging, func(l Lag) bool { return l.Member == memberOf(id) }) {
 			continue

@@ -163,7 +163,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 
 // lag reports a member that responds, but is behind.
 func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusResponse) {
-	lag, state := quorum.Lag(own.GetMemberId(), quorum.Leader(s)), ""
+	lag, state := quorum.Lag(own.GetMemberId(), quorum.Report(s)), ""
 	if sent := lag.GetCheckpointBytes(); sent > 0 {
 		state = ": " + humanize.Bytes(uint64(sent)) + " of a checkpoint were sent to it"
 	} else if lacks := lag.GetLogBytes(); lacks > 0 {
@@ -326,7 +326,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 			short = append(short, cluster.Name(s, m.GetId()))
 		case m.GetStatus() == nil:
 			down++
-		case quorum.CanCommit(m.GetStatus(), quorum.Leader(s)):
+		case quorum.CanCommit(m.GetStatus(), quorum.Report(s)):
 			roomy++
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/quorum"
 )
 
 // healthyCluster is a cluster of three without problems.
@@ -48,7 +47,9 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		}
 		panic("there is no third")
 	}
-	lag := func(s *admin.StatusResponse, l *admin.Lag) { quorum.Leader(s).Raft.Lagging = []*admin.Lag{l} }
+	lag := func(s *admin.StatusResponse, l *admin.Lag) {
+		s.Members[0].Status.Raft.LagReport = &admin.LagReport{Members: []*admin.Lag{l}}
+	}
 	for name, c := range map[string]struct {
 		spoil func(*admin.StatusResponse)
 		want  string // grade, text and a part of the remedy; empty: no finding

@@ -7,15 +7,15 @@ package quorum
 
 import "github.com/cleatd/cleat/admin"
 
-// CanCommit reports whether a member would acknowledge a new entry at once. A status is
-// nil if its member does not respond. Leaders of older versions report no lag.
-func CanCommit(member, leader *admin.StatusResponse) bool {
-	return member != nil && !member.GetSpace().GetStalled() && Lag(member.GetMemberId(), leader) == nil
+// CanCommit reports whether a member would acknowledge a new entry at once. Its status is
+// nil if it does not respond.
+func CanCommit(member *admin.StatusResponse, report *admin.LagReport) bool {
+	return member != nil && !member.GetSpace().GetStalled() && Lag(member.GetMemberId(), report) == nil
 }
 
-// Lag returns the leader's report on a member that lags, or nil.
-func Lag(member uint64, leader *admin.StatusResponse) *admin.Lag {
-	for _, lag := range leader.GetRaft().GetLagging() {
+// Lag returns the report's item on a member that lags, or nil.
+func Lag(member uint64, report *admin.LagReport) *admin.Lag {
+	for _, lag := range report.GetMembers() {
 		if lag.GetMember() == member {
 			return lag
 		}
@@ -23,13 +23,29 @@ func Lag(member uint64, leader *admin.StatusResponse) *admin.Lag {
 	return nil
 }
 
-// Leader returns the leader's status from one that has those of all members, or nil. Of
-// two members that claim to lead, it is the one with the higher term.
-func Leader(s *admin.StatusResponse) (leader *admin.StatusResponse) {
+// Report returns the newest report in a status that has those of all members. It is nil
+// during an election and just after it, and under a leader of an older version.
+func Report(s *admin.StatusResponse) *admin.LagReport {
+	var newest *admin.Raft
 	for _, m := range s.GetMembers() {
-		if r := m.GetStatus().GetRaft(); r != nil && r.GetLeader() == m.GetId() && r.GetTerm() >= leader.GetRaft().GetTerm() {
-			leader = m.GetStatus()
+		if r := m.GetStatus().GetRaft(); r.GetLagReport() != nil && r.GetTerm() >= newest.GetTerm() {
+			newest = r
 		}
 	}
-	return leader
+	return newest.GetLagReport()
+}
+
+// ReportOrEstimate is Report, or else lists those that lack what the member of s knew to be
+// committed before it asked them. That may include one which is only a moment behind.
+func ReportOrEstimate(s *admin.StatusResponse) *admin.LagReport {
+	if report := Report(s); report != nil {
+		return report
+	}
+	estimate := new(admin.LagReport)
+	for _, m := range s.GetMembers() {
+		if r := m.GetStatus().GetRaft(); r.GetReplaying() || max(r.GetLastIndex(), r.GetApplied()) < s.GetRaft().GetCommit() {
+			estimate.Members = append(estimate.Members, &admin.Lag{Member: m.GetId()})
+		}
+	}
+	return estimate
 }

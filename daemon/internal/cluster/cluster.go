@@ -128,13 +128,17 @@ func (v View) HasOtherVoters() bool {
 	return slices.ContainsFunc(v.Node.Members(), func(m raft.Member) bool { return !m.Learner && m.ID != v.Self })
 }
 
-// Lagging returns the members that lag, as the status reports them; nil unless this one leads.
-func (v View) Lagging() []*admin.Lag {
-	var lags []*admin.Lag
-	for _, l := range v.Node.Lagging() {
-		lags = append(lags, &admin.Lag{Member: l.Member, LogBytes: l.LogBytes, CheckpointBytes: l.CheckpointBytes, Losing: l.Losing})
+// LagReport returns the members that lag, or nil if this one does not know them.
+func (v View) LagReport() *admin.LagReport {
+	lags, known := v.Node.Lagging()
+	if !known {
+		return nil
 	}
-	return lags
+	report := new(admin.LagReport)
+	for _, l := range lags {
+		report.Members = append(report.Members, &admin.Lag{Member: l.Member, LogBytes: l.LogBytes, CheckpointBytes: l.CheckpointBytes, Losing: l.Losing})
+	}
+	return report
 }
 
 // MemberName returns the member's name, or its ID if the name is unknown.

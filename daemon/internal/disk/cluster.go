@@ -3,7 +3,6 @@
 package disk
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -44,6 +43,8 @@ const (
 	shortTrailingBytes = 1 << 20
 	// handOverInterval limits one leadership transfer, and is the time until the next.
 	handOverInterval = 5 * time.Second
+	// lagReportLife is how long a leader's report of who lags stands without a newer one.
+	lagReportLife = 30 * time.Second
 )
 
 // diskReport is what a member has last reported about its disk.
@@ -72,10 +73,11 @@ func newDiskReport(status *admin.StatusResponse) diskReport {
 type clusterDisks struct {
 	blockers atomic.Pointer[[]uint64] // written only by update
 
-	mu      sync.Mutex // protects what follows
-	reports map[uint64]diskReport
-	polling map[uint64]bool // a request is in flight
-	leader  uint64          // the last one known
+	mu       sync.Mutex // protects what follows
+	reports  map[uint64]diskReport
+	polling  map[uint64]bool // a request is in flight
+	leader   *admin.Raft     // the newest status with a report of who lags; nil: none
+	leaderAt time.Time
 }
 
 func newClusterDisks() *clusterDisks {
@@ -108,19 +110,24 @@ func (c *clusterDisks) record(id uint64, r diskReport) {
 		r = c.reports[id]
 		r.status = nil
 	}
+	if s := r.status.GetRaft(); s.GetLagReport() != nil && s.GetTerm() >= c.lagLocked().GetTerm() {
+		c.leader, c.leaderAt = s, time.Now()
+	}
 	c.reports[id] = r
 	delete(c.polling, id)
 }
 
-// follow names the member whose report says who lags. During an election the last one stands.
-func (c *clusterDisks) follow(leader uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.leader = cmp.Or(leader, c.leader)
+// lagLocked returns the last report of who lags. It outlasts a failed poll and an election, but
+// not a change to a leader of an older version.
+func (c *clusterDisks) lagLocked() *admin.Raft {
+	if time.Since(c.leaderAt) > lagReportLife {
+		return nil
+	}
+	return c.leader
 }
 
 func (c *clusterDisks) canCommitLocked(id uint64) bool {
-	return quorum.CanCommit(c.reports[id].status, c.reports[c.leader].status)
+	return quorum.CanCommit(c.reports[id].status, c.lagLocked().GetLagReport())
 }
 
 type diskVerdict struct {
@@ -203,11 +210,10 @@ func (g *Guard) WatchDisks(ctx context.Context) error {
 			return err
 		}
 		self, members := g.Self, g.Node.Members()
-		leader := g.Node.Status().Leader
-		leading := leader == self
-		g.disks.follow(leader)
+		own := g.Node.Status()
+		leading := own.Leader == self
 		g.disks.record(self, newDiskReport(&admin.StatusResponse{
-			MemberId: self, Raft: &admin.Raft{Lagging: g.Lagging()}, Space: space.status(g.reserve.Enough(), g.Node.LacksSpace()),
+			MemberId: self, Raft: &admin.Raft{Term: own.Term, LagReport: g.LagReport()}, Space: space.status(g.reserve.Enough(), g.Node.LacksSpace()),
 		}))
 		due := time.Since(polled) >= g.poll
 		for _, m := range members {

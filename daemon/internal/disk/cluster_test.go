@@ -51,12 +51,11 @@ func TestClusterDisks_CountsALaggingVoterAsDown(t *testing.T) {
 		for id, free := range map[uint64]uint64{1: 10, 2: 1000, 3: 2000} {
 			s := &admin.StatusResponse{MemberId: id, Space: &admin.Space{Ok: free > 100, Free: free, Reserve: 100}}
 			if id == leader {
-				s.Raft = &admin.Raft{Lagging: []*admin.Lag{{Member: 3}}}
+				s.Raft = &admin.Raft{LagReport: &admin.LagReport{Members: []*admin.Lag{{Member: 3}}}}
 			}
 			disks.record(id, newDiskReport(s))
 		}
-		disks.follow(leader)
-		disks.follow(0)
+		disks.record(2, newDiskReport(&admin.StatusResponse{MemberId: 2, Space: &admin.Space{Ok: true, Free: 1000}})) // as in an election
 		if got, want := disks.judge(1, members), (diskVerdict{blocking: []uint64{1}}); !reflect.DeepEqual(got, want) {
 			t.Errorf("leader %d: %+v, want %+v", leader, got, want)
 		}

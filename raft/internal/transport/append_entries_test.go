@@ -51,7 +51,7 @@ func TestAppendEntries_OfAnEarlierTermAreNotSent(t *testing.T) {
 	f := &scriptedFollower{accepts: true}
 	deposed := &Transport{
 		streams: newStreams(f, "a"), timeout: time.Minute, currentTerm: func() uint64 { return request.Term + 1 },
-		config: Config{Resolve: asConfigured, Store: &storage.Store{Log: new(storage.Log)}},
+		config: Config{Resolve: asConfigured, Raft: func() *hraft.Raft { return nil }, Store: &storage.Store{Log: new(storage.Log)}},
 	}
 	defer deposed.streams.Close()
 	if err := deposed.AppendEntries("b", "b", request, new(hraft.AppendEntriesResponse)); !errors.Is(err, ErrDeposed) || len(f.got) > 0 {

@@ -41,8 +41,10 @@ func (t *Transport) appendEntries(request *hraft.AppendEntriesRequest, replies c
 // awaitApplier waits until there is room for more committed entries, and returns the
 // highest commit index that fits.
 func (t *Transport) awaitApplier() (limit uint64, _ error) {
-	log := t.config.Store.Log
-	commit := max(t.commitIndex(), t.config.Store.Snapshots.Newest().Index) // hraft starts at zero
+	log, commit := t.config.Store.Log, t.config.Store.Snapshots.Newest().Index
+	if r := t.config.Raft(); r != nil {
+		commit = max(commit, r.CommitIndex()) // it starts at zero
+	}
 	for {
 		applied := t.config.LastApplied().Index
 		if log.IndexAfter(applied, t.config.UnappliedBytes) >= commit {

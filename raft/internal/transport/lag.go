@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// LagTimeouts is how many election timeouts a member may take to acknowledge a
-	// committed entry.
+	// LagTimeouts is how many election timeouts a member may take to acknowledge an
+	// entry.
 	LagTimeouts = 2
 	// gainTimeouts is the period, in election timeouts, in which a lagging member must
 	// receive more than the leader writes. A slow link must empty its buffers in that time.
@@ -23,10 +23,9 @@ const (
 
 // lag tracks how far one member is behind its leader.
 type lag struct {
-	match    uint64    // the last entry that it has accepted; zero: none of the leader's term, or a message has failed since
-	last     uint64    // the same, of any term and despite failures
-	complete time.Time // it has every entry that was committed then
-	goal     uint64    // the commit index at goalTime
+	match    uint64    // the last entry that it has accepted; zero: none
+	complete time.Time // it has every entry that the leader had then
+	goal     uint64    // the leader's last entry at goalTime
 	goalTime time.Time
 
 	received   int64 // bytes of entries and of delivered checkpoints
@@ -38,26 +37,22 @@ type lag struct {
 	unreachable bool // in this period
 }
 
-// accept records an accepted message. Only an entry of the leader's own term counts,
-// because a new leader may not know what its predecessors have committed.
-func (l *lag) accept(args *hraft.AppendEntriesRequest, bytes int, commit uint64) {
+// accept records an accepted message. The leader's log ends at last.
+func (l *lag) accept(args *hraft.AppendEntriesRequest, bytes int, last uint64) {
 	l.received += int64(bytes + len(args.Entries)*storage.EntryOverhead)
-	index, term := lastEntry(args)
-	if l.last = index; term != args.Term {
-		return
-	}
-	l.match = index
+	l.match, _ = lastEntry(args)
 	switch now := time.Now(); {
-	case index >= commit:
-		l.complete, l.goal, l.goalTime, l.deficitTime = now, commit, now, time.Time{}
-	case index >= l.goal:
-		l.complete, l.goal, l.goalTime = l.goalTime, commit, now
+	case l.match >= last:
+		l.complete, l.goal, l.goalTime, l.deficitTime = now, last, now, time.Time{}
+	case l.match >= l.goal:
+		l.complete, l.goal, l.goalTime = l.goalTime, last, now
 	}
 }
 
-// lags reports whether the member lacks an entry that was committed more than timeout ago.
-func (l *lag) lags(commit uint64, timeout time.Duration) bool {
-	return l.match == 0 || l.match < commit && time.Since(l.complete) > timeout
+// lags reports whether the member lacks an entry that the leader has had for longer than
+// timeout. The commit index would not do: it waits for a voter that the quorum needs.
+func (l *lag) lags(last uint64, timeout time.Duration) bool {
+	return l.match < last && time.Since(l.complete) > timeout
 }
 
 // measure updates losing once a period.
@@ -78,12 +73,12 @@ type Lag struct {
 // Lagging returns those of the other members that lag behind this one, the leader of term.
 // It forgets all but the given members.
 func (t *Transport) Lagging(term uint64, members []hraft.ServerID) map[hraft.ServerID]Lag {
-	lagging, log, commit := map[hraft.ServerID]Lag{}, t.config.Store.Log, t.commitIndex()
+	lagging, log, last := map[hraft.ServerID]Lag{}, t.config.Store.Log, t.lastIndex()
 	for _, id := range members {
 		unreachable := t.IsUnreachable(hraft.Server{ID: id})
 		t.links.with(id, term, func(link *link) {
 			l := &link.lag
-			if !unreachable && !l.lags(commit, LagTimeouts*t.config.ElectionTimeout) {
+			if !unreachable && !l.lags(last, LagTimeouts*t.config.ElectionTimeout) {
 				l.deficitTime = time.Time{}
 				return
 			}
@@ -92,8 +87,8 @@ func (t *Transport) Lagging(term uint64, members []hraft.ServerID) map[hraft.Ser
 			}
 			l.measure(log.BytesWritten(), gainTimeouts*t.config.ElectionTimeout)
 			report := Lag{CheckpointBytes: l.checkpoint, Losing: l.losing}
-			if l.last > 0 && l.checkpoint == 0 {
-				report.LogBytes = log.BytesAfter(l.last)
+			if l.match > 0 && l.checkpoint == 0 {
+				report.LogBytes = log.BytesAfter(l.match)
 			}
 			lagging[id] = report
 		})
@@ -106,7 +101,7 @@ func (t *Transport) Lagging(term uint64, members []hraft.ServerID) map[hraft.Ser
 
 // NoteCheckpointSent records that more bytes of a checkpoint were sent to a member.
 func (t *Transport) NoteCheckpointSent(id hraft.ServerID, term uint64, bytes int) {
-	t.links.with(id, term, func(l *link) { l.lag.match, l.lag.checkpoint = 0, l.lag.checkpoint+int64(bytes) })
+	t.links.with(id, term, func(l *link) { l.lag.checkpoint += int64(bytes) })
 }
 
 // endCheckpoint counts a checkpoint's bytes as received only if it was installed.

@@ -13,22 +13,20 @@ import (
 func TestLag_IsTheAgeOfTheOldestMissingEntry(t *testing.T) {
 	const timeout = time.Second
 	for name, c := range map[string]struct {
-		term     uint64                     // of the accepted entries; the leader's is 2
-		accepted func(commit uint64) uint64 // each quarter of the timeout, in which 10 entries are committed
+		accepted func(last uint64) uint64 // each quarter of the timeout, in which 10 entries are written
 		want     bool
 	}{
-		"it has all":                   {2, func(commit uint64) uint64 { return commit }, false},
-		"it always trails by a reply":  {2, func(commit uint64) uint64 { return commit - 10 }, false},
-		"it trails by two timeouts":    {2, func(commit uint64) uint64 { return commit - 80 }, true},
-		"it has none of this leader's": {1, func(commit uint64) uint64 { return commit }, true},
+		"it has all":                  {func(last uint64) uint64 { return last }, false},
+		"it always trails by a reply": {func(last uint64) uint64 { return last - 10 }, false},
+		"it trails by two timeouts":   {func(last uint64) uint64 { return last - 80 }, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var l lag
-			for commit := uint64(100); commit < 400; commit += 10 {
-				l.accept(&hraft.AppendEntriesRequest{Term: 2, PrevLogEntry: c.accepted(commit), PrevLogTerm: c.term}, 0, commit)
+			for last := uint64(100); last < 400; last += 10 {
+				l.accept(&hraft.AppendEntriesRequest{Term: 2, PrevLogEntry: c.accepted(last)}, 0, last)
 				time.Sleep(timeout / 4)
-				if got := l.lags(commit+10, timeout); got != c.want && commit > 110 {
-					t.Fatalf("%s: lags at entry %d: %t", name, commit, got)
+				if got := l.lags(last+10, timeout); got != c.want && last > 110 {
+					t.Fatalf("%s: lags at entry %d: %t", name, last, got)
 				}
 			}
 		})

@@ -17,6 +17,11 @@ import (
 // and the timeout of a message or a checkpoint counts from the last such response. The
 // flag is NoRetryBackoff, which hraft and older versions ignore in a heartbeat's response.
 //
+// A transfer also fills the queue of a slow link, and heartbeats wait behind it. A leader
+// that needs the member would lose its lease, and with it the transfer, again and again. So
+// while a heartbeat is late, hraft gets the last busy response once more. Nothing relies
+// on the lease for safety: reads confirm the leadership by themselves.
+//
 // A message that breaks is sent again from its beginning, so messages are only as large
 // as a member takes within an election timeout.
 
@@ -45,8 +50,10 @@ type links struct {
 // protects it.
 type link struct {
 	term         uint64
-	messageBytes int    // limits the next message
-	onBusy       func() // of the transfer in flight; nil: there is none
+	messageBytes int        // limits the next message
+	onBusy       func()     // of the transfer in flight; nil: there is none
+	busyAt       time.Time  // of its last response, if a transfer was in flight or due
+	late         *heartbeat // in flight, although hraft has got a response; nil: none
 	lag          lag
 }
 
@@ -82,9 +89,51 @@ func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
 	r := t.config.Raft()
 	t.links.with(id, term, func(l *link) {
 		if l.onBusy != nil && r != nil && r.State() == hraft.Leader {
+			l.busyAt = time.Now()
 			l.onBusy()
 		}
 	})
+}
+
+// heartbeat is one that is sent on a goroutine of its own.
+type heartbeat struct {
+	done  chan struct{} // closed when the fields below are set
+	reply hraft.AppendEntriesResponse
+	err   error
+}
+
+// lateFraction: a heartbeat is late after this part, 1/4, of the election timeout.
+const lateFraction = 4
+
+// exchangeHeartbeat repeats the last response if the member is busy and the next one is late.
+// The following call then waits for the same heartbeat.
+func (t *Transport) exchangeHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+	var h *heartbeat
+	var busy bool
+	t.links.with(id, args.Term, func(l *link) { h, l.late, busy = l.late, nil, time.Since(l.busyAt) < t.timeout })
+	if h == nil && !busy {
+		return t.exchangeOneHeartbeat(id, at, args, resp)
+	}
+	if h == nil {
+		h = &heartbeat{done: make(chan struct{})}
+		go func() { // it returns at its timeout, or when the streams are closed
+			defer close(h.done)
+			h.err = t.exchangeOneHeartbeat(id, at, args, &h.reply)
+		}()
+	}
+	var late <-chan time.Time
+	if busy {
+		late = time.After(t.config.ElectionTimeout / lateFraction)
+	}
+	select {
+	case <-h.done:
+		*resp = h.reply
+		return h.err
+	case <-late:
+		t.links.with(id, args.Term, func(l *link) { l.late = h })
+		*resp = hraft.AppendEntriesResponse{Term: args.Term, Success: true}
+		return t.checkTerm(args.Term)
+	}
 }
 
 // sendEntries sends a message other than a heartbeat.
@@ -95,11 +144,7 @@ func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args 
 	t.awaitUnmuted()
 	began := time.Now()
 	err := t.exchange(t.target(id, at), args, resp, id)
-	accepted := err == nil && resp.Success
-	var commit uint64
-	if accepted {
-		commit = t.commitIndex()
-	}
+	accepted, last := err == nil && resp.Success, t.lastIndex()
 	t.links.with(id, args.Term, func(l *link) {
 		switch {
 		case err != nil || time.Since(began) > t.config.ElectionTimeout:
@@ -108,18 +153,19 @@ func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args 
 			l.messageBytes = min(limit*2, maxMessageBytes)
 		}
 		if accepted {
-			l.lag.accept(args, bytes, commit)
-		} else {
-			l.lag.match = 0
+			l.lag.accept(args, bytes, last)
+		}
+		if l.busyAt = (time.Time{}); err == nil && l.lag.lags(last, LagTimeouts*t.config.ElectionTimeout) {
+			l.busyAt = time.Now() // the next transfer follows at once
 		}
 	})
 	return err
 }
 
-// commitIndex returns hraft's.
-func (t *Transport) commitIndex() uint64 {
+// lastIndex returns hraft's, or zero before it has started.
+func (t *Transport) lastIndex() uint64 {
 	if r := t.config.Raft(); r != nil {
-		return r.CommitIndex()
+		return r.LastIndex()
 	}
 	return 0
 }
