@@ -329,7 +329,7 @@ func (c *cluster) fillUpToReserve(b workload.Bulk) {
 	p.machines = c.resolveVictims()
 	if p.lags {
 		c.beginLag(b)
-		b.Bytes, b.Churn = c.plan.space.reserve, 0 // with the log, more than the victim has
+		b.Bytes, b.Churn = 2*c.plan.space.reserve, 0 // more than the victim has, even without its log
 	}
 	spare := p.bytes(2<<20, 3<<20)
 	if c.plan.space.data == smallValues { // the tables must exceed the reserve
