@@ -4,5 +4,8 @@ package host
 
 import "time"
 
+// SetClockRate changes the speed of the clock, and keeps the error of the time of day.
+func (m *Machine) SetClockRate(rate float64) { m.SetClock(rate, m.offset) }
+
 // ShiftClock changes the time of day, and keeps the speed of the clock.
 func (m *Machine) ShiftClock(by time.Duration) { m.SetClock(m.rate, m.offset+by) }

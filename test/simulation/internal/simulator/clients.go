@@ -130,14 +130,14 @@ type issuance struct {
 }
 
 // certificate returns a user's certificate, which the cluster issues when it first can.
-// Once the CA may have changed, each use has it replaced for the next one.
+// Once the CA may have changed or a wrong clock has issued it, each use has it replaced for the next one.
 func (c *cluster) certificate(ctx context.Context, user string) (*tls.Certificate, error) {
 	i := c.certificates[user]
 	if i == nil {
 		i = &issuance{done: make(chan struct{})}
 		c.certificates[user] = i
 	}
-	if !i.issuing && (i.certificate == nil || c.fleet.rotates && host.Now() > i.issued+3*time.Second) {
+	if !i.issuing && (i.certificate == nil || (c.fleet.rotates || !isValid(i.certificate)) && host.Now() > i.issued+3*time.Second) {
 		i.issuing = true
 		go c.issue(user, i)
 	}
@@ -147,6 +147,11 @@ func (c *cluster) certificate(ctx context.Context, user string) (*tls.Certificat
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// isValid judges by the true clock, and with an hour to spare.
+func isValid(c *tls.Certificate) bool {
+	return time.Now().After(c.Leaf.NotBefore) && time.Until(c.Leaf.NotAfter) > time.Hour
 }
 
 func (c *cluster) issue(user string, i *issuance) {

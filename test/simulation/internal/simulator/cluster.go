@@ -36,6 +36,7 @@ type cluster struct {
 	staying      []func()      // heal the faults that stay during the checks
 	backlog      int           // bytes that were written during outages
 	catchUp      time.Duration // that members may need for these, under the faults that stay
+	renewed      time.Duration // when members have replaced what they issued by a wrong clock
 	ledger       []clientCertificate
 	fleet        fleet
 	pressure     pressure

@@ -155,9 +155,10 @@ func changeClock(i *injection) func() {
 	if i.cluster.plan.certificateLife > 0 {
 		return nothing
 	}
-	rate := 1 + i.cluster.plan.drift*pick(i.dice, -1.0, 1)
-	i.machine.SetClock(rate, time.Duration((2*i.size-1)*float64(20*time.Second)))
-	return func() { i.machine.SetClock(rate, 0) }
+	i.machine.SetClockRate(1 + i.cluster.plan.drift*pick(i.dice, -1.0, 1))
+	by := time.Duration((2*i.size - 1) * float64(20*time.Second))
+	i.machine.ShiftClock(by)
+	return func() { i.machine.ShiftClock(-by) }
 }
 
 // transfer has the operator move the leadership to the machine, or away from it.

@@ -26,15 +26,20 @@ var (
 	revocationFault = &kind{"revocation", 0, revoke}
 )
 
-// jumpClock sets the time of day wrong by hours or years, on the machine or on all.
+// jumpClock sets the time of day wrong by hours or years, on the machine or on all. A
+// member has a minute to replace a certificate that it has issued itself meanwhile.
 func jumpClock(i *injection) func() {
 	const year = 365 * 24 * time.Hour
 	by := pick(i.dice, i.duration(time.Hour, year), i.duration(year, 20*year)) * pick[time.Duration](i.dice, 1, 1, 1, -1)
-	one := []*machine{i.machine}
-	return each(pick(i.dice, one, one, one, i.cluster.machines), func(m *machine) func() {
+	c, one := i.cluster, []*machine{i.machine}
+	minute := time.Duration(float64(time.Minute) / (1 - c.plan.drift))
+	return each(pick(i.dice, one, one, one, c.machines), func(m *machine) func() {
 		m.logf("the clock jumps by %s", by.Round(time.Hour))
 		m.ShiftClock(by)
-		return func() { m.ShiftClock(-by) }
+		return func() {
+			m.ShiftClock(-by)
+			c.renewed = host.Now() + minute
+		}
 	})
 }
 
@@ -66,7 +71,7 @@ func revoke(i *injection) func() {
 // checkLedger tries the certificates that are valid by the true clock at each member.
 func (c *cluster) checkLedger() {
 	for _, certificate := range c.ledger {
-		if now := time.Now(); now.Before(certificate.Leaf.NotBefore) || now.Add(time.Hour).After(certificate.Leaf.NotAfter) {
+		if !isValid(&certificate.Certificate) {
 			continue
 		}
 		for _, m := range c.members() {

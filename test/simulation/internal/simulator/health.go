@@ -10,6 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
 // healthKey is what the simulator itself writes and reads.
@@ -17,7 +19,9 @@ const healthKey = "simulator/health"
 
 // recovery is how long members may need to answer again after the last fault. A message
 // on a connection that hangs takes ten election timeouts to fail.
-func (c *cluster) recovery() time.Duration { return 15*time.Second + 25*c.plan.timeout + c.catchUp }
+func (c *cluster) recovery() time.Duration {
+	return 15*time.Second + 25*c.plan.timeout + c.catchUp + max(0, c.renewed-host.Now())
+}
 
 // leadership is who leads in which term.
 type leadership struct {
