@@ -15,7 +15,7 @@
 //
 //	Breaks: the documented invariant, and where it is documented
 //	Effect: what a user would see, and what has to happen for that
-//	Focus: that of the runs which make mutants tries
+//	Focus: the simulator's -with for the runs that make mutants tries
 //	Reverses: the commits of the fix; required in fixes
 //	Test: a package and a test that fails or hangs with the patch; optional
 //
