@@ -68,14 +68,14 @@ func (a *agentRole) serveAgent(run context.Context) error {
 	}
 	a.openSocketToAll()
 	for _, l := range a.listeners.Sockets() {
-		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.Borrow()) })
+		a.supervise(run, "listener "+listen.Socket, func(context.Context) error { return a.agent.ServeSocket(l.BorrowForProxy()) })
 	}
 	a.serveListener = func(name string, l *listen.Listener) {
 		if name == listen.Metrics {
 			a.serveMetrics(run, l, a.agent.ServeMetrics)
 			return
 		}
-		a.supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.Borrow()) })
+		a.supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.BorrowForProxy()) })
 	}
 	for _, name := range []string{listen.Agent, listen.Metrics} {
 		for _, l := range a.listeners.Named(name) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -19,8 +20,8 @@ type Peer struct {
 
 // PeerOf asks the kernel who has connected to a Unix socket.
 func PeerOf(c net.Conn) (Peer, error) {
-	socket, ok := c.(*net.UnixConn)
-	if !ok {
+	socket, ok := c.(syscall.Conn)
+	if !ok || c.LocalAddr().Network() != "unix" {
 		return Peer{}, fmt.Errorf("peer credentials: %T is not a Unix socket connection", c)
 	}
 	raw, err := socket.SyscallConn()

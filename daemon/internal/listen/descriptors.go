@@ -5,18 +5,20 @@ package listen
 import (
 	"math"
 	"net"
+	"sync"
+	"sync/atomic"
 	"syscall"
 )
 
-// Connections cannot take the file descriptors that the process needs for its files. The
-// kernel hands out the lowest free number, so nothing is counted: a connection whose number
-// is too close to RLIMIT_NOFILE is closed at once.
+// Connections cannot take the file descriptors that the process needs for its files. All
+// listeners share a pool: RLIMIT_NOFILE less a reserve. The reserve is divided as follows:
 //
-//	0 ─ network clients ─┼─ Unix socket ─┼─ members, probes ─┼─ store, log, dialing ─ limit
-//	                     └─ the reserve: 1/8             1/8                     3/4 ─┘
+//	1/2   the store
+//	1/4   the log, dialed connections and the rest
+//	1/12  each for the Unix socket, other members and probes, when the pool is empty
 //
-// Each may also use what is to its left. So the administrator and the other members still
-// connect when clients have taken all they can.
+// So the administrator and the other members still connect when clients have taken all
+// they can. A connection for which nothing is left is closed at once.
 const maxReserve = 2048
 
 func descriptors() (limit, reserve int) {
@@ -37,32 +39,75 @@ func StoreFiles() int {
 // Refused returns how many connections were closed for lack of file descriptors.
 func (ls *Set) Refused() uint64 { return ls.refused.Load() }
 
+// usage counts the file descriptors of open connections.
+type usage struct{ pool, socket, peer, metrics atomic.Int64 }
+
+// take charges n file descriptors to a listener. It returns the counter that has them, or
+// nil if none are left.
+func (u *usage) take(name string, n int64) *atomic.Int64 {
+	limit, reserve := descriptors()
+	if addUpTo(&u.pool, n, limit-reserve) {
+		return &u.pool
+	}
+	share := map[string]*atomic.Int64{Socket: &u.socket, Peer: &u.peer, Metrics: &u.metrics}[name]
+	if share != nil && addUpTo(share, n, reserve/12) {
+		return share
+	}
+	return nil
+}
+
+func addUpTo(used *atomic.Int64, n int64, limit int) bool {
+	if used.Add(n) > int64(limit) {
+		used.Add(-n)
+		return false
+	}
+	return true
+}
+
 // limited makes a listener with a name, such as Client, respect the reserve.
 func (ls *Set) limited(name string, l net.Listener) *Listener {
-	return &Listener{Listener: l, admit: func(c net.Conn) bool {
-		limit, reserve := descriptors()
-		switch name {
-		case Socket:
-			reserve -= reserve / 8
-		case Peer, Metrics:
-			reserve -= reserve / 4
-		}
-		if descriptorOf(c) < limit-reserve {
-			return true
+	return &Listener{Listener: l, admit: func(c net.Conn, n int64) net.Conn {
+		if used := ls.usage.take(name, n); used != nil {
+			return counted(c, sync.OnceFunc(func() { used.Add(-n) }))
 		}
 		ls.refused.Add(1)
 		ls.warnings.Do(func() {
+			limit, _ := descriptors()
 			ls.log.Warn("connections are refused for lack of file descriptors; look for a client that leaks them, or raise LimitNOFILE", "listener", name, "limit", limit)
 		})
-		return false
+		return nil
 	}}
 }
 
-func descriptorOf(c net.Conn) (number int) {
-	if socket, ok := c.(syscall.Conn); ok {
-		if raw, err := socket.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { number = int(fd) }) // fails only if it is closed
-		}
+// counted returns a connection whose Close calls release. It embeds the concrete type, and
+// so keeps SyscallConn, CloseWrite and writev.
+func counted(c net.Conn, release func()) net.Conn {
+	switch c := c.(type) {
+	case *net.TCPConn:
+		return &tcpConn{c, release}
+	case *net.UnixConn:
+		return &unixConn{c, release}
 	}
-	return number
+	release() // a simulated connection has no file descriptor
+	return c
+}
+
+type tcpConn struct {
+	*net.TCPConn
+	release func()
+}
+
+func (c *tcpConn) Close() error {
+	defer c.release()
+	return c.TCPConn.Close()
+}
+
+type unixConn struct {
+	*net.UnixConn
+	release func()
+}
+
+func (c *unixConn) Close() error {
+	defer c.release()
+	return c.UnixConn.Close()
 }

@@ -49,6 +49,7 @@ type Set struct {
 	socket     []*Listener
 	advertised func() string // see Open
 	log        *slog.Logger
+	usage      usage
 	refused    atomic.Uint64
 	warnings   rate.Sometimes // of refused connections
 

@@ -15,7 +15,7 @@ import (
 // queue.
 type Listener struct {
 	net.Listener
-	admit   func(net.Conn) bool
+	admit   func(c net.Conn, descriptors int64) net.Conn // nil refuses c
 	retired atomic.Bool
 }
 
@@ -31,9 +31,14 @@ func (l *Listener) Retire() {
 
 // Borrow returns a listener for one server. Closing it does not close the
 // underlying one. Only one may be in use at a time.
-func (l *Listener) Borrow() net.Listener {
+func (l *Listener) Borrow() net.Listener { return l.borrow(1) }
+
+// BorrowForProxy is Borrow for a server that may dial a connection for each that it accepts.
+func (l *Listener) BorrowForProxy() net.Listener { return l.borrow(2) }
+
+func (l *Listener) borrow(descriptors int64) net.Listener {
 	l.setAcceptDeadline(time.Time{})
-	return &borrowedListener{Listener: l}
+	return &borrowedListener{Listener: l, descriptors: descriptors}
 }
 
 // setAcceptDeadline makes Accept return at a point in time; zero means never.
@@ -46,8 +51,9 @@ func (l *Listener) setAcceptDeadline(until time.Time) {
 
 type borrowedListener struct {
 	*Listener
-	closed atomic.Bool
-	once   sync.Once
+	descriptors int64 // per connection
+	closed      atomic.Bool
+	once        sync.Once
 }
 
 // Accept may return a connection that arrives while Close runs. The server must
@@ -57,14 +63,17 @@ func (l *borrowedListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 	c, err := l.Listener.Accept()
-	for err == nil && !l.admit(c) {
+	for err == nil {
+		if admitted := l.admit(c, l.descriptors); admitted != nil {
+			return admitted, nil
+		}
 		_ = c.Close() // nothing was sent
 		c, err = l.Listener.Accept()
 	}
-	if err != nil && (l.closed.Load() || errors.Is(err, net.ErrClosed)) { // Close or Retire has interrupted it
+	if l.closed.Load() || errors.Is(err, net.ErrClosed) { // Close or Retire has interrupted it
 		return nil, net.ErrClosed
 	}
-	return c, err
+	return nil, err
 }
 
 // Close interrupts Accept. New connections wait for the next server.
