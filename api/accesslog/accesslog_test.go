@@ -206,14 +206,6 @@ func TestLog_DoesNotWaitForAStalledFIFO(t *testing.T) {
 		t.Fatal(err)
 	}
 	rules, _ := ParseRules(nil)
-	if _, err := Open(path, rules, slog.New(slog.DiscardHandler)); !errors.Is(err, syscall.ENXIO) {
-		t.Fatalf("without a reader: %v", err)
-	}
-	reader, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer reader.Close()
 	l, err := Open(path, rules, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -223,5 +215,28 @@ func TestLog_DoesNotWaitForAStalledFIFO(t *testing.T) {
 	}
 	if err := l.Close(); err == nil {
 		t.Error("Close does not report the entries that wait")
+	}
+}
+
+func TestLog_KeepsEntriesForALateReaderOfAFIFO(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	rules, _ := ParseRules(nil)
+	l, err := Open(path, rules, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	l.Record(&Access{User: "early", Keys: []Range{{Key: []byte("k")}}})
+	reader, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	line := make([]byte, 1024)
+	if n, err := reader.Read(line); !strings.Contains(string(line[:n]), "early") {
+		t.Errorf("read %q, %v", line[:n], err)
 	}
 }

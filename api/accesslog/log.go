@@ -181,7 +181,12 @@ type logFile struct {
 const rotationCheckInterval = time.Second
 
 func (f *logFile) open() error {
-	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY|syscall.O_NONBLOCK, 0o600) // a FIFO may have no reader
+	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY|syscall.O_NONBLOCK, 0o600)
+	if errors.Is(err, syscall.ENXIO) { // a FIFO has no reader yet: as its own reader, the log treats it as stalled
+		if fifo, rwErr := os.OpenFile(f.path, os.O_RDWR|syscall.O_NONBLOCK, 0); rwErr == nil {
+			file, err = fifo, nil
+		}
+	}
 	if err != nil {
 		return err
 	}
