@@ -18,7 +18,9 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
+	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/transient"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/daemon/settings"
 )
@@ -51,10 +53,13 @@ func (a *agentRole) openAgent() (err error) {
 		Dir: a.dir.AgentPath(), Registry: a.registry, Logger: a.log, Loopback: a.loopbackUser, Memory: a.memoryLimit(a.config().MemoryBytes),
 		Register: service.register, CacheBytes: a.steps.AgentCacheBytes,
 	})
-	if errors.Is(err, agent.ErrState) {
-		return fmt.Errorf("%w: %v; empty %s and log in again", ErrConfig, err, a.dir.PathExceptKept())
+	switch {
+	case !errors.Is(err, agent.ErrState):
+		return err
+	case transient.Is(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
+		return datadir.SettingError("data-dir", err)
 	}
-	return err
+	return fmt.Errorf("%w: %v; empty %s and log in again", ErrConfig, err, a.dir.PathExceptKept())
 }
 
 func (a *agentRole) loopbackUser() string {

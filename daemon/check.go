@@ -18,7 +18,7 @@ import (
 // Check returns the configuration, given as to [settings.Load], and all problems
 // that would prevent a start, as far as they show without starting. It writes
 // nothing and opens no listener. Errors wrap ErrConfig and are
-// settings.Problems.
+// settings.Problems, with the exception that Load makes.
 func Check(path string, environ []string, flags map[string]string) (settings.Config, error) {
 	c, err := settings.Load(path, environ, flags)
 	var found settings.Problems

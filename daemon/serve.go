@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"os"
 
@@ -20,7 +19,7 @@ import (
 func (m *member) serve(run context.Context) error {
 	tokens, err := auth.ParseTokenSetting(m.config().TokenSetting())
 	if err != nil {
-		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
+		return datadir.SettingError("auth-token", err)
 	}
 	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
 	m.server, err = api.New(api.Config{

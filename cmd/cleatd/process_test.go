@@ -384,3 +384,23 @@ func TestDataDir_RefusesAMissingLog(t *testing.T) {
 		t.Errorf("the message does not name the log: %s", said)
 	}
 }
+
+// A read of /proc/self/mem at offset 0 fails with EIO.
+func TestExit_ReadErrorIsCodeOne(t *testing.T) {
+	agent := t.TempDir()
+	if err := os.MkdirAll(agent+"/data/agent", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink("/proc/self/mem", agent+"/data/agent/agent.json"); err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range []*process{
+		start(t, t.TempDir(), nil, "--config", "/proc/self/mem"),
+		start(t, t.TempDir(), nil, "--auth-token", "jwt,priv-key=/proc/self/mem,sign-method=RS256"),
+		start(t, agent, nil),
+	} {
+		if p.code() != 1 || !strings.Contains(p.said(), "input/output error") || strings.Contains(p.said(), "log in again") {
+			t.Errorf("exit code %d after %q", p.code(), p.said())
+		}
+	}
+}

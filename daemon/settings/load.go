@@ -17,6 +17,7 @@ import (
 
 	"github.com/BurntSushi/toml"
 
+	"github.com/cleatd/cleat/daemon/internal/transient"
 	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -73,11 +74,19 @@ func (p Problems) ErrorOrNil() error {
 // Load returns the configuration from the defaults, the file at path (none if path
 // is empty), CLEATD_* variables and flags. A later source overrides an earlier one.
 // One source must not give a setting and its deprecated name different values.
-// Errors wrap ErrConfig and are Problems.
+// Errors wrap ErrConfig and are Problems, except for a transient one of reading the file.
 func Load(path string, environ []string, flags map[string]string) (Config, error) {
 	l := loader{config: Default(), origins: map[string]origin{}}
 	if path != "" {
-		l.file(path)
+		raw, err := os.ReadFile(path)
+		switch {
+		case transient.Is(err):
+			return l.config, fmt.Errorf("configuration file: %v", err)
+		case err != nil:
+			l.report("", "", "%v", err)
+		default:
+			l.file(path, raw)
+		}
 	}
 	l.layer++
 	l.environ(environ)
@@ -153,15 +162,10 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 	l.set(s, strings.Join(texts, ","), source, name)
 }
 
-func (l *loader) file(path string) {
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		l.report("", "", "%v", err)
-		return
-	}
+func (l *loader) file(path string, raw []byte) {
 	raw = usertext.Decode(raw)
 	var keys map[string]any
-	err = toml.Unmarshal(raw, &keys)
+	err := toml.Unmarshal(raw, &keys)
 	if err != nil && toml.Unmarshal(withoutCopyMarks(raw), &keys) == nil {
 		err = nil
 	}

@@ -5,10 +5,9 @@ package datadir
 import (
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"syscall"
 
+	"github.com/cleatd/cleat/daemon/internal/transient"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -25,22 +24,13 @@ func IsDiskFailure(err error) bool {
 }
 
 // SettingError is the error of a file or an address that a setting names. It wraps
-// ErrConfig unless the cause may pass: a system call has failed for another reason than
-// the name or the permissions, or a host name does not resolve. It hides the cause, for
-// which the advice would name the disk of data-dir.
+// ErrConfig unless the cause is transient. It hides the cause, for which the advice would
+// name the disk of data-dir.
 func SettingError(setting string, err error) error {
-	errno, failedCall := errors.AsType[syscall.Errno](err)
-	if _, unresolved := errors.AsType[*net.DNSError](err); unresolved || failedCall && !slices.Contains(wrongName, errno) {
+	if transient.Is(err) {
 		return fmt.Errorf("%s: %v", setting, err)
 	}
 	return fmt.Errorf("%w: %s: %v", settings.ErrConfig, setting, err)
-}
-
-// wrongName has the errors that waiting does not cure. A path that is read-only from the
-// start is more likely outside the unit's writable paths than on a failed disk.
-var wrongName = []syscall.Errno{
-	syscall.ENOENT, syscall.ENOTDIR, syscall.EISDIR, syscall.EEXIST, syscall.ELOOP, syscall.ENAMETOOLONG,
-	syscall.EACCES, syscall.EPERM, syscall.EROFS, syscall.EINVAL, syscall.EAFNOSUPPORT,
 }
 
 // dataDirError is SettingError for the data directory. It keeps the error of a failed disk.
