@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -15,6 +16,8 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
 )
@@ -39,6 +42,11 @@ func (p *process) switchCluster(ctx context.Context, r *admin.JoinRequest, leave
 	next, err := leave()
 	if err != nil {
 		return nil, err
+	}
+	if r.Advertise != "" && settings.CheckAdvertise(r.Advertise) == nil { // after the admission, a typo would stop the member
+		if err := p.listeners.CheckExist(listen.MemberAddresses(p.config(), cmp.Or(p.config().Advertise, r.Advertise))); err != nil {
+			return nil, status.Errorf(codes.InvalidArgument, "%v; correct --advertise, or behind NAT set listen-client, listen-peer and listen-ca", err)
+		}
 	}
 	m, err := p.joiner.RequestAdmission(ctx, token, r.Address, r.Advertise)
 	if err != nil {

@@ -240,3 +240,12 @@ func TestJoin_BesideAnUnstartedLearner(t *testing.T) {
 		})
 	}
 }
+
+func TestJoin_RefusesAnAddressThatTheMachineDoesNotHave(t *testing.T) {
+	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, testOptions(t, shortDir(t)))
+	invitation := one.invite(&admin.InviteRequest{})
+	_, err := two.adminClient().Join(testContext(t), &admin.JoinRequest{Token: invitation.Token, Address: invitation.Address, Advertise: "192.0.2.1"})
+	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "does not have the address") {
+		t.Errorf("%v, want a refusal", err)
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -192,8 +193,8 @@ func (ls *Set) OpenMoved(at Addresses) (moves []Move, err error) {
 		}
 		if m.address != "" {
 			l, err := listenOverlapping(m.address, m.Closing)
-			if _, unresolved := errors.AsType[*net.DNSError](err); unresolved || errors.Is(err, syscall.EADDRNOTAVAIL) {
-				return moves, fmt.Errorf("listen-%s: %w: %v", m.Name, errNoAddress, err)
+			if isMissing(m.address, err) {
+				return moves, fmt.Errorf("listen-%s (%w): %v", m.Name, errNoAddress, err)
 			}
 			if err != nil {
 				return moves, datadir.SettingError("listen-"+m.Name, err)
@@ -221,16 +222,38 @@ func (ls *Set) CommitMoves(moves []Move) {
 
 var errNoAddress = errors.New("this machine does not have the address")
 
-// Apply opens or moves the listeners while no server uses them. It waits for an address or
-// a host name that does not exist yet, as at boot: systemd would give up on a process that
-// exits instead. It tells setWaiting what it waits for, and "" at the end.
+// isMissing reports whether listening has failed because an address, its host name or the
+// interface in its zone does not exist.
+func isMissing(address string, err error) bool {
+	_, unresolved := errors.AsType[*net.DNSError](err)
+	noZone := strings.Contains(address, "%") && (errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENODEV))
+	return unresolved || noZone || errors.Is(err, syscall.EADDRNOTAVAIL)
+}
+
+// CheckExist returns an error if this machine does not have one of the addresses.
+func (ls *Set) CheckExist(at Addresses) error {
+	moves, err := ls.OpenMoved(at)
+	if errors.Is(err, errNoAddress) {
+		return err
+	}
+	AbortMoves(moves)
+	return nil
+}
+
+// addressTimeout bounds how long a mistyped address delays a boot. The next start reads the
+// configuration again.
+const addressTimeout = 2 * time.Minute
+
+// Apply opens or moves the listeners while no server uses them. It waits up to
+// addressTimeout for an address that does not exist yet, as at boot. It tells setWaiting
+// what it waits for, and "" at the end.
 func (ls *Set) Apply(ctx context.Context, at Addresses, setWaiting func(string)) error {
 	moves, err := ls.OpenMoved(at)
 	if errors.Is(err, errNoAddress) {
 		ls.log.Warn("waiting for an address; if it is wrong, correct the setting and restart cleatd", "cause", err)
 		defer setWaiting("")
 	}
-	for errors.Is(err, errNoAddress) {
+	for end := time.Now().Add(addressTimeout); errors.Is(err, errNoAddress) && time.Now().Before(end); {
 		setWaiting("waiting for " + err.Error())
 		if backoff.Sleep(ctx, time.Second) != nil {
 			return err
