@@ -156,11 +156,11 @@ groups:
           description: "Renewal needs a quorum. If there is one, the log of the member has the reason."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
       - alert: CleatFilesShort
-        expr: os_fd_used{job="cleat"} > 0.8 * os_fd_limit{job="cleat"}
+        expr: os_fd_used{job="cleat"} > 0.8 * os_fd_limit{job="cleat"} or increase(cleat_fd_refused_total{job="cleat"}[15m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "cleat member {{ $labels.instance }} uses more than 80% of its file descriptors."
+          summary: "cleat member {{ $labels.instance }} is short of file descriptors."
           description: "Raise LimitNOFILE, or find the client that leaves connections open."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"
       - alert: CleatBackupFailing

@@ -32,6 +32,18 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: a low limit refuses connections before 80% of the file descriptors are used
+    interval: 1m
+    input_series:
+      - {series: 'os_fd_used{job="cleat", instance="a"}', values: '560x60'}
+      - {series: 'os_fd_limit{job="cleat", instance="a"}', values: '1024x60'}
+      - {series: 'cleat_fd_refused_total{job="cleat", instance="a"}', values: '0x40 3x19'}
+    alert_rule_test:
+      - eval_time: 50m
+        alertname: CleatFilesShort
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: a, severity: warning}
+            exp_annotations: {summary: "cleat member a is short of file descriptors.", description: "Raise LimitNOFILE, or find the client that leaves connections open.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"}
   - name: the corruption check has stopped, and the leader changes
     interval: 1m
     input_series:
@@ -234,7 +246,7 @@ tests:
         alertname: CleatFilesShort
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "cleat member a uses more than 80% of its file descriptors.", description: "Raise LimitNOFILE, or find the client that leaves connections open.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"}
+            exp_annotations: {summary: "cleat member a is short of file descriptors.", description: "Raise LimitNOFILE, or find the client that leaves connections open.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfilesshort"}
       - eval_time: 90m
         alertname: CleatCertificateExpires
         exp_alerts:
