@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -331,7 +332,7 @@ func (x *testConn) Write(p []byte) (int, error) {
 	if lost {
 		return len(p), nil
 	}
-	if x.from == 1 && len(p) <= slotBytes {
+	if x.from == 1 && len(p) <= slotBytes && !bytes.Contains(p, []byte("LastLogTerm")) { // vote requests are lucky
 		x.network.awaitQueue()
 	}
 	n, err := x.network.write(x.Conn, p)

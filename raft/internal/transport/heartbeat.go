@@ -31,10 +31,6 @@ func isHeartbeat(a *hraft.AppendEntriesRequest) bool {
 func (t *Transport) sendHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	t.awaitSilence(id, args.Term)
 	t.awaitUnmuted()
-	return t.exchangeHeartbeat(id, at, args, resp)
-}
-
-func (t *Transport) exchangeOneHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
 	err := t.exchange(t.target(id, at), args, resp, "")
 	if errors.Is(err, ErrDeposed) { // says nothing about the member
 		return err

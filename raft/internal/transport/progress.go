@@ -3,6 +3,7 @@
 package transport
 
 import (
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,9 +19,9 @@ import (
 // flag is NoRetryBackoff, which hraft and older versions ignore in a heartbeat's response.
 //
 // A transfer also fills the queue of a slow link, and heartbeats wait behind it. A leader
-// that needs the member would lose its lease, and with it the transfer, again and again. So
-// while a heartbeat is late, hraft gets the last busy response once more. Nothing relies
-// on the lease for safety: reads confirm the leadership by themselves.
+// that needs the member then steps down. Its next election would raise the term and void the
+// transfer, again and again. So a transfer lasts as long as its term, and its receiver is
+// not asked for a pre-vote meanwhile. If the other voters are enough, they elect a leader.
 //
 // A message that breaks is sent again from its beginning, so messages are only as large
 // as a member takes within an election timeout.
@@ -50,10 +51,9 @@ type links struct {
 // protects it.
 type link struct {
 	term         uint64
-	messageBytes int        // limits the next message
-	onBusy       func()     // of the transfer in flight; nil: there is none
-	busyAt       time.Time  // of its last response, if a transfer was in flight or due
-	late         *heartbeat // in flight, although hraft has got a response; nil: none
+	messageBytes int       // limits the next message
+	onBusy       func()    // of the transfer in flight; nil: there is none
+	busyAt       time.Time // of the last busy response during that transfer
 	lag          lag
 }
 
@@ -79,61 +79,29 @@ func (l *links) with(id hraft.ServerID, term uint64, use func(*link)) {
 // OnBusy calls extend whenever a member says that it is busy with a transfer, until stop
 // returns. extend must not wait. hraft sends one transfer at a time to a member.
 func (t *Transport) OnBusy(id hraft.ServerID, term uint64, extend func()) (stop func()) {
-	t.links.with(id, term, func(l *link) { l.onBusy = extend })
+	t.links.with(id, term, func(l *link) { l.onBusy, l.busyAt = extend, time.Time{} })
 	return func() { t.links.with(id, term, func(l *link) { l.onBusy = nil }) }
 }
 
-// noteBusy extends a transfer only for a leader. hraft's heartbeats go on for as long as
-// the transfer does, and would keep the member from voting.
 func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
-	r := t.config.Raft()
 	t.links.with(id, term, func(l *link) {
-		if l.onBusy != nil && r != nil && r.State() == hraft.Leader {
+		if l.onBusy != nil {
 			l.busyAt = time.Now()
 			l.onBusy()
 		}
 	})
 }
 
-// heartbeat is one that is sent on a goroutine of its own.
-type heartbeat struct {
-	done  chan struct{} // closed when the fields below are set
-	reply hraft.AppendEntriesResponse
-	err   error
-}
+var errReceiving = errors.New("raft: the member is still receiving a transfer of this term")
 
-// lateFraction: a heartbeat is late after this part, 1/4, of the election timeout.
-const lateFraction = 4
-
-// exchangeHeartbeat repeats the last response if the member is busy and the next one is late.
-// The following call then waits for the same heartbeat.
-func (t *Transport) exchangeHeartbeat(id hraft.ServerID, at hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
-	var h *heartbeat
-	var busy bool
-	t.links.with(id, args.Term, func(l *link) { h, l.late, busy = l.late, nil, time.Since(l.busyAt) < t.timeout })
-	if h == nil && !busy {
-		return t.exchangeOneHeartbeat(id, at, args, resp)
-	}
-	if h == nil {
-		h = &heartbeat{done: make(chan struct{})}
-		go func() { // it returns at its timeout, or when the streams are closed
-			defer close(h.done)
-			h.err = t.exchangeOneHeartbeat(id, at, args, &h.reply)
-		}()
-	}
-	var late <-chan time.Time
-	if busy {
-		late = time.After(t.config.ElectionTimeout / lateFraction)
-	}
-	select {
-	case <-h.done:
-		*resp = h.reply
-		return h.err
-	case <-late:
-		t.links.with(id, args.Term, func(l *link) { l.late = h })
-		*resp = hraft.AppendEntriesResponse{Term: args.Term, Success: true}
-		return t.checkTerm(args.Term)
-	}
+// checkNotReceiving fails while a transfer to a member makes progress.
+func (t *Transport) checkNotReceiving(id hraft.ServerID) (err error) {
+	t.links.with(id, t.currentTerm(), func(l *link) {
+		if l.onBusy != nil && time.Since(l.busyAt) < t.timeout {
+			err = errReceiving
+		}
+	})
+	return err
 }
 
 // sendEntries sends a message other than a heartbeat.
@@ -154,9 +122,6 @@ func (t *Transport) sendEntries(id hraft.ServerID, at hraft.ServerAddress, args 
 		}
 		if accepted {
 			l.lag.accept(args, bytes, last)
-		}
-		if l.busyAt = (time.Time{}); err == nil && l.lag.lags(last, LagTimeouts*t.config.ElectionTimeout) {
-			l.busyAt = time.Now() // the next transfer follows at once
 		}
 	})
 	return err
