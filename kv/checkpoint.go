@@ -55,6 +55,7 @@ func (s *Store) Checkpoint() (*Checkpoint, error) {
 	if err != nil {
 		return nil, cmp.Or(err, it.Close())
 	}
+	s.space.countCheckpoints(1)
 	return &Checkpoint{it: it, store: s, applied: applied}, nil
 }
 
@@ -62,7 +63,10 @@ func (s *Store) Checkpoint() (*Checkpoint, error) {
 func (c *Checkpoint) Index() uint64 { return c.applied }
 
 // Close releases the files.
-func (c *Checkpoint) Close() error { return c.it.Close() }
+func (c *Checkpoint) Close() error {
+	defer c.store.space.countCheckpoints(-1)
+	return c.it.Close()
+}
 
 // WriteTo writes the checkpoint and buffers one block at a time. One goroutine
 // may call it, more than once.

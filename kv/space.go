@@ -49,8 +49,10 @@ type spaceGuard struct {
 	margin atomic.Int64
 	floor  atomic.Int64 // the margin of the running compactions
 
-	mu      sync.Mutex // protects running, and is held to change floor
-	running int
+	mu          sync.Mutex // protects what follows, and is held to change floor
+	running     int
+	checkpoints int  // open ones
+	halved      bool // a compaction was allowed into the margin while one was open, and none was closed since
 }
 
 // spaceCheckBytes is how much a compaction writes between two checks of the disk.
@@ -61,17 +63,28 @@ var errCompactionTooLarge = fmt.Errorf("%w: the disk has no space for its output
 // begin is called when a compaction starts. It may always use half of the free space,
 // because a small output may free a full disk. It does not lower the floor of others that
 // run: a large one could fill the disk by halves, while small ones start beside it.
+// Neither does it lower the floor twice while a checkpoint keeps the inputs on the disk.
 func (g *spaceGuard) begin() {
-	floor := g.margin.Load()
+	margin := g.margin.Load()
+	floor := margin
 	if floor > 0 {
 		usage, _ := g.fs.GetDiskUsage(g.dir) // without a measurement there is no floor
 		floor = min(floor, int64(usage.AvailBytes/2))
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.running++; g.running == 1 || floor > g.floor.Load() {
+	if g.running++; g.running == 1 && !g.halved || floor > g.floor.Load() {
 		g.floor.Store(floor)
+		g.halved = g.checkpoints > 0 && floor < margin
 	}
+}
+
+// countCheckpoints is called with 1 when a checkpoint is opened, and with -1 when it is closed.
+func (g *spaceGuard) countCheckpoints(change int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.checkpoints += change
+	g.halved = g.halved && change > 0
 }
 
 // end is called once for each begin.

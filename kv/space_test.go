@@ -116,6 +116,30 @@ func TestSpaceGuard_AConcurrentCompactionKeepsTheFloor(t *testing.T) {
 	}
 }
 
+func TestSpaceGuard_CompactionsShareOneHalfWhileACheckpointKeepsTheirInputs(t *testing.T) {
+	disk := &blobLimitDisk{FS: vfs.NewMem()}
+	g := &spaceGuard{fs: disk}
+	g.margin.Store(100)
+	g.countCheckpoints(1)
+	compact := func(from, to int64) error {
+		disk.free.Store(from)
+		g.begin()
+		defer g.end()
+		disk.free.Store(to)
+		return g.check()
+	}
+	if err := compact(120, 70); err != nil {
+		t.Errorf("the first compaction may not use half of the free space: %v", err)
+	}
+	if compact(70, 40) == nil {
+		t.Error("the second compaction may use half of the rest")
+	}
+	g.countCheckpoints(-1)
+	if err := compact(70, 40); err != nil {
+		t.Errorf("after the checkpoint: %v", err)
+	}
+}
+
 func TestSize_CountsBlobFilesAfterARestart(t *testing.T) {
 	disk, value := vfs.NewMem(), make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value) // never fails
