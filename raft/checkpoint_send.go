@@ -105,7 +105,7 @@ func (s *snapshotter) sendCheckpoint(id hraft.ServerID, address string, term uin
 	}
 	ctx, cancel := context.WithCancelCause(s.callCtx)
 	defer cancel(nil)
-	go func() { cancel(s.watchCheckpoint(ctx, term, c.Index)) }()
+	go func() { cancel(s.watchCheckpoint(ctx, l, c.Index)) }()
 	s.config.Logger.Info("member needs a checkpoint", "member", string(id), "index", c.Index)
 	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
@@ -137,23 +137,22 @@ var (
 )
 
 // watchCheckpoint returns why the transfer of the checkpoint at an index must stop, or nil
-// when ctx is done. It outlasts the leadership, but not its term (transport/progress.go).
+// when ctx is done.
 //
 // A checkpoint pins the entries applied after it, and the files that have become obsolete since. Below
 // the reserve it yields, unless that would free too little to matter. The next one begins
 // by pinning nothing, so it arrives if the cluster commits nothing without its receiver.
-func (s *snapshotter) watchCheckpoint(ctx context.Context, term, index uint64) error {
+func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index uint64) error {
 	tick := time.NewTicker(s.config.ElectionTimeout / 2)
 	defer tick.Stop()
 	log := s.store.Log
 	for byOthers := log.Space().Pinned; ; {
 		select {
+		case <-l.lost:
+			return errLeadershipLost
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-		}
-		if s.raft.CurrentTerm() != term {
-			return errLeadershipLost
 		}
 		space := log.Space()
 		byOthers = min(byOthers, space.Pinned)

@@ -130,28 +130,6 @@ func TestProgress_KeepsASlowMessageFromTimingOut(t *testing.T) {
 	})
 }
 
-// Heartbeats wait behind the transfer for longer than the lease.
-func TestProgress_OutlastsTheLeadership(t *testing.T) {
-	c := newCluster(t)
-	c.slots, c.queue = time.Tick(30*time.Millisecond), 2*testElectionTimeout
-	leader := c.start(1)
-	m := c.join(2)
-	c.promote(2)
-	eventually(t, func() error {
-		if _, err := leader.Propose(timeout(t), make([]byte, 128*slotBytes)); errors.Is(err, ErrUnknown) {
-			return nil
-		}
-		return errors.New("the leader did not step down")
-	})
-	stored := leader.Status().Last
-	eventually(t, func() error {
-		if applied := m.Status().Applied; applied < stored {
-			return fmt.Errorf("the member is at entry %d of %d", applied, stored)
-		}
-		return nil
-	})
-}
-
 const testUnappliedBytes = 2 * entryBytes
 
 // checkUnapplied waits until the leader has noticed that a blocked member takes nothing more.
@@ -254,7 +232,7 @@ func TestCheckpoint_DoesNotYieldForUnappliedEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := m.snapshots.watchCheckpoint(ctx, m.Status().Term, index); err != nil {
+		if err := m.snapshots.watchCheckpoint(ctx, new(leadership), index); err != nil {
 			t.Error(err)
 		}
 	})

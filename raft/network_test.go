@@ -3,14 +3,12 @@
 package raft
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -26,9 +24,7 @@ type testNetwork struct {
 	failWriteIn int // the number of the checkpoint write that fails; 0: none
 	replyLimit  int // larger replies are lost; 0: no limit
 
-	slots  <-chan time.Time // if set, each slotBytes of a larger write take one; set before the first start
-	queue  time.Duration    // how long the smaller writes of member 1 wait behind a larger one, at most
-	queued atomic.Int32     // slots that the current larger write has taken
+	slots <-chan time.Time // if set, each slotBytes of a larger write take one; set before the first start
 }
 
 func newTestNetwork() *testNetwork {
@@ -259,21 +255,10 @@ func (c checkpointLink) Write(b []byte) (int, error) {
 
 const slotBytes = 16 << 10
 
-// awaitQueue waits behind a queue that grows with the larger write, as under TCP.
-func (w *testNetwork) awaitQueue() {
-	if delay := w.queue * time.Duration(min(w.queued.Load(), 32)) / 32; delay > 0 {
-		<-time.After(delay)
-	}
-}
-
 // write limits the bandwidth.
 func (w *testNetwork) write(to io.Writer, b []byte) (written int, _ error) {
-	if len(b) > slotBytes {
-		defer w.queued.Store(0)
-	}
 	for w.slots != nil && len(b)-written > slotBytes {
 		<-w.slots
-		w.queued.Add(1)
 		n, err := to.Write(b[written : written+slotBytes])
 		if written += n; err != nil {
 			return written, err
@@ -331,9 +316,6 @@ func (x *testConn) Write(p []byte) (int, error) {
 	x.mu.Unlock()
 	if lost {
 		return len(p), nil
-	}
-	if x.from == 1 && len(p) <= slotBytes && !bytes.Contains(p, []byte("LastLogTerm")) { // vote requests are lucky
-		x.network.awaitQueue()
 	}
 	n, err := x.network.write(x.Conn, p)
 	if errors.Is(err, io.ErrClosedPipe) {

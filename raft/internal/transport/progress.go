@@ -3,7 +3,6 @@
 package transport
 
 import (
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,11 +16,6 @@ import (
 // the receiver says in its responses to heartbeats whether it is busy with a transfer,
 // and the timeout of a message or a checkpoint counts from the last such response. The
 // flag is NoRetryBackoff, which hraft and older versions ignore in a heartbeat's response.
-//
-// A transfer also fills the queue of a slow link, and heartbeats wait behind it. A leader
-// that needs the member then steps down. Its next election would raise the term and void the
-// transfer, again and again. So a transfer lasts as long as its term, and its receiver is
-// not asked for a pre-vote meanwhile. If the other voters are enough, they elect a leader.
 //
 // A message that breaks is sent again from its beginning, so messages are only as large
 // as a member takes within an election timeout.
@@ -51,9 +45,8 @@ type links struct {
 // protects it.
 type link struct {
 	term         uint64
-	messageBytes int       // limits the next message
-	onBusy       func()    // of the transfer in flight; nil: there is none
-	busyAt       time.Time // of the last busy response during that transfer
+	messageBytes int    // limits the next message
+	onBusy       func() // of the transfer in flight; nil: there is none
 	lag          lag
 }
 
@@ -79,29 +72,19 @@ func (l *links) with(id hraft.ServerID, term uint64, use func(*link)) {
 // OnBusy calls extend whenever a member says that it is busy with a transfer, until stop
 // returns. extend must not wait. hraft sends one transfer at a time to a member.
 func (t *Transport) OnBusy(id hraft.ServerID, term uint64, extend func()) (stop func()) {
-	t.links.with(id, term, func(l *link) { l.onBusy, l.busyAt = extend, time.Time{} })
+	t.links.with(id, term, func(l *link) { l.onBusy = extend })
 	return func() { t.links.with(id, term, func(l *link) { l.onBusy = nil }) }
 }
 
+// noteBusy extends a transfer only for a leader. hraft's heartbeats go on for as long as
+// the transfer does, and would keep the member from voting.
 func (t *Transport) noteBusy(id hraft.ServerID, term uint64) {
+	r := t.config.Raft()
 	t.links.with(id, term, func(l *link) {
-		if l.onBusy != nil {
-			l.busyAt = time.Now()
+		if l.onBusy != nil && r != nil && r.State() == hraft.Leader {
 			l.onBusy()
 		}
 	})
-}
-
-var errReceiving = errors.New("raft: the member is still receiving a transfer of this term")
-
-// checkNotReceiving fails while a transfer to a member makes progress.
-func (t *Transport) checkNotReceiving(id hraft.ServerID) (err error) {
-	t.links.with(id, t.currentTerm(), func(l *link) {
-		if l.onBusy != nil && time.Since(l.busyAt) < t.timeout {
-			err = errReceiving
-		}
-	})
-	return err
 }
 
 // sendEntries sends a message other than a heartbeat.

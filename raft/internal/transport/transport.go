@@ -3,7 +3,6 @@
 package transport
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -284,7 +283,7 @@ func (t *Transport) RequestVote(id hraft.ServerID, a hraft.ServerAddress,
 
 func (t *Transport) RequestPreVote(id hraft.ServerID, a hraft.ServerAddress,
 	args *hraft.RequestPreVoteRequest, resp *hraft.RequestPreVoteResponse) error {
-	if err := cmp.Or(t.awaitMayCampaign(), t.checkNotReceiving(id)); err != nil {
+	if err := t.awaitMayCampaign(); err != nil {
 		return err
 	}
 	return retryBroken(func() error { return t.NetworkTransport.RequestPreVote(id, t.target(id, a), args, resp) })
