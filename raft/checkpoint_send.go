@@ -157,7 +157,7 @@ func (s *snapshotter) watchCheckpoint(ctx context.Context, l *leadership, index 
 		space := log.Space()
 		byOthers = min(byOthers, space.Pinned)
 		pinned := log.BytesAfter(index) - log.BytesAfter(s.progress.applied.Load()) + space.Pinned - byOthers
-		if space.Measured && space.Spare < 0 && pinned > max(min(-space.Spare, space.Margin), minStepBytes) {
+		if space.Measured && space.Spare < 0 && pinned > max(min(-space.Spare, space.Margin/4), minStepBytes) {
 			return errPinned
 		}
 	}
