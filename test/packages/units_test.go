@@ -21,26 +21,6 @@ func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	verifyUnits(t, "user", "cleatctl-renew.service", "cleatctl-renew.timer")
 }
 
-// TestUnits_CodeOneStaysBelowTheStartLimit runs the unit's pause with a sleep that only prints.
-func TestUnits_CodeOneStaysBelowTheStartLimit(t *testing.T) {
-	unit, err := os.ReadFile(filepath.Join(unitsDir, "cleatd.service"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range []string{"StartLimitIntervalSec=2min", "StartLimitBurst=5"} { // five pauses must be longer
-		if !strings.Contains(string(unit), line+"\n") {
-			t.Errorf("the unit has no %s", line)
-		}
-	}
-	_, script, _ := strings.Cut(string(unit), "\nExecStopPost=/bin/sh -c '")
-	script, _, _ = strings.Cut(strings.ReplaceAll(script, "$$", "$"), "'\n")
-	for status, want := range map[string]string{"1": "25", "0": "", "2": "", "ABRT": ""} {
-		if got, _ := runCommand(t, "sh", "-c", "EXIT_STATUS="+status+"; sleep() { echo $1; }; "+script); strings.TrimSpace(got) != want {
-			t.Errorf("the pause after status %s is %q, want %q", status, got, want)
-		}
-	}
-}
-
 // verifyUnits checks units of the "system" or the "user" manager.
 func verifyUnits(t *testing.T, manager string, names ...string) {
 	t.Helper()

@@ -39,8 +39,7 @@ data-dir is elsewhere, permit it in the unit:
 If the configuration is invalid, the data directory is corrupt, or another problem needs
 an administrator, cleatd exits with code 2 and is not restarted. After five failures within
 two minutes it stays down until "systemctl reset-failed cleatd.service cleatd.socket".
-If waiting may help, as with a port in use, it exits with code 1 and is restarted about every
-30 seconds, without a limit. A start waits two minutes for an address or a DNS name to exist.
+If an address to listen on, or its DNS name, does not exist yet, the start waits for it.
 
 To join a cluster automatically, put the token into /etc/credstore/cleatd.join-token (mode
 0600), and join = "HOST:2380" into the configuration file. A cluster token, the same on all
