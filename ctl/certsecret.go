@@ -178,6 +178,10 @@ func (a *kubernetesAPI) refresh(ctx context.Context, s *session, t *secretTarget
 }
 
 func (t *secretTarget) issue(ctx context.Context, s *session) error {
+	// Without a status the certificate is issued: a Secret that expires is the greater harm.
+	if own, err := s.admin().Status(ctx, &admin.StatusRequest{Members: true}); err == nil && clockIsOutvoted(own) {
+		return errors.New("this member's clock differs from most others', so it leaves the Secret to them: correct the clock")
+	}
 	request, key, err := signingRequest(t.user)
 	if err != nil {
 		return err
@@ -189,6 +193,18 @@ func (t *secretTarget) issue(ctx context.Context, s *session) error {
 	t.unwritten = map[string][]byte{"tls.crt": issued.GetChainPem(), "tls.key": key, "ca.crt": issued.GetBundlePem()}
 	t.issued, t.notAfter = time.Now(), issued.GetNotAfter().AsTime()
 	return nil
+}
+
+// clockIsOutvoted reports whether most members' clocks differ from that of the status by more
+// than certificates tolerate. To its member every good certificate may look due.
+func clockIsOutvoted(s *admin.StatusResponse) bool {
+	others := 0
+	for _, m := range s.GetMembers() {
+		if m.GetAhead().AsDuration().Abs() > 5*time.Minute {
+			others++
+		}
+	}
+	return others > len(s.GetMembers())/2
 }
 
 // due reports whether the files of a Secret must be replaced: they are old or do not fit

@@ -25,6 +25,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -272,5 +273,16 @@ func TestCertSecret_IssuesOneCertificateForAllAttempts(t *testing.T) {
 	app := &cli.App{Flags: globalFlags(), Commands: []*cli.Command{command}, Writer: new(strings.Builder)}
 	if err := app.RunContext(t.Context(), []string{"cleatctl", "--socket", o.serve(t, o), "secret", "--every", "30m"}); err != nil || o.issued != 1 || f.version != 1 {
 		t.Errorf("%v: %d certificates and %d changes of the Secret, want one each", err, o.issued, f.version)
+	}
+}
+
+func TestClockIsOutvoted_OnlyByAMajority(t *testing.T) {
+	for ahead, want := range map[[2]time.Duration]bool{
+		{time.Minute, -time.Minute}: false, {time.Hour, 0}: false, {time.Hour, time.Hour}: true, {-time.Hour, -time.Hour}: true,
+	} {
+		s := &admin.StatusResponse{Members: []*admin.MemberStatus{{}, {Ahead: durationpb.New(ahead[0])}, {Ahead: durationpb.New(ahead[1])}}}
+		if got := clockIsOutvoted(s); got != want {
+			t.Errorf("the others are %v ahead: %t", ahead, got)
+		}
 	}
 }
