@@ -4,6 +4,8 @@ package daemon
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"os"
 
@@ -18,6 +20,9 @@ import (
 
 func (m *member) serve(run context.Context) error {
 	tokens, err := auth.ParseTokenSetting(m.config().TokenSetting())
+	if errors.Is(err, os.ErrNotExist) { // callers of Open test for it, and SettingError hides the cause
+		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
+	}
 	if err != nil {
 		return datadir.SettingError("auth-token", err)
 	}
