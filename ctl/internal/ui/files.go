@@ -67,6 +67,11 @@ func (r records) find(key string) (from, to int) {
 }
 
 func (r editRequest) plan() (*plan.Plan, error) {
+	for i, kv := range r.Base {
+		if len(kv.GetKey()) == 0 || !bytes.HasPrefix(kv.Key, []byte(r.Prefix)) || i > 0 && bytes.Compare(r.Base[i-1].Key, kv.Key) >= 0 {
+			return nil, fmt.Errorf("the request's base is not an export of %q: open the prefix again", r.Prefix)
+		}
+	}
 	snapshot := plan.Snapshot{Prefix: string(r.Prefix), Records: r.Base}
 	file, err := keyfile.Parse("text", []byte(r.Text))
 	if err != nil {

@@ -3,6 +3,7 @@
 package ui
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -41,6 +42,19 @@ func TestServer_Guards(t *testing.T) {
 		}
 		if got := response.Header().Get("Content-Security-Policy"); !strings.Contains(got, "default-src 'none'") || strings.Contains(got, "unsafe") {
 			t.Errorf("%s: the policy is %q", c.name, got)
+		}
+	}
+}
+
+// A key outside the prefix would be deleted, and one out of order deleted and added.
+func TestPlan_RefusesABaseThatIsNoExport(t *testing.T) {
+	all := methods(Config{Write: true})
+	for _, base := range []string{`[null]`, `[{}]`, `[{"key":"Yg=="}]`, `[{"key":"YS8y"},{"key":"YS8x"}]`, `[{"key":"YS8x"},{"key":"YS8x"}]`} {
+		for _, name := range []string{"plan", "apply"} {
+			_, err := all[name](t.Context(), strings.NewReader(fmt.Sprintf(`{"prefix":"a/","text":"keys: {x: y}","base":%q}`, base)))
+			if err == nil || !strings.Contains(err.Error(), "not an export") {
+				t.Errorf("%s with %s: %v", name, base, err)
+			}
 		}
 	}
 }
