@@ -18,7 +18,7 @@ import (
 var position = regexp.MustCompile(`^template: (.*?:\d+)(?::\d+)?: (?:executing "[^"]*" at <(?s:.*?)>: )?(?:error calling \w+: )?`)
 
 // withValue matches the errors of text/template that end with a value.
-var withValue = regexp.MustCompile(`^(range can't iterate|can't use|non-comparable|incompatible types)`)
+var withValue = regexp.MustCompile(`^(range can't iterate|can't use)`)
 
 // explainTemplate returns the error as one line, with the file and line first and without
 // values. A storeError is returned as it is, because the template is not its cause.
@@ -38,13 +38,8 @@ func explainTemplate(err error, v *view) error {
 		name = strings.Trim(strings.TrimSuffix(name, " not defined"), `"`)
 		text += ": " + cmp.Or(missing[name], "the functions are "+functionNames())
 	}
-	switch withValue.FindString(text) {
-	case "range can't iterate", "can't use":
+	if withValue.MatchString(text) {
 		text = "range needs a list or a map: make one with split, json, gets or seq"
-	case "non-comparable":
-		text = "lists and maps cannot be compared"
-	case "incompatible types":
-		text += ": a value is text until atoi converts it, and a whole number of JSON compares with 80, not 80.0"
 	}
 	return errors.New(usertext.Line(found[1] + ": " + text))
 }

@@ -4,6 +4,7 @@ package render
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -41,6 +42,7 @@ func functions(ctx context.Context, v *view) template.FuncMap {
 		"base64Encode": func(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }, "base64Decode": decodeBase64,
 		"map": newMap, "env": environment, "getenv": environment,
 
+		"eq": equal, "ne": unequal, "lt": ordering(-1, -1), "le": ordering(-1, 0), "gt": ordering(1, 1), "ge": ordering(0, 1),
 		"add": func(a, b int) int { return a + b }, "sub": func(a, b int) int { return a - b }, "mul": func(a, b int) int { return a * b },
 		"div": divide, "mod": remainder, "seq": sequence, "atoi": parseInt, "parseBool": parseBool,
 		"reverse": reverse, "sortByLength": sortByLength, "sortKVByLength": sortByKeyLength,
@@ -56,6 +58,7 @@ func functions(ctx context.Context, v *view) template.FuncMap {
 	} {
 		all[name] = dropPadding(all[name])
 	}
+	all["shell"], all["haproxy"] = acceptScalar(all["shell"].(func(any) (any, error))), acceptScalar(all["haproxy"].(func(any) (any, error)))
 	return all
 }
 
@@ -245,6 +248,16 @@ func toJSON(value any) (string, error) {
 	return strings.TrimSuffix(text.String(), "\n"), err
 }
 
+// acceptScalar lets a quoting function take a number or a boolean, as it prints.
+func acceptScalar(quote func(any) (any, error)) any {
+	return func(value any) (any, error) {
+		if _, is := value.(bool); is || numberOf(value) != nil {
+			value = fmt.Sprint(value)
+		}
+		return quote(value)
+	}
+}
+
 // quoteShell returns one word for a shell. A line break is harmless between its quotes.
 func quoteShell(t anyText) (any, error) {
 	if strings.ContainsRune(t.text, 0) {
@@ -261,11 +274,8 @@ func quoteShell(t anyText) (any, error) {
 // breaks are missing: HAProxy would copy them into HTTP headers.
 var haproxyEscapes = strings.NewReplacer(`\`, `\\`, " ", `\ `, "\t", `\t`, "#", `\#`, `"`, `\"`, "'", `\'`)
 
-func quoteHAProxy(text string) string {
-	if text == "" {
-		return `""`
-	}
-	return haproxyEscapes.Replace(text)
+func quoteHAProxy(text string) (any, error) {
+	return cmp.Or(haproxyEscapes.Replace(text), `""`), nil
 }
 
 var harmless = regexp.MustCompile(`^[\pL\pN._:/@%+,=~\[\]-]+$`)

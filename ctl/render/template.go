@@ -139,7 +139,7 @@ func adaptBuiltins(p *parse.PipeNode) {
 func adapterFor(function parse.Node) string {
 	if name, is := function.(*parse.IdentifierNode); is {
 		switch name.Ident {
-		case "index", "len", "eq", "ne", "lt", "le", "gt", "ge":
+		case "index", "len":
 			return charactersName
 		case "slice":
 			return sliceableName

@@ -305,7 +305,7 @@ func trimming(f func(text, part string) string) func(anyText, string) any {
 	return func(t anyText, part string) any { return t.with(f(t.text, part)) }
 }
 
-// characters returns a text as a string, which text/template can compare and use as a key.
+// characters returns a text as a string, which text/template can measure and use as a key.
 func characters(value any) any {
 	if t, ok := textOf(value); ok {
 		return t.text

@@ -108,7 +108,6 @@ func TestText_FormatsNumbersOrFails(t *testing.T) {
 		`{{printf "%s" (map "%" 1)}}`:            "does not fit its arguments (an object)",
 		`{{printf "%s"}}`:                        "does not fit",
 		`{{printf "a" "secret"}}`:                "does not fit",
-		j + `{{eq $j.port 1790.0}}`:              "compares with 80, not 80.0",
 		j + `{{toUpper $j.port}}`:                "argument 1 is a number, not text",
 	})
 }
