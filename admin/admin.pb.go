@@ -1959,6 +1959,7 @@ type CAHanging struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Count         int32                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"` // of the certificate that expires last
+	Renewed       int32                  `protobuf:"varint,4,opt,name=renewed,proto3" json:"renewed,omitempty"`                  // how many of them have a successor
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2012,6 +2013,13 @@ func (x *CAHanging) GetNotAfter() *timestamppb.Timestamp {
 		return x.NotAfter
 	}
 	return nil
+}
+
+func (x *CAHanging) GetRenewed() int32 {
+	if x != nil {
+		return x.Renewed
+	}
+	return 0
 }
 
 type RotateCARequest struct {
@@ -6774,11 +6782,12 @@ const file_admin_proto_rawDesc = "" +
 	"\bCAMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
 	"\x06trusts\x18\x02 \x01(\bR\x06trusts\x12\x14\n" +
-	"\x05moved\x18\x03 \x01(\bR\x05moved\"n\n" +
+	"\x05moved\x18\x03 \x01(\bR\x05moved\"\x88\x01\n" +
 	"\tCAHanging\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x127\n" +
-	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"O\n" +
+	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x18\n" +
+	"\arenewed\x18\x04 \x01(\x05R\arenewed\"O\n" +
 	"\x0fRotateCARequest\x12\x10\n" +
 	"\x03act\x18\x01 \x01(\tR\x03act\x12\x14\n" +
 	"\x05until\x18\x02 \x01(\tR\x05until\x12\x14\n" +

@@ -199,7 +199,7 @@ func TestCARotation_FailsNoConnection(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Fatalf("at the last step: %v", err)
 	}
-	if _, err := members[1].adminClient().RotateCA(testContext(t), &admin.RotateCARequest{Act: "finish"}); err == nil || !strings.Contains(err.Error(), "3 unexpired certificates depend") {
+	if _, err := members[1].adminClient().RotateCA(testContext(t), &admin.RotateCARequest{Act: "finish"}); err == nil || !strings.Contains(err.Error(), "2 unexpired certificates depend") {
 		t.Errorf("finish while certificates depend on the old root: %v", err)
 	}
 	if _, err := members[1].adminClient().RotateCA(testContext(t), &admin.RotateCARequest{Act: "finish", Force: true}); err != nil {

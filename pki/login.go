@@ -66,7 +66,7 @@ func (a *Authority) RenewClient(ctx context.Context, shown *x509.Certificate, re
 	if err := checkRequestedName(csr, name); err != nil {
 		return nil, err
 	}
-	return a.issueClient(ctx, csr, name, requestedTTL(shown), audit.Event{Kind: audit.Renew, Message: "client certificate renewed", Detail: "replaces " + shown.SerialNumber.String()})
+	return a.issueClient(ctx, csr, name, requestedTTL(shown), audit.Event{Kind: audit.Renew, Message: "client certificate renewed", Detail: replacesDetail + shown.SerialNumber.String()})
 }
 
 // requestedTTL returns the TTL with which a certificate was issued. It reverses the

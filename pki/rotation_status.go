@@ -69,10 +69,15 @@ func (a *Authority) CAStatus(ctx context.Context, members []uint64) (CAStatus, e
 	if err := a.refreshCA(ctx); err != nil {
 		return CAStatus{}, err
 	}
-	return a.caStatus(ctx, a.ca(), members)
+	i := a.ca()
+	renewed, err := a.readRenewals(ctx, i)
+	if err != nil {
+		return CAStatus{}, err
+	}
+	return a.caStatus(ctx, i, members, renewed)
 }
 
-func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (CAStatus, error) {
+func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64, renewed renewals) (CAStatus, error) {
 	r := i.record
 	s := CAStatus{Version: r.Version}
 	records := []generationRecord{r.generationRecord}
@@ -102,7 +107,7 @@ func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64) (
 		return s, err
 	}
 	if r.Rotation.Step == StepIssuing {
-		if s.Rotation.Dependents, err = a.dependentCertificates(ctx, i.generations[1]); err != nil {
+		if s.Rotation.Dependents, err = a.dependentCertificates(ctx, i, renewed); err != nil {
 			return s, err
 		}
 	}
@@ -178,20 +183,15 @@ func (r *Rotation) Blockers() []string {
 	for _, id := range r.Admitted {
 		add("member %s was admitted but has not joined: start it, or revoke its token (cleatctl token list)", hexid.Padded(id))
 	}
-	if len(r.Dependents) > 0 {
-		n, last := 0, time.Time{}
-		for _, h := range r.Dependents {
-			n += h.Count
-			if h.NotAfter.After(last) {
-				last = h.NotAfter
-			}
-		}
+	if n, last := r.notRenewed(); n > 0 {
 		count := fmt.Sprintf("%d unexpired certificates depend", n)
 		if n == 1 {
 			count = "1 unexpired certificate depends"
 		}
-		add("%s on the old generation, the last until %s: issue new ones for those names and wait, or invalidate them (cleatctl ca rotate --finish --force)",
+		add("%s on the old generation, the last until %s: replace each (cleatctl renew --force, cert issue --force, or another login), or invalidate them (cleatctl ca rotate --finish --force)",
 			count, profile.FormatTime(last))
+	} else if len(r.Dependents) > 0 {
+		add("every client has a new certificate: once they use it, with the new ca.crt, run cleatctl ca rotate --finish")
 	}
 	return waits
 }
@@ -201,13 +201,14 @@ func (r *Rotation) Blockers() []string {
 type DependentCertificates struct {
 	Name     string
 	Count    int
+	Renewed  int       // how many of them have a successor
 	NotAfter time.Time // of the last one
 }
 
-// dependentCertificates returns the valid certificates of a generation, sorted by
-// name. Members' certificates are not included, since members renew and confirm
-// theirs.
-func (a *Authority) dependentCertificates(ctx context.Context, g generation) ([]DependentCertificates, error) {
+// dependentCertificates returns the valid certificates of the old generation, sorted
+// by name, with the names that have renewed all of theirs last. Members' certificates
+// are not included, since members renew and confirm theirs.
+func (a *Authority) dependentCertificates(ctx context.Context, i *issuer, renewed renewals) ([]DependentCertificates, error) {
 	items, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
 	if err != nil {
 		return nil, fmt.Errorf("list the certificates: %w", err)
@@ -220,30 +221,30 @@ func (a *Authority) dependentCertificates(ctx context.Context, g generation) ([]
 	for _, item := range revocations {
 		revoked[string(item.Key)] = true
 	}
-	found, now := map[string]*DependentCertificates{}, a.config.ConfirmedTime(time.Now())
+	old, current, now := map[string][]*x509.Certificate{}, map[string][]*x509.Certificate{}, a.config.ConfirmedTime(time.Now())
 	for _, item := range items {
 		leaf, err := x509.ParseCertificate(item.Value)
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s in the ledger: %w", item.Key, err)
 		}
-		if revoked[string(item.Key)] || now.After(leaf.NotAfter) || len(leaf.URIs) != 0 || !bytes.Equal(leaf.AuthorityKeyId, g.intermediate.SubjectKeyId) {
-			continue
-		}
 		name := cmp.Or(leaf.Subject.CommonName, append(leaf.DNSNames, leaf.SerialNumber.String())[0])
-		h := found[name]
-		if h == nil {
-			h = &DependentCertificates{Name: name}
-			found[name] = h
-		}
-		h.Count++
-		if leaf.NotAfter.After(h.NotAfter) {
-			h.NotAfter = leaf.NotAfter
+		switch {
+		case revoked[string(item.Key)] || now.After(leaf.NotAfter) || len(leaf.URIs) != 0:
+		case bytes.Equal(leaf.AuthorityKeyId, i.generations[1].intermediate.SubjectKeyId):
+			old[name] = append(old[name], leaf)
+		case bytes.Equal(leaf.AuthorityKeyId, i.intermediate.SubjectKeyId):
+			current[name] = append(current[name], leaf)
 		}
 	}
 	var out []DependentCertificates
-	for _, h := range found {
-		out = append(out, *h)
+	for name, certs := range old {
+		last := slices.MaxFunc(certs, func(x, y *x509.Certificate) int { return x.NotAfter.Compare(y.NotAfter) })
+		out = append(out, DependentCertificates{
+			Name: name, Count: len(certs), Renewed: renewed.count(certs, current[name], i.record.Rotation.Reverting), NotAfter: last.NotAfter,
+		})
 	}
-	slices.SortFunc(out, func(x, y DependentCertificates) int { return cmp.Compare(x.Name, y.Name) })
+	slices.SortFunc(out, func(x, y DependentCertificates) int {
+		return cmp.Or(x.Renewed/x.Count-y.Renewed/y.Count, cmp.Compare(x.Name, y.Name))
+	})
 	return out, nil
 }

@@ -219,7 +219,7 @@ func TestRotation_RefusesNobodyAtAnyStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		pass(time.Minute)
-		if err := first.Finish(ctx, f.IDs(), false); !errors.Is(err, ErrRotation) || !strings.Contains(err.Error(), "3 unexpired certificates depend") {
+		if err := first.Finish(ctx, f.IDs(), false); !errors.Is(err, ErrRotation) || !strings.Contains(err.Error(), "2 unexpired certificates depend") {
 			t.Errorf("finish with dependent certificates: %v", err)
 		}
 		f.verified("while some hang", "old", old)

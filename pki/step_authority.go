@@ -122,7 +122,7 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 	if err != nil {
 		return nil, fmt.Errorf("renew certificate %s: %w", held.SerialNumber, err)
 	}
-	e.pki.auditIssued(ctx, audit.Renew, "certificate renewed", chain[0], "", "replaces "+held.SerialNumber.String())
+	e.pki.auditIssued(ctx, audit.Renew, "certificate renewed", chain[0], "", replacesDetail+held.SerialNumber.String())
 	return chain, nil
 }
 
