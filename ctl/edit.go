@@ -18,6 +18,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/cleatd/cleat/ctl/internal/edit"
 	"github.com/cleatd/cleat/ctl/internal/keyfile"
 	"github.com/cleatd/cleat/ctl/internal/linediff"
 	"github.com/cleatd/cleat/ctl/internal/plan"
@@ -41,7 +42,7 @@ Examples:
   EDITOR='code --wait' cleatctl edit --prefix /app/`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Edit all keys that begin with KEY as YAML; removing one deletes it"},
-			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before deleting most keys"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before deleting most keys, or making JSON or YAML invalid"},
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print the changed keys without their values"},
 		},
 		Action: runEdit,
@@ -119,32 +120,15 @@ func (s *session) draftOfKey(key string) (*draft, error) {
 	}
 	return &draft{
 		from: &plan.Snapshot{Prefix: key, Revision: reply.Header.GetRevision(), Records: reply.Kvs},
-		name: "value" + cmp.Or(keyExtension.FindString(key), ".txt"), text: value,
+		name: "value" + cmp.Or(keyExtension.FindString(key), "."+cmp.Or(edit.Syntax(value), "txt")), text: value,
 		retry: put + " -- " + shellWord(key) + " <", raw: true,
-		parse: func(path string, edited []byte) (*keyfile.File, error) {
-			if edited = withoutEditorChanges(value, edited); !linediff.IsText(edited) {
+		parse: func(path string, saved []byte) (*keyfile.File, error) {
+			if saved = edit.Trim(value, saved); !linediff.IsText(saved) {
 				return nil, fmt.Errorf("%s is not UTF-8 text: save it in UTF-8", path)
 			}
-			return &keyfile.File{Entries: []keyfile.Entry{{Value: edited}}}, nil
+			return &keyfile.File{Entries: []keyfile.Entry{{Value: saved}}}, nil
 		},
 	}, nil
-}
-
-// withoutEditorChanges removes what editors add on saving, unless the original had it.
-func withoutEditorChanges(original, edited []byte) []byte {
-	if !bytes.HasPrefix(original, []byte("\ufeff")) {
-		edited = usertext.Decode(edited)
-	}
-	if !bytes.Contains(original, []byte("\r")) {
-		edited = bytes.ReplaceAll(edited, []byte("\r\n"), []byte("\n"))
-	}
-	if bytes.HasSuffix(original, []byte("\n")) {
-		return edited
-	}
-	if !bytes.HasSuffix(original, []byte("\r")) && bytes.HasSuffix(edited, []byte("\r\n")) {
-		return edited[:len(edited)-2]
-	}
-	return bytes.TrimSuffix(edited, []byte("\n"))
 }
 
 func (s *session) draftOfPrefix(prefix string) (*draft, error) {
@@ -213,7 +197,7 @@ func (d *draft) keep(c *cli.Context, path string, edited []byte) (err error) {
 		return fmt.Errorf("your edit is in %s", path) // apply would prune keys that the user has not seen
 	}
 	if d.raw {
-		err = writePrivateFile(nil, path, withoutEditorChanges(d.text, edited))
+		err = writePrivateFile(nil, path, edit.Trim(d.text, edited))
 	}
 	return errors.Join(err, fmt.Errorf("your edit is in %s: check it, and write it with cleatctl %s%s %s", path, repeatConnection(c), d.retry, shellWord(path)))
 }
@@ -223,7 +207,7 @@ func (d *draft) keepsPrefix(path string, edited []byte) bool {
 	if f, err := keyfile.Parse(path, edited); err == nil {
 		return f.HasPrefix && f.Prefix == d.from.Prefix
 	}
-	return slices.EqualFunc(prefixField.FindAll(d.text, -1), prefixField.FindAll(withoutEditorChanges(d.text, edited), -1), bytes.Equal)
+	return slices.EqualFunc(prefixField.FindAll(d.text, -1), prefixField.FindAll(edit.Trim(d.text, edited), -1), bytes.Equal)
 }
 
 var prefixField = regexp.MustCompile(`(?m)^prefix:.*(\n+ .*)*`)
@@ -275,6 +259,24 @@ func (s *session) saveDraft(d *draft, path string, edited []byte) error {
 	if err := s.showPlan(p); err != nil {
 		return err
 	}
+	if err := s.confirmSyntax(p); err != nil {
+		return err
+	}
 	_, err = s.writePlan(d.from, p)
 	return err
+}
+
+// confirmSyntax asks before valid JSON or YAML is replaced by invalid text.
+func (s *session) confirmSyntax(p *plan.Plan) error {
+	broken := false
+	for _, c := range p.Changes {
+		if warning := edit.Warning(c.Old, c.New); warning != "" && c.Kind == plan.Changed {
+			note(s.c, "%q: %s", c.Key, warning)
+			broken = true
+		}
+	}
+	if !broken || s.c.Bool("yes") {
+		return nil
+	}
+	return confirm(s.c, "Write invalid text")
 }
