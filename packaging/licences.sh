@@ -20,3 +20,5 @@ printf '\n\n===== Kubernetes API schema\n\n'
 cat ctl/internal/kubevalue/NOTICE
 printf '\n\n===== uPlot\n\n'
 cat ctl/internal/ui/assets/uplot/LICENSE
+printf '\n\n===== CodeMirror and yaml\n\n'
+cat ctl/internal/ui/assets/codemirror/LICENSE

@@ -164,7 +164,7 @@ func TestPackages_HoldThirdPartyLicences(t *testing.T) {
 			t.Errorf("no licence text for %s %s", m[1], m[2])
 		}
 	}
-	for _, embedded := range []string{"Kubernetes API schema", "uPlot"} {
+	for _, embedded := range []string{"Kubernetes API schema", "uPlot", "CodeMirror and yaml"} {
 		if _, licence, _ := strings.Cut(text, "\n===== "+embedded+"\n"); !strings.Contains(licence, "Copyright") {
 			t.Errorf("no licence text for %s", embedded)
 		}
