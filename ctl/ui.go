@@ -3,12 +3,14 @@
 package ctl
 
 import (
-	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"os/user"
 	"strconv"
 	"strings"
 	"time"
@@ -57,8 +59,11 @@ func runUI(c *cli.Context) error {
 	}
 	defer s.Close()
 	config := ui.Config{
-		Cluster: s.uiCluster(cmp.Or(d.context, d.socket, strings.Join(d.endpoints, ","))),
-		Write:   c.Bool("write"), Timeout: c.Duration("command-timeout"), Explain: unservedError{}.message,
+		Cluster: s.uiCluster(d.context), Address: strings.Join(d.endpoints, ", "), User: s.userName(d),
+		Write: c.Bool("write"), Timeout: c.Duration("command-timeout"), Explain: s.explainToPage,
+	}
+	if host, err := os.Hostname(); err == nil && d.socket != "" {
+		config.Address = host + ":" + d.socket
 	}
 	if local, err := chooseSocketDialer(c); err == nil && local.socket == d.socket && c.String("user") == "" { // doctor would ask for the password again
 		config.Examine = examiner(c)
@@ -72,6 +77,43 @@ func runUI(c *cli.Context) error {
 		config.Other = other.uiCluster(name)
 	}
 	return s.serveUI(ui.New(config))
+}
+
+// userName follows the member's precedence: a token or password overrides the connection.
+func (s *session) userName(d dialer) string {
+	if s.c.String("auth-jwt-token") != "" {
+		return "the user of --auth-jwt-token"
+	}
+	if s.Username != "" {
+		return s.Username
+	}
+	if d.socket != "" {
+		if account, err := user.Current(); err == nil {
+			return account.Username + " (Unix socket)"
+		}
+		return fmt.Sprintf("UID %d (Unix socket)", os.Getuid())
+	}
+	if pair, err := tls.LoadX509KeyPair(d.files.Cert, d.files.Key); err == nil {
+		return pair.Leaf.Subject.CommonName
+	}
+	return "anonymous"
+}
+
+// explainToPage replaces a timeout by the reason of the outage, if there is one.
+func (s *session) explainToPage(ctx context.Context, err error) string {
+	if !isUnserved(err) {
+		return unservedError{}.message(err)
+	}
+	outage, _ := attemptOf(s.c).findOutage(ctx, s.c)
+	if outage == "" {
+		return unservedError{}.message(err)
+	}
+	cause := err
+	for errors.Unwrap(cause) != nil {
+		cause = errors.Unwrap(cause)
+	}
+	operation, _, _ := strings.Cut(err.Error(), cause.Error()) // it tells the outcome of a write
+	return operation + outage
 }
 
 func (s *session) uiCluster(name string) ui.Cluster {

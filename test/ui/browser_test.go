@@ -61,11 +61,15 @@ func openBrowser(t *testing.T, address string) *browser {
 	for _, domain := range []string{"Page", "Runtime", "Log"} {
 		b.call(domain+".enable", object{})
 	}
-	b.call("Emulation.setDeviceMetricsOverride", object{"width": 1024, "height": 768, "deviceScaleFactor": 1, "mobile": false})
+	b.resize(1024, 768)
 	b.call("Emulation.setFocusEmulationEnabled", object{"enabled": true})
 	b.call("Page.navigate", object{"url": address})
 	b.sees("header", "Overview")
 	return b
+}
+
+func (b *browser) resize(width, height int) {
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false})
 }
 
 func (b *browser) send(method string, parameters object) int {
@@ -134,7 +138,7 @@ func (b *browser) until(format string, texts ...any) {
 // sees waits for an element that contains all texts.
 func (b *browser) sees(selector string, texts ...string) {
 	b.t.Helper()
-	b.until(`[...document.querySelectorAll(%s)].some(e => %s.every(text => e.textContent.includes(text)))`, selector, append([]string{}, texts...))
+	b.until(`[...document.querySelectorAll(%s)].some(e => %s.every(text => (e.shadowRoot ?? e).textContent.includes(text)))`, selector, append([]string{}, texts...))
 }
 
 func (b *browser) lacks(selector, text string) {
@@ -154,11 +158,33 @@ func (b *browser) visit(fragment string) {
 		`new Promise(done => { addEventListener("hashchange", done, {once: true}); location.hash = %q })`, fragment)})
 }
 
+// extend types at the end of the editor's text.
+func (b *browser) extend(text string) {
+	b.t.Helper()
+	b.until(`!document.querySelector(".editor").focus()`)
+	b.control("End")
+	for i, line := range strings.Split(text, "\n") {
+		if i > 0 {
+			b.press("Enter")
+		}
+		b.call("Input.insertText", object{"text": line})
+	}
+}
+
 // enter replaces the text of a field.
 func (b *browser) enter(selector, text string) {
 	b.t.Helper()
-	b.until(`[...document.querySelectorAll(%s)].some(e => (e.focus(), e.select(), true))`, selector)
+	b.until(`[...document.querySelectorAll(%s)].some(e => (e.focus(), e.select?.(), true))`, selector)
+	if selector == ".editor" {
+		b.control("a")
+	}
 	b.call("Input.insertText", object{"text": text})
+}
+
+// control presses a key together with Ctrl.
+func (b *browser) control(key string) {
+	b.t.Helper()
+	b.call("Input.dispatchKeyEvent", object{"type": "keyDown", "key": key, "modifiers": 2})
 }
 
 func (b *browser) press(keys string) {

@@ -30,6 +30,7 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 	three.run(join)
 	b := three.open("")
 	b.sees("main", "3 of 3", "intermediate", "Set backup-to")
+	b.sees("header", "three", "cluster ", "(Unix socket)", "read-only")
 	b.sees("canvas")
 	b.click("Run doctor")
 	b.sees(".card", "This machine", "fsync")
@@ -41,9 +42,48 @@ func TestOverview_FollowsTheLossOfLeaderAndQuorum(t *testing.T) {
 	b.sees(".figure", "no leader")
 	b.sees("[role=alert]", "reaches 1 of 3 voters")
 	b.sees(".finding", "cleatctl recover")
+	b.sees("header", "outage")
 	three.member.Signal(t, syscall.SIGKILL)
 	b.sees("[role=alert]", "get the status")
 	b.sees(".stale", "1 of 3")
+	b.sees("header", "three", "no status")
+}
+
+func TestPages_NameTheMissingMembers(t *testing.T) {
+	one, two := startMember(t, "one"), startMember(t, "two")
+	two.run(one.printed("invite"))
+	one.put("k", "")
+	b := one.open("--write --command-timeout 2s")
+	b.visit("keys?key=k")
+	b.click("Edit")
+	b.enter(".editor", "mine")
+	two.member.Signal(t, syscall.SIGKILL)
+	b.sees("header", "outage")
+	b.click("Save")
+	b.sees("[role=alert]", "nothing was written: the cluster has no leader")
+	for _, page := range []string{"keys", "locks", "leases", "search?pattern=k", "space", "edit?prefix=", "compare?prefix=&at=1"} {
+		b.visit(page)
+		b.sees("[role=alert]", "two (", "is missing")
+		b.lacks("[role=alert]", "deadline")
+	}
+}
+
+func TestKeys_GoToFindsAFolderAndShowsOuterSpaces(t *testing.T) {
+	m := startMember(t, "one")
+	for _, key := range []string{"/app/host", "/app/host ", "/both", "/both/x"} {
+		m.put(key, "")
+	}
+	b := m.open("--write")
+	b.visit("keys")
+	for _, c := range [][2]string{{"/app", "/app/"}, {"/both", "/both"}, {"/none", "/none"}, {"/app/host ", `/app/host\x20`}} {
+		b.enter("[name=target]", c[0])
+		b.press("Enter")
+		b.until(`document.querySelector("h2.key").textContent === %s`, c[1])
+	}
+	b.sees("[aria-selected=true]", `host\x20`)
+	b.click("Delete")
+	b.sees("[role=status]", "Done")
+	m.holds("/app/", "/app/host=")
 }
 
 func TestTree_PagesFollowsChangesAndObeysTheKeyboard(t *testing.T) {
@@ -90,12 +130,15 @@ func TestPages_ShowHTMLAsTextWithinTheWindow(t *testing.T) {
 	b := m.open("--write")
 	for page, selector := range map[string]string{
 		"keys": "td", "keys?key=" + url.QueryEscape(key): "pre", "search?pattern=onerror": "td span", "space?prefix=": ".treemap b",
-		"edit?prefix=": "textarea", "compare?prefix=&at=1": ".added", "clients": "td", "locks": "td div", "leases": "td",
+		"edit?prefix=": ".editor", "compare?prefix=&at=1": ".added", "clients": "td", "locks": "td div", "leases": "td",
 		"search?pattern=(" + url.QueryEscape(markup): "[role=alert]",
 	} {
 		b.visit(page)
 		b.sees(selector, markup)
-		b.until(`!document.querySelector("main img") && document.documentElement.scrollWidth <= 1024`)
+		for _, width := range []int{390, 800, 1280} {
+			b.resize(width, 768)
+			b.until(`!document.querySelector("main img") && document.documentElement.scrollWidth <= innerWidth`)
+		}
 	}
 }
 
@@ -107,6 +150,7 @@ func TestPages_HaveOnlyTheRightsOfTheContext(t *testing.T) {
 	alice.run(m.printed("token create --client alice --role app") + " --context production")
 	b := alice.open("--write")
 	b.sees("main", "1 of 1")
+	b.sees("header", "production", "as alice", "writable")
 	for _, page := range []string{"keys", "search?pattern=value", "space?prefix="} {
 		b.visit(page)
 		b.sees("td", "app/")
@@ -197,7 +241,9 @@ func TestTree_CancelsItsRequestsWhenTheUserLeaves(t *testing.T) {
 func TestOverview_WorksThroughAnAgent(t *testing.T) {
 	m, agent := startMember(t, "one"), startMember(t, "web")
 	agent.run(m.printed("token create --client web") + " --agent")
-	agent.open("").sees("main", "This machine is an agent", "Advice")
+	b := agent.open("")
+	b.sees("main", "This machine is an agent", "Advice")
+	b.sees("header", "web", "cluster ")
 }
 
 // The response arrives steadily at 1 Mbit/s, but takes longer than the default timeout.

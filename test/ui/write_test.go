@@ -20,11 +20,11 @@ func TestKey_EditConflictAndRestore(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=k")
 	b.click("Edit")
-	b.enter("textarea", "mine")
+	b.enter(".editor", "mine")
 
 	b.dismiss = true
 	b.visit("overview")
-	b.until(`location.hash === "#keys?key=k" && document.querySelector("textarea").value === "mine"`)
+	b.until(`location.hash === "#keys?key=k" && document.querySelector(".editor").value === "mine"`)
 	b.dismiss = false
 
 	m.put("k", "theirs")
@@ -58,7 +58,7 @@ func TestKey_EditKeepsBytesAndLease(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=" + url.QueryEscape(`k\xff`))
 	b.click("Edit")
-	b.until(`document.querySelector("textarea").value += "!"`)
+	b.extend("!")
 	b.click("Save")
 	b.sees("[role=status]", "Saved")
 	m.holds("k", "k\xff="+value+"!")
@@ -76,11 +76,11 @@ func TestEdit_AppliesWhatWasReviewed(t *testing.T) {
 	m.run("put /a 1", "put /b 1", "put /c 1")
 	b := m.open("--write")
 	b.visit("edit?prefix=/")
-	b.enter("textarea", "keys:\n  a: 1\n  a: 2\n")
+	b.enter(".editor", "keys:\n  a: 1\n  a: 2\n")
 	b.click("Review changes")
 	b.sees("[role=alert]", "text:3")
 
-	b.enter("textarea", "keys:\n  a: no\n  c: 1\n")
+	b.enter(".editor", "keys:\n  a: no\n  c: 1\n")
 	b.click("Review changes")
 	b.sees("main", "2 keys differ", "1 key will be deleted")
 	m.put("/c", "theirs")
@@ -89,7 +89,7 @@ func TestEdit_AppliesWhatWasReviewed(t *testing.T) {
 	b.sees("[role=status]", "Wrote 2 keys")
 	m.holds("/", "/a=no /c=theirs /d=theirs")
 
-	b.enter("textarea", "keys:\n  a: mine\n")
+	b.enter(".editor", "keys:\n  a: mine\n")
 	b.click("Review changes")
 	b.sees("button", "Apply")
 	m.put("/d", "again")
@@ -105,7 +105,7 @@ func TestTab_NeverWritesToAnotherClusterOnTheSamePort(t *testing.T) {
 	b := openBrowser(t, address[1])
 	b.visit("keys?key=k")
 	b.click("Create")
-	b.enter("textarea", "for staging")
+	b.enter(".editor", "for staging")
 	first.Stop()
 
 	second := production.start("ui --no-browser --write --port "+address[2]).Await(t, `(http://\S+)\n`, 1)[1]
@@ -130,7 +130,7 @@ func TestKey_OverwriteDoesNotOutliveTheLease(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=lock/1")
 	b.click("Edit")
-	b.enter("textarea", "mine")
+	b.enter(".editor", "mine")
 	_, err = m.client.Revoke(t.Context(), lease.ID)
 	must(t, err)
 	b.click("Save")
@@ -143,7 +143,7 @@ func TestEdit_WritesAllOrNothingUnderLowerLimits(t *testing.T) {
 	m := startMember(t, "one", "--max-txn-ops=2")
 	b := m.open("--write")
 	b.visit("edit?prefix=/")
-	b.enter("textarea", "keys:\n  a: 1\n  b: 1\n  c: 1\n  d: 1\n")
+	b.enter(".editor", "keys:\n  a: 1\n  b: 1\n  c: 1\n  d: 1\n")
 	b.click("Review changes")
 	b.sees("main", "in one transaction")
 	m.put("/d", "theirs")
@@ -157,7 +157,7 @@ func TestEdit_ReviewShowsTheConflictingValue(t *testing.T) {
 	m.put("/a", "first")
 	b := m.open("--write")
 	b.visit("edit?prefix=/")
-	b.enter("textarea", "keys:\n  a: mine\n")
+	b.enter(".editor", "keys:\n  a: mine\n")
 	b.click("Review changes")
 	b.sees("button", "Apply")
 	m.run("put /a theirs", "put /b theirs")
@@ -176,7 +176,7 @@ func TestKey_CannotBeLeftDuringASave(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=k")
 	b.click("Edit")
-	b.enter("textarea", "second")
+	b.enter(".editor", "second")
 	m.member.Signal(t, syscall.SIGSTOP)
 	b.click("Save")
 	b.click("Cancel")
@@ -203,7 +203,7 @@ func TestKey_ClickSurvivesAnUpdate(t *testing.T) {
 	m.put("k", "second")
 	b.until(`document.querySelector("pre").textContent === "second" || document.querySelector(".stale pre")`)
 	mouse("mouseReleased")
-	b.sees("textarea")
+	b.sees(".editor")
 }
 
 func TestKey_FailedRestoreIsShownInTheWindow(t *testing.T) {
@@ -244,11 +244,11 @@ func TestKey_EditAfterASaveStartsFromTheSavedValue(t *testing.T) {
 	b := m.open("--write")
 	b.visit("keys?key=k")
 	b.click("Edit")
-	b.enter("textarea", "second")
+	b.enter(".editor", "second")
 	b.click("Save")
 	b.sees("[role=status]", "Saved")
 	b.click("Edit")
-	b.sees("textarea", "second")
+	b.sees(".editor", "second")
 }
 
 // A stopped process stands for an ssh tunnel that hangs.
@@ -257,12 +257,12 @@ func TestKey_TextCanBeCopiedWhileASaveHangs(t *testing.T) {
 	b := openBrowser(t, ui.Await(t, `(http://\S+)\n`, 1)[1])
 	b.visit("keys?key=k")
 	b.click("Create")
-	b.enter("textarea", "mine")
+	b.enter(".editor", "mine")
 	ui.Signal(t, syscall.SIGSTOP)
 	defer ui.Signal(t, syscall.SIGCONT)
 	b.click("Save")
 	b.sees("[role=alert]", "may or may not")
-	b.until(`!document.querySelector("textarea").closest("[inert]")`)
+	b.until(`!document.querySelector(".editor").closest("[inert]")`)
 }
 
 func TestEdit_OverwriteDoesNotOutliveTheLease(t *testing.T) {
@@ -272,7 +272,7 @@ func TestEdit_OverwriteDoesNotOutliveTheLease(t *testing.T) {
 	m.put("lock/1", "holder", clientv3.WithLease(lease.ID))
 	b := m.open("--write")
 	b.visit("edit?prefix=lock/")
-	b.enter("textarea", "keys:\n  1: mine\n")
+	b.enter(".editor", "keys:\n  1: mine\n")
 	_, err = m.client.Revoke(t.Context(), lease.ID)
 	must(t, err)
 	b.click("Review changes")
@@ -290,7 +290,7 @@ func TestKey_EditDoesNotOutliveTheLease(t *testing.T) {
 	_, err = m.client.Revoke(t.Context(), lease.ID)
 	must(t, err)
 	b.click("Edit")
-	b.enter("textarea", "mine")
+	b.enter(".editor", "mine")
 	b.click("Save")
 	b.sees(".notice", "aved")
 	m.holds("k", "")

@@ -60,7 +60,7 @@ func (s store) search(ctx context.Context, r searchRequest) (any, error) {
 	request := &admin.SearchRequest{Prefix: []byte(r.Prefix), Pattern: r.Pattern, Keys: r.Keys, Values: r.Values, Limit: maxRows}
 	last, err := receive(ctx, s.browse().Search, request, func(part *admin.SearchResponse) {
 		for _, m := range part.GetMatches() {
-			matches = append(matches, object{"key": escaped(m.GetKey()), "excerpt": escaped(m.GetExcerpt())})
+			matches = append(matches, object{"key": escaped(m.GetKey()), "excerpt": escape(string(m.GetExcerpt()), "")})
 		}
 	})
 	return object{"matches": matches, "scanned": last.GetScannedKeys(), "more": last.GetMore()}, err

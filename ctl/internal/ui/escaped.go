@@ -4,16 +4,26 @@ package ui
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 )
 
 // escaped is any bytes. The page sees them as text with \xNN for those that are not
-// printable, so users can read and type every key.
+// printable, and for a space at either end or next to a slash, so users can read and type
+// every key.
 type escaped string
 
-func (e escaped) MarshalText() ([]byte, error) { return []byte(escape(string(e), "")), nil }
+func (e escaped) MarshalText() ([]byte, error) {
+	names := strings.Split(escape(string(e), ""), "/")
+	for i, name := range names {
+		names[i] = outerSpace.ReplaceAllLiteralString(name, `\x20`)
+	}
+	return []byte(strings.Join(names, "/")), nil
+}
+
+var outerSpace = regexp.MustCompile(`^ | $`)
 
 func (e *escaped) UnmarshalText(text []byte) error {
 	*e = escaped(unescape(string(text)))

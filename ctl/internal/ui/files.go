@@ -13,6 +13,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/cleatd/cleat/ctl/internal/edit"
 	"github.com/cleatd/cleat/ctl/internal/guarded"
 	"github.com/cleatd/cleat/ctl/internal/keyfile"
 	"github.com/cleatd/cleat/ctl/internal/plan"
@@ -98,6 +99,7 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 		changeList
 		Base        records   `json:"base"`
 		Overwritten []escaped `json:"overwritten"`
+		Warnings    []object  `json:"warnings"`
 	}
 	current, err := s.read(ctx, r.Prefix)
 	if err != nil {
@@ -119,6 +121,9 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 	}
 	for _, c := range p.Changes {
 		review.add(c)
+		if warning := edit.Warning(c.Old, c.New); warning != "" && c.Kind == plan.Changed {
+			review.Warnings = append(review.Warnings, object{"key": escaped(c.Key), "text": warning})
+		}
 	}
 	review.Base = r.Base
 	return review, nil

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/doctor"
 	"github.com/cleatd/cleat/ctl/top"
+	"github.com/cleatd/cleat/internal/hexid"
 )
 
 // health has the methods of the overview.
@@ -27,6 +28,8 @@ type health struct {
 }
 
 type overview struct {
+	Cluster      string          `json:"cluster"` // its ID
+	Name         string          `json:"name"`    // of the member or agent that has responded
 	Agent        bool            `json:"agent"`
 	Rated        bool            `json:"rated"` // the members have rates
 	Outage       string          `json:"outage"`
@@ -62,6 +65,9 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 	}
 	before, rated := h.samples.advance(sample)
 	o := overview{Agent: s.GetAgent() != nil, Rated: rated, Members: []member{}, Advice: doctor.Advise(s, time.Now())}
+	if o.Name = s.GetName(); s.GetClusterId() != 0 {
+		o.Cluster = hexid.Short(s.GetClusterId())
+	}
 	if why, down := doctor.Outage(s); down {
 		o.Outage = why.String()
 	}

@@ -14,7 +14,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/edit"
 	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/linediff"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -26,7 +28,7 @@ func (s store) key(ctx context.Context, r struct{ Key escaped }) (any, error) {
 	v := present(record.GetValue())
 	response := object{
 		"revision": record.GetModRevision(), "version": record.GetVersion(), "bytes": len(record.GetValue()),
-		"kind": escaped(v.kind), "note": v.note, "formats": v.formats,
+		"kind": escaped(v.kind), "note": v.note, "formats": v.formats, "syntax": edit.Syntax(record.GetValue()),
 	}
 	response["editable"], response["escaped"] = editable(record.GetValue())
 	if record.GetLease() != 0 {
@@ -55,20 +57,31 @@ type writeRequest struct {
 	Key      escaped
 	Seen     int64
 	Text     string // to put
+	Original string // the text before the edit
+	Force    bool   // despite a warning
 	Escaped  bool   // see editable
 	Lease    string // hexadecimal; of the version that was edited
 	Revision int64  // to restore
 }
 
+// put returns the new revision, or a warning if it has not written.
 func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 	if r.Escaped {
-		r.Text = unescape(r.Text)
+		r.Text, r.Original = unescape(r.Text), unescape(r.Original)
+	}
+	original, value := []byte(r.Original), []byte(r.Text)
+	if linediff.IsText(original) && linediff.IsText(value) {
+		value = edit.Trim(original, value)
+	}
+	if warning := edit.Warning(original, value); warning != "" && !r.Force {
+		return object{"warning": warning}, nil
 	}
 	lease, err := strconv.ParseUint(cmp.Or(r.Lease, "0"), 16, 64)
 	if err != nil {
 		return nil, fmt.Errorf("read the lease: %w", err)
 	}
-	return s.replace(ctx, r, []byte(r.Text), int64(lease))
+	revision, err := s.replace(ctx, r, value, int64(lease))
+	return object{"revision": revision, "trimmed": len(value) < len(r.Text)}, err
 }
 
 func (s store) restore(ctx context.Context, r writeRequest) (any, error) {
@@ -91,7 +104,7 @@ func (s store) delete(ctx context.Context, r writeRequest) (any, error) {
 func (s store) replace(ctx context.Context, r writeRequest, value []byte, lease int64) (any, error) {
 	current, err := s.get(ctx, r.Key, 0)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("nothing was written: %w", err)
 	}
 	if current != nil {
 		lease = current.GetLease()

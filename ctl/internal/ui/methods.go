@@ -30,7 +30,10 @@ func methods(c Config) map[string]method {
 	s := store{c.Cluster, c.Other, c.Timeout}
 	health, users := &health{cluster: c.Cluster, examine: c.Examine}, &users{cluster: c.Cluster}
 	about := func(context.Context, struct{}) (any, error) {
-		return object{"name": c.Cluster.Name, "other": c.Other.Name, "write": c.Write, "doctor": c.Examine != nil, "timeout": c.Timeout.Milliseconds()}, nil
+		return object{
+			"context": c.Cluster.Name, "address": c.Address, "user": escaped(c.User), "other": c.Other.Name,
+			"write": c.Write, "doctor": c.Examine != nil, "timeout": c.Timeout.Milliseconds(),
+		}, nil
 	}
 	return map[string]method{
 		"about":    typed(about),
@@ -95,7 +98,7 @@ func (s *Server) call(w http.ResponseWriter, r *http.Request, m method) {
 	if err != nil {
 		s.config.Cluster.reconnect()
 		s.config.Other.reconnect()
-		http.Error(w, s.config.Explain(err), statusOf(err))
+		http.Error(w, s.config.Explain(r.Context(), err), statusOf(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -2,9 +2,10 @@
 
 // Package ui serves the web page of cleatctl ui.
 //
-// The page is the JavaScript modules in assets, which need no build step. It posts JSON to
-// /api/METHOD, and each method makes its requests with the caller's client. The methods
-// are no public API: page and server always come from the same binary.
+// The page is the JavaScript modules in assets, which need no build step; codemirror/build.sh
+// rebuilds the editor's libraries. It posts JSON to /api/METHOD, and each method makes its
+// requests with the caller's client. The methods are no public API: page and server always
+// come from the same binary.
 //
 // The invariant: only a request with the token, from the page's own origin, reaches the
 // cluster, and none writes unless Config.Write is set.
@@ -44,7 +45,7 @@ const maxRows = 200
 // Cluster is a connection with the caller's rights.
 type Cluster struct {
 	*clientv3.Client
-	Name string
+	Name string // of the context; may be empty
 	// Locate returns the revision of a time or a number that the user has typed.
 	Locate func(ctx context.Context, text string) (int64, error)
 }
@@ -60,9 +61,11 @@ func (c Cluster) reconnect() {
 type Config struct {
 	Cluster Cluster
 	Other   Cluster // to compare with; may be zero
+	Address string  // of Cluster
+	User    string
 	Write   bool
 	Timeout time.Duration                         // of each request that is no scan
-	Explain func(error) string                    // words an error for the user
+	Explain func(context.Context, error) string   // words an error for the user
 	Examine func(context.Context) doctor.Findings // nil if the member is on another machine
 }
 

@@ -3,6 +3,7 @@
 package ui
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -12,7 +13,7 @@ import (
 
 // The server has no client, so a request that passes a guard by mistake panics.
 func TestServer_Guards(t *testing.T) {
-	s := New(Config{Explain: error.Error})
+	s := New(Config{Explain: func(_ context.Context, err error) string { return err.Error() }})
 	const own = "http://127.0.0.1:1234"
 	for _, c := range []struct {
 		name, method, url, origin, token string

@@ -89,7 +89,10 @@ func editable(value []byte) (text string, isEscaped bool) {
 
 // difference returns a unified diff of the values' most readable forms that differ.
 func difference(before, after []byte) []string {
-	hunks := linediff.Compare(readable(before), readable(after))
+	var hunks []linediff.Hunk
+	if isCompact(before) && isCompact(after) || !linediff.IsText(before) || !linediff.IsText(after) {
+		hunks = linediff.Compare(readable(before), readable(after))
+	}
 	if hunks == nil {
 		hunks = linediff.Compare(before, after)
 	}
@@ -97,22 +100,32 @@ func difference(before, after []byte) []string {
 		return []string{"No line differs."}
 	}
 	var lines []string
-	showEnd := bytes.HasSuffix(before, []byte("\n")) != bytes.HasSuffix(after, []byte("\n"))
+	terminated := bytes.HasSuffix(after, []byte("\n"))
+	endDiffers := terminated != bytes.HasSuffix(before, []byte("\n"))
 	for i, hunk := range hunks {
 		if i > 0 {
 			lines = append(lines, "…")
 		}
 		for _, line := range hunk {
-			lines = append(lines, string(line.Op)+" "+shorten([]byte(line.Text)))
-			if line.NoNewline && showEnd {
-				lines = append(lines, `\ no newline at the end`)
-			}
+			lines = append(lines, string(line.Op)+" "+shorten([]byte(escape(line.Text, layout))))
 		}
+	}
+	if endDiffers && terminated {
+		lines = append(lines, `\ a final newline is added`)
+	} else if endDiffers {
+		lines = append(lines, `\ the final newline is removed`)
 	}
 	if len(lines) > maxShownLines {
 		return append(lines[:maxShownLines:maxShownLines], fmt.Sprintf("… and %d more lines", len(lines)-maxShownLines))
 	}
 	return lines
+}
+
+// isCompact reports whether a value is empty, or JSON without the whitespace that its
+// readable form would hide. A final newline does not count.
+func isCompact(value []byte) bool {
+	var compact bytes.Buffer
+	return len(value) == 0 || json.Compact(&compact, value) == nil && compact.Len() == len(bytes.TrimSuffix(value, []byte("\n")))
 }
 
 func readable(value []byte) []byte {

@@ -41,7 +41,12 @@ func TestDifference_ShowsEveryChange(t *testing.T) {
 		{`{"a":1,"b":2}`, `{"a":1,"b":3}`, `+   "b": 3`},
 		{`{"a":1}`, `{"a": 1}`, `+ {"a": 1}`},
 		{"a\n", "a\r\n", `+ a\x0d`},
-		{"a\n", "a", `\ no newline at the end`},
+		{"a\n", "a", `\ the final newline is removed`},
+		{"", "a\n", `\ a final newline is added`},
+		{`{"a":1}`, "{\"a\":2}\n", `\ a final newline is added`},
+		{`{"a":1}`, `{"a":2} `, `+ {"a":2} `},
+		{"a b", "a\u00a0b", `+ a\xc2\xa0b`},
+		{"a\r", `a\x0d`, `+ a\x5cx0d`},
 	} {
 		if got := difference([]byte(c[0]), []byte(c[1])); !slices.Contains(got, c[2]) {
 			t.Errorf("%q to %q: got %q, want a line %q", c[0], c[1], got, c[2])

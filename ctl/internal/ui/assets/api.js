@@ -90,11 +90,11 @@ export function once(waiting, work) {
 }
 
 // poll repeats work while the tab is visible. Slow work is repeated less often.
-export async function poll(signal, work) {
+export async function poll(signal, work, shortest = 1000) {
   while (!signal.aborted) {
     const start = performance.now();
     if (!document.hidden) await work();
-    const pause = Math.min(Math.max(1000, 3 * (performance.now() - start)), 10000);
+    const pause = Math.min(Math.max(shortest, 3 * (performance.now() - start)), 10000);
     await new Promise((resolve) => setTimeout(resolve, pause));
   }
 }

@@ -57,20 +57,23 @@ export function query(page, verb, ...fields) {
 // table maps headings to the functions that make their cells. "#" marks a column of numbers.
 export function table(rows, columns, empty) {
   if (!rows?.length) return muted(empty);
+  const headings = Object.keys(columns), label = (heading) => heading.replace(/^#/, "");
   const cells = (tag, content) =>
-    h("tr", Object.keys(columns).map((heading) => h(heading.startsWith("#") ? `${tag}.number` : tag, content(heading))));
-  return h(".table", h("table",
-    h("thead", cells("th", (heading) => heading.replace(/^#/, ""))),
+    h("tr", headings.map((heading) => h(heading.startsWith("#") ? `${tag}.number` : tag, { "data-label": label(heading) }, content(heading))));
+  return h(headings.length > 3 ? ".table.wide" : ".table", h("table",
+    h("thead", cells("th", label)),
     h("tbody", rows.map((row, i) => cells("td", (heading) => columns[heading](row, i))))));
 }
+
+// marked makes tabs, unusual spaces and spaces at the end of a line visible.
+export const marked = (text, start = 0) =>
+  [text.slice(0, start), text.slice(start).split(/((?<! ) +$|[^\S \n]+)/m).map((part, i) => (i % 2 ? h(part[0] === "\t" ? "span.tab" : "span.blank", part) : part))];
 
 // difference shows the lines of a unified diff.
 export function difference(lines) {
   const kinds = { "+": ".added", "-": ".removed", " ": "div" };
-  return h("pre", { tabindex: 0 }, lines.map((line) => h(kinds[line[0]] ?? ".muted", line)));
+  return h("pre", { tabindex: 0 }, lines.map((line) => h(kinds[line[0]] ?? ".muted", marked(line, 2))));
 }
 
-// textEditor is a text area that counts as unsaved while it differs from its first text.
-export const textEditor = (label, text) => h("textarea", { "aria-label": label, spellcheck: false }, text);
-export const hasUnsavedText = () => [...document.querySelectorAll("textarea")].some((area) => area.value !== area.defaultValue);
+export const hasUnsavedText = () => [...document.querySelectorAll(".editor")].some((area) => area.value !== area.defaultValue);
 export const mayDiscard = () => !document.body.inert && (!hasUnsavedText() || confirm("Discard your changes?"));

@@ -3,7 +3,7 @@
 // The pages that edit a prefix as YAML, and compare it with another.
 
 import { call, callInTime, once, show, write } from "./api.js";
-import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query, textEditor } from "./dom.js";
+import { badge, button, card, choice, difference, field, fill, h, keyLink, muted, notice, query } from "./dom.js";
 import { plural } from "./format.js";
 
 const tones = { added: "ok", changed: "warning", deleted: "fault" };
@@ -18,16 +18,16 @@ function changeList({ changes, count }, ...remarks) {
 export function edit({ prefix }, signal, about) {
   const content = h(".stack", muted("Open a prefix to see its keys as one YAML document."));
   const load = (message) => fill(content, notice(message, "ok"),
-    once("Reading…", async () => editor(prefix, await call("export", { prefix }, signal), about, load)));
+    once("Reading…", async () => editor(prefix, await call("export", { prefix }, signal), about, signal, load)));
   if (prefix !== undefined) load();
   return h(".stack", card("", query("edit", "Open", field("Prefix", "prefix", prefix, { placeholder: "/app/", autofocus: "" }))), content);
 }
 
-function editor(prefix, { text, base, leased }, about, reload) {
-  const area = textEditor("Keys as YAML", text);
+async function editor(prefix, { text, base, leased }, about, signal, reload) {
+  const { textEditor } = await import("./editor.js");
+  signal.throwIfAborted();
   const review = h(".stack"), problem = h(".stack");
-  area.readOnly = !about.write;
-  area.addEventListener("input", () => fill(review));
+  const area = textEditor("Keys as YAML", text, { syntax: "yaml", readOnly: !about.write, onchange: () => fill(review) });
 
   const apply = (request) => show(problem, "Writing…", async () => {
     if (area.value !== request.text) throw new Error("The text has changed since the review. Review it again.");
@@ -39,16 +39,20 @@ function editor(prefix, { text, base, leased }, about, reload) {
   });
   const preview = () => show(review, "Comparing…", async () => {
     const request = { prefix, base, text: area.value };
-    const plan = await callInTime("plan", request);
+    const plan = await callInTime("plan", request).catch((error) => {
+      area.showLine(error.message);
+      throw error;
+    });
     fill(problem);
     return changeList(plan,
       plan.overwritten && notice(`Others have changed ${plan.overwritten.join(", ")} since you opened the prefix. The differences show their values.`, "warning"),
-      h(".row", button(plan.overwritten ? "Overwrite their changes" : "Apply", () => apply({ ...request, base: plan.base }), "primary"),
+      plan.warnings?.map((w) => notice(`${w.key}: ${w.text}`, "warning")),
+      h(".row", button(plan.overwritten ? "Overwrite their changes" : plan.warnings ? "Apply anyway" : "Apply", () => apply({ ...request, base: plan.base }), "primary"),
         muted(`${plural(plan.deleted, "key")} will be deleted. All changes are made in one transaction.`)), problem);
   });
   return [
     card("", area, leased > 0 && muted(`${plural(leased, "key on a lease is", "keys on leases are")} not shown, and will not be deleted.`),
-      about.write ? h(".row", button("Review changes", preview, "primary")) : muted("To edit, start cleatctl ui with --write.")),
+      about.write ? h(".row", button("Review changes", preview, "primary"), area.format) : muted("To edit, start cleatctl ui with --write."), area.problem),
     review,
   ];
 }

@@ -4,7 +4,7 @@
 // user saw, and fails if the key has changed since.
 
 import { callInTime, live, show, write } from "./api.js";
-import { badge, button, card, difference, fill, h, mayDiscard, muted, notice, table, textEditor } from "./dom.js";
+import { badge, button, card, difference, fill, h, marked, mayDiscard, muted, notice, table } from "./dom.js";
 import { bytes, time } from "./format.js";
 
 export function keyDetails(key, signal, about) {
@@ -19,22 +19,24 @@ export function keyDetails(key, signal, about) {
     fill(outcome);
     // A key that has gone meanwhile is edited as it was shown, which ends in a conflict.
     const newest = () => callInTime("key", { key }, signal).then((now) => (now.revision ? now : shown));
-    await show(editing, "Reading…", async () => editor(key, await newest(), (message) => {
+    await show(editing, "Reading…", async () => editor(key, await newest(), signal, (message) => {
       fill(editing);
       fill(outcome, notice(message, "ok"));
     }));
-    editing.querySelector("textarea")?.focus();
+    editing.scrollIntoView({ block: "nearest" });
+    editing.querySelector(".editor")?.focus();
   }
 
   function value(current) {
     const actions = about.write && [
       button(current.revision ? "Edit" : "Create", () => edit(current)),
-      current.revision > 0 && button("Delete", () => change(`Delete ${key}?`, "delete", { seen: current.revision })),
+      current.revision > 0 && button("Delete", () => change(`Delete ${key} in ${about.name}?`, "delete", { seen: current.revision })),
     ];
     const heading = h(".row", h("h2.key.grow", key), current.kind && badge(current.kind, "leader"), actions);
     if (!current.revision) return card("", heading, muted("This key does not exist."));
     return card("", heading,
-      muted(`${bytes(current.bytes)} · revision ${current.revision} · version ${current.version}`, current.lease && ` · lease ${current.lease}`),
+      muted(`${bytes(current.bytes)} · revision ${current.revision} · version ${current.version}`, current.lease && ` · lease ${current.lease}`,
+        current.editable.endsWith("\n") && " · ends with a newline"),
       notice(current.note, "warning"),
       formats(current.formats, format, (name) => (format = name)));
   }
@@ -55,7 +57,7 @@ export function keyDetails(key, signal, about) {
         "#Size": (v) => (v.deleted ? badge(v.expired ? "expired" : "deleted", "fault") : bytes(v.bytes)),
         "#": (v, i) => [
           about.write && !v.deleted && i > 0 &&
-            action(v, "Restore this version", () => change(`Restore revision ${v.revision} of ${key}?`, "restore", { revision: v.revision, seen })),
+            action(v, "Restore this version", () => change(`Restore revision ${v.revision} of ${key} in ${about.name}?`, "restore", { revision: v.revision, seen })),
           " ", action(v, versions[i + 1] ? "Changes" : "Value", () => compare(v, versions[i + 1])),
         ],
       }, "No versions are kept."),
@@ -75,29 +77,49 @@ function formats(all, name, remember) {
   }));
   function select(chosen) {
     buttons.forEach((each, i) => (each.ariaPressed = i === chosen));
-    fill(text, all[chosen].text);
+    fill(text, all[chosen].name === "Text" && all[chosen].text.length < 50000 ? marked(all[chosen].text) : all[chosen].text);
   }
   select(Math.max(0, all.findIndex((format) => format.name === name)));
   return [h(".row", buttons), text];
 }
 
-function editor(key, { revision, editable, escaped, lease }, close) {
-  const area = textEditor("Value", editable);
+// unwrap takes a byte order mark and uniform CRLF out of an escaped text. wrap puts them back.
+function unwrap(escaped) {
+  const [mark] = escaped.match(/^(\\xef\\xbb\\xbf)?/);
+  const newline = escaped.includes("\n") && !/(?<!\\x0d)\n/.test(escaped) ? "\\x0d\n" : "\n";
+  return {
+    text: escaped.slice(mark.length).replaceAll(newline, "\n"),
+    kept: [mark && "byte order mark", newline !== "\n" && "CRLF line ends"].filter(Boolean).join(" and "),
+    wrap: (text) => mark + text.replaceAll("\n", newline),
+  };
+}
+
+async function editor(key, { revision, editable, escaped, lease, syntax }, signal, close) {
+  const { textEditor } = await import("./editor.js");
+  signal.throwIfAborted();
+  const { text, kept, wrap } = escaped ? unwrap(editable) : { text: editable, wrap: (same) => same };
   const problem = h(".stack");
-  const save = (seen) => show(problem, "Saving…", async () => {
+  syntax ||= /\.json$/.test(key) ? "json" : /\.ya?ml$/.test(key) ? "yaml" : "";
+  const area = textEditor("Value", text, { syntax, onchange: () => fill(problem) });
+  const hasEscapes = escaped && /\\x[0-9a-f]{2}/.test(text);
+  const save = (seen, force) => show(problem, "Saving…", async () => {
     try {
-      close(`Saved, at revision ${await write("put", { key, text: area.value, escaped, lease, seen })}.`);
+      const result = await write("put", { key, text: wrap(area.value), original: editable, escaped, lease, seen, force });
+      if (!result.warning) return close(`Saved, at revision ${result.revision}${result.trimmed ? ", without the final newline, which the value did not have" : ""}.`);
+      area.showLine(result.warning);
+      return [notice(`Not saved: ${result.warning}`, "warning"), h(".row", button("Save anyway", () => save(seen, true)))];
     } catch (error) {
       if (!error.conflict) throw error;
       const theirs = await callInTime("key", { key });
       const lines = await callInTime("versions", { key, from: revision, to: theirs.revision }).catch(() => callInTime("versions", { key, to: theirs.revision }));
       return [
         notice(`Not saved: the key was ${theirs.revision ? "changed" : "deleted"} while you edited it.`, "fault"),
-        difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision))),
+        difference(lines), h(".row", button("Overwrite that change", () => save(theirs.revision, force))),
       ];
     }
-  });
+  }).then(() => problem.scrollIntoView({ block: "nearest" }));
   return card("Edit the value",
-    escaped && muted("This value is not plain text. \\xNN stands for a byte."),
-    area, h(".row", button("Save", () => save(revision), "primary"), button("Cancel", () => mayDiscard() && close())), problem);
+    escaped && muted(kept && `The value keeps its ${kept}. `, "\\xNN stands for a byte."),
+    area, h(".row", button("Save", () => save(revision), "primary"), !hasEscapes && area.format, button("Cancel", () => mayDiscard() && close())),
+    area.problem, problem);
 }

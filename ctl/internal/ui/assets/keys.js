@@ -2,7 +2,7 @@
 
 // The page with the tree, and the selected key or folder beside it.
 
-import { live, poll } from "./api.js";
+import { callInTime, live, poll } from "./api.js";
 import { address, card, field, fill, folderLink, go, h, keyLink, muted, query, table } from "./dom.js";
 import { bytes } from "./format.js";
 import { keyDetails } from "./key.js";
@@ -11,13 +11,18 @@ import { Tree } from "./tree.js";
 const tree = new Tree();
 const details = h(".stack");
 const page = h(".browser",
-  card("", h("form", { onsubmit: jump }, field("", "target", "", { placeholder: "Go to a key or folder/", "aria-label": "Go to a key or folder" })), tree.element),
+  card("", h("form", { onsubmit: jump }, field("", "target", "", { placeholder: "Go to a key or folder", "aria-label": "Go to a key or folder" })), tree.element),
   details);
 
-function jump(event) {
+// jump prefers a key to a folder of the same name.
+async function jump(event) {
   event.preventDefault();
-  const target = new FormData(event.target).get("target");
-  go(address("keys", target.endsWith("/") ? { prefix: target } : { key: target }));
+  const target = new FormData(event.target).get("target"), from = location.hash;
+  if (!target || target.endsWith("/")) return go(address("keys", { prefix: target }));
+  const prefix = `${target}/`, unknown = () => ({}); // the page that follows reports the error
+  const { children } = await callInTime("list", { prefix }).catch(unknown);
+  const isFolder = children && !(await callInTime("key", { key: target }).catch(unknown)).revision;
+  if (location.hash === from) go(address("keys", isFolder ? { prefix } : { key: target }));
 }
 
 export function keys({ key, prefix = "" }, signal, about) {

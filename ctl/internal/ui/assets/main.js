@@ -7,6 +7,7 @@ import { clients, leases, locks } from "./activity.js";
 import { facts, takeToken } from "./api.js";
 import { fill, h, hasUnsavedText, mayDiscard, notice } from "./dom.js";
 import { compare, edit } from "./files.js";
+import { identity } from "./header.js";
 import { keys } from "./keys.js";
 import { overview } from "./overview.js";
 import { search } from "./search.js";
@@ -17,6 +18,14 @@ const main = document.querySelector("main");
 const title = (name) => name[0].toUpperCase() + name.slice(1);
 const links = Object.keys(pages).map((name) => h("a", { href: `#${name}` }, title(name)));
 let about, leaving, current;
+const setTitle = () => (document.title = `${links.find((link) => link.ariaCurrent)?.text} · ${about.name} · cleat`);
+
+// parametersOf writes the spaces in typed keys as the server does, so that they are visible.
+function parametersOf(query) {
+  const parameters = Object.fromEntries(new URLSearchParams(query));
+  for (const name of ["key", "prefix", "otherPrefix"]) parameters[name] &&= parameters[name].replace(/(?<=^|\/) | (?=\/|$)/g, "\\x20");
+  return parameters;
+}
 
 function route() {
   if (takeToken() || !about) return location.reload();
@@ -27,8 +36,8 @@ function route() {
   leaving?.abort();
   leaving = new AbortController();
   for (const link of links) link.ariaCurrent = link.hash === `#${name}` ? "page" : null;
-  document.title = `${title(name)} · ${about.name} · cleat`;
-  const page = pages[name](Object.fromEntries(new URLSearchParams(parameters)), leaving.signal, about);
+  setTitle();
+  const page = pages[name](parametersOf(parameters), leaving.signal, about);
   if (page.isConnected) return; // it has updated itself
   fill(main, page);
   scrollTo(0, 0);
@@ -40,9 +49,7 @@ addEventListener("beforeunload", (event) => hasUnsavedText() && event.preventDef
 try {
   about = await facts;
   fill(document.querySelector("nav"), links);
-  fill(document.getElementById("connection"), about.name);
-  fill(document.getElementById("mode"), about.write ? "writable" : "read-only");
-  document.getElementById("mode").classList.toggle("warning", about.write);
+  document.getElementById("identity").append(...identity(about, setTitle));
   route();
 } catch (error) {
   fill(main, notice(error.message, "fault"));

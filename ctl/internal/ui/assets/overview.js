@@ -41,9 +41,9 @@ function cluster(o) {
       figure("Database", bytes(most("size"))),
       figure("Alarms", o.alarms ? plural(o.alarms.length, "alarm") : "none", o.alarms ? "fault" : "plain")),
     o.alarms?.map((alarm) => notice(alarm, "fault")),
-    h(".columns", requests.element, latency.element, size.element),
-    card("Members", members(o.members)),
-    h(".columns", advice(o), h(".stack",
+    h(".columns.last", requests.element, latency.element, size.element),
+    h(".stack.late", card("Members", members(o.members))),
+    h(".columns.apart", advice(o), h(".stack.last",
       card("Certificates", table(o.certificates, {
         Kind: (c) => [c.kind, " ", c.member], "Valid until": (c) => time(c.until), "#Expires": (c) => relative(c.until),
       }, "None reported.")),

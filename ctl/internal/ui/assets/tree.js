@@ -67,7 +67,7 @@ export class Tree {
   *#rowsOf(prefix, level) {
     const { starts, children, next, error } = this.#open.get(prefix);
     const remark = (text, act) => ({ id: `${text} ${prefix}`, remark: true, text, level, act });
-    if (error) yield remark(error);
+    if (error && (!prefix || error !== this.#open.get("").error)) yield remark(error);
     if (starts.length > 1) yield remark("Earlier keys…", () => this.#turn(prefix, starts.slice(0, -1)));
     if (children === null) yield remark("No keys");
     for (const child of children ?? []) {
@@ -101,7 +101,7 @@ export class Tree {
       "aria-level": row.level, "aria-expanded": row.expanded, "aria-selected": row.id === this.#selected,
       style: { "padding-left": `${row.level * 14 - 6}px` },
       onclick: (event) => this.#click(event, i),
-    }, h(row.remark ? "span.muted" : "span.key.grow", row.text), row.folder === false && h("span.muted", bytes(row.bytes)))));
+    }, h(row.remark ? "span.muted.remark" : "span.key.grow", row.text), row.folder === false && h("span.muted", bytes(row.bytes)))));
     const item = this.element.children[this.#position()];
     if (item) item.tabIndex = 0;
     if (focused) item?.focus({ preventScroll: true });

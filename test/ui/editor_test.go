@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package ui
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestEditor_ChangesOnlyWhatWasTyped(t *testing.T) {
+	m := startMember(t, "one")
+	b := m.open("--write")
+	for i, c := range []struct{ value, typed, want string }{
+		{"\ufeffa\r\nb\r\n", "c\nd", "\ufeffa\r\nb\r\nc\r\nd"},
+		{"a\r\nb\nc\r", "", "a\r\nb\nc\r"},
+		{"a\r\nb\n", "c\n", "a\r\nb\nc\n"},
+		{"\\x0d\n\u00a0\t\u2028 \n\n", "", "\\x0d\n\u00a0\t\u2028 \n\n"},
+		{"a\u00a0 ", "b", "a\u00a0 b"},
+		{"a", "b\n", "ab"},
+		{"a\r\nb", "\n", "a\r\nb"},
+		{"\xff\xfea\x00", "\n", "\xff\xfea\x00\n"},
+	} {
+		key := fmt.Sprint(i)
+		m.put(key, c.value)
+		b.visit("keys?key=" + key)
+		b.click("Edit")
+		b.extend(c.typed)
+		b.click("Save")
+		b.sees("[role=status]", "Saved")
+		m.holds(key, key+"="+c.want)
+	}
+}
+
+func TestEditor_FormatsOnlyTheLayout(t *testing.T) {
+	m := startMember(t, "one")
+	b := m.open("--write")
+	for i, c := range [][2]string{
+		{`{"b":12345678901234567890,"1":1.10,"b":"\u00e9 {,","e":[ ]}`, "{\n  \"b\": 12345678901234567890,\n  \"1\": 1.10,\n  \"b\": \"\\u00e9 {,\",\n  \"e\": []\n}"},
+		{"\ufeff[1]\r\n", "\ufeff[\r\n  1\r\n]\r\n"},
+		{"# top\na:   0x1F   # why\n\nb:\n      - 12345678901234567890123\n---\nc:   \"\\u00e9\"\n", "# top\na: 0x1F # why\n\nb:\n  - 12345678901234567890123\n---\nc: \"\\u00e9\"\n"},
+	} {
+		key := fmt.Sprint(i)
+		m.put(key, c[0])
+		b.visit("keys?key=" + key)
+		b.click("Edit")
+		b.click("Format")
+		b.until(`document.querySelector(".editor").shadowRoot.querySelector(".cm-line span[class]")`) // highlighted
+		b.click("Save")
+		b.sees("[role=status]", "Saved")
+		m.holds(key, key+"="+c[1])
+	}
+}
+
+func TestEditor_WarnsBeforeItBreaksTheSyntax(t *testing.T) {
+	m := startMember(t, "one")
+	m.put("/j", `{"a":1}`)
+	m.put("/y", "a: 1\n")
+	b := m.open("--write")
+	b.visit("keys?key=/j")
+	b.click("Edit")
+	b.enter(".editor", "{\n\"a\" 2\n}")
+	b.click("Format")
+	b.sees("[role=alert]", "Not formatted")
+	b.click("Save")
+	b.sees("[role=status]", "no longer valid JSON: line 2")
+	b.until(`document.querySelector(".editor").shadowRoot.querySelector(".cm-activeLineGutter").textContent === "2"`)
+	m.holds("/j", `/j={"a":1}`)
+	b.click("Save anyway")
+	b.sees("[role=status]", "Saved")
+	m.holds("/j", "/j={\n\"a\" 2\n}")
+
+	b.visit("edit?prefix=/")
+	b.enter(".editor", "keys:\n  y: 'a: [1'\n")
+	b.click("Review changes")
+	b.sees("main", "/y: the value is no longer valid YAML", "Apply anyway")
+}
