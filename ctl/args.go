@@ -218,7 +218,7 @@ func resolveCommand(app *cli.App, words []string) ([]level, []string) {
 // placeFlags puts each flag after the last command that declares it, and --help after
 // the last command.
 func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
-	at := make([][]string, len(levels))
+	at, values := make([][]string, len(levels)), map[string]string{}
 	for _, flag := range flags {
 		depth := len(levels) - 1
 		if own, ok := levels[depth].flags[strings.TrimLeft(flag.typed, "-")]; ok {
@@ -235,6 +235,11 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 		if depth < 0 {
 			return nil, errNoFlag(levels, flag.typed)
 		}
+		if before, repeated := values[flag.name]; repeated && before != flag.value && takesOneValue(levels[:depth+1], flag.name) {
+			// The values may be secrets.
+			return nil, usageErrorf("--%s is repeated with another value, but %q takes only one: remove the other", flag.name, strings.TrimSpace(commandNames(levels)))
+		}
+		values[flag.name] = flag.value
 		at[depth] = append(at[depth], flag.text(levels[depth].flags[flag.name]))
 	}
 	var out []string
@@ -245,6 +250,22 @@ func placeFlags(levels []level, flags []givenFlag) ([]string, error) {
 		out = append(out, at[depth]...)
 	}
 	return out, nil
+}
+
+// takesOneValue reports whether a second value for a flag of the last level would drop
+// the first, although the user may have meant both. Lists accumulate. The last value
+// overrides the others in etcdctl's commands, as it does there; in global flags, which
+// aliases preset; and in switches, whose two values cannot both be meant.
+func takesOneValue(levels []level, name string) bool {
+	if len(levels) == 1 || slices.Contains(etcdctlCommands, levels[1].name) {
+		return false
+	}
+	declared := levels[len(levels)-1].flags[name]
+	switch declared.(type) {
+	case *cli.StringSliceFlag, *cli.GenericFlag:
+		return false
+	}
+	return takesValue(declared)
 }
 
 // checkVersionFlag refuses what people type for "verbose", "invert" or a key's version.

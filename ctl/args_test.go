@@ -165,8 +165,8 @@ func run(t *testing.T, line []string) string {
 }
 
 func shown(c *cli.Context, name string) string {
-	if name == "endpoints" {
-		return strings.Join(c.StringSlice(name), ",")
+	if list := c.StringSlice(name); list != nil {
+		return strings.Join(list, " ")
 	}
 	return fmt.Sprint(c.Value(name))
 }

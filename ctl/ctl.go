@@ -63,6 +63,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		OnUsageError:         explainUsageError,
 		Action:               unknownCommand,
 	}
+	app.DisableSliceFlagSeparator = true // keys may contain commas; see commaList
 	addCommands(app, commandGroups())
 	finishFlags(app.Flags)
 	for _, command := range app.Commands {

@@ -129,7 +129,7 @@ func endpointsFromFlags(c *cli.Context) ([]string, error) {
 		return discover(c, net.DefaultResolver)
 	}
 	var endpoints []string
-	for _, list := range c.StringSlice("endpoints") {
+	for list := range strings.SplitSeq(commaList(c, "endpoints"), ",") {
 		if path := strings.TrimSpace(list); strings.HasPrefix(path, "unix:") {
 			endpoints = append(endpoints, path) // which may contain blanks
 			continue

@@ -224,3 +224,6 @@ func expectedValue(c *cli.Context, name string) string {
 func splitList(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
+
+// commaList joins the values of a repeated flag, each of which may be a list itself.
+func commaList(c *cli.Context, name string) string { return strings.Join(c.StringSlice(name), ",") }

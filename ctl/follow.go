@@ -40,7 +40,7 @@ Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over --fence`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
+			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "fence", Usage: "With --take-over, first raise the alarm CORRUPT in the other cluster, with which it accepts no more writes"},
@@ -100,7 +100,7 @@ func untilInterrupted(ctx context.Context) (context.Context, context.CancelFunc)
 }
 
 func sourceDialer(c *cli.Context) (dialer, error) {
-	from := splitList(usertext.Word(c.String("from")))
+	from := splitList(usertext.Word(commaList(c, "from")))
 	switch {
 	case c.Args().Present():
 		return dialer{}, usageErrorf("unexpected argument %q: use --from %s", c.Args().First(), c.Args().First())

@@ -246,7 +246,7 @@ Examples:
   cleatctl token step --server web.example.internal,10.0.0.7 --ttl 1h`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "client", Usage: "Issue a client certificate for user `NAME`"},
-			&cli.StringFlag{Name: "server", Usage: "Issue a server certificate for `HOSTS`: names and IP addresses, separated by commas"},
+			&cli.StringSliceFlag{Name: "server", Usage: "Issue a server certificate for `HOSTS`: names and IP addresses, separated by commas"},
 			&cli.DurationFlag{Name: "ttl", Value: 15 * time.Minute, Usage: "Let the token expire after `DURATION`, such as 1h"},
 		},
 		Action: tokenStep,
@@ -276,7 +276,7 @@ func tokenStep(c *cli.Context) error {
 // stepTokenRequest checks the flags before anything is sent.
 func stepTokenRequest(c *cli.Context) (*admin.CreateStepTokenRequest, error) {
 	client := c.String("client")
-	servers := splitList(c.String("server"))
+	servers := splitList(commaList(c, "server"))
 	if err := checkNewName(client); err != nil {
 		return nil, err
 	}

@@ -175,8 +175,9 @@ By default, cleatctl connects to the cluster of the current context, which "clea
 login" saves, or to the member on this machine through its Unix socket. --endpoints
 connects to other members over the network and needs a client certificate.
 
-Flags can appear anywhere on the command line; everything after -- is an argument. Each
-command has a page of its own, cleatctl-COMMAND(1), and describes itself with --help.`
+Flags can appear anywhere on the command line; everything after -- is an argument.
+A repeated list accumulates. For global flags, switches and etcdctl's commands the last
+value counts; other flags refuse a second value. Each command has a page of its own, cleatctl-COMMAND(1), and describes itself with --help.`
 
 	toolEnvironment = `Each flag that every command accepts can be set as CLEATCTL_NAME, with underscores
 instead of hyphens, or as ETCDCTL_NAME for scripts written for etcd. A flag on the command
