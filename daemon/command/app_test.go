@@ -6,9 +6,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
 )
 
@@ -80,4 +82,53 @@ func TestCommands_TakeFlagsThatStandBeforeThem(t *testing.T) {
 	if code, stderr := run("chekc"); code != 2 || !strings.Contains(stderr, `"chekc"`) {
 		t.Errorf("an unknown command: exit code %d, %s", code, stderr)
 	}
+}
+
+func TestFlags_RepeatedValueIsKeptOrReported(t *testing.T) {
+	lists := []string{"join", "access-log-rules", "audit-log-rules", "acme-names", "acme-allow", "acme-deny"}
+	app := Build{}.App()
+	for _, command := range append(app.Commands, &cli.Command{Flags: app.Flags}) {
+		for _, f := range command.Flags {
+			name := f.Names()[0]
+			if takesValue := f.(cli.DocGenerationFlag).TakesValue(); takesValue == slices.Contains(switches, name) {
+				t.Errorf("switches is wrong about --%s", name)
+			} else if !takesValue {
+				continue
+			}
+			line := strings.Fields("cleatd " + command.Name + " --" + name + " a --json -" + name + "=b --" + name + " c")
+			merged, overridden := mergeRepeated(line)
+			want, reported := "c", true
+			if slices.Contains(lists, name) {
+				want, reported = "a,b,c", false
+			}
+			if merged[len(merged)-1] != want || slices.Contains(overridden, "--"+name) != reported {
+				t.Errorf("%q is %q, overridden: %q", line, merged, overridden)
+			}
+		}
+	}
+}
+
+func TestFlags_RepeatsThatLeaveTheLineAsItIs(t *testing.T) {
+	for line, want := range map[string]string{
+		"--name a --name=a": "", "--name --name --socket --name": "", "restore --join a -- --join b": "", "--join a --join": "",
+		"--join a --join= --join b": "--join",
+	} {
+		args := strings.Fields("cleatd " + line)
+		if merged, overridden := mergeRepeated(args); !slices.Equal(merged, args) || strings.Join(overridden, " ") != want {
+			t.Errorf("%s is %q, overridden: %q", line, merged, overridden)
+		}
+	}
+}
+
+func FuzzMergeRepeated(f *testing.F) {
+	f.Add("--join a -join=b --json --name")
+	f.Fuzz(func(t *testing.T, line string) {
+		args := strings.Split("cleatd "+line, " ")
+		merged, _ := mergeRepeated(args)
+		for i, arg := range args {
+			if _, value, _ := strings.Cut(arg, "="); !strings.HasSuffix(merged[i], value) {
+				t.Errorf("%q has become %q", arg, merged[i])
+			}
+		}
+	})
 }

@@ -166,7 +166,6 @@ func argumentsLast(args []string) []string {
 	if len(args) < 2 || args[1] != "restore" {
 		return args
 	}
-	alone := []string{compactFlag, skipHashFlag, jsonFlag, "help", "h"}
 	var flags, words []string
 	for rest := args[2:]; len(rest) > 0; rest = rest[1:] {
 		name := strings.TrimLeft(rest[0], "-")
@@ -175,7 +174,7 @@ func argumentsLast(args []string) []string {
 			words, rest = append(words, rest[1:]...), rest[:1]
 		case !strings.HasPrefix(rest[0], "-") || rest[0] == "-":
 			words = append(words, rest[0])
-		case strings.Contains(name, "=") || slices.Contains(alone, name) || len(rest) == 1:
+		case strings.Contains(name, "=") || slices.Contains(switches, name) || len(rest) == 1:
 			flags = append(flags, rest[0])
 		default:
 			flags, rest = append(flags, rest[0], rest[1]), rest[1:]

@@ -112,6 +112,7 @@ func (b Build) run(c *cli.Context) error {
 	o.Logger = slog.New(logqueue.Wrap(o.Logger.Handler())) // Open would, but other lines come first
 	log := o.Logger
 	redirectLibraries(log)
+	logOverridden(c, log)
 	logUnknownVariables(log, os.Environ())
 	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
 		return err
