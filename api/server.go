@@ -130,7 +130,7 @@ type Config struct {
 // Limits are the settings that can change while the server runs.
 type Limits struct {
 	MaxRequestBytes, MaxTxnOps int
-	WatchProgressInterval      time.Duration // applies to new watches
+	WatchProgressInterval      time.Duration // zero: no progress notifications
 	QuotaBytes                 int64         // reported in Status; zero: no quota
 
 	// MemoryBytes is the memory that the process may use. It decides how many
@@ -311,6 +311,9 @@ func (s *Server) SetLimits(l Limits) {
 	defer s.limitsMu.Unlock()
 	old := s.replica.limits.Swap(&l)
 	s.dispatcher.tracker.Users.Export(l.MetricsUsers)
+	if old.WatchProgressInterval != l.WatchProgressInterval {
+		s.services.watch.reloadProgressInterval()
+	}
 	if old.MemoryBytes != l.MemoryBytes {
 		s.admission.SetLimits(admission.LimitsFor(cmp.Or(l.MemoryBytes, defaultMemory), s.cores))
 	}

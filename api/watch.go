@@ -53,6 +53,16 @@ func (s *watchServer) groups(yield func(activity.Client, *watch.Group) bool) {
 	})
 }
 
+// reloadProgressInterval makes the running streams read the interval again.
+func (s *watchServer) reloadProgressInterval() {
+	for key := range s.open.Range {
+		select {
+		case key.(*watchStream).reloaded <- struct{}{}:
+		default:
+		}
+	}
+}
+
 const minProgressInterval = 100 * time.Millisecond
 
 type watchStream struct {
@@ -72,6 +82,8 @@ type watchStream struct {
 	notify  func()
 	// ticker starts with the first watcher that wants progress notifications.
 	ticker *time.Ticker
+	// reloaded holds a token when the progress interval has changed.
+	reloaded chan struct{}
 }
 
 func (s *watchServer) serveWatch(stream *rpcStream) error {
@@ -82,7 +94,7 @@ func (s *watchServer) serveWatch(stream *rpcStream) error {
 	w := &watchStream{
 		server: s, stream: stream, group: s.hub.Group(),
 		watchers: make(map[int64]*watcher), active: make(map[*watch.Cursor]*watcher),
-		revoked: make(chan struct{}, 1),
+		revoked: make(chan struct{}, 1), reloaded: make(chan struct{}, 1),
 	}
 	w.notify = func() {
 		select {
@@ -136,6 +148,10 @@ func (w *watchStream) run(requests <-chan *pb.WatchRequest, broken <-chan error)
 			err = w.deliver()
 		case <-w.revoked:
 			err = w.cancelRevoked()
+		case <-w.reloaded:
+			if w.ticker != nil {
+				w.resetProgressTicker()
+			}
 		case <-tick:
 			err = w.sendProgress()
 		case err := <-broken:
@@ -195,13 +211,13 @@ func (w *watchStream) send(m any) error {
 	return nil
 }
 
-// startProgressTicker starts progress notifications. The interval varies, so
-// that streams that started together do not send together.
-func (w *watchStream) startProgressTicker() {
+// resetProgressTicker starts progress notifications at the current interval. The
+// interval varies, so that streams that started together do not send together.
+func (w *watchStream) resetProgressTicker() {
 	every := w.server.limits.Load().WatchProgressInterval
-	if w.ticker != nil || every <= 0 {
-		return
-	}
 	interval := max(every, minProgressInterval)
 	w.ticker = time.NewTicker(interval + rand.N(interval/10))
+	if every <= 0 {
+		w.ticker.Stop()
+	}
 }

@@ -306,6 +306,18 @@ func TestWatch_SendsProgressToIdleWatchers(t *testing.T) {
 	}
 }
 
+func TestWatch_NewProgressIntervalReachesOpenStreams(t *testing.T) {
+	s := startServer(t, nil)
+	w := s.watchStream(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true})
+	limits := *s.replica.limits.Load()
+	limits.WatchProgressInterval = 100 * time.Millisecond
+	s.SetLimits(limits)
+	if r := w.receive(); r.WatchId != 0 || len(r.Events) != 0 {
+		t.Fatalf("got %v", r)
+	}
+}
+
 // A client of the gateway closes its side after one request.
 func TestWatch_ContinuesAfterClientClosedItsSide(t *testing.T) {
 	s := startServer(t, nil)

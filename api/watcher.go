@@ -62,8 +62,8 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 		revision = created.cursor.Start() - 1
 	}
 	w.watchers[created.id], w.active[created.cursor] = created, created
-	if created.progress {
-		w.startProgressTicker()
+	if created.progress && w.ticker == nil {
+		w.resetProgressTicker()
 	}
 	return w.send(&pb.WatchResponse{Header: w.server.encode.Header(revision), WatchId: created.id, Created: true})
 }
