@@ -3,61 +3,137 @@
 package daemon
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
+	"os"
+	"os/user"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 
-	"github.com/cleatd/cleat/auth"
+	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/pki"
 )
 
 // Check returns the configuration, given as to [settings.Load], and all problems
 // that would prevent a start, as far as they show without starting. It writes
-// nothing and opens no listener. Errors wrap ErrConfig and are
-// settings.Problems, with the exception that Load makes.
+// nothing and opens no listener, so the member may be running. Errors wrap ErrConfig
+// and are settings.Problems, with the exception that Load makes.
 func Check(path string, environ []string, flags map[string]string) (settings.Config, error) {
 	c, err := settings.Load(path, environ, flags)
 	var found settings.Problems
 	if err != nil && !errors.As(err, &found) {
 		return c, err
 	}
-	add := func(setting string, err error) {
-		if err != nil {
-			found = append(found, settings.Problem{Setting: setting, Text: strings.TrimPrefix(err.Error(), ErrConfig.Error()+": ")})
+	add := func(errs ...error) {
+		for _, err := range errs {
+			if err == nil {
+				continue
+			}
+			p := settings.Problem{Text: strings.TrimPrefix(err.Error(), ErrConfig.Error()+": ")}
+			if !slices.Contains(found, p) {
+				found = append(found, p)
+			}
 		}
 	}
-	_, err = auth.ParseTokenSetting(c.TokenSetting())
-	add("auth-token", err)
-	add("", CheckEtcdVariables(&c, environ))
 	dir, err := datadir.Inspect(c.DataDir)
-	switch {
-	case dir.IsAgent():
-	case errors.Is(err, fs.ErrNotExist): // the first start, which may join a cluster
-		add("", checkJoin(&c))
-		add("", datadir.CheckForeignFiles(&c))
-	case err != nil:
-		add("data-dir", err)
-	default:
-		add("", dir.CheckRaftLog(c.RaftLog))
+	add(cmp.Or(err, dir.CheckRaftLog(c.RaftLog)), datadir.CheckForeignFiles(&c), CheckEtcdVariables(&c, environ))
+	if dir.IsAgent() || dir.IsNew() && join.HasAgentToken() {
+		return c, found.ErrorOrNil()
 	}
+	joins := dir.IsNew() && !dir.JoinPending()
+	if joins {
+		_, err := credential.ReadJoin(&c)
+		add(err)
+	}
+	asOwner(c.DataDir, func() {
+		add(checkMember(&c)...)
+		add(checkClusterToken(&c))
+		if joins && len(c.Join) > 0 && c.TokenFile != "" {
+			_, err := credential.JoinToken(&c, c.Join)
+			add(err)
+		}
+	})
 	return c, found.ErrorOrNil()
 }
 
-func checkJoin(c *settings.Config) error {
+// checkMember returns the errors, some of them nil, for which a member refuses valid
+// settings on this machine. Check, the start and a reload all call it.
+func checkMember(c *settings.Config) []error {
+	_, tokens := parseAuthToken(c)
+	errs := []error{tokens, checkAccessLog(c)}
+	if host, _, _ := net.SplitHostPort(c.ListenClient); host != "" {
+		if err := pki.CheckHosts("localhost", host); err != nil {
+			errs = append(errs, datadir.SettingError("listen-client", fmt.Errorf("%w; the host is part of this member's certificate", err)))
+		}
+	}
+	if info, err := os.Lstat(c.Socket); err == nil && info.Mode().Type()&(fs.ModeSocket|fs.ModeSymlink) == 0 {
+		errs = append(errs, fmt.Errorf("%w: socket: %s exists and is not a socket", ErrConfig, c.Socket))
+	}
+	return errs
+}
+
+func checkAccessLog(c *settings.Config) error {
+	if c.AuditLog != accesslog.Journal && !filepath.IsAbs(c.AuditLog) {
+		return nil // there is none, or Validate reports it
+	}
+	err := accesslog.Check(c.AuditLog)
+	if _, missing := os.Stat(c.DataDir); missing != nil && (errors.Is(err, fs.ErrPermission) || filepath.Dir(c.AuditLog) == filepath.Clean(c.DataDir)) {
+		return nil // the member's user is unknown, and the start creates that directory
+	}
+	if err != nil {
+		return datadir.SettingError("access-log", err)
+	}
+	return nil
+}
+
+// checkClusterToken is not in checkMember: a member of a cluster must restart without the
+// file, although it then admits no machine.
+func checkClusterToken(c *settings.Config) error {
+	if c.ClusterTokenFile == "" {
+		return nil
+	}
 	_, err := credential.ClusterToken(c)
-	if err != nil && !errors.Is(err, credential.ErrNoClusterToken) {
-		return err
-	}
-	addresses, joinErr := credential.JoinAddresses(c)
-	if joinErr != nil || len(addresses) == 0 || err == nil && c.TokenFile == "" {
-		return joinErr
-	}
-	_, err = credential.JoinToken(c, addresses)
 	return err
+}
+
+// asOwner runs check with the file permissions of the member's user, if the caller is
+// root: root can read a token file that the member cannot.
+func asOwner(dataDir string, check func()) {
+	var owner unix.Stat_t
+	if os.Geteuid() != 0 || unix.Stat(filepath.Join(dataDir, "member.json"), &owner) != nil && unix.Stat(dataDir, &owner) != nil || owner.Uid == 0 {
+		check()
+		return
+	}
+	groups := []int{int(owner.Gid)}
+	if u, err := user.LookupId(fmt.Sprint(owner.Uid)); err == nil {
+		ids, _ := u.GroupIds() // the directory's group remains
+		for _, id := range ids {
+			if n, err := strconv.Atoi(id); err == nil {
+				groups = append(groups, n)
+			}
+		}
+	}
+	var done sync.WaitGroup
+	done.Go(func() {
+		runtime.LockOSThread()                                                                           // the calls change only this thread, which exits with the goroutine
+		_ = errors.Join(unix.Setgroups(groups), unix.Setfsgid(groups[0]), unix.Setfsuid(int(owner.Uid))) // otherwise it checks as root
+		check()
+	})
+	done.Wait()
 }
 
 // CheckEtcdVariables refuses a first start that would found a cluster although etcd's
@@ -81,4 +157,14 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 	}
 	return fmt.Errorf("%w: %s %s, but cleatd does not use etcd's variables and would found an empty one; "+
 		"set join, with token-file or cluster-token-file, or unset %[2]s to start alone (docs/reference/etcd-settings.md)", ErrConfig, variable, reason)
+}
+
+func (p *process) checkSettings() error {
+	if p.dir.IsAgent() {
+		return nil
+	}
+	if err := checkClusterToken(p.config()); err != nil {
+		p.log.Warn("without the cluster token, this member neither joins nor admits others by it", "cause", err)
+	}
+	return cmp.Or(checkMember(p.config())...)
 }

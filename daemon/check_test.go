@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
@@ -64,6 +65,7 @@ func TestCheck_FirstStart(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(own, "member.json"), []byte(member), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	mkdir(t, filepath.Join(own, "state"))
 	t.Setenv("CREDENTIALS_DIRECTORY", "")
 	for name, c := range map[string]struct {
 		flags map[string]string
@@ -81,6 +83,86 @@ func TestCheck_FirstStart(t *testing.T) {
 		_, err := Check("", nil, c.flags)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
+		}
+	}
+}
+
+// Check must refuse what the start refuses, with the same reason.
+func TestCheck_AgreesWithTheStart(t *testing.T) {
+	for name, c := range map[string]struct {
+		files []string // below DIR
+		flags string
+		want  string // empty: both accept it
+	}{
+		"the longest cert-ttl":           {flags: "cert-ttl=366d"},
+		"a longer cert-ttl":              {flags: "cert-ttl=367d", want: "8808h0m0s is not between 1s and"},
+		"an access log in data-dir":      {flags: "access-log=DIR/data/access.log"},
+		"an access log without a folder": {flags: "access-log=DIR/none/access.log", want: "access-log: open DIR/none/access.log: no such file"},
+		"a folder as the access log":     {flags: "access-log=DIR", want: "is a directory"},
+		"a file as the socket":           {files: []string{"s"}, want: "is not a socket"},
+		"a host for no certificate":      {flags: "listen-client=a..b:0", want: "this member's certificate"},
+		"data without member.json":       {files: []string{"data/raft/log"}, want: "no member.json"},
+		"a corrupt member.json":          {files: []string{"data/member.json"}, want: "member.json is corrupt"},
+		"a join token without join":      {files: []string{"token"}, flags: "token-file=DIR/token", want: "needs the setting join"},
+		"a credential without join":      {files: []string{"credentials/join-token"}, want: "needs the setting join"},
+		"a founder without a token":      {flags: "token-file=DIR/token"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := shortDir(t)
+			t.Setenv("CREDENTIALS_DIRECTORY", filepath.Join(dir, "credentials"))
+			for _, file := range c.files {
+				must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, file)), 0o700))
+				write(t, filepath.Join(dir, file), "{}")
+			}
+			flags := map[string]string{}
+			for _, flag := range strings.Fields("data-dir=DIR/data socket=DIR/s listen-client=127.0.0.1:0 reserve-bytes=0 " + c.flags) {
+				name, value, _ := strings.Cut(strings.ReplaceAll(flag, "DIR", dir), "=")
+				flags[name] = value
+			}
+			o := testOptions(t, dir)
+			var checked error
+			o.Config, checked = Check("", nil, flags)
+			d, started := Open(testContext(t), o)
+			if started == nil {
+				must(t, d.Close())
+			}
+			for _, err := range []error{checked, started} {
+				if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), strings.ReplaceAll(c.want, "DIR", dir))) {
+					t.Fatalf("check: %v\nstart: %v\nwant %q", checked, started, c.want)
+				}
+			}
+		})
+	}
+}
+
+func TestCheck_BesideARunningMember(t *testing.T) {
+	c := startMember(t, testOptions(t, shortDir(t))).d.config()
+	flags := map[string]string{"data-dir": c.DataDir, "socket": c.Socket}
+	_, err := Check("", nil, flags)
+	must(t, err)
+	flags["cluster-token-file"] = "/none"
+	if _, err := Check("", nil, flags); err == nil || !strings.Contains(err.Error(), "cluster-token-file: open /none") {
+		t.Errorf("a missing cluster token: %v", err)
+	}
+}
+
+func TestCheck_RootHasThePermissionsOfTheMember(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can act as another user")
+	}
+	const member = 54321
+	dir := shortDir(t)
+	data, token, log := filepath.Join(dir, "data"), filepath.Join(dir, "token"), filepath.Join(dir, "access.log")
+	mkdir(t, data)
+	must(t, os.Chmod(dir, 0o755), os.Chown(data, member, member), os.WriteFile(token, []byte(rand.Text()+rand.Text()), 0o600), os.WriteFile(log, nil, 0o600))
+	for setting, file := range map[string]string{"cluster-token-file": token, "access-log": log} {
+		flags := map[string]string{"data-dir": data, setting: file}
+		if _, err := Check("", nil, flags); err == nil || !strings.Contains(err.Error(), setting+": open "+file+": permission denied") {
+			t.Errorf("%s of root: %v", setting, err)
+		}
+		must(t, os.Chown(file, member, member))
+		if _, err := Check("", nil, flags); err != nil {
+			t.Errorf("%s of the member: %v", setting, err)
 		}
 	}
 }

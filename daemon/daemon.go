@@ -103,6 +103,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 		{"open the data directory", d.openDataDir}, // first: its lock protects everything below
 		{"open the Unix socket", d.openListeners},  // early: clients wait instead of being refused
 		{"log in as an agent", func() error { return d.joiner.LogInFromCredential(ctx) }},
+		{"check the settings", d.checkSettings}, // before a join uses up its token
 		{"join a cluster", func() error { return d.joiner.AtStart(ctx) }},
 	})
 	if err == nil {

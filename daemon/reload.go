@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -10,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/auth"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -107,8 +107,11 @@ func (m *member) reload(next settings.Config) reloadResult {
 
 // checkFixedSettings refuses settings with which the next start would fail.
 func (m *member) checkFixedSettings(next *settings.Config) error {
-	if _, err := auth.ParseTokenSetting(next.TokenSetting()); err != nil {
-		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
+	if err := cmp.Or(checkMember(next)...); err != nil {
+		return err
+	}
+	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != m.config().ClusterTokenFile {
+		return err
 	}
 	if next.DataDir == m.dir.Path() {
 		return m.dir.CheckRaftLog(next.RaftLog)

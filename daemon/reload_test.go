@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -92,9 +93,9 @@ var effects = map[string]struct {
 	"join": {"127.0.0.1:1", func(r *reloadableMember) error {
 		return want(strings.Join(r.member().members.SearchAddresses(r.t.Context()), ","), "127.0.0.1:1")
 	}},
-	"cluster-token-file": {"/none", func(r *reloadableMember) error {
+	"cluster-token-file": {"DIR/token", func(r *reloadableMember) error {
 		_, err := credential.ClusterToken(r.d.config()) // each machine that asks is checked with it
-		return wantError(err, ErrConfig)
+		return err
 	}},
 	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
 	"cert-ttl": {"100h", func(r *reloadableMember) error {
@@ -192,7 +193,9 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 		"auth-token": "simple,", "distributed-tracing-address": "localhost:4317",
 		"token-file": "/t",
 	}
-	r := beginReloading(t, testOptions(t, shortDir(t)))
+	dir := shortDir(t)
+	write(t, filepath.Join(dir, "token"), rand.Text()+rand.Text())
+	r := beginReloading(t, testOptions(t, dir))
 	for _, s := range settings.All() {
 		before := *r.d.config()
 		set := func(value string) reloadResult {
@@ -211,7 +214,7 @@ func TestReload_SettingsTakeEffectAsDocumented(t *testing.T) {
 			if e.seen == nil || s.Name == "listen-client" {
 				continue
 			}
-			o := set(e.value)
+			o := set(strings.Replace(e.value, "DIR", dir, 1))
 			if o.err != nil || len(o.changed) != 1 || o.changed[0].name != s.Name || o.pending != nil {
 				t.Errorf("%s: %+v", s.Name, o)
 			}
@@ -280,6 +283,8 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 		"an address of another machine": {change: func(c *settings.Config) { c.ListenClient = "192.0.2.1:0" }, want: "listen-client"},
 		"another log":                   {change: func(c *settings.Config) { c.RaftLog = "boltdb" }, want: "change the setting back"},
 		"a missing key for tokens":      {change: func(c *settings.Config) { c.AuthToken = "jwt,sign-method=RS256,pub-key=/none" }, want: "auth-token"},
+		"a missing cluster token":       {change: func(c *settings.Config) { c.ClusterTokenFile = "/none" }, want: "cluster-token-file"},
+		"a file as the socket":          {change: func(c *settings.Config) { c.Socket = pem }, want: "is not a socket"},
 		"a damaged certificate":         {pem: []byte("nonsense"), want: pem},
 	} {
 		t.Run(name, func(t *testing.T) {

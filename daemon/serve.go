@@ -19,12 +19,9 @@ import (
 )
 
 func (m *member) serve(run context.Context) error {
-	tokens, err := auth.ParseTokenSetting(m.config().TokenSetting())
-	if errors.Is(err, os.ErrNotExist) { // callers of Open test for it, and SettingError hides the cause
-		return fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
-	}
+	tokens, err := parseAuthToken(m.config())
 	if err != nil {
-		return datadir.SettingError("auth-token", err)
+		return err
 	}
 	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
 	m.server, err = api.New(api.Config{
@@ -82,6 +79,17 @@ func (m *member) serve(run context.Context) error {
 	}
 	m.log.Info("ready", append(attrs, "socket", m.listeners.SocketPath(), "client", m.listeners.Named(listen.Client)[0].Addr())...)
 	return nil
+}
+
+func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
+	tokens, err := auth.ParseTokenSetting(c.TokenSetting())
+	if errors.Is(err, os.ErrNotExist) { // callers of Open test for it, and SettingError hides the cause
+		return nil, fmt.Errorf("%w: auth-token: %w", ErrConfig, err)
+	}
+	if err != nil {
+		return nil, datadir.SettingError("auth-token", err)
+	}
+	return tokens, nil
 }
 
 func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {

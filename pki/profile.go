@@ -20,5 +20,8 @@ const (
 	DefaultClientTTL = profile.DefaultClientTTL // 90 days, for clients and services
 )
 
+// MaxTTL is the longest lifetime of a certificate that the CA issues.
+const MaxTTL = profile.MaxTTL
+
 // ParseProfile returns the profile with that name. The error is ErrProfile.
 func ParseProfile(name string) (Profile, error) { return profile.Parse(name) }

@@ -9,11 +9,13 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/journal"
+	"golang.org/x/sys/unix"
 )
 
 // Journal is the target that writes to systemd's journal.
@@ -54,8 +56,8 @@ type target interface {
 func Open(where string, rules Rules, log *slog.Logger) (*Log, error) {
 	l := &Log{rules: rules, log: log, queue: make(chan *queued, queueSize), quit: make(chan struct{}), closed: make(chan error, 1)}
 	if where == Journal {
-		if !journal.Enabled() {
-			return nil, errors.New("this machine has no journal: use the path of a file")
+		if err := Check(where); err != nil {
+			return nil, err
 		}
 		l.target = journalWriter{}
 	} else {
@@ -70,6 +72,26 @@ func Open(where string, rules Rules, log *slog.Logger) (*Log, error) {
 		l.closed <- l.target.Close()
 	}()
 	return l, nil
+}
+
+// Check returns why Open would fail, as far as that shows without opening or creating the file.
+func Check(where string) error {
+	if where == Journal {
+		if !journal.Enabled() {
+			return errors.New("this machine has no journal: use the path of a file")
+		}
+		return nil
+	}
+	err := unix.Faccessat(unix.AT_FDCWD, where, unix.W_OK, unix.AT_EACCESS)
+	if errors.Is(err, os.ErrNotExist) {
+		err = unix.Faccessat(unix.AT_FDCWD, filepath.Dir(where), unix.W_OK, unix.AT_EACCESS)
+	} else if info, _ := os.Stat(where); info != nil && info.IsDir() {
+		err = syscall.EISDIR
+	}
+	if err != nil {
+		return &os.PathError{Op: "open", Path: where, Err: err}
+	}
+	return nil
 }
 
 // Record logs an access if the rules want it. It never blocks.

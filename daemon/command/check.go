@@ -26,7 +26,9 @@ func checkCommand() *cli.Command {
 		Description: `Reads the configuration file, variables and flags as cleatd does, and prints one
 line for each problem, with its source and what to write instead. The exit code
 is 2 if there is any. The command starts nothing and writes nothing. Like
-cleatd, it reads a file only if --config or CLEATD_CONFIG names one.
+cleatd, it reads a file only if --config or CLEATD_CONFIG names one. Run as root,
+it checks the files that the settings name as the owner of the data directory.
+It does not try to listen; cleatctl doctor checks the ports.
 
 Example:
   cleatd check --config /etc/cleat/cleatd.toml`,

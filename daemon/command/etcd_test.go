@@ -93,6 +93,9 @@ func TestEtcdVariables_RefuseOnlyAFirstStartWithoutJoin(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(dir, "state"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile(filepath.Join(dir, "member.json"), []byte(`{"format": 1, "cluster_id": "1", "member_id": "2", "raft_log": "wal"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	if got := check(); got != "" {
 		t.Errorf("a member that has run: %s", got)
 	}

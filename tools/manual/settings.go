@@ -163,7 +163,7 @@ sooner. Use the same value on all members. The minimum TTL of leases is 1.5 time
 	"hash-interval": `If the data of the members differs, the CORRUPT alarm is raised, as in etcd. A comparison of a large
 store takes longer than the interval, and continues across compactions. Data that has not changed is compared at most every
 4 hours. The metric cleat_hash_comparison_age_seconds is the time since the last complete comparison.`,
-	"cert-ttl": `A shorter lifetime limits how long a stolen private key of a member can be used. A member that was down for longer issues
+	"cert-ttl": `At most 366d. A shorter lifetime limits how long a stolen private key of a member can be used. A member that was down for longer issues
 itself a new certificate when it starts.`,
 	"raft-log": `wal needs one disk write where boltdb needs two. boltdb is a single file that bbolt's tools can read.`,
 	"auth-token": `Simple tokens are known to all members and expire. JSON Web Tokens need key files on every member: ed25519, ECDSA, RSA or

@@ -6,6 +6,7 @@
 package credential
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -144,6 +145,37 @@ func S3Keys() (s3.Keys, error) {
 		return keys, fmt.Errorf("credential %s: %w", s3Credential, err)
 	}
 	return keys, nil
+}
+
+// Join is what a new member joins with. Without addresses, it founds a cluster.
+type Join struct {
+	Addresses []string
+	Cluster   *pki.ClusterToken // nil: it joins with Token
+	Token     pki.Token
+}
+
+// ReadJoin refuses addresses without a token, and a join token without addresses: the
+// machine would found a cluster of its own.
+func ReadJoin(c *settings.Config) (j Join, err error) {
+	if j.Addresses, err = JoinAddresses(c); err != nil {
+		return j, err
+	}
+	if len(j.Addresses) == 0 {
+		path, _ := Path(tokenCredential) // JoinAddresses has reported an error
+		path = cmp.Or(c.TokenFile, path)
+		if info, err := os.Stat(path); err != nil || info.Size() == 0 {
+			return j, nil
+		}
+		return j, fmt.Errorf("%w: the join token in %s needs the setting join, or the credential join, with HOST:2380 of a member; to found a new cluster, remove the token", settings.ErrConfig, path)
+	}
+	if c.TokenFile == "" {
+		if t, err := ClusterToken(c); !errors.Is(err, ErrNoClusterToken) {
+			j.Cluster = &t
+			return j, err
+		}
+	}
+	j.Token, err = JoinToken(c, j.Addresses)
+	return j, err
 }
 
 // JoinToken reads the join token from the file or the credential.

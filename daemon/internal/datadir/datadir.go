@@ -140,16 +140,21 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 }
 
 // Inspect reads a directory without locking or changing it, for IsAgent, IsNew,
-// JoinPending and CheckRaftLog. The error is that of member.json; the directory is
-// returned even then.
+// JoinPending and CheckRaftLog. The error is the one with which Open would refuse the
+// directory's contents; the directory is returned even then.
 func Inspect(path string) (*Dir, error) {
 	d := &Dir{path: path}
 	d.isAgent, _ = agent.Exists(d.AgentPath()) // if it is unreadable, so is member.json
-	raw, err := os.ReadFile(filepath.Join(path, "member.json"))
-	if err != nil {
-		return d, err
+	if d.isAgent {
+		return d, nil
 	}
-	return d, json.Unmarshal(raw, &d.member)
+	if _, err := os.Stat(filepath.Join(path, "member.json")); !errors.Is(err, fs.ErrNotExist) {
+		return d, d.readMember()
+	}
+	if d.JoinPending() || exists(filepath.Join(path, movingDir)) { // Open finishes that first
+		return d, nil
+	}
+	return d, d.checkNoData()
 }
 
 // Reopen finishes an interrupted join or login, and reads member.json unless the machine
@@ -277,18 +282,26 @@ func (d *Dir) readMember() error {
 }
 
 // CheckRaftLog refuses a raft-log setting that differs from the one of the first
-// start.
+// start, if there was one.
 func (d *Dir) CheckRaftLog(raftLog string) error {
-	if d.member.RaftLog != raftLog {
+	if d.member.RaftLog != "" && d.member.RaftLog != raftLog {
 		return fmt.Errorf("%w: raft-log: data directory %s was created with raft-log = %q, but the setting is %q: change the setting back",
 			settings.ErrConfig, d.path, d.member.RaftLog, raftLog)
 	}
 	return nil
 }
 
-// create writes member.json into an empty directory. It refuses a directory with
-// data but without member.json, which would be lost.
+// create writes member.json into an empty directory.
 func (d *Dir) create(raftLog string) error {
+	if err := d.checkNoData(); err != nil {
+		return err
+	}
+	d.newMember(raftLog)
+	return d.writeMember()
+}
+
+// checkNoData refuses a directory with data but without member.json, which would be lost.
+func (d *Dir) checkNoData() error {
 	if d.unfinishedRestore() {
 		return fmt.Errorf("%w: data directory %s: cleatd restore was interrupted: run it again, or empty the directory",
 			settings.ErrConfig, d.path)
@@ -299,8 +312,7 @@ func (d *Dir) create(raftLog string) error {
 				settings.ErrConfig, d.path, part)
 		}
 	}
-	d.newMember(raftLog)
-	return d.writeMember()
+	return nil
 }
 
 // newMember chooses the IDs of a new cluster and of its first member.

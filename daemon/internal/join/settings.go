@@ -50,24 +50,14 @@ func (j *Joiner) AtStart(ctx context.Context) error {
 // FromSettings joins the cluster that the settings name, if any. It retries until
 // the cluster admits or refuses the machine.
 func (j *Joiner) FromSettings(ctx context.Context) error {
-	addresses, err := credential.JoinAddresses(j.settings.Config())
-	if err != nil || len(addresses) == 0 {
+	to, err := credential.ReadJoin(j.settings.Config())
+	if err != nil || len(to.Addresses) == 0 {
 		return err
 	}
-	if j.settings.Config().TokenFile == "" {
-		t, err := credential.ClusterToken(j.settings.Config())
-		if err == nil {
-			return j.joinOrFound(ctx, t, addresses, addresses[0])
-		}
-		if !errors.Is(err, credential.ErrNoClusterToken) {
-			return err
-		}
+	if to.Cluster != nil {
+		return j.joinOrFound(ctx, *to.Cluster, to.Addresses, to.Addresses[0])
 	}
-	token, err := credential.JoinToken(j.settings.Config(), addresses)
-	if err != nil {
-		return err
-	}
-	return j.repeatJoin(ctx, addresses, func(ctx context.Context) error { return j.joinOneOf(ctx, token, addresses) })
+	return j.repeatJoin(ctx, to.Addresses, func(ctx context.Context) error { return j.joinOneOf(ctx, to.Token, to.Addresses) })
 }
 
 // rejoin makes a removed member a new one, if the settings say so. It also asks the
