@@ -2920,8 +2920,11 @@ type StatusResponse struct {
 	Backups *BackupSchedule `protobuf:"bytes,25,opt,name=backups,proto3" json:"backups,omitempty"`
 	// partial is set in a response on the client listener. It lacks what only the
 	// administrator of a member's machine may see, such as paths and the cluster key.
-	Partial    bool        `protobuf:"varint,26,opt,name=partial,proto3" json:"partial,omitempty"`
-	ClusterKey *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
+	Partial bool `protobuf:"varint,26,opt,name=partial,proto3" json:"partial,omitempty"`
+	// reload_failure is why the last reload of the settings failed; empty: it succeeded,
+	// or there was none.
+	ReloadFailure string      `protobuf:"bytes,29,opt,name=reload_failure,json=reloadFailure,proto3" json:"reload_failure,omitempty"`
+	ClusterKey    *ClusterKey `protobuf:"bytes,30,opt,name=cluster_key,json=clusterKey,proto3" json:"cluster_key,omitempty"`
 	// rotation is the current step of a CA rotation; empty if none is in
 	// progress.
 	Rotation string `protobuf:"bytes,31,opt,name=rotation,proto3" json:"rotation,omitempty"`
@@ -3121,6 +3124,13 @@ func (x *StatusResponse) GetPartial() bool {
 		return x.Partial
 	}
 	return false
+}
+
+func (x *StatusResponse) GetReloadFailure() string {
+	if x != nil {
+		return x.ReloadFailure
+	}
+	return ""
 }
 
 func (x *StatusResponse) GetClusterKey() *ClusterKey {
@@ -6845,7 +6855,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x83\t\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xaa\t\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -6873,7 +6883,8 @@ const file_admin_proto_rawDesc = "" +
 	"superseded\x12 \n" +
 	"\vincarnation\x18\x15 \x01(\x06R\vincarnation\x128\n" +
 	"\abackups\x18\x19 \x01(\v2\x1e.cleat.admin.v1.BackupScheduleR\abackups\x12\x18\n" +
-	"\apartial\x18\x1a \x01(\bR\apartial\x12;\n" +
+	"\apartial\x18\x1a \x01(\bR\apartial\x12%\n" +
+	"\x0ereload_failure\x18\x1d \x01(\tR\rreloadFailure\x12;\n" +
 	"\vcluster_key\x18\x1e \x01(\v2\x1a.cleat.admin.v1.ClusterKeyR\n" +
 	"clusterKey\x12\x1a\n" +
 	"\brotation\x18\x1f \x01(\tR\brotation\x12+\n" +

@@ -34,7 +34,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
-			s.Raft.LagReport = m.view.LagReport()
+			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),

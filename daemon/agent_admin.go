@@ -71,7 +71,7 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 		Version: s.role.version, Name: s.role.config().Name, ClusterId: parseID(now.Cluster),
 		Doors: &admin.Doors{Socket: s.role.listeners.SocketPath()}, Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.dir.Path()},
-		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.dir, nil),
+		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.dir, nil), ReloadFailure: s.role.reloadFailure(),
 	}
 	for _, l := range s.role.listeners.Named(listen.Agent) {
 		reply.Doors.Agent = l.Addr().String()

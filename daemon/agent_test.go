@@ -154,6 +154,9 @@ func TestAgent_ServesLoopbackAsTheNamedUser(t *testing.T) {
 	if _, err := two.adminClient().Reload(testContext(t), new(admin.ReloadRequest)); err == nil || !strings.Contains(err.Error(), `no identity of user "bob"`) {
 		t.Errorf("a user without an identity: %v", err)
 	}
+	if s, err := two.adminClient().Status(testContext(t), new(admin.StatusRequest)); !strings.Contains(s.GetReloadFailure(), "bob") {
+		t.Errorf("the status after a failed reload: %v, %v", s, err)
+	}
 	next.ListenAgent = "alice@127.0.0.1:0"
 	if _, err := two.adminClient().Reload(testContext(t), new(admin.ReloadRequest)); err != nil {
 		t.Fatal(err)

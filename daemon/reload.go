@@ -56,6 +56,14 @@ func (d *Daemon) reload() reloadResult {
 	return r
 }
 
+// reloadFailure returns why the last reload failed, or "".
+func (p *process) reloadFailure() string {
+	if why := p.reloadError.Load(); why != nil {
+		return *why
+	}
+	return ""
+}
+
 func (d *Daemon) reloadSettings() reloadResult {
 	if d.loadConfig == nil {
 		return d.role.reload(*d.config())

@@ -25,6 +25,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/settings"
@@ -320,10 +321,16 @@ func TestReload_InvalidConfigurationChangesNothing(t *testing.T) {
 			if s := r.member().statusText(); !strings.Contains(s, "configuration reload failed: ") || !strings.Contains(s, c.want) || strings.Contains(s, "\n") {
 				t.Errorf("systemd got %q", s)
 			}
+			if s, err := r.adminClient().Status(testContext(t), new(admin.StatusRequest)); !strings.Contains(s.GetReloadFailure(), c.want) {
+				t.Errorf("the status has %q, %v", s.GetReloadFailure(), err)
+			}
 		})
 	}
 	if o := r.reloadWith(func(c *settings.Config) { c.MaxTxnOps = 7 }); o.err != nil || strings.Contains(r.member().statusText(), "failed") {
 		t.Errorf("after a good one: %v, %s", o.err, r.member().statusText())
+	}
+	if s, err := r.adminClient().Status(testContext(t), new(admin.StatusRequest)); err != nil || s.ReloadFailure != "" {
+		t.Errorf("after a good one the status has %q, %v", s.GetReloadFailure(), err)
 	}
 }
 

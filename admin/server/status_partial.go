@@ -31,6 +31,9 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 	if s.BackupFailure != "" {
 		p.BackupFailure = "cleatctl status on its machine shows why"
 	}
+	if s.ReloadFailure != "" {
+		p.ReloadFailure = "cleatctl status on its machine shows why"
+	}
 	if s.Superseded != "" {
 		p.Superseded = "another member was recovered as a new cluster, so this cluster accepts no more writes: " +
 			"use the new cluster; cleatctl status on the machine of " + s.Name + " says how to join it"

@@ -30,6 +30,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	var f Findings
 	if s.GetAgent() != nil {
 		f = adviseAgent(s.GetAgent(), now)
+		f.reload("this machine", s)
 		f.kept("this machine", s)
 		return f
 	}
@@ -148,6 +149,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	if why := own.GetBackupFailure(); why != "" {
 		f.add(Warning, "backup", "remove the cause, then run cleatctl backup now on its machine", "%s cannot make its backups: %s", name, why)
 	}
+	f.reload(name, own)
 	f.kept(name, own)
 	f.clusterKey(name, own.GetClusterKey())
 	for _, c := range own.GetCertificates() {
@@ -158,6 +160,13 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	if skew := m.GetAhead().AsDuration(); skew.Abs()-m.GetRoundTrip().AsDuration()/2 > maxClockSkew {
 		f.add(Warning, "clock", "synchronize both clocks (timedatectl shows their state): certificates and tokens depend on them",
 			"the clock of %s differs by %s from this machine's", name, skew.Abs().Round(time.Millisecond))
+	}
+}
+
+func (f *Findings) reload(name string, own *admin.StatusResponse) {
+	if why := own.GetReloadFailure(); why != "" {
+		f.add(Warning, "reload", "correct that and run systemctl reload cleatd there, or its next start may fail",
+			"%s failed to reload its settings, and runs with the previous ones: %s", name, strings.TrimPrefix(why, "configuration: "))
 	}
 }
 

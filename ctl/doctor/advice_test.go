@@ -79,6 +79,8 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a disk of unknown size": {func(s *admin.StatusResponse) { third(s).Status.Space = &admin.Space{} }, "warning the free disk space of three (3) is unknown"},
 		"a nearly used quota":    {func(s *admin.StatusResponse) { third(s).Status.Database.Quota = 21000 }, "warning three (3) uses 20 kB of its 21 kB quota: delete keys and compact, or raise quota-backend-bytes"},
 		"a failed backup":        {func(s *admin.StatusResponse) { third(s).Status.BackupFailure = "the disk is full" }, "warning three (3) cannot make its backups: the disk is full: remove the cause"},
+		"a failed reload": {func(s *admin.StatusResponse) { third(s).Status.ReloadFailure = "cert-ttl: too long" },
+			"warning three (3) failed to reload its settings, and runs with the previous ones: cert-ttl: too long: correct"},
 		"a NOSPACE alarm": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "NOSPACE", Member: 3}} },
 			"fault three (3) raised the NOSPACE alarm: delete keys and compact"},
 		"a fence": {func(s *admin.StatusResponse) { s.Alarms = []*admin.Alarm{{Type: "CORRUPT"}} },
