@@ -9,10 +9,13 @@ package linediff
 import (
 	"bytes"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/rogpeppe/go-internal/diff"
+	"golang.org/x/text/unicode/norm"
 )
 
 // Op says which text has a line.
@@ -36,6 +39,51 @@ type Line struct {
 
 // Hunk is a run of changes with three lines of context.
 type Hunk []Line
+
+// Format returns the lines for a terminal, each after its operation. It quotes those with
+// invisible characters, and changed ones that look alike. Indentation and the quotes of JSON
+// stay as they are.
+func (h Hunk) Format() []string {
+	spellings := map[string]string{} // one for each appearance
+	confusable := map[string]bool{}
+	for _, line := range h {
+		if look := appearance(line.Text); line.Op != Same {
+			first, seen := spellings[look]
+			spellings[look], confusable[look] = line.Text, confusable[look] || seen && first != line.Text
+		}
+	}
+	lines := make([]string, len(h))
+	for i, line := range h {
+		text := visible(line.Text)
+		if line.Op != Same && confusable[appearance(line.Text)] {
+			text = strconv.QuoteToASCII(line.Text)
+		}
+		lines[i] = string(line.Op) + " " + text
+	}
+	return lines
+}
+
+func visible(text string) string {
+	invisible := func(r rune) bool { return r != '\t' && !strconv.IsPrint(r) }
+	if !utf8.ValidString(text) || strings.ContainsFunc(text, invisible) || text != strings.TrimRight(text, " \t") {
+		return strconv.Quote(text)
+	}
+	return text
+}
+
+// appearance is the same for texts that a terminal shows alike, after an operation and its margin.
+func appearance(text string) string {
+	var out []rune
+	for _, r := range norm.NFC.String(visible(text)) {
+		if r != '\t' {
+			out = append(out, r)
+			continue
+		}
+		const margin, tabWidth = 4, 8
+		out = append(out, slices.Repeat([]rune{' '}, tabWidth-(margin+len(out))%tabWidth)...)
+	}
+	return string(out)
+}
 
 // IsText reports whether a value is UTF-8 without NUL bytes.
 func IsText(value []byte) bool { return utf8.Valid(value) && bytes.IndexByte(value, 0) < 0 }

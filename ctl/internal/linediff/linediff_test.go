@@ -40,3 +40,17 @@ func FuzzCompare(f *testing.F) {
 		}
 	})
 }
+
+func TestFormat_ShowsWhatLooksAlike(t *testing.T) {
+	for _, c := range [][3]string{
+		{"  \"a\"", "\t\"b\"", "-   \"a\"|+ \t\"b\""},
+		{"    a", "\ta", `- "    a"|+ "\ta"`},
+		{"\u00e9", "e\u0301", `- "\u00e9"|+ "e\u0301"`},
+		{"a ", `"a "`, `- "a "|+ "\"a \""`},
+		{"\xfe", "\xff", `- "\xfe"|+ "\xff"`},
+	} {
+		if got := strings.Join(Compare([]byte(c[0]), []byte(c[1]))[0].Format(), "|"); got != c[2] {
+			t.Errorf("got %s, want %s", got, c[2])
+		}
+	}
+}
