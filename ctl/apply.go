@@ -96,7 +96,7 @@ func readKeyFile(c *cli.Context) (*keyfile.File, error) {
 
 func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 	if path == "-" {
-		return keyfile.Read("standard input", c.App.Reader)
+		return keyfile.Read("standard input", c.App.Reader, false)
 	}
 	if namesDirectory(path) {
 		f, skipped, err := keyfile.ReadTree(path)
@@ -113,7 +113,7 @@ func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 		return nil, err
 	}
 	defer file.Close()
-	return keyfile.Read(path, file)
+	return keyfile.Read(path, file, false)
 }
 
 func (s *session) planFile(f *keyfile.File, prune bool) (*plan.Snapshot, *plan.Plan, error) {

@@ -23,7 +23,7 @@ func (f *File) JSON() []byte {
 		Keys       map[string]any `json:"keys"`
 		Base64Keys map[string]any `json:"base64_keys,omitempty"`
 		End        bool           `json:"end,omitempty"`
-	}{Revision: f.Revision, Keys: map[string]any{}, Base64Keys: map[string]any{}, End: f.Revision != 0}
+	}{Revision: f.Revision, Keys: map[string]any{}, Base64Keys: map[string]any{}, End: f.hasOrigin()}
 	if f.HasPrefix {
 		document.Prefix = jsonValue(f.Prefix)
 	}
@@ -63,11 +63,15 @@ func decodeJSON(data []byte) (*yaml.Node, error) {
 	return r.node()
 }
 
+// maxNodes bounds the memory before the keys can be counted. A binary key has four nodes.
+const maxNodes = 5 * MaxKeys
+
 type jsonReader struct {
 	decoder *json.Decoder
 	data    []byte
 	offset  int64
 	line    int // at offset
+	nodes   int
 }
 
 func (r *jsonReader) node() (*yaml.Node, error) {
@@ -77,33 +81,37 @@ func (r *jsonReader) node() (*yaml.Node, error) {
 	}
 	raw := r.data[r.offset:r.decoder.InputOffset()]
 	r.offset, r.line = r.decoder.InputOffset(), r.line+bytes.Count(raw, []byte("\n"))
+	tag := ""
 	switch token {
 	case nil:
-		return nil, errorAt(r.line, `null is not a value: write "" for an empty one, or remove the key`)
+		tag = nullTag
 	case json.Delim('['):
-		return nil, errorAt(r.line, "a value is text, not a list: write it as a string")
+		return r.collection(yaml.SequenceNode)
 	case json.Delim('{'):
-		return r.object()
+		return r.collection(yaml.MappingNode)
+	}
+	if _, ok := token.(string); ok {
+		tag = "!!str"
 	}
 	text := fmt.Sprint(token)
 	if n := strings.Count(text, "\ufffd"); n > 0 && n > bytes.Count(raw, []byte("\ufffd"))+bytes.Count(bytes.ToLower(raw), []byte(`\ufffd`)) {
 		return nil, errorAt(r.line, `unpaired surrogate: write binary data as {"base64": "..."}`)
 	}
-	return &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: text, Line: r.line}, nil
+	return &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Tag: tag, Value: text, Line: r.line}, nil
 }
 
-func (r *jsonReader) object() (*yaml.Node, error) {
-	object := &yaml.Node{Kind: yaml.MappingNode, Line: r.line}
+func (r *jsonReader) collection(kind yaml.Kind) (*yaml.Node, error) {
+	n := &yaml.Node{Kind: kind, Style: yaml.FlowStyle, Line: r.line}
 	for r.decoder.More() {
-		if len(object.Content) == 2*MaxKeys {
+		if r.nodes++; r.nodes > maxNodes {
 			return nil, ErrTooLarge
 		}
 		child, err := r.node()
 		if err != nil {
 			return nil, err
 		}
-		object.Content = append(object.Content, child)
+		n.Content = append(n.Content, child)
 	}
 	_, err := r.decoder.Token()
-	return object, err
+	return n, err
 }

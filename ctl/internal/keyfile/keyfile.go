@@ -7,7 +7,9 @@
 //	revision: 42
 //	keys:
 //	  db/host: db1                 the key /app/db/host
-//	end: true                      required with a revision, to detect truncation
+//	end: true                      required with a cluster or revision, to detect truncation
+//
+// It also reads the files of applications: nested YAML and JSON (nested.go), and .env (env.go).
 //
 // The invariant: any names and values round-trip byte for byte. A scalar is the text that
 // the user typed, never a number or a boolean. Package plan compares files with the store.
@@ -15,12 +17,11 @@ package keyfile
 
 import (
 	"bytes"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -45,7 +46,10 @@ type File struct {
 	Cluster   uint64  // zero: unknown
 	Revision  int64   // zero: unknown
 	Entries   []Entry // sorted by name, without duplicates
+	IsEnv     bool    // the names are variables: see [File.MatchVariables]
 }
+
+func (f *File) hasOrigin() bool { return f.Cluster != 0 || f.Revision != 0 }
 
 // Entry is a key without the prefix, and its value.
 type Entry struct {
@@ -66,18 +70,59 @@ func errorAt(line int, format string, args ...any) error {
 	return &Error{Line: max(line, 1), Reason: fmt.Sprintf(format, args...)}
 }
 
-// Read is [Parse] for a stream.
-func Read(name string, r io.Reader) (*File, error) {
+// Read is like [Parse], but also accepts .env, and nested YAML or JSON without the fields of an
+// export. With nested set, such fields are keys like any other.
+func Read(name string, r io.Reader, nested bool) (*File, error) {
+	if extension := strings.ToLower(filepath.Ext(name)); slices.Contains([]string{".properties", ".toml", ".ini"}, extension) {
+		return nil, fmt.Errorf("%s: %s files are not supported: convert it to YAML, JSON or .env, or store it as one value with cleatctl put", name, extension)
+	}
 	data, err := io.ReadAll(io.LimitReader(r, MaxBytes+1))
 	if err != nil {
 		return nil, err
 	}
-	return Parse(name, data)
+	return parseText(name, data, func(text []byte) (*File, error) {
+		if !nested && (IsEnvFile(name) || beginsWithAssignment(text)) {
+			return parseEnv(text)
+		}
+		root, err := decode(text)
+		switch {
+		case err != nil:
+			return nil, err
+		case nested || !isExport(root):
+			return flatten(root)
+		}
+		f, err := parseExport(root, text)
+		if mistake, ok := errors.AsType[*Error](err); ok && strings.HasPrefix(mistake.Reason, "unknown field") {
+			mistake.Reason += ", or use --nested if the file is not an export"
+		}
+		return f, err
+	})
 }
 
-// Parse reads JSON if the text begins with a brace, and otherwise YAML, in UTF-8 or UTF-16.
-// It fails with an [Error] that has the given name, or with [ErrTooLarge].
+// Parse reads the form of an export: JSON if the text begins with a bracket, and otherwise YAML,
+// in UTF-8 or UTF-16. It fails with an [Error] that has the given name, or with [ErrTooLarge].
 func Parse(name string, data []byte) (*File, error) {
+	return parseText(name, data, func(text []byte) (*File, error) {
+		root, err := decode(text)
+		if err != nil {
+			return nil, err
+		}
+		return parseExport(root, text)
+	})
+}
+
+// parseText calls parse with valid UTF-8.
+func parseText(name string, data []byte, parse func([]byte) (*File, error)) (*File, error) {
+	if len(data) > MaxBytes {
+		return nil, fmt.Errorf("%s: %w", name, ErrTooLarge)
+	}
+	data = usertext.Decode(data)
+	number := 0
+	for line := range bytes.Lines(data) {
+		if number++; !utf8.Valid(line) {
+			return nil, &Error{name, number, "invalid UTF-8: save the file in UTF-8"}
+		}
+	}
 	f, err := parse(data)
 	if mistake, ok := errors.AsType[*Error](err); ok {
 		mistake.File = name
@@ -89,151 +134,49 @@ func Parse(name string, data []byte) (*File, error) {
 	return f, nil
 }
 
-func parse(data []byte) (*File, error) {
-	if len(data) > MaxBytes {
-		return nil, ErrTooLarge
+func isJSON(text []byte) bool {
+	text = bytes.TrimSpace(text)
+	return len(text) > 0 && (text[0] == '{' || text[0] == '[')
+}
+
+func decode(text []byte) (*yaml.Node, error) {
+	if isJSON(text) {
+		return decodeJSON(text)
 	}
-	data = usertext.Decode(data)
-	number := 0
-	for line := range bytes.Lines(data) {
-		if number++; !utf8.Valid(line) {
-			return nil, errorAt(number, "invalid UTF-8: save the file in UTF-8")
-		}
-	}
-	decode := decodeYAML
-	if bytes.HasPrefix(bytes.TrimSpace(data), []byte("{")) {
-		decode = decodeJSON
-	}
-	root, err := decode(data)
-	if err != nil {
-		return nil, err
-	}
-	if root.Kind != yaml.MappingNode {
-		return nil, errorAt(root.Line, `expected the fields "prefix" and "keys", as cleatctl export writes them`)
-	}
-	p := parser{fields: map[string]bool{}, lines: map[string]int{}}
-	for pair := range slices.Chunk(root.Content, 2) {
-		if err := p.field(pair[0], pair[1]); err != nil {
-			return nil, err
-		}
-	}
-	if !p.fields["keys"] {
-		return nil, errorAt(number, `the field "keys" is missing`)
-	}
-	if p.fields["revision"] && !p.fields["end"] {
-		return nil, errorAt(number, `the file seems truncated: an export's last field is "end: true"`)
-	}
-	if p.blank != 0 && !p.fields["end"] {
-		return nil, errorAt(p.blank, needsEntries)
-	}
-	p.file.sort()
-	return &p.file, nil
+	return decodeYAML(text)
 }
 
 func (f *File) sort() {
 	slices.SortFunc(f.Entries, func(a, b Entry) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// parser builds a file from the nodes of either syntax.
-type parser struct {
-	file   File
-	fields map[string]bool
-	lines  map[string]int // of each name
-	blank  int            // the line of a "keys" with nothing below it, as in a truncated file
+// builder collects the entries of a file.
+type builder struct {
+	file  File
+	lines map[string]int // of each name
+	size  int            // aliases and nesting make it exceed that of the text
 }
 
-const needsEntries = `"keys" needs indented lines of the form "name: value", or {} for none`
+const duplicateKey = "duplicate key %.200q, first in line %d"
 
-func (p *parser) field(name, value *yaml.Node) (err error) {
-	if p.fields[name.Value] {
-		return errorAt(name.Line, "duplicate field %q", name.Value)
+func (b *builder) add(name, value string, line int) error {
+	if first, ok := b.lines[name]; ok {
+		return errorAt(line, duplicateKey, name, first)
 	}
-	p.fields[name.Value] = true
-	switch name.Value {
-	case "keys", "base64_keys":
-		return p.entries(value, name.Value != "keys")
-	case "prefix":
-		p.file.HasPrefix = true
-		p.file.Prefix, err = textOf(value)
-	case "cluster":
-		if p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64); err != nil {
-			return errorAt(value.Line, "cluster %.40q is not a hexadecimal ID", value.Value)
-		}
-	case "revision":
-		if p.file.Revision, err = strconv.ParseInt(value.Value, 10, 64); err != nil || p.file.Revision < 1 {
-			return errorAt(value.Line, "revision %.40q is not a positive number", value.Value)
-		}
-	case "end":
-		if !strings.EqualFold(value.Value, "true") {
-			return errorAt(name.Line, `expected "end: true", with all keys above it`)
-		}
-	default:
-		return errorAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
-	}
-	return err
-}
-
-func (p *parser) entries(keys *yaml.Node, encoded bool) error {
-	if keys.Tag == "!!null" && keys.Kind == yaml.ScalarNode {
-		p.blank = keys.Line
-		return nil
-	}
-	if keys.Kind != yaml.MappingNode {
-		return errorAt(keys.Line, needsEntries)
-	}
-	if len(p.lines)+len(keys.Content)/2 > MaxKeys {
+	if b.size += len(name) + len(value); b.size > MaxBytes || len(b.lines) == MaxKeys {
 		return ErrTooLarge
 	}
-	for pair := range slices.Chunk(keys.Content, 2) {
-		name, err := textOf(pair[0])
-		if err == nil && encoded {
-			name, err = decodeBase64(pair[0])
-		}
-		if err != nil {
-			return err
-		}
-		if first, ok := p.lines[name]; ok {
-			return errorAt(pair[0].Line, "duplicate key %.200q, first in line %d", name, first)
-		}
-		p.lines[name] = pair[0].Line
-		value, err := textOf(pair[1])
-		if err != nil {
-			return err
-		}
-		p.file.Entries = append(p.file.Entries, Entry{name, []byte(value)})
+	if b.lines == nil {
+		b.lines = map[string]int{}
 	}
+	b.lines[name], b.file.Entries = line, append(b.file.Entries, Entry{name, []byte(value)})
 	return nil
 }
 
-// textOf refuses the syntax with which YAML would drop a part of an unquoted value, such as
-// a password that begins with &, ! or #.
-func textOf(n *yaml.Node) (string, error) {
-	switch {
-	case n.Kind == yaml.AliasNode || n.Anchor != "":
-		return "", errorAt(n.Line, noAliases)
-	case n.Kind == yaml.MappingNode && len(n.Content) == 2 && n.Content[0].Value == "base64" && n.Content[1].Kind == yaml.ScalarNode:
-		return decodeBase64(n.Content[1])
-	case n.Kind != yaml.ScalarNode:
-		return "", errorAt(n.Line, "a value is text, not a list or mapping: quote it, or write nested keys as parent/child")
-	case n.Tag == "!!binary":
-		return decodeBase64(n)
-	case n.Style&yaml.TaggedStyle != 0 && n.Tag != "!!str":
-		return "", errorAt(n.Line, "unsupported tag: quote text that begins with !")
-	case n.Style == 0 && n.Value == "":
-		return "", errorAt(n.Line, `the value is missing: write "" for an empty one, and quote text that begins with #`)
-	}
-	return n.Value, nil
+func (b *builder) finish() *File {
+	b.file.sort()
+	return &b.file
 }
-
-func decodeBase64(n *yaml.Node) (string, error) {
-	data, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(n.Value), ""))
-	if err != nil {
-		return "", errorAt(n.Line, "%v", err)
-	}
-	return string(data), nil
-}
-
-func encodeBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 
 func lineAt(data []byte, offset int) int {
 	return 1 + bytes.Count(data[:max(0, min(offset, len(data)))], []byte("\n"))

@@ -89,6 +89,17 @@ func TestYAML_KeysCanBeAddedToAnEmptyExport(t *testing.T) {
 	}
 }
 
+func TestYAML_KeepsTheLinesOfAValueWithATrailingSpace(t *testing.T) {
+	const want = `
+  a: "\
+    one \n\
+   \  two\n"
+`
+	if got := string(fileOf(map[string]string{"a": "one \n  two\n"}).YAML()); !strings.Contains(got, want) {
+		t.Errorf("got\n%s", got)
+	}
+}
+
 func TestParse_ScalarsAreText(t *testing.T) {
 	for _, text := range []string{"keys:\n  010: 1e3\n  no: true\n  x: 1.10", `{"keys": {"no": true, "010": 1e3, "x": 1.10}}`} {
 		if f, err := Parse("f", []byte(text)); !strings.HasSuffix(dump(f), `[{"010" "1e3"} {"no" "true"} {"x" "1.10"}]`) {
@@ -99,9 +110,14 @@ func TestParse_ScalarsAreText(t *testing.T) {
 
 func TestParse_RefusesEveryTruncatedExport(t *testing.T) {
 	f := fileOf(map[string]string{"a": "one\ntwo\n", "end": "true"})
-	for _, text := range [][]byte{f.YAML(), f.JSON()} {
+	inGit := *f
+	inGit.Revision = 0
+	for _, text := range [][]byte{f.YAML(), f.JSON(), inGit.YAML(), bytes.Replace(inGit.YAML(), []byte(`"1e3"`), []byte("any"), 1)} {
+		if _, err := Read("f", bytes.NewReader(text), false); err != nil {
+			t.Error(err)
+		}
 		for n := range len(text) - 1 {
-			if _, err := Parse("f", text[:n]); err == nil {
+			if _, err := Read("f", bytes.NewReader(text[:n]), false); err == nil {
 				t.Errorf("accepted %q", text[:n])
 			}
 		}
@@ -120,14 +136,18 @@ var mistakes = map[string]string{
 	head + "  !!binary YQ==: c":           "f:3: duplicate key",
 	head + "keys: {}":                     "f:3: duplicate field",
 	head + "c: d":                         "f:3: unknown field",
-	head + "  c: &secret":                 "f:3: anchors",
-	head + "  c: *secret":                 "f:3: anchors",
+	head + "  c: &secret":                 "f:3: unsupported anchor",
+	head + "  c: *secret":                 "f:3: unsupported anchor",
 	head + "  c: !secret":                 "f:3: unsupported tag",
 	head + "  c: #fff":                    "f:3: the value is missing",
 	head + "  c: ! secret":                "f:3: unsupported tag",
 	head + "  c: [x\n  e: f\n":            "f:3: did not find",
 	head + "\r\n  é: ! x":                 "f:4: unsupported tag",
 	head + "  c: {d: e}":                  "f:3: a value is text",
+	head + "  c:\n    base64: none":       "f:4: a value is text",
+	head + "  c: {base64: true}":          "f:3: a value is text",
+	`{"keys": {"c": {"base64": true}}}`:   "f:1: a value is text",
+	head + "    - c\n":                    "f:2: a list follows",
 	head + "  c: !!binary x":              "f:3: illegal base64",
 	head + "  c: \xe9":                    "f:3: invalid UTF-8",
 	head + "  c: \x1b":                    "f:3: control character",

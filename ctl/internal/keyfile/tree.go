@@ -141,7 +141,9 @@ func ReadTree(dir string) (f *File, skipped []string, err error) {
 	if err := fs.WalkDir(root.FS(), ".", t.visit); err != nil {
 		return nil, nil, fmt.Errorf("read %s: %w", dir, err)
 	}
-	f = t.file
+	if f = t.file; !t.indexed && len(t.entries) == 0 {
+		return nil, t.skipped, fmt.Errorf("%s has no files: check that it is the right directory, and that it is mounted or checked out", dir)
+	}
 	if f.Entries = append(f.Entries, t.entries...); len(f.Entries) > MaxKeys {
 		return nil, nil, fmt.Errorf("read %s: %w", dir, ErrTooLarge)
 	}
@@ -157,6 +159,7 @@ func ReadTree(dir string) (f *File, skipped []string, err error) {
 type treeReader struct {
 	root    *os.Root
 	file    *File // from the index
+	indexed bool
 	entries []Entry
 	skipped []string
 	size    int64
@@ -191,6 +194,7 @@ func (t *treeReader) visit(name string, entry fs.DirEntry, err error) error {
 		return err
 	}
 	if name == Index {
+		t.indexed = true
 		t.file, err = Parse(Index, data)
 		return err
 	}

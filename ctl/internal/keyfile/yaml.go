@@ -19,7 +19,7 @@ import (
 
 const (
 	maxImplicitKey = 1000 // YAML allows 1,024 characters before a colon
-	noAliases      = "anchors and aliases are not supported: repeat the value, or quote text that begins with & or *"
+	noAliases      = "unsupported anchor or alias: repeat the value, or quote text that begins with & or *"
 )
 
 // YAML returns the file as YAML. It does not use the library's encoder, because values must
@@ -36,7 +36,7 @@ func (f *File) YAML() []byte {
 		out = fmt.Appendf(out, "revision: %d\n", f.Revision)
 	}
 	out = append(out, "keys:"...)
-	if len(f.Entries) == 0 && f.Revision == 0 {
+	if len(f.Entries) == 0 && !f.hasOrigin() {
 		out = append(out, " {}"...)
 	}
 	for _, entry := range f.Entries {
@@ -46,17 +46,21 @@ func (f *File) YAML() []byte {
 		}
 		out = fmt.Appendf(out, "\n  %s: %s", name, yamlValue(string(entry.Value)))
 	}
-	if f.Revision != 0 {
+	if f.hasOrigin() {
 		out = append(out, "\nend: true"...)
 	}
 	return append(out, '\n')
 }
 
-// yamlValue uses a literal block for multi-line text in which everything is visible.
+// yamlValue keeps the lines of a text: in a literal block if everything is visible, and otherwise
+// in quotes.
 func yamlValue(text string) string {
 	body, newline := strings.CutSuffix(text, "\n")
-	if !strings.Contains(text, "\n") || body == "" || body != strings.TrimSpace(body) || !utf8.ValidString(body) {
+	if !strings.Contains(text, "\n") || body == "" || !utf8.ValidString(body) {
 		return yamlScalar(text)
+	}
+	if body != strings.TrimSpace(body) {
+		return quoteLines(text)
 	}
 	block := []byte("|")
 	if !newline {
@@ -64,13 +68,29 @@ func yamlValue(text string) string {
 	}
 	for line := range strings.SplitSeq(body, "\n") {
 		if line != strings.TrimRight(line, " \t") || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && invisible(r) }) {
-			return yamlScalar(text)
+			return quoteLines(text)
 		}
 		if block = append(block, '\n'); line != "" {
 			block = append(append(block, "    "...), line...)
 		}
 	}
 	return string(block)
+}
+
+// quoteLines escapes each line break of the file, so that the text alone decides about spaces.
+func quoteLines(text string) string {
+	if !strings.Contains(strings.TrimSuffix(text, "\n"), "\n") {
+		return strconv.Quote(text)
+	}
+	out := []byte(`"`)
+	for line := range strings.Lines(text) {
+		indent, quoted := "\\\n    ", strconv.Quote(line)
+		if line[0] == ' ' {
+			indent = "\\\n   \\"
+		}
+		out = append(append(out, indent...), quoted[1:len(quoted)-1]...)
+	}
+	return string(append(out, '"'))
 }
 
 func yamlScalar(text string) string {
@@ -110,6 +130,40 @@ func decodeYAML(data []byte) (*yaml.Node, error) {
 		r, _ := utf8.DecodeRune(data[at:])
 		return nil, errorAt(lineAt(data, at), "control character: remove it, or write it in double quotes as %q", string(r))
 	}
+	data = version12.ReplaceAll(data, []byte("${1}1.1")) // the library refuses 1.2, which reads text alike
+	if bytes.Contains(data, []byte(`\/`)) {
+		// The library lacks this escape. One of the same length shows where it is an escape.
+		root, err := decodeDocument(bytes.ReplaceAll(data, []byte(`\/`), []byte(`\_`)))
+		if err != nil {
+			return nil, err
+		}
+		data = unescapeSlashes(data, root)
+	}
+	root, err := decodeDocument(data)
+	if err == nil {
+		(&position{data, 1, 1}).walk(root, restoreTags)
+	}
+	return root, err
+}
+
+var (
+	version12    = regexp.MustCompile(`^((?:[ \t]*(?:[#%].*)?\r?\n)*%YAML[ \t]+)1\.2`)
+	doubleQuoted = regexp.MustCompile(`(?s)^[^"]*"(?:[^"\\]|\\.)*"`) // after an anchor or a tag
+)
+
+func unescapeSlashes(data []byte, root *yaml.Node) (out []byte) {
+	unescaper, copied := strings.NewReplacer(`\\`, `\\`, `\/`, `/`), 0
+	(&position{data, 1, 1}).walk(root, func(n *yaml.Node, source []byte) {
+		if start := len(data) - len(source); n.Style&yaml.DoubleQuotedStyle != 0 && start >= copied {
+			quoted := doubleQuoted.Find(source)
+			out = append(append(out, data[copied:start]...), unescaper.Replace(string(quoted))...)
+			copied = start + len(quoted)
+		}
+	})
+	return append(out, data[copied:]...)
+}
+
+func decodeDocument(data []byte) (*yaml.Node, error) {
 	var root *yaml.Node
 	for decoder := yaml.NewDecoder(bytes.NewReader(data)); ; {
 		var document yaml.Node
@@ -117,7 +171,6 @@ func decodeYAML(data []byte) (*yaml.Node, error) {
 		case errors.Is(err, io.EOF) && root == nil:
 			return nil, errorAt(1, "the file is empty")
 		case errors.Is(err, io.EOF):
-			(&position{data, 1, 1}).restoreTags(root)
 			return root, nil
 		case err != nil:
 			return nil, yamlError(data, err)
@@ -154,8 +207,8 @@ type position struct {
 	line, column int
 }
 
-// restoreTags marks the scalars that have the tag "!", which the library drops.
-func (p *position) restoreTags(n *yaml.Node) {
+// walk calls visit for each node with the text from its beginning on.
+func (p *position) walk(n *yaml.Node, visit func(n *yaml.Node, source []byte)) {
 	for len(p.left) > 0 && (p.line < n.Line || p.line == n.Line && p.column < n.Column) {
 		r, size := utf8.DecodeRune(p.left)
 		p.left, p.column = p.left[size:], p.column+1
@@ -163,12 +216,39 @@ func (p *position) restoreTags(n *yaml.Node) {
 			p.line, p.column = p.line+1, 1
 		}
 	}
-	if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && bytes.HasPrefix(p.left, []byte("!")) {
-		n.Tag, n.Style = "!", n.Style|yaml.TaggedStyle
-	}
+	visit(n, p.left)
 	for _, child := range n.Content {
-		p.restoreTags(child)
+		p.walk(child, visit)
 	}
+}
+
+// restoreTags marks the scalars of which the library drops a part: the tag "!", or the line
+// breaks before list items.
+func restoreTags(n *yaml.Node, source []byte) {
+	switch {
+	case n.Kind != yaml.ScalarNode:
+	case n.Style&yaml.TaggedStyle == 0 && bytes.HasPrefix(source, []byte("!")):
+		n.Tag, n.Style = "!", n.Style|yaml.TaggedStyle
+	case n.Style == 0 && foldsList(n.Value, source):
+		n.Tag = foldedListTag
+	}
+}
+
+// foldsList reports whether a continuation line of an unquoted value begins with a list's dash.
+func foldsList(value string, source []byte) bool {
+	if !strings.Contains(value, "- ") || bytes.HasPrefix(source, []byte(value)) {
+		return false
+	}
+	for line := range bytes.Lines(source) {
+		rest, whole := strings.CutPrefix(value, string(bytes.TrimSpace(line)))
+		if value = strings.TrimLeft(rest, " \n"); !whole || value == "" {
+			break
+		}
+		if strings.HasPrefix(value, "- ") {
+			return true
+		}
+	}
+	return false
 }
 
 var (
@@ -204,7 +284,7 @@ func yamlError(data []byte, err error) error {
 	if strings.Contains(found[2], "expected key") || strings.Contains(found[2], "tab character") {
 		line = failingLine(data, err) // the library names the start of the mapping or of the previous value
 	}
-	return errorAt(line, `%s: indent keys equally with spaces, above "end", and quote values with special characters`, found[2])
+	return errorAt(line, `%s: indent keys equally with spaces, and quote values with special characters`, found[2])
 }
 
 // failingLine parses again to see how far the library reads, and then steps back over its

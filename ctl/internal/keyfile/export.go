@@ -1,0 +1,159 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keyfile
+
+import (
+	"encoding/base64"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// isExport also holds for an export with a mistake, or for the beginning of one. Its fields must
+// not become keys, and its keys must not be pruned.
+func isExport(root *yaml.Node) bool {
+	if root.Kind != yaml.MappingNode {
+		return false
+	}
+	for pair := range slices.Chunk(root.Content, 2) {
+		if name := pair[0].Value; name == "keys" || name == "prefix" || name == "cluster" && clusterID.MatchString(pair[1].Value) {
+			return true
+		}
+	}
+	return false
+}
+
+var clusterID = regexp.MustCompile(`^([0-9a-f]{12,16}|any)$`)
+
+func parseExport(root *yaml.Node, text []byte) (*File, error) {
+	if root.Kind != yaml.MappingNode {
+		return nil, errorAt(root.Line, `expected the fields "prefix" and "keys", as cleatctl export writes them`)
+	}
+	p := parser{fields: map[string]bool{}}
+	for pair := range slices.Chunk(root.Content, 2) {
+		if err := p.field(pair[0], pair[1]); err != nil {
+			return nil, err
+		}
+	}
+	switch last := lineAt(text, len(text)-1); {
+	case !p.fields["keys"]:
+		return nil, errorAt(last, `the field "keys" is missing`)
+	case p.fields["end"]:
+	case p.fields["revision"] || p.fields["cluster"] && !isJSON(text): // truncated JSON is invalid
+		return nil, errorAt(last, `the file seems truncated: with "cluster" or "revision", its last field must be "end: true"`)
+	case p.blank != 0:
+		return nil, errorAt(p.blank, needsEntries)
+	}
+	return p.finish(), nil
+}
+
+// parser builds a file from the nodes of an export, in either syntax.
+type parser struct {
+	builder
+	fields map[string]bool
+	blank  int // the line of a "keys" with nothing below it, as in a truncated file
+}
+
+const needsEntries = `"keys" needs indented lines of the form "name: value", or {} for none`
+
+func (p *parser) field(name, value *yaml.Node) (err error) {
+	if p.fields[name.Value] {
+		return errorAt(name.Line, "duplicate field %q", name.Value)
+	}
+	p.fields[name.Value] = true
+	switch name.Value {
+	case "keys", "base64_keys":
+		return p.entries(value, name.Value != "keys")
+	case "prefix":
+		p.file.HasPrefix = true
+		p.file.Prefix, err = textOf(value)
+	case "cluster":
+		if p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64); err != nil && value.Value != "any" {
+			return errorAt(value.Line, `cluster %.40q is neither a hexadecimal ID nor "any"`, value.Value)
+		}
+		return nil
+	case "revision":
+		if p.file.Revision, err = strconv.ParseInt(value.Value, 10, 64); err != nil || p.file.Revision < 1 {
+			return errorAt(value.Line, "revision %.40q is not a positive number", value.Value)
+		}
+	case "end":
+		if !strings.EqualFold(value.Value, "true") {
+			return errorAt(name.Line, `expected "end: true", with all keys above it`)
+		}
+	default:
+		return errorAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
+	}
+	return err
+}
+
+func (p *parser) entries(keys *yaml.Node, encoded bool) error {
+	if keys.Tag == "!!null" && keys.Kind == yaml.ScalarNode {
+		p.blank = keys.Line
+		return nil
+	}
+	if keys.Kind != yaml.MappingNode {
+		return errorAt(keys.Line, needsEntries)
+	}
+	for pair := range slices.Chunk(keys.Content, 2) {
+		name, err := textOf(pair[0])
+		if err == nil && encoded {
+			name, err = decodeBase64(pair[0])
+		}
+		if err != nil {
+			return err
+		}
+		value, err := textOf(pair[1])
+		if err == nil {
+			err = p.add(name, value, pair[0].Line)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const unsupportedTag = "unsupported tag: quote text that begins with !"
+
+// The tags of scalars that the decoders leave to textOf.
+const (
+	nullTag       = "null" // JSON's
+	foldedListTag = "list" // list items that YAML has joined to an unquoted value
+)
+
+// textOf refuses the syntax with which YAML would drop a part of an unquoted value, such as
+// a password that begins with &, ! or #.
+func textOf(n *yaml.Node) (string, error) {
+	switch {
+	case n.Kind == yaml.AliasNode || n.Anchor != "":
+		return "", errorAt(n.Line, noAliases)
+	case n.Kind == yaml.MappingNode && n.Style == yaml.FlowStyle && len(n.Content) == 2 && n.Content[0].Value == "base64" && n.Content[1].Tag == "!!str":
+		return decodeBase64(n.Content[1])
+	case n.Kind != yaml.ScalarNode:
+		return "", errorAt(n.Line, "a value is text, not a list or mapping: quote it, or write nested keys as parent/child")
+	case n.Tag == nullTag:
+		return "", errorAt(n.Line, `null is not a value: write "" for an empty one, or remove the key`)
+	case n.Tag == foldedListTag:
+		return "", errorAt(n.Line, "a list follows the value: remove one of them, or write | before text of several lines")
+	case n.Tag == "!!binary":
+		return decodeBase64(n)
+	case n.Style&yaml.TaggedStyle != 0 && n.Tag != "!!str":
+		return "", errorAt(n.Line, unsupportedTag)
+	case n.Style == 0 && n.Value == "":
+		return "", errorAt(n.Line, `the value is missing: write "" for an empty one, and quote text that begins with #`)
+	}
+	return n.Value, nil
+}
+
+func decodeBase64(n *yaml.Node) (string, error) {
+	data, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(n.Value), ""))
+	if err != nil {
+		return "", errorAt(n.Line, "%v", err)
+	}
+	return string(data), nil
+}
+
+func encodeBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keyfile
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const (
+	maxDepth = 200
+	tooDeep  = "more than 200 levels of nesting, or an alias that contains itself"
+)
+
+// flattener turns an application's own YAML or JSON into keys, as Traefik stores it:
+//
+//	a:
+//	  b: [x, y]      a/b/0 and a/b/1
+//	  c:             a/c with an empty value, as also for {} and []
+type flattener struct {
+	builder
+	aliased map[*yaml.Node]bool
+	merged  int // pairs that merge keys have copied
+}
+
+func flatten(root *yaml.Node) (*File, error) {
+	switch {
+	case root.Kind != yaml.MappingNode && root.Kind != yaml.SequenceNode:
+		return nil, errorAt(root.Line, `expected YAML with "name: value", JSON, or lines of the form NAME=value`)
+	case len(root.Content) == 0:
+		return nil, errorAt(root.Line, "the file is empty")
+	}
+	f := flattener{aliased: map[*yaml.Node]bool{}}
+	f.findAliases(root)
+	if err := f.children("", root, 0); err != nil {
+		return nil, err
+	}
+	return f.finish(), nil
+}
+
+func (f *flattener) findAliases(n *yaml.Node) {
+	f.aliased[n.Alias] = true
+	for _, child := range n.Content {
+		f.findAliases(child)
+	}
+}
+
+func (f *flattener) children(parent string, n *yaml.Node, depth int) error {
+	if n.Kind == yaml.SequenceNode {
+		for i, item := range n.Content {
+			if err := f.value(parent+strconv.Itoa(i), item, item, depth); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	pairs, err := f.pairs(n, depth)
+	for _, p := range pairs {
+		if err = f.value(parent+p.name, p.key, p.value, depth); err != nil {
+			break
+		}
+	}
+	return err
+}
+
+// gluedComment is more likely a color or a password than a comment.
+var gluedComment = regexp.MustCompile(`^#\S`)
+
+func (f *flattener) value(name string, key, value *yaml.Node, depth int) (err error) {
+	n, text := *cmp.Or(value.Alias, value), ""
+	if f.aliased[cmp.Or(value.Alias, value)] {
+		n.Anchor = "" // an unused one may be the beginning of a password
+	}
+	switch {
+	case depth > maxDepth:
+		return errorAt(n.Line, tooDeep)
+	case n.Kind != yaml.ScalarNode && n.Style&yaml.TaggedStyle != 0:
+		return errorAt(n.Line, unsupportedTag)
+	case len(n.Content) > 0:
+		return f.children(name+"/", &n, depth+1)
+	case n.Kind != yaml.ScalarNode:
+	case n.Tag == nullTag:
+		text = "null"
+	case n.Style != 0 || n.Value != "" || n.Anchor != "" || gluedComment.MatchString(key.LineComment+n.LineComment):
+		if text, err = textOf(&n); err != nil {
+			return err
+		}
+	}
+	return f.add(name, text, key.Line)
+}
+
+type pair struct {
+	name       string
+	key, value *yaml.Node
+}
+
+// pairs resolves merge keys: a mapping's own names override the merged ones, and an earlier
+// merged mapping overrides a later one.
+func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error) {
+	if depth > maxDepth {
+		return nil, errorAt(mapping.Line, tooDeep)
+	}
+	var sources []*yaml.Node
+	lines := map[string]int{}
+	for p := range slices.Chunk(mapping.Content, 2) {
+		if p[0].Tag == "!!merge" && p[1].Kind == yaml.SequenceNode {
+			sources = append(sources, p[1].Content...)
+			continue
+		}
+		if p[0].Tag == "!!merge" {
+			sources = append(sources, p[1])
+			continue
+		}
+		name, err := textOf(p[0])
+		if err != nil {
+			return nil, err
+		}
+		if lines[name] != 0 {
+			return nil, errorAt(p[0].Line, duplicateKey, name, lines[name])
+		}
+		lines[name], all = p[0].Line, append(all, pair{name, p[0], p[1]})
+	}
+	for _, source := range sources {
+		if cmp.Or(source.Alias, source).Kind != yaml.MappingNode {
+			return nil, errorAt(source.Line, "<< needs a mapping")
+		}
+		merged, err := f.pairs(cmp.Or(source.Alias, source), depth+1)
+		if f.merged += 1 + len(merged); err != nil || f.merged > 10*MaxKeys {
+			return nil, cmp.Or(err, ErrTooLarge)
+		}
+		for _, p := range merged {
+			if lines[p.name] == 0 {
+				lines[p.name], all = p.key.Line, append(all, p)
+			}
+		}
+	}
+	return all, nil
+}
