@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -24,17 +25,22 @@ func applyCommand() *cli.Command {
 		Name:      "apply",
 		Usage:     "Write the keys of a file that differ from the store",
 		ArgsUsage: "FILE",
-		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is YAML, JSON or
-a directory as export writes them, or - for standard input. The command refuses to
-overwrite what has changed since the export, and to apply another cluster's export.
+		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is an export,
+or - for standard input. With --prefix it may also be nested YAML or JSON, or a .env file.
+
+What others have changed since the export is merged. The command refuses to overwrite
+their changes, and to apply another cluster's export.
 
 Examples:
   cleatctl apply app.yaml --prune --dry-run
+  cleatctl apply .env --prefix /app/
   cleatctl apply staging.yaml --context prod --force`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prune", Usage: "Delete the keys that the file does not have, except those on leases"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference and check for conflicts"},
 			&cli.StringFlag{Name: "prefix", Usage: "Write below `PREFIX` instead of the file's own"},
+			rawPrefixFlag(),
+			nestedFlag(),
 			&cli.StringFlag{Name: "since", Usage: "Protect the changes after `TIME` or a revision, instead of after the export"},
 			&cli.BoolFlag{Name: "force", Usage: "Ignore the cluster and revision of the export"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most keys, or with an empty prefix"},
@@ -43,6 +49,10 @@ Examples:
 		},
 		Action: runApply,
 	}
+}
+
+func nestedFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "nested", Usage: "Read nested YAML or JSON even if it has the fields of an export"}
 }
 
 func runApply(c *cli.Context) error {
@@ -65,12 +75,12 @@ func runApply(c *cli.Context) error {
 	}
 	defer s.Close()
 	if c.Bool("force") {
-		f.Cluster, f.Revision = 0, 0
+		f.Revision = 0
 	}
 	return s.applyFile(f, cmp.Or(since, f.Revision))
 }
 
-// readKeyFile reads the command's argument, and moves its keys to --prefix.
+// readKeyFile reads the command's argument.
 func readKeyFile(c *cli.Context) (*keyfile.File, error) {
 	path, prefix := c.Args().First(), c.String("prefix")
 	if c.IsSet("prefix") && prefix == "" {
@@ -87,16 +97,12 @@ func readKeyFile(c *cli.Context) (*keyfile.File, error) {
 	case f.HasPrefix && prefix != "" && prefix != f.Prefix:
 		f.Revision = 0 // it says nothing about the other prefix
 	}
-	if strings.HasPrefix(prefix, "/") && !strings.HasSuffix(prefix, "/") && (!f.HasPrefix || strings.HasSuffix(f.Prefix, "/")) {
-		return nil, usageErrorf("names would follow %q without a slash: use --prefix %q, or set the prefix in the file", prefix, prefix+"/")
-	}
-	f.Prefix = cmp.Or(prefix, f.Prefix)
 	return f, nil
 }
 
 func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 	if path == "-" {
-		return keyfile.Read("standard input", c.App.Reader, false)
+		return keyfile.Read("standard input", c.App.Reader, c.Bool("nested"))
 	}
 	if namesDirectory(path) {
 		f, skipped, err := keyfile.ReadTree(path)
@@ -113,11 +119,14 @@ func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
 		return nil, err
 	}
 	defer file.Close()
-	return keyfile.Read(path, file, false)
+	return keyfile.Read(path, file, c.Bool("nested"))
 }
 
 func (s *session) planFile(f *keyfile.File, prune bool) (*plan.Snapshot, *plan.Plan, error) {
-	now, err := s.readPrefix(f.Prefix, 0, plan.Limit{})
+	now, err := s.readPrefix(cmp.Or(s.c.String("prefix"), f.Prefix), 0, plan.Limit{})
+	if err == nil && f.IsEnv {
+		err = f.MatchVariables(now.File(true))
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -133,14 +142,18 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 	if err != nil {
 		return err
 	}
+	theirs, refusal := s.merge(f, since, now, p)
 	if err := s.showPlan(p); err != nil {
 		return err
 	}
 	if p.Kept > 0 {
 		note(s.c, "the store has %s that the file does not, which --prune would delete", formatKeys(int64(p.Kept)))
 	}
-	if err := s.checkOrigin(f, since, now, p); err != nil {
-		return err
+	if refusal != nil {
+		return refusal
+	}
+	if len(theirs) > 0 {
+		note(s.c, "kept what changed in %s after revision %d, because the file did not change it: export again before further edits, or use --force to revert it", guarded.Quote(theirs), since)
 	}
 	done, err := s.writePlan(now, p)
 	if errors.As(err, new(*guarded.ConflictError)) {
@@ -149,45 +162,51 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 	if err != nil && done.Keys+done.Unknown > 0 {
 		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
 	}
-	if err == nil && f.Revision != 0 && done.Keys > 0 {
+	if err == nil && f.Revision != 0 && done.Keys > 0 && len(theirs) == 0 {
 		s.noteNextApply(f, now, done.Revisions)
 	}
 	return err
 }
 
-// checkOrigin refuses a plan that overwrites what the file's author has not seen.
-func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) error {
+// merge removes from the plan, and returns, the keys that only others have changed after a
+// revision. It refuses a plan that overwrites what the file's author has not seen.
+func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) (theirs []string, err error) {
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
+	}
+	m := plan.Merge{Ours: p.Changes}
+	switch {
+	case len(p.Changes) == 0 || s.c.Bool("force"):
+		return nil, nil
+	case f.Cluster != 0 && f.Cluster != now.Cluster:
+		return nil, fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
+	case since > now.Revision:
+		return nil, refuse("the cluster has not reached revision %d, so it may have been restored", since)
+	case since != 0 && since != now.Revision:
+		m, err = p.Merge(s.c.Context, s.prefixAt(now.Prefix, since))
+	}
+	switch {
+	case len(m.Conflicts) > 0:
+		// With a later --since the whole difference is the file's, so the user must see all of it.
+		return nil, fmt.Errorf("nothing was written: another client or an earlier apply changed %s after revision %d: first copy the values that you want to keep into the file, then use --since %d or --force", guarded.Quote(slices.Concat(m.Conflicts, m.Theirs)), since, now.Revision)
+	case errors.Is(err, rpctypes.ErrCompacted):
+		return nil, refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", since)
+	case err != nil:
+		return nil, err
 	}
 	// An apply without --prune does not show the keys that others added, so --since must
 	// not permit deleting them.
 	var unseen []string
-	for _, change := range p.Changes {
+	for _, change := range m.Ours {
 		if change.Kind == plan.Deleted && f.Revision != 0 && change.Seen > f.Revision {
 			unseen = append(unseen, change.Key)
 		}
 	}
-	switch {
-	case len(p.Changes) == 0:
-		return nil
-	case f.Cluster != 0 && f.Cluster != now.Cluster:
-		return fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
-	case len(unseen) > 0:
-		return fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
-	case since > now.Revision:
-		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
-	case since == 0 || since == now.Revision:
-		return nil
+	if len(unseen) > 0 {
+		return nil, fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
 	}
-	keys, err := p.ChangedSince(s.c.Context, s.prefixAt(f.Prefix, since))
-	switch {
-	case len(keys) > 0:
-		return fmt.Errorf("nothing was written: another client or an earlier apply changed %s after revision %d: first copy the values that you want to keep into the file, then use --since %d or --force", guarded.Quote(keys), since, now.Revision)
-	case errors.Is(err, rpctypes.ErrCompacted):
-		return refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", since)
-	}
-	return err
+	p.Changes = m.Ours
+	return m.Theirs, nil
 }
 
 // noteNextApply names the revision that the file now matches, unless that would hide what
@@ -195,7 +214,7 @@ func (s *session) checkOrigin(f *keyfile.File, since int64, now *plan.Snapshot, 
 func (s *session) noteNextApply(f *keyfile.File, now *plan.Snapshot, written []int64) {
 	last := written[len(written)-1]
 	if last != now.Revision+int64(len(written)) {
-		after, err := s.readPrefix(f.Prefix, last, plan.Limit{})
+		after, err := s.readPrefix(now.Prefix, last, plan.Limit{})
 		if err != nil {
 			return // the keys are written, and only the advice is missing
 		}

@@ -3,11 +3,9 @@
 package ctl
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
-	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -23,7 +21,7 @@ func diffCommand() *cli.Command {
 		ArgsUsage: "FILE | PREFIX",
 		Description: `Prints the keys that differ, with the changed lines of their values:
 
-  diff FILE                    - the store, + the file: what apply --prune would change
+  diff FILE                    - the store, + the file, in any form that apply reads
   diff PREFIX --at TIME        - then, + now
   diff PREFIX --with CONTEXT   - this cluster (at --at, if set), + the other one
 
@@ -37,8 +35,10 @@ Examples:
 			&cli.StringFlag{Name: "with", Usage: "Compare with the cluster of `CONTEXT`"},
 			&cli.StringFlag{Name: "at", Usage: "Compare with the state at `TIME` or a revision"},
 			&cli.StringFlag{Name: "prefix", Usage: "Compare `PREFIX` instead of the file's own"},
+			rawPrefixFlag(),
+			nestedFlag(),
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
-			&cli.BoolFlag{Name: "exit-code", Usage: "Exit with 1 if anything differs"},
+			&cli.BoolFlag{Name: "exit-code", Usage: "Exit with 1 if anything differs, and with 2 after an error"},
 		},
 		Action: runDiff,
 	}
@@ -50,11 +50,21 @@ func runDiff(c *cli.Context) error {
 		compare = diffStores
 	}
 	counts, err := compare(c)
-	if err == nil && counts.total() > 0 && c.Bool("exit-code") {
+	switch {
+	case !c.Bool("exit-code"):
+		return err
+	case err != nil:
+		return comparisonError{err}
+	case counts.total() > 0:
 		return errors.New("the keys differ")
 	}
-	return err
+	return nil
 }
+
+// comparisonError has another exit code than a difference, as in diff(1).
+type comparisonError struct{ error }
+
+func (e comparisonError) Unwrap() error { return e.error }
 
 func diffFile(c *cli.Context) (counts changeCounts, err error) {
 	if c.NArg() != 1 {
@@ -173,33 +183,30 @@ func (s *session) printDifference(change plan.Change) error {
 	return s.out.print(printable{json: d, simple: d.print})
 }
 
+const maxShownBinary = 4 << 10
+
 func (d keyDifference) print(p *printer) {
 	p.linef("%s %s", d.Kind, usertext.Printable(string(d.Key)))
 	if !linediff.IsText(d.Old) || !linediff.IsText(d.New) {
 		p.linef("  binary, from %d to %d bytes", len(d.Old), len(d.New))
-		return
+		if d.Kind != plan.Changed || max(len(d.Old), len(d.New)) > maxShownBinary {
+			return
+		}
 	}
 	// Most values have no final newline, so only a difference is worth a mention.
-	newlineDiffers := len(d.Old) > 0 && len(d.New) > 0 && (d.Old[len(d.Old)-1] == '\n') != (d.New[len(d.New)-1] == '\n')
+	newlineDiffers := bytes.HasSuffix(d.Old, []byte("\n")) != bytes.HasSuffix(d.New, []byte("\n"))
 	for _, hunk := range linediff.Compare(d.Old, d.New) {
 		if hunk[0].Old > 1 {
 			p.linef("  @ line %d", hunk[0].Old)
 		}
-		for _, line := range hunk {
-			p.linef("  %s", formatDiffLine(line))
-			if line.NoNewline && newlineDiffers {
+		for i, text := range hunk.Format() {
+			p.linef("  %s", text)
+			if hunk[i].NoNewline && newlineDiffers {
 				p.linef(`  \ no newline at the end`)
 			}
 		}
 	}
-}
-
-// formatDiffLine quotes a line with invisible characters. Unlike usertext.Printable, it
-// leaves indentation and the quotes of JSON as they are.
-func formatDiffLine(line linediff.Line) string {
-	invisible := func(r rune) bool { return r != '\t' && !strconv.IsPrint(r) }
-	if strings.ContainsFunc(line.Text, invisible) || line.Text != strings.TrimRight(line.Text, " \t") {
-		return fmt.Sprintf("%s %q", line.Op, line.Text)
+	if newlineDiffers && min(len(d.Old), len(d.New)) == 0 {
+		p.linef(`  \ newline at the end`)
 	}
-	return string(line.Op) + " " + line.Text
 }

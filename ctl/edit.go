@@ -43,6 +43,7 @@ Examples:
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Edit all keys that begin with KEY as YAML; removing one deletes it"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before deleting most keys, or making JSON or YAML invalid"},
+			rawPrefixFlag(),
 			&cli.BoolFlag{Name: "keys-only", Usage: "Print the changed keys without their values"},
 		},
 		Action: runEdit,
@@ -136,7 +137,13 @@ func (s *session) draftOfPrefix(prefix string) (*draft, error) {
 	if err != nil {
 		return nil, err
 	}
-	exported := from.File(false)
+	if err := from.Check(); err != nil {
+		return nil, err
+	}
+	retry, exported := "apply --prune", from.File(false)
+	if from.Raw {
+		retry += " --raw-prefix"
+	}
 	text := exported.YAML()
 	if omitted := len(from.Records) - len(exported.Entries); omitted > 0 {
 		text = fmt.Appendf(nil, "# Not shown: %s on leases.\n%s", formatKeys(int64(omitted)), text)
@@ -145,7 +152,7 @@ func (s *session) draftOfPrefix(prefix string) (*draft, error) {
 		return nil, keyfile.ErrTooLarge
 	}
 	return &draft{
-		from: from, name: "keys.yaml", text: text, retry: "apply --prune",
+		from: from, name: "keys.yaml", text: text, retry: retry,
 		parse: func(path string, edited []byte) (*keyfile.File, error) {
 			f, err := keyfile.Parse(path, edited)
 			if err == nil && f.HasPrefix && f.Prefix != prefix {

@@ -18,7 +18,7 @@ import (
 )
 
 // Exit codes, the same for every command. Only lock and exec exit with that of the
-// command they have run.
+// command they have run, and diff --exit-code with 2 after any error.
 const (
 	exitOK     = 0
 	exitFailed = 1
@@ -53,7 +53,7 @@ func printError(stderr io.Writer, err error) int {
 	if ended := (commandFailed{}); errors.As(err, &ended) {
 		return ended.code()
 	}
-	if errors.As(err, new(usageError)) {
+	if errors.As(err, new(usageError)) || errors.As(err, new(comparisonError)) {
 		return exitUsage
 	}
 	return exitFailed

@@ -19,18 +19,19 @@ import (
 const (
 	yamlFormat = "yaml"
 	treeFormat = "tree"
+	envFormat  = "env"
 )
 
 func exportCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "export",
-		Usage:     "Write a prefix as YAML, JSON or a directory tree",
+		Usage:     "Write a prefix as YAML, JSON, .env or a directory tree",
 		ArgsUsage: "PREFIX",
 		Description: `Writes the keys below PREFIX in the form that diff and apply read, with the cluster and
 revision that they come from. Only you can read the files that --out creates.
 
-The default format is JSON if --out ends in .json, a tree if it is a directory or ends
-in a slash, and otherwise YAML. A tree needs a new or empty directory.
+The name in --out selects the format: .json, .env, a new or empty directory for a tree,
+and otherwise YAML. A .env file has only the variables that exec would set.
 
 Examples:
   cleatctl export /app/ --out app.yaml
@@ -38,10 +39,11 @@ Examples:
   cleatctl export /app/ --at '1 hour ago' -w json`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "out", Usage: "Write to `PATH` instead of standard output"},
-			&cli.StringFlag{Name: "format", Usage: "Write `FORMAT`: yaml, json or tree"},
+			&cli.StringFlag{Name: "format", Usage: "Write `FORMAT`: yaml, json, env or tree"},
 			&cli.StringFlag{Name: "at", Usage: "Read the state at `TIME` or a revision"},
 			&cli.BoolFlag{Name: "leased", Usage: "Include keys on leases; the file does not record the leases"},
 			&cli.BoolFlag{Name: "force", Usage: "Replace an existing file"},
+			rawPrefixFlag(),
 		},
 		Action: runExport,
 	}
@@ -68,6 +70,9 @@ func runExport(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := snapshot.Check(); err != nil {
+		return err
+	}
 	f := snapshot.File(c.Bool("leased"))
 	if omitted := len(snapshot.Records) - len(f.Entries); omitted > 0 {
 		note(c, "omitted %s on leases: use --leased to include them", formatKeys(int64(omitted)))
@@ -90,12 +95,14 @@ func exportFormat(c *cli.Context, path string) (string, error) {
 		return "", errEmptyFlag("out")
 	case format == treeFormat && isStdout(path):
 		return "", usageErrorf("--format tree needs --out DIRECTORY")
-	case format == yamlFormat || format == jsonFormat || format == treeFormat:
+	case format == yamlFormat || format == jsonFormat || format == envFormat || format == treeFormat:
 		return format, nil
 	case format != "":
-		return "", usageErrorf("invalid --format %q: use yaml, json or tree", format)
+		return "", usageErrorf("invalid --format %q: use yaml, json, env or tree", format)
 	case namesDirectory(path):
 		return treeFormat, nil
+	case keyfile.IsEnvFile(path):
+		return envFormat, nil
 	case strings.EqualFold(filepath.Ext(path), ".json") || isStdout(path) && output == jsonFormat:
 		return jsonFormat, nil
 	}
@@ -107,15 +114,21 @@ func namesDirectory(path string) bool {
 	return path != "-" && err == nil && info.IsDir() || strings.HasSuffix(filepath.ToSlash(path), "/")
 }
 
-func writeKeyFile(c *cli.Context, f *keyfile.File, format, path string) error {
-	if format == treeFormat {
+func writeKeyFile(c *cli.Context, f *keyfile.File, format, path string) (err error) {
+	var text []byte
+	switch format {
+	case treeFormat:
 		return exportTree(c, f, path)
+	case envFormat:
+		text, err = f.Env()
+	case jsonFormat:
+		text = f.JSON()
+	default:
+		text = f.YAML()
 	}
-	encode := f.YAML
-	if format == jsonFormat {
-		encode = f.JSON
+	if err != nil {
+		return err
 	}
-	text := encode()
 	if len(text) > keyfile.MaxBytes {
 		return keyfile.ErrTooLarge
 	}
@@ -160,8 +173,12 @@ func openSessionAt(c *cli.Context, flag string) (s *session, revision int64, err
 	return s, at.Revision, nil
 }
 
+func rawPrefixFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "raw-prefix", Usage: "Take the prefix as plain text, so that /app also matches /app-admin"}
+}
+
 func (s *session) prefixAt(prefix string, revision int64) plan.Source {
-	return plan.Source{Client: s.Client, Prefix: prefix, Revision: revision, Timeout: s.c.Duration("command-timeout")}
+	return plan.Source{Client: s.Client, Prefix: prefix, Raw: s.c.Bool("raw-prefix"), Revision: revision, Timeout: s.c.Duration("command-timeout")}
 }
 
 func (s *session) readPrefix(prefix string, revision int64, limit plan.Limit) (*plan.Snapshot, error) {

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/ctl/internal/plan"
 	"github.com/cleatd/cleat/ctl/undo"
 )
 
@@ -36,6 +37,7 @@ Examples:
   cleatctl undo foo --to 245 --yes`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prefix", Usage: "Put back all keys that begin with KEY"},
+			rawPrefixFlag(),
 			&cli.StringFlag{Name: "to", Usage: "Go back to `TIME` or a revision, such as '10 minutes ago', 14:00 or 245"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference"},
 			&cli.BoolFlag{Name: "yes", Usage: "Do not ask for confirmation"},
@@ -153,7 +155,15 @@ func (s *session) compare(ctx context.Context, u *undo.Undo) (*undo.Difference, 
 	if err != nil {
 		return nil, fmt.Errorf("compare with revision %d: %w", u.To, err)
 	}
-	return difference, nil
+	if !s.c.Bool("prefix") {
+		return difference, nil
+	}
+	prefix := s.c.Args().First()
+	folder, err := plan.MayBeFolder(ctx, s.prefixAt(prefix, u.To), s.prefixAt(prefix, difference.Seen))
+	for i := 0; folder && err == nil && i < len(difference.Changes); i++ {
+		err = plan.CheckKey(prefix, difference.Changes[i].Key)
+	}
+	return difference, err
 }
 
 // refuseChanged fails if others have changed the keys since they were compared.

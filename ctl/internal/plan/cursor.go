@@ -62,6 +62,19 @@ func (c *cursor) peek(ctx context.Context) (_ *mvccpb.KeyValue, err error) {
 
 func (c *cursor) advance() { c.records = c.records[1:] }
 
+// find advances to a key, and returns its record or nil.
+func (c *cursor) find(ctx context.Context, key string) (*mvccpb.KeyValue, error) {
+	for ; ; c.advance() {
+		record, err := c.peek(ctx)
+		if record == nil || string(record.Key) > key {
+			return nil, err
+		}
+		if string(record.Key) == key {
+			return record, nil
+		}
+	}
+}
+
 func (c *cursor) read(ctx context.Context) ([]*mvccpb.KeyValue, error) {
 	if first := c.pages.Count == 0; first || c.pagesOnly {
 		return c.pages.Next(ctx)

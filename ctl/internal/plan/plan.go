@@ -4,9 +4,9 @@ package plan
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -42,6 +42,19 @@ func changeOf(kind Kind, old *mvccpb.KeyValue, value []byte) Change {
 // holds a few chunks of each, and stops at fn's first error. If the prefixes differ, the
 // changes have the first one.
 func Diff(ctx context.Context, from, to Source, fn func(Change) error) error {
+	folder, err := MayBeFolder(ctx, from, to)
+	if err != nil {
+		return err
+	}
+	return diff(ctx, from, to, func(c Change) error {
+		if err := cmp.Or(CheckKey(from.Prefix, c.Key), CheckKey(to.Prefix, to.Prefix+c.Key[len(from.Prefix):])); folder && err != nil {
+			return err
+		}
+		return fn(c)
+	})
+}
+
+func diff(ctx context.Context, from, to Source, fn func(Change) error) error {
 	left, right := from.cursor(), to.cursor()
 	defer left.closeStream()
 	defer right.closeStream()
@@ -86,9 +99,10 @@ type Plan struct {
 }
 
 // Plan compares the snapshot with a file's entries, which it places below its own prefix.
-// With prune, it deletes the keys that the file does not have.
+// With prune, it deletes the keys that the file does not have. It fails if the end of the
+// prefix is ambiguous.
 func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
-	p, records := new(Plan), s.Records
+	p, records, known := new(Plan), s.Records, false
 	for _, entry := range f.Entries {
 		key := s.Prefix + entry.Name
 		if key == "" {
@@ -104,12 +118,12 @@ func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
 		if !bytes.Equal(records[0].Value, entry.Value) {
 			p.Changes = append(p.Changes, changeOf(Changed, records[0], entry.Value))
 		}
-		records = records[1:]
+		records, known = records[1:], true
 	}
 	for _, record := range records {
 		p.addUnlisted(record, prune)
 	}
-	return p, nil
+	return p, s.checkChanges(p.Changes, f, known)
 }
 
 func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {
@@ -137,36 +151,6 @@ func (s *Snapshot) Unseen(f *keyfile.File) (keys []string) {
 		}
 	}
 	return keys
-}
-
-// ChangedSince returns the keys of the plan that were written or deleted after the revision
-// of base. If the plan adds keys it reads that revision; should this fail, it returns the
-// written keys with the error.
-func (p *Plan) ChangedSince(ctx context.Context, base Source) ([]string, error) {
-	var keys []string
-	added := map[string]bool{}
-	for _, c := range p.Changes {
-		if c.Kind == Added {
-			added[c.Key] = true
-		} else if c.Seen > base.Revision {
-			keys = append(keys, c.Key)
-		}
-	}
-	if len(added) == 0 {
-		return keys, nil
-	}
-	c := base.cursor()
-	defer c.closeStream()
-	for c.pages.KeysOnly = true; ; c.advance() {
-		record, err := c.peek(ctx)
-		if record == nil {
-			slices.Sort(keys)
-			return keys, err
-		}
-		if added[string(record.Key)] {
-			keys = append(keys, string(record.Key))
-		}
-	}
 }
 
 // Writes returns the puts and then the deletes, each in key order. So a renamed key is not

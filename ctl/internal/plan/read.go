@@ -5,6 +5,7 @@
 //
 //	Source.Read ─► Snapshot ─ File ─► keyfile.File, which a user edits
 //	Snapshot.Plan(file)     ─► Plan ─ Writes ─► guarded.Writer
+//	Plan.Merge(source)      ─► the changes that only the file made since that revision
 //	Diff(source, source)    ─► a stream of changes
 //
 // The invariant: each write of a plan is conditional on the key's revision in the snapshot.
@@ -42,6 +43,7 @@ type Client interface {
 type Source struct {
 	Client   Client
 	Prefix   string
+	Raw      bool           // the user has said that the prefix is no folder
 	Context  string         // if set, errors name it
 	Revision int64          // zero: the current one
 	Timeout  time.Duration  // of each page or chunk; zero: none
@@ -61,6 +63,7 @@ type Limit struct{ Keys, Bytes int }
 // Snapshot is the content of a prefix.
 type Snapshot struct {
 	Prefix   string
+	Raw      bool // as in Source
 	Cluster  uint64
 	Revision int64
 	Records  []*mvccpb.KeyValue // in key order
@@ -83,7 +86,7 @@ func (s Source) Read(ctx context.Context, limit Limit) (*Snapshot, error) {
 		case size > maxBytes:
 			return nil, fmt.Errorf("%w: %q has more than %s: use a longer prefix", ErrTooLarge, s.Prefix, humanize.IBytes(uint64(maxBytes)))
 		case record == nil:
-			return &Snapshot{s.Prefix, c.pages.Cluster, c.pages.Revision, records}, nil
+			return &Snapshot{s.Prefix, s.Raw, c.pages.Cluster, c.pages.Revision, records}, nil
 		}
 		records = append(records, record)
 	}

@@ -37,6 +37,9 @@ func (s store) export(ctx context.Context, r struct{ Prefix escaped }) (any, err
 	if err != nil {
 		return nil, err
 	}
+	if err := snapshot.Check(); err != nil {
+		return nil, err
+	}
 	file := snapshot.File(false)
 	file.Cluster, file.Revision = 0, 0
 	return object{"text": string(file.YAML()), "base": records(snapshot.Records), "leased": len(snapshot.Records) - len(file.Entries)}, nil
