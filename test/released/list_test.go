@@ -80,6 +80,7 @@ func (l list) missingFrom(present list) (problems []string) {
 		switch {
 		case !there:
 			problems = append(problems, fmt.Sprintf("%q is missing", item))
+		case now == "stringslice" && l[item] == `string ""`: // a flag may become repeatable
 		case now != l[item]:
 			problems = append(problems, fmt.Sprintf("%q was %q and is now %q", item, l[item], now))
 		}
