@@ -188,7 +188,7 @@ func (e *examination) memory() {
 	case machine == 0:
 		e.add(Skipped, "memory", "", "/proc/meminfo does not show the total memory")
 	case set > limit:
-		e.add(Fault, "memory", "lower memory-bytes, or remove it from the settings", "memory-bytes is %s, but %s: the kernel would kill the member", humanize.IBytes(uint64(set)), measured)
+		e.add(Fault, "memory", "lower memory-bytes, or remove it from the settings", "memory-bytes is %s, but %s: the kernel would throttle or kill the member", humanize.IBytes(uint64(set)), measured)
 	case limit < minMemory:
 		e.add(Warning, "memory", "add memory, or raise the limit", "%s, which is little", measured)
 	default:
@@ -203,9 +203,11 @@ func (e *examination) cgroupMemory() (limit int64) {
 	for line := range strings.Lines(string(own)) {
 		path, unified := strings.CutPrefix(strings.TrimSpace(line), "0::/")
 		for unified {
-			text, _ := os.ReadFile(filepath.Join(e.root, "sys/fs/cgroup", path, "memory.max")) // the root group has none
-			if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && (limit == 0 || n < limit) {
-				limit = n // without a limit the text is "max"
+			for _, file := range []string{"memory.max", "memory.high"} {
+				text, _ := os.ReadFile(filepath.Join(e.root, "sys/fs/cgroup", path, file)) // the root group has none
+				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 && (limit == 0 || n < limit) {
+					limit = n // without a limit the text is "max"
+				}
 			}
 			if path == "" || path == "." {
 				break
