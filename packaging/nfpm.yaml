@@ -67,9 +67,11 @@ contents:
   - { src: usr/share/licenses/cleat/LICENSE, dst: /usr/share/licenses/cleat/LICENSE, type: license, packager: rpm }
   - { src: usr/share/doc/cleat/third-party.txt.gz, dst: /usr/share/licenses/cleat/third-party.txt.gz, type: license, packager: rpm }
 
+# Before 251, systemd does not search /etc/credstore and skips a missing credential, so
+# each machine would ignore its join token and found a cluster. 252 is the oldest tested.
 overrides:
   deb:
-    depends: ["systemd (>= 252)"]
+    depends: ["systemd (>= 252)", "debconf (>= 0.5) | debconf-2.0"]
     recommends: [ca-certificates]
     suggests: [etcd-client]
     scripts:
@@ -77,7 +79,7 @@ overrides:
       preremove: scripts/deb/prerm
       postremove: scripts/deb/postrm
   rpm:
-    depends: [systemd, /bin/sh]
+    depends: ["systemd >= 252", /bin/sh]
     scripts:
       preinstall: scripts/rpm/pre
       postinstall: scripts/rpm/post
@@ -86,6 +88,8 @@ overrides:
 
 deb:
   compression: gzip
+  scripts:
+    templates: scripts/deb/templates
 rpm:
   summary: Replicated key-value store that speaks etcd's v3 API
   group: System Environment/Daemons

@@ -74,6 +74,7 @@ for arch in "$@"; do
 	place packaging/deb/lintian-overrides usr/share/lintian/overrides/cleat
 	mkdir "$root/scripts/deb" "$root/scripts/rpm"
 	install packaging/deb/postinst packaging/deb/prerm packaging/deb/postrm "$root/scripts/deb/"
+	place packaging/deb/templates scripts/deb/templates
 	install packaging/rpm/pre packaging/rpm/post packaging/rpm/preun packaging/rpm/postun "$root/scripts/rpm/"
 done
 rm -rf "$top/shared"

@@ -55,7 +55,7 @@ func TestBoot_FirstCallStartsTheMember(t *testing.T) {
 	}
 }
 
-func TestRemove_KeepsDataAndPurgeDeletesIt(t *testing.T) {
+func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 	onEachRelease(t, func(t *testing.T, m *machine) {
 		m.installDeb(newestPackages)
 		m.run("cleatctl", "put", "foo", "bar")
@@ -73,7 +73,15 @@ func TestRemove_KeepsDataAndPurgeDeletesIt(t *testing.T) {
 			t.Errorf("after a new installation: %q", output)
 		}
 
-		m.run("dpkg", "-P", "cleat")
+		m.run("dpkg", "-P", "cleat") // nobody is asked
+		m.installDeb(newestPackages)
+		m.purgeAndAnswer("no")
+		m.installDeb(newestPackages)
+		if output := m.run("cleatctl", "get", "foo"); output != "foo\nbar" {
+			t.Errorf("after purges without a yes: %q", output)
+		}
+
+		m.purgeAndAnswer("yes")
 		if left := m.sh("find / -xdev -iname '*cleat*' -not -path '/root/*' -not -path '/proc/*' -not -path '/var/log/*'"); left != "" {
 			t.Errorf("files left after a purge:\n%s", left)
 		}
@@ -85,7 +93,21 @@ func TestRemove_KeepsDataAndPurgeDeletesIt(t *testing.T) {
 		if output := m.run("cleatctl", "get", "foo"); output != "" {
 			t.Errorf("after a purge: %q", output)
 		}
+
+		m.run("dpkg", "-r", "cleat")
+		m.sh(`mount -t tmpfs data /var/lib/cleat && cd /var/lib/cleat && mkdir lost+found state other && mount -t tmpfs other other &&
+			touch lost+found/1 state/1 other/1 && echo cleat cleat/purge-data boolean true | debconf-set-selections`)
+		m.run("dpkg", "-P", "cleat")
+		if left := m.sh("cd /var/lib/cleat && find . -type f | sort"); left != "./lost+found/1\n./other/1" {
+			t.Errorf("files left on a mount point:\n%s", left)
+		}
 	})
+}
+
+// purgeAndAnswer purges the package on a terminal.
+func (m *machine) purgeAndAnswer(answer string) {
+	m.t.Helper()
+	wantContains(m.t, m.sh("echo "+answer+" | DEBIAN_FRONTEND=teletype script -qec 'dpkg -P cleat' /dev/null"), "Delete all data of cleat")
 }
 
 // TestJournal_IsSearchableByUnitAndField shows that log messages are readable

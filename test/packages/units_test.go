@@ -5,10 +5,16 @@
 package packages
 
 import (
+	"net"
+	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/internal/testprocess"
 )
 
 const unitsDir = "../../packaging/systemd"
@@ -67,5 +73,59 @@ func TestAppArmor_ParsesTheProfile(t *testing.T) {
 		if !strings.Contains(line, "Kernel needs AppArmor") { // this host's kernel may have no AppArmor
 			t.Errorf("apparmor_parser printed %s", line)
 		}
+	}
+}
+
+// TestAppArmor_AllowsWhatTheMemberReads traces a member. The abstractions cover
+// the rest of /etc and /usr.
+func TestAppArmor_AllowsWhatTheMemberReads(t *testing.T) {
+	needProgram(t, "strace", "strace")
+	root, dir := unpackedDeb(t), t.TempDir()
+	profile, err := os.ReadFile(filepath.Join(root, "etc/apparmor.d/usr.bin.cleatd"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	glob := strings.NewReplacer("@{PROC}", "/proc", "@{sys}", "/sys", "@{pid}", `(self|\d+)`, "**", ".*", ".", `\.`, "{", "(", ",", "|", "}", ")")
+	var rules []string
+	for _, m := range regexp.MustCompile(`(?m)^  (\S+?)/? r,$`).FindAllStringSubmatch(string(profile), -1) { // none with "owner"
+		rules = append(rules, glob.Replace(m[1]))
+	}
+	allowed := regexp.MustCompile("^(" + strings.Join(rules, "|") + ")$")
+
+	trace, socket := filepath.Join(dir, "trace"), filepath.Join(dir, "s")
+	// With -D, the process that the test starts and kills is cleatd itself.
+	member := exec.CommandContext(t.Context(), "strace", "-D", "-f", "-e", "trace=openat", "-o", trace, filepath.Join(root, "usr/bin/cleatd"),
+		"--data-dir", filepath.Join(dir, "data"), "--socket", socket, "--listen-client", "127.0.0.1:0", "--reserve-bytes", "0")
+	if err := member.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = member.Wait() }) // it was killed
+	client := http.Client{Transport: &http.Transport{Dial: func(string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
+	testprocess.Eventually(t, "the metrics", func() error {
+		response, err := client.Get("http://localhost/metrics")
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	})
+	text, err := os.ReadFile(trace)
+	if err != nil || !strings.Contains(string(text), "/limits") {
+		t.Fatalf("the trace lacks the files of the metrics: %v\n%s", err, text)
+	}
+	for _, m := range regexp.MustCompile(`"(/(proc/|sys/|etc/machine-id)[^"]*)"`).FindAllStringSubmatch(string(text), -1) {
+		if !allowed.MatchString(m[1]) {
+			t.Errorf("the profile does not allow %s", m[1])
+		}
+	}
+}
+
+// Older versions would ignore a join token in /etc/credstore.
+func TestPackages_RequireSystemd252(t *testing.T) {
+	needProgram(t, "dpkg-deb", "dpkg")
+	needProgram(t, "rpm", "rpm")
+	deb, _ := runCommand(t, "dpkg-deb", "-f", packagePath(t, "deb"), "Depends")
+	rpm, _ := runCommand(t, "rpm", "-qp", "--requires", packagePath(t, "rpm"))
+	if !strings.Contains(deb, "systemd (>= 252)") || !strings.Contains(rpm, "systemd >= 252\n") {
+		t.Errorf("the deb depends on %sthe rpm requires\n%s", deb, rpm)
 	}
 }
