@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/proxyenv"
 )
 
 const maxAnswerBytes = 1 << 20
@@ -69,7 +70,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	response, err := (&http.Client{Transport: transport, CheckRedirect: stay}).Do(request)
 	if err != nil {
-		return caResponse{}, fmt.Errorf("ask %s: %w", address, err)
+		return caResponse{}, proxyenv.Explain(address, fmt.Errorf("ask %s: %w", address, err))
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))

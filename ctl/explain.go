@@ -19,6 +19,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/internal/proxyenv"
 )
 
 // dialSocket connects immediately, to report errors early. The returned function
@@ -97,7 +98,13 @@ func (d dialer) explainUnreachable(c *cli.Context, err error) error {
 	}
 	var all []error
 	for _, endpoint := range d.endpoints {
-		all = append(all, fmt.Errorf("connect to %s: %w", endpoint, d.probeEndpoint(c, endpoint, err)))
+		why := fmt.Errorf("connect to %s: %w", endpoint, d.probeEndpoint(c, endpoint, err))
+		if network, address := dialAddress(endpoint); network == "tcp" {
+			if proxied := proxyenv.Explain(address, why); proxied != why { // the probe has bypassed it
+				why = explainedError{proxied}
+			}
+		}
+		all = append(all, why)
 	}
 	return errors.Join(all...)
 }
