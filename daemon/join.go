@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -68,7 +69,7 @@ func (p *process) failIfReplaced(action string, err error) {
 func (m *member) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	return m.switchCluster(ctx, r, func() (func() error, error) {
 		if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
-			return nil, err
+			return nil, cmp.Or(m.checkForeignToken(ctx, r.Token), err)
 		}
 		return m.replaceMember(m.isUnused(ctx)), nil
 	})
@@ -85,7 +86,7 @@ func (m *member) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*
 		return nil, status.Error(codes.FailedPrecondition, "this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
 	}
 	if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
-		return nil, err
+		return nil, cmp.Or(m.checkForeignToken(ctx, r.Token), err)
 	}
 	next := m.replaceMember(m.isUnused(ctx))
 	if err := agent.Create(ctx, m.dir.AgentPath(), r.Address, r.Token); err != nil {
@@ -126,6 +127,27 @@ func (m *member) checkMayLeaveCluster(ctx context.Context, discard bool) error {
 			"this would give up this member's data: %s; run the command again with --discard, which moves the data aside", data)
 	}
 	return nil
+}
+
+// checkForeignToken refuses a token that this member's own cluster has created, for which
+// the advice to leave the cluster would do harm. It compares no roots, because a recovered
+// cluster has the same CA. Without a leader, the token may precede such a recovery.
+func (m *member) checkForeignToken(ctx context.Context, text string) error {
+	token, err := join.ParseToken(text)
+	if err != nil || m.node.Status().Leader == 0 {
+		return nil
+	}
+	tokens, _ := m.pki.Tokens(ctx) // the caller has another refusal
+	at := slices.IndexFunc(tokens, func(t pki.TokenInfo) bool { return t.ID == token.ID() })
+	if at < 0 {
+		return nil
+	}
+	next := "run the command on the machine that the token is for"
+	if slices.Contains(tokens[at].Joined, m.dir.MemberID()) {
+		next = "it has joined with this token, and cleatctl status shows its state"
+	}
+	return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s, which has created the token: %s",
+		hexid.Padded(m.dir.MemberID()), hexid.Padded(m.dir.ClusterID()), next)
 }
 
 // existingData lists what a newly created member does not have and clients would miss.

@@ -34,6 +34,9 @@ func NewAdmission(s *Service, authority *pki.Authority, incarnations *incarnatio
 	return &Admission{Service: s, authority: authority, incarnations: incarnations}
 }
 
+// rename is the advice for a machine whose name is taken.
+const rename = "change the setting name on this machine and restart its cleatd"
+
 // Check refuses a machine that has a valid token but cannot become a
 // member.
 func (a *Admission) Check(ctx context.Context, r *admin.AdmitRequest, info pki.TokenInfo) error {
@@ -48,7 +51,7 @@ func (a *Admission) Check(ctx context.Context, r *admin.AdmitRequest, info pki.T
 		// not received the response and retries.
 		if m.Name == r.Name && m.ID != info.Member && !slices.Contains(info.Joined, m.ID) {
 			return status.Errorf(codes.AlreadyExists,
-				"member %[2]s already has the name %[1]q: choose another with --name, or remove that member first", r.Name, hexid.Padded(m.ID))
+				"member %[2]s already has the name %[1]q: "+rename+", or remove that member first", r.Name, hexid.Padded(m.ID))
 		}
 	}
 	limited := info.Role == pki.RoleLearner && a.Machine.Format() < state.LearnersFormat
@@ -193,11 +196,11 @@ func (a *Admission) removeLost(ctx context.Context, m state.Member, namesake boo
 		address = s.Address // it may have announced a new one
 	}
 	if m.ID == a.Self || address != "" && a.reachableAt(ctx, m.ID, address) {
-		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: choose another with --name", hexid.Padded(m.ID), address, m.Name)
+		return status.Errorf(codes.AlreadyExists, "member %s runs at %s and has the name %q: "+rename, hexid.Padded(m.ID), address, m.Name)
 	}
 	if namesake {
 		return status.Errorf(codes.AlreadyExists, "member %[1]s has the name %[2]q, and ran when this machine asked before: "+
-			"choose another with --name, or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
+			rename+", or run cleatctl member remove %[1]s if this machine replaces it", hexid.Padded(m.ID), m.Name)
 	}
 	if wait := lostAfter*a.Settings.Config().ElectionTimeout - a.incarnations.Silence(m.ID); wait > 0 && (address == "" || !newcomerAt(ctx, address)) {
 		return status.Errorf(codes.Unavailable, "member %s has the name %q and may be restarting; this machine replaces it if it stays away for another %v",
