@@ -134,6 +134,19 @@ func checkDiskError(t *testing.T, err error, words ...string) {
 	}
 }
 
+// A restart would found an empty cluster, so the error wraps ErrConfig.
+func TestDiskFault_MissingDataDirectoryGetsNoAdviceToRestart(t *testing.T) {
+	o := testOptions(t, shortDir(t))
+	m := startMember(t, o)
+	if err := os.Rename(o.Config.DataDir, o.Config.DataDir+".moved"); err != nil {
+		t.Fatal(err)
+	}
+	err := m.awaitExit()
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "if it is lost, restore the newest") || strings.Contains(err.Error(), "no acknowledged write") {
+		t.Errorf("the member exited with %v", err)
+	}
+}
+
 func TestDiskFault_StoreWriteStopsTheMember(t *testing.T) {
 	const size = 64 << 10
 	syncs := func(k errorfs.OpKind) bool {

@@ -10,6 +10,7 @@ package diagnosis
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,10 +45,14 @@ const (
 
 // OnDisk adds advice to a disk error of the running member. Such a member
 // stops instead of running on without durable writes; everything acknowledged is
-// in the log.
+// in the log, unless that has disappeared.
 func (a Advisor) OnDisk(err error) error {
 	if errors.Is(err, settings.ErrConfig) {
 		return err
+	}
+	if errors.Is(err, fs.ErrNotExist) && a.Dir != nil && !a.Dir.IsAgent() && !raft.HasFiles(filepath.Join(a.Path, "raft")) {
+		return fmt.Errorf("%w: data directory %s was deleted, moved or unmounted (%w): a start without it may found an empty cluster, "+
+			"so stop cleatd.socket too, and put it back; if it is lost, %s", settings.ErrConfig, a.Path, err, a.replacementSteps())
 	}
 	return a.OnFullDisk(a.OnBrokenDisk(err))
 }
@@ -75,9 +80,15 @@ func (a Advisor) OnDataDir(err error) error {
 	return a.OnFormat(err)
 }
 
-// recoverySteps tells how to replace a corrupt data directory. It gives the steps for
-// both cases if the member cannot know whether there are others.
+// recoverySteps tells how to replace a corrupt data directory.
 func (a Advisor) recoverySteps(cause error) string {
+	return fmt.Sprintf("if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
+		a.salvageSteps(cause), a.replacementSteps())
+}
+
+// replacementSteps tells how a member gets new data. It gives the steps for both cases
+// if the member cannot know whether there are others.
+func (a Advisor) replacementSteps() string {
 	rejoin := fmt.Sprintf("run cleatctl member remove %s and cleatctl invite on another member, and join again with the printed command",
 		hexid.Padded(a.Dir.MemberID()))
 	restore := "restore the newest snapshot or backup with cleatd restore (man cleatd-restore)"
@@ -85,17 +96,13 @@ func (a Advisor) recoverySteps(cause error) string {
 	if a.Standing != nil {
 		standing = a.Standing()
 	}
-	var steps string
 	switch standing {
 	case InCluster:
-		steps = rejoin
+		return rejoin
 	case Alone:
-		steps = restore
-	default:
-		steps = "in a cluster, " + rejoin + "; for a single member, " + restore
+		return restore
 	}
-	return fmt.Sprintf("if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
-		a.salvageSteps(cause), steps)
+	return "in a cluster, " + rejoin + "; for a single member, " + restore
 }
 
 func (a Advisor) salvageSteps(cause error) string {
