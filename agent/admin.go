@@ -5,6 +5,7 @@ package agent
 import (
 	"context"
 	"net"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -17,9 +18,10 @@ import (
 	"github.com/cleatd/cleat/internal/handoff"
 )
 
-// adminPrefix begins the methods of the admin API. Members serve their other services to
-// clients, too.
-var adminPrefix = "/" + admin.Admin_ServiceDesc.ServiceName + "/"
+// adminPrefixes begin the methods that members serve only on their sockets.
+var adminPrefixes = []string{
+	"/" + admin.Admin_ServiceDesc.ServiceName + "/", "/" + admin.Backup_ServiceDesc.ServiceName + "/", "/" + admin.Follow_ServiceDesc.ServiceName + "/",
+}
 
 // adminService is a gRPC server within this process. Proxies forward the requests of
 // administrators to it, because cleatctl uses one connection for both APIs.
@@ -65,7 +67,7 @@ type router struct {
 }
 
 func (r router) choose(ctx context.Context, method string) (grpc.ClientConnInterface, error) {
-	if !strings.HasPrefix(method, adminPrefix) {
+	if !slices.ContainsFunc(adminPrefixes, func(prefix string) bool { return strings.HasPrefix(method, prefix) }) {
 		return r.member, nil
 	}
 	if p, ok := peer.FromContext(ctx); ok {

@@ -31,9 +31,14 @@ type agentAdmin struct {
 	started time.Time
 }
 
-// register adds the service with another error for the methods that only members have.
 func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
-	service := admin.Admin_ServiceDesc
+	s.registerService(r, admin.Admin_ServiceDesc, s)
+	s.registerService(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{})
+	s.registerService(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{})
+}
+
+// registerService adds a service with another error for the methods that only members have.
+func (s *agentAdmin) registerService(r grpc.ServiceRegistrar, service grpc.ServiceDesc, server any) {
 	service.Methods, service.Streams = slices.Clone(service.Methods), slices.Clone(service.Streams)
 	for i, m := range service.Methods {
 		service.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
@@ -44,7 +49,7 @@ func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
 	for i, m := range service.Streams {
 		service.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error { return s.explainMissing(m.Handler(srv, stream)) }
 	}
-	r.RegisterService(&service, s)
+	r.RegisterService(&service, server)
 }
 
 func (s *agentAdmin) explainMissing(err error) error {

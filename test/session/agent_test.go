@@ -73,7 +73,7 @@ func TestAgent_SaysWhatItIs(t *testing.T) {
 	if _, stderr, ok := agent.ctl(t, "member leave"); ok || !strings.Contains(stderr, "this machine has no member") {
 		t.Errorf("member leave: %q", stderr)
 	}
-	for _, line := range []string{"invite", "token list", "cert issue bob", "ca status", "audit", "top --once", "recover --force-new-cluster"} {
+	for _, line := range []string{"invite", "token list", "cert issue bob", "ca status", "audit", "top --once", "recover --force-new-cluster", "backup list", "backup now", "follow --take-over --force"} {
 		if _, stderr, ok := agent.ctl(t, line); ok || !strings.Contains(stderr, "run this on a member, such as one ("+m.client+")") {
 			t.Errorf("%s: %q", line, stderr)
 		}
