@@ -100,7 +100,8 @@ var hints = []struct {
 	{rpctypes.ErrEmptyKey, "use a key that is not empty"},
 	{rpctypes.ErrKeyNotFound, "--ignore-value and --ignore-lease need an existing key"},
 	{rpctypes.ErrLeaseProvided, "omit --lease or --ignore-lease"},
-	{rpctypes.ErrNoSpace, "delete keys and compact (cleatctl del PREFIX --prefix --compact), or enlarge the disk or quota; reads and small deletes still work"},
+	{rpctypes.ErrNoSpace, "if the store takes the space, delete keys and compact (cleatctl del PREFIX --prefix --compact); " +
+		"otherwise remove other files, or enlarge the disk or quota; reads and small deletes still work"},
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},
 	{rpctypes.ErrRequestTooLarge, "send smaller requests, or raise max-request-bytes on all members"},
 	{rpctypes.ErrDuplicateKey, "a transaction can put each key only once"},
@@ -195,7 +196,14 @@ func hint(err error) string {
 	case codes.DeadlineExceeded:
 		return hint(context.DeadlineExceeded)
 	case codes.ResourceExhausted:
-		return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
+		switch text := err.Error(); { // other limits name their own remedy
+		case strings.Contains(text, "send message larger than max"):
+			return "send smaller requests, or raise --max-request-bytes here and max-request-bytes on all members"
+		case strings.Contains(text, "larger than max"): // gRPC does not say which side has received it
+			return "send smaller requests, or raise max-request-bytes on all members; for a response, raise --max-recv-bytes"
+		case strings.Contains(text, "or with RangeStream"):
+			return "cleatctl get has --limit and --stream for that"
+		}
 	case codes.Internal:
 		if strings.Contains(err.Error(), "invalid UTF-8") {
 			return "save the file in UTF-8, or let the terminal use it"

@@ -39,7 +39,7 @@ func TestErrors_APrintedLineEachWithAHint(t *testing.T) {
 func TestErrors_CommonAnswersHaveAHint(t *testing.T) {
 	for _, err := range []error{
 		context.DeadlineExceeded, status.Error(codes.DeadlineExceeded, "x"), status.Error(codes.Unavailable, "x"),
-		status.Error(codes.Unimplemented, "x"), status.Error(codes.ResourceExhausted, "x"),
+		status.Error(codes.Unimplemented, "x"),
 	} {
 		if hint(err) == "" {
 			t.Errorf("%v: no advice", err)
@@ -57,5 +57,18 @@ func TestErrors_UnsupportedRequest(t *testing.T) {
 	code, _, stderr := cleatctl(t, "get", "k", "--socket", (&fakeAdmin{}).open(t))
 	if code != exitFailed || !strings.Contains(stderr, "the member does not support this request") {
 		t.Fatalf("exit code %d: %s", code, stderr)
+	}
+}
+
+func TestErrors_HintNamesTheLimitThatWasReached(t *testing.T) {
+	for text, want := range map[string]string{
+		"trying to send message larger than max (9 vs. 2)":                                          "--max-request-bytes",
+		"grpc: received message larger than max (9 vs. 2)":                                          "--max-recv-bytes",
+		"cleat: the response needs more memory: ask for less with a limit, or with RangeStream":     "--stream",
+		"cleat: too many connections, calls and watches for the agent's memory: raise memory-bytes": "",
+	} {
+		if got := hint(status.Error(codes.ResourceExhausted, text)); !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s: %q, want %q", text, got, want)
+		}
 	}
 }

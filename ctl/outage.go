@@ -5,6 +5,7 @@ package ctl
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -113,6 +114,11 @@ func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 		err := action(c)
 		cancel()
 		waiting.Wait()
+		if d := a.dialer.Load(); d != nil && errors.Is(etcdError(err), rpctypes.ErrNoSpace) {
+			if why, _ := d.ask(c.Context, c, askSpace); why != "" {
+				return explainedError{fmt.Errorf("%w: %s", err, why)}
+			}
+		}
 		if err == nil || !isUnserved(err) {
 			return err
 		}
@@ -140,21 +146,21 @@ func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
 // findOutage returns why one of the command's clusters serves no requests, or "".
 func (a *attempt) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
 	if d := a.dialer.Load(); d != nil {
-		outage, timedOut = d.findOutage(ctx, c)
+		outage, timedOut = d.ask(ctx, c, askOutage)
 	}
 	other := a.other.Load()
 	if outage != "" || other == nil {
 		return outage, timedOut
 	}
-	outage, late := other.findOutage(ctx, c)
+	outage, late := other.ask(ctx, c, askOutage)
 	if outage != "" {
 		outage = "at the " + other.role + ", " + outage
 	}
 	return outage, timedOut || late
 }
 
-// findOutage opens a connection without a password, because logging in needs a leader.
-func (d dialer) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
+// ask opens a connection without a password, because logging in needs a leader.
+func (d dialer) ask(ctx context.Context, c *cli.Context, question func(context.Context, grpc.ClientConnInterface) string) (reason string, timedOut bool) {
 	d.identity, d.maxAttempts = &identity{}, 1
 	config, err := d.config(c)
 	if err != nil {
@@ -168,7 +174,12 @@ func (d dialer) findOutage(ctx context.Context, c *cli.Context) (outage string, 
 		return "", false
 	}
 	defer client.Close()
-	return askOutage(ctx, client.ActiveConnection()), ctx.Err() != nil
+	return question(ctx, client.ActiveConnection()), ctx.Err() != nil
+}
+
+func askSpace(ctx context.Context, conn grpc.ClientConnInterface) string {
+	s, _ := admin.NewAdminClient(conn).Status(ctx, &admin.StatusRequest{Members: true}) // without it, the hint names both causes
+	return doctor.FilledByOthers(s)
 }
 
 func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {

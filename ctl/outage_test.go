@@ -62,6 +62,29 @@ func TestOutage_ExplainsATimeout(t *testing.T) {
 	}
 }
 
+type fullMember struct{ pb.UnimplementedKVServer }
+
+func (fullMember) Put(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+	return nil, rpctypes.ErrGRPCNoSpace
+}
+
+func TestNoSpace_AdviceFitsTheSizeOfTheStore(t *testing.T) {
+	for size, small := range map[int64]bool{1e6: true, 9e9: false} {
+		o := &fakeAdmin{status: threeMembers()}
+		o.status.Database, o.status.Space = &admin.Database{Size: size}, &admin.Space{Free: 1e8, Reserve: 1e9}
+		for _, m := range o.status.Members {
+			m.Status = &admin.StatusResponse{Database: o.status.Database, Space: o.status.Space}
+		}
+		socket := o.serve(t, o, func(r grpc.ServiceRegistrar) { pb.RegisterKVServer(r, fullMember{}) })
+		for _, line := range []string{"put k v", "status"} {
+			code, stdout, stderr := cleatctl(t, append(strings.Fields(line), "--socket", socket)...)
+			if text := stdout + stderr; code != exitFailed || strings.Contains(text, "delete keys") == small || strings.Contains(text, "takes only 1.0 MB") != small {
+				t.Errorf("%s with a store of %d bytes: exit code %d, %s", line, size, code, text)
+			}
+		}
+	}
+}
+
 func TestOutage_ExplainsAFailedLogin(t *testing.T) {
 	o := &fakeAdmin{status: threeMembers()}
 	o.status.Raft.Leader = 0

@@ -161,7 +161,7 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 		quota = "quota " + humanize.Bytes(uint64(d.GetQuota()))
 	}
 	p.linef("database      %s, %s in use, %s", humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(d.GetSizeInUse())), quota)
-	p.linef("disk          %s", diskSpace(s.GetSpace()))
+	p.linef("disk          %s", diskSpace(s))
 	for _, k := range s.GetKept() {
 		until := "until cleatctl kept delete " + k.GetName()
 		if k.GetTemporary() {
@@ -251,10 +251,11 @@ func logEnd(r *admin.Raft) string {
 	return fmt.Sprintf("term %d, index %d", r.GetLastTerm(), r.GetLastIndex())
 }
 
-func diskSpace(s *admin.Space) string {
+func diskSpace(own *admin.StatusResponse) string {
+	s := own.GetSpace()
 	text := fmt.Sprintf("%s free, writes stop below %s", humanize.Bytes(s.GetFree()), humanize.Bytes(s.GetReserve()))
 	if !s.GetOk() {
-		text += ": WRITES ARE REFUSED; delete keys and compact, or enlarge the disk"
+		text += ": WRITES ARE REFUSED; " + doctor.SpaceAdvice(own)
 	}
 	return text
 }

@@ -128,7 +128,7 @@ func (s *Store) noteCompactionEnd(i pebble.CompactionInfo) {
 
 func (s *Store) pauseIfTooLarge(err error) {
 	if errors.Is(err, errCompactionTooLarge) {
-		s.log.Warn("the disk has no space for a Pebble compaction; delete keys and compact, or free disk space", "retry", s.scheduler.pause())
+		s.log.Warn("the disk has no space for a Pebble compaction; free disk space, or delete keys and compact if the store takes it", "retry", s.scheduler.pause())
 	}
 }
 

@@ -139,7 +139,10 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 			"%s has not replayed its log since a crash, and refuses reads, watches and backups", name)
 	}
 	f.space(name, own)
-	const catchUp = "free space on its disk, or delete keys and compact through another member; it then catches up by itself"
+	catchUp := "free space on its disk, or delete keys and compact through another member; it then catches up by itself"
+	if filledByOthers(&admin.StatusResponse{Database: cluster.Member(s, s.GetRaft().GetLeader()).GetStatus().GetDatabase(), Space: own.GetSpace()}) {
+		catchUp = "remove other files from its disk, or enlarge it; it then catches up by itself" // what it lacks is small too
+	}
 	switch disk := own.GetSpace(); {
 	case disk.GetStalled():
 		f.add(Fault, "disk", catchUp, "%s has no disk space for the data that it lacks: it does not replicate, and linearizable reads and watches wait there", name)
@@ -193,7 +196,7 @@ func (f *Findings) lag(s *admin.StatusResponse, name string, own *admin.StatusRe
 // space checks a member's disk and quota. A member that cannot read its disk's
 // free space reports neither free nor reserved bytes.
 func (f *Findings) space(name string, own *admin.StatusResponse) {
-	const advice = "delete keys and compact, or enlarge the disk"
+	advice := SpaceAdvice(own)
 	disk, d := own.GetSpace(), own.GetDatabase()
 	switch free, reserve := disk.GetFree(), disk.GetReserve(); {
 	case free == 0 && reserve == 0:
@@ -344,6 +347,9 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 	}
 	slices.Sort(short)
 	fix := "delete keys and compact (cleatctl del, cleatctl compaction), or free space on those disks; writes then resume by themselves"
+	if FilledByOthers(s) != "" {
+		fix = "remove other files from those disks, or enlarge them; writes then resume by themselves"
+	}
 	if down > 0 {
 		fix = "start the members that are down, or " + fix
 	}

@@ -177,7 +177,7 @@ func (c *clusterDisks) update(blocking []uint64, log *slog.Logger) {
 	c.blockers.Store(&blocking)
 	switch {
 	case !blocked && len(blocking) > 0:
-		log.Warn("the voters with disk space are no majority: all members refuse writes; delete keys and compact, or free disk space", "short", hexid.Each(hexid.Padded, blocking))
+		log.Warn("the voters with disk space are no majority: all members refuse writes; free disk space, or delete keys and compact if the store takes it", "short", hexid.Each(hexid.Padded, blocking))
 	case blocked && len(blocking) == 0:
 		log.Info("the voters with disk space are a majority again")
 	}

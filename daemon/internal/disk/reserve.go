@@ -210,7 +210,7 @@ func (r *Reserve) update(free, reserve int64) {
 	switch {
 	case had && !enough:
 		r.shortSince = time.Now()
-		r.log.Error("free disk space is below reserve-bytes: writes are refused; delete keys and compact, or free disk space",
+		r.log.Error("free disk space is below reserve-bytes: writes are refused; free disk space, or delete keys and compact if the store takes it",
 			"path", r.path, "free", free, "reserve", reserve)
 	case !had && enough:
 		r.log.Info("free disk space is above reserve-bytes again: writes are accepted", "path", r.path, "free", free, "reserve", reserve)
