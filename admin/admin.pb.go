@@ -4282,8 +4282,9 @@ type Database struct {
 	SizeInUse     int64                  `protobuf:"varint,2,opt,name=size_in_use,json=sizeInUse,proto3" json:"size_in_use,omitempty"`
 	Revision      int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Compacted     int64                  `protobuf:"varint,4,opt,name=compacted,proto3" json:"compacted,omitempty"`
-	Quota         int64                  `protobuf:"varint,5,opt,name=quota,proto3" json:"quota,omitempty"`    // 0: no quota
-	Source        uint64                 `protobuf:"fixed64,6,opt,name=source,proto3" json:"source,omitempty"` // the ID of the cluster that this one follows; 0: none
+	Quota         int64                  `protobuf:"varint,5,opt,name=quota,proto3" json:"quota,omitempty"`                         // 0: no quota
+	Source        uint64                 `protobuf:"fixed64,6,opt,name=source,proto3" json:"source,omitempty"`                      // the ID of the cluster that this one follows; 0: none
+	SourceLag     *durationpb.Duration   `protobuf:"bytes,7,opt,name=source_lag,json=sourceLag,proto3" json:"source_lag,omitempty"` // since it last had all changes of that one; absent: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4358,6 +4359,13 @@ func (x *Database) GetSource() uint64 {
 		return x.Source
 	}
 	return 0
+}
+
+func (x *Database) GetSourceLag() *durationpb.Duration {
+	if x != nil {
+		return x.SourceLag
+	}
+	return nil
 }
 
 // Space is the disk space of the data directory.
@@ -6975,14 +6983,16 @@ const file_admin_proto_rawDesc = "" +
 	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1b\n" +
 	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12)\n" +
 	"\x10checkpoint_bytes\x18\x03 \x01(\x03R\x0fcheckpointBytes\x12\x16\n" +
-	"\x06losing\x18\x04 \x01(\bR\x06losing\"\xa6\x01\n" +
+	"\x06losing\x18\x04 \x01(\bR\x06losing\"\xe0\x01\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vsize_in_use\x18\x02 \x01(\x03R\tsizeInUse\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x04 \x01(\x03R\tcompacted\x12\x14\n" +
 	"\x05quota\x18\x05 \x01(\x03R\x05quota\x12\x16\n" +
-	"\x06source\x18\x06 \x01(\x06R\x06source\"_\n" +
+	"\x06source\x18\x06 \x01(\x06R\x06source\x128\n" +
+	"\n" +
+	"source_lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\tsourceLag\"_\n" +
 	"\x05Space\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x12\n" +
 	"\x04free\x18\x02 \x01(\x04R\x04free\x12\x18\n" +
@@ -7360,110 +7370,111 @@ var file_admin_proto_depIdxs = []int32{
 	101, // 49: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
 	61,  // 50: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
 	62,  // 51: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	67,  // 52: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	101, // 53: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	101, // 54: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	68,  // 55: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	101, // 56: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	67,  // 57: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	101, // 58: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	75,  // 59: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	101, // 60: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	101, // 61: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	91,  // 62: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	91,  // 63: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	91,  // 64: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	91,  // 65: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	101, // 66: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	101, // 67: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	98,  // 68: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	95,  // 69: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	95,  // 70: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	95,  // 71: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	101, // 72: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	95,  // 73: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	95,  // 74: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	95,  // 75: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	95,  // 76: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 77: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	45,  // 78: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 79: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 80: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 81: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 82: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 83: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 84: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	21,  // 85: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	49,  // 86: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	23,  // 87: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	26,  // 88: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	32,  // 89: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	33,  // 90: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	35,  // 91: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	65,  // 92: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	69,  // 93: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	71,  // 94: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	73,  // 95: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	77,  // 96: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	79,  // 97: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	81,  // 98: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	83,  // 99: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	85,  // 100: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	87,  // 101: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	15,  // 102: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	17,  // 103: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	19,  // 104: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	36,  // 105: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	38,  // 106: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	40,  // 107: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	42,  // 108: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	45,  // 109: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	89,  // 110: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	92,  // 111: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	96,  // 112: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	99,  // 113: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 114: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	46,  // 115: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 116: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 117: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 118: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 119: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 120: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 121: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	22,  // 122: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	50,  // 123: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	24,  // 124: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	27,  // 125: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	27,  // 126: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	34,  // 127: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	27,  // 128: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	66,  // 129: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	70,  // 130: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	72,  // 131: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	74,  // 132: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	78,  // 133: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	80,  // 134: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	82,  // 135: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	84,  // 136: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	86,  // 137: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	88,  // 138: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	16,  // 139: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	18,  // 140: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	20,  // 141: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	37,  // 142: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	39,  // 143: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	41,  // 144: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	43,  // 145: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	46,  // 146: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	90,  // 147: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	93,  // 148: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	97,  // 149: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	100, // 150: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	114, // [114:151] is the sub-list for method output_type
-	77,  // [77:114] is the sub-list for method input_type
-	77,  // [77:77] is the sub-list for extension type_name
-	77,  // [77:77] is the sub-list for extension extendee
-	0,   // [0:77] is the sub-list for field type_name
+	102, // 52: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	67,  // 53: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	101, // 54: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	101, // 55: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	68,  // 56: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	101, // 57: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	67,  // 58: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	101, // 59: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	75,  // 60: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	101, // 61: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	101, // 62: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	91,  // 63: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	91,  // 64: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	91,  // 65: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	91,  // 66: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	101, // 67: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	101, // 68: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	98,  // 69: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	95,  // 70: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	95,  // 71: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	95,  // 72: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	101, // 73: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	95,  // 74: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	95,  // 75: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	95,  // 76: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	95,  // 77: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 78: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	45,  // 79: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 80: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 81: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 82: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 83: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 84: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 85: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	21,  // 86: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	49,  // 87: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	23,  // 88: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	26,  // 89: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	32,  // 90: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	33,  // 91: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	35,  // 92: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	65,  // 93: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	69,  // 94: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	71,  // 95: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	73,  // 96: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	77,  // 97: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	79,  // 98: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	81,  // 99: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	83,  // 100: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	85,  // 101: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	87,  // 102: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	15,  // 103: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	17,  // 104: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	19,  // 105: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	36,  // 106: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	38,  // 107: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	40,  // 108: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	42,  // 109: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	45,  // 110: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	89,  // 111: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	92,  // 112: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	96,  // 113: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	99,  // 114: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 115: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	46,  // 116: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 117: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 118: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 119: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 120: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 121: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 122: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	22,  // 123: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	50,  // 124: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	24,  // 125: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	27,  // 126: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	27,  // 127: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	34,  // 128: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	27,  // 129: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	66,  // 130: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	70,  // 131: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	72,  // 132: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	74,  // 133: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	78,  // 134: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	80,  // 135: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	82,  // 136: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	84,  // 137: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	86,  // 138: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	88,  // 139: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	16,  // 140: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	18,  // 141: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	20,  // 142: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	37,  // 143: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	39,  // 144: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	41,  // 145: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	43,  // 146: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	46,  // 147: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	90,  // 148: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	93,  // 149: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	97,  // 150: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	100, // 151: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	115, // [115:152] is the sub-list for method output_type
+	78,  // [78:115] is the sub-list for method input_type
+	78,  // [78:78] is the sub-list for extension type_name
+	78,  // [78:78] is the sub-list for extension extendee
+	0,   // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }

@@ -11,6 +11,7 @@ package admin
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -65,8 +66,10 @@ type FollowState struct {
 	Source uint64 `protobuf:"fixed64,1,opt,name=source,proto3" json:"source,omitempty"`
 	// revision and compacted are those of the keys; compacted is -1 before the first
 	// compaction.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Compacted     int64 `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"`
+	Revision  int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Compacted int64 `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"`
+	// lag is the time since this cluster last had all changes of the source; absent: unknown.
+	Lag           *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -120,6 +123,13 @@ func (x *FollowState) GetCompacted() int64 {
 		return x.Compacted
 	}
 	return 0
+}
+
+func (x *FollowState) GetLag() *durationpb.Duration {
+	if x != nil {
+		return x.Lag
+	}
+	return nil
 }
 
 type LoadRequest struct {
@@ -190,6 +200,8 @@ type ReplayRequest struct {
 	// leases have changed at the source, removed_leases are gone there.
 	Leases        []*SourceLease `protobuf:"bytes,4,rep,name=leases,proto3" json:"leases,omitempty"`
 	RemovedLeases []int64        `protobuf:"varint,5,rep,packed,name=removed_leases,json=removedLeases,proto3" json:"removed_leases,omitempty"`
+	// lag says that this cluster has all changes that the source had this long ago.
+	Lag           *durationpb.Duration `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,6 +267,13 @@ func (x *ReplayRequest) GetLeases() []*SourceLease {
 func (x *ReplayRequest) GetRemovedLeases() []int64 {
 	if x != nil {
 		return x.RemovedLeases
+	}
+	return nil
+}
+
+func (x *ReplayRequest) GetLag() *durationpb.Duration {
+	if x != nil {
+		return x.Lag
 	}
 	return nil
 }
@@ -404,21 +423,23 @@ var File_follow_proto protoreflect.FileDescriptor
 
 const file_follow_proto_rawDesc = "" +
 	"\n" +
-	"\ffollow.proto\x12\x0ecleat.admin.v1\"\x14\n" +
-	"\x12FollowStateRequest\"_\n" +
+	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x14\n" +
+	"\x12FollowStateRequest\"\x8c\x01\n" +
 	"\vFollowState\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
-	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\"9\n" +
+	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12+\n" +
+	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\"9\n" +
 	"\vLoadRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\xb7\x01\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\xe4\x01\n" +
 	"\rReplayRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x03R\x05after\x12\x16\n" +
 	"\x06events\x18\x02 \x03(\fR\x06events\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x123\n" +
 	"\x06leases\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SourceLeaseR\x06leases\x12%\n" +
-	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\" \n" +
+	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\x12+\n" +
+	"\x03lag\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03lag\" \n" +
 	"\n" +
 	"ReplayPart\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"M\n" +
@@ -448,31 +469,34 @@ func file_follow_proto_rawDescGZIP() []byte {
 
 var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_follow_proto_goTypes = []any{
-	(*FollowStateRequest)(nil), // 0: cleat.admin.v1.FollowStateRequest
-	(*FollowState)(nil),        // 1: cleat.admin.v1.FollowState
-	(*LoadRequest)(nil),        // 2: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),      // 3: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),         // 4: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),        // 5: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),    // 6: cleat.admin.v1.TakeOverRequest
+	(*FollowStateRequest)(nil),  // 0: cleat.admin.v1.FollowStateRequest
+	(*FollowState)(nil),         // 1: cleat.admin.v1.FollowState
+	(*LoadRequest)(nil),         // 2: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),       // 3: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),          // 4: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),         // 5: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),     // 6: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
-	5, // 0: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	0, // 1: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	2, // 2: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	3, // 3: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	4, // 4: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	6, // 5: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
-	1, // 6: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	1, // 7: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	1, // 8: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	1, // 9: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	1, // 10: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	6, // [6:11] is the sub-list for method output_type
-	1, // [1:6] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	7, // 0: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	5, // 1: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	7, // 2: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	0, // 3: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	2, // 4: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	3, // 5: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	4, // 6: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	6, // 7: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	1, // 8: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	1, // 9: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	1, // 10: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	1, // 11: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	1, // 12: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	8, // [8:13] is the sub-list for method output_type
+	3, // [3:8] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_follow_proto_init() }

@@ -34,7 +34,7 @@ the Unix socket.
 With --take-over it waits until no change is missing, compares the hash, lets this
 cluster accept writes, and exits. Stop the clients of the other cluster before, or use
 --fence, which is lifted again if the take-over fails. If the other cluster is lost, use
---force instead of --from.
+--force instead of --from: it shows the lag, and on a terminal asks for confirmation.
 
 Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key
@@ -43,6 +43,7 @@ Examples:
 			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
+			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
 			&cli.BoolFlag{Name: "fence", Usage: "With --take-over, first raise the alarm CORRUPT in the other cluster, with which it accepts no more writes"},
 		},
 		Action: followCluster,
@@ -66,6 +67,9 @@ func followCluster(c *cli.Context) error {
 			bytes := startProgress(c, "loading a snapshot", formatBytes)
 			return bytes, bytes.Close
 		},
+	}
+	if isTerminal(c.App.Reader) && !c.Bool("yes") {
+		f.Confirm = func(question string) error { return confirm(c, question) }
 	}
 	here.remember(c)
 	if f.Here, err = here.connect(c); err != nil {

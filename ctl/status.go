@@ -154,7 +154,11 @@ func (p *printer) localMember(s *admin.StatusResponse, now time.Time) {
 	}
 	p.linef("revision      %d, %s", d.GetRevision(), compacted)
 	if d.GetSource() != 0 {
-		p.linef("follows       cluster %x, and refuses writes until cleatctl follow --take-over", d.GetSource())
+		lag := "an unknown lag"
+		if d.GetSourceLag() != nil {
+			lag = "a lag of at most " + (d.GetSourceLag().AsDuration().Truncate(time.Second) + time.Second).String()
+		}
+		p.linef("follows       cluster %x with %s, and refuses writes until cleatctl follow --take-over", d.GetSource(), lag)
 	}
 	quota := "no quota"
 	if d.GetQuota() != 0 {

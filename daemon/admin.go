@@ -35,6 +35,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
+			s.Database.SourceLag = m.sourceLag()
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),

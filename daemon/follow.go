@@ -4,10 +4,12 @@ package daemon
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/lease"
@@ -23,6 +25,23 @@ func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
 	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
 	f.Register(r)
 	m.backups.Admin().Register(r)
+}
+
+// sourceLag is nil if it is unknown, and unless the cluster follows another one.
+func (m *member) sourceLag() *durationpb.Duration {
+	if lag, known := m.machine.FollowLag(time.Now()); known {
+		return durationpb.New(lag)
+	}
+	return nil
+}
+
+// sourceLagSeconds is infinite for an unknown lag, so that it exceeds every alert's threshold.
+func (m *member) sourceLagSeconds() float64 {
+	lag, known := m.machine.FollowLag(time.Now())
+	if !known && m.machine.Source() != 0 {
+		return math.Inf(1)
+	}
+	return lag.Seconds()
 }
 
 // keepLeases runs the lease keeper while this member leads in term.

@@ -10,11 +10,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/backup"
@@ -43,7 +45,11 @@ func (f *Follower) Register(r grpc.ServiceRegistrar) { admin.RegisterFollowServe
 // State returns how far this cluster has got.
 func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.FollowState, error) {
 	store := f.Machine.Store()
-	return &admin.FollowState{Source: f.Machine.Source(), Revision: store.Revision(), Compacted: store.Compacted()}, nil
+	reached := &admin.FollowState{Source: f.Machine.Source(), Revision: store.Revision(), Compacted: store.Compacted()}
+	if lag, known := f.Machine.FollowLag(time.Now()); known {
+		reached.Lag = durationpb.New(lag)
+	}
+	return reached, nil
 }
 
 // Replay repeats changes of the source: first leases, which the keys name.
@@ -65,6 +71,9 @@ func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.F
 	}
 	if r.Compacted > 0 {
 		commands = append(commands, state.CompactReplayCommand(r.Compacted))
+	}
+	if source := f.Machine.Source(); r.Lag != nil && source != 0 {
+		commands = append(commands, state.CaughtUpCommand(source, time.Now().Add(-r.Lag.AsDuration())))
 	}
 	for _, command := range commands {
 		if err := f.propose(ctx, command); err != nil {

@@ -42,6 +42,7 @@ func Advise(s *admin.StatusResponse, now time.Time) Findings {
 	f.leader(s)
 	f.disks(s)
 	f.alarms(s)
+	f.follow(s.GetDatabase())
 	for _, m := range s.GetMembers() {
 		f.member(s, m, now)
 	}

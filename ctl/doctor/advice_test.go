@@ -59,8 +59,16 @@ func TestAdvise_NamesEachProblemWithItsRemedy(t *testing.T) {
 		"a slow connection": {func(s *admin.StatusResponse) {
 			third(s).Ahead, third(s).RoundTrip = durationpb.New(-2*time.Second), durationpb.New(2*time.Second)
 		}, ""},
-		"no leader":             {func(s *admin.StatusResponse) { s.Raft.Leader = 0 }, "fault the cluster has no leader, so writes and linearizable reads wait: wait for the election"},
-		"an unreachable member": {func(s *admin.StatusResponse) { third(s).Status, third(s).Unreached = nil, "refused" }, "fault three (3) is unreachable from this member (refused): on its machine, check systemctl status cleatd"},
+		"no leader": {func(s *admin.StatusResponse) { s.Raft.Leader = 0 }, "fault the cluster has no leader, so writes and linearizable reads wait: wait for the election"},
+		"a second site that follows": {func(s *admin.StatusResponse) {
+			s.Database.Source, s.Database.SourceLag = 0xc2, durationpb.New(9*time.Second)
+		}, ""},
+		"a second site that has stopped": {func(s *admin.StatusResponse) {
+			s.Database.Source, s.Database.SourceLag = 0xc2, durationpb.New(time.Minute)
+		},
+			"fault this cluster may lack the changes that cluster c2 has made in the last 1m0s: check cleatctl follow"},
+		"a second site with an older follower": {func(s *admin.StatusResponse) { s.Database.Source = 0xc2 }, "warning this cluster follows cluster c2, and its lag is unknown"},
+		"an unreachable member":                {func(s *admin.StatusResponse) { third(s).Status, third(s).Unreached = nil, "refused" }, "fault three (3) is unreachable from this member (refused): on its machine, check systemctl status cleatd"},
 		"a member that has not joined": {func(s *admin.StatusResponse) {
 			s.Members = append(s.Members, &admin.MemberStatus{Id: 0xab, Announced: true})
 		}, "warning member ab was added but has not joined yet: run the command that cleatctl invite --member ab"},

@@ -7,6 +7,7 @@
 //	source ── snapshot, at the beginning ──────────► admin.Follow.Load
 //	       ── watch of all keys ───────────────────► admin.Follow.Replay
 //	       ── leases, users, compactions, HashKV ──► compared every few seconds
+//	       ── its revision, as often ──────────────► the cluster's lag
 //
 // The cluster keeps its place, so a follower can end at any time, and the next one goes
 // on where it stopped. Two at once disturb nothing: a change that exists already is
@@ -19,6 +20,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -47,6 +49,8 @@ type Follower struct {
 	Loading func() (count io.Writer, end func())
 	// Report tells the user about something that has happened.
 	Report func(format string, args ...any)
+	// Confirm may refuse a take-over without the source, after its lag was reported. It may be nil.
+	Confirm func(question string) error
 
 	// Timeout limits each call to a member; zero means 5 seconds. Calls whose work grows
 	// with the data get slowFactor times as long.
@@ -138,6 +142,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	watcher := f.newWatcher(stop)
+	var reporting sync.WaitGroup
 	defer func() {
 		if ctx.Err() != nil && !errors.As(err, new(refusal)) {
 			err = context.Cause(ctx)
@@ -147,6 +152,7 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 			err = errNeedsSnapshot
 		}
 		stop(nil)
+		reporting.Wait()
 		_ = watcher.Close() // it can only repeat why the watch failed
 	}()
 	events := watcher.Watch(clientv3.WithRequireLeader(ctx), "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithProgressNotify())
@@ -162,6 +168,7 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 	if err := f.compare(ctx); err != nil {
 		return err
 	}
+	reporting.Go(func() { f.reportLag(ctx) })
 	return f.replayWatch(ctx, after, events)
 }
 

@@ -60,6 +60,9 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 // asked what is missing.
 func (f *Follower) TakeOverWithoutSource(ctx context.Context) error {
 	f.limitCalls()
+	if err := f.confirmLoss(ctx); err != nil {
+		return err
+	}
 	state, err := f.calls.TakeOver(ctx, &admin.TakeOverRequest{})
 	if err == nil {
 		f.Report("This cluster has taken over at revision %d; later changes of the source are missing", state.Revision)

@@ -171,3 +171,11 @@ groups:
           summary: "cleat member {{ $labels.instance }} cannot make its backups."
           description: "The log of the member has the reason: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"
+      - alert: CleatFollowLag
+        expr: cleat_follow_lag_seconds{job="cleat"} > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} lags behind the cluster that it follows by {{ $value | humanizeDuration }}."
+          description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"

@@ -32,6 +32,22 @@ tests:
       - {eval_time: 50m, alertname: CleatCertificateExpires, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatFilesShort, exp_alerts: []}
       - {eval_time: 50m, alertname: CleatBackupFailing, exp_alerts: []}
+  - name: second sites whose follower runs, restarts, has stopped or has never reported, and one that takes over
+    interval: 1m
+    input_series:
+      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="runs"}', values: '5x20'}
+      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="restarts"}', values: '5x17 65 125 185'}
+      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="stopped"}', values: '0+60x20'}
+      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="unknown"}', values: '_x13 Inf Inf Inf Inf Inf Inf Inf Inf'}
+      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="took-over"}', values: '0+60x19 0'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CleatFollowLag
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: stopped, severity: warning}
+            exp_annotations: {summary: "cleat member stopped lags behind the cluster that it follows by 20m 0s.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
+          - exp_labels: {job: cleat, instance: unknown, severity: warning}
+            exp_annotations: {summary: "cleat member unknown lags behind the cluster that it follows by +Inf.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
   - name: a low limit refuses connections before 80% of the file descriptors are used
     interval: 1m
     input_series:

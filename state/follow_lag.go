@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package state
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// A cluster that follows another one records when it last had all of the source's changes.
+// The record is an item of the ledger, so it survives restarts, and older versions store it
+// like any other. The source's clock has no part in it.
+//
+//	followBucket <ID of the source> -> Unix milliseconds
+const followBucket = "follow"
+
+// CaughtUpCommand returns the command which records that the cluster has all changes that
+// the source had at a time.
+func CaughtUpCommand(source uint64, at time.Time) []byte {
+	return LedgerCommand(at, []Op{{
+		Bucket: followBucket, Key: binary.BigEndian.AppendUint64(nil, source), Value: binary.BigEndian.AppendUint64(nil, uint64(at.UnixMilli())),
+	}})
+}
+
+// FollowLag returns the age of the last [CaughtUpCommand]'s time. It is unknown without
+// one, and unless the cluster follows another. A time in the future counts by its distance,
+// so that a clock that was set back does not hide a follower that has stopped.
+func (m *Machine) FollowLag(now time.Time) (lag time.Duration, known bool) {
+	at, _ := m.LedgerGet(now, followBucket, binary.BigEndian.AppendUint64(nil, m.Source())) // the store reports its own failure
+	if len(at) != 8 {
+		return 0, false
+	}
+	return now.Sub(time.UnixMilli(int64(binary.BigEndian.Uint64(at)))).Abs(), true
+}

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build integration
+
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/testprocess"
+)
+
+func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
+	t.Parallel()
+	data := "--data-dir=" + filepath.Join(testprocess.TempDir(t), "data")
+	first, second := startCleatd(t), startCleatd(t, data)
+	from := "unix://" + first.socket
+	await := func(want string, healthy bool, metric func(seconds float64) bool) {
+		t.Helper()
+		testprocess.Eventually(t, "the status has "+want, func() error {
+			if out, _, ok := second.ctl(t, "status"); ok != healthy || !strings.Contains(out, want) {
+				return fmt.Errorf("it is\n%s", out)
+			}
+			return nil
+		})
+		status, err := admin.NewAdminClient(faultyClient(t, nil, "unix://"+second.socket).ActiveConnection()).
+			Status(t.Context(), &admin.StatusRequest{Metrics: []string{"cleat_follow_lag_seconds"}})
+		if err != nil || len(status.Metrics) != 1 || !metric(status.Metrics[0].Value) {
+			t.Errorf("with %q the metric is %v, %v", want, status.GetMetrics(), err)
+		}
+	}
+	stopAnHourAgo := func() {
+		t.Helper()
+		calls := admin.NewFollowClient(faultyClient(t, nil, "unix://"+second.socket).ActiveConnection())
+		if _, err := calls.Replay(t.Context(), &admin.ReplayRequest{Lag: durationpb.New(time.Hour)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	first.must(t, "put k v")
+	second.followOnce(t, from)
+	stopAnHourAgo()
+	second.process.Signal(t, syscall.SIGKILL)
+	second.process.Wait()
+	second = startCleatd(t, data)
+	await("has made in the last 1h0m", false, func(s float64) bool { return s >= 3600 })
+
+	follower := second.startFollow(t, from)
+	for range 2 { // the source is idle
+		await("with a lag of at most", true, func(s float64) bool { return s > 0 && s < 3600 })
+		stopAnHourAgo()
+	}
+	follower.Stop()
+	stopAnHourAgo()
+
+	declined, errNo := newFollower(t, nil, faultyClient(t, nil, "unix://"+second.socket)), errors.New("no")
+	declined.Confirm = func(string) error { return errNo }
+	if err := declined.TakeOverWithoutSource(t.Context()); !errors.Is(err, errNo) {
+		t.Errorf("a declined take-over: %v", err)
+	}
+	if out := second.must(t, "follow --take-over --force"); !strings.HasPrefix(out, "This cluster is at revision 2, and may lack the source's changes of the last 1h0m") {
+		t.Errorf("the take-over printed %s", out)
+	}
+	await("No problems found", true, func(s float64) bool { return s == 0 })
+}
+
+// A follower that reaches the source, but whose changes do not arrive, must not look current.
+func TestFollow_ConfirmsOnlyARevisionThatHasArrived(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	first.must(t, "put k 1")
+	second.followOnce(t, "unix://"+first.socket)
+	first.must(t, "put k 2")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var polls atomic.Int32
+	var held atomic.Bool
+	release := make(chan struct{})
+	here := faultyClient(t, func(method string, request any, call func() error) error {
+		r, _ := request.(*admin.ReplayRequest)
+		switch {
+		case len(r.GetEvents()) > 0:
+			held.Store(true)
+			select {
+			case <-release:
+			case <-ctx.Done():
+			}
+		case method == "State" && held.Load() && polls.Add(1) == 3:
+			close(release)
+		case r.GetLag() != nil:
+			if polls.Load() < 3 {
+				t.Error("the follower has confirmed a revision that is missing")
+			}
+			stop()
+		}
+		return call()
+	}, "unix://"+second.socket)
+	if err := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), here).Run(ctx); err != nil {
+		t.Error(err)
+	}
+}
