@@ -16,9 +16,9 @@ import (
 
 // Tokens contains the simple tokens. Logins are replicated, so all members know
 // the tokens, but each member keeps them in its own memory and measures time by
-// its own clock. After a restart a member knows only the tokens of the log
-// entries that it replays, and after a checkpoint none; clients then log in
-// again. A token expires when it was not used for its TTL.
+// its own clock. After a restart or a checkpoint a member knows none of the
+// earlier tokens; clients then log in again. A token expires when it was not
+// used for its TTL.
 //
 //	token = 26 random letters "." index of the entry that created it
 //

@@ -60,6 +60,11 @@ func (m *member) openRaft() error {
 	if err != nil {
 		return m.advisor().OnDataDir(err)
 	}
+	end, err := m.node.LogEnd()
+	if err != nil && !m.store.Salvaging() { // a salvage has applied all that it will
+		return m.advisor().OnDataDir(err)
+	}
+	m.machine.ForgetLogins(end.Term, end.Index)
 	m.incarnations.StartAt(m.node.Status())
 	m.assemble()
 	if err := m.dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {

@@ -18,6 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
@@ -30,19 +31,28 @@ import (
 // served.
 func crashAfterPuts(t *testing.T, members []*testMember, puts int) (served int64) {
 	t.Helper()
+	crashAfter(t, members, func(m *testMember) {
+		for i := range puts {
+			r, err := m.client.Put(testContext(t), fmt.Sprint(i), "v")
+			if err != nil {
+				t.Fatal(err)
+			}
+			served = r.Header.Revision
+		}
+	})
+	return served
+}
+
+// crashAfter is crashAfterPuts for any changes through the first member.
+func crashAfter(t *testing.T, members []*testMember, change func(*testMember)) {
+	t.Helper()
 	o := members[0].restartOptions()
 	state, flushed := filepath.Join(o.Config.DataDir, "state"), t.TempDir()
 	if err := errors.Join(members[0].shutdown(), os.CopyFS(flushed, os.DirFS(state))); err != nil {
 		t.Fatal(err)
 	}
 	members[0] = startMember(t, o)
-	for i := range puts {
-		r, err := members[0].client.Put(testContext(t), fmt.Sprint(i), "v")
-		if err != nil {
-			t.Fatal(err)
-		}
-		served = r.Header.Revision
-	}
+	change(members[0])
 	now, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, m := range members {
@@ -53,7 +63,6 @@ func crashAfterPuts(t *testing.T, members []*testMember, puts int) (served int64
 	if err := errors.Join(os.RemoveAll(state), os.CopyFS(state, os.DirFS(flushed))); err != nil {
 		t.Fatal(err)
 	}
-	return served
 }
 
 // awaitBackups waits for the first backup, and checks that none is older than
@@ -85,6 +94,28 @@ func (m *testMember) startSnapshot() error {
 		_, err = stream.Recv()
 	}
 	return err
+}
+
+// A member cannot tell which tokens of its log have expired.
+func TestReplay_RevivesNoToken(t *testing.T) {
+	logIn := func(m *testMember) string {
+		r, err := m.client.Authenticate(testContext(t), "alice", "alice")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r.Token
+	}
+	members := []*testMember{startMember(t, advertisedOptions(t, "one"))}
+	members[0].createUsers()
+	var old string
+	crashAfter(t, members, func(m *testMember) { old = logIn(m) })
+	m := startMember(t, members[0].restartOptions())
+	for token, want := range map[string]codes.Code{old: codes.Unauthenticated, logIn(m): codes.OK} {
+		ctx := metadata.AppendToOutgoingContext(testContext(t), "token", token)
+		if _, err := pb.NewKVClient(m.grpcConn()).Put(ctx, &pb.PutRequest{Key: []byte("a")}); status.Code(err) != want {
+			t.Errorf("a put with token %s: %v, want %v", token, err, want)
+		}
+	}
 }
 
 func TestReplay_OldStateIsNotPassedOffAsCurrent(t *testing.T) {

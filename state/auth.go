@@ -90,8 +90,20 @@ func (a *applier) authenticate(body []byte) (Reply, error) {
 	case a.caller.Revision != a.rules.Revision:
 		return Reply{}, auth.ErrOldRevision
 	}
-	a.machine.tokens.Add(auth.Digest(body), a.index, a.caller.Name)
+	if a.term > a.machine.forgottenTerm || a.index > a.machine.forgottenIndex {
+		a.machine.tokens.Add(auth.Digest(body), a.index, a.caller.Name)
+	}
 	return Reply{Revision: a.revision(), Payload: binary.AppendUvarint(nil, a.index)}, nil
+}
+
+// ForgetLogins removes all tokens, and makes the logins up to the end of the log create none.
+// A member calls it when it starts: it cannot tell which of those tokens have expired. The
+// term tells them from new logins that replace uncommitted entries.
+func (m *Machine) ForgetLogins(term, index uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.forgottenTerm, m.forgottenIndex = term, index
+	m.tokens.Clear()
 }
 
 type authTable struct{ batch *kv.Batch }

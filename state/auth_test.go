@@ -83,6 +83,24 @@ func TestToken_EndsWithItsUserOrPassword(t *testing.T) {
 	}
 }
 
+func TestLogin_CreatesNoTokenFromBeforeTheStart(t *testing.T) {
+	for name, c := range map[string]struct {
+		endTerm, unapplied uint64
+		valid              bool
+	}{
+		"the last entry of the log":        {term, 1, false},
+		"the entry after it":               {term, 0, true},
+		"in place of an uncommitted entry": {term - 1, 5, true},
+	} {
+		m := newAuthMachine(t)
+		m.ForgetLogins(c.endTerm, m.AppliedIndex()+c.unapplied)
+		digest, index, err := logIn(t, m, "alice", m.Rules().Revision)
+		if _, valid := m.Tokens().User(digest, index); err != nil || valid != c.valid {
+			t.Errorf("%s: valid: %t, %v", name, valid, err)
+		}
+	}
+}
+
 func TestLogin_AtAnOldAuthRevisionIsRefused(t *testing.T) {
 	m := newMachine(t)
 	if _, _, err := logIn(t, m, "alice", 1); !errors.Is(err, auth.ErrNotEnabled) {

@@ -65,6 +65,8 @@ type Machine struct {
 	digest     uint32   // of the commands applied so far
 	writers    leaseWriters
 
+	forgottenTerm, forgottenIndex uint64 // see ForgetLogins; guarded by mu
+
 	digests recentDigests
 	clock   clock
 
