@@ -4,16 +4,20 @@ package ctl
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/follow"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -29,7 +33,8 @@ roles. Until it takes over, this cluster serves reads and watches, and refuses w
 The command runs until it is stopped, and the next one goes on where it stopped. Once a
 minute it compares the hashes of both clusters. --cacert, --cert, --key and --user are
 for the other cluster, where the user needs the root role; this one is reached through
-the Unix socket.
+the Unix socket. --context instead of --from follows the cluster of that login, and
+renews its certificate; cleatctl-follow.service does so. cleatctl status shows the lag.
 
 With --take-over it waits until no change is missing, compares the hash, lets this
 cluster accept writes, and exits. Stop the clients of the other cluster before, or use
@@ -41,6 +46,7 @@ Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over --fence`,
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
+			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if either cluster is unreachable at the start"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
@@ -55,6 +61,38 @@ func followCluster(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	if bundle := source.verify.bundle; bundle != nil && !c.Bool("take-over") {
+		defer keepRenewed(c, source.context, bundle)()
+	}
+	for {
+		err := followSource(c, source)
+		if err == nil || !c.Bool("retry") || follow.IsRefusal(err) || errors.As(err, new(usageError)) {
+			return err
+		}
+		note(c, "trying again: %s", withoutGRPCCode(err.Error()))
+		if backoff.Sleep(c.Context, followRetryDelay) != nil {
+			return err
+		}
+	}
+}
+
+const followRetryDelay = 5 * time.Second
+
+// keepRenewed renews the certificate of a context until stop is called.
+func keepRenewed(c *cli.Context, name string, bundle *client.Bundle) (stop func()) {
+	ctx, cancel := context.WithCancel(c.Context)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		_ = bundle.Keep(ctx, func(_ *client.Bundle, err error) { // it returns nil
+			if err != nil {
+				note(c, "%v", explainRenewError(name, err))
+			}
+		})
+	})
+	return func() { cancel(); renewing.Wait() }
+}
+
+func followSource(c *cli.Context, source dialer) error {
 	here, err := newSocketDialer(c, client.Config{}, commandPath(c))
 	if err != nil {
 		return err
@@ -110,16 +148,21 @@ func sourceDialer(c *cli.Context) (dialer, error) {
 		return dialer{}, usageErrorf("unexpected argument %q: use --from %s", c.Args().First(), c.Args().First())
 	case c.Bool("force") && (!c.Bool("take-over") || c.Bool("fence") || len(from) > 0):
 		return dialer{}, usageErrorf("--force is for follow --take-over without --from, when the other cluster is lost")
+	case c.Bool("retry") && c.Bool("take-over"):
+		return dialer{}, usageErrorf("--retry and --take-over cannot be combined")
 	case c.Bool("force"):
 		return dialer{}, nil
-	case len(from) == 0:
-		return dialer{}, usageErrorf("follow needs --from URL, a member of the cluster to follow, such as https://10.0.0.7:2379")
+	case len(from) == 0 && sourceOf(c, "context") != fromCommandLine:
+		return dialer{}, usageErrorf("follow needs --from URL, a member of the cluster to follow, such as https://10.0.0.7:2379, or --context NAME")
 	case c.Bool("fence") && !c.Bool("take-over"):
 		return dialer{}, usageErrorf("--fence needs --take-over")
 	}
 	files, err := tlsFiles(c)
 	if err != nil {
 		return dialer{}, err
+	}
+	if len(from) == 0 {
+		return contextDialer(c, c.String("context"), files)
 	}
 	return newDialer(from, files, verificationFromFlags(c)), nil
 }

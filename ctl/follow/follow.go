@@ -69,6 +69,10 @@ var errNeedsSnapshot = errors.New("a snapshot must be loaded")
 // refusal is an error that no retry changes.
 type refusal struct{ error }
 
+// IsRefusal reports whether following again cannot fix err, and might overwrite the last
+// copy of changes that the source has lost.
+func IsRefusal(err error) bool { return errors.As(err, new(refusal)) }
+
 func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	f.limitCalls()
 	members, err := f.source.MemberList(ctx)
@@ -78,7 +82,7 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	f.id = members.Header.ClusterId
 	state, err := f.calls.State(ctx, &admin.FollowStateRequest{})
 	if err == nil && state.Source != 0 && state.Source != f.id {
-		return nil, fmt.Errorf("this cluster follows cluster %x, and --from is a member of cluster %x: check --from", state.Source, f.id)
+		return nil, refusal{fmt.Errorf("this cluster follows cluster %x, and the source is cluster %x: check --from or --context", state.Source, f.id)}
 	}
 	return state, err
 }
@@ -109,7 +113,7 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.As(err, new(refusal)):
+		case IsRefusal(err):
 			return err
 		}
 		if next, failed := f.calls.State(ctx, &admin.FollowStateRequest{}); failed == nil {

@@ -23,7 +23,7 @@ const unitsDir = "../../packaging/systemd"
 // with 0 even for unknown settings.
 func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	needProgram(t, "systemd-analyze", "systemd")
-	verifyUnits(t, "system", "cleatd.service", "cleatd.socket", "cleatd-net.socket", "cleatctl-render.service")
+	verifyUnits(t, "system", "cleatd.service", "cleatd.socket", "cleatd-net.socket", "cleatctl-render.service", "cleatctl-follow.service")
 	verifyUnits(t, "user", "cleatctl-renew.service", "cleatctl-renew.timer")
 }
 
@@ -57,9 +57,11 @@ func verifyUnits(t *testing.T, manager string, names ...string) {
 // (safe) to 10.
 func TestUnits_ServiceIsSandboxed(t *testing.T) {
 	needProgram(t, "systemd-analyze", "systemd")
-	stdout, stderr := runCommand(t, "systemd-analyze", "security", "--offline=true", "--threshold=15", "--no-pager", filepath.Join(unitsDir, "cleatd.service"))
-	if stderr != "" || !strings.Contains(stdout, "Overall exposure level for cleatd.service: 1.") {
-		t.Errorf("systemd-analyze security printed\n%s%s", stdout, stderr)
+	for unit, tenths := range map[string]string{"cleatd.service": "15", "cleatctl-follow.service": "17"} {
+		stdout, stderr := runCommand(t, "systemd-analyze", "security", "--offline=true", "--threshold="+tenths, "--no-pager", filepath.Join(unitsDir, unit))
+		if stderr != "" || !strings.Contains(stdout, "Overall exposure level for "+unit+": 1.") {
+			t.Errorf("systemd-analyze security printed\n%s%s", stdout, stderr)
+		}
 	}
 }
 

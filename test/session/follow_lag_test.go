@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -15,9 +16,12 @@ import (
 	"testing"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -36,8 +40,9 @@ func TestFollow_SecondSiteReportsItsLag(t *testing.T) {
 		})
 		status, err := admin.NewAdminClient(faultyClient(t, nil, "unix://"+second.socket).ActiveConnection()).
 			Status(t.Context(), &admin.StatusRequest{Metrics: []string{"cleat_follow_lag_seconds"}})
-		if err != nil || len(status.Metrics) != 1 || !metric(status.Metrics[0].Value) {
-			t.Errorf("with %q the metric is %v, %v", want, status.GetMetrics(), err)
+		var lag dto.MetricFamily
+		if err != nil || len(status.Metrics) != 1 || proto.Unmarshal(status.Metrics[0], &lag) != nil || !metric(lag.Metric[0].Gauge.GetValue()) {
+			t.Errorf("with %q the metric is %v, %v", want, &lag, err)
 		}
 	}
 	stopAnHourAgo := func() {
@@ -107,5 +112,40 @@ func TestFollow_ConfirmsOnlyARevisionThatHasArrived(t *testing.T) {
 	}, "unix://"+second.socket)
 	if err := newFollower(t, faultyClient(t, nil, "unix://"+first.socket), here).Run(ctx); err != nil {
 		t.Error(err)
+	}
+}
+
+// The command line is that of cleatctl-follow.service.
+func TestFollow_ContextWaitsForTheMemberAndRenewsItsCertificate(t *testing.T) {
+	t.Parallel()
+	first, login := startWithCA(t), remoteMachine{t.TempDir()}
+	first.must(t, "role add root")
+	login.must(t, first.createToken(t, "--client follower --role root --cert-ttl 30s")+" --context source")
+	context := filepath.Join(login.config, "cleat", "contexts", "source")
+	socket := "--socket=" + filepath.Join(testprocess.TempDir(t), "cleat.sock")
+	serial := func() string {
+		bundle, err := client.Load(context)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return bundle.Certificate().SerialNumber.String()
+	}
+	issued := serial()
+	follower := testprocess.Start(t, exec.Command(program(t, cleatctl), socket, "follow", "--retry", "--context", context))
+	follower.Await(t, "trying again", 1)
+	second := startCleatd(t, socket)
+	follower.Await(t, "Following cluster", 1)
+	testprocess.Eventually(t, "the certificate is renewed", func() error {
+		if serial() == issued {
+			return errors.New("it is the first one")
+		}
+		return nil
+	})
+	second.must(t, "follow --take-over --fence --context "+context)
+	if code := follower.Wait(); code != 0 {
+		t.Errorf("after the take-over the follower exited with %d", code)
+	}
+	if _, stderr, ok := second.ctl(t, "follow --retry --context "+context); ok || !strings.Contains(stderr, "only an empty one can follow") {
+		t.Errorf("a refusal: %s", stderr)
 	}
 }
