@@ -131,7 +131,7 @@ func (a *Agent) LogIn(ctx context.Context, address, token string, r Rule) (UserS
 	}
 	a.changing.Lock()
 	defer a.changing.Unlock()
-	if err := a.checkCluster(token); err != nil {
+	if err := a.checkCluster(ctx, address, token); err != nil {
 		return UserStatus{}, err
 	}
 	b, err := logIn(ctx, a.dir, address, token)
@@ -178,15 +178,22 @@ func forWhom(who string) []string {
 // ErrCluster means that a token is of another cluster than the agent.
 var ErrCluster = errors.New("agent: the token is of another cluster")
 
-func (a *Agent) checkCluster(token string) error {
+// checkCluster refuses a token of another cluster before it is spent. A restore changes the
+// cluster's ID and a rotation its root, so one of the two suffices.
+func (a *Agent) checkCluster(ctx context.Context, address, token string) error {
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, i := range a.identities {
+	identities := slices.Collect(maps.Values(a.identities))
+	a.mu.Unlock()
+	for _, i := range identities {
 		if same, err := i.bundle.Of(token); err != nil || same {
 			return err
 		}
 	}
-	return ErrCluster
+	there, err := clusterAt(ctx, address)
+	if err != nil || there != "" && there == a.Status().Cluster {
+		return err
+	}
+	return fmt.Errorf("%w: check the token and the host; to move this machine to that cluster, run cleatctl logout --agent, then log in again", ErrCluster)
 }
 
 // Remove revokes the access of a user or @GROUP. An identity that nobody may use any more

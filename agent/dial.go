@@ -167,6 +167,18 @@ func readFirst(ctx context.Context, conn net.Conn, first []byte) error {
 	return err
 }
 
+// clusterAt returns the ID of the cluster that the CA listener at an address claims, or "".
+// It sends nothing. A login then verifies the member by the token's root.
+func clusterAt(ctx context.Context, address string) (string, error) {
+	dialer := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}}
+	conn, err := dialer.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	return memberOf(conn.(*tls.Conn)).Cluster, nil
+}
+
 func protocol(b *client.Bundle, name string) *tls.Config {
 	config := b.TLS()
 	config.NextProtos = []string{name}

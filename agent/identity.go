@@ -128,9 +128,10 @@ func (i *identity) reportRenewal(b *client.Bundle, err error) {
 	i.agent.log.Info("certificate renewed", "user", i.user, "expires", b.Certificate().NotAfter)
 }
 
+// noteCluster stores the cluster's ID, which a restore or a recovery changes.
 func (a *Agent) noteCluster(u *upstream) {
 	m, _ := u.current()
-	if a.current().Cluster != "" || m.Cluster == "" {
+	if m.Cluster == a.current().Cluster || m.Cluster == "" {
 		return
 	}
 	if err := a.store(func(s state) state { s.Cluster = m.Cluster; return s }); err != nil {

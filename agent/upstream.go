@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"net"
 	"strings"
 	"sync"
@@ -111,8 +112,7 @@ func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 	return won.Conn, nil
 }
 
-// memberOf reads who the member is from its certificate, which package client has
-// verified.
+// memberOf reads who the member is from its certificate. It verifies nothing.
 func memberOf(conn *tls.Conn) Member {
 	certificate := conn.ConnectionState().PeerCertificates[0]
 	m := Member{Address: conn.RemoteAddr().String()}
@@ -210,6 +210,8 @@ func (u *upstream) problem() string {
 	return strings.TrimPrefix(status.Convert(err).Message(), "cleat: ")
 }
 
+const logInAgain = "run cleatctl login --agent again, with a new token and the same --for and --namespace"
+
 // refused returns the error of a user whose certificate is not accepted any more, which
 // waiting would not help.
 func (u *upstream) refused(l *link) error {
@@ -223,7 +225,7 @@ func (u *upstream) refused(l *link) error {
 	} else if !refused {
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "cleat: the agent's certificate for user %s %s: run cleatctl login --agent again", leaf.Subject.CommonName, what)
+	return status.Errorf(codes.PermissionDenied, "cleat: the agent's certificate for user %s %s: %s", leaf.Subject.CommonName, what, logInAgain)
 }
 
 func (u *upstream) unreachable(l *link) error {
@@ -232,6 +234,9 @@ func (u *upstream) unreachable(l *link) error {
 	why := "no response yet"
 	if l.failure != nil {
 		why = l.failure.Error()
+	}
+	if errors.As(l.failure, new(x509.UnknownAuthorityError)) {
+		why += "; if the cluster's root was replaced, " + logInAgain
 	}
 	return status.Errorf(codes.Unavailable, "cleat: the agent reaches no member at %s: %s", strings.Join(u.bundle.Endpoints(), " "), why)
 }

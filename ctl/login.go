@@ -139,7 +139,7 @@ func checkReplaceable(name, token string) error {
 	const otherwise = "choose another name with --context, or replace it with --force"
 	leaf := existing.Certificate()
 	if !same {
-		return fmt.Errorf("context %s belongs to user %s of another cluster: %s", name, leaf.Subject.CommonName, otherwise)
+		return fmt.Errorf("context %s belongs to user %s of another cluster, or the cluster's root was replaced: %s", name, leaf.Subject.CommonName, otherwise)
 	}
 	if time.Now().Before(leaf.NotAfter) {
 		return fmt.Errorf("context %s exists, for user %s and valid until %s: %s", name, leaf.Subject.CommonName, leaf.NotAfter.UTC().Format(time.RFC3339), otherwise)
