@@ -1207,7 +1207,9 @@ func (*RemoveAgentAccessResponse) Descriptor() ([]byte, []int) {
 }
 
 type LogOutAgentRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// new_cluster replaces the agent by the first member of an empty cluster.
+	NewCluster    bool `protobuf:"varint,1,opt,name=new_cluster,json=newCluster,proto3" json:"new_cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1240,6 +1242,13 @@ func (x *LogOutAgentRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use LogOutAgentRequest.ProtoReflect.Descriptor instead.
 func (*LogOutAgentRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *LogOutAgentRequest) GetNewCluster() bool {
+	if x != nil {
+		return x.NewCluster
+	}
+	return false
 }
 
 type LogOutAgentResponse struct {
@@ -6747,8 +6756,10 @@ const file_admin_proto_rawDesc = "" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\",\n" +
 	"\x18RemoveAgentAccessRequest\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\"\x1b\n" +
-	"\x19RemoveAgentAccessResponse\"\x14\n" +
-	"\x12LogOutAgentRequest\"+\n" +
+	"\x19RemoveAgentAccessResponse\"5\n" +
+	"\x12LogOutAgentRequest\x12\x1f\n" +
+	"\vnew_cluster\x18\x01 \x01(\bR\n" +
+	"newCluster\"+\n" +
 	"\x13LogOutAgentResponse\x12\x14\n" +
 	"\x05users\x18\x01 \x03(\tR\x05users\"<\n" +
 	"\x0eRecoverRequest\x12*\n" +

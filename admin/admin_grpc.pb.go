@@ -135,8 +135,8 @@ type AdminClient interface {
 	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
 	// machine.
 	RemoveAgentAccess(ctx context.Context, in *RemoveAgentAccessRequest, opts ...grpc.CallOption) (*RemoveAgentAccessResponse, error)
-	// LogOutAgent deletes an agent's certificates and keys. The machine gets a new
-	// member without data.
+	// LogOutAgent deletes an agent's certificates and keys. The agent then refuses
+	// all requests for keys until a login or a join.
 	LogOutAgent(ctx context.Context, in *LogOutAgentRequest, opts ...grpc.CallOption) (*LogOutAgentResponse, error)
 }
 
@@ -521,8 +521,8 @@ type AdminServer interface {
 	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
 	// machine.
 	RemoveAgentAccess(context.Context, *RemoveAgentAccessRequest) (*RemoveAgentAccessResponse, error)
-	// LogOutAgent deletes an agent's certificates and keys. The machine gets a new
-	// member without data.
+	// LogOutAgent deletes an agent's certificates and keys. The agent then refuses
+	// all requests for keys until a login or a join.
 	LogOutAgent(context.Context, *LogOutAgentRequest) (*LogOutAgentResponse, error)
 	mustEmbedUnimplementedAdminServer()
 }

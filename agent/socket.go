@@ -135,11 +135,15 @@ func (a *Agent) serve(l net.Listener, identify func(net.Conn) (*caller, error)) 
 
 // admit serves a connection in a goroutine of its own.
 func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
+	loggedOut := a.current().loggedOut() // first: after a login, identify finds its rules
 	from, err := identify(raw)
 	if err != nil {
 		a.log.Warn("connection closed: unknown caller", "cause", err)
 		_ = raw.Close() // it was not served
 		return
+	}
+	if loggedOut {
+		from.refusal = ErrLoggedOut
 	}
 	if !a.limit.add(from.peer) {
 		a.log.Debug("connection closed: the user has too many that are idle", "caller", from.name)
@@ -165,7 +169,10 @@ func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
 			_ = c.Close() // the client sent nothing
 			return
 		}
-		if from.refusal != nil {
+		if loggedOut && from.administrator && http2 {
+			a.direct.conns.Give(c)
+			served() // or root's programs could lock cleatctl out
+		} else if from.refusal != nil {
 			a.metrics.refused.Inc()
 			a.log.Debug("caller refused", "cause", from.refusal)
 			a.refuse(c, http2)
@@ -222,19 +229,21 @@ func (a *Agent) refuse(c *conn, http2 bool) {
 // and keeps no connection for long.
 func newRefuser() *grpc.Server {
 	return grpc.NewServer(
-		grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
-			if p, ok := peer.FromContext(s.Context()); ok {
-				if from, ok := p.Addr.(*caller); ok && from.overBudget {
-					return proxy.ErrMemory
-				} else if ok {
-					return status.Error(codes.PermissionDenied, from.refusal.Error())
-				}
-			}
-			return status.Error(codes.PermissionDenied, "cleat: you may not use this agent")
-		}),
+		grpc.UnknownServiceHandler(refuseRequest),
 		grpc.MaxConcurrentStreams(16), grpc.MaxHeaderListSize(maxHeaderBytes), grpc.StaticStreamWindowSize(64<<10),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 10 * time.Second, MaxConnectionAgeGrace: time.Second}),
 	)
+}
+
+func refuseRequest(_ any, s grpc.ServerStream) error {
+	if p, ok := peer.FromContext(s.Context()); ok {
+		if from, ok := p.Addr.(*caller); ok && from.overBudget {
+			return proxy.ErrMemory
+		} else if ok {
+			return status.Error(codes.PermissionDenied, from.refusal.Error())
+		}
+	}
+	return status.Error(codes.PermissionDenied, "cleat: you may not use this agent")
 }
 
 type connLimit struct {

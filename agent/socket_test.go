@@ -36,7 +36,7 @@ func TestHTTP_RefusesATenantOnEveryRoute(t *testing.T) {
 
 func TestAgent_RefusesConnectionsBeyondItsMemory(t *testing.T) {
 	dir := t.TempDir()
-	if err := errors.Join(os.Mkdir(filepath.Join(dir, usersDir), 0o700), state{Format: stateFormat}.write(dir)); err != nil {
+	if err := errors.Join(os.Mkdir(filepath.Join(dir, usersDir), 0o700), state{Format: stateFormat, Rules: []Rule{{Who: "root", User: "alice"}}}.write(dir)); err != nil {
 		t.Fatal(err)
 	}
 	a, err := Open(Options{Dir: dir, Registry: prometheus.NewRegistry(), Loopback: func() string { return "alice" }, Memory: grpcConnBytes, Logger: slog.New(slog.DiscardHandler)})

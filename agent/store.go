@@ -25,6 +25,8 @@ import (
 //	login/         a login in progress; the next one removes it
 //
 // A machine becomes an agent when the directory gets its name, with everything in it.
+// Without agent.json, or without a rule in it, the agent is logged out. The directory
+// stays, because a new member would give the machine's programs an empty store.
 
 const (
 	stateFile   = "agent.json"
@@ -50,8 +52,8 @@ type Rule struct {
 	Namespace string `json:"namespace,omitempty"` // the prefix of all keys that it reaches
 }
 
-// Create logs in with a token and makes dir the directory of a new agent, whose
-// administrators act as the user of the token. The errors are those of
+// Create logs in with a token and makes dir, which may be logged out, the directory of a
+// new agent, whose administrators act as the user of the token. The errors are those of
 // [client.Login], or of the disk.
 func Create(ctx context.Context, dir, address, token string) error {
 	next := dir + ".new"
@@ -72,7 +74,36 @@ func Create(ctx context.Context, dir, address, token string) error {
 	if err := s.write(next); err != nil {
 		return err
 	}
-	return durable.Rename(next, dir)
+	if !LoggedOut(dir) {
+		return durable.Rename(next, dir)
+	}
+	if err := LogOut(dir); err != nil { // it may have been interrupted
+		return err
+	}
+	for _, name := range []string{usersDir, stateFile} {
+		if err := durable.Rename(filepath.Join(next, name), filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return os.Remove(next)
+}
+
+// LogOut deletes the rules and identities of an agent that does not run. [Open] finishes
+// it after an interruption.
+func LogOut(dir string) error {
+	for _, name := range []string{stateFile, usersDir} {
+		if err := errors.Join(os.RemoveAll(filepath.Join(dir, name)), durable.SyncDir(dir)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// LoggedOut reports whether dir is the directory of an agent that is logged out.
+func LoggedOut(dir string) bool {
+	exists, _ := Exists(dir) // readState fails, too
+	s, err := readState(dir)
+	return exists && err == nil && s.loggedOut()
 }
 
 // logIn logs in and stores the identity, in place of an older one of the same user.
@@ -149,6 +180,9 @@ func isNeeded(dir, path string) bool {
 
 func readState(dir string) (s state, err error) {
 	text, err := os.ReadFile(filepath.Join(dir, stateFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return state{Format: stateFormat}, nil
+	}
 	if err == nil {
 		err = json.Unmarshal(text, &s)
 	}
@@ -168,6 +202,8 @@ func (s state) write(dir string) error {
 	}
 	return durable.WriteFile(filepath.Join(dir, stateFile), append(text, '\n'))
 }
+
+func (s state) loggedOut() bool { return len(s.Rules) == 0 }
 
 func (s state) uses(user string) bool {
 	return slices.ContainsFunc(s.Rules, func(r Rule) bool { return r.User == user })

@@ -33,7 +33,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 		if err != nil {
 			return explainLoginError(address, errors.New(status.Convert(err).Message()))
 		}
-		if err := awaitAgent(ctx, s.admin()); err != nil {
+		if _, err := awaitRestart(ctx, s.admin(), "login", func(a *admin.Agent) bool { return a != nil }); err != nil {
 			return err
 		}
 		acts := who + " acts"
@@ -44,26 +44,36 @@ func logInAgent(c *cli.Context, address, token string) error {
 	})
 }
 
-func awaitAgent(ctx context.Context, calls admin.AdminClient) error {
+// awaitRestart returns the first status that shows the change.
+func awaitRestart(ctx context.Context, calls admin.AdminClient, change string, done func(*admin.Agent) bool) (*admin.Agent, error) {
 	for {
 		now, err := pollStatus(ctx, calls)
-		if err == nil && now.GetAgent() != nil {
-			return nil
+		if err == nil && done(now.GetAgent()) {
+			return now.GetAgent(), nil
 		}
 		if backoff.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("this machine has logged in, but its agent does not respond yet: check with cleatctl status (%v)", err)
+			return nil, fmt.Errorf("the %s is accepted, but cleatd has not restarted yet: check with cleatctl status (%v)", change, err)
 		}
 	}
 }
 
 func logOutAgent(c *cli.Context) error {
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{})
+	return withMember(c, timeoutOr(c, loginTimeout), func(ctx context.Context, s *session) error {
+		reply, err := s.admin().LogOutAgent(ctx, &admin.LogOutAgentRequest{NewCluster: c.Bool("new-cluster")})
 		if err != nil {
 			return fmt.Errorf("log out: %w", err)
 		}
-		note(c, "the certificates of %s stay valid until they expire for anyone who has a copy of the keys", strings.Join(reply.GetUsers(), ", "))
-		return s.out.printOutcome(protoJSON{reply}, "This machine is no agent any more; it gets a new member without data")
+		if users := reply.GetUsers(); len(users) > 0 {
+			note(c, "the certificates of %s stay valid until they expire for anyone who has a copy of the keys", strings.Join(users, ", "))
+		}
+		left, err := awaitRestart(ctx, s.admin(), "logout", func(a *admin.Agent) bool { return a == nil || len(a.GetUsers()) == 0 && !c.Bool("new-cluster") })
+		if err != nil {
+			return err
+		}
+		if left == nil {
+			return s.out.printOutcome(protoJSON{reply}, "This machine is no agent any more; it has a new member without data")
+		}
+		return s.out.printOutcome(protoJSON{reply}, "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
 	})
 }
 
@@ -71,6 +81,8 @@ func (p *printer) agent(s *admin.StatusResponse, now time.Time) {
 	of := "a cluster that it has not reached yet"
 	if s.GetClusterId() != 0 {
 		of = fmt.Sprintf("cluster %x", s.GetClusterId())
+	} else if len(s.GetAgent().GetUsers()) == 0 {
+		of = "no cluster"
 	}
 	p.linef("agent         %s, of %s", s.GetName(), of)
 	p.linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
@@ -97,7 +109,7 @@ func agentCommand() *cli.Command {
 		Name:  "agent",
 		Usage: "Manage who may use this machine's agent",
 		Description: `"cleatctl login --agent" makes a machine an agent and gives access, "cleatctl logout
---agent" gives up the role, and "cleatctl status" shows its connections.
+--agent" ends it, and "cleatctl status" shows its connections.
 
 Example:
   cleatctl agent list`,

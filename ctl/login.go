@@ -186,13 +186,16 @@ func logoutCommand() *cli.Command {
 		Description: `Deletes the current context, or the one that --context names. The certificate stays
 valid until it expires; "cleatctl cert revoke" on a member revokes it.
 
-With --agent, this machine stops being an agent: its certificates and keys are deleted,
-and it gets a new member without data.
+With --agent, this machine's certificates and keys are deleted. Its socket then refuses
+applications until "cleatctl login --agent", "cleatctl join" or --new-cluster.
 
 Examples:
   cleatctl logout --context prod
   cleatctl logout --agent`,
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "agent", Usage: "Log this machine's agent out"}},
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "agent", Usage: "Log this machine's agent out"},
+			&cli.BoolFlag{Name: "new-cluster", Usage: "With --agent: start an empty cluster on this machine, which its applications then use"},
+		},
 		Action: withoutArguments(logOut),
 	}
 }
@@ -200,6 +203,9 @@ Examples:
 func logOut(c *cli.Context) error {
 	if c.Bool("agent") {
 		return logOutAgent(c)
+	}
+	if c.IsSet("new-cluster") {
+		return usageErrorf("--new-cluster needs --agent")
 	}
 	out, err := newPrinter(c, anyFormat)
 	if err != nil {

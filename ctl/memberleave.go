@@ -94,7 +94,7 @@ func (s *session) leave(ctx context.Context) error {
 		return fmt.Errorf("get the status: %w", err)
 	}
 	if own.GetAgent() != nil { // etcd's status would be that of another machine's member
-		return errors.New("this machine has no member, it is an agent; cleatctl logout --agent stops the agent")
+		return errors.New("this machine has no member, it is an agent; cleatctl logout --agent logs it out")
 	}
 	local, err := s.Status(ctx, s.Endpoints()[0])
 	if err != nil {

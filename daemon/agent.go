@@ -59,8 +59,11 @@ func (a *agentRole) openAgent() (err error) {
 	case transient.Is(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
 		return datadir.SettingError("data-dir", err)
 	}
-	return fmt.Errorf("%w: %v; empty %s and log in again", ErrConfig, err, a.dir.PathExceptKept())
+	// Without the folder itself, the next start would serve an empty store.
+	return fmt.Errorf("%w: %v; delete the contents of %s, start cleatd and log in again", ErrConfig, err, a.dir.AgentPath())
 }
+
+func (a *agentRole) loggedOut() bool { return len(a.agent.Status().Rules) == 0 }
 
 func (a *agentRole) loopbackUser() string {
 	user, _ := a.config().AgentAddress()
@@ -68,7 +71,7 @@ func (a *agentRole) loopbackUser() string {
 }
 
 func (a *agentRole) serveAgent(run context.Context) error {
-	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) {
+	if user := a.loopbackUser(); user != "" && !a.agent.Knows(user) && !a.loggedOut() {
 		return fmt.Errorf("%w; both commands need a running agent, so remove the setting until then", a.unknownAgentUser(user))
 	}
 	a.openSocketToAll()
@@ -128,6 +131,9 @@ func (a *agentRole) leaveAgent() error {
 func (a *agentRole) statusText() string {
 	s := a.agent.Status()
 	parts := []string{"agent of " + clusterText(s.Cluster)}
+	if a.loggedOut() {
+		parts[0] = "agent, logged out"
+	}
 	for _, u := range s.Users {
 		to := "no member reached"
 		if u.Connected {
@@ -190,7 +196,7 @@ func (a *agentRole) reload(next settings.Config) reloadResult {
 	return r
 }
 
-func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
+func (a *agentRole) logOut(newCluster bool) (*admin.LogOutAgentResponse, error) {
 	if err := a.lockOwner(); err != nil {
 		return nil, err
 	}
@@ -204,6 +210,9 @@ func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
 		reply.Users = append(reply.Users, u.Name)
 	}
 	a.requestRestart(restart{"logging out", func() error {
+		if !newCluster {
+			return agent.LogOut(a.dir.AgentPath())
+		}
 		if err := a.dir.RemoveAgent(); err != nil {
 			return err
 		}

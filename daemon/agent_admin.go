@@ -56,6 +56,9 @@ func (s *agentAdmin) explainMissing(err error) error {
 	if status.Code(err) != codes.Unimplemented {
 		return err
 	}
+	if s.role.loggedOut() {
+		return status.Error(codes.FailedPrecondition, agent.ErrLoggedOut.Error())
+	}
 	now := s.role.agent.Status()
 	where := "on a member"
 	for _, u := range now.Users {
@@ -133,7 +136,7 @@ func (s *agentAdmin) RemoveAgentAccess(_ context.Context, r *admin.RemoveAgentAc
 	return new(admin.RemoveAgentAccessResponse), nil
 }
 
-// LogOutAgent stops the agent and deletes its identity.
-func (s *agentAdmin) LogOutAgent(context.Context, *admin.LogOutAgentRequest) (*admin.LogOutAgentResponse, error) {
-	return s.role.logOut()
+// LogOutAgent deletes the agent's identities.
+func (s *agentAdmin) LogOutAgent(_ context.Context, r *admin.LogOutAgentRequest) (*admin.LogOutAgentResponse, error) {
+	return s.role.logOut(r.NewCluster)
 }

@@ -70,7 +70,7 @@ func TestAgent_OpensItsSocketToAll(t *testing.T) {
 	if mode := socketMode(t, o); mode != agentSocketMode {
 		t.Errorf("mode %o of an agent's socket", mode)
 	}
-	if _, err := two.adminClient().LogOutAgent(testContext(t), new(admin.LogOutAgentRequest)); err != nil {
+	if _, err := two.adminClient().LogOutAgent(testContext(t), &admin.LogOutAgentRequest{NewCluster: true}); err != nil {
 		t.Fatal(err)
 	}
 	two.awaitStatus(func(s *admin.StatusResponse) error {
@@ -232,10 +232,11 @@ func TestAgent_NeedsOnlyTheIdentitiesOfItsRules(t *testing.T) {
 	must(t, two.shutdown())
 
 	must(t, os.Remove(filepath.Join(users, "alice", "client.pem")))
-	must(t, os.MkdirAll(filepath.Join(o.Config.DataDir, "kept", "former"), 0o700))
-	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "except kept/") {
-		t.Errorf("without the key of a rule: %v; want advice that spares kept/", err)
+	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "delete the contents of "+filepath.Dir(users)+",") {
+		t.Errorf("without the key of a rule: %v; want advice that spares kept/ and agent/", err)
 	}
+	must(t, errors.Join(os.RemoveAll(filepath.Dir(users)), os.Mkdir(filepath.Dir(users), 0o700)))
+	startMember(t, o).wantLoggedOut()
 }
 
 // awaitKept waits until the status shows n kept directories, none of them temporary.

@@ -306,6 +306,9 @@ func (f *Findings) voters(s *admin.StatusResponse) {
 func adviseAgent(a *admin.Agent, now time.Time) Findings {
 	const logInAgain = "log in again: cleatctl login --agent, with a new token from cleatctl token create --client NAME on a member"
 	var f Findings
+	if len(a.GetUsers()) == 0 {
+		f.add(Fault, "agent", logInAgain+"; or run cleatctl join, or start an empty cluster with cleatctl logout --agent --new-cluster", "the agent is logged out and refuses all applications")
+	}
 	for _, u := range a.GetUsers() {
 		end := u.GetCertificate().GetNotAfter().AsTime()
 		switch {

@@ -73,7 +73,7 @@ func TestAgent_ServesAMachineWithThePackageAndATokenOnly(t *testing.T) {
 	web.installDeb(newestPackages) // as an upgrade does
 	wantAccess("after an upgrade")
 
-	web.sh("rm /etc/credstore/cleatd.*; systemctl restart cleatd; cleatctl logout --agent")
+	web.sh("rm /etc/credstore/cleatd.*; systemctl restart cleatd; cleatctl logout --agent --new-cluster")
 	eventually(t, "the machine has a member", func() error {
 		if s := web.exec("cleatctl", "get", "foo"); s.code != 0 || s.stdout != "" {
 			return fmt.Errorf("%v", s)

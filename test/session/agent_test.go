@@ -95,12 +95,12 @@ func TestAgent_BecomesAMemberAgain(t *testing.T) {
 	m, agent = startAgent(t)
 	agent.must(t, "put k v")
 	agent.must(t, "logout --agent")
-	testprocess.Eventually(t, "the machine has a new member", func() error {
-		if out, stderr, _ := agent.ctl(t, "status"); !strings.Contains(out, "member        agent") {
-			return fmt.Errorf("%s%s", out, stderr)
+	for _, line := range []string{"get k", "put k other", "ls", "status", "invite"} {
+		if out, stderr, ok := agent.ctl(t, line); ok || !strings.Contains(out+stderr, "--new-cluster") {
+			t.Errorf("%s after the logout: %v, %s%s", line, ok, out, stderr)
 		}
-		return nil
-	})
+	}
+	agent.must(t, "logout --agent --new-cluster")
 	if got := agent.must(t, "get k"); got != "" {
 		t.Errorf("the new member has %q", got)
 	}

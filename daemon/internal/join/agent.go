@@ -42,11 +42,11 @@ func HasAgentToken() bool {
 	return path != ""
 }
 
-// LogInFromCredential makes a new or unused machine an agent if systemd passes a token for that.
-// It retries until a member responds.
+// LogInFromCredential makes a new, unused or logged-out machine an agent if systemd passes a
+// token for that. It retries until a member responds.
 func (j *Joiner) LogInFromCredential(ctx context.Context) error {
 	path, err := credential.Path(credential.AgentToken)
-	if err != nil || path == "" || !j.dir.IsNew() && !j.dir.Unused() {
+	if err != nil || path == "" || !j.dir.IsNew() && !j.dir.Unused() && !agent.LoggedOut(j.dir.AgentPath()) {
 		return err
 	}
 	token, err := os.ReadFile(path)

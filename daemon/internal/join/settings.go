@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
@@ -30,8 +31,8 @@ import (
 // has run alone and stored nothing, and a removed member with on-removal = "rejoin".
 // Their data stays in place until a cluster has admitted them.
 
-// AtStart joins a cluster if the member is new or was removed. It refuses a member
-// that may not run.
+// AtStart joins a cluster if the member is new or was removed, or the agent is logged out.
+// It refuses a member that may not run.
 func (j *Joiner) AtStart(ctx context.Context) error {
 	r, err := j.dir.ReadRemoval()
 	switch {
@@ -41,7 +42,7 @@ func (j *Joiner) AtStart(ctx context.Context) error {
 		return j.advisor().ToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
 	case r != nil:
 		return j.rejoin(ctx, r)
-	case j.dir.IsNew():
+	case j.dir.IsNew(), agent.LoggedOut(j.dir.AgentPath()) && j.CanJoinOthers():
 		return j.FromSettings(ctx)
 	}
 	return j.dir.CheckOutdated()
