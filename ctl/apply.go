@@ -142,7 +142,7 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 	if err != nil {
 		return err
 	}
-	theirs, refusal := s.merge(f, since, now, p)
+	refusal := s.merge(f, since, now, p)
 	if err := s.showPlan(p); err != nil {
 		return err
 	}
@@ -152,8 +152,8 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 	if refusal != nil {
 		return refusal
 	}
-	if len(theirs) > 0 {
-		note(s.c, "kept what changed in %s after revision %d, because the file did not change it: export again before further edits, or use --force to revert it", guarded.Quote(theirs), since)
+	if len(p.Theirs) > 0 {
+		note(s.c, "kept what changed in %s after revision %d, because the file did not change it: export again before further edits, or use --force to revert it", guarded.Quote(p.Theirs), since)
 	}
 	done, err := s.writePlan(now, p)
 	if errors.As(err, new(*guarded.ConflictError)) {
@@ -162,37 +162,48 @@ func (s *session) applyFile(f *keyfile.File, since int64) error {
 	if err != nil && done.Keys+done.Unknown > 0 {
 		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
 	}
-	if err == nil && f.Revision != 0 && done.Keys > 0 && len(theirs) == 0 {
+	if err == nil && f.Revision != 0 && done.Keys > 0 && len(p.Theirs) == 0 {
 		s.noteNextApply(f, now, done.Revisions)
 	}
 	return err
 }
 
-// merge removes from the plan, and returns, the keys that only others have changed after a
+// merge removes from the plan the keys that only others have changed after a
 // revision. It refuses a plan that overwrites what the file's author has not seen.
-func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) (theirs []string, err error) {
+func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) (err error) {
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
 	}
+	var counts changeCounts
+	counts.add(p.Changes...)
 	m := plan.Merge{Ours: p.Changes}
 	switch {
 	case len(p.Changes) == 0 || s.c.Bool("force"):
-		return nil, nil
+		return nil
 	case f.Cluster != 0 && f.Cluster != now.Cluster:
-		return nil, fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
+		return fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
+	case f.Foreign && counts.Deleted > 0 && counts.Deleted == len(now.Records)-p.Leased: // such as an error page that a download has saved
+		return errors.New("nothing was written: the file has none of the stored keys, so --prune would delete all: check the file and the prefix, or use --force")
 	case since > now.Revision:
-		return nil, refuse("the cluster has not reached revision %d, so it may have been restored", since)
+		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
 	case since != 0 && since != now.Revision:
 		m, err = p.Merge(s.c.Context, s.prefixAt(now.Prefix, since))
 	}
-	switch {
-	case len(m.Conflicts) > 0:
+	var reasons []string
+	if len(m.Conflicts) > 0 {
 		// With a later --since the whole difference is the file's, so the user must see all of it.
-		return nil, fmt.Errorf("nothing was written: another client or an earlier apply changed %s after revision %d: first copy the values that you want to keep into the file, then use --since %d or --force", guarded.Quote(slices.Concat(m.Conflicts, m.Theirs)), since, now.Revision)
-	case errors.Is(err, rpctypes.ErrCompacted):
-		return nil, refuse("revision %d was compacted, so it is unknown whether the added keys are new or were deleted since", since)
-	case err != nil:
-		return nil, err
+		reasons = append(reasons, fmt.Sprintf("another client or an earlier apply changed %s after revision %d", guarded.Quote(slices.Concat(m.Conflicts, m.Theirs)), since))
+	}
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		reasons = append(reasons, fmt.Sprintf("revision %d was compacted, so it is unknown whether keys shown as added were deleted since", since))
+	} else if err != nil {
+		return err
+	}
+	if len(reasons) > 0 {
+		return fmt.Errorf("nothing was written: %s: first copy the values that you want to keep into the file, then use --since %d or --force", strings.Join(reasons, ", and "), now.Revision)
+	}
+	if len(m.Ours) == 0 && !s.isEdited(f, now.Prefix, since) { // probably a restore
+		return refuse("the file has no edits, and would only revert what changed after revision %d", since)
 	}
 	// An apply without --prune does not show the keys that others added, so --since must
 	// not permit deleting them.
@@ -203,10 +214,20 @@ func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *pla
 		}
 	}
 	if len(unseen) > 0 {
-		return nil, fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
+		return fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
 	}
-	p.Changes = m.Ours
-	return m.Theirs, nil
+	p.Changes, p.Theirs = m.Ours, m.Theirs
+	return nil
+}
+
+// isEdited reports whether the file is known to differ from the prefix at a revision.
+func (s *session) isEdited(f *keyfile.File, prefix string, revision int64) bool {
+	base, err := s.readPrefix(prefix, revision, plan.Limit{})
+	if err != nil {
+		return false
+	}
+	p, err := base.Plan(f, s.c.Bool("prune"))
+	return err == nil && len(p.Changes) > 0
 }
 
 // noteNextApply names the revision that the file now matches, unless that would hide what
@@ -242,6 +263,7 @@ func (s *session) showPlan(p *plan.Plan) (err error) {
 type applyReport struct {
 	changeCounts
 	Changes   []keyDifference `json:"changes"`
+	Kept      [][]byte        `json:"kept,omitempty"`      // keys that a merge left as others changed them
 	From      int64           `json:"from"`                // the revision that was compared
 	Revisions []int64         `json:"revisions,omitempty"` // of the transactions; empty if nothing was written
 }
@@ -265,6 +287,9 @@ func (s *session) writePlan(from *plan.Snapshot, p *plan.Plan) (done guarded.Res
 	switch n := len(done.Revisions); {
 	case s.out.format == jsonFormat:
 		report.Revisions = done.Revisions
+		for _, key := range p.Theirs {
+			report.Kept = append(report.Kept, []byte(key))
+		}
 		for _, change := range p.Changes {
 			report.Changes = append(report.Changes, s.differenceOf(change))
 		}

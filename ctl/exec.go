@@ -97,7 +97,7 @@ func (s *session) readVariables(prefixes []string, envPrefix string) (all []keyf
 		if revision = snapshot.Revision; len(snapshot.Records) == 0 {
 			return nil, fmt.Errorf("no key begins with %q, so %s was not run", prefix, s.c.Args().Get(1))
 		}
-		for _, record := range snapshot.Records { // nobody reviews these keys, so none may come from beside the folder
+		for _, record := range snapshot.Records {
 			if err := plan.CheckKey(prefix, string(record.Key)); err != nil && !snapshot.Raw {
 				return nil, err
 			}

@@ -31,7 +31,7 @@ func exportCommand() *cli.Command {
 revision that they come from. Only you can read the files that --out creates.
 
 The name in --out selects the format: .json, .env, a new or empty directory for a tree,
-and otherwise YAML. A .env file has only the variables that exec would set.
+and otherwise YAML. A .env file has variables that are named as in exec.
 
 Examples:
   cleatctl export /app/ --out app.yaml

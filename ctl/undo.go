@@ -155,15 +155,15 @@ func (s *session) compare(ctx context.Context, u *undo.Undo) (*undo.Difference, 
 	if err != nil {
 		return nil, fmt.Errorf("compare with revision %d: %w", u.To, err)
 	}
-	if !s.c.Bool("prefix") {
+	if !s.c.Bool("prefix") || s.c.Bool("raw-prefix") {
 		return difference, nil
 	}
-	prefix := s.c.Args().First()
-	folder, err := plan.MayBeFolder(ctx, s.prefixAt(prefix, u.To), s.prefixAt(prefix, difference.Seen))
-	for i := 0; folder && err == nil && i < len(difference.Changes); i++ {
-		err = plan.CheckKey(prefix, difference.Changes[i].Key)
+	for _, change := range difference.Changes {
+		if err := plan.CheckKey(s.c.Args().First(), change.Key); err != nil {
+			return nil, err
+		}
 	}
-	return difference, err
+	return difference, nil
 }
 
 // refuseChanged fails if others have changed the keys since they were compared.

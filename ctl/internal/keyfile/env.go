@@ -131,7 +131,7 @@ func isBlankOrComment(line string) bool {
 }
 
 func parseEnv(data []byte) (*File, error) {
-	b := builder{file: File{IsEnv: true}}
+	b := builder{file: File{Foreign: true, IsEnv: true}}
 	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data))
 	for number := 1; text != ""; number++ {
 		line, rest, _ := strings.Cut(text, "\n")

@@ -32,6 +32,9 @@ func TestRead_TakesEnvFilesAsTyped(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}
+	if got := read("a.env", "prefix: /\nkeys: {a: b}"); got != "a=b" {
+		t.Errorf("a YAML export with that name: %s", got)
+	}
 	if got := read(".env", "# A=1\n"); got != ".env:1: the file is empty" {
 		t.Errorf("only a comment: %s", got)
 	}

@@ -46,6 +46,7 @@ type File struct {
 	Cluster   uint64  // zero: unknown
 	Revision  int64   // zero: unknown
 	Entries   []Entry // sorted by name, without duplicates
+	Foreign   bool    // an application's file: nested or .env
 	IsEnv     bool    // the names are variables: see [File.MatchVariables]
 }
 
@@ -81,7 +82,7 @@ func Read(name string, r io.Reader, nested bool) (*File, error) {
 		return nil, err
 	}
 	return parseText(name, data, func(text []byte) (*File, error) {
-		if !nested && (IsEnvFile(name) || beginsWithAssignment(text)) {
+		if !nested && (IsEnvFile(name) && !bytes.HasPrefix(text, []byte("prefix:")) || beginsWithAssignment(text)) {
 			return parseEnv(text)
 		}
 		root, err := decode(text)

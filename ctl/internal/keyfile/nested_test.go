@@ -79,7 +79,6 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		file, err := Read("f", strings.NewReader(text), false)
 		if err == nil {
-			file.IsEnv = false
 			checkRoundTrip(t, file)
 		} else if !errors.As(err, new(*Error)) && !errors.Is(err, ErrTooLarge) {
 			t.Errorf("no line: %v", err)

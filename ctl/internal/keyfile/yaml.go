@@ -176,7 +176,7 @@ func decodeDocument(data []byte) (*yaml.Node, error) {
 			return nil, yamlError(data, err)
 		case document.Content[0].Tag == "!!null": // a stray ---
 		case root != nil:
-			return nil, errorAt(document.Line, "a second YAML document: use one file for each prefix")
+			return nil, errorAt(document.Line, "a second YAML document: put each into a file of its own, and apply those that you need")
 		default:
 			root = document.Content[0]
 		}

@@ -42,7 +42,7 @@ func changeOf(kind Kind, old *mvccpb.KeyValue, value []byte) Change {
 // holds a few chunks of each, and stops at fn's first error. If the prefixes differ, the
 // changes have the first one.
 func Diff(ctx context.Context, from, to Source, fn func(Change) error) error {
-	folder, err := MayBeFolder(ctx, from, to)
+	folder, err := mayBeFolder(ctx, from, to)
 	if err != nil {
 		return err
 	}
@@ -96,13 +96,14 @@ type Plan struct {
 	Changes []Change // in key order
 	Kept    int      // keys that only pruning would delete
 	Leased  int      // keys on leases that the file does not have
+	Theirs  []string // keys that a merge has left as others changed them
 }
 
 // Plan compares the snapshot with a file's entries, which it places below its own prefix.
 // With prune, it deletes the keys that the file does not have. It fails if the end of the
 // prefix is ambiguous.
 func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
-	p, records, known := new(Plan), s.Records, false
+	p, records := new(Plan), s.Records
 	for _, entry := range f.Entries {
 		key := s.Prefix + entry.Name
 		if key == "" {
@@ -118,12 +119,12 @@ func (s *Snapshot) Plan(f *keyfile.File, prune bool) (*Plan, error) {
 		if !bytes.Equal(records[0].Value, entry.Value) {
 			p.Changes = append(p.Changes, changeOf(Changed, records[0], entry.Value))
 		}
-		records, known = records[1:], true
+		records = records[1:]
 	}
 	for _, record := range records {
 		p.addUnlisted(record, prune)
 	}
-	return p, s.checkChanges(p.Changes, f, known)
+	return p, s.checkChanges(p.Changes, f)
 }
 
 func (p *Plan) addUnlisted(record *mvccpb.KeyValue, prune bool) {

@@ -18,8 +18,8 @@ import (
 
 // A prefix that does not end in punctuation has two readings: /app is the folder /app/, or the
 // raw text with which /app-admin/password also begins. A command is refused if they give
-// different results, unless the user asks for the raw prefix, or the keys show that there is no
-// such folder.
+// different results, unless the user asks for the raw prefix. Only where keys are merely shown,
+// the absence of such a folder also decides for the raw one.
 
 // isClosed reports whether a prefix has only one reading.
 func isClosed(prefix string) bool {
@@ -34,8 +34,8 @@ func CheckKey(prefix, key string) error {
 	return fmt.Errorf("the prefix %q is ambiguous: use %q for the keys in that folder, or cleatctl's --raw-prefix for all keys that begin with it, such as %q", prefix, prefix+"/", key)
 }
 
-// MayBeFolder reports whether the keys of the sources need [CheckKey].
-func MayBeFolder(ctx context.Context, sources ...Source) (bool, error) {
+// mayBeFolder reports whether the keys of the sources need [CheckKey].
+func mayBeFolder(ctx context.Context, sources ...Source) (bool, error) {
 	for _, s := range sources {
 		if s.Raw || isClosed(s.Prefix) {
 			continue
@@ -57,7 +57,7 @@ func MayBeFolder(ctx context.Context, sources ...Source) (bool, error) {
 
 // Check refuses a snapshot that has both a folder and keys beside it.
 func (s *Snapshot) Check() error {
-	if s.Raw || !s.hasFolder() {
+	if s.Raw || !s.HasFolder() {
 		return nil
 	}
 	for _, record := range s.Records {
@@ -68,25 +68,27 @@ func (s *Snapshot) Check() error {
 	return nil
 }
 
-func (s *Snapshot) hasFolder() bool {
+// HasFolder reports whether a key continues the prefix with a slash.
+func (s *Snapshot) HasFolder() bool {
 	folder := []byte(s.Prefix + "/")
 	return slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool { return bytes.HasPrefix(r.Key, folder) })
 }
 
-// checkChanges also refuses a second slash between prefix and name, unless an export had it.
-// known says that the snapshot has some of the file's keys.
-func (s *Snapshot) checkChanges(changes []Change, f *keyfile.File, known bool) error {
-	inFolder := func(e keyfile.Entry) bool { return strings.HasPrefix(e.Name, "/") }
-	if s.Raw || known && !isClosed(s.Prefix) && !s.hasFolder() && !slices.ContainsFunc(f.Entries, inFolder) {
+// checkChanges also refuses a name that repeats the prefix's last character, as in /app//host.
+// An export shows how its names are meant, and that its author has seen the older keys.
+func (s *Snapshot) checkChanges(changes []Change, f *keyfile.File) error {
+	if s.Raw || s.Prefix == "" {
 		return nil
 	}
-	short, endsInSlash := strings.CutSuffix(s.Prefix, "/")
-	exported := f.Cluster != 0 && strings.HasSuffix(f.Prefix, "/")
+	short, last := s.Prefix[:len(s.Prefix)-1], s.Prefix[len(s.Prefix)-1:]
+	inFolder := func(e keyfile.Entry) bool { return strings.HasPrefix(e.Name, "/") }
+	exportedRaw := f.Cluster != 0 && f.Prefix == s.Prefix && len(f.Entries) > 0 && !slices.ContainsFunc(f.Entries, inFolder)
+	mayRepeat := !isClosed(s.Prefix) || f.Cluster != 0 && strings.HasSuffix(f.Prefix, last)
 	for _, c := range changes {
-		if name := c.Key[len(s.Prefix):]; c.Kind == Added && endsInSlash && !exported && strings.HasPrefix(name, "/") {
-			return fmt.Errorf("the name %q begins with a slash, and the prefix %q ends in one: use the prefix %q to write %q, or cleatctl's --raw-prefix to write %q", name, s.Prefix, short, short+name, c.Key)
+		if name := c.Key[len(s.Prefix):]; c.Kind == Added && !mayRepeat && strings.HasPrefix(name, last) {
+			return fmt.Errorf("the prefix %q ends in %q, and the name %q begins with it: use the prefix %q to write %q, or cleatctl's --raw-prefix to write %q", s.Prefix, last, name, short, short+name, c.Key)
 		}
-		if err := CheckKey(s.Prefix, c.Key); err != nil {
+		if err := CheckKey(s.Prefix, c.Key); err != nil && (!exportedRaw || c.Kind == Deleted && c.Seen > f.Revision) {
 			return err
 		}
 	}

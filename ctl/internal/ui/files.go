@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -77,6 +78,7 @@ func (r editRequest) plan() (*plan.Plan, error) {
 		}
 	}
 	snapshot := plan.Snapshot{Prefix: string(r.Prefix), Records: r.Base}
+	snapshot.Raw = len(r.Base) > 0 && !strings.HasSuffix(snapshot.Prefix, "/") && !snapshot.HasFolder() // as the text shows
 	file, err := keyfile.Parse("text", []byte(r.Text))
 	if err != nil {
 		return nil, err
