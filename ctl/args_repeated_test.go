@@ -41,6 +41,9 @@ func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
 				if refused := errors.As(err, new(usageError)); refused == mirrors {
 					t.Errorf("%q: %v", twice("1", "2"), err)
 				}
+				if usage := flag.(cli.DocGenerationFlag).GetUsage(); !mirrors && strings.Contains(usage, "commas") {
+					t.Errorf("--%s of %s is a list, but does not accumulate", flag.Names()[0], name)
+				}
 			}
 		}
 	}
