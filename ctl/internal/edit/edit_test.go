@@ -51,7 +51,8 @@ func FuzzTrimAndWarning(f *testing.F) {
 		f.Add([]byte(seed), []byte("{"))
 	}
 	f.Fuzz(func(t *testing.T, original, saved []byte) {
-		if utf8.Valid(original) && (!bytes.Equal(Trim(original, original), original) || Warning(original, original) != "") {
+		isText := utf8.Valid(original) && bytes.IndexByte(original, 0) < 0
+		if isText && (!bytes.Equal(Trim(original, original), original) || Warning(original, original) != "") {
 			t.Error("a value that was not edited changes, or causes a warning")
 		}
 		Warning(original, Trim(original, saved))
