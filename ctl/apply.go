@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -191,8 +190,10 @@ func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *pla
 	}
 	var reasons []string
 	if len(m.Conflicts) > 0 {
-		// With a later --since the whole difference is the file's, so the user must see all of it.
-		reasons = append(reasons, fmt.Sprintf("another client or an earlier apply changed %s after revision %d", guarded.Quote(slices.Concat(m.Conflicts, m.Theirs)), since))
+		reasons = append(reasons, fmt.Sprintf("another client or an earlier apply changed %s after revision %d", guarded.Quote(m.Conflicts), since))
+	}
+	if len(m.Conflicts) > 0 && len(m.Theirs) > 0 { // with a later --since, the whole difference is the file's
+		reasons = append(reasons, "overwriting would also revert "+guarded.Quote(m.Theirs))
 	}
 	if errors.Is(err, rpctypes.ErrCompacted) {
 		reasons = append(reasons, fmt.Sprintf("revision %d was compacted, so it is unknown whether keys shown as added were deleted since", since))
@@ -200,7 +201,7 @@ func (s *session) merge(f *keyfile.File, since int64, now *plan.Snapshot, p *pla
 		return err
 	}
 	if len(reasons) > 0 {
-		return fmt.Errorf("nothing was written: %s: first copy the values that you want to keep into the file, then use --since %d or --force", strings.Join(reasons, ", and "), now.Revision)
+		return fmt.Errorf("nothing was written: %s: first copy the values and deletions that you want to keep into the file, then use --since %d or --force", strings.Join(reasons, ", and "), now.Revision)
 	}
 	if len(m.Ours) == 0 && !s.isEdited(f, now.Prefix, since) { // probably a restore
 		return refuse("the file has no edits, and would only revert what changed after revision %d", since)

@@ -8,6 +8,7 @@ import (
 	"errors"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/text/unicode/norm"
 
 	"github.com/cleatd/cleat/ctl/internal/linediff"
 	"github.com/cleatd/cleat/ctl/internal/plan"
@@ -183,15 +184,18 @@ func (s *session) printDifference(change plan.Change) error {
 	return s.out.print(printable{json: d, simple: d.print})
 }
 
-const maxShownBinary = 4 << 10
-
 func (d keyDifference) print(p *printer) {
-	p.linef("%s %s", d.Kind, usertext.Printable(string(d.Key)))
+	if norm.NFC.IsNormal(d.Key) {
+		p.linef("%s %s", d.Kind, usertext.Printable(string(d.Key)))
+	} else { // it looks like another key
+		p.linef("%s %+q", d.Kind, d.Key)
+	}
 	if !linediff.IsText(d.Old) || !linediff.IsText(d.New) {
 		p.linef("  binary, from %d to %d bytes", len(d.Old), len(d.New))
-		if d.Kind != plan.Changed || max(len(d.Old), len(d.New)) > maxShownBinary {
-			return
+		if d.Kind == plan.Changed {
+			printDifferentBytes(p, d.Old, d.New)
 		}
+		return
 	}
 	// Most values have no final newline, so only a difference is worth a mention.
 	newlineDiffers := bytes.HasSuffix(d.Old, []byte("\n")) != bytes.HasSuffix(d.New, []byte("\n"))
@@ -208,5 +212,21 @@ func (d keyDifference) print(p *printer) {
 	}
 	if newlineDiffers && min(len(d.Old), len(d.New)) == 0 {
 		p.linef(`  \ newline at the end`)
+	}
+}
+
+// printDifferentBytes prints what lies between the common beginning and the common end.
+func printDifferentBytes(p *printer, before, after []byte) {
+	const shown = 1 << 10
+	start := 0
+	for ; len(before) > 0 && len(after) > 0 && before[0] == after[0]; start++ {
+		before, after = before[1:], after[1:]
+	}
+	for len(before) > 0 && len(after) > 0 && before[len(before)-1] == after[len(after)-1] {
+		before, after = before[:len(before)-1], after[:len(after)-1]
+	}
+	p.linef("  @ byte %d\n  - %+q\n  + %+q", start, before[:min(len(before), shown)], after[:min(len(after), shown)])
+	if max(len(before), len(after)) > shown {
+		p.linef("  and more, which -w json shows")
 	}
 }

@@ -103,12 +103,13 @@ func (f *File) MatchVariables(stored *File) error {
 		}
 	}
 	for i, entry := range f.Entries {
-		switch matches := names[entry.Name]; {
+		switch matches := names[variableOf(entry.Name)]; {
 		case exact[entry.Name] || len(matches) == 0:
 		case len(matches) > 1:
 			return fmt.Errorf("%s stands for both %q and %q: rename one of these keys", entry.Name, stored.Prefix+matches[0], stored.Prefix+matches[1])
 		default:
 			f.Entries[i].Name = matches[0]
+			delete(names, variableOf(entry.Name))
 		}
 	}
 	f.sort()

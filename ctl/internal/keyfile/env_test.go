@@ -61,7 +61,7 @@ func TestEnv_RoundTripsAlsoThroughAShell(t *testing.T) {
 }
 
 func TestMatchVariables_FindsTheStoredKeys(t *testing.T) {
-	f := fileOf(map[string]string{"DB_HOST": "1", "NEW": "2", "PORT": "3", "A": "4", "a": "5"})
+	f := fileOf(map[string]string{"db_host": "1", "NEW": "2", "PORT": "3", "A": "4", "a": "5"})
 	err := f.MatchVariables(fileOf(map[string]string{"db/host": "", "port": "", "PORT": "", "a": ""}))
 	if want := fileOf(map[string]string{"db/host": "1", "NEW": "2", "PORT": "3", "A": "4", "a": "5"}); err != nil || dump(f) != dump(want) {
 		t.Errorf("got %s, %v", dump(f), err)

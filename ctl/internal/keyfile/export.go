@@ -41,8 +41,8 @@ func parseExport(root *yaml.Node, text []byte) (*File, error) {
 	switch last := lineAt(text, len(text)-1); {
 	case !p.fields["keys"]:
 		return nil, errorAt(last, `the field "keys" is missing`)
-	case p.fields["end"]:
-	case p.fields["revision"] || p.fields["cluster"] && !isJSON(text): // truncated JSON is invalid
+	case p.fields["end"] && (isJSON(text) || root.Content[len(root.Content)-2].Value != "keys"): // tools may sort the fields
+	case p.fields["end"] || p.fields["revision"] || p.fields["cluster"] && !isJSON(text): // truncated JSON is invalid
 		return nil, errorAt(last, `the file seems truncated: with "cluster" or "revision", its last field must be "end: true"`)
 	case p.blank != 0:
 		return nil, errorAt(p.blank, needsEntries)

@@ -21,6 +21,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -93,12 +94,15 @@ func Read(name string, r io.Reader, nested bool) (*File, error) {
 			return flatten(root)
 		}
 		f, err := parseExport(root, text)
-		if mistake, ok := errors.AsType[*Error](err); ok && strings.HasPrefix(mistake.Reason, "unknown field") {
+		if mistake, ok := errors.AsType[*Error](err); ok && wrongField.MatchString(mistake.Reason) {
 			mistake.Reason += ", or use --nested if the file is not an export"
 		}
 		return f, err
 	})
 }
+
+// wrongField matches the errors of an application's file that was taken for an export.
+var wrongField = regexp.MustCompile(`^(unknown field|cluster|revision|"keys" needs)`)
 
 // Parse reads the form of an export: JSON if the text begins with a bracket, and otherwise YAML,
 // in UTF-8 or UTF-16. It fails with an [Error] that has the given name, or with [ErrTooLarge].

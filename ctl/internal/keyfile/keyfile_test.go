@@ -134,6 +134,7 @@ var mistakes = map[string]string{
 	"keys:\n":                             `f:1: "keys" needs`,
 	head + "  'a': c":                     `f:3: duplicate key "a", first in line 2`,
 	head + "  !!binary YQ==: c":           "f:3: duplicate key",
+	"end: true\n" + head:                  "f:3: the file seems truncated",
 	head + "keys: {}":                     "f:3: duplicate field",
 	head + "c: d":                         "f:3: unknown field",
 	head + "  c: &secret":                 "f:3: unsupported anchor",

@@ -107,8 +107,8 @@ func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error)
 	var sources []*yaml.Node
 	lines := map[string]int{}
 	for p := range slices.Chunk(mapping.Content, 2) {
-		if p[0].Tag == "!!merge" && p[1].Kind == yaml.SequenceNode {
-			sources = append(sources, p[1].Content...)
+		if list := cmp.Or(p[1].Alias, p[1]); p[0].Tag == "!!merge" && list.Kind == yaml.SequenceNode {
+			sources = append(sources, list.Content...)
 			continue
 		}
 		if p[0].Tag == "!!merge" {

@@ -31,6 +31,7 @@ var nestedFiles = map[string]string{
 	`{"encoding": {"base64": "YQ=="}}`:                           "encoding/base64=YQ==",
 	"cluster:\n  name: a\nrevision: 3\n":                         "cluster/name=a|revision=3",
 	"a: &d {x: 1, y: 2}\nb: {y: 3, <<: [*d, {x: 4, z: 5}]}\n":    "a/x=1|a/y=2|b/x=1|b/y=3|b/z=5",
+	"a: &l [{x: 1}]\nb: {<<: *l}\n":                              "a/0/x=1|b/x=1",
 	"a: &v text\nb: *v\n":                                        "a=text|b=text",
 	"# c\n%YAML 1.2\n---\na: '%YAML 1.2'\n":                      "a=%YAML 1.2",
 	`a: "\/\\/" # "\/` + "\nb: '\\/'\n\"\\/\": \\/\nc: |\n  \\/": `/=\/|a=/\/|b=\/|c=\/`,

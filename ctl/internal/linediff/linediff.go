@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/rogpeppe/go-internal/diff"
@@ -73,14 +74,14 @@ func visible(text string) string {
 
 // appearance is the same for texts that a terminal shows alike, after an operation and its margin.
 func appearance(text string) string {
+	const margin, tabWidth = 4, 8
 	var out []rune
 	for _, r := range norm.NFC.String(visible(text)) {
-		if r != '\t' {
+		if r == '\t' {
+			out = append(out, slices.Repeat([]rune{' '}, tabWidth-(margin+len(out))%tabWidth)...)
+		} else if !unicode.In(r, unicode.Variation_Selector, unicode.Other_Default_Ignorable_Code_Point) {
 			out = append(out, r)
-			continue
 		}
-		const margin, tabWidth = 4, 8
-		out = append(out, slices.Repeat([]rune{' '}, tabWidth-(margin+len(out))%tabWidth)...)
 	}
 	return string(out)
 }

@@ -47,6 +47,7 @@ func TestFormat_ShowsWhatLooksAlike(t *testing.T) {
 		{"    a", "\ta", `- "    a"|+ "\ta"`},
 		{"\u00e9", "e\u0301", `- "\u00e9"|+ "e\u0301"`},
 		{"a ", `"a "`, `- "a "|+ "\"a \""`},
+		{"a", "a\ufe0f", `- "a"|+ "a\ufe0f"`},
 		{"\xfe", "\xff", `- "\xfe"|+ "\xff"`},
 	} {
 		if got := strings.Join(Compare([]byte(c[0]), []byte(c[1]))[0].Format(), "|"); got != c[2] {
