@@ -13,17 +13,17 @@ import (
 // The comparisons replace those of text/template, which refuse an integer beside a float.
 // In JSON, the same field is 2 in one value and 0.5 in the next.
 
-// equal reports whether a equals one of the others. A missing value equals only itself.
+// equal reports whether a equals one of the others.
 func equal(a, b any, more ...any) (bool, error) {
 	x, y := reflect.ValueOf(characters(a)), reflect.ValueOf(characters(b))
 	var same bool
 	switch c, err := order(a, b); {
 	case err == nil:
 		same = c == 0
-	case a == nil || b == nil:
-		same = a == b
-	case x.Kind() != y.Kind():
+	case a != nil && b != nil && x.Kind() != y.Kind():
 		return false, err
+	case isNil(x) || isNil(y):
+		same = isNil(x) == isNil(y)
 	case !x.Comparable() || !y.Comparable():
 		return false, errors.New("lists and maps cannot be compared")
 	default:
@@ -33,6 +33,11 @@ func equal(a, b any, more ...any) (bool, error) {
 		return same, nil
 	}
 	return equal(a, more[0], more[1:]...)
+}
+
+// isNil also holds for the result of ls or gets without keys, as in text/template.
+func isNil(v reflect.Value) bool {
+	return !v.IsValid() || (v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.IsNil()
 }
 
 func unequal(a, b any) (bool, error) {

@@ -2,7 +2,13 @@
 
 package render
 
-import "testing"
+import (
+	"math"
+	"net"
+	"strings"
+	"testing"
+	"text/template"
+)
 
 const numbers = `{{$j := json "{\"two\":2,\"half\":0.5,\"float\":2.0,\"big\":9007199254740993,\"million\":1000000,\"on\":true,\"list\":[1]}"}}`
 
@@ -39,4 +45,28 @@ func TestQuoting_TakesNumbersAsTheyPrint(t *testing.T) {
 		numbers + `{{shell $j.none}}`:   "argument 1 is missing, not text",
 		numbers + `{{haproxy $j.list}}`: "argument 1 is a list, not text",
 	})
+}
+
+// Where text/template has a result, it is the oracle.
+func TestCompare_KeepsTheResultsOfTextTemplate(t *testing.T) {
+	values := []any{
+		nil, true, false, 0, -1, 2, math.MaxInt64, uint8(2), uint16(80), 0.5, 2.0, "", "2", "a", Pair{}, Pair{Key: "a"},
+		[]string(nil), []string{}, []string{"a"}, []Pair(nil), map[string]any(nil), map[string]any{}, new(net.SRV),
+	}
+	ours := functions(t.Context(), nil)
+	for _, name := range []string{"eq", "ne", "lt", "le", "gt", "ge"} {
+		text := "{{" + name + " .a .b}}"
+		builtin, own := template.Must(template.New("").Parse(text)), template.Must(template.New("").Funcs(ours).Parse(text))
+		for _, a := range values {
+			for _, b := range values {
+				var want, got strings.Builder
+				if data := map[string]any{"a": a, "b": b}; builtin.Execute(&want, data) == nil {
+					if err := own.Execute(&got, data); got.String() != want.String() {
+						t.Errorf("%s %#v %#v: %q, %v; want %s", name, a, b, &got, err, &want)
+					}
+				}
+			}
+		}
+	}
+	wantResults(t, newMemory(), map[string]string{`{{eq (ls "/none") nil}} {{ne (gets "/none/*") nil}}`: "true false"})
 }
