@@ -1968,7 +1968,8 @@ type CAHanging struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Count         int32                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"` // of the certificate that expires last
-	Renewed       int32                  `protobuf:"varint,4,opt,name=renewed,proto3" json:"renewed,omitempty"`                  // how many of them have a successor
+	Renewed       int32                  `protobuf:"varint,4,opt,name=renewed,proto3" json:"renewed,omitempty"`                  // how many of them their holders have renewed
+	Reissued      int32                  `protobuf:"varint,5,opt,name=reissued,proto3" json:"reissued,omitempty"`                // new certificates of the name that are no renewals
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2027,6 +2028,13 @@ func (x *CAHanging) GetNotAfter() *timestamppb.Timestamp {
 func (x *CAHanging) GetRenewed() int32 {
 	if x != nil {
 		return x.Renewed
+	}
+	return 0
+}
+
+func (x *CAHanging) GetReissued() int32 {
+	if x != nil {
+		return x.Reissued
 	}
 	return 0
 }
@@ -6811,12 +6819,13 @@ const file_admin_proto_rawDesc = "" +
 	"\bCAMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
 	"\x06trusts\x18\x02 \x01(\bR\x06trusts\x12\x14\n" +
-	"\x05moved\x18\x03 \x01(\bR\x05moved\"\x88\x01\n" +
+	"\x05moved\x18\x03 \x01(\bR\x05moved\"\xa4\x01\n" +
 	"\tCAHanging\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x127\n" +
 	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x18\n" +
-	"\arenewed\x18\x04 \x01(\x05R\arenewed\"O\n" +
+	"\arenewed\x18\x04 \x01(\x05R\arenewed\x12\x1a\n" +
+	"\breissued\x18\x05 \x01(\x05R\breissued\"O\n" +
 	"\x0fRotateCARequest\x12\x10\n" +
 	"\x03act\x18\x01 \x01(\tR\x03act\x12\x14\n" +
 	"\x05until\x18\x02 \x01(\tR\x05until\x12\x14\n" +

@@ -92,10 +92,13 @@ func (p *printer) rotation(r *admin.CARotation) {
 		p.linef("clients that trust only the old root will reject the new certificates: before the step \"issuing\", give them the ca.crt that cleatctl cert issue writes, which contains both roots")
 	}
 	for _, h := range r.GetHanging() {
-		if left := int(h.GetCount() - h.GetRenewed()); left > 0 {
-			p.linef("depends on the old CA: %s, %s, valid until %s", h.GetName(), english.Plural(left, "certificate", ""), h.GetNotAfter().AsTime().Format(time.RFC3339))
-		} else {
+		switch left := int(h.GetCount() - h.GetRenewed()); {
+		case left == 0:
 			p.linef("renewed: %s", h.GetName())
+		case h.GetReissued() > 0:
+			p.linef("reissued: %s, %d new for %s", h.GetName(), h.GetReissued(), english.Plural(left, "old certificate", ""))
+		default:
+			p.linef("depends on the old CA: %s, %s, valid until %s", h.GetName(), english.Plural(left, "certificate", ""), h.GetNotAfter().AsTime().Format(time.RFC3339))
 		}
 	}
 	for _, w := range r.GetWaitsFor() {
@@ -149,8 +152,8 @@ this command shows its progress. Clients that trust only the old root or only th
 one can connect at any time.
 
 The rotation finishes when all members have new certificates and no other certificate
-depends on the old CA. --finish completes it once all clients have renewed; with --force it
-cuts off the others. Existing join tokens stay valid until the end. --abort returns
+depends on the old CA. "--finish --force" ends it earlier and makes the dependent
+certificates invalid. Existing join tokens stay valid until the end. --abort returns
 to the old CA.
 
 Examples:
@@ -163,7 +166,7 @@ Examples:
 			&cli.BoolFlag{Name: "continue", Usage: "Resume a paused rotation"},
 			&cli.BoolFlag{Name: "finish", Usage: "Remove the old CA now"},
 			&cli.BoolFlag{Name: "abort", Usage: "Abort the rotation and return to the old CA"},
-			&cli.BoolFlag{Name: "force", Usage: "With --finish: remove the old CA even if clients have not renewed"},
+			&cli.BoolFlag{Name: "force", Usage: "With --finish: remove the old CA even if certificates depend on it"},
 			untilFlag(), noWaitFlag(),
 		},
 		Action: caRotate,

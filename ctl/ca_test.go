@@ -79,7 +79,7 @@ func step(step, waits string, members ...*admin.CAMember) *admin.CARotation {
 func TestCARotate_ShowsProgressUntilItWaitsForTheUser(t *testing.T) {
 	trusts, moved := &admin.CAMember{Id: 1, Trusts: true}, &admin.CAMember{Id: 1, Trusts: true, Moved: true}
 	last := step("issuing", "2 unexpired certificates hang", moved)
-	last.Hanging = []*admin.CAHanging{{Name: "alice", Count: 3, Renewed: 1, NotAfter: timestamppb.New(time.Unix(1.5e9, 0))}, {Name: "bob", Count: 1, Renewed: 1}}
+	last.Hanging = []*admin.CAHanging{{Name: "alice", Count: 3, Renewed: 1, NotAfter: timestamppb.New(time.Unix(1.5e9, 0))}, {Name: "bob", Count: 1, Renewed: 1}, {Name: "web", Count: 3, Renewed: 1, Reissued: 2}}
 	o := &fakeCA{answers: []*admin.CAStatusResponse{
 		authorityAt(step("prepared", "member 1 has not said", &admin.CAMember{Id: 1})),
 		authorityAt(step("issuing", "member 1 has no certificate", trusts)),
@@ -95,7 +95,7 @@ func TestCARotate_ShowsProgressUntilItWaitsForTheUser(t *testing.T) {
 	}
 	for _, want := range []string{
 		"root: CN=root, valid until 2033-05-18T03:33:20Z, SHA-256 d1\n", "intermediate: CN=company, valid until 2033-05-18T03:33:20Z, SHA-256 d2, private key not in the cluster\n",
-		"step: issuing (3 of 3)", "members: 1 of 1 trust both CAs, 1 have", "depends on the old CA: alice, 2 certificates, valid until 2017-07-14T02:40:00Z\nrenewed: bob\n",
+		"step: issuing (3 of 3)", "members: 1 of 1 trust both CAs, 1 have", "depends on the old CA: alice, 2 certificates, valid until 2017-07-14T02:40:00Z\nrenewed: bob\nreissued: web, 2 new for 2 old certificates\n",
 	} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("%q is not shown: %s", want, stdout)

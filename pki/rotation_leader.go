@@ -69,7 +69,7 @@ func (a *Authority) advanceRotation(ctx context.Context, schedule *renewalSchedu
 	if i.record.Rotation == nil {
 		return false, nil
 	}
-	s, err := a.caStatus(ctx, i, members, renewals{}) // a renewed certificate blocks, too
+	s, err := a.caStatus(ctx, i, members, renewals{}) // they change only the text of a blocker
 	if err != nil {
 		return false, err
 	}
@@ -130,20 +130,16 @@ func (a *Authority) publishFinalCRLs(ctx context.Context) {
 	}
 }
 
-// Finish drops the old generation now. It ignores clients' certificates that were
-// renewed, and with force all that depend on it, but never members' certificates. The
-// error is ErrRotation and says what blocks it.
+// Finish drops the old generation now. With force it ignores clients' certificates
+// that depend on it, but never members' certificates. The error is ErrRotation and
+// says what blocks it.
 func (a *Authority) Finish(ctx context.Context, members []uint64, force bool) error {
 	for {
 		if err := a.refreshCA(ctx); err != nil {
 			return err
 		}
 		i := a.ca()
-		renewed, err := a.readRenewals(ctx, i)
-		if err != nil && !force {
-			return err
-		}
-		s, err := a.caStatus(ctx, i, members, renewed)
+		s, err := a.caStatus(ctx, i, members, a.readRenewals(ctx, i))
 		if err != nil {
 			return err
 		}
@@ -154,7 +150,7 @@ func (a *Authority) Finish(ctx context.Context, members []uint64, force bool) er
 			return fmt.Errorf("%w: it is at step %q, and the new generation has not issued anything yet: let it continue, or abort it (cleatctl ca rotate --abort)", ErrRotation, s.Rotation.Step)
 		}
 		s.Rotation.PauseAt = ""
-		if n, _ := s.Rotation.notRenewed(); n == 0 || force {
+		if force {
 			s.Rotation.Dependents = nil
 		}
 		if why := s.Rotation.Blockers(); len(why) > 0 {

@@ -70,11 +70,7 @@ func (a *Authority) CAStatus(ctx context.Context, members []uint64) (CAStatus, e
 		return CAStatus{}, err
 	}
 	i := a.ca()
-	renewed, err := a.readRenewals(ctx, i)
-	if err != nil {
-		return CAStatus{}, err
-	}
-	return a.caStatus(ctx, i, members, renewed)
+	return a.caStatus(ctx, i, members, a.readRenewals(ctx, i))
 }
 
 func (a *Authority) caStatus(ctx context.Context, i *issuer, members []uint64, renewed renewals) (CAStatus, error) {
@@ -183,7 +179,14 @@ func (r *Rotation) Blockers() []string {
 	for _, id := range r.Admitted {
 		add("member %s was admitted but has not joined: start it, or revoke its token (cleatctl token list)", hexid.Padded(id))
 	}
-	if n, last := r.notRenewed(); n > 0 {
+	n, last := 0, time.Time{}
+	for _, h := range r.Dependents {
+		left := max(h.Count-h.Renewed-h.Reissued, 0)
+		if n += left; left > 0 && h.NotAfter.After(last) {
+			last = h.NotAfter
+		}
+	}
+	if n > 0 {
 		count := fmt.Sprintf("%d unexpired certificates depend", n)
 		if n == 1 {
 			count = "1 unexpired certificate depends"
@@ -191,7 +194,7 @@ func (r *Rotation) Blockers() []string {
 		add("%s on the old generation, the last until %s: replace each (cleatctl renew --force, cert issue --force, or another login), or invalidate them (cleatctl ca rotate --finish --force)",
 			count, profile.FormatTime(last))
 	} else if len(r.Dependents) > 0 {
-		add("every client has a new certificate: once they use it, with the new ca.crt, run cleatctl ca rotate --finish")
+		add("every name has new certificates: once all machines use them and the new ca.crt, invalidate the old ones (cleatctl ca rotate --finish --force)")
 	}
 	return waits
 }
@@ -201,12 +204,13 @@ func (r *Rotation) Blockers() []string {
 type DependentCertificates struct {
 	Name     string
 	Count    int
-	Renewed  int       // how many of them have a successor
+	Renewed  int       // how many of them their holders have renewed
+	Reissued int       // new certificates of the name that are no renewals
 	NotAfter time.Time // of the last one
 }
 
 // dependentCertificates returns the valid certificates of the old generation, sorted
-// by name, with the names that have renewed all of theirs last. Members' certificates
+// by name, with the reissued and then the renewed names last. Members' certificates
 // are not included, since members renew and confirm theirs.
 func (a *Authority) dependentCertificates(ctx context.Context, i *issuer, renewed renewals) ([]DependentCertificates, error) {
 	items, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
@@ -238,13 +242,10 @@ func (a *Authority) dependentCertificates(ctx context.Context, i *issuer, renewe
 	}
 	var out []DependentCertificates
 	for name, certs := range old {
-		last := slices.MaxFunc(certs, func(x, y *x509.Certificate) int { return x.NotAfter.Compare(y.NotAfter) })
-		out = append(out, DependentCertificates{
-			Name: name, Count: len(certs), Renewed: renewed.count(certs, current[name], i.record.Rotation.Reverting), NotAfter: last.NotAfter,
-		})
+		out = append(out, renewed.count(name, certs, current[name], i.record.Rotation.Reverting))
 	}
 	slices.SortFunc(out, func(x, y DependentCertificates) int {
-		return cmp.Or(x.Renewed/x.Count-y.Renewed/y.Count, cmp.Compare(x.Name, y.Name))
+		return cmp.Or(x.Renewed/x.Count-y.Renewed/y.Count, min(x.Reissued, 1)-min(y.Reissued, 1), cmp.Compare(x.Name, y.Name))
 	})
 	return out, nil
 }

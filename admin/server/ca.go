@@ -108,7 +108,9 @@ func rotationOf(r *pki.Rotation) *admin.CARotation {
 		out.Members = append(out.Members, &admin.CAMember{Id: m.ID, Trusts: m.TrustsBoth, Moved: m.Renewed})
 	}
 	for _, h := range r.Dependents[:min(len(r.Dependents), maxDependents)] {
-		out.Hanging = append(out.Hanging, &admin.CAHanging{Name: h.Name, Count: int32(h.Count), Renewed: int32(h.Renewed), NotAfter: timestamppb.New(h.NotAfter)})
+		out.Hanging = append(out.Hanging, &admin.CAHanging{
+			Name: h.Name, Count: int32(h.Count), Renewed: int32(h.Renewed), Reissued: int32(h.Reissued), NotAfter: timestamppb.New(h.NotAfter),
+		})
 	}
 	return out
 }
