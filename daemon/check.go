@@ -9,15 +9,10 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-
-	"golang.org/x/sys/unix"
+	"time"
 
 	"github.com/cleatd/cleat/api/accesslog"
 	"github.com/cleatd/cleat/daemon/internal/credential"
@@ -54,19 +49,11 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	if dir.IsAgent() || dir.IsNew() && join.HasAgentToken() {
 		return c, found.ErrorOrNil()
 	}
-	joins := dir.IsNew() && !dir.JoinPending()
-	if joins {
+	if dir.IsNew() && !dir.JoinPending() {
 		_, err := credential.ReadJoin(&c)
 		add(err)
 	}
-	asOwner(c.DataDir, func() {
-		add(checkMember(&c)...)
-		add(checkClusterToken(&c))
-		if joins && len(c.Join) > 0 && c.TokenFile != "" {
-			_, err := credential.JoinToken(&c, c.Join)
-			add(err)
-		}
-	})
+	add(append(checkMember(&c), checkAccessLog(&c), checkClusterToken(&c))...)
 	return c, found.ErrorOrNil()
 }
 
@@ -74,7 +61,10 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 // settings on this machine. Check, the start and a reload all call it.
 func checkMember(c *settings.Config) []error {
 	_, tokens := parseAuthToken(c)
-	errs := []error{tokens, checkAccessLog(c)}
+	errs := []error{tokens}
+	if c.CertTTL > pki.MaxTTL {
+		errs = append(errs, fmt.Errorf("%w: cert-ttl: %v is more than %dd", ErrConfig, c.CertTTL, pki.MaxTTL/(24*time.Hour)))
+	}
 	if host, _, _ := net.SplitHostPort(c.ListenClient); host != "" {
 		if err := pki.CheckHosts("localhost", host); err != nil {
 			errs = append(errs, datadir.SettingError("listen-client", fmt.Errorf("%w; the host is part of this member's certificate", err)))
@@ -86,6 +76,7 @@ func checkMember(c *settings.Config) []error {
 	return errs
 }
 
+// checkAccessLog is not in checkMember: it predicts, while a start and a reload open the log.
 func checkAccessLog(c *settings.Config) error {
 	if c.AuditLog != accesslog.Journal && !filepath.IsAbs(c.AuditLog) {
 		return nil // there is none, or Validate reports it
@@ -108,32 +99,6 @@ func checkClusterToken(c *settings.Config) error {
 	}
 	_, err := credential.ClusterToken(c)
 	return err
-}
-
-// asOwner runs check with the file permissions of the member's user, if the caller is
-// root: root can read a token file that the member cannot.
-func asOwner(dataDir string, check func()) {
-	var owner unix.Stat_t
-	if os.Geteuid() != 0 || unix.Stat(filepath.Join(dataDir, "member.json"), &owner) != nil && unix.Stat(dataDir, &owner) != nil || owner.Uid == 0 {
-		check()
-		return
-	}
-	groups := []int{int(owner.Gid)}
-	if u, err := user.LookupId(fmt.Sprint(owner.Uid)); err == nil {
-		ids, _ := u.GroupIds() // the directory's group remains
-		for _, id := range ids {
-			if n, err := strconv.Atoi(id); err == nil {
-				groups = append(groups, n)
-			}
-		}
-	}
-	var done sync.WaitGroup
-	done.Go(func() {
-		runtime.LockOSThread()                                                                           // the calls change only this thread, which exits with the goroutine
-		_ = errors.Join(unix.Setgroups(groups), unix.Setfsgid(groups[0]), unix.Setfsuid(int(owner.Uid))) // otherwise it checks as root
-		check()
-	})
-	done.Wait()
 }
 
 // CheckEtcdVariables refuses a first start that would found a cluster although etcd's

@@ -3,7 +3,6 @@
 package daemon
 
 import (
-	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
@@ -90,12 +89,12 @@ func TestCheck_FirstStart(t *testing.T) {
 // Check must refuse what the start refuses, with the same reason.
 func TestCheck_AgreesWithTheStart(t *testing.T) {
 	for name, c := range map[string]struct {
-		files []string // below DIR
+		files []string // below DIR, each with a join token; "blank" has an empty line
 		flags string
 		want  string // empty: both accept it
 	}{
 		"the longest cert-ttl":           {flags: "cert-ttl=366d"},
-		"a longer cert-ttl":              {flags: "cert-ttl=367d", want: "8808h0m0s is not between 1s and"},
+		"a longer cert-ttl":              {flags: "cert-ttl=367d", want: "cert-ttl: 8808h0m0s is more than 366d"},
 		"an access log in data-dir":      {flags: "access-log=DIR/data/access.log"},
 		"an access log without a folder": {flags: "access-log=DIR/none/access.log", want: "access-log: open DIR/none/access.log: no such file"},
 		"a folder as the access log":     {flags: "access-log=DIR", want: "is a directory"},
@@ -106,13 +105,19 @@ func TestCheck_AgreesWithTheStart(t *testing.T) {
 		"a join token without join":      {files: []string{"token"}, flags: "token-file=DIR/token", want: "needs the setting join"},
 		"a credential without join":      {files: []string{"credentials/join-token"}, want: "needs the setting join"},
 		"a founder without a token":      {flags: "token-file=DIR/token"},
+		"a founder with a blank token":   {files: []string{"blank"}, flags: "token-file=DIR/blank"},
+		"a founder with a folder for it": {flags: "token-file=DIR"}, // as Docker mounts a missing file
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := shortDir(t)
 			t.Setenv("CREDENTIALS_DIRECTORY", filepath.Join(dir, "credentials"))
 			for _, file := range c.files {
 				must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, file)), 0o700))
-				write(t, filepath.Join(dir, file), "{}")
+				text := "cleat1" + strings.Repeat("."+strings.Repeat("A", 43), 2)
+				if file == "blank" {
+					text = "\n"
+				}
+				write(t, filepath.Join(dir, file), text)
 			}
 			flags := map[string]string{}
 			for _, flag := range strings.Fields("data-dir=DIR/data socket=DIR/s listen-client=127.0.0.1:0 reserve-bytes=0 " + c.flags) {
@@ -146,25 +151,13 @@ func TestCheck_BesideARunningMember(t *testing.T) {
 	}
 }
 
-func TestCheck_RootHasThePermissionsOfTheMember(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can act as another user")
-	}
-	const member = 54321
-	dir := shortDir(t)
-	data, token, log := filepath.Join(dir, "data"), filepath.Join(dir, "token"), filepath.Join(dir, "access.log")
-	mkdir(t, data)
-	must(t, os.Chmod(dir, 0o755), os.Chown(data, member, member), os.WriteFile(token, []byte(rand.Text()+rand.Text()), 0o600), os.WriteFile(log, nil, 0o600))
-	for setting, file := range map[string]string{"cluster-token-file": token, "access-log": log} {
-		flags := map[string]string{"data-dir": data, setting: file}
-		if _, err := Check("", nil, flags); err == nil || !strings.Contains(err.Error(), setting+": open "+file+": permission denied") {
-			t.Errorf("%s of root: %v", setting, err)
-		}
-		must(t, os.Chown(file, member, member))
-		if _, err := Check("", nil, flags); err != nil {
-			t.Errorf("%s of the member: %v", setting, err)
-		}
-	}
+// A fleet may give members and agents one file, and an agent does not use cert-ttl.
+func TestCheck_AgentIgnoresTheLimitsOfAMember(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("CREDENTIALS_DIRECTORY", dir)
+	write(t, filepath.Join(dir, "agent-token"), "token")
+	_, err := Check("", nil, map[string]string{"data-dir": filepath.Join(dir, "data"), "join": "a:1", "cert-ttl": "730d"})
+	must(t, err)
 }
 
 func writeConfig(t *testing.T, text string) string {

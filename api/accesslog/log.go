@@ -82,9 +82,9 @@ func Check(where string) error {
 		}
 		return nil
 	}
-	err := unix.Faccessat(unix.AT_FDCWD, where, unix.W_OK, unix.AT_EACCESS)
+	err := unix.Access(where, unix.W_OK) // not AT_EACCESS, whose emulation before Linux 5.8 ignores ACLs
 	if errors.Is(err, os.ErrNotExist) {
-		err = unix.Faccessat(unix.AT_FDCWD, filepath.Dir(where), unix.W_OK, unix.AT_EACCESS)
+		err = unix.Access(filepath.Dir(where), unix.W_OK)
 	} else if info, _ := os.Stat(where); info != nil && info.IsDir() {
 		err = syscall.EISDIR
 	}

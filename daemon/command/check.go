@@ -26,8 +26,8 @@ func checkCommand() *cli.Command {
 		Description: `Reads the configuration file, variables and flags as cleatd does, and prints one
 line for each problem, with its source and what to write instead. The exit code
 is 2 if there is any. The command starts nothing and writes nothing. Like
-cleatd, it reads a file only if --config or CLEATD_CONFIG names one. Run as root,
-it checks the files that the settings name as the owner of the data directory.
+cleatd, it reads a file only if --config or CLEATD_CONFIG names one. Run it as the
+member's user to check the permissions of the files that the settings name.
 It does not try to listen; cleatctl doctor checks the ports.
 
 Example:

@@ -164,7 +164,7 @@ func (c *Config) problems() (found Problems) {
 	check(c.WatchProgressInterval < 100*time.Millisecond, "watch-progress-interval", "%v is less than 100ms", c.WatchProgressInterval)
 	check(c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute, "election-timeout", "%v is not between 50ms and 1m", c.ElectionTimeout)
 	check(c.HashInterval < 0, "hash-interval", "%v is negative", c.HashInterval)
-	check(c.CertTTL < time.Second || c.CertTTL > pki.MaxTTL, "cert-ttl", "%v is not between 1s and %dd", c.CertTTL, pki.MaxTTL/(24*time.Hour))
+	check(c.CertTTL < time.Second, "cert-ttl", "%v is less than 1s", c.CertTTL) // only a member has an upper limit
 	check(c.RaftLog != "wal" && c.RaftLog != "boltdb", "raft-log", "%q is neither wal nor boltdb", c.RaftLog)
 	check(c.AuthTokenTTL < 1 || c.AuthTokenTTL > 365*24*60*60, "auth-token-ttl", "%d is not between 1 and 31536000 seconds", c.AuthTokenTTL)
 	check(c.BcryptCost < auth.MinCost || c.BcryptCost > auth.MaxCost, "bcrypt-cost", "%d is not between %d and %d", c.BcryptCost, auth.MinCost, auth.MaxCost)

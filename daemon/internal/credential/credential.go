@@ -161,12 +161,11 @@ func ReadJoin(c *settings.Config) (j Join, err error) {
 		return j, err
 	}
 	if len(j.Addresses) == 0 {
-		path, _ := Path(tokenCredential) // JoinAddresses has reported an error
-		path = cmp.Or(c.TokenFile, path)
-		if info, err := os.Stat(path); err != nil || info.Size() == 0 {
-			return j, nil
+		if _, err := JoinToken(c, nil); err != nil {
+			return j, nil // a template may give the founder a blank file or a placeholder
 		}
-		return j, fmt.Errorf("%w: the join token in %s needs the setting join, or the credential join, with HOST:2380 of a member; to found a new cluster, remove the token", settings.ErrConfig, path)
+		return j, fmt.Errorf("%w: the join token in %s needs the setting join, or the credential join, with HOST:2380 of a member; to found a new cluster, remove the token",
+			settings.ErrConfig, cmp.Or(c.TokenFile, "the credential "+tokenCredential))
 	}
 	if c.TokenFile == "" {
 		if t, err := ClusterToken(c); !errors.Is(err, ErrNoClusterToken) {
