@@ -74,6 +74,8 @@ func TestRemove_OnlyAConfirmedPurgeDeletesData(t *testing.T) {
 		}
 
 		m.run("dpkg", "-P", "cleat") // nobody is asked
+		// A cleanup script leaves its yes behind if there is nothing to purge.
+		m.sh("echo cleat cleat/purge-data boolean true | debconf-set-selections")
 		m.installDeb(newestPackages)
 		m.purgeAndAnswer("no")
 		m.installDeb(newestPackages)
