@@ -238,7 +238,7 @@ func TestExit_UsageErrorsAreCodeTwoAndOneLine(t *testing.T) {
 				t.Errorf("exit code %d, want 2", got)
 			}
 			// A first start has already created its data directory, and some cases override a flag.
-			said := regexp.MustCompile(`^time=\S+ level=\w+ msg="(data directory created|flags are repeated).*\n`).ReplaceAllString(p.said(), "")
+			said := regexp.MustCompile(`^time=\S+ level=\w+ msg="(data directory created|only the last value).*\n`).ReplaceAllString(p.said(), "")
 			if !strings.HasPrefix(said, "cleatd: ") || !strings.Contains(said, c.want) ||
 				strings.Count(said, "\n") != 1 || !strings.HasSuffix(said, "\n") {
 				t.Errorf("standard error %q, want one line with %q", said, c.want)

@@ -38,8 +38,12 @@ func (b Build) Main(args []string, stderr io.Writer) int {
 	signal.Ignore(syscall.SIGPIPE) // or a write to standard error kills the process once its reader has exited
 	syscall.Umask(0o077)           // for the files that libraries create
 	app := b.App()
-	args, overridden := mergeRepeated(argumentsLast(commandFirst(app, args)))
-	app.Metadata = map[string]any{overriddenKey: overridden}
+	args = argumentsLast(commandFirst(app, args))
+	overridden := overriddenFlags(args)
+	app.Metadata = map[string]any{overriddenKey: overridden} // a member waits for its own logger, which never blocks
+	if len(overridden) > 0 && app.Command(args[1]) != nil {
+		fmt.Fprintf(stderr, "%s%s: %s; %s\n", warningPrefix, strings.Join(overridden, ", "), repeatWarning, repeatAdvice)
+	}
 	err := app.RunContext(ctx, args)
 	if err == nil {
 		return 0
@@ -56,7 +60,7 @@ func (b Build) App() *cli.App {
 	return &cli.App{
 		Name: "cleatd", Usage: "run a member of a cleat cluster",
 		Version:         fmt.Sprintf("%s (commit %s, %s)", b.Version, b.Commit, runtime.Version()),
-		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: prepare, Action: b.run,
+		HideHelpCommand: true, ArgsUsage: " ", Flags: flags(), Before: disableCoreDumps, Action: b.run,
 		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand()},
 		OnUsageError: usageError,
 	}
@@ -89,11 +93,10 @@ func commandFirst(app *cli.App, args []string) []string {
 // switches are the flags without a value.
 var switches = []string{compactFlag, skipHashFlag, jsonFlag, forceFlag, "help", "h", "version", "v"}
 
-// mergeRepeated makes the values of a list setting accumulate; an empty one clears it. Of
-// other flags the last value counts, as in etcd: units and charts append overrides, and
-// a refusal would keep the member down. It returns these flags for logOverridden.
-func mergeRepeated(args []string) (merged, overridden []string) {
-	merged, values := slices.Clone(args), map[string]string{}
+// overriddenFlags returns the flags that are repeated with another value. The last one
+// counts, as in etcd and also for lists: units and charts append overrides.
+func overriddenFlags(args []string) (overridden []string) {
+	values := map[string]string{}
 	for i := 1; i < len(args) && args[i] != "--"; i++ {
 		name, value, attached := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		if !strings.HasPrefix(args[i], "-") || slices.Contains(switches, name) || !attached && i+1 == len(args) {
@@ -103,35 +106,25 @@ func mergeRepeated(args []string) (merged, overridden []string) {
 			i++
 			value = args[i]
 		}
-		isList := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name && s.TOML(new(settings.Config)) == "[]" })
-		switch before, repeated := values[name]; {
-		case isList && before != "" && value != "":
-			merged[i], value = strings.TrimSuffix(args[i], value)+before+","+value, before+","+value
-		case repeated && before != "" && before != value:
+		if before := values[name]; before != "" && before != value && !slices.Contains(overridden, "--"+name) {
 			overridden = append(overridden, "--"+name)
 		}
 		values[name] = value
 	}
-	return merged, overridden
+	return overridden
 }
 
-const overriddenKey = "overridden"
+const (
+	overriddenKey = "overridden"
+	repeatWarning = "only the last value of a repeated flag is used"
+	repeatAdvice  = "pass it once, with commas between the items of a list"
+)
 
-func logOverridden(c *cli.Context, log *slog.Logger) {
-	if flags, _ := c.App.Metadata[overriddenKey].([]string); len(flags) > 0 {
-		log.Warn("flags are repeated: only the last value of each is used", "flags", flags)
-	}
-}
-
-// prepare runs before every command. It disables core dumps for all, because restore
-// has the cluster key in memory too.
-func prepare(c *cli.Context) error {
-	log := daemon.NewLogger(os.Stderr, new(slog.LevelVar))
+// disableCoreDumps runs before every command, because restore has the cluster
+// key in memory too.
+func disableCoreDumps(*cli.Context) error {
 	if err := daemon.DisableCoreDumps(); err != nil {
-		log.Warn("cannot disable core dumps, which may contain private keys", "cause", err)
-	}
-	if c.Args().Present() { // a member waits for its own logger, which never blocks
-		logOverridden(c, log)
+		daemon.NewLogger(os.Stderr, new(slog.LevelVar)).Warn("cannot disable core dumps, which may contain private keys", "cause", err)
 	}
 	return nil
 }

@@ -84,51 +84,35 @@ func TestCommands_TakeFlagsThatStandBeforeThem(t *testing.T) {
 	}
 }
 
-func TestFlags_RepeatedValueIsKeptOrReported(t *testing.T) {
-	lists := []string{"join", "access-log-rules", "audit-log-rules", "acme-names", "acme-allow", "acme-deny"}
+func TestFlags_EveryOverriddenValueIsReported(t *testing.T) {
 	app := Build{}.App()
 	for _, command := range append(app.Commands, &cli.Command{Flags: app.Flags}) {
 		for _, f := range command.Flags {
-			name := f.Names()[0]
-			if takesValue := f.(cli.DocGenerationFlag).TakesValue(); takesValue == slices.Contains(switches, name) {
+			name, takesValue := f.Names()[0], f.(cli.DocGenerationFlag).TakesValue()
+			if takesValue == slices.Contains(switches, name) {
 				t.Errorf("switches is wrong about --%s", name)
-			} else if !takesValue {
-				continue
 			}
 			line := strings.Fields("cleatd " + command.Name + " --" + name + " a --json -" + name + "=b --" + name + " c")
-			merged, overridden := mergeRepeated(line)
-			want, reported := "c", true
-			if slices.Contains(lists, name) {
-				want, reported = "a,b,c", false
+			if got := overriddenFlags(line); takesValue && !slices.Equal(got, []string{"--" + name}) {
+				t.Errorf("%q overrides %q", line, got)
 			}
-			if merged[len(merged)-1] != want || slices.Contains(overridden, "--"+name) != reported {
-				t.Errorf("%q is %q, overridden: %q", line, merged, overridden)
-			}
+		}
+	}
+	for _, line := range []string{"--name a --name=a", "--name --name --socket --name", "restore --join a -- --join b", "--join a --join"} {
+		if got := overriddenFlags(strings.Fields("cleatd " + line)); got != nil {
+			t.Errorf("%s overrides %q", line, got)
 		}
 	}
 }
 
-func TestFlags_RepeatsThatLeaveTheLineAsItIs(t *testing.T) {
-	for line, want := range map[string]string{
-		"--name a --name=a": "", "--name --name --socket --name": "", "restore --join a -- --join b": "", "--join a --join": "",
-		"--join a --join= --join b": "--join",
-	} {
-		args := strings.Fields("cleatd " + line)
-		if merged, overridden := mergeRepeated(args); !slices.Equal(merged, args) || strings.Join(overridden, " ") != want {
-			t.Errorf("%s is %q, overridden: %q", line, merged, overridden)
-		}
+// Accumulating would widen a list of permitted names that a later flag has narrowed.
+func TestFlags_RepeatedListKeepsItsLastValue(t *testing.T) {
+	var stderr strings.Builder
+	if code := (Build{}).Main([]string{"cleatd", "check", "--data-dir", t.TempDir(), "--acme-allow", "no network", "--acme-allow", "10.0.0.0/8"}, &stderr); code != 0 {
+		t.Errorf("exit code %d: %s", code, &stderr)
 	}
-}
-
-func FuzzMergeRepeated(f *testing.F) {
-	f.Add("--join a -join=b --json --name")
-	f.Fuzz(func(t *testing.T, line string) {
-		args := strings.Split("cleatd "+line, " ")
-		merged, _ := mergeRepeated(args)
-		for i, arg := range args {
-			if _, value, _ := strings.Cut(arg, "="); !strings.HasSuffix(merged[i], value) {
-				t.Errorf("%q has become %q", arg, merged[i])
-			}
-		}
-	})
+	// cleatctl doctor takes any other line for the reason why the settings are rejected.
+	if !strings.HasPrefix(stderr.String(), warningPrefix+"--acme-allow: only the last value of a repeated flag is used; ") {
+		t.Errorf("standard error: %q", &stderr)
+	}
 }

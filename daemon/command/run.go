@@ -112,7 +112,9 @@ func (b Build) run(c *cli.Context) error {
 	o.Logger = slog.New(logqueue.Wrap(o.Logger.Handler())) // Open would, but other lines come first
 	log := o.Logger
 	redirectLibraries(log)
-	logOverridden(c, log)
+	if flags, _ := c.App.Metadata[overriddenKey].([]string); len(flags) > 0 {
+		log.Warn(repeatWarning, "flags", flags, "advice", repeatAdvice)
+	}
 	logUnknownVariables(log, os.Environ())
 	if err := daemon.CheckEtcdVariables(&config, os.Environ()); err != nil {
 		return err
