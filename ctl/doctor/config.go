@@ -81,22 +81,23 @@ func (e *examination) configurationWarnings(printed, check string) (problems []s
 	return problems
 }
 
-// configFile returns "" if cleatd reads no file.
+// configFile returns "" if cleatd reads no file. The last flag overrides the others.
 func configFile(args, environ []string) string {
-	at := slices.IndexFunc(args, func(a string) bool { return strings.HasPrefix(a, "--config") })
-	if at < 0 {
-		for _, pair := range environ {
-			if path, is := strings.CutPrefix(pair, "CLEATD_CONFIG="); is {
-				return path
+	for at, arg := range slices.Backward(args) {
+		if strings.HasPrefix(arg, "--config") {
+			_, path, attached := strings.Cut(arg, "=")
+			if !attached && at+1 < len(args) {
+				path = args[at+1]
 			}
+			return path
 		}
-		return ""
 	}
-	_, path, attached := strings.Cut(args[at], "=")
-	if !attached && at+1 < len(args) {
-		path = args[at+1]
+	for _, pair := range environ {
+		if path, is := strings.CutPrefix(pair, "CLEATD_CONFIG="); is {
+			return path
+		}
 	}
-	return path
+	return ""
 }
 
 func (e *examination) configFileMode(path string) {

@@ -38,3 +38,9 @@ func TestConfigFile_FlagOverridesVariable(t *testing.T) {
 		}
 	}
 }
+
+func TestConfigFile_IsTheLastOneAsInCleatd(t *testing.T) {
+	if got := configFile([]string{"--config", "/a", "--name=n", "--config=/b"}, nil); got != "/b" {
+		t.Errorf("%q, want /b", got)
+	}
+}
