@@ -4,6 +4,7 @@ package ctl
 
 import (
 	"flag"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -129,6 +130,7 @@ func reorder(app *cli.App, args []string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	noteOverriddenCluster(app.ErrWriter, line.flags)
 	return append(append(args[:1:1], placed...), placeArguments(levels, words, line)...), nil
 }
 
@@ -261,11 +263,19 @@ func takesOneValue(levels []level, name string) bool {
 		return false
 	}
 	declared := levels[len(levels)-1].flags[name]
-	switch declared.(type) {
-	case *cli.StringSliceFlag, *cli.GenericFlag:
-		return false
+	_, isList := declared.(*cli.StringSliceFlag)
+	return !isList && takesValue(declared)
+}
+
+// noteOverriddenCluster says which of several clusters the command uses. The global flags
+// that etcdctl has too are overridden silently, as they are there.
+func noteOverriddenCluster(stderr io.Writer, flags []givenFlag) {
+	for _, name := range []string{"context", "socket"} {
+		given := slices.DeleteFunc(slices.Clone(flags), func(f givenFlag) bool { return f.name != name })
+		if slices.ContainsFunc(given, func(f givenFlag) bool { return f.value != given[0].value }) {
+			fmt.Fprintf(stderr, "cleatctl: --%s is repeated: only the last value, %q, is used\n", name, given[len(given)-1].value)
+		}
 	}
-	return takesValue(declared)
 }
 
 // checkVersionFlag refuses what people type for "verbose", "invert" or a key's version.

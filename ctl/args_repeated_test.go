@@ -32,10 +32,6 @@ func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
 				if got := run(t, twice("1,2", "3")); !strings.Contains(got, flag.Names()[0]+":1,2 3]") {
 					t.Errorf("%q means %s", twice("1,2", "3"), got)
 				}
-			case *cli.GenericFlag:
-				if err != nil {
-					t.Errorf("%q: %v", twice("1", "2"), err)
-				}
 			default:
 				mirrors := slices.Contains(etcdctlCommands, words[0])
 				if refused := errors.As(err, new(usageError)); refused == mirrors {
@@ -81,5 +77,18 @@ func TestFlags_RepeatedServersAreAllInTheToken(t *testing.T) {
 	}
 	if err := app.Run(strings.Fields("cleatctl token step --server a,b --server c")); err != nil || !slices.Equal(got, []string{"a", "b", "c"}) {
 		t.Errorf("%q, %v", got, err)
+	}
+}
+
+func TestFlags_OverriddenClusterIsReported(t *testing.T) {
+	for line, want := range map[string]string{
+		"--context a version --context b":            `cleatctl: --context is repeated: only the last value, "b", is used` + "\n",
+		"--socket a --socket=b version --socket a":   `cleatctl: --socket is repeated: only the last value, "a", is used` + "\n",
+		"--socket a version --socket a":              "",
+		"--user a:secret version --user b -w=simple": "",
+	} {
+		if code, _, stderr := cleatctl(t, strings.Fields(line)...); code != exitOK || stderr != want {
+			t.Errorf("%s: exit code %d, %q, want %q", line, code, stderr, want)
+		}
 	}
 }
