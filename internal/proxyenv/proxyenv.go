@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package proxyenv names the proxy of HTTPS_PROXY in connection errors. gRPC and net/http
+// Package proxyenv names HTTPS_PROXY in connection errors. gRPC and net/http
 // use it, and neither says so. Packages ctl and client call it.
 package proxyenv
 
@@ -11,13 +11,14 @@ import (
 	"golang.org/x/net/http/httpproxy"
 )
 
-// Explain adds the proxy to the error of a connection to address, a HOST:PORT. It
-// returns err if the environment sets no proxy for that address.
+// Explain adds the variable to the error of a connection to address, a HOST:PORT. It
+// returns err if the environment sets no proxy for that address. It omits the value: a
+// password with an unescaped # or / is parsed as a part of the host.
 func Explain(address string, err error) error {
 	target := &url.URL{Scheme: "https", Host: address}
 	proxy, _ := httpproxy.FromEnvironment().ProxyFunc()(target) // it fails only for http
 	if proxy == nil {
 		return err
 	}
-	return fmt.Errorf("%w; HTTPS_PROXY sends this connection through the proxy %s: to connect directly, add %s to NO_PROXY", err, proxy.Host, target.Hostname())
+	return fmt.Errorf("%w; HTTPS_PROXY sends this connection through a proxy: to connect directly, add %s to NO_PROXY", err, target.Hostname())
 }
