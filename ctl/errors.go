@@ -101,7 +101,7 @@ var hints = []struct {
 	{rpctypes.ErrKeyNotFound, "--ignore-value and --ignore-lease need an existing key"},
 	{rpctypes.ErrLeaseProvided, "omit --lease or --ignore-lease"},
 	{rpctypes.ErrNoSpace, "if the store takes the space, delete keys and compact (cleatctl del PREFIX --prefix --compact); " +
-		"otherwise remove other files, or enlarge the disk or quota; reads and small deletes still work"},
+		"otherwise remove files outside the data directory, or enlarge the disk or quota; reads and small deletes still work"},
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},
 	{rpctypes.ErrRequestTooLarge, "send smaller requests, or raise max-request-bytes on all members"},
 	{rpctypes.ErrDuplicateKey, "a transaction can put each key only once"},

@@ -142,7 +142,7 @@ func (f *Findings) member(s *admin.StatusResponse, m *admin.MemberStatus, now ti
 	f.space(name, own)
 	catchUp := "free space on its disk, or delete keys and compact through another member; it then catches up by itself"
 	if filledByOthers(&admin.StatusResponse{Database: cluster.Member(s, s.GetRaft().GetLeader()).GetStatus().GetDatabase(), Space: own.GetSpace()}) {
-		catchUp = "remove other files from its disk, or enlarge it; it then catches up by itself" // what it lacks is small too
+		catchUp = freeDisk + "; it then catches up by itself" // what it lacks is small too
 	}
 	switch disk := own.GetSpace(); {
 	case disk.GetStalled():
@@ -352,7 +352,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 	slices.Sort(short)
 	fix := "delete keys and compact (cleatctl del, cleatctl compaction), or free space on those disks; writes then resume by themselves"
 	if FilledByOthers(s) != "" {
-		fix = "remove other files from those disks, or enlarge them; writes then resume by themselves"
+		fix = freeDisk + "; writes then resume by themselves"
 	}
 	if down > 0 {
 		fix = "start the members that are down, or " + fix

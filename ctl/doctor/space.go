@@ -12,10 +12,13 @@ import (
 	"github.com/cleatd/cleat/ctl/cluster"
 )
 
+// freeDisk excludes the data directory, where the raft log is larger than a small store.
+const freeDisk = "remove files outside the data directory, or enlarge the disk"
+
 // SpaceAdvice says how to free the disk of the member with this status.
 func SpaceAdvice(own *admin.StatusResponse) string {
 	if filledByOthers(own) {
-		return fmt.Sprintf("remove other files from the disk, or enlarge it: the store takes only %s", humanize.Bytes(uint64(own.GetDatabase().GetSize())))
+		return fmt.Sprintf("%s: the store takes only %s", freeDisk, humanize.Bytes(uint64(own.GetDatabase().GetSize())))
 	}
 	return "delete keys and compact, or enlarge the disk"
 }

@@ -23,7 +23,7 @@ func TestSpace_AdvisesDeletingOnlyIfThatFreesEnough(t *testing.T) {
 				t.Errorf("a store of %d bytes: %v, %q", size, found, FilledByOthers(s))
 			}
 			for _, f := range found {
-				if strings.Contains(fmt.Sprint(f), "delete keys") != helps {
+				if strings.Contains(fmt.Sprint(f), "delete keys") != helps || strings.Contains(fmt.Sprint(f), "outside the data directory") == helps {
 					t.Errorf("a store of %d bytes: %v", size, f)
 				}
 			}

@@ -94,7 +94,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "cleat member {{ $labels.server_id }} is out of space: puts are refused."
-          description: "cleatctl status says whether to remove other files from its disk, or to delete keys and compact. The alarm then clears by itself."
+          description: "cleatctl status says whether to remove files outside its data directory, or to delete keys and compact. The alarm then clears by itself."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"
       - alert: CleatDiskLow
         expr: cleat_disk_free_bytes{job="cleat"} < 2 * cleat_disk_reserve_bytes{job="cleat"}

@@ -222,7 +222,7 @@ tests:
         alertname: CleatNoSpace
         exp_alerts:
           - exp_labels: {job: cleat, server_id: "7", severity: critical}
-            exp_annotations: {summary: "cleat member 7 is out of space: puts are refused.", description: "cleatctl status says whether to remove other files from its disk, or to delete keys and compact. The alarm then clears by itself.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"}
+            exp_annotations: {summary: "cleat member 7 is out of space: puts are refused.", description: "cleatctl status says whether to remove files outside its data directory, or to delete keys and compact. The alarm then clears by itself.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"}
       - eval_time: 50m
         alertname: CleatDiskLow
         exp_alerts:
