@@ -82,6 +82,11 @@ func TestTexts_WrongNamesAreDetected(t *testing.T) {
 			t.Errorf("%q passes", wrong.text)
 		}
 	}
+	for _, page := range []string{"`kubectl exec pod -- cleatctl repair`", "```\n$ cleatctl logs\n```", "`get --overwrite`"} {
+		if !slices.ContainsFunc(pageTexts("", page), func(each text) bool { return len(p.check(each)) > 0 }) {
+			t.Errorf("%q passes", page)
+		}
+	}
 }
 
 // programs are cleatctl and cleatd by their names.
@@ -96,7 +101,7 @@ func newPrograms() programs {
 }
 
 func (p programs) check(t text) (problems []string) {
-	joined := foreignText.ReplaceAllString(strings.ReplaceAll(t.text, "\\\n", " "), ";")
+	joined := foreignText.ReplaceAllString(strings.NewReplacer("\\\n", " ", " -- cleat", "; cleat").Replace(t.text), ";")
 	for rest := joined; ; {
 		at := mention.FindStringSubmatchIndex(rest)
 		if at == nil {
@@ -210,12 +215,15 @@ func allTexts(t *testing.T) (all []text) {
 }
 
 func pageTexts(file, page string) (all []text) {
-	page = foreignTable.ReplaceAllString(page, "")
+	page, tool := foreignTable.ReplaceAllString(page, ""), ctl.App()
 	for _, m := range codeSpan.FindAllStringSubmatch(page, -1) {
+		if first, _, _ := strings.Cut(m[3], " "); strings.Contains(m[3], " --") && tool.Command(first) != nil {
+			m[3] = "cleatctl " + m[3]
+		}
 		for line := range strings.Lines(strings.ReplaceAll(m[2], "\\\n", " ") + m[3]) {
 			line, comment, _ := strings.Cut(" "+line, " # ")
 			all = append(all, text{file: file, text: comment},
-				text{file: file, text: line, code: m[1] == "sh" || m[3] != "", alone: strings.HasPrefix(m[3], "--")})
+				text{file: file, text: line, code: m[1] == "sh" || m[3] != "" || strings.HasPrefix(line, " $ "), alone: strings.HasPrefix(m[3], "--")})
 		}
 	}
 	for line := range strings.Lines(codeSpan.ReplaceAllString(page, "…;")) {
