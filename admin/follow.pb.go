@@ -69,7 +69,9 @@ type FollowState struct {
 	Revision  int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Compacted int64 `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"`
 	// lag is the time since this cluster last had all changes of the source; absent: unknown.
-	Lag           *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
+	Lag *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
+	// diverged: a follower has found that the source has lost changes, and has reported no lag since.
+	Diverged      bool `protobuf:"varint,5,opt,name=diverged,proto3" json:"diverged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -130,6 +132,13 @@ func (x *FollowState) GetLag() *durationpb.Duration {
 		return x.Lag
 	}
 	return nil
+}
+
+func (x *FollowState) GetDiverged() bool {
+	if x != nil {
+		return x.Diverged
+	}
+	return false
 }
 
 type LoadRequest struct {
@@ -201,7 +210,9 @@ type ReplayRequest struct {
 	Leases        []*SourceLease `protobuf:"bytes,4,rep,name=leases,proto3" json:"leases,omitempty"`
 	RemovedLeases []int64        `protobuf:"varint,5,rep,packed,name=removed_leases,json=removedLeases,proto3" json:"removed_leases,omitempty"`
 	// lag says that this cluster has all changes that the source had this long ago.
-	Lag           *durationpb.Duration `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
+	Lag *durationpb.Duration `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
+	// diverged says that the source has lost changes that this cluster has.
+	Diverged      bool `protobuf:"varint,7,opt,name=diverged,proto3" json:"diverged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -276,6 +287,13 @@ func (x *ReplayRequest) GetLag() *durationpb.Duration {
 		return x.Lag
 	}
 	return nil
+}
+
+func (x *ReplayRequest) GetDiverged() bool {
+	if x != nil {
+		return x.Diverged
+	}
+	return false
 }
 
 type ReplayPart struct {
@@ -424,22 +442,24 @@ var File_follow_proto protoreflect.FileDescriptor
 const file_follow_proto_rawDesc = "" +
 	"\n" +
 	"\ffollow.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\"\x14\n" +
-	"\x12FollowStateRequest\"\x8c\x01\n" +
+	"\x12FollowStateRequest\"\xa8\x01\n" +
 	"\vFollowState\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12+\n" +
-	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\"9\n" +
+	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
+	"\bdiverged\x18\x05 \x01(\bR\bdiverged\"9\n" +
 	"\vLoadRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\xe4\x01\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\x80\x02\n" +
 	"\rReplayRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x03R\x05after\x12\x16\n" +
 	"\x06events\x18\x02 \x03(\fR\x06events\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x123\n" +
 	"\x06leases\x18\x04 \x03(\v2\x1b.cleat.admin.v1.SourceLeaseR\x06leases\x12%\n" +
 	"\x0eremoved_leases\x18\x05 \x03(\x03R\rremovedLeases\x12+\n" +
-	"\x03lag\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03lag\" \n" +
+	"\x03lag\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
+	"\bdiverged\x18\a \x01(\bR\bdiverged\" \n" +
 	"\n" +
 	"ReplayPart\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"M\n" +

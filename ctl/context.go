@@ -70,13 +70,16 @@ func (s *session) openContext(name string) (*session, error) {
 	return &session{Client: connected, out: s.out, c: s.c}, nil
 }
 
+// expiredError means that the certificate of a context has expired.
+type expiredError struct{ error }
+
 // checkExpiry fails for an expired certificate, and warns if the renewal is overdue.
 func checkExpiry(c *cli.Context, name string, b *client.Bundle) error {
 	leaf, due := b.Certificate(), b.RenewAt()
 	switch now := time.Now(); {
 	case now.After(leaf.NotAfter):
-		return fmt.Errorf("the certificate of context %s, user %s, expired at %s: log in again: %s",
-			name, leaf.Subject.CommonName, leaf.NotAfter.UTC().Format(time.RFC3339), loginAgain)
+		return expiredError{fmt.Errorf("the certificate of context %s, user %s, expired at %s: log in again: %s",
+			name, leaf.Subject.CommonName, leaf.NotAfter.UTC().Format(time.RFC3339), loginAgain)}
 	case now.After(due.Add(leaf.NotAfter.Sub(due) / 2)):
 		note(c, "the certificate of context %s expires at %s and is overdue for renewal: run cleatctl renew, and enable automatic renewal with systemctl --user enable --now cleatctl-renew.timer",
 			name, leaf.NotAfter.UTC().Format(time.RFC3339))

@@ -9,11 +9,13 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/ctl/follow"
@@ -46,7 +48,7 @@ Examples:
   cleatctl follow --from https://10.0.0.7:2379 --cacert ca.crt --cert root.crt --key root.key --take-over --fence`,
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "from", Usage: "Follow the cluster with the member at `URL`; separate several with commas"},
-			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if either cluster is unreachable at the start"},
+			&cli.BoolFlag{Name: "retry", Usage: "Keep trying if a cluster is unreachable at the start, the disk is full, or the certificate has expired"},
 			&cli.BoolFlag{Name: "take-over", Usage: "Accept writes here once no change is missing"},
 			&cli.BoolFlag{Name: "force", Usage: "With --take-over, accept that changes may be missing, because the other cluster is lost"},
 			&cli.BoolFlag{Name: "yes", Usage: "With --force, do not ask for confirmation"},
@@ -56,40 +58,75 @@ Examples:
 	}
 }
 
+const followInterval = 5 * time.Second
+
 func followCluster(c *cli.Context) error {
-	source, err := sourceDialer(c)
-	if err != nil {
-		return err
-	}
-	if bundle := source.verify.bundle; bundle != nil && !c.Bool("take-over") {
-		defer keepRenewed(c, source.context, bundle)()
-	}
-	for {
-		err := followSource(c, source)
+	afterExhaustion := backoff.Delay{Min: followInterval, Max: 10 * time.Minute}
+	for renewing := false; ; {
+		source, err := sourceDialer(c)                        // again: a login or a renewal may have changed the context
+		if err != nil && !errors.As(err, new(expiredError)) { // which a wrong clock at boot also causes
+			return err
+		}
+		if bundle := source.verify.bundle; bundle != nil && !renewing && !c.Bool("take-over") {
+			renewing = true
+			defer inBackground(c.Context, func(ctx context.Context) { keepRenewed(ctx, c, source.context, bundle) })()
+		}
+		if err == nil {
+			err = followSource(c, source)
+		}
 		if err == nil || !c.Bool("retry") || follow.IsRefusal(err) || errors.As(err, new(usageError)) {
 			return err
 		}
 		note(c, "trying again: %s", withoutGRPCCode(err.Error()))
-		if backoff.Sleep(c.Context, followRetryDelay) != nil {
+		delay := followInterval
+		if follow.IsExhaustion(err) {
+			delay = afterExhaustion.Next()
+		}
+		if backoff.Sleep(c.Context, delay) != nil {
 			return err
 		}
 	}
 }
 
-const followRetryDelay = 5 * time.Second
+// inBackground runs do until stop is called.
+func inBackground(ctx context.Context, do func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { do(ctx) })
+	return func() { cancel(); running.Wait() }
+}
 
-// keepRenewed renews the certificate of a context until stop is called.
-func keepRenewed(c *cli.Context, name string, bundle *client.Bundle) (stop func()) {
-	ctx, cancel := context.WithCancel(c.Context)
-	var renewing sync.WaitGroup
-	renewing.Go(func() {
-		_ = bundle.Keep(ctx, func(_ *client.Bundle, err error) { // it returns nil
-			if err != nil {
-				note(c, "%v", explainRenewError(name, err))
-			}
-		})
+func keepRenewed(ctx context.Context, c *cli.Context, name string, bundle *client.Bundle) {
+	_ = bundle.Keep(ctx, func(_ *client.Bundle, err error) { // it returns nil
+		if err != nil {
+			note(c, "%v", explainRenewError(name, err))
+		}
 	})
-	return func() { cancel(); renewing.Wait() }
+}
+
+// trackMembers updates the endpoints of a context and its client until ctx is done: a
+// follower outlives the members that its login has seen.
+func trackMembers(ctx context.Context, bundle *client.Bundle, source *clientv3.Client) {
+	for range backoff.Ticks(ctx, followInterval) {
+		_ = bundle.SetEndpoints(memberURLs(ctx, source)) // the renewal reports a context that cannot be written
+		if now := bundle.Endpoints(); len(now) > 0 && !slices.Equal(now, source.Endpoints()) {
+			source.SetEndpoints(now...)
+		}
+	}
+}
+
+// memberURLs returns nothing if the cluster does not respond.
+func memberURLs(ctx context.Context, cluster clientv3.Cluster) (urls []string) {
+	ctx, cancel := context.WithTimeout(ctx, followInterval)
+	defer cancel()
+	list, err := cluster.MemberList(ctx)
+	if err != nil {
+		return nil
+	}
+	for _, m := range list.Members {
+		urls = append(urls, m.ClientURLs...)
+	}
+	return urls
 }
 
 func followSource(c *cli.Context, source dialer) error {
@@ -126,6 +163,9 @@ func followSource(c *cli.Context, source dialer) error {
 		ctx, stop := untilInterrupted(c.Context)
 		defer stop()
 		return f.TakeOver(ctx, c.Bool("fence"))
+	}
+	if bundle := source.verify.bundle; bundle != nil && !source.verify.chosen {
+		defer inBackground(c.Context, func(ctx context.Context) { trackMembers(ctx, bundle, f.Source) })()
 	}
 	return f.Run(c.Context)
 }

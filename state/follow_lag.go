@@ -11,22 +11,41 @@ import (
 // The record is an item of the ledger, so it survives restarts, and older versions store it
 // like any other. The source's clock has no part in it.
 //
-//	followBucket <ID of the source> -> Unix milliseconds
-const followBucket = "follow"
+//	followBucket   <ID of the source> -> Unix milliseconds
+//	divergedBucket <ID of the source> -> 1, if the source has lost changes since
+const (
+	followBucket   = "follow"
+	divergedBucket = "follow-diverged"
+)
+
+func sourceKey(source uint64) []byte { return binary.BigEndian.AppendUint64(nil, source) }
 
 // CaughtUpCommand returns the command which records that the cluster has all changes that
 // the source had at a time.
 func CaughtUpCommand(source uint64, at time.Time) []byte {
-	return LedgerCommand(at, []Op{{
-		Bucket: followBucket, Key: binary.BigEndian.AppendUint64(nil, source), Value: binary.BigEndian.AppendUint64(nil, uint64(at.UnixMilli())),
-	}})
+	return LedgerCommand(at, []Op{
+		{Bucket: followBucket, Key: sourceKey(source), Value: binary.BigEndian.AppendUint64(nil, uint64(at.UnixMilli()))},
+		{Bucket: divergedBucket, Key: sourceKey(source)},
+	})
+}
+
+// DivergedCommand returns the command which records that the source has lost changes, until
+// the next [CaughtUpCommand].
+func DivergedCommand(source uint64) []byte {
+	return LedgerCommand(time.Time{}, []Op{{Bucket: divergedBucket, Key: sourceKey(source), Value: []byte{1}}})
+}
+
+// SourceDiverged reports whether a [DivergedCommand] is in effect.
+func (m *Machine) SourceDiverged() (bool, error) {
+	record, err := m.LedgerGet(time.Time{}, divergedBucket, sourceKey(m.Source()))
+	return record != nil, err
 }
 
 // FollowLag returns the age of the last [CaughtUpCommand]'s time. It is unknown without
 // one, and unless the cluster follows another. A time in the future counts by its distance,
 // so that a clock that was set back does not hide a follower that has stopped.
 func (m *Machine) FollowLag(now time.Time) (lag time.Duration, known bool) {
-	at, _ := m.LedgerGet(now, followBucket, binary.BigEndian.AppendUint64(nil, m.Source())) // the store reports its own failure
+	at, _ := m.LedgerGet(now, followBucket, sourceKey(m.Source())) // the store reports its own failure
 	if len(at) != 8 {
 		return 0, false
 	}

@@ -44,8 +44,12 @@ func (f *Follower) Register(r grpc.ServiceRegistrar) { admin.RegisterFollowServe
 
 // State returns how far this cluster has got.
 func (f *Follower) State(context.Context, *admin.FollowStateRequest) (*admin.FollowState, error) {
+	diverged, err := f.Machine.SourceDiverged()
+	if err != nil {
+		return nil, err
+	}
 	store := f.Machine.Store()
-	reached := &admin.FollowState{Source: f.Machine.Source(), Revision: store.Revision(), Compacted: store.Compacted()}
+	reached := &admin.FollowState{Source: f.Machine.Source(), Revision: store.Revision(), Compacted: store.Compacted(), Diverged: diverged}
 	if lag, known := f.Machine.FollowLag(time.Now()); known {
 		reached.Lag = durationpb.New(lag)
 	}
@@ -72,7 +76,11 @@ func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.F
 	if r.Compacted > 0 {
 		commands = append(commands, state.CompactReplayCommand(r.Compacted))
 	}
-	if source := f.Machine.Source(); r.Lag != nil && source != 0 {
+	switch source := f.Machine.Source(); {
+	case source == 0:
+	case r.Diverged:
+		commands = append(commands, state.DivergedCommand(source))
+	case r.Lag != nil:
 		commands = append(commands, state.CaughtUpCommand(source, time.Now().Add(-r.Lag.AsDuration())))
 	}
 	for _, command := range commands {
@@ -137,6 +145,9 @@ func (f *Follower) Load(stream grpc.ClientStreamingServer[admin.LoadRequest, adm
 	}
 	err = backup.Replay(snapshot.Reader, found, f.Machine.Store(), func(command []byte) error { return f.propose(ctx, command) })
 	if errors.Is(err, backup.ErrOtherHistory) {
+		if err := f.propose(ctx, state.DivergedCommand(first.Source)); err != nil {
+			return err
+		}
 		return status.Errorf(codes.FailedPrecondition, "%v: if the source has lost changes, this cluster may have the last copy; "+
 			"save a snapshot of it, then follow again with an empty cluster", err)
 	}

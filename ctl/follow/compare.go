@@ -29,7 +29,7 @@ const maxLeaseRequests = 32
 var errTakenOver = errors.New("this cluster has taken over")
 
 // errDiffers means that the cluster is not a copy of its source.
-var errDiffers = refusal{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
+var errDiffers = divergence{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
 	"save a snapshot of it, then follow again with an empty cluster")}
 
 // compare copies what a watch does not report: users, leases without keys, and

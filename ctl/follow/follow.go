@@ -69,9 +69,20 @@ var errNeedsSnapshot = errors.New("a snapshot must be loaded")
 // refusal is an error that no retry changes.
 type refusal struct{ error }
 
-// IsRefusal reports whether following again cannot fix err, and might overwrite the last
-// copy of changes that the source has lost.
+// IsRefusal reports whether following again cannot fix err.
 func IsRefusal(err error) bool { return errors.As(err, new(refusal)) }
+
+// divergence is the refusal of a source that has lost changes.
+type divergence struct{ error }
+
+func (d divergence) Unwrap() error { return refusal(d) }
+
+// exhaustion means that this cluster has no room for a snapshot. [Follower.Run] returns it,
+// because each attempt transfers the snapshot again.
+type exhaustion struct{ error }
+
+// IsExhaustion reports whether this cluster had no room for a snapshot.
+func IsExhaustion(err error) bool { return errors.As(err, new(exhaustion)) }
 
 func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 	f.limitCalls()
@@ -88,7 +99,7 @@ func (f *Follower) connect(ctx context.Context) (*admin.FollowState, error) {
 }
 
 // Run follows the source until ctx is done, or until somebody else makes the cluster take
-// over. It returns an error only for what a retry cannot fix.
+// over. Once it follows, it returns only a refusal or an exhaustion.
 func (f *Follower) Run(ctx context.Context) error {
 	state, err := f.connect(ctx)
 	if err != nil {
@@ -113,7 +124,9 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case IsRefusal(err):
+		case errors.As(err, new(divergence)):
+			return f.recordDivergence(ctx, err)
+		case IsRefusal(err), IsExhaustion(err):
 			return err
 		}
 		if next, failed := f.calls.State(ctx, &admin.FollowStateRequest{}); failed == nil {
@@ -148,7 +161,7 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 	watcher := f.newWatcher(stop)
 	var reporting sync.WaitGroup
 	defer func() {
-		if ctx.Err() != nil && !errors.As(err, new(refusal)) {
+		if ctx.Err() != nil && !IsRefusal(err) {
 			err = context.Cause(ctx)
 		}
 		if isTooLarge(err) {
@@ -238,7 +251,7 @@ func (f *Follower) reload(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := f.checkSameHistory(ctx, state.Revision); err != nil && !errors.Is(err, errSourceCompacted) {
+	if err := f.checkBeforeLoad(ctx, state); err != nil && !errors.Is(err, errSourceCompacted) {
 		return err
 	}
 	_, err = f.load(ctx)
@@ -288,8 +301,10 @@ func (f *Follower) load(ctx context.Context) (_ *admin.FollowState, err error) {
 	state, err := to.CloseAndRecv()
 	f.loaded = err == nil
 	switch status.Code(err) {
-	case codes.FailedPrecondition, codes.InvalidArgument, codes.ResourceExhausted:
+	case codes.FailedPrecondition, codes.InvalidArgument:
 		return nil, refuse(err)
+	case codes.ResourceExhausted:
+		return nil, exhaustion{err}
 	}
 	return state, err
 }

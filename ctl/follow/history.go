@@ -46,7 +46,7 @@ func (f *Follower) checkNotBehind(ctx context.Context) error {
 		return fmt.Errorf("ask the source for its revision: %w", err)
 	}
 	if there.Header.Revision < state.Revision {
-		return refusal{fmt.Errorf("the source is at revision %d, behind this cluster at %d, which may have the last copy of the lost changes: "+
+		return divergence{fmt.Errorf("the source is at revision %d, behind this cluster at %d, which may have the last copy of the lost changes: "+
 			"save a snapshot of this cluster, or take over with cleatctl follow --take-over --force", there.Header.Revision, state.Revision)}
 	}
 	return nil
@@ -82,6 +82,26 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 		return nil
 	}
 	return f.compareKeys(ctx, revision) // equal keys can have other hashes, see compareHash
+}
+
+// recordDivergence stores a refusal in the cluster, and returns it. The source's next
+// compaction may remove the evidence, and a reboot starts another follower.
+func (f *Follower) recordDivergence(ctx context.Context, refused error) error {
+	if _, err := f.send(ctx, &admin.ReplayRequest{Diverged: true}); err != nil {
+		f.Report("This cluster has not recorded the refusal, so do not follow again: %v", err)
+	}
+	return refused
+}
+
+// checkBeforeLoad is checkSameHistory, except that a source which has lost changes before
+// must prove that it has them again.
+func (f *Follower) checkBeforeLoad(ctx context.Context, state *admin.FollowState) error {
+	err := f.checkSameHistory(ctx, state.Revision)
+	if errors.Is(err, errSourceCompacted) && state.Diverged {
+		return refusal{errors.New("the source has lost changes earlier, and has compacted since; this cluster may have the last copy: " +
+			"take over with cleatctl follow --take-over --force, or save a snapshot of it, then follow again with an empty cluster")}
+	}
+	return err
 }
 
 // compareKeys compares all keys at a revision. It is slower than a hash, but does not

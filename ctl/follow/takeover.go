@@ -81,7 +81,7 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err := fence.find(ctx); err != nil {
 		return nil, err
 	}
-	if err = f.checkSameHistory(ctx, state.Revision); errors.Is(err, errSourceCompacted) {
+	if err = f.checkBeforeLoad(ctx, state); errors.Is(err, errSourceCompacted) {
 		state, err = f.load(ctx)
 	}
 	if err != nil {

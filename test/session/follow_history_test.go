@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -119,6 +120,10 @@ func TestFollow_RefusesAnotherHistoryWhileRunningAndBeforeTheFence(t *testing.T)
 				}
 			}
 			refuses(follower)
+			state, err := admin.NewFollowClient(faultyClient(t, nil, "unix://"+s.second.socket).ActiveConnection()).State(t.Context(), &admin.FollowStateRequest{})
+			if !state.GetDiverged() {
+				t.Errorf("the refusal was not recorded: %v, %v", state, err)
+			}
 			refuses(s.second.startFollow(t, s.from, "--take-over", "--fence"))
 			s.first.must(t, "put not fenced")
 		})
