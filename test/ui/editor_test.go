@@ -6,6 +6,7 @@ package ui
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -19,6 +20,8 @@ func TestEditor_ChangesOnlyWhatWasTyped(t *testing.T) {
 		{"\\x0d\n\u00a0\t\u2028 \n\n", "", "\\x0d\n\u00a0\t\u2028 \n\n"},
 		{"a\u00a0 ", "b", "a\u00a0 b"},
 		{"a", "b\n", "ab"},
+		{"👨\u200d👩 e\u0301\\\r\n", "😀", "👨\u200d👩 e\u0301\\\r\n😀"},
+		{strings.Repeat("café ", 20000), "!", strings.Repeat("café ", 20000) + "!"},
 		{"a\r\nb", "\n", "a\r\nb"},
 		{"\xff\xfea\x00", "\n", "\xff\xfea\x00\n"},
 	} {
@@ -40,6 +43,8 @@ func TestEditor_FormatsOnlyTheLayout(t *testing.T) {
 		{`{"b":12345678901234567890,"1":1.10,"b":"\u00e9 {,","e":[ ]}`, "{\n  \"b\": 12345678901234567890,\n  \"1\": 1.10,\n  \"b\": \"\\u00e9 {,\",\n  \"e\": []\n}"},
 		{"\ufeff[1]\r\n", "\ufeff[\r\n  1\r\n]\r\n"},
 		{"# top\na:   0x1F   # why\n\nb:\n      - 12345678901234567890123\n---\nc:   \"\\u00e9\"\n", "# top\na: 0x1F # why\n\nb:\n  - 12345678901234567890123\n---\nc: \"\\u00e9\"\n"},
+		{"t:   !!timestamp 2001-12-14T21:59:43-05:00\non: yes\n", "t: !!timestamp 2001-12-14T21:59:43-05:00\non: yes\n"},
+		{"a:   \"x\\u0085\\n\\\n      y\"\n", "a: \"x\\u0085\\n\\\n  y\"\n"},
 	} {
 		key := fmt.Sprint(i)
 		m.put(key, c[0])
@@ -53,10 +58,25 @@ func TestEditor_FormatsOnlyTheLayout(t *testing.T) {
 	}
 }
 
+// Go and Python read {b:} as the key "b:".
+func TestEditor_RefusesAFormatThatChangesMoreThanTheLayout(t *testing.T) {
+	m := startMember(t, "one")
+	b := m.open("--write")
+	for i, value := range []string{"a:   {{ .Values.x }}\n", "a:   {b: }\n", "a:   |2\n   \n"} {
+		key := fmt.Sprint(i, ".yaml")
+		m.put(key, value)
+		b.visit("keys?key=" + key)
+		b.click("Edit")
+		b.click("Format")
+		b.until(`document.querySelector(".editor").value === %s`, value)
+		b.sees("[role=alert]", "Not formatted")
+	}
+}
+
 func TestEditor_WarnsBeforeItBreaksTheSyntax(t *testing.T) {
 	m := startMember(t, "one")
 	m.put("/j", `{"a":1}`)
-	m.put("/y", "a: 1\n")
+	m.put("/y", "a: 1\nb: 2\n")
 	b := m.open("--write")
 	b.visit("keys?key=/j")
 	b.click("Edit")

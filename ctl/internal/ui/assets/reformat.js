@@ -19,21 +19,25 @@ function json(text) {
   }) + (text.endsWith("\n") ? "\n" : "");
 }
 
-// asTyped makes the tag of strings write a scalar of one line as it was read.
+// asTyped makes the tag of strings write a plain or quoted scalar as it was read, but for its indentation.
 const asTyped = (tag) => (tag.collection ? tag : {
   ...tag,
-  stringify(scalar, ...rest) {
+  stringify(scalar, context, ...rest) {
     const source = scalar.srcToken?.source;
-    return source === undefined || source.includes("\n") || scalar.type.startsWith("BLOCK") ? tag.stringify(scalar, ...rest) : source;
+    if (source === undefined || scalar.type.startsWith("BLOCK")) return tag.stringify(scalar, context, ...rest);
+    return source.replace(/\n[ \t]*(?=[^ \t\n])/g, `\n${context.indent}`);
   },
 });
 
 function parse(text) {
-  const documents = parseAllDocuments(text, { schema: "failsafe", keepSourceTokens: true, customTags: (tags) => tags.map(asTyped) });
+  const documents = parseAllDocuments(text, { schema: "failsafe", resolveKnownTags: false, keepSourceTokens: true, customTags: (tags) => tags.map(asTyped) });
   const [error] = documents.flatMap((document) => document.errors);
   if (error) throw new Error(error.message.split(":\n")[0]);
   return documents;
 }
+
+// skeleton is a text without its layout. The space in {a: } is none: libyaml reads {a:} as the key "a:".
+const skeleton = (text) => text.replace(/:\s+(?=[,\]}])/g, ":_").replace(/[ \t\n,]/g, "");
 
 function yaml(text) {
   const content = (documents) => JSON.stringify(documents.map((document) => document.toJS({ maxAliasCount: 10000 })));
@@ -41,8 +45,7 @@ function yaml(text) {
   if (!documents.length) return text;
   let result = documents.map((document) => document.toString({ lineWidth: 0, flowCollectionPadding: false })).join("");
   if (!text.endsWith("\n")) result = result.replace(/\n$/, "");
-  const hashes = (all) => all.split("#").length;
-  if (content(parse(result)) !== content(documents) || hashes(result) < hashes(text)) throw new Error("that would change a value or lose a comment");
+  if (skeleton(result) !== skeleton(text) || content(parse(result)) !== content(documents)) throw new Error("that would change more than the layout");
   return result;
 }
 
