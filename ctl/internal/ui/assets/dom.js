@@ -35,7 +35,7 @@ export const notice = (text, tone = "plain") => h(`p.notice.${tone}`, { role: to
 export const muted = (...text) => h("p.muted", text);
 export const button = (text, onclick, kind = "plain") => h(`button.${kind}`, { type: "button", onclick }, text);
 export const field = (label, name, value, attributes) =>
-  h("label.grow", label, h("input", { name, value, spellcheck: false, autocomplete: "off", ...attributes }));
+  h("label.grow", label, h("input", { name, value, spellcheck: false, autocomplete: "off", autocapitalize: "none", ...attributes }));
 export const choice = (label, name, value, options) =>
   h("label", label, h("select", { name }, Object.entries(options).map(([id, text]) => h("option", { value: id, selected: id === value ? "" : undefined }, text))));
 
