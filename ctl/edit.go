@@ -121,7 +121,7 @@ func (s *session) draftOfKey(key string) (*draft, error) {
 	}
 	return &draft{
 		from: &plan.Snapshot{Prefix: key, Revision: reply.Header.GetRevision(), Records: reply.Kvs},
-		name: "value" + cmp.Or(keyExtension.FindString(key), "."+cmp.Or(edit.Syntax(value), "txt")), text: value,
+		name: "value" + cmp.Or(keyExtension.FindString(key), "."+cmp.Or(edit.Syntax(key, value), "txt")), text: value,
 		retry: put + " -- " + shellWord(key) + " <", raw: true,
 		parse: func(path string, saved []byte) (*keyfile.File, error) {
 			if saved = edit.Trim(value, saved); !linediff.IsText(saved) {
@@ -157,6 +157,11 @@ func (s *session) draftOfPrefix(prefix string) (*draft, error) {
 			f, err := keyfile.Parse(path, edited)
 			if err == nil && f.HasPrefix && f.Prefix != prefix {
 				return nil, fmt.Errorf("edit cannot change the prefix from %q to %q", prefix, f.Prefix)
+			}
+			if err == nil && !from.Raw && !from.ShowsRawNames() {
+				for _, entry := range f.Entries {
+					err = cmp.Or(err, plan.CheckKey(prefix, prefix+entry.Name))
+				}
 			}
 			return f, err
 		},
@@ -212,7 +217,8 @@ func (d *draft) keep(c *cli.Context, path string, edited []byte) (err error) {
 // keepsPrefix reports whether the edited YAML, even if it is invalid, names the draft's prefix.
 func (d *draft) keepsPrefix(path string, edited []byte) bool {
 	if f, err := keyfile.Parse(path, edited); err == nil {
-		return f.HasPrefix && f.Prefix == d.from.Prefix
+		_, refused := d.parse(path, edited)
+		return f.HasPrefix && refused == nil
 	}
 	return slices.EqualFunc(prefixField.FindAll(d.text, -1), prefixField.FindAll(edit.Trim(d.text, edited), -1), bytes.Equal)
 }
@@ -273,16 +279,16 @@ func (s *session) saveDraft(d *draft, path string, edited []byte) error {
 	return err
 }
 
-// confirmSyntax asks before valid JSON or YAML is replaced by invalid text.
+// confirmSyntax warns before valid JSON or YAML is replaced by invalid text, and asks on a terminal.
 func (s *session) confirmSyntax(p *plan.Plan) error {
 	broken := false
 	for _, c := range p.Changes {
-		if warning := edit.Warning(c.Old, c.New); warning != "" && c.Kind == plan.Changed {
+		if warning := edit.Warning(c.Key, c.Old, c.New); warning != "" && c.Kind == plan.Changed {
 			note(s.c, "%q: %s", c.Key, warning)
 			broken = true
 		}
 	}
-	if !broken || s.c.Bool("yes") {
+	if !broken || s.c.Bool("yes") || !isTerminal(s.c.App.Reader) {
 		return nil
 	}
 	return confirm(s.c, "Write invalid text")

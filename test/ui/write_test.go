@@ -98,6 +98,28 @@ func TestEdit_AppliesWhatWasReviewed(t *testing.T) {
 	m.holds("/", "/a=no /c=theirs /d=again")
 }
 
+func TestEditAndCompare_RefuseAnAmbiguousPrefix(t *testing.T) {
+	m := startMember(t, "one")
+	m.run("put /app/host 1", "put /app-admin/password 1", "put /db/host 1", "put /flag 1", "put /web1 1")
+	b := m.open("--write")
+	for _, page := range []string{"edit?prefix=/app", "compare?prefix=/app&at=1", "compare?prefix=/app/&otherPrefix=/db"} {
+		b.visit(page)
+		b.sees("[role=alert]", "is ambiguous")
+	}
+	for _, prefix := range []string{"/db", "/empty", "/flag"} {
+		b.visit("edit?prefix=" + prefix)
+		b.enter(".editor", "keys:\n  host: 2\n")
+		b.click("Review changes")
+		b.sees("[role=alert]", "is ambiguous", prefix+"host")
+	}
+	b.visit("edit?prefix=/web")
+	b.enter(".editor", "keys:\n  1: 1\n  2: 2\n")
+	b.click("Review changes")
+	b.click("Apply")
+	b.sees("[role=status]", "Wrote 1 key")
+	m.holds("/web", "/web1=1 /web2=2")
+}
+
 func TestTab_NeverWritesToAnotherClusterOnTheSamePort(t *testing.T) {
 	staging, production := startMember(t, "staging"), startMember(t, "production")
 	first := staging.start("ui --no-browser --write")

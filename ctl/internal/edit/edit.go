@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -40,11 +41,19 @@ func Trim(original, saved []byte) []byte {
 }
 
 // Syntax returns "json" or "yaml" for a valid mapping or list, and otherwise "". Scalars do
-// not count, because nearly any text is one.
-func Syntax(value []byte) string {
+// not count, because nearly any text is one. Unless the key is named like a YAML file, neither
+// does one line such as "note: hi", nor invalid JSON that happens to be valid YAML.
+func Syntax(key string, value []byte) string {
 	value = bytes.TrimPrefix(value, byteOrderMark)
-	if json.Valid(value) && bytes.ContainsAny(bytes.TrimSpace(value)[:1], "{[") {
-		return "json"
+	if !strings.HasSuffix(key, ".yaml") && !strings.HasSuffix(key, ".yml") {
+		text := bytes.TrimSpace(value)
+		bracketed := bytes.IndexAny(text, "{[") == 0
+		if bracketed && json.Valid(value) {
+			return "json"
+		}
+		if bracketed || !bytes.Contains(text, []byte("\n")) {
+			return ""
+		}
 	}
 	if structured, err := parseYAML(value); structured && err == nil {
 		return "yaml"
@@ -53,9 +62,9 @@ func Syntax(value []byte) string {
 }
 
 // Warning says where a value breaks the syntax of its original, or is empty.
-func Warning(original, value []byte) string {
+func Warning(key string, original, value []byte) string {
 	value = bytes.TrimPrefix(value, byteOrderMark)
-	switch Syntax(original) {
+	switch Syntax(key, original) {
 	case "json":
 		if mistake, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(value, new(json.RawMessage))); ok {
 			line := 1 + bytes.Count(value[:max(mistake.Offset-1, 0)], []byte("\n"))
@@ -63,7 +72,7 @@ func Warning(original, value []byte) string {
 		}
 	case "yaml":
 		if _, err := parseYAML(value); err != nil {
-			return "the value is no longer valid YAML: " + strings.NewReplacer("yaml: ", "", "unmarshal errors:\n  ", "", "\n ", ";").Replace(err.Error())
+			return "the value is no longer valid YAML: " + strings.TrimPrefix(err.Error(), "yaml: ")
 		}
 	}
 	return ""
@@ -72,15 +81,40 @@ func Warning(original, value []byte) string {
 // parseYAML reads all documents, and reports whether one is a mapping or a list.
 func parseYAML(text []byte) (structured bool, err error) {
 	for documents := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var document any // unlike a yaml.Node, it reveals duplicate keys
+		var document yaml.Node
 		if err := documents.Decode(&document); errors.Is(err, io.EOF) {
 			return structured, nil
 		} else if err != nil {
 			return false, err
 		}
-		switch document.(type) {
-		case map[string]any, map[any]any, []any:
-			structured = true
+		if err := checkKeys(&document); err != nil {
+			return false, err
+		}
+		structured = structured || slices.ContainsFunc(document.Content, isCollection)
+	}
+}
+
+// checkKeys refuses the keys that the library would on decoding into a map. The library needs
+// quadratic time for that, and quadratic memory for a log whose lines all begin with "INFO: ".
+func checkKeys(node *yaml.Node) error {
+	lines := map[string]int{}
+	for i, child := range node.Content {
+		if node.Kind == yaml.MappingNode && i%2 == 0 {
+			if isCollection(child) {
+				return fmt.Errorf("line %d: a key is a mapping or a list", child.Line)
+			}
+			if first, ok := lines[child.Value]; ok {
+				return fmt.Errorf("line %d: the key %q is already in line %d", child.Line, child.Value, first)
+			}
+			lines[child.Value] = child.Line
+		}
+		if err := checkKeys(child); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+func isCollection(node *yaml.Node) bool {
+	return node.Kind == yaml.MappingNode || node.Kind == yaml.SequenceNode
 }

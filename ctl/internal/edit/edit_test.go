@@ -31,18 +31,45 @@ func TestWarning_NamesTheLineThatBreaksTheSyntax(t *testing.T) {
 		{`{"a":1}`, "", "JSON: line 1:"},
 		{`{"a":1}`, "a: 1", "JSON: line 1:"},
 		{"\ufeff[1]", "\ufeff[1e999]", ""},
-		{"a: 1\n", "a: 1\n b: 2\n", "YAML: line 2:"},
-		{"a: 1\n", "a: 1\na: 2\n", "YAML: line 2:"},
-		{"- 1\n", "- 1\n---\na: b: c\n", "YAML: line 3:"},
-		{"a: 1\n", "a: !secret x # why\n", ""},
+		{"a: 1\nb: 2\n", "a: 1\n b: 2\n", "YAML: line 2:"},
+		{"a: 1\nb: 2\n", "a: 1\na: 2\n", "YAML: line 2:"},
+		{"- 1\n- 2\n", "- 1\n---\na: b: c\n", "YAML: line 3:"},
+		{"a: 1\nb: 2\n", "a: !secret x # why\n", ""},
+		{"a: 1\nb: 2\n", "a: 1\nb: {{ x }}\n", "YAML: line 2:"},
 		{"12", "twelve", ""},
 		{"plain", "a: b: c", ""},
 		{"[section]\na=1\n", "[section\n", ""},
 		{"", "{", ""},
 	} {
-		if got := Warning([]byte(c.original), []byte(c.value)); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+		if got := Warning("k", []byte(c.original), []byte(c.value)); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%q: got %q", c, got)
 		}
+	}
+}
+
+func TestSyntax_NeedsTheNameForDoubtfulYAML(t *testing.T) {
+	for _, c := range []struct{ key, value, want string }{
+		{"k", "note: hi", ""},
+		{"k", "note: hi\r\n", ""},
+		{"k.yaml", "note: hi", "yaml"},
+		{"k.yml", "note: hi\n", "yaml"},
+		{"k", "a:\n  b: 1", "yaml"},
+		{"k", "{\n\"a\": 1,\n}", ""},
+		{"k", " {}", "json"},
+		{"k.yaml", "{}", "yaml"},
+	} {
+		if got := Syntax(c.key, []byte(c.value)); got != c.want {
+			t.Errorf("%q: got %q", c, got)
+		}
+	}
+}
+
+// The page asks for the syntax of the shown value every second.
+func TestSyntax_NeedsLinearMemoryForRepeatedKeys(t *testing.T) {
+	const lines = 1000
+	log := []byte(strings.Repeat("INFO: started\n", lines))
+	if n := testing.AllocsPerRun(1, func() { Syntax("k", log) }); n > 50*lines {
+		t.Errorf("%v allocations for %d lines", n, lines)
 	}
 }
 
@@ -52,9 +79,9 @@ func FuzzTrimAndWarning(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, original, saved []byte) {
 		isText := utf8.Valid(original) && bytes.IndexByte(original, 0) < 0
-		if isText && (!bytes.Equal(Trim(original, original), original) || Warning(original, original) != "") {
+		if isText && (!bytes.Equal(Trim(original, original), original) || Warning("k", original, original) != "") {
 			t.Error("a value that was not edited changes, or causes a warning")
 		}
-		Warning(original, Trim(original, saved))
+		Warning("k", original, Trim(original, saved))
 	})
 }

@@ -74,6 +74,13 @@ func (s *Snapshot) HasFolder() bool {
 	return slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool { return bytes.HasPrefix(r.Key, folder) })
 }
 
+// ShowsRawNames reports whether an export's names show that the prefix is not a folder.
+func (s *Snapshot) ShowsRawNames() bool {
+	return !s.HasFolder() && slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool {
+		return r.Lease == 0 && CheckKey(s.Prefix, string(r.Key)) != nil
+	})
+}
+
 // checkChanges also refuses a name that repeats the prefix's last character, as in /app//host.
 // An export shows how its names are meant, and that its author has seen the older keys.
 func (s *Snapshot) checkChanges(changes []Change, f *keyfile.File) error {

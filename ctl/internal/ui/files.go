@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -78,7 +77,7 @@ func (r editRequest) plan() (*plan.Plan, error) {
 		}
 	}
 	snapshot := plan.Snapshot{Prefix: string(r.Prefix), Records: r.Base}
-	snapshot.Raw = len(r.Base) > 0 && !strings.HasSuffix(snapshot.Prefix, "/") && !snapshot.HasFolder() // as the text shows
+	snapshot.Raw = snapshot.ShowsRawNames()
 	file, err := keyfile.Parse("text", []byte(r.Text))
 	if err != nil {
 		return nil, err
@@ -126,7 +125,7 @@ func (s store) plan(ctx context.Context, r editRequest) (any, error) {
 	}
 	for _, c := range p.Changes {
 		review.add(c)
-		if warning := edit.Warning(c.Old, c.New); warning != "" && c.Kind == plan.Changed {
+		if warning := edit.Warning(c.Key, c.Old, c.New); warning != "" && c.Kind == plan.Changed {
 			review.Warnings = append(review.Warnings, object{"key": escaped(c.Key), "text": warning})
 		}
 	}

@@ -28,7 +28,7 @@ func (s store) key(ctx context.Context, r struct{ Key escaped }) (any, error) {
 	v := present(record.GetValue())
 	response := object{
 		"revision": record.GetModRevision(), "version": record.GetVersion(), "bytes": len(record.GetValue()),
-		"kind": escaped(v.kind), "note": v.note, "formats": v.formats, "syntax": edit.Syntax(record.GetValue()),
+		"kind": escaped(v.kind), "note": v.note, "formats": v.formats, "syntax": edit.Syntax(string(r.Key), record.GetValue()),
 	}
 	response["editable"], response["escaped"] = editable(record.GetValue())
 	if record.GetLease() != 0 {
@@ -73,7 +73,7 @@ func (s store) put(ctx context.Context, r writeRequest) (any, error) {
 	if linediff.IsText(original) && linediff.IsText(value) {
 		value = edit.Trim(original, value)
 	}
-	if warning := edit.Warning(original, value); warning != "" && !r.Force {
+	if warning := edit.Warning(string(r.Key), original, value); warning != "" && !r.Force {
 		return object{"warning": warning}, nil
 	}
 	lease, err := strconv.ParseUint(cmp.Or(r.Lease, "0"), 16, 64)
