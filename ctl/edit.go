@@ -158,11 +158,6 @@ func (s *session) draftOfPrefix(prefix string) (*draft, error) {
 			if err == nil && f.HasPrefix && f.Prefix != prefix {
 				return nil, fmt.Errorf("edit cannot change the prefix from %q to %q", prefix, f.Prefix)
 			}
-			if err == nil && !from.Raw && !from.ShowsRawNames() {
-				for _, entry := range f.Entries {
-					err = cmp.Or(err, plan.CheckKey(prefix, prefix+entry.Name))
-				}
-			}
 			return f, err
 		},
 	}, nil

@@ -57,7 +57,7 @@ func mayBeFolder(ctx context.Context, sources ...Source) (bool, error) {
 
 // Check refuses a snapshot that has both a folder and keys beside it.
 func (s *Snapshot) Check() error {
-	if s.Raw || !s.HasFolder() {
+	if s.Raw || !s.hasFolder() {
 		return nil
 	}
 	for _, record := range s.Records {
@@ -68,28 +68,26 @@ func (s *Snapshot) Check() error {
 	return nil
 }
 
-// HasFolder reports whether a key continues the prefix with a slash.
-func (s *Snapshot) HasFolder() bool {
+func (s *Snapshot) hasFolder() bool {
 	folder := []byte(s.Prefix + "/")
 	return slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool { return bytes.HasPrefix(r.Key, folder) })
 }
 
 // ShowsRawNames reports whether an export's names show that the prefix is not a folder.
 func (s *Snapshot) ShowsRawNames() bool {
-	return !s.HasFolder() && slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool {
+	return !s.hasFolder() && slices.ContainsFunc(s.Records, func(r *mvccpb.KeyValue) bool {
 		return r.Lease == 0 && CheckKey(s.Prefix, string(r.Key)) != nil
 	})
 }
 
 // checkChanges also refuses a name that repeats the prefix's last character, as in /app//host.
-// An export shows how its names are meant, and that its author has seen the older keys.
+// The author of an export has seen the names and the older keys of a raw prefix.
 func (s *Snapshot) checkChanges(changes []Change, f *keyfile.File) error {
 	if s.Raw || s.Prefix == "" {
 		return nil
 	}
 	short, last := s.Prefix[:len(s.Prefix)-1], s.Prefix[len(s.Prefix)-1:]
-	inFolder := func(e keyfile.Entry) bool { return strings.HasPrefix(e.Name, "/") }
-	exportedRaw := f.Cluster != 0 && f.Prefix == s.Prefix && len(f.Entries) > 0 && !slices.ContainsFunc(f.Entries, inFolder)
+	exportedRaw := f.Cluster != 0 && f.Prefix == s.Prefix && s.ShowsRawNames()
 	mayRepeat := !isClosed(s.Prefix) || f.Cluster != 0 && strings.HasSuffix(f.Prefix, last)
 	for _, c := range changes {
 		if name := c.Key[len(s.Prefix):]; c.Kind == Added && !mayRepeat && strings.HasPrefix(name, last) {
