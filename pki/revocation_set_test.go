@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
+	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
@@ -208,6 +209,25 @@ func BenchmarkVerifyWithRevocations(b *testing.B) {
 	for b.Loop() {
 		if err := a.trust.verifyClient(state); err != nil {
 			b.Fatal(err)
+		}
+	}
+}
+
+// A client that renews its certificate keeps the connection that it made with an earlier one.
+func TestRevocation_ReportsConnectionsOfExpiredCertificatesOfTheName(t *testing.T) {
+	c := configWithReplica(t)
+	a := open(t, c)
+	follow(t, a)
+	expired := func(name string) *x509.Certificate {
+		return signFor(t, a, Client, profile.Subject{Name: name}, -time.Hour, -time.Second).Leaf
+	}
+	alice, bob := expired("alice"), expired("bob")
+	issue(t, a, Client, named("alice"))
+	revoke(t, a, "alice")
+	again := issue(t, a, Client, named("alice"))
+	for _, a := range []*Authority{a, open(t, c)} {
+		if !a.Revoked(alice) || a.Revoked(bob) || a.Revoked(again.Leaf) {
+			t.Errorf("reported: alice's expired one %t, bob's %t, her new one %t", a.Revoked(alice), a.Revoked(bob), a.Revoked(again.Leaf))
 		}
 	}
 }

@@ -4,6 +4,7 @@ package revocation
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,6 +49,7 @@ type Set struct {
 // serialSet is a set of serial numbers. It never changes.
 type serialSet struct {
 	all     map[string]int64 // the number's bytes -> Unix time until which it is needed; 0: forever
+	names   map[string]bool  // of those that the ledger has
 	changed chan struct{}    // closed when another set replaces this one
 }
 
@@ -70,18 +72,29 @@ func (s *Set) Has(serial *big.Int) bool {
 	return has
 }
 
+// HasExpiredOfName reports whether leaf has expired, and a certificate of its name is revoked.
+// An expired certificate cannot be revoked, but its connections may still be open.
+func (s *Set) HasExpiredOfName(leaf *x509.Certificate) bool {
+	serials := s.set.Load()
+	return serials != nil && serials.names[IssuedCertificate{Certificate: leaf}.Name()] && time.Now().After(leaf.NotAfter)
+}
+
 func (s *Set) readRevocations() error {
 	items, err := s.replica.List(stepdb.RevokedBucket, nil)
 	if err != nil {
 		return fmt.Errorf("read which certificates are revoked: %w", err)
 	}
-	updated := &serialSet{all: make(map[string]int64, len(items)), changed: make(chan struct{})}
+	updated := &serialSet{all: make(map[string]int64, len(items)), names: map[string]bool{}, changed: make(chan struct{})}
 	for _, item := range items {
 		serial, ok := new(big.Int).SetString(string(item.Key), 10)
 		if !ok {
 			return fmt.Errorf("%w: the revocation of %q, which is not a serial number", ledger.ErrFormat, item.Key)
 		}
 		updated.all[string(serial.Bytes())] = revocationExpiry(item.Value)
+		der, _ := s.replica.Get(stepdb.CertificatesBucket, item.Key) // a failure must not delay the revocation
+		if leaf, err := x509.ParseCertificate(der); err == nil {     // otherwise it was signed elsewhere
+			updated.names[IssuedCertificate{Certificate: leaf}.Name()] = true
+		}
 	}
 	now := time.Now()
 	for serial, until := range s.saved {
@@ -89,7 +102,7 @@ func (s *Set) readRevocations() error {
 			updated.all[serial] = until
 		}
 	}
-	if maps.Equal(s.set.Load().all, updated.all) {
+	if last := s.set.Load(); maps.Equal(last.all, updated.all) && maps.Equal(last.names, updated.names) {
 		return nil
 	}
 	close(s.set.Swap(updated).changed) // with Swap each channel is closed once, also beside Notify
@@ -102,7 +115,7 @@ func (s *Set) readRevocations() error {
 func (s *Set) Notify() {
 	for {
 		last := s.set.Load()
-		if s.set.CompareAndSwap(last, &serialSet{all: last.all, changed: make(chan struct{})}) {
+		if s.set.CompareAndSwap(last, &serialSet{all: last.all, names: last.names, changed: make(chan struct{})}) {
 			close(last.changed)
 			return
 		}
