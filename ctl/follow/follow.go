@@ -111,7 +111,9 @@ func (f *Follower) Run(ctx context.Context) error {
 		}
 	}
 	f.Report("Following cluster %x from revision %d on", f.id, state.Revision)
-	return f.run(ctx, state, math.MaxInt)
+	err = f.run(ctx, state, math.MaxInt)
+	f.recordDivergence(ctx, err)
+	return err
 }
 
 // run follows until ctx is done. It gives up after maxFailures failures at one revision.
@@ -124,8 +126,6 @@ func (f *Follower) run(ctx context.Context, state *admin.FollowState, maxFailure
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.As(err, new(divergence)):
-			return f.recordDivergence(ctx, err)
 		case IsRefusal(err), IsExhaustion(err):
 			return err
 		}

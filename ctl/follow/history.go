@@ -84,13 +84,19 @@ func (f *Follower) checkSameHistory(ctx context.Context, revision int64) error {
 	return f.compareKeys(ctx, revision) // equal keys can have other hashes, see compareHash
 }
 
-// recordDivergence stores a refusal in the cluster, and returns it. The source's next
-// compaction may remove the evidence, and a reboot starts another follower.
-func (f *Follower) recordDivergence(ctx context.Context, refused error) error {
-	if _, err := f.send(ctx, &admin.ReplayRequest{Diverged: true}); err != nil {
+// recordDivergence stores in the cluster that the source has lost changes, if cause says so.
+// The source's next compaction may remove the evidence, and a reboot starts another follower.
+func (f *Follower) recordDivergence(ctx context.Context, cause error) {
+	if !errors.As(cause, new(divergence)) {
+		return
+	}
+	state, err := f.send(context.WithoutCancel(ctx), &admin.ReplayRequest{Diverged: true})
+	if err == nil && !state.Diverged {
+		err = errors.New("its member is too old")
+	}
+	if err != nil {
 		f.Report("This cluster has not recorded the refusal, so do not follow again: %v", err)
 	}
-	return refused
 }
 
 // checkBeforeLoad is checkSameHistory, except that a source which has lost changes before
@@ -99,7 +105,7 @@ func (f *Follower) checkBeforeLoad(ctx context.Context, state *admin.FollowState
 	err := f.checkSameHistory(ctx, state.Revision)
 	if errors.Is(err, errSourceCompacted) && state.Diverged {
 		return refusal{errors.New("the source has lost changes earlier, and has compacted since; this cluster may have the last copy: " +
-			"take over with cleatctl follow --take-over --force, or save a snapshot of it, then follow again with an empty cluster")}
+			"save a snapshot of it, then follow again with an empty cluster; or stop the source for good, and use cleatctl follow --take-over --force")}
 	}
 	return err
 }

@@ -41,6 +41,7 @@ func (f *Follower) TakeOver(ctx context.Context, fence bool) error {
 	}
 	state, err := f.takeOver(ctx, raised)
 	if err != nil {
+		defer f.recordDivergence(ctx, err) // after the fence is lifted
 		if ctx.Err() != nil && !errors.Is(err, errMaybeTakenOver) {
 			err = errors.New("the take-over was interrupted")
 		}

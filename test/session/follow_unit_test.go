@@ -20,6 +20,13 @@ import (
 // A reboot or configuration management starts a unit that has failed.
 func TestFollow_RemembersThatTheSourceHasLostChanges(t *testing.T) {
 	t.Parallel()
+	for _, flag := range []string{"--retry", "--take-over"} {
+		t.Run(flag, func(t *testing.T) { checkRemembersLostChanges(t, flag) })
+	}
+}
+
+func checkRemembersLostChanges(t *testing.T, noticedBy string) {
+	t.Parallel()
 	s := startSites(t, "put k 0")
 	s.first.must(t, "put lost 1")
 	s.second.followOnce(t, s.from)
@@ -37,7 +44,7 @@ func TestFollow_RemembersThatTheSourceHasLostChanges(t *testing.T) {
 		}
 	}
 	s.revertFirst(t)
-	refused("--retry")
+	refused(noticedBy)
 	passAndCompact() // which leaves no trace of the other history
 	refused("--retry")
 	refused("--take-over")
