@@ -51,7 +51,7 @@ func (a *Authority) RevokeCertificate(ctx context.Context, leaf *x509.Certificat
 
 // Revoked reports, from memory, whether the connections of an accepted certificate
 // must be closed: it was revoked, its member was removed, or it is a client's and
-// its CA generation was dropped, or it has expired and another of its name was revoked.
+// its CA generation was dropped, or it has expired and a later one of its name was revoked.
 // (A member's certificate of a dropped generation is no reason: the member has a new
 // one, and its older connections may complete their requests.)
 func (a *Authority) Revoked(leaf *x509.Certificate) bool {

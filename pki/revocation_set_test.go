@@ -225,6 +225,10 @@ func TestRevocation_ReportsConnectionsOfExpiredCertificatesOfTheName(t *testing.
 	issue(t, a, Client, named("alice"))
 	revoke(t, a, "alice")
 	again := issue(t, a, Client, named("alice"))
+	// The revocation of an earlier certificate does not concern it.
+	if err := a.RevokeCertificate(t.Context(), signFor(t, a, Client, profile.Subject{Name: "bob"}, -2*time.Hour, time.Hour).Leaf, 0, "", ""); err != nil {
+		t.Fatal(err)
+	}
 	for _, a := range []*Authority{a, open(t, c)} {
 		if !a.Revoked(alice) || a.Revoked(bob) || a.Revoked(again.Leaf) {
 			t.Errorf("reported: alice's expired one %t, bob's %t, her new one %t", a.Revoked(alice), a.Revoked(bob), a.Revoked(again.Leaf))

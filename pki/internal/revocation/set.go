@@ -49,7 +49,7 @@ type Set struct {
 // serialSet is a set of serial numbers. It never changes.
 type serialSet struct {
 	all     map[string]int64 // the number's bytes -> Unix time until which it is needed; 0: forever
-	names   map[string]bool  // of those that the ledger has
+	names   map[string]int64 // of those that the ledger has -> Unix time from which the newest is valid
 	changed chan struct{}    // closed when another set replaces this one
 }
 
@@ -72,11 +72,11 @@ func (s *Set) Has(serial *big.Int) bool {
 	return has
 }
 
-// HasExpiredOfName reports whether leaf has expired, and a certificate of its name is revoked.
+// HasExpiredOfName reports whether leaf has expired, and a later certificate of its name is revoked.
 // An expired certificate cannot be revoked, but its connections may still be open.
 func (s *Set) HasExpiredOfName(leaf *x509.Certificate) bool {
 	serials := s.set.Load()
-	return serials != nil && serials.names[IssuedCertificate{Certificate: leaf}.Name()] && time.Now().After(leaf.NotAfter)
+	return serials != nil && time.Now().After(leaf.NotAfter) && serials.names[IssuedCertificate{Certificate: leaf}.Name()] >= leaf.NotBefore.Unix()
 }
 
 func (s *Set) readRevocations() error {
@@ -84,7 +84,7 @@ func (s *Set) readRevocations() error {
 	if err != nil {
 		return fmt.Errorf("read which certificates are revoked: %w", err)
 	}
-	updated := &serialSet{all: make(map[string]int64, len(items)), names: map[string]bool{}, changed: make(chan struct{})}
+	updated := &serialSet{all: make(map[string]int64, len(items)), names: map[string]int64{}, changed: make(chan struct{})}
 	for _, item := range items {
 		serial, ok := new(big.Int).SetString(string(item.Key), 10)
 		if !ok {
@@ -93,7 +93,8 @@ func (s *Set) readRevocations() error {
 		updated.all[string(serial.Bytes())] = revocationExpiry(item.Value)
 		der, _ := s.replica.Get(stepdb.CertificatesBucket, item.Key) // a failure must not delay the revocation
 		if leaf, err := x509.ParseCertificate(der); err == nil {     // otherwise it was signed elsewhere
-			updated.names[IssuedCertificate{Certificate: leaf}.Name()] = true
+			name := IssuedCertificate{Certificate: leaf}.Name()
+			updated.names[name] = max(updated.names[name], leaf.NotBefore.Unix())
 		}
 	}
 	now := time.Now()
