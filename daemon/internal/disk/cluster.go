@@ -43,7 +43,7 @@ const (
 	shortTrailingBytes = 1 << 20
 	// handOverInterval limits one leadership transfer, and is the time until the next.
 	handOverInterval = 5 * time.Second
-	// lagReportLife is how long a leader's report of who lags stands without a newer one.
+	// lagReportLife is how long a leader's lag report stands without a newer one.
 	lagReportLife = 30 * time.Second
 )
 
@@ -76,7 +76,7 @@ type clusterDisks struct {
 	mu       sync.Mutex // protects what follows
 	reports  map[uint64]diskReport
 	polling  map[uint64]bool // a request is in flight
-	leader   *admin.Raft     // the newest status with a report of who lags; nil: none
+	leader   *admin.Raft     // the newest status with a lag report; nil: none
 	leaderAt time.Time
 }
 
@@ -117,7 +117,7 @@ func (c *clusterDisks) record(id uint64, r diskReport) {
 	delete(c.polling, id)
 }
 
-// lagLocked returns the last report of who lags. It outlasts a failed poll and an election, but
+// lagLocked returns the last lag report. It outlasts a failed poll and an election, but
 // not a change to a leader of an older version.
 func (c *clusterDisks) lagLocked() *admin.Raft {
 	if time.Since(c.leaderAt) > lagReportLife {
