@@ -27,8 +27,8 @@ func applyCommand() *cli.Command {
 		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is an export,
 or - for standard input. With --prefix it may also be nested YAML or JSON, or a .env file.
 
-What others have changed since the export is merged. The command refuses to overwrite
-their changes, and to apply another cluster's export.
+Changes that others made after the export are merged. The command refuses to overwrite
+them, and to apply another cluster's export.
 
 Examples:
   cleatctl apply app.yaml --prune --dry-run

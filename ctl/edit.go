@@ -212,8 +212,8 @@ func (d *draft) keep(c *cli.Context, path string, edited []byte) (err error) {
 // keepsPrefix reports whether the edited YAML, even if it is invalid, names the draft's prefix.
 func (d *draft) keepsPrefix(path string, edited []byte) bool {
 	if f, err := keyfile.Parse(path, edited); err == nil {
-		_, refused := d.parse(path, edited)
-		return f.HasPrefix && refused == nil
+		_, refused := d.from.Plan(f, true)
+		return f.HasPrefix && f.Prefix == d.from.Prefix && refused == nil
 	}
 	return slices.EqualFunc(prefixField.FindAll(d.text, -1), prefixField.FindAll(edit.Trim(d.text, edited), -1), bytes.Equal)
 }
