@@ -5,6 +5,7 @@
 package packages
 
 import (
+	"context"
 	"net"
 	"net/http"
 	"os"
@@ -102,7 +103,7 @@ func TestAppArmor_AllowsWhatTheMemberReads(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = member.Wait() }) // it was killed
-	client := http.Client{Transport: &http.Transport{Dial: func(string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
+	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
 	testprocess.Eventually(t, "the metrics", func() error {
 		response, err := client.Get("http://localhost/metrics")
 		if err != nil {
