@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build integration
+
 package daemon
 
 import (
@@ -13,7 +15,6 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/testprocess"
@@ -89,13 +90,6 @@ func (m *testMember) logOutAgent() {
 		}
 		return nil
 	})
-}
-
-func (m *testMember) wantLoggedOut() {
-	m.t.Helper()
-	if _, err := m.client.Put(testContext(m.t), "k", "lost"); err == nil || !strings.Contains(err.Error(), agent.ErrLoggedOut.Error()) {
-		m.t.Fatalf("a put after the logout: %v", err)
-	}
 }
 
 // awaitValue waits until the client, which may have to connect again, reads k.

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -270,4 +271,11 @@ func TestAgent_KeepsAFileDescriptorForEachUpstreamConnection(t *testing.T) {
 		}
 	}
 	t.Errorf("the agent accepts %d connections with %d file descriptors", limit/3, limit)
+}
+
+func (m *testMember) wantLoggedOut() {
+	m.t.Helper()
+	if _, err := m.client.Put(testContext(m.t), "k", "lost"); err == nil || !strings.Contains(err.Error(), agent.ErrLoggedOut.Error()) {
+		m.t.Fatalf("a put after the logout: %v", err)
+	}
 }

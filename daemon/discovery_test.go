@@ -184,7 +184,7 @@ func TestDiscovery_RefusesOtherTokensAndTakenNames(t *testing.T) {
 	startUntilLogged(t, stranger, "the other machine has another one")
 	namesake := options[1]
 	namesake.Config.Name = "one"
-	if _, err := Open(t.Context(), namesake); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "choose another") {
+	if _, err := Open(t.Context(), namesake); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "change the setting name") {
 		t.Errorf("a machine with the name of a member: %v", err)
 	}
 	startMember(t, options[1]).awaitVoter()

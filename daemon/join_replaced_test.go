@@ -48,7 +48,7 @@ func TestFailIfReplaced_StopsTheMemberOnlyAfterTheLastRename(t *testing.T) {
 			_, err := m.adminClient().Join(testContext(m.t), &admin.JoinRequest{Address: address, Token: token, Discard: true})
 			return err
 		}},
-		"becoming an agent": {login.Address, login.Token, "agent", func(m *testMember, address, token string) error {
+		"becoming an agent": {login.Address, login.Token, "agent/agent.json", func(m *testMember, address, token string) error {
 			_, err := m.adminClient().LogInAgent(testContext(m.t), &admin.LogInAgentRequest{Address: address, Token: token, Discard: true})
 			return err
 		}},
