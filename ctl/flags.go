@@ -225,5 +225,5 @@ func splitList(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// commaList joins the values of a repeated flag, each of which may be a list itself.
+// commaList joins the values of a repeated flag with commas. Each value may be a list.
 func commaList(c *cli.Context, name string) string { return strings.Join(c.StringSlice(name), ",") }

@@ -222,8 +222,8 @@ func (p *position) walk(n *yaml.Node, visit func(n *yaml.Node, source []byte)) {
 	}
 }
 
-// restoreTags marks the scalars of which the library drops a part: the tag "!", or the line
-// breaks before list items.
+// restoreTags marks a scalar if the library has dropped its tag "!", or has joined list items
+// to it.
 func restoreTags(n *yaml.Node, source []byte) {
 	switch {
 	case n.Kind != yaml.ScalarNode:

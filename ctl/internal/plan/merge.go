@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Merge sorts a plan's changes by who changed the key after a base revision.
+// Merge groups a plan's changes by the side that changed the key after a base revision.
 type Merge struct {
 	Ours      []Change // only the file
 	Theirs    []string // only the store, so the plan would revert them
