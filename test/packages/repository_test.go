@@ -27,10 +27,12 @@ func useNewKeyRing(t *testing.T) {
 	t.Cleanup(func() { runCommand(t, "gpgconf", "--kill", "gpg-agent") })
 }
 
+// makeSigningKey makes a key that is dated 1 February 2026. A signature may get the
+// key's time, and gpg does not freeze its clock at a time that is the present second.
 func makeSigningKey(t *testing.T) {
 	t.Helper()
 	useNewKeyRing(t)
-	runCommand(t, "gpg", "--batch", "--passphrase", "", "--quick-generate-key", "test@example.org", "ed25519", "sign", "never")
+	runCommand(t, "gpg", "--batch", "--faked-system-time", "20260201T000000!", "--passphrase", "", "--quick-generate-key", "test@example.org", "ed25519", "sign", "never")
 }
 
 // makeRepository makes a repository of the packages in dist. The address is only
