@@ -9,6 +9,17 @@ cd "$(dirname "$0")/../.."
 PATH=$PATH:/usr/sbin:/sbin
 sh packaging/dev/setup.sh lint
 
+# nfpm stores absolute paths in an rpm, and rpmlint 2.4 unpacks it with cpio. Without
+# this option, cpio writes the files to the machine's own /usr and /etc.
+confined=$(mktemp -d)
+trap 'rm -rf "$confined"' EXIT
+cat >"$confined/cpio" <<END
+#!/bin/sh
+exec $(command -v cpio) --no-absolute-filenames "\$@"
+END
+chmod +x "$confined/cpio"
+PATH=$confined:$PATH
+
 failed=0
 run() {
 	echo "$*" | cut -c 1-100
