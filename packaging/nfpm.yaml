@@ -74,13 +74,14 @@ overrides:
   deb:
     depends: ["systemd (>= 252)", "debconf (>= 0.5) | debconf-2.0"]
     recommends: [ca-certificates]
-    suggests: [etcd-client]
+    suggests: [etcd-client, logrotate]
     scripts:
       postinstall: scripts/deb/postinst
       preremove: scripts/deb/prerm
       postremove: scripts/deb/postrm
   rpm:
     depends: ["systemd >= 252", /bin/sh]
+    suggests: [logrotate]
     scripts:
       preinstall: scripts/rpm/pre
       postinstall: scripts/rpm/post
