@@ -15,4 +15,7 @@
 // Neighbours: agent/proxy forwards the requests of one user of the cluster, package
 // client logs in and renews the certificates, and package daemon runs the agent in
 // place of a member.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package agent

@@ -22,4 +22,7 @@
 // Neighbours: raft orders writes, state applies them and serves reads, watch
 // delivers events, lease counts the time of leases; daemon opens the listeners
 // and calls [Server.ServeSocket], [Server.ServeTLS] and [Server.ServeMetrics].
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package api

@@ -15,4 +15,7 @@
 //
 // Neighbours: state applies the changes and checks permissions before reads and
 // writes; api finds the user of a token.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package auth

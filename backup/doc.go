@@ -17,4 +17,7 @@
 // HashKV is the same before and after, in both directions. Neighbours:
 // backup/file below reads and writes the pages; daemon above handles the
 // directory, the log and the disk.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package backup

@@ -14,6 +14,9 @@
 // output formats, errors.go with the hints, and outage.go, which says why a request was
 // not served. Requests use etcd's client, or package admin for what etcd's API does not
 // have. The packages below ctl hold the logic of the commands of their names.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package ctl
 
 import (

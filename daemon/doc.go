@@ -14,4 +14,7 @@
 // Rules about keys, leases or certificates belong to kv, lease and pki. Package
 // daemon/settings reads the settings, and daemon/command is the command line of cleatd,
 // the only package that imports this one.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package daemon

@@ -31,4 +31,7 @@
 //
 // One goroutine writes, with one Batch at a time; any number may read.
 // Neighbours: state above writes and watch follows; only Pebble is below.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package kv

@@ -15,6 +15,9 @@
 // The package knows neither the log nor the store. The state machine passes the
 // current batch as [Writer]; the daemon gives the keeper functions that
 // propose.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package lease
 
 import (

@@ -16,4 +16,7 @@
 //
 // Neighbours: pki verifies the certificates; raft sends through this package;
 // daemon creates the transport, starts it and reports removed members.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package peer

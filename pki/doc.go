@@ -58,4 +58,7 @@
 // [Authority.ClientListenerTLS] to api, which counts refusals by their reason;
 // admin/server calls the Authority for administrators. Only pki and its
 // subpackages import smallstep's library.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package pki

@@ -21,4 +21,7 @@
 // header differs from member to member, and the api package puts it in front.
 //
 // Neighbours: kv, lease and auth below, raft and api above.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package state

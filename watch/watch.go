@@ -29,6 +29,9 @@
 //
 // A client with many cursors puts them into a [Group] and serves them from one
 // goroutine.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package watch
 
 import (

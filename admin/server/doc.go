@@ -13,4 +13,7 @@
 //
 // Package daemon creates the servers. Package pki issues certificates and admits
 // members; the status comes from raft, the store and the daemon.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package server

@@ -20,4 +20,7 @@
 //
 // Neighbours: package agent finds out who is calling, chooses the member, and
 // keeps a Proxy for each user of the cluster.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package proxy

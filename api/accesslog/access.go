@@ -9,6 +9,9 @@
 //
 // Package api fills in the entries; daemon opens the log from the settings audit-log and
 // audit-log-rules.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package accesslog
 
 import (

@@ -4,6 +4,9 @@
 // code generated from it. Names and field numbers are etcd's and never change.
 //
 // Package api implements the services.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package recipe
 
 //go:generate ./generate.sh

@@ -14,6 +14,9 @@
 // The name has the cluster, the time and the revision: several members may share the
 // place, and several clusters. Package daemon decides when to make a backup; package
 // backup above makes the snapshot.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package archive
 
 import (

@@ -22,4 +22,7 @@
 // A [Reader] returns an error for invalid input of any kind. The package knows
 // the names of etcd's buckets but not their contents; package backup above
 // does.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package file

@@ -14,4 +14,7 @@
 // The package takes its keys from the caller, and never asks the metadata address of a
 // cloud for them. Package backup/archive has the names and says what is kept; package
 // daemon decides when to make a backup.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package s3

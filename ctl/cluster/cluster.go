@@ -2,6 +2,9 @@
 
 // Package cluster answers questions about the members in an
 // [admin.StatusResponse], which one member returns for the whole cluster.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package cluster
 
 import (

@@ -6,6 +6,9 @@
 // [Advise] judges what the members report of themselves; it needs nothing but
 // their status. [Examine] also looks at the machine, and works as far as
 // possible while its member is down. Neither changes anything.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package doctor
 
 import (

@@ -12,6 +12,9 @@
 // The cluster keeps its place, so a follower can end at any time, and the next one goes
 // on where it stopped. Two at once disturb nothing: a change that exists already is
 // refused.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package follow
 
 import (

@@ -2,6 +2,9 @@
 
 // Package layout fits tables and text into a number of columns. It never drops or cuts
 // a word. A width of 0 means no limit.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package layout
 
 import (

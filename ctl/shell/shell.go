@@ -3,6 +3,9 @@
 // Package shell runs the commands that users give to cleatctl, such as the check of a
 // file or of a service, and puts paths into them. Its neighbours are ctl/render and
 // ctl/register.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package shell
 
 import (

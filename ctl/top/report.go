@@ -6,6 +6,9 @@
 // A [Sample] holds the members' metrics at one moment, and [Sample.Since] turns
 // two of them into a [Report] with the rates in between. [Screen] draws reports
 // on a terminal.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package top
 
 import (

@@ -12,6 +12,9 @@
 // do.
 //
 // It uses only etcd's API. Package ctl above shows the difference and asks.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package undo
 
 import (

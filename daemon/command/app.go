@@ -5,6 +5,9 @@
 //
 // Package daemon does everything else. The package is separate from cmd/cleatd because
 // tools/manual writes the manual from the same help texts.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package command
 
 import (

@@ -3,6 +3,9 @@
 // Package replica connects a member's raft node with its state machine. Neither
 // knows the other: package raft replicates bytes, and package state gives them
 // their meaning.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package replica
 
 import (

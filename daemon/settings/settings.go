@@ -9,6 +9,9 @@
 //
 // Package daemon applies the settings; daemon/command hands over the flags, and
 // tools/manual writes the configuration file and the manual from [All].
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package settings
 
 import (

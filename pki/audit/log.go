@@ -17,6 +17,9 @@
 //	<member> "/" <ring> "/" <sequence modulo the ring's size>  ->  Event, in JSON
 //
 // Package pki creates the events and provides its ledger; admin/server shows them.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package audit
 
 import (

@@ -10,6 +10,9 @@
 //
 // Package ctl writes such files; ctl and daemon read them. Package pki parses the
 // decrypted text.
+//
+// This is an implementation package. The supported Go API is client, cleattest
+// and the protocols.
 package export
 
 import (
