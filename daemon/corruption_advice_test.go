@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/corruption"
+	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -40,12 +40,12 @@ func startThreeWithKey(t *testing.T, change func(*Options)) []*testMember {
 // blameLast has the first member find that the last one's data differs.
 func blameLast(t *testing.T, members []*testMember) {
 	t.Helper()
-	hashes := map[uint64]corruption.Hash{}
+	hashes := map[uint64]divergence.Hash{}
 	for _, m := range members {
-		hashes[m.d.dir.MemberID()] = corruption.Hash{Sum: 1}
+		hashes[m.d.dir.MemberID()] = divergence.Hash{Sum: 1}
 	}
-	hashes[members[len(members)-1].d.dir.MemberID()] = corruption.Hash{Sum: 2}
-	members[0].newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash { return hashes })
+	hashes[members[len(members)-1].d.dir.MemberID()] = divergence.Hash{Sum: 2}
+	members[0].newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
 	if alarms := members[0].member().machine.Alarms(); len(alarms) != 1 {
 		t.Fatalf("alarms: %v", alarms)
 	}

@@ -16,7 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cleatd/cleat/daemon/internal/corruption"
+	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/internal/unraced"
 	"github.com/cleatd/cleat/kv"
 )
@@ -83,7 +83,7 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
 	leader.fill(*comparedKeys, *comparedValue)
-	cost := min(int64(*comparedKeys/10), corruption.DefaultSliceCost) // a small store has many slices too
+	cost := min(int64(*comparedKeys/10), divergence.DefaultSliceCost) // a small store has many slices too
 	for _, want := range [][]uint64{nil, {members[1].d.dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(leader, "the last key")
@@ -110,7 +110,7 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 	c := members[0].newComparison()
 	hashed := make(chan int)
 	go func() {
-		hashed <- len(c.HashSlice(testContext(t), kv.Slice{Cost: corruption.DefaultSliceCost}, testTimeout))
+		hashed <- len(c.HashSlice(testContext(t), kv.Slice{Cost: divergence.DefaultSliceCost}, testTimeout))
 	}()
 	startMember(t, options)
 	n := <-hashed

@@ -16,7 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/corruption"
+	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/internal/testprocess"
 	"github.com/cleatd/cleat/kv"
 )
@@ -62,8 +62,8 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 	leader := members[0]
 	corrupt, receiver, intact := leader.d.dir.MemberID(), members[1].d.dir.MemberID(), members[2].d.dir.MemberID()
 	for _, received := range []uint32{1, 2} {
-		leader.newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash {
-			return map[uint64]corruption.Hash{corrupt: {Sum: 2}, receiver: {Sum: received}, intact: {Sum: 1}}
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash {
+			return map[uint64]divergence.Hash{corrupt: {Sum: 2}, receiver: {Sum: received}, intact: {Sum: 1}}
 		})
 	}
 	var named []uint64
@@ -79,12 +79,12 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 func TestCorruptionCheck_NamesNobodyAfterTheCorruptMemberIsReplaced(t *testing.T) {
 	leader := startThreeUnchecked(t)[0]
 	const corrupt, receiver, intact, replacement = 1, 2, 3, 4
-	for _, hashes := range []map[uint64]corruption.Hash{
+	for _, hashes := range []map[uint64]divergence.Hash{
 		{corrupt: {Sum: 2}, receiver: {Sum: 1}, intact: {Sum: 1}},
 		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
 		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
 	} {
-		leader.newComparison().Confirm(testContext(t), func() map[uint64]corruption.Hash { return hashes })
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
 	}
 	if alarms := leader.member().machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
 		t.Errorf("alarms: %v; want one for nobody, and one for member %d", alarms, corrupt)
@@ -98,7 +98,7 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
 		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.dir.MemberID() })
-		if at < 0 || members[at].member().machine.Format() < corruption.SliceFormat {
+		if at < 0 || members[at].member().machine.Format() < divergence.SliceFormat {
 			return errors.New("there is none")
 		}
 		members[0], members[at] = members[at], members[0]
@@ -107,8 +107,8 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	return members
 }
 
-func (m *testMember) newComparison() *corruption.Comparison {
-	return m.member().corruption.NewComparison(m.member().view.MemberIDs())
+func (m *testMember) newComparison() *divergence.Comparison {
+	return m.member().divergence.NewComparison(m.member().view.MemberIDs())
 }
 
 // diverge restarts a follower with a value of a new key that no other member has.
@@ -146,7 +146,7 @@ func (m *testMember) diverge(leader *testMember, key string) {
 
 // backdateComparison makes the member's last complete comparison a day old.
 func (m *testMember) backdateComparison() {
-	m.member().corruption.SetCompared(time.Now().Add(-24 * time.Hour))
+	m.member().divergence.SetCompared(time.Now().Add(-24 * time.Hour))
 }
 
 func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
@@ -159,7 +159,7 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 		t.Fatal("three equal members differ")
 	}
 	for i, m := range members {
-		if age := m.member().corruption.Age(); age >= 24*time.Hour {
+		if age := m.member().divergence.Age(); age >= 24*time.Hour {
 			t.Errorf("member %d reports the age %v after a complete comparison", i, age)
 		}
 	}
@@ -173,7 +173,7 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 	if histories.Finish(testContext(t)) || leader.newComparison().Compare(testContext(t)) {
 		t.Error("a comparison without one member found all equal")
 	}
-	if checks, age := leader.metric("cleat_hash_comparisons_total"), leader.member().corruption.Age(); checks != 1 || age < 24*time.Hour {
+	if checks, age := leader.metric("cleat_hash_comparisons_total"), leader.member().divergence.Age(); checks != 1 || age < 24*time.Hour {
 		t.Errorf("%v comparisons, the last %v ago; want only the first", checks, age)
 	}
 }
@@ -183,7 +183,7 @@ func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
 	disabled := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 0 })[0]
 	for name, m := range map[string]*testMember{"a sole member": sole, "a disabled check": disabled} {
 		m.backdateComparison()
-		if age := m.member().corruption.Age(); age != 0 {
+		if age := m.member().divergence.Age(); age != 0 {
 			t.Errorf("%s has the age %v", name, age)
 		}
 	}

@@ -20,7 +20,7 @@ func (m *member) lead(ctx context.Context, term uint64) error {
 	g.Go(func() error { return m.members.CompleteChanges(ctx) })
 	g.Go(func() error { return m.members.RaiseFormat(ctx) })
 	g.Go(func() error { return m.recordTimes(ctx, term) })
-	g.Go(func() error { return m.corruption.Run(ctx) })
+	g.Go(func() error { return m.divergence.Run(ctx) })
 	g.Go(func() error { return m.guard.HandOverWhenShort(ctx) })
 	return g.Wait()
 }

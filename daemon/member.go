@@ -20,10 +20,10 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/compaction"
-	"github.com/cleatd/cleat/daemon/internal/corruption"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
@@ -69,7 +69,7 @@ type member struct {
 	exchange     *incarnation.Exchange
 	detector     *splitbrain.Detector
 	guard        *disk.Guard
-	corruption   *corruption.Checker
+	divergence   *divergence.Checker
 	backups      *backups.Service
 
 	// Set by the later steps of start.
@@ -201,7 +201,7 @@ func (m *member) assemble() {
 		Yield: func() { m.requestRestart(restart{"yielding to a recovered cluster", m.replaceMember(false)}) }, // a join may finish meanwhile
 	})
 	m.guard = disk.NewGuard(v, m.reserve, m.quota, m.steps.DiskPoll, m.log)
-	m.corruption = corruption.New(v, m.settings, m.steps.SliceCost, m.registry, m.log)
+	m.divergence = divergence.New(v, m.settings, m.steps.SliceCost, m.registry, m.log)
 	m.backups = backups.New(v, m.dir.Path(), m.reserve, m.settings, m.log)
 }
 

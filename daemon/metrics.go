@@ -93,7 +93,7 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 		send(descFree, float64(free))
 		send(descReserve, float64(reserve))
 	}
-	send(descHashAge, m.corruption.Age().Seconds())
+	send(descHashAge, m.divergence.Age().Seconds())
 	send(descHashInterval, m.config().HashInterval.Seconds())
 	send(descFollowLag, m.sourceLagSeconds())
 	if open, err := os.ReadDir("/proc/self/fd"); err == nil {

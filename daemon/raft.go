@@ -119,7 +119,7 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 	case cluster.RequestRemoval:
 		return m.members.HandleRemoval(ctx, request[1:])
 	case cluster.RequestHash:
-		return m.corruption.Handle(ctx, request[1:])
+		return m.divergence.Handle(ctx, request[1:])
 	}
 	return nil, fmt.Errorf("daemon: unknown request type %d from a member; it may run a newer cleatd", request[0])
 }

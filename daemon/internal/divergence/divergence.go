@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package corruption is etcd's periodic check with --corrupt-check-time. All
+// Package divergence is etcd's periodic check with --corrupt-check-time. All
 // members apply the same log, so their data must be equal. A broken disk or a
 // bug can make one differ, and nobody would notice. The leader therefore has all
 // members hash their data, slice by slice, and compares the hashes. If the same
@@ -11,7 +11,7 @@
 // complete one counts in the metrics.
 //
 // Package kv computes the hashes, and package raft carries the requests.
-package corruption
+package divergence
 
 import (
 	"cmp"
