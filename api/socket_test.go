@@ -92,45 +92,28 @@ func callAs(t *testing.T, socket string, who *syscall.Credential) {
 }
 
 func TestSocket_IdentifiesCaller(t *testing.T) {
-	// The first buffer has room for 32 groups, so this process has more.
-	many := make([]uint32, 100)
-	for i := range many {
-		many[i] = 64301 + uint32(i)
+	expectCaller(t, nil, uint32(os.Getuid()), append([]uint32{uint32(os.Getgid())}, groupsOfThisProcess(t)...))
+}
+
+// expectCaller calls a new server as who, and checks the user and groups that it sees.
+func expectCaller(t *testing.T, who *syscall.Credential, uid uint32, gids []uint32) {
+	t.Helper()
+	type user struct {
+		uid  uint32
+		gids []uint32
 	}
-	for name, who := range map[string]*syscall.Credential{
-		"a user without other groups": {Uid: 64300, Gid: 64300},
-		"a user of one other group":   {Uid: 64300, Gid: 64300, Groups: many[:1]},
-		"a user of 32 other groups":   {Uid: 64300, Gid: 64300, Groups: many[:32]},
-		"a user of 33 other groups":   {Uid: 64300, Gid: 64300, Groups: many[:33]},
-		"a user of many other groups": {Uid: 64300, Gid: 64300, Groups: many},
-		"the user of this test":       nil,
-	} {
-		t.Run(name, func(t *testing.T) {
-			if who != nil && os.Getuid() != 0 {
-				t.Skip("only root can call as another user")
-			}
-			type user struct {
-				uid  uint32
-				gids []uint32
-			}
-			callers := make(chan user, 2)
-			s := startServer(t, func(c *Config) {
-				c.AuthorizeSocketUser = func(uid uint32, gids []uint32) (state.Identity, error) {
-					callers <- user{uid, gids}
-					return state.Identity{Name: "me"}, nil
-				}
-			})
-			callAs(t, s.socket, who)
-			want := user{uint32(os.Getuid()), append([]uint32{uint32(os.Getgid())}, groupsOfThisProcess(t)...)}
-			if who != nil {
-				want = user{who.Uid, append([]uint32{who.Gid}, who.Groups...)}
-			}
-			for _, protocol := range []string{"gRPC", "HTTP"} {
-				if got := <-callers; got.uid != want.uid || !slices.Equal(got.gids, want.gids) {
-					t.Errorf("%s: got %+v, want %+v", protocol, got, want)
-				}
-			}
-		})
+	callers := make(chan user, 2)
+	s := startServer(t, func(c *Config) {
+		c.AuthorizeSocketUser = func(uid uint32, gids []uint32) (state.Identity, error) {
+			callers <- user{uid, gids}
+			return state.Identity{Name: "me"}, nil
+		}
+	})
+	callAs(t, s.socket, who)
+	for _, protocol := range []string{"gRPC", "HTTP"} {
+		if got := <-callers; got.uid != uid || !slices.Equal(got.gids, gids) {
+			t.Errorf("%s: got %+v, want %+v", protocol, got, user{uid, gids})
+		}
 	}
 }
 

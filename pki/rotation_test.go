@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -134,28 +133,6 @@ func (f *fleet) verified(when, which string, root *x509.Certificate) {
 			f.t.Errorf("%s: a client with the %s root refuses %s: %v", when, which, a.config.Name, err)
 		}
 		opensslVerify(f.t, when+", the "+which+" root, "+a.config.Name, root, shown.Leaf, rest)
-	}
-}
-
-func opensslVerify(t *testing.T, what string, root, leaf *x509.Certificate, between []*x509.Certificate) {
-	t.Helper()
-	openssl, err := exec.LookPath("openssl")
-	if err != nil {
-		t.Run("openssl", func(t *testing.T) { t.Skip("there is no openssl: apt-get install openssl") })
-		return // the caller's other checks need none
-	}
-	dir := t.TempDir()
-	write := func(name string, certs ...*x509.Certificate) string {
-		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, EncodePEM(certs...), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
-	args := []string{"verify", "-no-CApath", "-no-CAstore", "-attime", fmt.Sprint(time.Now().Unix()), "-purpose", "sslserver", "-verify_hostname", "localhost",
-		"-CAfile", write("root.pem", root), "-untrusted", write("between.pem", between...), write("leaf.pem", leaf)}
-	if out, err := exec.Command(openssl, args...).CombinedOutput(); err != nil {
-		t.Errorf("%s: openssl refuses: %s", what, out)
 	}
 }
 

@@ -5,7 +5,6 @@
 package doctor
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -39,14 +38,6 @@ func TestDirectory_OwnerAndMode(t *testing.T) {
 	fresh.directory()
 	fresh.disk()
 	fresh.expect(t, "before the first start", "the first start creates it", "skipped disk: ")
-	if os.Getuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
-	if err := errors.Join(os.Chmod(p.dataDir, 0o700), os.Chown(filepath.Join(p.dataDir, "state", "1"), 64210, -1)); err != nil {
-		t.Fatal(err)
-	}
-	p.directory()
-	p.expect(t, "another's file", "fault directory: files in the data directory that do not belong to uid 0: 1, such as "+p.dataDir+"/state/1: chown -R 0 "+p.dataDir)
 }
 
 func TestDisk_IsMeasuredWithoutLeavingFiles(t *testing.T) {

@@ -15,6 +15,19 @@ import (
 	"github.com/cleatd/cleat/admin"
 )
 
+func TestDirectory_FileOfAnotherUserIsAFault(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("only root can give a file away")
+	}
+	p := &examination{Subject: Subject{Status: &admin.StatusResponse{}}, root: "/", dataDir: t.TempDir(), pid: os.Getpid()}
+	writeFile(t, filepath.Join(p.dataDir, "state", "1"), "", 0o600)
+	if err := errors.Join(os.Chmod(p.dataDir, 0o700), os.Chown(filepath.Join(p.dataDir, "state", "1"), 64210, -1)); err != nil {
+		t.Fatal(err)
+	}
+	p.directory()
+	p.expect(t, "another's file", "fault directory: files in the data directory that do not belong to uid 0: 1, such as "+p.dataDir+"/state/1: chown -R 0 "+p.dataDir)
+}
+
 func TestVolume_WithFSGroupHasNoFault(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root can give a file away")
