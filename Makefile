@@ -23,8 +23,8 @@ GO_TEST := bash packaging/dev/named.sh -tags $(TAGS),integration
 # Only root can run the fault tests.
 FAULTY = $(if $(filter 0,$(shell id -u)),faulty)
 
-# Test targets name setup first, because it may install Go. The go command itself
-# uses all cores.
+# Targets that need setup name it first, because it may install Go. The go command
+# itself uses all cores.
 .NOTPARALLEL:
 
 .PHONY: help
@@ -35,7 +35,7 @@ help: ## list the targets
 toolchain:
 	@sh packaging/dev/toolchain.sh
 
-# Only test targets may depend on setup: a build changes nothing on the machine.
+# Neither a build nor `make test` may depend on setup: they change nothing on the machine.
 .PHONY: setup
 setup: ## list the missing test tools, unpack them below .build, and as root install the rest
 	@sh packaging/dev/setup.sh install
@@ -56,7 +56,6 @@ run-cluster: build ## start three members below ./run/cluster that join with one
 peers: toolchain ## build the real etcd, etcdctl and etcdutl that tests compare with
 	$(FOREIGN_GO) build -C test/peers -o ../../.build/peers/ tool
 	ln -sf server .build/peers/etcd
-	@sh packaging/dev/setup.sh etcd
 
 .PHONY: tools
 tools: toolchain ## build the step and CoreDNS that tests run
@@ -105,8 +104,12 @@ elsewhere: toolchain ## compile cleatctl for Windows and macOS
 	GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/cleatctl
 
 .PHONY: test
-test: setup build peers tools packages versions $(FAULTY) ## everything that must pass, `make check` too
-	@bash packaging/dev/test.sh '$(TAGS)'
+test: build peers ## the tests that need only Go: real clusters, the comparison with etcd, a few simulator seeds
+	@bash packaging/dev/test.sh quick '$(TAGS)'
+
+.PHONY: test-all
+test-all: setup test build peers tools packages versions $(FAULTY) ## `make test`, then all other tests, the race detector and `make check`; installs test tools
+	@bash packaging/dev/test.sh rest '$(TAGS)'
 
 .PHONY: lab
 lab: ARCHES = $(shell go env GOHOSTARCH)
@@ -114,7 +117,7 @@ lab: setup packages image ## install, start, upgrade, unplug and remove the pack
 	@sh packaging/dev/lab.sh '$(TAGS)' $(LAB)
 
 .PHONY: faults
-faults: setup build faulty ## break members, disks, clocks and networks for longer than `make test` does, and measure how long writes stop
+faults: setup build faulty ## break members, disks, clocks and networks for longer than `make test-all` does, and measure how long writes stop
 	CHECK=1 sh packaging/dev/run-cluster.sh
 	@$(GO_TEST) ./test/crash -run Kill_ -kills 500
 	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart' -failovers 50

@@ -19,7 +19,7 @@ import (
 func activate(t *testing.T, dir, names string, listen ...string) *process {
 	t.Helper()
 	if _, err := exec.LookPath("systemd-socket-activate"); err != nil && os.Geteuid() != 0 {
-		t.Skip("there is no systemd-socket-activate: apt-get install systemd") // as root `make test` has installed it
+		t.Skip("there is no systemd-socket-activate: apt-get install systemd") // as root `make test-all` has installed it
 	}
 	args := []string{"--fdname=" + names, "--setenv=CLEAT_TEST_MAIN"}
 	for _, l := range listen {

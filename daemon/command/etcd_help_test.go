@@ -16,7 +16,7 @@ func TestEtcdFlags_AllHaveAReplacement(t *testing.T) {
 		t.Run(program, func(t *testing.T) {
 			help, err := exec.Command("../../.build/peers/"+program, "--help").CombinedOutput()
 			if err != nil {
-				t.Skipf("%v: run make peers", err)
+				t.Skipf("%v: run make setup peers", err)
 			}
 			flags := regexp.MustCompile(`(?m)^  (?:etcd )?--([a-z0-9-]+)`).FindAllStringSubmatch(string(help), -1)
 			if len(flags) < 70 {

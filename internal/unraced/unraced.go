@@ -6,8 +6,8 @@ package unraced
 import "testing"
 
 // Skip ends the test if the race detector is on, for a reason such as "measures
-// memory". packaging/dev/test.sh finds the word "unraced" in the list of skipped
-// tests and runs them again without the detector.
+// memory". The test still runs without the detector: in make test, or, if it has the
+// tag integration, in make test-all, which finds the word "unraced" in the reason.
 func Skip(t testing.TB, why string) {
 	t.Helper()
 	if enabled {

@@ -1,15 +1,14 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Gets the tools that tests need. Only test targets run it; a build needs none of them.
+# Gets the tools that tests need. A build and make test need none of them.
 # It lists what is missing first. A tool that runs from any directory is unpacked below
 # .build. The others are installed, as root on Debian, with their services disabled.
-#   setup.sh install   the tools of make test
-#   setup.sh etcd      Debian's etcd, as .build/peers/etcd-debian
+#   setup.sh install   the tools of make test-all
 #   setup.sh podman    podman, which the lab starts the container image with
 #   setup.sh lint      the tools of make lint-packages
 #   setup.sh race      print -race if the race detector can be built
-#   setup.sh missing   list skipped tests and missing packages
+#   setup.sh missing   list the missing packages
 # shellcheck disable=SC2046,SC2086 # lists of words
 set -eu
 cd "$(dirname "$0")/../.."
@@ -134,31 +133,28 @@ install_node_modules() {
 install_test_tools() {
 	mkdir -p .build
 	if [ ! -x .build/promtool ] && has promtool; then ln -sf "$(command -v promtool)" .build/promtool; fi
-	packages=$(lacking_system) tools='' promtool='' modules=''
+	packages=$(lacking_system) tools='' promtool='' etcd='' modules=''
 	if has apt-get; then
 		tools=$(lacking $portable)
 		[ -x .build/promtool ] || promtool=promtool
+		[ -x .build/peers/etcd-debian ] || etcd='etcd-server'
 	fi
 	if lacks_node_modules && { has npm || as_root; }; then modules="npm's etcd3"; fi
 	list_install $packages
-	[ -z "$tools$promtool$modules" ] || echo "Unpacking test tools below .build:" $tools $promtool $modules
+	[ -z "$tools$promtool$etcd$modules" ] || echo "Unpacking test tools below .build:" $tools $promtool $etcd $modules
 
 	install_packages $packages # first: certbot needs Python, and the modules need npm
 	for tool in $tools; do unpack_tool "$tool"; done
 	for package in ${promtool:+prometheus promtool}; do # newer Debians have a package of its own
 		[ -x .build/promtool ] || extract "$package" promtool .build/promtool
 	done
+	[ -z "$etcd" ] || extract etcd-server etcd .build/peers/etcd-debian
 	[ -z "$modules" ] || install_node_modules
 }
 
 case ${1:-} in
 install)
 	install_test_tools
-	;;
-etcd)
-	if [ -x .build/peers/etcd-debian ] || ! has apt-get; then exit 0; fi
-	echo "Unpacking test tools below .build: etcd-server"
-	extract etcd-server etcd .build/peers/etcd-debian
 	;;
 podman)
 	if has podman-compose && has iptables; then exit; fi
@@ -177,18 +173,14 @@ race)
 	;;
 missing)
 	set -- $(lacking_system) $(lacking $portable)
-	if [ -s .build/skipped ]; then
-		echo "Skipped tests:"
-		sort -u .build/skipped | sed 's|^github.com/cleatd/cleat/||; s/^/  /'
-	fi
 	[ $# = 0 ] || echo "Some tests need Debian packages that are missing: $*"
 	if [ "$(id -u)" != 0 ] && { [ $# != 0 ] || [ -s .build/skipped ]; }; then
 		echo "To install them with their services disabled, and run all tests:"
-		echo "  sudo make test"
+		echo "  sudo make test-all"
 	fi
 	;;
 *)
-	sed -n '4,12s/^# *//p' "$0"
+	sed -n '4,11s/^# *//p' "$0"
 	exit 2
 	;;
 esac

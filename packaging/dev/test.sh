@@ -1,19 +1,15 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs all tests, even after failures, and lists the skipped ones at the end.
-#   test.sh TAGS
+# Runs tests, even after failures, and lists the skipped ones at the end.
+#   test.sh quick TAGS   the tests of make test, which need only Go
+#   test.sh rest TAGS    those that make test-all adds
+# shellcheck disable=SC2046,SC2086 # lists of words
+# shellcheck disable=SC2317 # lane calls the functions by name
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit 1
-# The tag is in GOFLAGS because go list needs it too: without it, go list omits the
-# packages that have only integration tests. It selects test files only, so nothing
-# is compiled again.
-tags=$1,integration
-export GOFLAGS="$GOFLAGS -tags=$tags"
-race=$(sh packaging/dev/setup.sh race)
-skipped=.build/skipped
-# Tests of the simulator that need flags; docs/internals/simulation.md has their commands.
-on_request='^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$'
+# The tests of test/compat that need programs which are not written in Go.
+external='^TestExternal_'
 
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
@@ -21,70 +17,82 @@ run() {
 	go test -json -vet=off -timeout 60m -p "$(nproc)" "$@" | .build/verdict "$skipped"
 }
 
-# The packages, with the race detector. The slowest start first, so that none runs
-# alone at the end.
-packages() {
-	local skipped=.build/skipped.packages code=0 again names overlay package name
-	: >$skipped
-	# shellcheck disable=SC2046,SC2086 # lists of words
-	[ -z "$race" ] || export CGO_ENABLED=1
-	run $race ./daemon ./cmd/cleatd ./api ./ctl $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|cmd/cleatd|api|ctl)$') || code=1
-	export CGO_ENABLED=0 # as in the released programs
+# Each half has three lanes, which run at the same time because most tests wait more than
+# they compute. The slowest packages start first, so that none runs alone at the end.
+
+quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./api ./...; }
+
+quick_programs() { run -parallel $((2 * $(nproc))) -skip "$external" ./test/compat; }
+
+quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4; }
+
+rest_packages() {
+	local code=0 cgo=0 race overlay package name names='' packages=''
+	race=$(sh packaging/dev/setup.sh race)
+	[ -z "$race" ] || cgo=1
+	# By default, a program with the race detector sleeps for a second before it exits.
+	CGO_ENABLED=$cgo GORACE=atexit_sleep_ms=0 \
+		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
 	# Tests that skip themselves under the race detector (internal/unraced) run here
-	# without it.
-	again=$(sed -n 's/^\([^ ]*\) \([^ /:]*\)[^ ]*: unraced: .*/\1 \2/p' $skipped | sort -u)
-	sed -i '/: unraced: /d' $skipped
-	if [ -n "$again" ]; then
-		names=$(echo "$again" | cut -d' ' -f2 | paste -sd'|')
-		run -run "^($names)\$" $(echo "$again" | cut -d' ' -f1 | uniq) || code=1
-	fi
+	# without it, unless they have no build tag and so are part of make test.
+	while read -r package name; do
+		if grep -l "^func $name(" "$package"/*_test.go | xargs grep -q '^//go:build.*integration'; then
+			names+="|$name" packages+=" $package"
+		fi
+	done < <(sed -n 's|^github.com/cleatd/cleat\([^ ]*\) \([^ /:]*\)[^ ]*: unraced: .*|.\1 \2|p' "$skipped")
+	sed -i '/: unraced: /d' "$skipped"
+	[ -z "$names" ] || run -run "^(${names#|})\$" $(printf '%s\n' $packages | sort -u) || code=1
 	# These show that a broken rule is noticed, and are built with it.
 	overlay=$(sh test/mutants/overlay.sh broken_apply broken_seal) || return
 	while read -r _ package name; do
-		bash packaging/dev/named.sh -vet=off -timeout 10m -overlay "$overlay" -tags "$tags,mutant" -run "^$name\$" "$package" </dev/null || code=1
+		bash packaging/dev/named.sh -vet=off -timeout 10m -overlay "$overlay" -tags "$tags,integration,mutant" -run "^$name\$" "$package" </dev/null || code=1
 	done < <(grep -h '^Test: ' test/mutants/programs/broken_{apply,seal}.patch)
 	return $code
 }
 
-# The tests of the built programs, which the race detector cannot check.
-programs() {
-	local skipped=.build/skipped.programs code=0
-	: >$skipped
-	export CGO_ENABLED=0
-	# shellcheck disable=SC2046 # a list of words
-	run ./test/compat ./test/session ./test/crash $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|simulation|model)$') || code=1
+# The race detector cannot check the built programs that these test.
+rest_programs() {
+	local code=0
+	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
+	run -run "$external" ./test/compat || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	return $code
 }
 
-# What only computes gets the CPU time that the other tests leave, because their members
-# hold elections when they are starved.
-computations() {
-	local skipped=.build/skipped.computations code=0
-	: >$skipped
-	export CGO_ENABLED=0
-	renice -n 19 -p $BASHPID >/dev/null
+rest_computations() {
+	local code=0
 	make --no-print-directory check || code=1
-	run -skip "$on_request" ./test/simulation ./test/model || code=1
+	# The skipped tests need flags; docs/internals/simulation.md has their commands.
+	run -skip '^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$' ./test/simulation ./test/model || code=1
 	return $code
 }
 
+# lane NAME NICENESS runs one lane of this half. It has the tag integration, except for
+# the packages of make test. The tag is in GOFLAGS because go list needs it too.
+lane() {
+	local skipped=.build/skipped.$1
+	: >"$skipped"
+	renice -n "$2" -p $BASHPID >/dev/null 2>&1
+	[ "${half}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
+	"${half}_$1"
+}
+
+half=$1 tags=$2 failed=0
 mkdir -p .build
-: >"$skipped"
-trap 'sh packaging/dev/setup.sh missing' EXIT
 go build -o .build/verdict ./tools/verdict || exit 1
 
-# Most tests of the programs wait, so that the packages are tested and checked at the
-# same time.
-failed=0
-packages >.build/packages 2>&1 &
-packages=$!
-computations >.build/computations 2>&1 &
+# Computations get the CPU time that the others leave, because starved members hold elections.
+lane computations 19 >.build/computations 2>&1 &
 computations=$!
-programs || failed=1
-wait $packages || failed=1
-cat .build/packages
+lane programs 0 >.build/programs 2>&1 &
+programs=$!
+lane packages 0 || failed=1
+wait $programs || failed=1
+cat .build/programs
 wait $computations || failed=1
 cat .build/computations
-cat .build/skipped.{packages,programs,computations} >"$skipped"
+
+sort -u .build/skipped.{packages,programs,computations} | sed 's|^github.com/cleatd/cleat/|  |' >.build/skipped
+[ ! -s .build/skipped ] || { echo "Skipped tests:" && cat .build/skipped; }
+[ "$half" = quick ] || sh packaging/dev/setup.sh missing
 exit $failed

@@ -16,7 +16,8 @@
 // scenarios follow one another on two clusters of three members, at the leader or at
 // a follower.
 //
-// The programs come from make build and make peers. One test runs with
+// The programs come from make build and make peers. Tests named TestExternal_ also need
+// tools from make setup, so make test leaves them to make test-all. One test runs with
 //
 //	go test -tags integration ./test/compat -run TestTxnNested
 package compat

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package model checks a Promela model of what package raft adds to hashicorp/raft
-// (hraft). It needs spin and gcc. `make test` runs the small searches, and `make model`
-// the large ones too. With -v the test prints each counterexample step by step.
+// (hraft). It needs spin and gcc. `make test-all` runs the small searches, and
+// `make model` the large ones too. With -v the test prints each counterexample.
 //
 // The model is written from the code, and nothing checks that they agree. A change to
 // one of the functions below needs the same change here. They are in raft,

@@ -21,8 +21,8 @@ import (
 // machine has them.
 const baseTools = "awk bash cat chmod cmp cp cut date dirname find grep gzip install ln ls mkdir mv realpath rm sed sh sort tail uname"
 
-// testTargets may install tools.
-var testTargets = []string{"setup", "test", "lab", "faults", "fleet", "model", "long", "lint-packages"}
+// testTargets may install tools. The target test is not among them.
+var testTargets = []string{"setup", "test-all", "lab", "faults", "fleet", "model", "long", "lint-packages"}
 
 // bareMachine is a copy of the checkout, and a PATH with only Go, make and baseTools.
 // The user seems to be root, and the installers only print their arguments.

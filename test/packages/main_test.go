@@ -39,7 +39,7 @@ func packagePath(t *testing.T, kind string) string {
 	return found[0]
 }
 
-// needProgram skips the test if a program is missing. As root, make test
+// needProgram skips the test if a program is missing. As root, make setup
 // installs it, so that the test fails.
 func needProgram(t *testing.T, program, from string) {
 	t.Helper()

@@ -55,7 +55,7 @@ func TestMain(m *testing.M) {
 }
 
 // program returns the path of a program. Without root a test skips itself if
-// Debian's etcdctl is missing, which make test installs for root.
+// Debian's etcdctl is missing, which make setup installs for root.
 func program(t testing.TB, name string) string {
 	t.Helper()
 	if !filepath.IsAbs(name) {

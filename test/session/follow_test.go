@@ -101,7 +101,7 @@ func TestFollow_TakesOverFromARunningEtcd(t *testing.T) {
 func startOldEtcd(t testing.TB) (address string, source store) {
 	t.Helper()
 	if _, err := os.Stat(filepath.Join("..", "..", debianEtcd)); errors.Is(err, fs.ErrNotExist) {
-		t.Skip("Debian's etcd is missing: make peers")
+		t.Skip("Debian's etcd is missing: make setup")
 	}
 	address = freeAddress(t)
 	source = store{t, []string{"--endpoints=" + address}, testprocess.Start(t, exec.Command(program(t, debianEtcd),
