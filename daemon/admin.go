@@ -32,7 +32,7 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Reload:        m.requestReload,
 		DeleteKept:    m.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
-			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.superseded
+			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
 			s.Database.SourceLag = m.sourceLag()

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/transient"
 	"github.com/cleatd/cleat/daemon/replica"
@@ -130,9 +131,9 @@ func (a *agentRole) leaveAgent() error {
 // statusText is the line that systemctl status shows.
 func (a *agentRole) statusText() string {
 	s := a.agent.Status()
-	parts := []string{"agent of " + clusterText(s.Cluster)}
+	parts := []string{lifecycle.Agent.Status() + " " + clusterText(s.Cluster)}
 	if a.loggedOut() {
-		parts[0] = "agent, logged out"
+		parts[0] = lifecycle.LoggedOut.Status()
 	}
 	for _, u := range s.Users {
 		to := "no member reached"

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/join"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/pki"
@@ -44,12 +45,12 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 			}
 		}
 	}
-	dir, err := datadir.Inspect(c.DataDir)
-	add(cmp.Or(err, dir.CheckRaftLog(c.RaftLog)), datadir.CheckForeignFiles(&c), CheckEtcdVariables(&c, environ))
-	if dir.IsAgent() || dir.IsNew() && join.HasAgentToken() {
+	facts, err := datadir.Inspect(c.DataDir, c.RaftLog)
+	add(err, datadir.CheckForeignFiles(&c), CheckEtcdVariables(&c, environ))
+	if facts.State().IsAgent() || facts.Blank && join.HasAgentToken() {
 		return c, found.ErrorOrNil()
 	}
-	if dir.IsNew() && !dir.JoinPending() {
+	if facts.Blank && facts.State() != lifecycle.Joining {
 		_, err := credential.ReadJoin(&c)
 		add(err)
 	}
@@ -112,8 +113,8 @@ func CheckEtcdVariables(c *settings.Config, environ []string) error {
 	if addresses, err := credential.JoinAddresses(c); err != nil || len(addresses) > 0 {
 		return nil // the join reports the error
 	}
-	dir, _ := datadir.Inspect(c.DataDir) // the start reports a file that cannot be read
-	if !dir.IsNew() || dir.JoinPending() {
+	facts, _ := datadir.Inspect(c.DataDir, c.RaftLog) // the start reports a file that cannot be read
+	if !facts.Blank || facts.State() == lifecycle.Joining {
 		return nil
 	}
 	reason := "says that this machine belongs to a cluster"

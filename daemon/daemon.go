@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -134,9 +135,8 @@ var errJoinInstead = errors.New("this member has never stored anything, and join
 // startOrJoin starts the member. One that ran before it got the setting join, and has
 // stored nothing, joins like a new one.
 func (d *Daemon) startOrJoin(ctx context.Context) error {
-	hasRun := !d.dir.IsNew()
 	err := d.start(ctx, func(m *member) error {
-		if hasRun && d.joiner.CanJoinOthers() && m.isUnused(ctx) {
+		if !m.facts.Blank && d.joiner.CanJoinOthers() && m.isUnused(ctx) {
 			return errJoinInstead
 		}
 		return nil
@@ -160,14 +160,18 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 	return d.start(ctx, nil)
 }
 
-// start runs the member, or the agent, on the data directory, which is open.
+// start reads the state of the data directory, which is open, and runs the member or the agent.
 func (d *Daemon) start(ctx context.Context, mayServe func(*member) error) error {
-	if d.dir.IsAgent() {
+	facts, err := d.dir.ReadFacts()
+	if err != nil {
+		return fmt.Errorf("check the data directory: %w", err)
+	}
+	if facts.State().IsAgent() {
 		a := &agentRole{process: d.process}
 		d.role = a
 		return a.start(ctx)
 	}
-	m := &member{process: d.process}
+	m := &member{process: d.process, facts: facts}
 	d.role = m
 	return m.start(ctx, mayServe)
 }

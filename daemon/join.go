@@ -177,7 +177,7 @@ func (m *member) existingData(ctx context.Context) string {
 // isUnused reports whether this member is alone and has never stored anything, as after
 // the start that follows the installation of a package.
 func (m *member) isUnused(ctx context.Context) bool {
-	if m.hasPeers() || m.store.Salvaging() || m.node.AwaitReadIndex(ctx) != nil {
+	if m.hasPeers() || m.state.Salvages() || m.node.AwaitReadIndex(ctx) != nil {
 		return false
 	}
 	if !m.stateIsEmpty() || len(m.machine.Members()) > 1 || m.machine.Source() != 0 || m.existingData(ctx) != "" {

@@ -20,11 +20,11 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/backups"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/compaction"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
 	"github.com/cleatd/cleat/daemon/internal/disk"
 	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/internal/memory"
@@ -49,11 +49,12 @@ type member struct {
 	*process
 	*tasks
 	registry     *prometheus.Registry
-	memoryBytes  int64  // limit of this member; used only by Open and Run
-	superseded   string // the text of datadir.SupersededNote; the member then connects to no other
-	salvagingLog bool   // set while openRaftForSalvage runs; nothing else applies entries then
+	memoryBytes  int64 // limit of this member; used only by Open and Run
+	salvagingLog bool  // set while openRaftForSalvage runs; nothing else applies entries then
 
-	// Set by openState.
+	// Set by openState, which completes the facts.
+	facts   lifecycle.Facts
+	state   lifecycle.State
 	store   *kv.Store
 	machine *state.Machine
 	keeper  *lease.Keeper
@@ -95,7 +96,7 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 	m.tasks, run = startTasks(ctx, m.process)
 	err := m.runSteps(m.advisor, []step{
 		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
-		{"check the data directory", m.checkDataDir},
+		{"check the data directory", func() error { return m.advisor().Refusal(m.facts) }},
 		{"open the store", m.openState}, // before the log, which replays into it
 		{"check the cluster ID", m.checkCluster},
 		{"load the certificates", m.openExistingCertificates}, // before other members connect
@@ -124,15 +125,6 @@ func (m *member) openNetworkListeners(ctx context.Context) error {
 	return m.listeners.Apply(ctx, listen.MemberAddresses(m.config(), m.advertisedWith(m.config())), m.startProgress.SetWaiting)
 }
 
-// checkDataDir reads the notes that decide how the member starts.
-func (m *member) checkDataDir() (err error) {
-	if err := m.dir.CheckLogPresent(); err != nil {
-		return fmt.Errorf("%w: %w", raft.ErrDamaged, err)
-	}
-	m.superseded, _, err = m.dir.ReadNote(datadir.SupersededNote)
-	return err
-}
-
 func (m *member) openState() error {
 	m.memoryBytes = m.memoryLimit(m.config().MemoryBytes)
 	o := kv.Options{
@@ -156,6 +148,8 @@ func (m *member) openState() error {
 	if err := state.CheckFormat(m.store, m.newestFormat); err != nil {
 		return m.advisor().OnDataDir(err)
 	}
+	m.facts.Salvage = m.store.Salvaging()
+	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
 	m.quota = disk.NewQuota(m.config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.log)
 	leases, err := lease.Load(state.LeaseReader(m.store), m.registry)
@@ -180,16 +174,16 @@ func (m *member) checkCluster() error {
 		return err
 	}
 	if cluster != 0 && cluster != m.dir.ClusterID() {
-		return fmt.Errorf("%w: data directory %s: member.json names cluster %s, the state belongs to cluster %s: "+
+		return lifecycle.Recovering.Errorf("data directory %s: member.json names cluster %s, the state belongs to cluster %s: "+
 			"if cleatd recover was interrupted, run it again",
-			ErrConfig, m.dir.Path(), hexid.Padded(m.dir.ClusterID()), hexid.Padded(cluster))
+			m.dir.Path(), hexid.Padded(m.dir.ClusterID()), hexid.Padded(cluster))
 	}
 	return nil
 }
 
 // assemble creates the parts that need the raft log.
 func (m *member) assemble() {
-	v := cluster.View{ClusterID: m.dir.ClusterID(), Self: m.dir.MemberID(), Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
+	v := cluster.View{ClusterID: m.dir.ClusterID(), Self: m.dir.MemberID(), State: m.state, Node: m.node, Machine: m.machine, Store: m.store, Peers: m.peers}
 	m.view = v
 	m.members = membership.New(v, membership.Config{
 		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, NewestFormat: m.newestFormat, Departure: m.departure, Logger: m.log,
@@ -210,7 +204,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 	m.supervise(run, "watch", m.hub.Run)
 	m.supervise(run, "liveness", func(ctx context.Context) error { return m.liveness.run(ctx, m.applyProgress) })
 	m.supervise(run, "status", func(ctx context.Context) error { return m.systemd.ReportStatus(ctx, m.statusText) })
-	if m.store.Salvaging() || m.superseded != "" {
+	if !m.state.Replicates() {
 		return nil
 	}
 	m.supervise(run, "incarnations", m.exchange.Run) // early: until then this member does not vote
@@ -230,7 +224,7 @@ func (m *member) startClusterTasks(run context.Context) error {
 // startOutwardTasks starts the tasks that reach beyond the cluster. A member that joins
 // another one instead of serving must not run them.
 func (m *member) startOutwardTasks(run context.Context) error {
-	if !m.store.Salvaging() && m.superseded == "" {
+	if m.state.Replicates() {
 		m.supervise(run, "backups", func(ctx context.Context) error { return m.backups.Run(ctx, m.registry) })
 		m.supervise(run, "search for other clusters", func(ctx context.Context) error { return m.detector.Run(ctx, m.pki) })
 	}
@@ -240,7 +234,7 @@ func (m *member) startOutwardTasks(run context.Context) error {
 // formCluster stores the cluster ID in a new cluster. With other members it does
 // nothing, because they may be down and there may be no leader to wait for.
 func (m *member) formCluster(ctx context.Context) error {
-	if m.hasPeers() || m.store.Salvaging() {
+	if m.hasPeers() || m.state.Salvages() {
 		return nil
 	}
 	ctx, cancel := m.withApplyTimeout(ctx)

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/incarnation"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/replica"
 	"github.com/cleatd/cleat/lease"
@@ -38,7 +39,7 @@ func (m *member) openRaft() error {
 	m.incarnations = incarnation.NewTable(m.listeners.PeerAddress())
 	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.fail, m.log)
 	c.MayVote = m.incarnations.MayVote()
-	if address := m.listeners.PeerAddress(); address != "" && !m.store.Salvaging() && m.superseded == "" {
+	if address := m.listeners.PeerAddress(); address != "" && m.state.Replicates() {
 		m.peers = peer.New(m.log, m.registry)
 		c.Network, c.Address = m.peers, address
 	}
@@ -47,7 +48,7 @@ func (m *member) openRaft() error {
 	}
 	var err error
 	switch machine := (replica.Machine{Machine: m.machine}); {
-	case m.store.Salvaging():
+	case m.state.Salvages():
 		m.node, err = m.openRaftForSalvage(c)
 	case m.probe != nil:
 		m.node, err = m.probe.OpenRaft(c, machine, m.machine)
@@ -55,13 +56,13 @@ func (m *member) openRaft() error {
 		m.node, err = raft.Open(c, machine)
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.advisor().ToFinishRecovery(err, "remove this member there, move the directory away and join again")
+		return m.advisor().ToFinishRecovery(lifecycle.Recovering, err, "remove this member there, move the directory away and join again")
 	}
 	if err != nil {
 		return m.advisor().OnDataDir(err)
 	}
 	end, err := m.node.LogEnd()
-	if err != nil && !m.store.Salvaging() { // a salvage has applied all that it will
+	if err != nil && !m.state.Salvages() { // a salvage has applied all that it will
 		return m.advisor().OnDataDir(err)
 	}
 	m.machine.ForgetLogins(end.Term, end.Index)
@@ -86,7 +87,7 @@ func (m *member) noteDivergence(err error) error {
 	if failed := m.dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
 		m.log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
 	}
-	return fmt.Errorf("%w: data directory %s: %w", ErrConfig, m.dir.Path(), err)
+	return lifecycle.Outdated.Errorf("data directory %s: %w", m.dir.Path(), err)
 }
 
 // forwardedKeeper is the lease keeper as other members see it.
@@ -171,14 +172,15 @@ func (m *member) proposeCheckpoint(ctx context.Context, term uint64, remaining m
 	return err
 }
 
-// checkSuperseded refuses to start a superseded member that needs no other to write.
+// checkSuperseded refuses to start a superseded member that needs no other one to write.
 func (m *member) checkSuperseded() error {
-	if m.superseded == "" {
+	why := m.facts.Superseded
+	if why == "" {
 		return nil
 	}
-	if m.view.HasOtherVoters() {
-		m.log.Error(m.superseded)
-		return nil
+	if !m.view.HasOtherVoters() {
+		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start: move %s away before it joins", why, m.dir.Path())
 	}
-	return fmt.Errorf("%w: %s. This member is the only voter and does not start: move %s away before it joins", ErrConfig, m.superseded, m.dir.Path())
+	m.log.Error(why)
+	return nil
 }

@@ -41,10 +41,8 @@ func (m *member) roleText(s raft.Status, members []raft.Member) string {
 	own := m.dir.MemberID()
 	_, listed := cluster.FindMember(members, own)
 	switch {
-	case m.superseded != "":
-		return "superseded by a recovery, see cleatctl status, member"
-	case m.store.Salvaging():
-		return "salvaging, only serializable reads and snapshots are served, member"
+	case m.state.Status() != "":
+		return m.state.Status() + ", member"
 	case len(members) > 0 && !listed, len(members) == 0 && m.dir.Joined() != nil:
 		return "waiting to be added as a member"
 	case s.Leader == own:

@@ -168,7 +168,7 @@ func (s *Service) Save(ctx context.Context, c *settings.Config, done, total *ato
 // current, it then deletes those that are no longer kept. It counts the bytes that are
 // written and read back in done, and sets total.
 func (s *Service) makeBackup(ctx context.Context, c *settings.Config, manual bool, done, total *atomic.Int64) (_ archive.Backup, err error) {
-	if s.Store.Salvaging() { // its state may have entries that were never committed
+	if s.State.Salvages() { // its state may have entries that were never committed
 		return archive.Backup{}, status.Error(codes.FailedPrecondition, "cleat: a member that is being salvaged saves no backups: use cleatctl snapshot save")
 	}
 	keep, err := archive.ParseKeep(c.BackupKeep)
@@ -231,7 +231,7 @@ func (s *Service) listAndMark(ctx context.Context, store archive.MarkingStore) (
 		return nil, err
 	}
 	ahead := func(b archive.Backup) bool { return !b.Diverged && b.Revision > s.Store.Revision() }
-	if !slices.ContainsFunc(all, ahead) || s.Store.Salvaging() || !s.catchUp(ctx) {
+	if !slices.ContainsFunc(all, ahead) || s.State.Salvages() || !s.catchUp(ctx) {
 		return all, nil
 	}
 	revision := s.Store.Revision()

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/peer"
@@ -96,6 +97,7 @@ func PeerHost(urls []string) (string, error) {
 type View struct {
 	ClusterID uint64
 	Self      uint64 // the ID of this member
+	State     lifecycle.State
 	Node      *raft.Node
 	Machine   *state.Machine
 	Store     *kv.Store

@@ -17,7 +17,8 @@
 // Every change can be interrupted at any point: the next [Open] finishes it, or finds the
 // directory as it was before. The order of the renames and syncs ensures that.
 //
-// Packages kv, raft, pki and agent own the contents of their folders.
+// Packages kv, raft, pki and agent own the contents of their folders. Package lifecycle says
+// which state follows from the files.
 package datadir
 
 import (
@@ -36,6 +37,7 @@ import (
 
 	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
@@ -43,6 +45,9 @@ import (
 
 // dirFormat is the version of the layout.
 const dirFormat = 1
+
+// dataFolders hold the data of a member.
+var dataFolders = []string{"state", "raft", "pki"}
 
 // Dir is a data directory that this process has locked. Reopen, SetUnused and SetCluster
 // must not run concurrently with other methods.
@@ -139,24 +144,6 @@ func openLocked(path, raftLog string, prepare func(d *Dir, raftLog string) error
 	return d, nil
 }
 
-// Inspect reads a directory without locking or changing it, for IsAgent, IsNew,
-// JoinPending and CheckRaftLog. The error is the one with which Open would refuse the
-// directory's contents; the directory is returned even then.
-func Inspect(path string) (*Dir, error) {
-	d := &Dir{path: path}
-	d.isAgent, _ = agent.Exists(d.AgentPath()) // if it is unreadable, so is member.json
-	if d.isAgent {
-		return d, nil
-	}
-	if _, err := os.Stat(filepath.Join(path, "member.json")); !errors.Is(err, fs.ErrNotExist) {
-		return d, d.readMember()
-	}
-	if d.JoinPending() || exists(filepath.Join(path, movingDir)) { // Open finishes that first
-		return d, nil
-	}
-	return d, d.checkNoData()
-}
-
 // Reopen finishes an interrupted join or login, and reads member.json unless the machine
 // is an agent.
 func (d *Dir) Reopen(raftLog string) error {
@@ -239,8 +226,10 @@ func lockFile(path string) (*os.File, error) {
 	return f, nil
 }
 
+func (d *Dir) hasMember() bool { return exists(filepath.Join(d.path, "member.json")) }
+
 func (d *Dir) load(raftLog string) error {
-	if !exists(filepath.Join(d.path, "member.json")) {
+	if !d.hasMember() {
 		return d.create(raftLog)
 	}
 	if err := d.readMember(); err != nil {
@@ -263,20 +252,20 @@ func (d *Dir) readMember() error {
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&d.member); err != nil && d.member.Format <= dirFormat { // a newer format may have more fields
-		return fmt.Errorf("%w: %s is corrupt: %v", settings.ErrConfig, path, err)
+		return lifecycle.Corrupt.Errorf("%s is corrupt: %v", path, err)
 	}
 	m := d.member
 	if m.Format > dirFormat {
-		return fmt.Errorf("%w: data directory %s has format %d, but this cleatd supports only %d: install a newer cleatd",
-			settings.ErrConfig, d.path, m.Format, dirFormat)
+		return lifecycle.TooNew.Errorf("data directory %s has format %d, but this cleatd supports only %d: install a newer cleatd",
+			d.path, m.Format, dirFormat)
 	}
 	for _, id := range []string{m.Cluster, m.Member} {
 		if v, err := strconv.ParseUint(id, 16, 64); err != nil || v == 0 {
-			return fmt.Errorf("%w: %s is corrupt: %q is not an ID", settings.ErrConfig, path, id)
+			return lifecycle.Corrupt.Errorf("%s is corrupt: %q is not an ID", path, id)
 		}
 	}
 	if m.Format < 1 || m.RaftLog != "wal" && m.RaftLog != "boltdb" {
-		return fmt.Errorf("%w: %s is corrupt: format %d, raft log %q", settings.ErrConfig, path, m.Format, m.RaftLog)
+		return lifecycle.Corrupt.Errorf("%s is corrupt: format %d, raft log %q", path, m.Format, m.RaftLog)
 	}
 	return nil
 }
@@ -293,26 +282,11 @@ func (d *Dir) CheckRaftLog(raftLog string) error {
 
 // create writes member.json into an empty directory.
 func (d *Dir) create(raftLog string) error {
-	if err := d.checkNoData(); err != nil {
+	if err := d.checkNoData(d.layout()); err != nil {
 		return err
 	}
 	d.newMember(raftLog)
 	return d.writeMember()
-}
-
-// checkNoData refuses a directory with data but without member.json, which would be lost.
-func (d *Dir) checkNoData() error {
-	if d.unfinishedRestore() {
-		return fmt.Errorf("%w: data directory %s: cleatd restore was interrupted: run it again, or empty the directory",
-			settings.ErrConfig, d.path)
-	}
-	for _, part := range []string{"state", "raft", "pki"} {
-		if _, err := os.Stat(filepath.Join(d.path, part)); err == nil {
-			return fmt.Errorf("%w: data directory %s has %s/ but no member.json: restore that file, or choose an empty data-dir",
-				settings.ErrConfig, d.path, part)
-		}
-	}
-	return nil
 }
 
 // newMember chooses the IDs of a new cluster and of its first member.
@@ -345,13 +319,3 @@ func (d *Dir) SetCluster(cluster uint64) error {
 
 // Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
-
-// IsNew reports whether the directory has never belonged to a running member.
-func (d *Dir) IsNew() bool {
-	for _, part := range []string{"state", "raft", "pki"} {
-		if _, err := os.Stat(filepath.Join(d.path, part)); !errors.Is(err, fs.ErrNotExist) {
-			return false
-		}
-	}
-	return d.member.Joined == nil && !d.isAgent
-}

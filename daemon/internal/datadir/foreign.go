@@ -3,13 +3,13 @@
 package datadir
 
 import (
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -26,14 +26,14 @@ func CheckForeignFiles(c *settings.Config) error {
 	}
 	for _, dir := range []string{"snap", "wal"} {
 		if _, err := os.Stat(filepath.Join(c.DataDir, "member", dir)); err == nil {
-			return fmt.Errorf("%w: data directory %s holds etcd's data: choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
-				settings.ErrConfig, c.DataDir)
+			return lifecycle.Foreign.Errorf("data directory %s holds etcd's data: choose an empty data-dir and restore a snapshot of etcd into it with cleatd restore (man cleatd-restore)",
+				c.DataDir)
 		}
 	}
 	for _, e := range entries {
 		if isForeign(c, e) {
-			return fmt.Errorf("%w: data directory %s has no member but holds %s: choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
-				settings.ErrConfig, c.DataDir, e.Name())
+			return lifecycle.Foreign.Errorf("data directory %s has no member but holds %s: choose an empty data-dir; to restore a snapshot into it, run cleatd restore",
+				c.DataDir, e.Name())
 		}
 	}
 	return nil

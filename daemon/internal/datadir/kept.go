@@ -60,7 +60,7 @@ func (d *Dir) moveAside() error {
 // finishMoveAside gives a complete movingDir its name, or deletes it if it has no data.
 func (d *Dir) finishMoveAside() error {
 	moving, unused := filepath.Join(d.path, movingDir), d.unused
-	if !exists(moving) || exists(filepath.Join(d.path, "member.json")) {
+	if !exists(moving) || d.hasMember() {
 		return nil
 	}
 	d.unused = false

@@ -5,7 +5,6 @@ package datadir
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,15 +12,15 @@ import (
 	"strings"
 
 	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
-// A note is a file with a fact about the member. Its first line has the cluster and the
-// member ID, so a recovery or a join invalidates it. That of RecoveredNote has no cluster.
+// A note is a marker file with a fact about the member. Its first line has the cluster ID and
+// the member ID, so a recovery or a join invalidates the note. RecoveredNote has only the
+// member ID, because it must outlast a recovery.
 const (
 	StartedNote    = "started"    // it has had a raft log
 	RemovedNote    = "removed"    // the cluster has removed it; see Removal
@@ -110,8 +109,8 @@ func (d *Dir) SuspendRemoval() error {
 
 // RemovedError returns the error with which a removed member exits.
 func (d *Dir) RemovedError() error {
-	return fmt.Errorf("%w: member %s was removed from cluster %s; to join again, empty %s and use a new token",
-		settings.ErrConfig, hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()), d.PathExceptKept())
+	return lifecycle.Removed.Errorf("member %s was removed from cluster %s; to join again, empty %s and use a new token",
+		hexid.Padded(d.MemberID()), hexid.Padded(d.ClusterID()), d.PathExceptKept())
 }
 
 // Recovery is the text of RecoveredNote, in JSON.
@@ -149,32 +148,6 @@ func (d *Dir) NoteRecovery(members []state.Member) error {
 		}
 	}
 	return d.writeJSONNote(RecoveredNote, r)
-}
-
-// CheckOutdated refuses to start with data that has an OutdatedNote.
-func (d *Dir) CheckOutdated() error {
-	why, found, err := d.ReadNote(OutdatedNote)
-	if !found {
-		return err
-	}
-	return fmt.Errorf("%w: %s", settings.ErrConfig, why)
-}
-
-// CheckLogPresent refuses a member that has lost its raft log. A founder would begin its
-// cluster a second time, and any other member would vote again in past terms.
-func (d *Dir) CheckLogPresent() error {
-	if raft.HasFiles(filepath.Join(d.path, "raft")) {
-		return nil // raft checks them
-	}
-	_, started, err := d.ReadNote(StartedNote)
-	if err != nil {
-		return err
-	}
-	// Older versions wrote no note. A founder gets its certificates after its log.
-	if _, err := os.Stat(filepath.Join(d.path, "pki", "ca.json")); started || err == nil && d.member.Joined == nil {
-		return fmt.Errorf("the log %s is missing, but the member has had one", filepath.Join(d.path, "raft"))
-	}
-	return nil
 }
 
 // NoteStart records that the member has a raft log.

@@ -33,7 +33,7 @@ func EnsureEmpty(path string) error {
 func (d *Dir) beginRestore(raftLog string) error {
 	d.newMember(raftLog)
 	if d.unfinishedRestore() {
-		for _, part := range []string{"state", "raft", "pki"} {
+		for _, part := range dataFolders {
 			if err := os.RemoveAll(filepath.Join(d.path, part)); err != nil {
 				return err
 			}

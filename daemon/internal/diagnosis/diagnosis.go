@@ -2,9 +2,9 @@
 
 // Package diagnosis adds advice to the errors with which cleatd exits.
 //
-// It also decides the exit code: an error wraps settings.ErrConfig only if no restart can
-// succeed, because systemd then gives up. Packages daemon and join pass it the errors of
-// kv, raft and datadir.
+// An error wraps settings.ErrConfig only if no restart can succeed, because systemd then
+// gives up. Packages daemon and join pass it the errors of kv, raft and datadir, and package
+// lifecycle has the states that those errors show.
 package diagnosis
 
 import (
@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
@@ -42,6 +43,22 @@ const (
 	Alone
 	InCluster
 )
+
+// Refusal returns the error of a member that does not start because of what its notes say.
+// It returns nil for a member that may run.
+func (a Advisor) Refusal(f lifecycle.Facts) error {
+	switch s := f.State(); s {
+	case lifecycle.RemovedRecovering:
+		return a.ToFinishRecovery(s, fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
+	case lifecycle.Removed:
+		return a.Dir.RemovedError()
+	case lifecycle.Outdated:
+		return s.Errorf("%s", f.WhyOutdated)
+	case lifecycle.LogMissing:
+		return a.toReplace(s, fmt.Errorf("%w: the log %s is missing, but the member has had one", raft.ErrDamaged, filepath.Join(a.Dir.Path(), "raft")))
+	}
+	return nil
+}
 
 // OnDisk adds advice to a disk error of the running member. Such a member
 // stops instead of running on without durable writes; everything acknowledged is
@@ -75,15 +92,15 @@ func (a Advisor) OnDataDir(err error) error {
 	case errors.Is(err, raft.ErrWrongMember):
 		return fmt.Errorf("%w: data directory %s: member.json names another member than the raft log: %w", settings.ErrConfig, a.Path, err)
 	case IsAny(err, kv.ErrDamaged, raft.ErrDamaged):
-		return fmt.Errorf("%w: data directory %s: %w; %s", settings.ErrConfig, a.Path, err, a.recoverySteps(err))
+		return a.toReplace(lifecycle.Corrupt, err)
 	}
 	return a.OnFormat(err)
 }
 
-// recoverySteps tells how to replace a corrupt data directory.
-func (a Advisor) recoverySteps(cause error) string {
-	return fmt.Sprintf("if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
-		a.salvageSteps(cause), a.replacementSteps())
+// toReplace adds the steps that replace a corrupt data directory.
+func (a Advisor) toReplace(s lifecycle.State, cause error) error {
+	return s.Errorf("data directory %s: %w; if this is the last copy of the newest data, first %s; to recover otherwise, move the directory away and keep it, then %s",
+		a.Path, cause, a.salvageSteps(cause), a.replacementSteps())
 }
 
 // replacementSteps tells how a member gets new data. It gives the steps for both cases
@@ -115,8 +132,8 @@ func (a Advisor) salvageSteps(cause error) string {
 		note, filepath.Join(filepath.Dir(note), kv.SalvageFile), guide)
 }
 
-// OnContent is OnDataDir for an error of any origin, in which
-// raft.ErrWrongMember need not be about the directory.
+// OnContent adds advice to an error that reports corrupt data or a newer format. Unlike
+// OnDataDir it ignores raft.ErrWrongMember, which may also come from another member.
 func (a Advisor) OnContent(err error) error {
 	if IsAny(err, kv.ErrDamaged, raft.ErrDamaged) {
 		return a.OnDataDir(err)
@@ -130,7 +147,7 @@ func (a Advisor) OnFormat(err error) error {
 	if errors.Is(err, settings.ErrConfig) || !IsAny(err, kv.ErrFormat, raft.ErrFormat, state.ErrFormat, lease.ErrFormat) {
 		return err
 	}
-	return fmt.Errorf("%w: data directory %s: %w: install a newer cleatd", settings.ErrConfig, a.Path, err)
+	return lifecycle.TooNew.Errorf("data directory %s: %w: install a newer cleatd", a.Path, err)
 }
 
 // OnFullDisk adds advice to the error of a full disk.
@@ -169,10 +186,10 @@ func OneLine(err error) string {
 
 // ToFinishRecovery adds advice to raft.ErrRecovering. No start can succeed
 // before one of the two steps.
-func (a Advisor) ToFinishRecovery(err error, instead string) error {
-	return fmt.Errorf("%w: data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
+func (a Advisor) ToFinishRecovery(s lifecycle.State, err error, instead string) error {
+	return s.Errorf("data directory %s: %w; finish the recovery: run cleatd recover --force-new-cluster with this member's settings and user; "+
 		"if the old cluster has its majority again, instead %s",
-		settings.ErrConfig, a.Path, err, instead)
+		a.Path, err, instead)
 }
 
 // IsAny reports whether err is one of the sentinels.

@@ -16,7 +16,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
@@ -182,7 +182,7 @@ func (e *Exchange) stop(reason string, older *admin.Incarnation) {
 		e.log.Warn("cannot record that the data directory is outdated; the others refuse it again at the next start", "cause", err)
 	}
 	e.table.refuse(reason)
-	e.fail(fmt.Errorf("%w: %s", settings.ErrConfig, why))
+	e.fail(lifecycle.Outdated.Errorf("%s", why))
 }
 
 // respondsAt reports whether another process responds as this member.

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/usertext"
 )
@@ -46,7 +47,10 @@ func HasAgentToken() bool {
 // token for that. It retries until a member responds.
 func (j *Joiner) LogInFromCredential(ctx context.Context) error {
 	path, err := credential.Path(credential.AgentToken)
-	if err != nil || path == "" || !j.dir.IsNew() && !j.dir.Unused() && !agent.LoggedOut(j.dir.AgentPath()) {
+	if err != nil || path == "" {
+		return err
+	}
+	if f, err := j.dir.ReadFacts(); err != nil || !f.Blank && !j.dir.Unused() && f.State() != lifecycle.LoggedOut {
 		return err
 	}
 	token, err := os.ReadFile(path)

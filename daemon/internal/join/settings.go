@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -16,15 +15,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/agent"
 	"github.com/cleatd/cleat/daemon/internal/credential"
 	"github.com/cleatd/cleat/daemon/internal/datadir"
 	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/raft"
 )
 
 // Three kinds of machines join at their start, as the settings say: a new one, one that
@@ -32,20 +30,21 @@ import (
 // Their data stays in place until a cluster has admitted them.
 
 // AtStart joins a cluster if the member is new or was removed, or the agent is logged out.
-// It refuses a member that may not run.
+// It refuses a member that may neither join nor run, before the start waits for an address.
 func (j *Joiner) AtStart(ctx context.Context) error {
-	r, err := j.dir.ReadRemoval()
-	switch {
-	case err != nil:
+	f, err := j.dir.ReadFacts()
+	if err != nil {
 		return err
-	case r != nil && (r.Recovering || raft.IsRecovering(filepath.Join(j.dir.Path(), "raft"))): // older versions do not set Recovering
-		return j.advisor().ToFinishRecovery(fmt.Errorf("%w of a member that was removed", raft.ErrRecovering), "move the directory away and join again")
-	case r != nil:
-		return j.rejoin(ctx, r)
-	case j.dir.IsNew(), agent.LoggedOut(j.dir.AgentPath()) && j.CanJoinOthers():
+	}
+	switch s := f.State(); {
+	case s == lifecycle.RemovedRecovering, s == lifecycle.Outdated:
+		return j.advisor().Refusal(f)
+	case s == lifecycle.Removed:
+		return j.rejoin(ctx, f.Peers)
+	case f.Blank, s == lifecycle.LoggedOut && j.CanJoinOthers():
 		return j.FromSettings(ctx)
 	}
-	return j.dir.CheckOutdated()
+	return nil
 }
 
 // FromSettings joins the cluster that the settings name, if any. It retries until
@@ -63,7 +62,7 @@ func (j *Joiner) FromSettings(ctx context.Context) error {
 
 // rejoin makes a removed member a new one, if the settings say so. It also asks the
 // members that it knew, and never founds a cluster.
-func (j *Joiner) rejoin(ctx context.Context, r *datadir.Removal) error {
+func (j *Joiner) rejoin(ctx context.Context, peers []string) error {
 	if j.settings.Config().OnRemoval != settings.RejoinOnRemoval {
 		return j.dir.RemovedError()
 	}
@@ -83,7 +82,7 @@ func (j *Joiner) rejoin(ctx context.Context, r *datadir.Removal) error {
 	}
 	j.log.Warn("the cluster has removed this member: joining again as a new one",
 		"cluster", hexid.Padded(j.dir.ClusterID()), "member", hexid.Padded(j.dir.MemberID()))
-	known := slices.DeleteFunc(r.Addresses, func(a string) bool { return slices.Contains(addresses, a) })
+	known := slices.DeleteFunc(peers, func(a string) bool { return slices.Contains(addresses, a) })
 	return j.joinOrFound(ctx, t, slices.Concat(addresses, known), "")
 }
 
@@ -95,8 +94,8 @@ func (j *Joiner) checkRoomForCopy() error {
 	if err != nil || free >= need {
 		return nil
 	}
-	return fmt.Errorf("%w: member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
-		"enlarge the disk, or if the cluster is healthy, empty %s", settings.ErrConfig, hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), j.dir.PathExceptKept())
+	return lifecycle.Removed.Errorf("member %s was removed from its cluster, and its disk has no room to join again while it keeps the old data: %s is free, %s is needed; "+
+		"enlarge the disk, or if the cluster is healthy, empty %s", hexid.Padded(j.dir.MemberID()), humanize.Bytes(uint64(free)), humanize.Bytes(uint64(need)), j.dir.PathExceptKept())
 }
 
 // CanJoinOthers reports whether the settings have a token and another member. A member that

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/raft"
+)
+
+// ReadFacts reads what decides the state of the member or the agent.
+func (d *Dir) ReadFacts() (lifecycle.Facts, error) {
+	f, log := d.layout(), filepath.Join(d.path, "raft")
+	removal, err := d.ReadRemoval()
+	if err != nil {
+		return f, err
+	}
+	if removal != nil {
+		f.Removed, f.Peers = true, removal.Addresses
+		f.Recovering = removal.Recovering || raft.IsRecovering(log) // older versions do not set Recovering
+	}
+	if f.WhyOutdated, f.Outdated, err = d.ReadNote(OutdatedNote); err != nil {
+		return f, err
+	}
+	if f.Superseded, _, err = d.ReadNote(SupersededNote); err != nil || raft.HasFiles(log) { // raft checks those files
+		return f, err
+	}
+	// Without its log, a founder would begin its cluster a second time, and any other member
+	// would vote again in past terms. Older versions wrote no StartedNote, but a founder gets
+	// its certificates after its log.
+	_, started, err := d.ReadNote(StartedNote)
+	_, noCA := os.Stat(filepath.Join(d.path, "pki", "ca.json"))
+	f.LogMissing = started || noCA == nil && d.member.Joined == nil
+	return f, err
+}
+
+// Inspect reads a directory without locking or changing it, and without its notes. The
+// error is the one with which Open would refuse the directory. The facts are valid even then.
+func Inspect(path, raftLog string) (f lifecycle.Facts, err error) {
+	d := &Dir{path: path}
+	d.isAgent, _ = agent.Exists(d.AgentPath()) // if it is unreadable, so is member.json
+	if d.hasMember() && !d.isAgent {
+		err = cmp.Or(d.readMember(), d.CheckRaftLog(raftLog))
+	}
+	f = d.layout()
+	f.Joining = d.JoinPending() || !d.hasMember() && exists(filepath.Join(path, movingDir)) // never so after Open
+	return f, cmp.Or(err, d.checkNoData(f))
+}
+
+// layout returns the facts that need no note.
+func (d *Dir) layout() lifecycle.Facts {
+	f := lifecycle.Facts{
+		Agent: d.isAgent, LoggedOut: d.isAgent && agent.LoggedOut(d.AgentPath()),
+		Restoring: d.unfinishedRestore(), Blank: d.member.Joined == nil && !d.isAgent,
+	}
+	for _, folder := range dataFolders {
+		_, err := os.Stat(filepath.Join(d.path, folder))
+		f.Blank = f.Blank && errors.Is(err, fs.ErrNotExist)
+		if err == nil && !d.hasMember() {
+			f.Orphan = cmp.Or(f.Orphan, folder)
+		}
+	}
+	return f
+}
+
+// checkNoData refuses a directory that has data but no member.json. A new member would
+// destroy that data.
+func (d *Dir) checkNoData(f lifecycle.Facts) error {
+	switch s := f.State(); s {
+	case lifecycle.Restoring:
+		return s.Errorf("data directory %s: cleatd restore was interrupted: run it again, or empty the directory", d.path)
+	case lifecycle.Orphaned:
+		return s.Errorf("data directory %s has %s/ but no member.json: restore that file, or choose an empty data-dir", d.path, f.Orphan)
+	}
+	return nil
+}

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package lifecycle says which states a member has. [Table] lists them, and
+// docs/reference/member-states.md is generated from it.
+//
+//	data directory ──► Facts ──► State ──► what runs, the exit code, the status line
+//
+// A state follows from the files alone, and holds for one run of a member or an agent. To
+// change it, a part writes a file and then restarts or stops the run. Roles in raft, alarms
+// and a full disk are no states: they change while a member runs.
+//
+// Package datadir reads the [Facts], and package diagnosis words the refusals. A new state
+// needs a fact, a row in [Table] at the place of its precedence, and its [Transitions].
+package lifecycle
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cleatd/cleat/daemon/settings"
+)
+
+// State is the state of a data directory. If several apply, the first one counts.
+type State int
+
+// The states, which [Table] describes.
+const (
+	Foreign State = iota
+	LoggedOut
+	Agent
+	Joining
+	Restoring
+	Orphaned
+	TooNew
+	RemovedRecovering
+	Removed
+	Outdated
+	LogMissing
+	Corrupt
+	Recovering
+	SupersededAlone
+	SupersededSalvaging
+	Salvaging
+	Superseded
+	New
+	Active
+)
+
+// Facts are what the files in a data directory show.
+type Facts struct {
+	Agent     bool   // agent/ exists
+	LoggedOut bool   // the agent has no identity
+	Joining   bool   // a join or a login is durable, but its files are not in place
+	Restoring bool   // a restore was interrupted
+	Orphan    string // a folder with data, if member.json is missing
+	Blank     bool   // nothing has run here or joined a cluster, so the machine may join one
+
+	Removed     bool
+	Recovering  bool     // the recovery of a removed member has begun
+	Peers       []string // the addresses of the other members at the removal
+	Outdated    bool
+	WhyOutdated string
+	LogMissing  bool
+	Superseded  string // names the recovered member; empty: there is none
+
+	// Salvage is known once the store is open. Package kv alone decides whether its
+	// marker file still applies.
+	Salvage bool
+}
+
+// State returns the first state in [Table] whose condition holds.
+func (f Facts) State() State {
+	return State(slices.IndexFunc(Table[:], func(r Row) bool { return r.holds != nil && r.holds(f) }))
+}
+
+func (s State) String() string { return Table[s].Name }
+
+// IsAgent reports whether an agent runs in place of a member.
+func (s State) IsAgent() bool { return Table[s].mode == forward }
+
+// Replicates reports whether the member takes part in its cluster. Otherwise it connects
+// to no other member, and runs no task that changes data or saves backups.
+func (s State) Replicates() bool { return Table[s].mode == replicate }
+
+// Salvages reports whether the member applies its whole log once, and is read-only then.
+// Its data may contain entries that were never committed.
+func (s State) Salvages() bool { return Table[s].mode == salvage }
+
+// Refuses reports whether cleatd does not start, and exits with code 2.
+func (s State) Refuses() bool { return Table[s].mode == refuse }
+
+// Status returns the words in the status line that name the state, or "" if the member's
+// role in raft stands there.
+func (s State) Status() string { return Table[s].status }
+
+// Errorf returns the error with which cleatd exits in this state. If the next start would
+// refuse too, it wraps settings.ErrConfig, after which systemd does not restart cleatd.
+func (s State) Errorf(format string, args ...any) error {
+	err := fmt.Errorf(format, args...)
+	if !s.Refuses() {
+		return err
+	}
+	return fmt.Errorf("%w: %w", settings.ErrConfig, err)
+}

@@ -1,0 +1,160 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package lifecycle
+
+// Row describes a state. When, Serves and WayOut are Markdown for the reference.
+type Row struct {
+	Name   string
+	mode   mode
+	status string
+
+	// holds is nil if it takes more than Facts to find the state, such as the open store or
+	// log. The step of the start that finds it returns State.Errorf.
+	holds func(Facts) bool
+
+	When, Serves, WayOut string
+}
+
+// mode is what cleatd does in a state.
+type mode int
+
+const (
+	refuse    mode = iota // it exits with code 2
+	finish                // it completes the change of the directory, and looks again
+	forward               // it runs an agent
+	replicate             // it runs a member
+	isolate               // it runs a member without connections to the others
+	salvage               // likewise, and the member applies its whole log, committed or not
+)
+
+const supersededStatus = "superseded by a recovery, see cleatctl status"
+
+// Table has all states, in the order of their precedence.
+var Table = [...]Row{
+	Foreign: {
+		Name: "foreign", mode: refuse,
+		When:   "There is no `member.json`, but a file of another program, such as etcd's data.",
+		WayOut: "Choose an empty `data-dir`.",
+	},
+	LoggedOut: {
+		Name: "logged out", mode: forward, status: "agent, logged out", holds: func(f Facts) bool { return f.LoggedOut },
+		When:   "`agent/` has no `agent.json`, or one that names nobody.",
+		Serves: "status, login and join",
+		WayOut: "Run `cleatctl login --agent`, or join a cluster.",
+	},
+	Agent: {
+		Name: "agent", mode: forward, status: "agent of", holds: func(f Facts) bool { return f.Agent },
+		When:   "`agent/` exists.",
+		Serves: "etcd's API, which it forwards to a member",
+	},
+	Joining: {
+		Name: "joining", mode: finish, holds: func(f Facts) bool { return f.Joining },
+		When:   "`joining/` has the identity from a cluster that has admitted the machine.",
+		Serves: "nothing until it has moved the former member to `kept/`",
+	},
+	Restoring: {
+		Name: "restoring", mode: refuse, holds: func(f Facts) bool { return f.Restoring },
+		When:   "`restoring` exists without `member.json`: a restore was interrupted.",
+		WayOut: "Repeat [the restore](../operate/restore.md), or empty the directory.",
+	},
+	Orphaned: {
+		Name: "orphaned", mode: refuse, holds: func(f Facts) bool { return f.Orphan != "" },
+		When:   "`state/`, `raft/` or `pki/` exists without `member.json`.",
+		WayOut: "Put that file back, or choose an empty `data-dir`.",
+	},
+	TooNew: {
+		Name: "too new", mode: refuse,
+		When:   "`member.json` has a newer format. A newer store or log is found when it is opened.",
+		WayOut: "Install a newer cleatd.",
+	},
+	RemovedRecovering: {
+		Name: "removed, recovering", mode: refuse, holds: func(f Facts) bool { return f.Removed && f.Recovering },
+		When:   "The recovery of a removed member was interrupted. It may have the last copy, so it does not rejoin.",
+		WayOut: "Repeat `cleatd recover --force-new-cluster`, or move the directory away and join again.",
+	},
+	Removed: {
+		Name: "removed", mode: refuse, holds: func(f Facts) bool { return f.Removed },
+		When:   "`removed` exists: the cluster has removed the member.",
+		WayOut: "Empty the directory and join again. With `on-removal = \"rejoin\"`, cleatd joins by itself instead of exiting.",
+	},
+	Outdated: {
+		Name: "outdated", mode: refuse, holds: func(f Facts) bool { return f.Outdated && !f.Blank },
+		When:   "`outdated` exists: the directory is a clone or an old copy, or the member has applied another history than its cluster.",
+		WayOut: "Follow the message, which tells [these cases](../operate/cloned-machines.md) apart.",
+	},
+	LogMissing: {
+		Name: "log missing", mode: refuse, holds: func(f Facts) bool { return f.LogMissing },
+		When:   "`raft/` has no log, but `started` or a founder's certificates show that it had one.",
+		WayOut: "[Replace the member](../operate/replace-member.md), or restore a backup.",
+	},
+	Corrupt: {
+		Name: "corrupt", mode: refuse,
+		When:   "`state/CORRUPT` exists without `state/SALVAGE`, or a file fails its check when it is opened.",
+		WayOut: "[Replace the member, or salvage a last copy](../operate/corruption.md).",
+	},
+	Recovering: {
+		Name: "recovering", mode: refuse,
+		When:   "A recovery was interrupted: `raft/recovering` exists without `state/SALVAGE`, or the store has another cluster ID than `member.json`.",
+		WayOut: "Repeat `cleatd recover --force-new-cluster`.",
+	},
+	SupersededAlone: {
+		Name: "superseded, only voter", mode: refuse,
+		When:   "`superseded` exists, and the member would need no other one to accept writes.",
+		WayOut: "Move the directory away, and join the new cluster.",
+	},
+	SupersededSalvaging: {
+		Name: "superseded, salvaging", mode: salvage, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" && f.Salvage },
+		When:   "Both `superseded` and `state/SALVAGE` exist.",
+		Serves: "serializable reads and snapshots",
+		WayOut: "Save the data, then replace the directory.",
+	},
+	Salvaging: {
+		Name: "salvaging", mode: salvage, status: "salvaging, only serializable reads and snapshots are served", holds: func(f Facts) bool { return f.Salvage },
+		When:   "`state/SALVAGE` exists.",
+		Serves: "serializable reads and snapshots",
+		WayOut: "[Save the data](../operate/corruption.md), then replace the directory.",
+	},
+	Superseded: {
+		Name: "superseded", mode: isolate, status: supersededStatus, holds: func(f Facts) bool { return f.Superseded != "" },
+		When:   "`superseded` exists: another member of its cluster was [recovered](../operate/quorum-loss.md) as a new cluster.",
+		Serves: "what a member without a quorum serves",
+		WayOut: "Join the new cluster with `--discard`, which keeps the data in `kept/`.",
+	},
+	New: {
+		Name: "new", mode: replicate, holds: func(f Facts) bool { return f.Blank },
+		When:   "The directory is missing or empty, or nothing has run in it yet.",
+		Serves: "everything, once it has founded a cluster or joined the one in `join`",
+	},
+	Active: {
+		Name: "active", mode: replicate, holds: func(Facts) bool { return true },
+		When:   "None of the above applies.",
+		Serves: "everything; without a quorum, no writes and no linearizable reads",
+	},
+}
+
+// Transition is a change of the data directory.
+type Transition struct {
+	Event string // Markdown
+	From  []State
+	To    State
+}
+
+// Transitions has the changes that cleatd makes, and the one that begins a salvage.
+var Transitions = []Transition{
+	{"the first start founds a cluster", []State{New}, Active},
+	{"a cluster admits the machine", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, Removed, Agent, LoggedOut}, Joining},
+	{"cleatd moves the new identity into place", []State{Joining}, Active},
+	{"`cleatctl login --agent`", []State{New, Active, Superseded, Salvaging, SupersededSalvaging, LoggedOut}, Agent},
+	{"`cleatctl logout --agent`", []State{Agent}, LoggedOut},
+	{"`cleatctl logout --agent --new-cluster`", []State{Agent, LoggedOut}, New},
+	{"the cluster removes the member", []State{Active}, Removed},
+	{"the member finds that it is a copy, or has diverged", []State{Active}, Outdated},
+	{"the member finds one that was recovered without it", []State{Active}, Superseded},
+	{"the store finds a corrupt block", []State{Active, Superseded}, Corrupt},
+	{"an administrator renames `state/CORRUPT` to `state/SALVAGE`", []State{Corrupt}, Salvaging},
+	{"a recovery begins", []State{Active, Superseded, SupersededAlone}, Recovering},
+	{"a recovery begins", []State{Removed}, RemovedRecovering},
+	{"a recovery finishes", []State{Recovering, RemovedRecovering, Outdated}, Active},
+	{"a restore begins", []State{New}, Restoring},
+	{"a restore finishes", []State{Restoring}, Active},
+}
