@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -193,7 +194,7 @@ func TestBundleRenewal_IsRetriedWithGrowingDelays(t *testing.T) {
 			t.Errorf("next attempt in %v after a delay of %v", again, r.failed[b.dir].delay)
 		}
 	}
-	if !slices.IsSorted(delays) || delays[0] < minRetry || delays[len(delays)-1] > maxRetry || delays[3] <= delays[0] {
+	if !slices.IsSorted(delays) || delays[0] < 10*time.Millisecond || delays[len(delays)-1] > maxRetry || delays[3] <= delays[0] {
 		t.Errorf("delays %v", delays)
 	}
 	r.record(b, nil)
@@ -227,12 +228,12 @@ func TestMemberTLS_RefusesServersThatAreNotMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, roots := range map[string]*x509.CertPool{"no member": newPool(ca.cert), "no root": newPool(newAuthority(t).cert)} {
+	for name, roots := range map[string]*x509.CertPool{"no member": certificate.Pool(ca.cert), "no root": certificate.Pool(newAuthority(t).cert)} {
 		if err := verifyMember(chain, roots); !errors.Is(err, ErrCluster) {
 			t.Errorf("%s: %v, want ErrCluster", name, err)
 		}
 	}
-	if err := verifyMember(nil, newPool(ca.cert)); !errors.Is(err, ErrCluster) {
+	if err := verifyMember(nil, certificate.Pool(ca.cert)); !errors.Is(err, ErrCluster) {
 		t.Errorf("no certificate: %v", err)
 	}
 }

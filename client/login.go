@@ -5,12 +5,9 @@ package client
 import (
 	"context"
 	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"net/netip"
@@ -20,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
@@ -39,7 +37,7 @@ func Login(ctx context.Context, address, token, dir string, endpoints ...string)
 	if err != nil {
 		return nil, err
 	}
-	key, csr, err := newKey()
+	key, csr, err := certificate.NewRequest("")
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +46,7 @@ func Login(ctx context.Context, address, token, dir string, endpoints ...string)
 		return nil, err
 	}
 	got, err := retry(ctx, func() (caResponse, error) {
-		return callCA(ctx, address, "/cleat/v1/login", memberTLS(newPool(root)), &caRequest{Token: token, CSR: csr, Time: time.Now()})
+		return callCA(ctx, address, "/cleat/v1/login", memberTLS(certificate.Pool(root)), &caRequest{Token: token, CSR: csr, Time: time.Now()})
 	})
 	if err != nil {
 		return nil, err
@@ -63,7 +61,7 @@ func Login(ctx context.Context, address, token, dir string, endpoints ...string)
 	if err := os.Chmod(dir, 0o700); err != nil { // an existing directory may have another mode
 		return nil, err
 	}
-	if err := (&Bundle{dir: dir}).save(about, got, key, newPool(root)); err != nil {
+	if err := (&Bundle{dir: dir}).save(about, got, key, certificate.Pool(root)); err != nil {
 		return nil, err
 	}
 	return Load(dir + string(os.PathSeparator))
@@ -96,18 +94,6 @@ func memberTLS(roots *x509.CertPool) *tls.Config {
 	}
 }
 
-func newKey() (*ecdsa.PrivateKey, []byte, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, nil, fmt.Errorf("make a key: %w", err)
-	}
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("make a signing request: %w", err)
-	}
-	return key, csr, nil
-}
-
 // save verifies the response before it replaces the bundle.
 func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trusted *x509.CertPool) error {
 	chain, err := pemtext.Certificates([]byte(got.Chain))
@@ -122,33 +108,18 @@ func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trust
 		return fmt.Errorf("%w: the certificate in the response is for another key", ErrCluster)
 	}
 	_, err = chain[0].Verify(x509.VerifyOptions{
-		Roots: trusted, Intermediates: newPool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		Roots: trusted, Intermediates: certificate.Pool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		CurrentTime: chain[0].NotAfter, // this clock may be a little behind the one that issued it
 	})
 	if err != nil {
 		return fmt.Errorf("%w: the certificate in the response: %w", ErrCluster, err)
 	}
 	a.Serial, a.Issued = chain[0].SerialNumber.String(), time.Now().UTC()
-	text, err := encodeIdentity(key, chain)
+	text, err := certificate.EncodeWithKey(key, chain...)
 	if err != nil {
 		return err
 	}
-	return b.write(a, encodeCertificates(roots), text)
-}
-
-func encodeIdentity(key *ecdsa.PrivateKey, chain []*x509.Certificate) ([]byte, error) {
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return nil, fmt.Errorf("encode the key: %w", err)
-	}
-	return append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), encodeCertificates(chain)...), nil
-}
-
-func encodeCertificates(certs []*x509.Certificate) (text []byte) {
-	for _, c := range certs {
-		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
-	}
-	return text
+	return b.write(a, certificate.Encode(roots...), text)
 }
 
 // reachableEndpoints removes loopback addresses unless the member was reached at

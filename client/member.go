@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cleatd/cleat/internal/certificate"
 )
 
 var (
@@ -35,7 +37,7 @@ func verifyMember(chain []*x509.Certificate, roots *x509.CertPool) error {
 	}
 	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: roots, Intermediates: newPool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Roots: roots, Intermediates: certificate.Pool(chain[1:]...), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCluster, err)
@@ -116,12 +118,4 @@ func parseToken(token string) ([sha256.Size]byte, error) {
 	raw, _ := base64.RawURLEncoding.DecodeString(parts[1]) // it was read above
 	copy(digest[:], raw)
 	return digest, nil
-}
-
-func newPool(certs ...*x509.Certificate) *x509.CertPool {
-	p := x509.NewCertPool()
-	for _, c := range certs {
-		p.AddCert(c)
-	}
-	return p
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
 )
 
@@ -23,9 +24,8 @@ const (
 	// not notice that the clock was set or the bundle was replaced.
 	maxWait = time.Minute
 
-	minRetry   = 10 * time.Millisecond // for certificates that live for a second
-	firstRetry = 5 * time.Second
-	maxRetry   = 10 * time.Minute
+	// maxRetry is the delay after a failure that a quick retry would not cure.
+	maxRetry = 10 * time.Minute
 
 	attemptTimeout = 15 * time.Second
 )
@@ -47,7 +47,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	key, csr, err := newKey()
+	key, csr, err := certificate.NewRequest("")
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
-	return b.save(about, got, key, newPool(roots...))
+	return b.save(about, got, key, certificate.Pool(roots...))
 }
 
 func (b *Bundle) callMembers(ctx context.Context, a bundleInfo, path string, q *caRequest) (caResponse, string, error) {
@@ -183,7 +183,7 @@ func (r *Renewer) record(b *Bundle, err error) {
 	_, life := b.lifetime(leaf)
 	f := r.failed[b.dir]
 	if serial := leaf.SerialNumber.String(); f.serial != serial {
-		f = failedRenewal{serial: serial, delays: backoff.Delay{Min: max(min(firstRetry, life/100), minRetry), Max: min(maxRetry, life/10)}}
+		f = failedRenewal{serial: serial, delays: certificate.RenewalDelays(life)}
 	}
 	f.delay = f.delays.Next()
 	f.retryAt = time.Now().Add(f.delay/2 + rand.N(f.delay))
@@ -221,7 +221,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
-	after := encodeCertificates(roots)
+	after := certificate.Encode(roots...)
 	if now, err := os.ReadFile(path); err != nil || bytes.Equal(after, before) || !bytes.Equal(now, before) {
 		return err // a concurrent login takes precedence
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
@@ -135,7 +136,7 @@ func TestCA_IsValidWhateverTheClockShowedAtTheFirstStart(t *testing.T) {
 			open(t, c)
 		})
 		a := open(t, c)
-		options := x509.VerifyOptions{Roots: newPool(a.ca().root), Intermediates: a.ca().intermediatePool}
+		options := x509.VerifyOptions{Roots: certificate.Pool(a.ca().root), Intermediates: a.ca().intermediatePool}
 		if _, err := leafOf(a).Verify(options); err != nil {
 			t.Errorf("first start at %v: %v", shown, err)
 		}

@@ -19,6 +19,7 @@ import (
 
 	"go.step.sm/crypto/x509util"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
@@ -284,7 +285,7 @@ func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {
 		return err
 	}
 	for _, usage := range template.ExtKeyUsage { // Verify accepts any one of several usages
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: newPool(g.root), Intermediates: newPool(g.chain...), KeyUsages: []x509.ExtKeyUsage{usage}}); err != nil {
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: certificate.Pool(g.root), Intermediates: certificate.Pool(g.chain...), KeyUsages: []x509.ExtKeyUsage{usage}}); err != nil {
 			return err
 		}
 	}

@@ -3,11 +3,9 @@
 package pki
 
 import (
-	"bytes"
 	"context"
 	"crypto"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"time"
 
@@ -16,6 +14,7 @@ import (
 	"github.com/smallstep/certificates/authority/provisioner"
 	"github.com/smallstep/certificates/db"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -44,7 +43,7 @@ func newIssuer(l Ledger, record caRecord, signer crypto.Signer) (*issuer, error)
 	}
 	i := &issuer{
 		generation: generations[0], generations: generations, roots: rootsOf(generations),
-		intermediatePool: newPool(intermediatesOf(generations)...), record: record, signer: signer, ledger: l,
+		intermediatePool: certificate.Pool(intermediatesOf(generations)...), record: record, signer: signer, ledger: l,
 	}
 	if signer != nil && !keyMatches(i.intermediate, signer) {
 		return nil, fmt.Errorf("%w: the intermediate's key does not match its certificate", ErrSealed)
@@ -113,10 +112,4 @@ func roundUp(t time.Time) time.Time {
 }
 
 // EncodePEM returns the certificates as PEM blocks.
-func EncodePEM(certs ...*x509.Certificate) []byte {
-	var out bytes.Buffer
-	for _, c := range certs {
-		_ = pem.Encode(&out, &pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}) // a Buffer never fails
-	}
-	return out.Bytes()
-}
+func EncodePEM(certs ...*x509.Certificate) []byte { return certificate.Encode(certs...) }

@@ -5,21 +5,17 @@ package pki
 import (
 	"context"
 	"crypto"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	randv2 "math/rand/v2"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -66,7 +62,7 @@ func (id *identity) withChain(i *issuer, member uint64) *identity {
 // left for retries.
 func renewalTime(leaf *x509.Certificate) time.Time {
 	life := leaf.NotAfter.Sub(issuedAt(leaf))
-	return issuedAt(leaf).Add(life/2 + randv2.N(max(life*3/10, 1)))
+	return issuedAt(leaf).Add(life/2 + rand.N(max(life*3/10, 1)))
 }
 
 // issuedAt returns the time of issue: NotBefore without the backdating.
@@ -99,12 +95,8 @@ func (i *issuer) memberTTL(t *identityOptions) time.Duration {
 }
 
 func (a *Authority) makeIdentity(ctx context.Context, i *issuer, t *identityOptions) (crypto.Signer, []*x509.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, nil, err
-	}
 	s := a.subjectWith(t)
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: s.Name}}, key)
+	key, der, err := certificate.NewRequest(s.Name)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -130,12 +122,11 @@ func (a *Authority) saveIdentity(key crypto.Signer, chain []*x509.Certificate) e
 }
 
 func writeIdentity(path string, key crypto.Signer, chain ...*x509.Certificate) error {
-	der, err := x509.MarshalPKCS8PrivateKey(key)
+	text, err := certificate.EncodeWithKey(key, chain...)
 	if err != nil {
 		return err
 	}
-	text := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
-	return durable.WriteFile(path, append(text, EncodePEM(chain...)...))
+	return durable.WriteFile(path, text)
 }
 
 func (a *Authority) identityPath() string { return filepath.Join(a.config.Dir, identityFile) }

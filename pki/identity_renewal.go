@@ -12,20 +12,15 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
-const (
-	// maxTimer bounds a timer: timers stop while a machine sleeps, and do not notice
-	// that the clock was set.
-	maxTimer = time.Minute
-
-	minRenewalRetry   = 10 * time.Millisecond // for certificates that live for a second
-	firstRenewalRetry = 5 * time.Second
-	maxRenewalRetry   = 10 * time.Minute
-)
+// maxTimer bounds a timer: timers stop while a machine sleeps, and do not notice that the
+// clock was set.
+const maxTimer = time.Minute
 
 // Run renews this member's certificate, and keeps its cluster keys, its copy of the
 // CA and the audit log up to date, until ctx is done. It is called once and returns
@@ -80,7 +75,7 @@ func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Ti
 func (a *Authority) renewWithRetries(ctx context.Context) bool {
 	leaf := a.identity.Load().certificate.Leaf
 	lifetime := leaf.NotAfter.Sub(issuedAt(leaf))
-	delays := backoff.Delay{Min: max(min(firstRenewalRetry, lifetime/100), minRenewalRetry), Max: min(maxRenewalRetry, lifetime/10)}
+	delays := certificate.RenewalDelays(lifetime)
 	deadline := leaf.NotAfter.Add(-lifetime / 10) // afterwards it renews without the ledger
 	for {
 		tried := a.ca()

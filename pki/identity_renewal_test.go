@@ -21,6 +21,7 @@ import (
 
 	"github.com/smallstep/certificates/authority/provisioner"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
@@ -192,7 +193,7 @@ func TestRenewal_IsRetriedWithGrowingDelaysEvenAfterExpiry(t *testing.T) {
 		if err := os.Mkdir(c.Dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		pass(2 * maxRenewalRetry)
+		pass(2 * certificate.RenewalDelays(DefaultMemberTTL).Max)
 		if leafOf(a).Equal(before) {
 			t.Error("not renewed when the ledger came back")
 		}

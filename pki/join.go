@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/pemtext"
@@ -104,7 +105,7 @@ func verifyJoinChain(t Token, chain []*x509.Certificate, now time.Time) error {
 	}
 	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: newPool(chain[at]), Intermediates: newPool(chain[1:]...),
+		Roots: certificate.Pool(chain[at]), Intermediates: certificate.Pool(chain[1:]...),
 		CurrentTime: clamp(now, leaf.NotBefore, leaf.NotAfter),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})

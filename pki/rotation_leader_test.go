@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 )
 
@@ -91,7 +92,7 @@ func TestRotation_RenewsOneMemberAfterTheOther(t *testing.T) {
 		if err := locked.Unlock(ctx, nil); err != nil {
 			t.Fatal(err)
 		}
-		pass(maxRenewalRetry)
+		pass(certificate.RenewalDelays(DefaultMemberTTL).Max)
 		if s := f.caStatus(); s.Rotation != nil {
 			t.Errorf("the rotation has not ended: %+v", s.Rotation)
 		}

@@ -210,14 +210,6 @@ func refuseCertificate(leaf *x509.Certificate, reason, what string) error {
 	return &Refusal{reason, fmt.Sprintf("certificate %s of %s: %s", leaf.SerialNumber, profile.QuoteName(leaf.Subject.CommonName), what)}
 }
 
-func newPool(certs ...*x509.Certificate) *x509.CertPool {
-	pool := x509.NewCertPool()
-	for _, c := range certs {
-		pool.AddCert(c)
-	}
-	return pool
-}
-
 func clamp(t, from, to time.Time) time.Time {
 	if t.Before(from) {
 		return from
