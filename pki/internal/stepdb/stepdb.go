@@ -81,17 +81,11 @@ func (s ledgerDatabase) Get(table, key []byte) ([]byte, error) {
 }
 
 func (s ledgerDatabase) Set(table, key, value []byte) error {
-	ctx, cancel := s.withTimeout()
-	defer cancel()
-	_, err := s.ledger.Commit(ctx, []ledger.Op{Set(bucket(table), key, value)})
-	return err
+	return s.commit(Set(bucket(table), key, value))
 }
 
 func (s ledgerDatabase) Del(table, key []byte) error {
-	ctx, cancel := s.withTimeout()
-	defer cancel()
-	_, err := s.ledger.Commit(ctx, []ledger.Op{{Bucket: bucket(table), Key: key}})
-	return err
+	return s.commit(ledger.Op{Bucket: bucket(table), Key: key})
 }
 
 func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
@@ -110,14 +104,8 @@ func (s ledgerDatabase) List(table []byte) ([]*database.Entry, error) {
 func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool, error) {
 	ctx, cancel := s.withTimeout()
 	defer cancel()
-	op := ledger.Op{Bucket: bucket(table), Key: key}
-	if value != nil {
-		op = Set(bucket(table), key, value)
-	}
-	op.If, op.Old = ledger.Equals, old
-	if old == nil {
-		op.If = ledger.Absent
-	}
+	op := ledger.Swap(bucket(table), key, old, value)
+	op.Expires = Expiry(op.Bucket, value)
 	swapped, err := s.ledger.Commit(ctx, []ledger.Op{op})
 	if err != nil || swapped {
 		return value, swapped, err
@@ -126,59 +114,25 @@ func (s ledgerDatabase) CmpAndSwap(table, key, old, value []byte) ([]byte, bool,
 	return current, false, err
 }
 
-// Update applies the transaction as one commit, and retries if a value that it has
-// read changes.
+// Update applies the transaction as one commit. smallstep's authority only sets values in
+// a transaction, so any other operation is refused.
 func (s ledgerDatabase) Update(tx *database.Tx) error {
-	ctx, cancel := s.withTimeout()
-	defer cancel()
-	for range ledger.MaxAttempts {
-		ops, err := s.conditionalOps(ctx, tx)
-		if err != nil {
-			return err
-		}
-		if done, err := s.ledger.Commit(ctx, ops); err != nil || done {
-			return err
-		}
-	}
-	return ledger.ErrConflict
-}
-
-// conditionalOps converts a transaction to conditional operations: a value that was
-// read is the condition of the write to the same key. smallstep uses transactions in
-// this way only (it reads a nonce and deletes it). Others are refused, since they
-// would not be atomic.
-func (s ledgerDatabase) conditionalOps(ctx context.Context, tx *database.Tx) ([]ledger.Op, error) {
-	read := make(map[string][]byte)
 	var ops []ledger.Op
 	for _, entry := range tx.Operations {
-		at := string(entry.Bucket) + "\x00" + string(entry.Key)
-		op := ledger.Op{Bucket: bucket(entry.Bucket), Key: entry.Key}
-		switch entry.Cmd {
-		case database.CreateTable:
-			continue
-		case database.Get:
-			value, err := s.Get(entry.Bucket, entry.Key)
-			if err != nil {
-				return nil, err
-			}
-			entry.Result, read[at] = value, value
-			continue
-		case database.Set:
-			op = Set(op.Bucket, entry.Key, entry.Value)
-		case database.Delete:
-		default:
-			return nil, fmt.Errorf("%v in a transaction: %w", entry.Cmd, database.ErrOpNotSupported)
+		if entry.Cmd != database.Set {
+			return fmt.Errorf("%v in a transaction: %w", entry.Cmd, database.ErrOpNotSupported)
 		}
-		if value, was := read[at]; was {
-			op.If, op.Old = ledger.Equals, value
-			delete(read, at)
-		}
-		ops = append(ops, op)
+		ops = append(ops, Set(bucket(entry.Bucket), entry.Key, entry.Value))
 	}
-	if len(read) != 0 {
-		return nil, fmt.Errorf("read without a write in a transaction: %w", database.ErrOpNotSupported)
-	}
-	return indexMemberCertificates(expireTogether(ops)), nil
+	return s.commit(indexMemberCertificates(expireTogether(ops))...)
+}
+
+// commit applies operations without conditions, which the ledger never refuses.
+func (s ledgerDatabase) commit(ops ...ledger.Op) error {
+	ctx, cancel := s.withTimeout()
+	defer cancel()
+	_, err := s.ledger.Commit(ctx, ops)
+	return err
 }
 
 // expireTogether gives the data of a certificate the same expiry as the certificate.

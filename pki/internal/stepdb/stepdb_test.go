@@ -52,29 +52,23 @@ func TestStepDatabase_BehavesAsSmallstepExpects(t *testing.T) {
 }
 
 func TestStepDatabase_TransactionsAreAtomic(t *testing.T) {
-	s := ledgerDatabase{t.Context(), ledgertest.New()}
-	table, nonce := []byte("nonces"), []byte("n")
-	consume := func() *database.Tx {
-		tx := new(database.Tx)
-		tx.Set(table, []byte("used"), []byte("yes"))
-		tx.Get(table, nonce)
-		tx.Del(table, nonce)
-		return tx
+	l := ledgertest.New()
+	s, table := ledgerDatabase{t.Context(), l}, []byte("t")
+	tx := new(database.Tx)
+	tx.Set(table, []byte("a"), []byte("1"))
+	tx.Set(table, []byte("b"), []byte("2"))
+	if err := s.Update(tx); err != nil || l.Calls != 1 || l.Count(t, bucket(table)) != 2 {
+		t.Errorf("two values are not set by one commit: %v", err)
 	}
-	if err := s.Update(consume()); !errors.Is(err, database.ErrNotFound) {
-		t.Errorf("a missing key: %v, want ErrNotFound", err)
+	tx = new(database.Tx)
+	tx.Set(table, []byte("c"), []byte("3"))
+	tx.Get(table, []byte("a"))
+	tx.Del(table, []byte("a"))
+	if err := s.Update(tx); !errors.Is(err, database.ErrOpNotSupported) {
+		t.Errorf("a read and a deletion: %v, want ErrOpNotSupported", err)
 	}
-	if _, err := s.Get(table, []byte("used")); !errors.Is(err, database.ErrNotFound) {
-		t.Error("half of an aborted transaction was done")
-	}
-	if err := s.Set(table, nonce, []byte("1")); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Update(consume()); err != nil {
-		t.Error(err)
-	}
-	if err := s.Update(consume()); !errors.Is(err, database.ErrNotFound) {
-		t.Errorf("the nonce was used twice: %v", err)
+	if _, err := s.Get(table, []byte("c")); !errors.Is(err, database.ErrNotFound) {
+		t.Error("half of a refused transaction was done")
 	}
 }
 
