@@ -118,32 +118,19 @@ func (g generationRecord) nextNumber() int { return max(g.Number, 1) + 1 }
 // intermediate can sign leaves only. The root has no path length: its successor
 // could not cross-sign it otherwise.
 func makeGeneration(ctx context.Context, cluster uint64, number int, key clusterkey.Key) (generationRecord, error) {
-	creator, err := cas.NewCreator(ctx, casapi.Options{Type: casapi.SoftCAS})
-	if err != nil {
-		return generationRecord{}, err
-	}
 	now := time.Now()
-	root, err := creator.CreateCertificateAuthority(&casapi.CreateCertificateAuthorityRequest{
-		Type: casapi.RootCA, Lifetime: caTTL, Template: caTemplate("root", cluster, number, now, false),
-	})
+	root, err := createAuthority(ctx, casapi.RootCA, caTemplate("root", cluster, number, now, false), nil)
 	if err != nil {
 		return generationRecord{}, fmt.Errorf("root: %w", err)
 	}
-	intermediate, err := creator.CreateCertificateAuthority(&casapi.CreateCertificateAuthorityRequest{
-		Type: casapi.IntermediateCA, Lifetime: caTTL, Template: caTemplate("intermediate", cluster, number, now, true), Parent: root,
-	})
-	if err != nil {
-		return generationRecord{}, fmt.Errorf("intermediate: %w", err)
-	}
-	g := generationRecord{Root: root.Certificate.Raw, Intermediate: intermediate.Certificate.Raw}
+	g := generationRecord{Root: root.Certificate.Raw}
 	if number > 1 {
 		g.Number = number
 	}
 	if g.RootKey, err = key.Seal(clusterkey.RoleRoot, root.PrivateKey); err != nil {
 		return generationRecord{}, err
 	}
-	g.IntermediateKey, err = key.Seal(clusterkey.RoleIntermediate, intermediate.PrivateKey)
-	return g, err
+	return g.withIntermediate(ctx, caTemplate("intermediate", cluster, number, now, true), root, key)
 }
 
 // makeIntermediate makes another intermediate under the same root.
@@ -159,24 +146,32 @@ func makeIntermediate(ctx context.Context, cluster uint64, old generationRecord,
 	if left := root.NotAfter.Sub(now); left < minRootLife {
 		return generationRecord{}, fmt.Errorf("%w: the root expires at %s: replace it, too (cleatctl ca rotate --root)", ErrRotation, profile.FormatTime(root.NotAfter))
 	}
-	creator, err := cas.NewCreator(ctx, casapi.Options{Type: casapi.SoftCAS})
-	if err != nil {
-		return generationRecord{}, err
-	}
 	template := caTemplate("intermediate", cluster, old.nextNumber(), now, true)
 	if template.NotAfter.After(root.NotAfter) {
 		template.NotAfter = root.NotAfter
 	}
-	made, err := creator.CreateCertificateAuthority(&casapi.CreateCertificateAuthorityRequest{
-		Type: casapi.IntermediateCA, Lifetime: caTTL, Template: template,
-		Parent: &casapi.CreateCertificateAuthorityResponse{Certificate: root, Signer: signer},
-	})
+	g := generationRecord{Number: old.nextNumber(), Root: old.Root, RootKey: old.RootKey}
+	return g.withIntermediate(ctx, template, &casapi.CreateCertificateAuthorityResponse{Certificate: root, Signer: signer}, key)
+}
+
+// withIntermediate returns the record with a new intermediate, which the root has signed.
+func (g generationRecord) withIntermediate(ctx context.Context, template *x509.Certificate, root *casapi.CreateCertificateAuthorityResponse, key clusterkey.Key) (generationRecord, error) {
+	made, err := createAuthority(ctx, casapi.IntermediateCA, template, root)
 	if err != nil {
 		return generationRecord{}, fmt.Errorf("intermediate: %w", err)
 	}
-	g := generationRecord{Number: old.nextNumber(), Root: old.Root, RootKey: old.RootKey, Intermediate: made.Certificate.Raw}
+	g.Intermediate = made.Certificate.Raw
 	g.IntermediateKey, err = key.Seal(clusterkey.RoleIntermediate, made.PrivateKey)
 	return g, err
+}
+
+// createAuthority makes a key and a CA certificate. A root has no parent.
+func createAuthority(ctx context.Context, kind casapi.CertificateAuthorityType, template *x509.Certificate, parent *casapi.CreateCertificateAuthorityResponse) (*casapi.CreateCertificateAuthorityResponse, error) {
+	creator, err := cas.NewCreator(ctx, casapi.Options{Type: casapi.SoftCAS})
+	if err != nil {
+		return nil, err
+	}
+	return creator.CreateCertificateAuthority(&casapi.CreateCertificateAuthorityRequest{Type: kind, Lifetime: caTTL, Template: template, Parent: parent})
 }
 
 func (g generationRecord) unsealRoot(key clusterkey.Key) (*x509.Certificate, crypto.Signer, error) {

@@ -5,7 +5,6 @@ package pki
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -131,34 +130,24 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 	return true, nil
 }
 
-// update returns a copy of the record with a change and the next version.
-func (r caRecord) update(change func(*caRecord) error) (caRecord, error) {
-	next := r
+// replaceCA changes a copy of old, commits it with the ops as the cluster's next record,
+// and applies it. It returns false if old is no longer the cluster's record, or if a
+// condition of the ops fails.
+func (a *Authority) replaceCA(ctx context.Context, old caRecord, change func(*caRecord) error, ops ...Op) (bool, error) {
+	next := old
 	next.Version++
-	if r.Rotation != nil {
-		copied := *r.Rotation
-		next.Rotation = &copied
+	if old.Rotation != nil {
+		next.Rotation = new(*old.Rotation)
 	}
 	if err := change(&next); err != nil {
-		return r, err
+		return false, err
 	}
 	next.Format = caFormat
 	if next.Rotation != nil || len(next.Between) != 0 {
 		next.Format = caFormatRotating // older versions would misread it
 	}
-	raw, err := json.Marshal(next)
-	if err != nil {
-		return caRecord{}, fmt.Errorf("encode the CA's record: %w", err)
-	}
-	next.raw = raw
-	return next, nil
-}
-
-// replaceCA replaces the cluster's record by the next one and applies it. It returns
-// false if old is no longer the cluster's record.
-func (a *Authority) replaceCA(ctx context.Context, old, next caRecord, more ...Op) (bool, error) {
-	ops := append([]Op{{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: next.raw, If: Equals, Old: old.raw}}, more...)
-	done, err := a.config.Ledger.Commit(ctx, ops)
+	swap := Op{Bucket: ledger.CABucket, Key: []byte(ledger.CAKey), Value: ledger.Encode(next), If: Equals, Old: old.raw}
+	done, err := a.config.Ledger.Commit(ctx, append([]Op{swap}, ops...))
 	if err != nil {
 		return false, fmt.Errorf("record the CA: %w", err)
 	}
@@ -168,25 +157,20 @@ func (a *Authority) replaceCA(ctx context.Context, old, next caRecord, more ...O
 	return true, a.refreshCA(ctx)
 }
 
-// updateCA changes the cluster's record by compare-and-swap, and retries while
-// others change it. The error is that of change, or ledger.ErrConflict if a condition of
-// the ops, which are part of the same commit, fails though the record is the same.
-func (a *Authority) updateCA(ctx context.Context, change func(*caRecord) error, ops ...Op) (caRecord, error) {
+// updateCA is replaceCA for the cluster's current record, and retries while others change
+// it. The error is that of change, or ledger.ErrConflict if a condition of the ops fails.
+func (a *Authority) updateCA(ctx context.Context, change func(*caRecord) error, ops ...Op) error {
 	for lastTried := []byte(nil); ; {
 		if err := a.refreshCA(ctx); err != nil {
-			return caRecord{}, err
+			return err
 		}
 		old := a.ca().record
 		if bytes.Equal(old.raw, lastTried) {
-			return old, ledger.ErrConflict
+			return ledger.ErrConflict
 		}
 		lastTried = old.raw
-		next, err := old.update(change)
-		if err != nil {
-			return old, err
-		}
-		if done, err := a.replaceCA(ctx, old, next, ops...); done || err != nil {
-			return next, err
+		if done, err := a.replaceCA(ctx, old, change, ops...); done || err != nil {
+			return err
 		}
 	}
 }

@@ -131,7 +131,8 @@ func (a *Authority) Rotate(ctx context.Context, kind RotationKind, until Rotatio
 // beginRotation adds a generation beside the one that issues. The ops are part of
 // the same commit.
 func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until RotationStep, successor func(caRecord, clusterkey.Key) (generationRecord, error), ops ...Op) error {
-	next, err := a.updateCA(ctx, func(r *caRecord) error {
+	var id string
+	err := a.updateCA(ctx, func(r *caRecord) error {
 		if err := r.Rotation.inProgress(); err != nil {
 			return err
 		}
@@ -144,28 +145,27 @@ func (a *Authority) beginRotation(ctx context.Context, kind RotationKind, until 
 			return err
 		}
 		r.Rotation = newRotation(kind, a.config.Name, until)
-		r.Rotation.Other = made
+		r.Rotation.Other, id = made, r.Rotation.ID
 		r.beginStep(StepPrepared)
 		return r.crossSignRoots(key)
 	}, ops...)
 	if err != nil {
 		return err
 	}
-	a.Audit(ctx, audit.Event{Kind: audit.Rotate, Message: "CA rotation begun", By: a.config.Name, Detail: fmt.Sprintf("rotation %s of kind %s", next.Rotation.ID, kind)})
+	a.Audit(ctx, audit.Event{Kind: audit.Rotate, Message: "CA rotation begun", By: a.config.Name, Detail: fmt.Sprintf("rotation %s of kind %s", id, kind)})
 	return nil
 }
 
 // Resume continues a paused rotation up to the step until, or to its end if that is
 // "". The error is ErrRotation if there is none.
 func (a *Authority) Resume(ctx context.Context, until RotationStep) error {
-	_, err := a.updateCA(ctx, func(r *caRecord) error {
+	return a.updateCA(ctx, func(r *caRecord) error {
 		if r.Rotation == nil {
 			return errNoRotation
 		}
 		r.Rotation.PauseAt = until
 		return nil
 	})
-	return err
 }
 
 // Abort aborts a rotation. If the new generation has not issued anything it is
@@ -174,7 +174,7 @@ func (a *Authority) Resume(ctx context.Context, until RotationStep) error {
 // or if it was aborted before.
 func (a *Authority) Abort(ctx context.Context) error {
 	var id string
-	_, err := a.updateCA(ctx, func(r *caRecord) error {
+	err := a.updateCA(ctx, func(r *caRecord) error {
 		switch {
 		case r.Rotation == nil:
 			return errNoRotation

@@ -85,8 +85,9 @@ func (a *Authority) takeNextStep(ctx context.Context, old caRecord) (bool, error
 	if old.Rotation.Step == StepIssuing {
 		a.publishFinalCRLs(ctx)
 	}
-	next, err := old.update(func(next *caRecord) error {
-		switch next.Rotation.Step {
+	what := "CA rotation complete: old generation dropped"
+	done, err := a.replaceCA(ctx, old, func(next *caRecord) error {
+		switch next.Rotation.Step { // decodeCA accepts no other step
 		case StepPrepared:
 			next.beginStep(StepTrusted)
 		case StepTrusted:
@@ -94,21 +95,13 @@ func (a *Authority) takeNextStep(ctx context.Context, old caRecord) (bool, error
 			next.beginStep(StepIssuing)
 		case StepIssuing:
 			next.endRotation()
-		default:
-			return fmt.Errorf("%w: the rotation is at step %q, which this version does not know", ErrFormat, next.Rotation.Step)
+			return nil
 		}
+		what = "CA rotation at step " + string(next.Rotation.Step)
 		return nil
 	})
-	if err != nil {
-		return false, err
-	}
-	done, err := a.replaceCA(ctx, old, next)
 	if !done || err != nil {
 		return false, err
-	}
-	what := "CA rotation complete: old generation dropped"
-	if next.Rotation != nil {
-		what = "CA rotation at step " + string(next.Rotation.Step)
 	}
 	a.Audit(ctx, audit.Event{Kind: audit.Rotate, Message: what, Detail: fmt.Sprintf("rotation %s of kind %s", old.Rotation.ID, old.Rotation.Kind)})
 	return true, nil
@@ -228,14 +221,10 @@ func (a *Authority) allowNextRenewal(ctx context.Context, t *renewalSchedule, ol
 	if member == 0 {
 		return false, nil
 	}
-	next, err := old.update(func(next *caRecord) error {
+	return a.replaceCA(ctx, old, func(next *caRecord) error {
 		next.Rotation.MayRenew = append(slices.Clone(next.Rotation.MayRenew), member)
 		return nil
 	})
-	if err != nil {
-		return false, err
-	}
-	return a.replaceCA(ctx, old, next)
 }
 
 // mustRenew reports whether a member must replace this certificate now by one of the

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki/internal/profile"
-	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
 // CAStatus is the CA and the progress of its rotation.
@@ -213,27 +212,15 @@ type DependentCertificates struct {
 // by name, with the reissued and then the renewed names last. Members' certificates
 // are not included, since members renew and confirm theirs.
 func (a *Authority) dependentCertificates(ctx context.Context, i *issuer, renewed renewals) ([]DependentCertificates, error) {
-	items, err := a.config.Ledger.List(ctx, stepdb.CertificatesBucket, nil)
+	now := a.config.ConfirmedTime(time.Now())
+	valid, err := a.ListIssued(ctx, func(c IssuedCertificate) bool { return c.Revoked == nil && !now.After(c.NotAfter) && c.Profile != Peer })
 	if err != nil {
-		return nil, fmt.Errorf("list the certificates: %w", err)
+		return nil, err
 	}
-	revocations, err := a.config.Ledger.List(ctx, stepdb.RevokedBucket, nil)
-	if err != nil {
-		return nil, fmt.Errorf("list the revocations: %w", err)
-	}
-	revoked := make(map[string]bool, len(revocations))
-	for _, item := range revocations {
-		revoked[string(item.Key)] = true
-	}
-	old, current, now := map[string][]*x509.Certificate{}, map[string][]*x509.Certificate{}, a.config.ConfirmedTime(time.Now())
-	for _, item := range items {
-		leaf, err := x509.ParseCertificate(item.Value)
-		if err != nil {
-			return nil, fmt.Errorf("certificate %s in the ledger: %w", item.Key, err)
-		}
-		name := cmp.Or(leaf.Subject.CommonName, append(leaf.DNSNames, leaf.SerialNumber.String())[0])
+	old, current := map[string][]*x509.Certificate{}, map[string][]*x509.Certificate{}
+	for _, c := range valid {
+		leaf, name := c.Certificate, cmp.Or(c.Name(), c.SerialNumber.String())
 		switch {
-		case revoked[string(item.Key)] || now.After(leaf.NotAfter) || len(leaf.URIs) != 0:
 		case bytes.Equal(leaf.AuthorityKeyId, i.generations[1].intermediate.SubjectKeyId):
 			old[name] = append(old[name], leaf)
 		case bytes.Equal(leaf.AuthorityKeyId, i.intermediate.SubjectKeyId):
