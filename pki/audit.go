@@ -3,7 +3,9 @@
 package pki
 
 import (
+	"cmp"
 	"context"
+	"crypto/x509"
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
@@ -72,4 +74,13 @@ func (a *Authority) auditIdentity(kind audit.Kind, message, detail string) {
 	e := profile.Event(kind, message, a.identity.Load().certificate.Leaf)
 	e.Detail = detail
 	a.audit.Store(e)
+}
+
+// auditIssued counts a certificate that was issued, and records it in the audit log. The
+// event has what the certificate does not tell.
+func (a *Authority) auditIssued(ctx context.Context, leaf *x509.Certificate, event audit.Event) {
+	e := profile.Event(event.Kind, event.Message, leaf)
+	e.Name, e.By, e.Token, e.Detail = cmp.Or(event.Name, e.Name), event.By, event.Token, event.Detail
+	a.metrics.issued.WithLabelValues(e.Profile).Inc()
+	a.Audit(ctx, e)
 }

@@ -137,6 +137,9 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if c.ConfirmedTime == nil {
 		c.ConfirmedTime = func(now time.Time) time.Time { return now }
 	}
+	if c.Members == nil {
+		c.Members = func() []uint64 { return []uint64{c.MemberID} }
+	}
 	hosts, err := memberHosts(c.Name, c.Hosts)
 	if err != nil {
 		return nil, err
@@ -173,13 +176,12 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.issuer.Store(i)
 	a.metrics = newMetrics(c.Registerer)
+	a.useIssuer(i)
 	a.logCAState()
 	if err := a.openIdentity(ctx); err != nil {
 		return nil, err
 	}
-	a.updateExpiryMetrics()
 	return a, nil
 }
 
@@ -197,7 +199,13 @@ func (a *Authority) openIdentity(ctx context.Context) error {
 		reason = "it does not exist"
 	}
 	if locked := a.Locked(); locked != nil {
-		return a.keepIdentityWhileLocked(id, locked, reason)
+		if id == nil || a.trust.verifyMember(id.certificate.Leaf) != nil { // other members would refuse it
+			return fmt.Errorf("this member has no valid certificate and cannot issue one: %s: %w", reason, withKeyAdvice(locked))
+		}
+		a.log.Warn("certificate not replaced: the CA is locked", "because", reason)
+		id.renewAt = time.Now()
+		a.useIdentity(id)
+		return nil
 	}
 	if end := a.ca().intermediate.NotAfter; id != nil && time.Now().After(end) { // a rotation needs a running member
 		a.log.Error("the CA has expired, so TLS connections fail; correct the clock, or run cleatctl ca rotate --root", "not_after", end)
@@ -216,10 +224,16 @@ func (a *Authority) openIdentity(ctx context.Context) error {
 	return nil
 }
 
-func (a *Authority) updateExpiryMetrics() {
-	i := a.ca()
+// useIssuer makes the next handshakes and signatures use the issuer.
+func (a *Authority) useIssuer(i *issuer) {
+	a.issuer.Store(i)
 	a.metrics.expires("root", i.root)
 	a.metrics.expires("intermediate", i.intermediate)
+	locked := 0.0
+	if i.locked != nil {
+		locked = 1
+	}
+	a.metrics.locked.Set(locked)
 }
 
 // useIdentity makes the next handshakes use the identity, with the chain of the
@@ -256,7 +270,7 @@ func (a *Authority) Issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	if err != nil {
 		return nil, fmt.Errorf("sign a %s certificate: %w", p, err)
 	}
-	a.auditIssued(ctx, audit.Issue, "certificate issued", chain[0], "", "")
+	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued"})
 	return chain, nil
 }
 

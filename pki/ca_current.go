@@ -48,8 +48,7 @@ func (c currentCA) Reopen() error {
 	if err != nil {
 		return err
 	}
-	a.issuer.Store(i)
-	a.updateLockedMetric()
+	a.useIssuer(i)
 	a.renewalChanged.send()
 	return nil
 }

@@ -146,10 +146,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 		return err
 	}
 	return a.beginRotation(ctx, RotateImport, until, func(old caRecord, key clusterkey.Key) (generationRecord, error) {
-		record := generationRecord{Number: old.nextNumber(), Root: g.root.Raw, Intermediate: g.intermediate.Raw}
-		for _, c := range g.chain[1:] {
-			record.Between = append(record.Between, c.Raw)
-		}
+		record := generationRecord{Number: old.nextNumber(), Root: g.root.Raw, Intermediate: g.intermediate.Raw, Between: appendDER(nil, g.chain[1:])}
 		var err error
 		if bytes.Equal(record.Root, old.Root) {
 			record.RootKey = old.RootKey
@@ -159,7 +156,10 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 	}, used...)
 }
 
-// checkImport returns the intermediate with its chain.
+// checkImport returns the intermediate with its chain. It signs a test certificate for each
+// member, with its real names, and verifies it as clients would. This finds path lengths,
+// key usages and name constraints that forbid it, and chains that are too large for the
+// listeners. The rotation could not complete otherwise.
 func (a *Authority) checkImport(ctx context.Context, text []byte, signer crypto.Signer, now *issuer) (generation, error) {
 	certs, err := pemtext.Certificates(text)
 	if err != nil {
@@ -172,7 +172,16 @@ func (a *Authority) checkImport(ctx context.Context, text []byte, signer crypto.
 	if err != nil {
 		return g, fmt.Errorf("%w: %w", ErrImport, err)
 	}
-	return g, a.tryImport(ctx, g, signer)
+	subjects, err := a.memberSubjects(ctx)
+	if err != nil {
+		return g, err
+	}
+	for _, s := range subjects {
+		if err := trySubject(g, signer, s); err != nil {
+			return g, fmt.Errorf("%w: the certificate that it signs for %s would not be valid: %w", ErrImport, s.Name, err)
+		}
+	}
+	return g, nil
 }
 
 func checkIntermediate(c *x509.Certificate, signer crypto.Signer, now *issuer) error {
@@ -246,23 +255,6 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 		subjects = append(subjects, profile.MemberSubject(a.config.ClusterID, c.Member, profile.Hosts(c.DNSNames, c.IPAddresses)))
 	}
 	return subjects, nil
-}
-
-// tryImport signs a test certificate for each member, with its real names, and
-// verifies it as clients would. This finds path lengths, key usages and name
-// constraints that forbid it, and chains that are too large for the listeners. The
-// rotation could not complete otherwise.
-func (a *Authority) tryImport(ctx context.Context, g generation, signer crypto.Signer) error {
-	subjects, err := a.memberSubjects(ctx)
-	if err != nil {
-		return err
-	}
-	for _, s := range subjects {
-		if err := trySubject(g, signer, s); err != nil {
-			return fmt.Errorf("%w: the certificate that it signs for %s would not be valid: %w", ErrImport, s.Name, err)
-		}
-	}
-	return nil
 }
 
 func trySubject(g generation, signer crypto.Signer, s profile.Subject) error {

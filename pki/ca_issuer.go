@@ -58,23 +58,29 @@ func (i *issuer) database(ctx context.Context) *db.DB { return stepdb.New(ctx, i
 // authority returns smallstep's authority for one request, because it does not pass the
 // request's context to its database.
 func (i *issuer) authority(ctx context.Context) (*authority.Authority, error) {
-	a, err := authority.NewEmbedded(
-		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
-			Provisioners: provisioner.List{profileProvisioner{Peer}, profileProvisioner{Client}, profileProvisioner{Server}},
-			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
-		}}),
-		authority.WithX509RootCerts(i.roots...),
-		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
-			return i.chain, i.signer, i.locked
-		}),
-		authority.WithX509IntermediateCerts(intermediatesOf(i.generations)...),
-		authority.WithDatabase(i.database(ctx)),
-		authority.WithQuietInit(),
-	)
+	profiles := provisioner.List{profileProvisioner{Peer}, profileProvisioner{Client}, profileProvisioner{Server}}
+	a, err := newEmbedded(func() *issuer { return i }, profiles, authority.WithDatabase(i.database(ctx)))
 	if err != nil {
 		return nil, fmt.Errorf("open smallstep's authority: %w", err)
 	}
 	return a, nil
+}
+
+// newEmbedded returns smallstep's authority, which calls ca again for each signature.
+func newEmbedded(ca func() *issuer, provisioners provisioner.List, options ...authority.Option) (*authority.Authority, error) {
+	return authority.NewEmbedded(append(options,
+		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
+			Provisioners: provisioners,
+			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
+		}}),
+		authority.WithX509RootCerts(ca().roots...),
+		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
+			i := ca()
+			return i.chain, i.signer, i.locked
+		}),
+		authority.WithX509IntermediateCerts(intermediatesOf(ca().generations)...),
+		authority.WithQuietInit(),
+	)...)
 }
 
 // withoutLedger returns a copy of the issuer that records nothing, for this member's

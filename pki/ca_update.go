@@ -120,10 +120,9 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 	if err := durable.WriteFile(filepath.Join(a.config.Dir, caFile), raw); err != nil {
 		return false, fmt.Errorf("save the cluster's CA: %w", err)
 	}
-	a.issuer.Store(i)
+	a.useIssuer(i)
 	a.useIdentity(a.identity.Load()) // the leaf stays, its chain may change
 	a.revoked.Notify()               // closes connections whose generation was dropped
-	a.updateExpiryMetrics()
 	a.log.Info("CA changed", "version", i.record.Version,
 		"intermediate", i.intermediate.SerialNumber.String(), "roots", len(i.roots))
 	a.renewalChanged.send()

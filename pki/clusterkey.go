@@ -4,8 +4,6 @@ package pki
 
 import (
 	"context"
-	"crypto/x509"
-	"fmt"
 	"time"
 
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
@@ -90,39 +88,10 @@ func (a *Authority) RotateClusterKey(ctx context.Context, timeout time.Duration)
 }
 
 func (a *Authority) logCAState() {
-	a.updateLockedMetric()
 	if why := a.Locked(); why != nil {
 		a.log.Warn("CA locked: this member serves data, but issues no certificates until it has the cluster key (cleatctl ca unlock)", "cause", why)
 	}
 	if path, plain := a.config.keyStore.PlainFile(); plain {
 		a.log.Warn("systemd provides the cluster key, but the disk has it as well: run cleatctl ca key seal", "file", path)
 	}
-}
-
-func (a *Authority) updateLockedMetric() {
-	locked := 0.0
-	if a.Locked() != nil {
-		locked = 1
-	}
-	a.metrics.locked.Set(locked)
-}
-
-// keepIdentityWhileLocked makes a locked member use the certificate that it has, if
-// other members accept it.
-func (a *Authority) keepIdentityWhileLocked(id *identity, locked error, reason string) error {
-	if id != nil {
-		leaf := id.certificate.Leaf
-		err := a.trust.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
-		if err == nil {
-			err = a.trust.checkMember(leaf)
-		}
-		if err == nil {
-			a.log.Warn("certificate not replaced: the CA is locked", "because", reason)
-			due := *id
-			due.renewAt = time.Now()
-			a.useIdentity(&due)
-			return nil
-		}
-	}
-	return fmt.Errorf("this member has no valid certificate and cannot issue one: %s: %w", reason, withKeyAdvice(locked))
 }

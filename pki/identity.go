@@ -30,12 +30,17 @@ type identity struct {
 }
 
 func newIdentity(key crypto.Signer, chain []*x509.Certificate) *identity {
-	id := &identity{certificate: tls.Certificate{PrivateKey: key, Leaf: chain[0]}}
-	for _, c := range chain {
-		id.certificate.Certificate = append(id.certificate.Certificate, c.Raw)
+	return &identity{
+		certificate: tls.Certificate{PrivateKey: key, Leaf: chain[0], Certificate: appendDER(nil, chain)},
+		renewAt:     renewalTime(chain[0]),
 	}
-	id.renewAt = renewalTime(chain[0])
-	return id
+}
+
+func appendDER(list [][]byte, certs []*x509.Certificate) [][]byte {
+	for _, c := range certs {
+		list = append(list, c.Raw)
+	}
+	return list
 }
 
 // withChain returns the identity with the chain of the current CA. It is due for
@@ -44,10 +49,7 @@ func (id *identity) withChain(i *issuer, member uint64) *identity {
 	out := *id
 	for _, g := range i.generations {
 		if g.issued(id.certificate.Leaf) {
-			out.certificate.Certificate = [][]byte{id.certificate.Leaf.Raw}
-			for _, c := range g.chain {
-				out.certificate.Certificate = append(out.certificate.Certificate, c.Raw)
-			}
+			out.certificate.Certificate = appendDER([][]byte{id.certificate.Leaf.Raw}, g.chain)
 			break
 		}
 	}

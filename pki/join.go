@@ -57,7 +57,8 @@ func Join(dir string, t Token) (*JoinAttempt, error) {
 	if err := durable.MkdirAll(j.staging("")); err != nil {
 		return nil, err
 	}
-	if j.key, err = readKey(j.staging(identityFile)); err == nil {
+	text, _ := os.ReadFile(j.staging(identityFile)) // without a readable key, it makes a new one
+	if j.key, err = parseSigner(text); err == nil {
 		return j, nil
 	}
 	if j.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
@@ -70,16 +71,6 @@ func Join(dir string, t Token) (*JoinAttempt, error) {
 }
 
 func (j *JoinAttempt) staging(name string) string { return filepath.Join(j.dir+joiningSuffix, name) }
-
-// readKey returns the private key in an identity file, which may lack the
-// certificate.
-func readKey(path string) (crypto.Signer, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	return parseSigner(text)
-}
 
 // DialTLS returns the TLS configuration for connecting to a member's peer listener.
 // It accepts a member whose chain contains the root that the token names, under any
@@ -168,10 +159,7 @@ func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
 		return nil, ErrTokenDigest
 	}
 	t := trust{cluster: m.ClusterID, ca: func() *issuer { return i }, revoked: new(revocation.Set)}
-	if err := t.verify(chain[0], x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
-		return nil, err
-	}
-	if err := t.checkMember(chain[0]); err != nil {
+	if err := t.verifyMember(chain[0]); err != nil {
 		return nil, err
 	}
 	if _, id := profile.Member(chain[0]); id != m.MemberID {

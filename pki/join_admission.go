@@ -86,10 +86,7 @@ func (a *Authority) Admit(ctx context.Context, r JoinRequest, member uint64) (Ad
 	if err != nil {
 		return Admission{}, fmt.Errorf("sign the certificate of member %s: %w", hexid.Padded(member), err)
 	}
-	a.metrics.issued.WithLabelValues(string(Peer)).Inc()
-	e := profile.Event(audit.Join, "member admitted", chain[0])
-	e.Name, e.Token, e.Detail = r.Name, info.ID[:16], "as a "+string(info.Role)
-	a.Audit(ctx, e)
+	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Join, Message: "member admitted", Name: r.Name, Token: info.ID[:16], Detail: "as a " + string(info.Role)})
 	return Admission{
 		ClusterID: a.config.ClusterID, MemberID: member, Role: info.Role,
 		Chain: EncodePEM(chain...), ClusterKey: ring.Encode(nil), CA: i.record.raw,

@@ -88,9 +88,6 @@ func (a *Authority) issueClient(ctx context.Context, csr *x509.CertificateReques
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate of %s: %w", name, err)
 	}
-	a.metrics.issued.WithLabelValues(string(Client)).Inc()
-	e := profile.Event(event.Kind, event.Message, chain[0])
-	e.Token, e.Detail = event.Token, event.Detail
-	a.Audit(ctx, e)
+	a.auditIssued(ctx, chain[0], event)
 	return chain, nil
 }

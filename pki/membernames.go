@@ -80,7 +80,7 @@ func (a *Authority) memberCertificates(ctx context.Context) ([]IssuedCertificate
 			found, indexed[i.Member] = append(found, i), true
 		}
 	}
-	if a.config.Members != nil && slices.ContainsFunc(a.config.Members(), func(id uint64) bool { return !indexed[id] }) {
+	if slices.ContainsFunc(a.config.Members(), func(id uint64) bool { return !indexed[id] }) {
 		return a.ListIssued(ctx, current)
 	}
 	return found, nil

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/smallstep/certificates/authority"
-	"github.com/smallstep/certificates/authority/config"
 	"github.com/smallstep/certificates/authority/provisioner"
 	"github.com/smallstep/certificates/db"
 	"go.step.sm/crypto/x509util"
@@ -42,18 +41,9 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 	lifetime, cancel := context.WithCancel(context.Background())
 	e := &StepAuthority{pki: a, cancel: &cancel}
 	var err error
-	e.Authority, err = authority.NewEmbedded(
-		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
-			Provisioners: provisioner.List{a.acmeProvisioner(), renewableProfile{profileProvisioner{Client}}, renewableProfile{profileProvisioner{Server}}},
-			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
-		}}),
-		authority.WithX509RootCerts(a.ca().roots...),
-		authority.WithX509SignerFunc(func() ([]*x509.Certificate, crypto.Signer, error) {
-			i := a.ca()
-			return i.chain, i.signer, i.locked
-		}),
-		authority.WithX509IntermediateCerts(intermediatesOf(a.ca().generations)...),
-		authority.WithX509Enforcers(enforcer(func(cert *x509.Certificate) error {
+	provisioners := provisioner.List{a.acmeProvisioner(), renewableProfile{profileProvisioner{Client}}, renewableProfile{profileProvisioner{Server}}}
+	e.Authority, err = newEmbedded(a.ca, provisioners,
+		authority.WithX509Enforcers(provisioner.CertificateEnforcerFunc(func(cert *x509.Certificate) error {
 			if err := profile.CheckKey(cert.PublicKey); err != nil {
 				return err
 			}
@@ -63,7 +53,6 @@ func (a *Authority) NewStepAuthority(allowed func(*x509.Certificate) error) (*St
 			return allowed(cert)
 		})),
 		authority.WithDatabase(stepDatabase{stepdb.New(lifetime, a.config.Ledger), a, lifetime}),
-		authority.WithQuietInit(),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("open smallstep's authority for the CA listener: %w", err)
@@ -86,10 +75,6 @@ func (a *Authority) acmeProvisioner() *provisioner.ACME {
 		Options: &provisioner.Options{X509: &provisioner.X509Options{Template: profile.Templates[Server]}},
 	}
 }
-
-type enforcer func(*x509.Certificate) error
-
-func (e enforcer) Enforce(cert *x509.Certificate) error { return e(cert) }
 
 // renewableProfile is a profile whose certificates the API renews.
 // StepAuthority.Renew checks permissions before it calls smallstep.
@@ -122,7 +107,7 @@ func (e *StepAuthority) Renew(ctx context.Context, held *x509.Certificate, key c
 	if err != nil {
 		return nil, fmt.Errorf("renew certificate %s: %w", held.SerialNumber, err)
 	}
-	e.pki.auditIssued(ctx, audit.Renew, "certificate renewed", chain[0], "", replacesDetail+held.SerialNumber.String())
+	e.pki.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Renew, Message: "certificate renewed", Detail: replacesDetail + held.SerialNumber.String()})
 	return chain, nil
 }
 
@@ -166,14 +151,7 @@ func (e *StepAuthority) RecordOps(leaf *x509.Certificate) ([]Op, error) {
 
 // AuditIssued records in the audit log that ACME issued a certificate.
 func (e *StepAuthority) AuditIssued(leaf *x509.Certificate) {
-	e.pki.auditIssued(context.Background(), audit.Issue, "certificate issued", leaf, ACMEProvisioner, "")
-}
-
-func (a *Authority) auditIssued(ctx context.Context, kind audit.Kind, message string, leaf *x509.Certificate, by, detail string) {
-	e := profile.Event(kind, message, leaf)
-	e.By, e.Detail = by, detail
-	a.metrics.issued.WithLabelValues(e.Profile).Inc()
-	a.Audit(ctx, e)
+	e.pki.auditIssued(context.Background(), leaf, audit.Event{Kind: audit.Issue, Message: "certificate issued", By: ACMEProvisioner})
 }
 
 // Ledger returns the ledger, in which package ca stores ACME's state in buckets that

@@ -63,10 +63,7 @@ func (a *Authority) joinListenerTLS() *tls.Config {
 		ClientAuth: tls.NoClientCert,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			shown := a.identity.Load().certificate
-			shown.Certificate = slices.Clip(shown.Certificate)
-			for _, root := range a.ca().roots {
-				shown.Certificate = append(shown.Certificate, root.Raw)
-			}
+			shown.Certificate = appendDER(slices.Clip(shown.Certificate), a.ca().roots)
 			return &shown, nil
 		},
 		SessionTicketsDisabled: true,
@@ -124,11 +121,7 @@ func (a *Authority) CAListenerTLS() *tls.Config {
 		if len(c.PeerCertificates) == 0 {
 			return nil
 		}
-		leaf := c.PeerCertificates[0]
-		if err := a.trust.verify(leaf); err != nil || len(leaf.URIs) == 0 {
-			return err
-		}
-		return a.trust.checkMember(leaf)
+		return a.trust.verifyHolder(c.PeerCertificates[0])
 	})
 	config.ClientAuth = tls.RequestClientCert
 	return config

@@ -127,6 +127,6 @@ func (a *Authority) IssueForToken(ctx context.Context, t OneTimeToken, csr *x509
 	if err := a.oneTime.Use(ctx, t, record.ops...); err != nil {
 		return nil, err
 	}
-	a.auditIssued(ctx, audit.Issue, "certificate issued", chain[0], "", "")
+	a.auditIssued(ctx, chain[0], audit.Event{Kind: audit.Issue, Message: "certificate issued"})
 	return chain, nil
 }

@@ -76,13 +76,15 @@ func (t *trust) verifyClient(c tls.ConnectionState) error {
 	if err != nil {
 		return err
 	}
-	if err := t.verify(leaf, x509.ExtKeyUsageClientAuth); err != nil {
+	return t.verifyHolder(leaf, x509.ExtKeyUsageClientAuth)
+}
+
+// verifyHolder is verify, and also refuses members of other clusters and removed ones.
+func (t *trust) verifyHolder(leaf *x509.Certificate, usages ...x509.ExtKeyUsage) error {
+	if err := t.verify(leaf, usages...); err != nil || len(leaf.URIs) == 0 {
 		return err
 	}
-	if len(leaf.URIs) != 0 {
-		return t.checkMember(leaf)
-	}
-	return nil
+	return t.checkMember(leaf)
 }
 
 // verifyPeer accepts members of this cluster.
@@ -91,6 +93,11 @@ func (t *trust) verifyPeer(c tls.ConnectionState) error {
 	if err != nil {
 		return err
 	}
+	return t.verifyMember(leaf)
+}
+
+// verifyMember accepts only a valid certificate of a member of this cluster.
+func (t *trust) verifyMember(leaf *x509.Certificate) error {
 	if err := t.verify(leaf, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth); err != nil {
 		return err
 	}

@@ -60,9 +60,9 @@ type Config struct {
 	Replica ledger.Replica // nil: changes of the ledger are not followed
 
 	MemberID uint64
-	Members  func() []uint64 // nil: this member alone
+	Members  func() []uint64 // voters and learners
 	// Admitted returns the machines that have received the keys and may still join the
-	// given members. Nil: there are none.
+	// given members.
 	Admitted func(ctx context.Context, members []uint64) ([]uint64, error)
 	// Fetch asks the other members for a key. Nil: none can be asked.
 	Fetch func(context.Context, ClusterKeyRequest) ([]byte, error)
@@ -105,11 +105,4 @@ func (k *Keeper) currentID() string {
 func (k *Keeper) locked() error {
 	_, locked := k.config.CA.Current()
 	return locked
-}
-
-func (k *Keeper) memberIDs() []uint64 {
-	if k.config.Members == nil {
-		return []uint64{k.config.MemberID}
-	}
-	return k.config.Members()
 }

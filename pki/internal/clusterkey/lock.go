@@ -52,7 +52,7 @@ func (k *Keeper) checkKeyRemoval(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, member := range k.memberIDs() {
+	for _, member := range k.config.Members() {
 		if member != k.config.MemberID && slices.Contains(holders[member].Keys, id) {
 			return nil
 		}

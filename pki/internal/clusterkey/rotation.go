@@ -47,7 +47,7 @@ func (k *Keeper) Rotate(ctx context.Context, timeout time.Duration) (ClusterKeyR
 	if r.Missing, err = k.awaitKeyHolders(ctx, r.New, timeout); err != nil {
 		return r, err
 	}
-	if all := len(k.memberIDs()); 2*len(r.Missing) >= all {
+	if all := len(k.config.Members()); 2*len(r.Missing) >= all {
 		return r, fmt.Errorf("%w: only %d of %d members have cluster key %s, these do not: %s; nothing is sealed with it yet: start them and repeat the command",
 			ErrClusterKeyRotation, all-len(r.Missing), all, r.New, hexIDs(r.Missing))
 	}
@@ -68,7 +68,7 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 		return r, err
 	}
 	if s.Previous != "" {
-		if err := k.checkAdmitted(ctx, k.memberIDs(), s.Previous); err != nil {
+		if err := k.checkAdmitted(ctx, k.config.Members(), s.Previous); err != nil {
 			return r, err
 		}
 		missing, err := k.lacking(ctx, r.Old)
@@ -86,7 +86,7 @@ func (k *Keeper) beginRotation(ctx context.Context) (ClusterKeyRotation, error) 
 			return r, nil
 		}
 		// A key that no member has recorded seals nothing, and can be replaced.
-		if missing, err := k.lacking(ctx, s.Next); err != nil || len(missing) != len(k.memberIDs()) {
+		if missing, err := k.lacking(ctx, s.Next); err != nil || len(missing) != len(k.config.Members()) {
 			return r, errors.Join(fmt.Errorf("%w: another member began the rotation to cluster key %s and has that key: start that member, or run the command there",
 				ErrClusterKeyRotation, s.Next), err)
 		}

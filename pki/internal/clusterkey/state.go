@@ -99,7 +99,7 @@ func decodeKeyHolders(items []ledger.Item) (map[uint64]keyHolder, error) {
 // lacking returns the current members that have not recorded the key in the ledger.
 func (k *Keeper) lacking(ctx context.Context, key string) ([]uint64, error) {
 	holders, err := k.keyHolders(ctx)
-	return membersWithoutKey(key, k.memberIDs(), holders), err
+	return membersWithoutKey(key, k.config.Members(), holders), err
 }
 
 func membersWithoutKey(key string, members []uint64, holders map[uint64]keyHolder) []uint64 {
@@ -201,13 +201,13 @@ func (k *Keeper) Status() ClusterKeyStatus {
 	status.Next, status.Previous = s.Next, s.Previous
 	switch {
 	case s.Next != "":
-		status.Missing = membersWithoutKey(s.Next, k.memberIDs(), holders)
+		status.Missing = membersWithoutKey(s.Next, k.config.Members(), holders)
 	case s.Previous != "":
 		raw, _ := k.config.Replica.Get(ledger.CABucket, []byte(ledger.CAKey)) // Decode then fails
 		if record, err := k.config.CA.Decode(raw); err == nil {
 			key = record.KeyID // this member may be the one that lacks it
 		}
-		status.Missing = membersWithoutKey(key, k.memberIDs(), holders)
+		status.Missing = membersWithoutKey(key, k.config.Members(), holders)
 	}
 	return status
 }

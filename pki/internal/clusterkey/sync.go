@@ -210,7 +210,7 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 	if err != nil {
 		return err
 	}
-	members := k.memberIDs()
+	members := k.config.Members()
 	holders, err := k.keyHolders(ctx)
 	if err != nil {
 		return err
@@ -238,9 +238,6 @@ func (k *Keeper) finishRotation(ctx context.Context, seen keyState) error {
 // checkAdmitted returns errOldKeyNeeded while a machine is admitted but not among the members. It
 // may have only the previous key, without which no member could send it the new one.
 func (k *Keeper) checkAdmitted(ctx context.Context, members []uint64, previous string) error {
-	if k.config.Admitted == nil {
-		return nil
-	}
 	admitted, err := k.config.Admitted(ctx, members)
 	if err != nil || len(admitted) == 0 {
 		return err
