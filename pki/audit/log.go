@@ -139,7 +139,11 @@ func (l *Log) wake() {
 func (l *Log) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { l.countRefusals(ctx) })
+	wg.Go(func() {
+		for range backoff.Ticks(ctx, refusalInterval) {
+			l.summarizeRefusals(ctx)
+		}
+	})
 	retry := backoff.Delay{Min: firstRetry, Max: lastRetry}
 	for {
 		select {

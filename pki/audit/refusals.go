@@ -76,21 +76,7 @@ func (l *Log) Deny(ctx context.Context, d Denial) {
 	}
 }
 
-// countRefusals records, after each interval, how many refusals it had beside the
-// first.
-func (l *Log) countRefusals(ctx context.Context) {
-	tick := time.NewTicker(refusalInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			l.summarizeRefusals(ctx)
-		}
-	}
-}
-
+// summarizeRefusals ends an interval, and records how many refusals it had beside the first.
 func (l *Log) summarizeRefusals(ctx context.Context) {
 	count := l.refusals.reset()
 	keys := slices.SortedFunc(maps.Keys(count), func(x, y refusalKey) int {

@@ -34,9 +34,11 @@ type Store struct {
 
 // storeState is the loaded keys, or why there are none. It never changes.
 type storeState struct {
-	storedKeys
-	locked bool  // by an administrator
-	err    error // nil if there are keys
+	ring       Ring
+	credential Ring  // those that systemd provides
+	plainFile  bool  // keys of the credential are in File as well
+	locked     bool  // by an administrator
+	err        error // nil if there are keys
 }
 
 // OpenStore loads the keys from dir and from the credential's file, unless that is "".
@@ -69,7 +71,7 @@ func (s *Store) load() *storeState {
 	case err != nil:
 		return &storeState{err: err}
 	}
-	return &storeState{storedKeys: h}
+	return &h
 }
 
 // Ring returns the keys.
@@ -114,7 +116,7 @@ func (s *Store) saveLocked(r, credential Ring) error {
 	if err := s.writeKeys(r, credential); err != nil {
 		return err
 	}
-	s.state.Store(&storeState{storedKeys: storedKeys{ring: r, credential: credential}})
+	s.state.Store(&storeState{ring: r, credential: credential})
 	return nil
 }
 
@@ -186,21 +188,14 @@ func (s *Store) unlock(given Ring, fits func(Ring) error) error {
 	if err := durable.Remove(s.lockPath()); err != nil {
 		return err
 	}
-	s.state.Store(&storeState{storedKeys: storedKeys{ring: ring, credential: h.credential, plainFile: plainFile}})
+	s.state.Store(&storeState{ring: ring, credential: h.credential, plainFile: plainFile})
 	return nil
-}
-
-// storedKeys is the keys in the credential and in File.
-type storedKeys struct {
-	ring       Ring
-	credential Ring // those that systemd provides
-	plainFile  bool // keys of the credential are in File as well
 }
 
 // readKeys loads the keys from the credential and from File. The error is
 // fs.ErrNotExist if there are none, or one of Decode.
-func (s *Store) readKeys() (storedKeys, error) {
-	var h storedKeys
+func (s *Store) readKeys() (storeState, error) {
+	var h storeState
 	var err error
 	if h.credential, err = readCredential(s.credential); err != nil {
 		return h, err

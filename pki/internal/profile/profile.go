@@ -324,14 +324,19 @@ func Hosts(names []string, addresses []net.IP) []string {
 	return hosts
 }
 
+// Name returns the user, host or member that the certificate names.
+func Name(leaf *x509.Certificate) string {
+	if leaf.Subject.CommonName == "" && len(leaf.DNSNames) != 0 {
+		return leaf.DNSNames[0]
+	}
+	return leaf.Subject.CommonName
+}
+
 // Event returns an audit event about the certificate.
 func Event(kind audit.Kind, message string, leaf *x509.Certificate) audit.Event {
 	e := audit.Event{
-		Kind: kind, Message: message, Name: leaf.Subject.CommonName, Profile: string(Of(leaf)),
+		Kind: kind, Message: message, Name: Name(leaf), Profile: string(Of(leaf)),
 		Serial: leaf.SerialNumber.String(), NotAfter: leaf.NotAfter.UTC(),
-	}
-	if e.Name == "" && len(leaf.DNSNames) != 0 {
-		e.Name = leaf.DNSNames[0]
 	}
 	_, e.Subject = Member(leaf)
 	return e

@@ -74,12 +74,7 @@ type IssuedCertificate struct {
 }
 
 // Name returns the user, host or member that the certificate names.
-func (i IssuedCertificate) Name() string {
-	if i.Subject.CommonName == "" && len(i.DNSNames) != 0 {
-		return i.DNSNames[0]
-	}
-	return i.Subject.CommonName
-}
+func (i IssuedCertificate) Name() string { return profile.Name(i.Certificate) }
 
 // Revocation is when and why a certificate was revoked.
 type Revocation struct {

@@ -113,10 +113,7 @@ func (g *Registry) revoke(ctx context.Context, certs []IssuedCertificate, r Revo
 		if c.Revoked != nil && (c.Revoked.final || r.Reason == unspecified) && (!c.unrecorded || revocationExpiry(c.Revoked.record) == 0) {
 			continue
 		}
-		op, err := revokeOp(c, r.Reason, now)
-		if err != nil {
-			return false, err
-		}
+		op := revokeOp(c, r.Reason, now)
 		ops, changed = append(ops, op), append(changed, i)
 		if c.mustRecord {
 			ops = append(ops, stepdb.Set(stepdb.CertificatesBucket, op.Key, c.Raw))
@@ -143,7 +140,7 @@ func (g *Registry) revoke(ctx context.Context, certs []IssuedCertificate, r Revo
 
 // revokeOp records an administrator's revocation, or adds its reason to an existing
 // one.
-func revokeOp(c IssuedCertificate, reason string, now time.Time) (ledger.Op, error) {
+func revokeOp(c IssuedCertificate, reason string, now time.Time) ledger.Op {
 	serial := c.SerialNumber.String()
 	record := revocationRecord{ByAdministrator: true, RevokedCertificateInfo: db.RevokedCertificateInfo{
 		Serial: serial, ProvisionerID: string(c.Profile), ReasonCode: reasonCodes[reason], Reason: reason,
@@ -155,16 +152,12 @@ func revokeOp(c IssuedCertificate, reason string, now time.Time) (ledger.Op, err
 	if c.unrecorded || c.Revoked != nil && revocationExpiry(c.Revoked.record) == 0 {
 		record.ExpiresAt = time.Time{} // nobody knows which certificates have this number, and when they expire
 	}
-	value, err := json.Marshal(record)
-	if err != nil {
-		return ledger.Op{}, err
-	}
-	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), value)
+	op := stepdb.Set(stepdb.RevokedBucket, []byte(serial), ledger.Encode(record))
 	op.If = ledger.Absent
 	if c.Revoked != nil {
 		op.If, op.Old = ledger.Equals, c.Revoked.record
 	}
-	return op, nil
+	return op
 }
 
 // RevokeMember revokes the unexpired certificates of a member.

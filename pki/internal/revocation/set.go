@@ -76,7 +76,7 @@ func (s *Set) Has(serial *big.Int) bool {
 // An expired certificate cannot be revoked, but its connections may still be open.
 func (s *Set) HasExpiredOfName(leaf *x509.Certificate) bool {
 	serials := s.set.Load()
-	return serials != nil && time.Now().After(leaf.NotAfter) && serials.names[IssuedCertificate{Certificate: leaf}.Name()] >= leaf.NotBefore.Unix()
+	return serials != nil && time.Now().After(leaf.NotAfter) && serials.names[profile.Name(leaf)] >= leaf.NotBefore.Unix()
 }
 
 func (s *Set) readRevocations() error {
@@ -93,7 +93,7 @@ func (s *Set) readRevocations() error {
 		updated.all[string(serial.Bytes())] = revocationExpiry(item.Value)
 		der, _ := s.replica.Get(stepdb.CertificatesBucket, item.Key) // a failure must not delay the revocation
 		if leaf, err := x509.ParseCertificate(der); err == nil {     // otherwise it was signed elsewhere
-			name := IssuedCertificate{Certificate: leaf}.Name()
+			name := profile.Name(leaf)
 			updated.names[name] = max(updated.names[name], leaf.NotBefore.Unix())
 		}
 	}
@@ -243,11 +243,7 @@ func (s *Set) save(serials *serialSet) {
 	for serial, until := range serials.all {
 		file.Revoked[new(big.Int).SetBytes([]byte(serial)).String()] = until
 	}
-	text, err := json.Marshal(file)
-	if err == nil {
-		err = durable.WriteFile(s.path, text)
-	}
-	if err != nil {
+	if err := durable.WriteFile(s.path, ledger.Encode(file)); err != nil {
 		s.log.Warn("revocations not saved; after a crash revoked certificates may be accepted until this member has caught up", "err", err)
 	}
 }
