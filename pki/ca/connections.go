@@ -9,7 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/pki"
@@ -102,9 +102,8 @@ type clientConn struct {
 	from        netip.Addr
 	certificate *x509.Certificate // of the client, nil: none; used by the connection's own goroutine
 
-	mu      sync.Mutex
-	hasSlot bool // under mu
-	closed  bool // under mu
+	hasSlot atomic.Bool
+	closed  atomic.Bool
 }
 
 func awaitSlot(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -120,17 +119,12 @@ func (c *clientConn) acquireSlot(ctx context.Context) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.hasSlot = true
+	c.hasSlot.Store(true)
 	return nil
 }
 
 func (c *clientConn) releaseSlot() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.hasSlot {
-		c.hasSlot = false
+	if c.hasSlot.Swap(false) {
 		<-c.limiter.slots
 	}
 }
@@ -142,11 +136,7 @@ func (c *clientConn) Write(b []byte) (int, error) {
 
 func (c *clientConn) Close() error {
 	c.releaseSlot()
-	c.mu.Lock()
-	first := !c.closed
-	c.closed = true
-	c.mu.Unlock()
-	if first {
+	if !c.closed.Swap(true) {
 		c.limiter.release(c.from)
 	}
 	return c.Conn.Close()

@@ -4,6 +4,7 @@ package ca
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -75,11 +76,10 @@ func (l *login) roots(w http.ResponseWriter, _ *http.Request) {
 	writeLoginResponse(w, http.StatusOK, loginResponse{Roots: string(l.authority.Bundle())})
 }
 
-func (l *login) handle(issue func(*http.Request, loginRequest) (string, error)) http.HandlerFunc {
+func (l *login) handle(issue func(*http.Request, loginRequest) ([]*x509.Certificate, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var q loginRequest
-		err := readLoginRequest(r, &q)
-		if err != nil {
+		if err := readLoginRequest(r, &q); err != nil {
 			l.refuse(w, r, err)
 			return
 		}
@@ -88,7 +88,7 @@ func (l *login) handle(issue func(*http.Request, loginRequest) (string, error)) 
 			l.refuse(w, r, err)
 			return
 		}
-		out := loginResponse{Chain: chain, Roots: string(l.authority.Bundle())}
+		out := loginResponse{Chain: string(pki.EncodePEM(chain...)), Roots: string(l.authority.Bundle())}
 		if l.endpoints != nil {
 			out.Endpoints = l.endpoints()
 		}
@@ -96,22 +96,20 @@ func (l *login) handle(issue func(*http.Request, loginRequest) (string, error)) 
 	}
 }
 
-func (l *login) login(r *http.Request, q loginRequest) (string, error) {
+func (l *login) login(r *http.Request, q loginRequest) ([]*x509.Certificate, error) {
 	token, err := pki.ParseToken(q.Token)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	chain, err := l.authority.Login(r.Context(), pki.LoginRequest{Token: token, CSR: q.CSR, Time: q.Time})
-	return string(pki.EncodePEM(chain...)), err
+	return l.authority.Login(r.Context(), pki.LoginRequest{Token: token, CSR: q.CSR, Time: q.Time})
 }
 
-func (l *login) renew(r *http.Request, q loginRequest) (string, error) {
+func (l *login) renew(r *http.Request, q loginRequest) ([]*x509.Certificate, error) {
 	held := clientCertificate(r)
 	if held == nil {
-		return "", errNoCertificate
+		return nil, errNoCertificate
 	}
-	chain, err := l.authority.RenewClient(r.Context(), held, q.CSR)
-	return string(pki.EncodePEM(chain...)), err
+	return l.authority.RenewClient(r.Context(), held, q.CSR)
 }
 
 var (

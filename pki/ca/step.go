@@ -22,7 +22,6 @@ import (
 	"github.com/smallstep/certificates/api"
 	"github.com/smallstep/certificates/authority/provisioner"
 
-	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 )
@@ -36,16 +35,18 @@ func (s *Server) routeStep(r chi.Router) {
 	})
 	r.Get("/root/{sha}", s.root)
 	r.Get("/roots", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusCreated, api.RootsResponse{Certificates: apiCertificates(s.roots())})
+		writeJSON(w, http.StatusCreated, api.RootsResponse{Certificates: apiCertificates(s.certificates("root"))})
 	})
 	r.Get("/federation", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusCreated, api.FederationResponse{Certificates: apiCertificates(s.roots())})
+		writeJSON(w, http.StatusCreated, api.FederationResponse{Certificates: apiCertificates(s.certificates("root"))})
 	})
 	r.Get("/roots.pem", func(w http.ResponseWriter, _ *http.Request) { writePEM(w, s.authority.Bundle()) })
 	r.Get("/intermediates", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusCreated, api.IntermediatesResponse{Certificates: apiCertificates(s.intermediates())})
+		writeJSON(w, http.StatusCreated, api.IntermediatesResponse{Certificates: apiCertificates(s.certificates("intermediate"))})
 	})
-	r.Get("/intermediates.pem", func(w http.ResponseWriter, _ *http.Request) { writePEM(w, pki.EncodePEM(s.intermediates()...)) })
+	r.Get("/intermediates.pem", func(w http.ResponseWriter, _ *http.Request) {
+		writePEM(w, pki.EncodePEM(s.certificates("intermediate")...))
+	})
 	r.Get("/provisioners", s.provisioners)
 	r.Get("/provisioners/{kid}/encrypted-key", func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusNotFound, "the provisioners' keys are not available to clients: ask an administrator for a token")
@@ -89,14 +90,10 @@ func (s *Server) revocationList(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(list) // the client may be gone
 }
 
-func (s *Server) roots() []*x509.Certificate {
-	roots, _ := pemtext.Certificates(s.authority.Bundle()) // cannot fail: this process encoded it
-	return roots
-}
-
-func (s *Server) intermediates() (found []*x509.Certificate) {
+// certificates returns the CA's certificates of a kind, "root" or "intermediate".
+func (s *Server) certificates(kind string) (found []*x509.Certificate) {
 	for _, c := range s.authority.Certificates() {
-		if c.Kind == "intermediate" {
+		if c.Kind == kind {
 			found = append(found, c.Certificate)
 		}
 	}
@@ -105,7 +102,7 @@ func (s *Server) intermediates() (found []*x509.Certificate) {
 
 func (s *Server) root(w http.ResponseWriter, r *http.Request) {
 	digest := strings.ToLower(strings.ReplaceAll(chi.URLParam(r, "sha"), "-", ""))
-	for _, root := range s.roots() {
+	for _, root := range s.certificates("root") {
 		if sum := sha256.Sum256(root.Raw); hex.EncodeToString(sum[:]) == digest {
 			writeJSON(w, http.StatusOK, api.RootResponse{RootPEM: api.NewCertificate(root)})
 			return
