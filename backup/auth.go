@@ -19,29 +19,34 @@ import (
 // Users, their bcrypt hashes and roles are the same in etcd and here, so users
 // can still log in after moving to or from etcd.
 
-func authBuckets(c auth.Content) map[string]map[string][]byte {
-	users, roles := map[string][]byte{}, map[string][]byte{}
-	for _, u := range c.Users {
-		users[u.Name] = encode(&authpb.User{
-			Name: []byte(u.Name), Password: u.Hash, Roles: u.Roles, Options: &authpb.UserAddOptions{NoPassword: u.NoPassword},
-		})
-	}
-	for _, role := range c.Roles {
-		r := &authpb.Role{Name: []byte(role.Name)}
-		for _, p := range role.Permissions {
-			r.KeyPermission = append(r.KeyPermission, &authpb.Permission{PermType: p.Type, Key: p.Key, RangeEnd: p.End})
-		}
-		roles[role.Name] = encode(r)
-	}
+func writeAuth(w *tableWriter, c auth.Content) {
 	enabled := []byte{0}
 	if c.Enabled {
 		enabled[0] = 1
 	}
-	settings := map[string][]byte{
-		file.AuthEnabled:  enabled,
-		file.AuthRevision: binary.BigEndian.AppendUint64(nil, c.Revision),
+	_ = w.Bucket(file.Auth) // the writer keeps its first error, here and below
+	_ = w.Put([]byte(file.AuthEnabled), enabled)
+	_ = w.Put([]byte(file.AuthRevision), binary.BigEndian.AppendUint64(nil, c.Revision))
+	_ = w.Bucket(file.AuthRoles)
+	for _, role := range c.Roles {
+		_ = w.Put([]byte(role.Name), encodeRole(role))
 	}
-	return map[string]map[string][]byte{file.Auth: settings, file.AuthUsers: users, file.AuthRoles: roles}
+	_ = w.Bucket(file.AuthUsers)
+	for _, u := range c.Users {
+		_ = w.Put([]byte(u.Name), encodeUser(u))
+	}
+}
+
+func encodeUser(u auth.User) []byte {
+	return encode(&authpb.User{Name: []byte(u.Name), Password: u.Hash, Roles: u.Roles, Options: &authpb.UserAddOptions{NoPassword: u.NoPassword}})
+}
+
+func encodeRole(role auth.Role) []byte {
+	r := &authpb.Role{Name: []byte(role.Name)}
+	for _, p := range role.Permissions {
+		r.KeyPermission = append(r.KeyPermission, &authpb.Permission{PermType: p.Type, Key: p.Key, RangeEnd: p.End})
+	}
+	return encode(r)
 }
 
 func encode(m proto.Message) []byte {
@@ -50,13 +55,6 @@ func encode(m proto.Message) []byte {
 		panic(fmt.Sprintf("backup: encode %T: %v", m, err)) // all strings in the state are UTF-8
 	}
 	return raw
-}
-
-func writeAuth(w *tableWriter, c auth.Content) {
-	buckets := authBuckets(c)
-	for _, name := range []string{file.Auth, file.AuthRoles, file.AuthUsers} {
-		putAll(w, name, buckets[name])
-	}
 }
 
 // readAuth reads users and roles. It returns ErrDamaged for records that etcd

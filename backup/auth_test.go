@@ -196,17 +196,16 @@ func FuzzUsersAndRoles(f *testing.F) {
 		if r, err := decodeRole([]byte(name), []byte(raw)); err == nil {
 			c.Roles = append(c.Roles, r)
 		}
-		buckets := authBuckets(c)
 		var again auth.Content
-		for name, raw := range buckets[file.AuthUsers] {
-			u, err := decodeUser([]byte(name), raw)
+		for _, u := range c.Users {
+			u, err := decodeUser([]byte(u.Name), encodeUser(u))
 			if err != nil {
 				t.Fatal(err)
 			}
 			again.Users = append(again.Users, u)
 		}
-		for name, raw := range buckets[file.AuthRoles] {
-			r, err := decodeRole([]byte(name), raw)
+		for _, r := range c.Roles {
+			r, err := decodeRole([]byte(r.Name), encodeRole(r))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -92,33 +90,24 @@ func encodeJSON(v any) []byte {
 	return raw
 }
 
-func putAll(w *tableWriter, bucket string, pairs map[string][]byte) {
-	_ = w.Bucket(bucket) // the writer keeps its first error
-	for _, key := range slices.Sorted(maps.Keys(pairs)) {
-		_ = w.Put([]byte(key), pairs[key])
-	}
-}
-
 func writeMembership(w *tableWriter, membership state.Membership) {
-	alarms, members, removed := map[string][]byte{}, map[string][]byte{}, map[string][]byte{}
+	_ = w.Bucket(file.Alarm)
 	for _, a := range membership.Alarms {
-		alarms[string(encode(&pb.AlarmMember{MemberID: a.Member, Alarm: a.Type}))] = nil
+		_ = w.Put(encode(&pb.AlarmMember{MemberID: a.Member, Alarm: a.Type}), nil)
 	}
+	_ = w.Bucket(file.Members)
 	for _, m := range membership.Members {
-		members[hexid.Short(m.ID)] = encodeJSON(member{
+		_ = w.Put([]byte(hexid.Short(m.ID)), encodeJSON(member{
 			ID: m.ID, PeerURLs: m.PeerURLs, Learner: m.Learner, Name: m.Name, ClientURLs: m.ClientURLs,
-		})
+		}))
 	}
+	_ = w.Bucket(file.MembersRemoved)
 	for _, id := range membership.Removed {
-		removed[hexid.Short(id)] = []byte("removed")
+		_ = w.Put([]byte(hexid.Short(id)), []byte("removed"))
 	}
-	putAll(w, file.Alarm, alarms)
-	putAll(w, file.Members, members)
-	putAll(w, file.MembersRemoved, removed)
-	putAll(w, file.Cluster, map[string][]byte{
-		"clusterVersion": []byte(StorageVersion),
-		"downgrade":      []byte(`{"target-version":"","enabled":false}`),
-	})
+	_ = w.Bucket(file.Cluster)
+	_ = w.Put([]byte("clusterVersion"), []byte(StorageVersion))
+	_ = w.Put([]byte("downgrade"), []byte(`{"target-version":"","enabled":false}`))
 }
 
 // Field numbers of leasepb.Lease, whose package belongs to etcd's server.

@@ -302,7 +302,8 @@ func CopyPaced(to io.Writer, from io.Reader, pause func() error) (size int64, er
 
 // readBack compares the checksum with what the disk has.
 func readBack(f *os.File, want []byte, pause func() error) error {
-	dropCache(f)
+	// Without the cache the read comes from the disk. Network file systems and tmpfs may ignore this.
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	info, err := f.Stat()
 	if err != nil {
 		return err

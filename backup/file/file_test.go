@@ -321,3 +321,6 @@ func TestReader_DetectsCycles(t *testing.T) {
 		t.Errorf("%d branch pages point to themselves: %v", broken, err)
 	}
 }
+
+// firstData is the number of the first page after the meta pages and the free list.
+const firstData = 3

@@ -25,7 +25,6 @@ const (
 
 	metaSize     = 64
 	metaChecksum = 56 // offset of the checksum, which covers the bytes before it
-	firstData    = 3  // page number
 )
 
 var byteOrder = binary.LittleEndian

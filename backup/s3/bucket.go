@@ -271,7 +271,7 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 		return "", err
 	}
 	read := sha256.New()
-	size, err := b.read(ctx, key, &withoutLast{to: read}, pause)
+	size, err := b.read(ctx, key, read, pause)
 	if err != nil {
 		return "", fmt.Errorf("read it back: %w", err)
 	}
@@ -287,7 +287,7 @@ func partSize(size int64) uint64 { return uint64(max(8<<20, size/9_999)) }
 // summed is a snapshot with its checksum at the end.
 type summed struct {
 	from  io.Reader
-	sum   hash.Hash
+	sum   hash.Hash // in the end of all that was read, including the checksum
 	pause func() error
 	last  *bytes.Reader // the checksum, once from is at EOF
 	block int           // bytes since the last pause
@@ -306,26 +306,11 @@ func (s *summed) Read(to []byte) (int, error) {
 		}
 	}
 	if errors.Is(err, io.EOF) {
-		s.last, err = bytes.NewReader(s.sum.Sum(nil)), nil
+		checksum := s.sum.Sum(nil)
+		s.sum.Write(checksum)
+		s.last, err = bytes.NewReader(checksum), nil
 	}
 	return n, err
-}
-
-// withoutLast passes on everything but the checksum at the end.
-type withoutLast struct {
-	to   io.Writer
-	held []byte
-}
-
-func (w *withoutLast) Write(b []byte) (int, error) {
-	w.held = append(w.held, b...)
-	if n := len(w.held) - sha256.Size; n > 0 {
-		if _, err := w.to.Write(w.held[:n]); err != nil {
-			return 0, err
-		}
-		w.held = append(w.held[:0], w.held[n:]...)
-	}
-	return len(b), nil
 }
 
 // Open implements archive.Store.
