@@ -4,6 +4,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -79,11 +80,9 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	}
 	var a caResponse
 	parsed := json.Unmarshal(text, &a)
-	if response.StatusCode != http.StatusOK && a.Error == "" {
-		a.Error = response.Status + ": is it the CA listener of a cleat member?"
-	}
 	if response.StatusCode != http.StatusOK {
-		return caResponse{}, &Refused{Address: address, Code: response.StatusCode, Reason: a.Error}
+		reason := cmp.Or(a.Error, response.Status+": is it the CA listener of a cleat member?")
+		return caResponse{}, &Refused{Address: address, Code: response.StatusCode, Reason: reason}
 	}
 	if parsed != nil {
 		return caResponse{}, fmt.Errorf("read the response of %s: %w", address, parsed)

@@ -151,10 +151,7 @@ func (b *Bundle) SetEndpoints(reported []string) error {
 	if err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(b.dir, infoFile), text); err != nil {
-		return fmt.Errorf("write the bundle: %w", err)
-	}
-	return nil
+	return b.replace(infoFile, text)
 }
 
 // Certificate returns the current client certificate.
@@ -235,13 +232,18 @@ func (b *Bundle) write(a bundleInfo, roots, identity []byte) error {
 	}
 	b.writing.Lock()
 	defer b.writing.Unlock()
-	for _, file := range []struct {
-		name    string
-		content []byte
-	}{{rootsFile, roots}, {infoFile, about}, {identityFile, identity}} {
-		if err := writeFile(filepath.Join(b.dir, file.name), file.content); err != nil {
-			return fmt.Errorf("write the bundle: %w", err)
-		}
+	if err := b.replace(rootsFile, roots); err != nil {
+		return err
+	}
+	if err := b.replace(infoFile, about); err != nil {
+		return err
+	}
+	return b.replace(identityFile, identity)
+}
+
+func (b *Bundle) replace(name string, content []byte) error {
+	if err := writeFile(filepath.Join(b.dir, name), content); err != nil {
+		return fmt.Errorf("write the bundle: %w", err)
 	}
 	return nil
 }

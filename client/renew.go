@@ -225,10 +225,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if now, err := os.ReadFile(path); err != nil || bytes.Equal(after, before) || !bytes.Equal(now, before) {
 		return err // a concurrent login takes precedence
 	}
-	if err := writeFile(path, after); err != nil {
-		return fmt.Errorf("write the bundle: %w", err)
-	}
-	return nil
+	return b.replace(rootsFile, after)
 }
 
 // refresh updates the root certificates if that is due. While the certificate is not
