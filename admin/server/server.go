@@ -36,66 +36,48 @@ type Store interface {
 	Compacted() int64
 }
 
-// Config configures a Server. PeerAddress, LoginAddress, CAMembers, Join, LogInAgent,
-// Recover, Reload, Source, Alarms, Refused, BackupFailure, Members, Metrics, Quota, DataDir and Logger are
-// optional.
+// Config configures a Server. Only Authority, Node and Store are required.
 type Config struct {
 	Authority *pki.Authority
 	Node      Node
 	Store     Store
-	Listeners func() *admin.Doors // the addresses of the open listeners
-	Disk      func() *admin.Space
-	Quota     func() int64          // storage quota in bytes; 0: none
-	Source    func() uint64         // the cluster that this one follows; 0: none
-	Alarms    func() []*admin.Alarm // the raised alarms
-
-	// LogEnd returns the end of the raft log. If nil, it is unknown.
-	LogEnd func() (raft.LogEnd, error)
-
-	Refused func() []*admin.RefusedIncarnation
-	// BackupFailure returns why the last backup failed, or nothing.
-	BackupFailure func() string
-	Metrics       prometheus.Gatherer
-
-	// Members returns all members, and the status of the others with the given
-	// metrics.
-	Members func(ctx context.Context, metrics []string) []*admin.MemberStatus
-
-	// PeerAddress returns the advertised address of the peer listener, "" without
-	// one.
-	PeerAddress func() string
-
-	// LoginAddress returns the advertised address of the CA listener, "" without
-	// one.
-	LoginAddress func() string
-
-	// CAMembers returns the IDs of the members that a CA rotation waits for.
-	CAMembers func() []uint64
-
-	// Join makes this member join another cluster. Errors of the other cluster are
-	// gRPC statuses.
-	Join func(context.Context, *admin.JoinRequest) (*admin.JoinResponse, error)
-
-	// LogInAgent makes this member's machine an agent. Errors are gRPC statuses.
-	LogInAgent func(context.Context, *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error)
-
-	// Recover turns this member into a new cluster. Errors are gRPC statuses.
-	Recover func(context.Context, *admin.RecoverRequest) (*admin.RecoverResponse, error)
-
-	// DeleteKept deletes the data of a former member. It is optional. Errors are gRPC
-	// statuses.
-	DeleteKept func(name string) error
-
-	// CompleteStatus adds to this member's status. It is optional.
-	CompleteStatus func(*admin.StatusResponse)
-
-	// Reload reloads this member's settings. Errors are gRPC statuses.
-	Reload func(context.Context) (*admin.ReloadResponse, error)
+	Metrics   prometheus.Gatherer
+	Logger    *slog.Logger
 
 	ClusterID, MemberID uint64
 	Name, Version       string
 	DataDir             string
-	Logger              *slog.Logger
+
+	// These return parts of this member's status, which change while it runs. A nil
+	// function leaves its part empty.
+	Listeners      func() *admin.Doors // the addresses of the open listeners
+	Disk           func() *admin.Space
+	Quota          func() int64          // storage quota in bytes; 0: none
+	Source         func() uint64         // the cluster that this one follows; 0: none
+	Alarms         func() []*admin.Alarm // the raised alarms
+	Refused        func() []*admin.RefusedIncarnation
+	BackupFailure  func() string // why the last backup failed; "": it did not
+	LogEnd         func() (raft.LogEnd, error)
+	CompleteStatus func(*admin.StatusResponse) // adds all other parts
+
+	// Members returns all members, and the status of the others with the given metrics.
+	Members func(ctx context.Context, metrics []string) []*admin.MemberStatus
+
+	// CAMembers returns the IDs of the members that a CA rotation waits for.
+	CAMembers func() []uint64
+
+	// PeerAddress and LoginAddress return the advertised addresses of the peer listener
+	// and the CA listener, or "" if the member has no such listener.
+	PeerAddress, LoginAddress func() string
+
+	// These carry out the Server's methods of the same names. Their errors are gRPC
+	// statuses; Join's may also be others. A nil function makes its method fail with
+	// the code Unimplemented.
+	Join       func(context.Context, *admin.JoinRequest) (*admin.JoinResponse, error)
+	LogInAgent func(context.Context, *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error)
+	Recover    func(context.Context, *admin.RecoverRequest) (*admin.RecoverResponse, error)
+	Reload     func(context.Context) (*admin.ReloadResponse, error)
+	DeleteKept func(name string) error
 }
 
 // Server implements admin.AdminServer. It is safe for concurrent use.
@@ -153,13 +135,6 @@ func (s *Server) issue(ctx context.Context, r *admin.IssueCertificateRequest) ([
 	return s.config.Authority.Issue(ctx, csr, profile, time.Duration(r.TtlSeconds)*time.Second)
 }
 
-func optional[T any](f func() T) (value T) {
-	if f != nil {
-		value = f()
-	}
-	return value
-}
-
 // Join makes this member join another cluster.
 func (s *Server) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
 	if s.config.Join == nil {
@@ -214,4 +189,12 @@ func (s *Server) DeleteKept(_ context.Context, r *admin.DeleteKeptRequest) (*adm
 		return nil, status.Error(codes.Unimplemented, "this member keeps no data")
 	}
 	return new(admin.DeleteKeptResponse), s.config.DeleteKept(r.Name)
+}
+
+// optional returns the result of a function of Config, or the zero value if it is nil.
+func optional[T any](f func() T) (value T) {
+	if f != nil {
+		value = f()
+	}
+	return value
 }

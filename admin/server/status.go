@@ -44,7 +44,7 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 		ClusterId:    c.ClusterID,
 		MemberId:     c.MemberID,
 		Name:         c.Name,
-		Doors:        c.Listeners(),
+		Doors:        optional(c.Listeners),
 		Certificates: certificates(c.Authority),
 		Raft: &admin.Raft{
 			Leader: agreed.Leader, Term: agreed.Term, Applied: agreed.Applied, Commit: agreed.Commit, Learner: agreed.Learner,
@@ -54,7 +54,7 @@ func (s *Server) OwnStatus(metrics []string) (*admin.StatusResponse, error) {
 			Size: total, SizeInUse: inUse, Revision: c.Store.Revision(), Compacted: c.Store.Compacted(),
 			Quota: optional(c.Quota), Source: optional(c.Source),
 		},
-		Space:   c.Disk(),
+		Space:   optional(c.Disk),
 		Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: c.DataDir},
 
