@@ -68,14 +68,6 @@ func (a *Authority) EventsChanged() <-chan struct{} {
 	return ledger.Changed(a.config.Replica, auditBucket)
 }
 
-// auditIdentity stores an event about this member's own certificate, which the
-// caller has logged.
-func (a *Authority) auditIdentity(kind audit.Kind, message, detail string) {
-	e := profile.Event(kind, message, a.identity.Load().certificate.Leaf)
-	e.Detail = detail
-	a.audit.Store(e)
-}
-
 // auditIssued counts a certificate that was issued, and records it in the audit log. The
 // event has what the certificate does not tell.
 func (a *Authority) auditIssued(ctx context.Context, leaf *x509.Certificate, event audit.Event) {

@@ -141,7 +141,7 @@ func TestAuditLog_HasNoSecrets(t *testing.T) {
 		text += string(item.Value)
 	}
 	key, _ := pem.Decode(m.ClusterKey)
-	identity, err := os.ReadFile(a.identityPath())
+	identity, err := os.ReadFile(a.own.path())
 	if err != nil {
 		t.Fatal(err)
 	}

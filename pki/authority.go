@@ -6,9 +6,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/x509"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -89,24 +87,9 @@ type Authority struct {
 	// issuer is the current CA; never nil after Open. Written by Open and, under
 	// saveMu, by applyCA and currentCA.Reopen.
 	issuer atomic.Pointer[issuer]
+	saveMu sync.Mutex // held while the CA or this member's certificate is replaced
 
-	// identity is the certificate that handshakes use; never nil after Open. Written
-	// by Open, Run and Reload.
-	identity atomic.Pointer[identity]
-
-	// identityOptions apply to the next certificate of this member; never nil.
-	// Written by Open and, under saveMu, by what PrepareReload returns.
-	identityOptions atomic.Pointer[identityOptions]
-	saveMu          sync.Mutex // held while the identity or the CA is replaced
-
-	// rejectedAt is when other members last rejected this member's certificate, in Unix ns.
-	rejectedAt atomic.Int64
-
-	// Run receives these signals.
-	recordPending  signal // the ledger may lack the certificate in use
-	confirmPending signal // the cluster may not know which version of the CA this member uses
-	renewalChanged signal // the time of the next renewal may have changed
-
+	own     *renewer // this member's certificate
 	audit   *audit.Log
 	tokens  *token.Table
 	oneTime *token.OneTime
@@ -156,8 +139,7 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	if c.keyStore, err = clusterkey.OpenStore(c.Dir, c.Credential); err != nil {
 		return nil, err
 	}
-	a := &Authority{config: c, log: c.Logger, recordPending: make(signal, 1), confirmPending: make(signal, 1), renewalChanged: make(signal, 1)}
-	a.identityOptions.Store(&identityOptions{hosts, c.MemberTTL})
+	a := &Authority{config: c, log: c.Logger}
 	a.audit = audit.New(auditLedger{c.Ledger}, c.MemberID, c.Logger)
 	a.keys = clusterkey.NewKeeper(clusterkey.Config{
 		Store: c.keyStore, CA: currentCA{a}, Ledger: c.Ledger, Replica: c.Replica,
@@ -179,49 +161,15 @@ func Open(ctx context.Context, c Config) (*Authority, error) {
 	a.metrics = newMetrics(c.Registerer)
 	a.useIssuer(i)
 	a.logCAState()
-	if err := a.openIdentity(ctx); err != nil {
+	a.own = &renewer{
+		config: c, log: a.log, metrics: a.metrics, audit: a.audit, trust: a.trust, saveMu: &a.saveMu,
+		recordPending: make(signal, 1), confirmPending: make(signal, 1), renewalChanged: make(signal, 1),
+	}
+	a.own.options.Store(&identityOptions{hosts, c.MemberTTL})
+	if err := a.own.open(ctx); err != nil {
 		return nil, err
 	}
 	return a, nil
-}
-
-func (a *Authority) openIdentity(ctx context.Context) error {
-	if a.config.Offline {
-		a.recordPending.send()
-	}
-	id, err := a.loadIdentity()
-	if err == nil {
-		a.useIdentity(id)
-		return nil
-	}
-	reason := err.Error()
-	if errors.Is(err, fs.ErrNotExist) {
-		reason = "it does not exist"
-	}
-	if locked := a.Locked(); locked != nil {
-		if id == nil || a.trust.verifyMember(id.certificate.Leaf) != nil { // other members would refuse it
-			return fmt.Errorf("this member has no valid certificate and cannot issue one: %s: %w", reason, withKeyAdvice(locked))
-		}
-		a.log.Warn("certificate not replaced: the CA is locked", "because", reason)
-		id.renewAt = time.Now()
-		a.useIdentity(id)
-		return nil
-	}
-	if end := a.ca().intermediate.NotAfter; id != nil && time.Now().After(end) { // a rotation needs a running member
-		a.log.Error("the CA has expired, so TLS connections fail; correct the clock, or run cleatctl ca rotate --root", "not_after", end)
-		a.useIdentity(id)
-		return nil
-	}
-	renew := a.renew
-	if a.config.Offline {
-		renew = a.renewUnrecorded
-	}
-	if err := renew(ctx); err != nil {
-		return err
-	}
-	a.logIdentity("certificate created", "because", reason)
-	a.auditIdentity(audit.Issue, "certificate created", "because "+reason)
-	return nil
 }
 
 // useIssuer makes the next handshakes and signatures use the issuer.
@@ -234,21 +182,6 @@ func (a *Authority) useIssuer(i *issuer) {
 		locked = 1
 	}
 	a.metrics.locked.Set(locked)
-}
-
-// useIdentity makes the next handshakes use the identity, with the chain of the
-// current CA.
-func (a *Authority) useIdentity(id *identity) {
-	id = id.withChain(a.ca(), a.config.MemberID)
-	a.identity.Store(id)
-	a.metrics.expires("member", id.certificate.Leaf)
-	a.confirmPending.send()
-}
-
-func (a *Authority) logIdentity(what string, more ...any) {
-	id := a.identity.Load()
-	leaf := id.certificate.Leaf
-	a.log.Info(what, append([]any{"serial", leaf.SerialNumber.String(), "not_after", leaf.NotAfter, "renew_at", id.renewAt}, more...)...)
 }
 
 // Issue signs a certificate for the key of the request and records it. The chain
@@ -288,7 +221,7 @@ func (a *Authority) Certificates() []Certificate {
 	for _, g := range i.generations {
 		out = append(out, Certificate{"intermediate", g.intermediate})
 	}
-	return append(out, Certificate{"member", a.identity.Load().certificate.Leaf})
+	return append(out, Certificate{"member", a.own.identity.Load().certificate.Leaf})
 }
 
 type metrics struct {

@@ -89,7 +89,7 @@ func issue(t testing.TB, a *Authority, p Profile, template x509.CertificateReque
 	return newIdentity(key, chain).certificate
 }
 
-func leafOf(a *Authority) *x509.Certificate { return a.identity.Load().certificate.Leaf }
+func leafOf(a *Authority) *x509.Certificate { return a.own.identity.Load().certificate.Leaf }
 
 func TestCA_IsCreatedByTheFirstStart(t *testing.T) {
 	c := testConfig(t)
@@ -218,7 +218,7 @@ func TestOpen_ContinuesAFirstStartThatWasInterrupted(t *testing.T) {
 			if n := l.Count(t, ledger.CABucket); n != 1 {
 				t.Errorf("call %d: %d CAs in the ledger", at, n)
 			}
-			if err := a.checkIdentity(leafOf(a)); err != nil {
+			if err := a.own.check(leafOf(a)); err != nil {
 				t.Errorf("call %d: %v", at, err)
 			}
 		}
@@ -326,7 +326,7 @@ func TestOpenOffline_NeedsNoLedger(t *testing.T) {
 				if l.Calls != calls {
 					t.Errorf("the ledger was called %d times", l.Calls-calls)
 				}
-				if err := second.checkIdentity(leafOf(second)); err != nil {
+				if err := second.own.check(leafOf(second)); err != nil {
 					t.Error(err)
 				}
 				if !second.ca().root.Equal(first.ca().root) {

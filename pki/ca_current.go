@@ -49,7 +49,7 @@ func (c currentCA) Reopen() error {
 		return err
 	}
 	a.useIssuer(i)
-	a.renewalChanged.send()
+	a.own.renewalChanged.send()
 	return nil
 }
 

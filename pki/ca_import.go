@@ -243,7 +243,7 @@ func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, erro
 	slices.SortStableFunc(certs, func(x, y IssuedCertificate) int {
 		return cmp.Or(cmp.Compare(x.Member, y.Member), y.NotBefore.Compare(x.NotBefore))
 	})
-	subjects := []profile.Subject{a.ownSubject()}
+	subjects := []profile.Subject{a.own.subject()}
 	var newest IssuedCertificate // of the same member
 	for _, c := range certs {
 		if c.Member != newest.Member {

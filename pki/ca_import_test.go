@@ -328,7 +328,7 @@ func TestCAImport_LargestAcceptedChainPassesTheListeners(t *testing.T) {
 		}
 		pass(time.Second)
 		for _, a := range f.members {
-			chain, err := x509.ParseCertificates(slices.Concat(a.identity.Load().certificate.Certificate...))
+			chain, err := x509.ParseCertificates(slices.Concat(a.own.identity.Load().certificate.Certificate...))
 			if err != nil || len(chain) != 3 || chain[1].Subject.CommonName != "ACME cleat" {
 				t.Fatalf("%s has no chain with the imported intermediate and a cross-signed root: %v", a.config.Name, err)
 			}

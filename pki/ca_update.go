@@ -121,11 +121,11 @@ func (a *Authority) applyCA(current *issuer, raw []byte) (bool, error) {
 		return false, fmt.Errorf("save the cluster's CA: %w", err)
 	}
 	a.useIssuer(i)
-	a.useIdentity(a.identity.Load()) // the leaf stays, its chain may change
+	a.own.use(a.own.identity.Load()) // the leaf stays, its chain may change
 	a.revoked.Notify()               // closes connections whose generation was dropped
 	a.log.Info("CA changed", "version", i.record.Version,
 		"intermediate", i.intermediate.SerialNumber.String(), "roots", len(i.roots))
-	a.renewalChanged.send()
+	a.own.renewalChanged.send()
 	return true, nil
 }
 

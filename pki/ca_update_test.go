@@ -64,7 +64,7 @@ func TestCAUpdate_AppliesWithoutARestart(t *testing.T) {
 		if kept, _ := os.ReadFile(filepath.Join(c.Dir, caFile)); string(kept) != string(raw) {
 			t.Error("the next start would use the old CA")
 		}
-		if err := a.checkIdentity(leafOf(a)); err != nil {
+		if err := a.own.check(leafOf(a)); err != nil {
 			t.Errorf("this member's certificate was not renewed: %v", err)
 		}
 		shown, err := listener.GetCertificate(nil)
@@ -147,7 +147,7 @@ func TestCAUpdate_ReplacesAnOutdatedCopyOfTheCA(t *testing.T) {
 	if kept, _ := os.ReadFile(filepath.Join(c.Dir, caFile)); !bytes.Equal(kept, raw) || !strings.Contains(logged.String(), "CA changed") {
 		t.Error("the new CA was not saved, or no change was reported")
 	}
-	if !bytes.Equal(a.ca().record.raw, raw) || a.identity.Load().renewAt.After(time.Now()) {
+	if !bytes.Equal(a.ca().record.raw, raw) || a.own.identity.Load().renewAt.After(time.Now()) {
 		t.Error("the new CA is not in use, or the member's certificate is not due for renewal")
 	}
 }

@@ -57,7 +57,7 @@ func TestSealedKey_LeavesNoKeyMaterialInTheLedgerOrTheLog(t *testing.T) {
 	c.Logger = slog.New(slog.NewJSONHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	a := open(t, c)
 	issue(t, a, Client, named("alice"))
-	if err := a.renew(t.Context()); err != nil {
+	if err := a.own.renew(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	l := c.Ledger.(*ledgertest.Memory)

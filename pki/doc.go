@@ -44,8 +44,9 @@
 // A revoked certificate is refused as soon as a member's own state has the
 // revocation. Package audit records what the CA does and refuses.
 //
-// The Authority itself owns the CA's record and this member's certificate. Internal
-// packages own the rest, and see the CA only through currentCA (ca_current.go):
+// The Authority itself owns the CA's record, and its renewer (identity.go) owns this
+// member's certificate. Internal packages own the rest, and see the CA only through
+// currentCA (ca_current.go):
 //
 //	clusterkey   the cluster key: sealing, storage, lock, rotation
 //	token        join, login and one-time tokens

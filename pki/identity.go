@@ -9,15 +9,20 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
@@ -70,14 +75,106 @@ func renewalTime(leaf *x509.Certificate) time.Time {
 // issuedAt returns the time of issue: NotBefore without the backdating.
 func issuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(profile.Backdate) }
 
-// subjectWith returns the subject of this member's certificate with these options.
-func (a *Authority) subjectWith(t *identityOptions) profile.Subject {
-	return profile.MemberSubject(a.config.ClusterID, a.config.MemberID, t.hosts)
+// renewer loads, saves and renews this member's key and certificate. It is safe for
+// concurrent use.
+type renewer struct {
+	config  Config
+	log     *slog.Logger
+	metrics metrics
+	audit   *audit.Log
+	trust   *trust
+	saveMu  *sync.Mutex // the Authority's
+
+	// identity is the certificate that handshakes use; never nil after open.
+	identity atomic.Pointer[identity]
+
+	// options apply to the next certificate; never nil. A reload replaces them under saveMu.
+	options atomic.Pointer[identityOptions]
+
+	// rejectedAt is when other members last rejected the certificate, in Unix ns.
+	rejectedAt atomic.Int64
+
+	// Authority.Run receives these signals.
+	recordPending  signal // the ledger may lack the certificate in use
+	confirmPending signal // the cluster may not know which version of the CA this member uses
+	renewalChanged signal // the time of the next renewal may have changed
 }
 
-// ownSubject returns the subject of this member's current certificate.
-func (a *Authority) ownSubject() profile.Subject {
-	return a.subjectWith(a.identityOptions.Load())
+// open loads this member's certificate, or creates one.
+func (r *renewer) open(ctx context.Context) error {
+	if r.config.Offline {
+		r.recordPending.send()
+	}
+	id, err := r.load()
+	if err == nil {
+		r.use(id)
+		return nil
+	}
+	reason := err.Error()
+	if errors.Is(err, fs.ErrNotExist) {
+		reason = "it does not exist"
+	}
+	if locked := r.trust.ca().locked; locked != nil {
+		if id == nil || r.trust.verifyMember(id.certificate.Leaf) != nil { // other members would refuse it
+			return fmt.Errorf("this member has no valid certificate and cannot issue one: %s: %w", reason, withKeyAdvice(locked))
+		}
+		r.log.Warn("certificate not replaced: the CA is locked", "because", reason)
+		id.renewAt = time.Now()
+		r.use(id)
+		return nil
+	}
+	if end := r.trust.ca().intermediate.NotAfter; id != nil && time.Now().After(end) { // a rotation needs a running member
+		r.log.Error("the CA has expired, so TLS connections fail; correct the clock, or run cleatctl ca rotate --root", "not_after", end)
+		r.use(id)
+		return nil
+	}
+	renew := r.renew
+	if r.config.Offline {
+		renew = r.renewUnrecorded
+	}
+	if err := renew(ctx); err != nil {
+		return err
+	}
+	r.logEvent("certificate created", "because", reason)
+	r.auditEvent(audit.Issue, "certificate created", "because "+reason)
+	return nil
+}
+
+// use makes the next handshakes use the identity, with the chain of the
+// current CA.
+func (r *renewer) use(id *identity) {
+	id = id.withChain(r.trust.ca(), r.config.MemberID)
+	r.identity.Store(id)
+	r.metrics.expires("member", id.certificate.Leaf)
+	r.confirmPending.send()
+}
+
+func (r *renewer) logEvent(what string, more ...any) {
+	id := r.identity.Load()
+	leaf := id.certificate.Leaf
+	r.log.Info(what, append([]any{"serial", leaf.SerialNumber.String(), "not_after", leaf.NotAfter, "renew_at", id.renewAt}, more...)...)
+}
+
+// auditEvent stores an event about this member's own certificate, which the
+// caller has logged.
+func (r *renewer) auditEvent(kind audit.Kind, message, detail string) {
+	e := profile.Event(kind, message, r.identity.Load().certificate.Leaf)
+	e.Detail = detail
+	r.audit.Store(e)
+}
+
+func (r *renewer) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+	return &r.identity.Load().certificate, nil
+}
+
+// subjectWith returns the subject of this member's certificate with these options.
+func (r *renewer) subjectWith(t *identityOptions) profile.Subject {
+	return profile.MemberSubject(r.config.ClusterID, r.config.MemberID, t.hosts)
+}
+
+// subject returns the subject of this member's current certificate.
+func (r *renewer) subject() profile.Subject {
+	return r.subjectWith(r.options.Load())
 }
 
 // CheckHosts fails with ErrName if a member's certificate could not contain the name
@@ -96,8 +193,8 @@ func (i *issuer) memberTTL(t *identityOptions) time.Duration {
 	return min(t.ttl, time.Until(i.intermediate.NotAfter)-time.Second)
 }
 
-func (a *Authority) makeIdentity(ctx context.Context, i *issuer, t *identityOptions) (crypto.Signer, []*x509.Certificate, error) {
-	s := a.subjectWith(t)
+func (r *renewer) create(ctx context.Context, i *issuer, t *identityOptions) (crypto.Signer, []*x509.Certificate, error) {
+	s := r.subjectWith(t)
 	key, der, err := certificate.NewRequest(s.Name)
 	if err != nil {
 		return nil, nil, err
@@ -110,14 +207,14 @@ func (a *Authority) makeIdentity(ctx context.Context, i *issuer, t *identityOpti
 	if err != nil {
 		return nil, nil, fmt.Errorf("sign this member's certificate: %w", err)
 	}
-	a.metrics.issued.WithLabelValues(string(Peer)).Inc()
+	r.metrics.issued.WithLabelValues(string(Peer)).Inc()
 	return key, chain, nil
 }
 
-// saveIdentity writes the key and the chain to one file, so that a crash cannot
+// save writes the key and the chain to one file, so that a crash cannot
 // separate them.
-func (a *Authority) saveIdentity(key crypto.Signer, chain []*x509.Certificate) error {
-	if err := writeIdentity(a.identityPath(), key, chain...); err != nil {
+func (r *renewer) save(key crypto.Signer, chain []*x509.Certificate) error {
+	if err := writeIdentity(r.path(), key, chain...); err != nil {
 		return fmt.Errorf("save this member's certificate: %w", err)
 	}
 	return nil
@@ -131,12 +228,12 @@ func writeIdentity(path string, key crypto.Signer, chain ...*x509.Certificate) e
 	return durable.WriteFile(path, text)
 }
 
-func (a *Authority) identityPath() string { return filepath.Join(a.config.Dir, identityFile) }
+func (r *renewer) path() string { return filepath.Join(r.config.Dir, identityFile) }
 
-// loadIdentity reads what saveIdentity wrote. The error says why this member cannot
+// load reads what save wrote. The error says why this member cannot
 // use it now.
-func (a *Authority) loadIdentity() (*identity, error) {
-	text, err := os.ReadFile(a.identityPath())
+func (r *renewer) load() (*identity, error) {
+	text, err := os.ReadFile(r.path())
 	if err != nil {
 		return nil, err
 	}
@@ -153,15 +250,15 @@ func (a *Authority) loadIdentity() (*identity, error) {
 	if !ok {
 		return nil, errors.New("its key cannot sign")
 	}
-	return newIdentity(key, chain), a.checkIdentity(chain[0])
+	return newIdentity(key, chain), r.check(chain[0])
 }
 
-// checkIdentity says why this member should not use the certificate.
-func (a *Authority) checkIdentity(leaf *x509.Certificate) error {
-	if err := a.trust.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
+// check says why this member should not use the certificate.
+func (r *renewer) check(leaf *x509.Certificate) error {
+	if err := r.trust.verify(leaf, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth); err != nil {
 		return err
 	}
-	want := a.ownSubject()
+	want := r.subject()
 	got := profile.Hosts(leaf.DNSNames, leaf.IPAddresses)
 	for _, uri := range leaf.URIs {
 		got = append(got, uri.String())

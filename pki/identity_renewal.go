@@ -33,25 +33,25 @@ const maxTimer = time.Minute
 func (a *Authority) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { a.runPending(ctx, a.recordPending, a.recordIdentity, "certificate not recorded; retrying") })
+	wg.Go(func() { a.runPending(ctx, a.own.recordPending, a.recordIdentity, "certificate not recorded; retrying") })
 	wg.Go(func() { _ = a.audit.Run(ctx) }) // never fails
 	wg.Go(func() { a.followCA(ctx) })
 	wg.Go(func() { a.keys.Run(ctx) })
 	wg.Go(func() {
-		a.runPending(ctx, a.confirmPending, a.confirmCA, "CA change not confirmed to the cluster; retrying")
+		a.runPending(ctx, a.own.confirmPending, a.confirmCA, "CA change not confirmed to the cluster; retrying")
 	})
-	for waitUntil(ctx, a.renewalChanged, a.nextRenewal) && a.renewWithRetries(ctx) {
+	for waitUntil(ctx, a.own.renewalChanged, a.own.nextRenewal) && a.own.renewWithRetries(ctx) {
 	}
 	return nil
 }
 
 // nextRenewal returns when the certificate is due. One that is not valid yet was issued
 // before the clock was set back, and is due at once.
-func (a *Authority) nextRenewal() time.Time {
-	if id := a.identity.Load(); !id.rejected && time.Now().Before(id.certificate.Leaf.NotBefore) {
-		a.renewNow()
+func (r *renewer) nextRenewal() time.Time {
+	if id := r.identity.Load(); !id.rejected && time.Now().Before(id.certificate.Leaf.NotBefore) {
+		r.renewNow()
 	}
-	return a.identity.Load().renewAt
+	return r.identity.Load().renewAt
 }
 
 // waitUntil returns true when the moment has come, and false when ctx is done. It
@@ -72,28 +72,28 @@ func waitUntil(ctx context.Context, moved <-chan struct{}, moment func() time.Ti
 }
 
 // renewWithRetries returns false if ctx is done first.
-func (a *Authority) renewWithRetries(ctx context.Context) bool {
-	leaf := a.identity.Load().certificate.Leaf
+func (r *renewer) renewWithRetries(ctx context.Context) bool {
+	leaf := r.identity.Load().certificate.Leaf
 	lifetime := leaf.NotAfter.Sub(issuedAt(leaf))
 	delays := certificate.RenewalDelays(lifetime)
 	deadline := leaf.NotAfter.Add(-lifetime / 10) // afterwards it renews without the ledger
 	for {
-		tried := a.ca()
-		err := a.renewBefore(ctx, deadline, lifetime)
+		tried := r.trust.ca()
+		err := r.renewBefore(ctx, deadline, lifetime)
 		if err != nil && ctx.Err() == nil && !time.Now().Before(deadline) {
-			a.log.Warn("renewing the certificate without the ledger; recording it later", "err", err)
-			err = a.renewUnrecorded(ctx)
+			r.log.Warn("renewing the certificate without the ledger; recording it later", "err", err)
+			err = r.renewUnrecorded(ctx)
 		}
 		if err == nil {
-			a.metrics.renewals.WithLabelValues("ok").Inc()
-			a.logIdentity("certificate renewed")
-			a.auditIdentity(audit.Renew, "certificate renewed", "")
+			r.metrics.renewals.WithLabelValues("ok").Inc()
+			r.logEvent("certificate renewed")
+			r.auditEvent(audit.Renew, "certificate renewed", "")
 			return true
 		}
 		if ctx.Err() != nil {
 			return false
 		}
-		a.metrics.renewals.WithLabelValues("failed").Inc()
+		r.metrics.renewals.WithLabelValues("failed").Inc()
 		delay := delays.Next()
 		retry := time.Now().Add(delay/2 + rand.N(delay))
 		if time.Now().Before(deadline) && retry.After(deadline) { // the retry could come after the expiry
@@ -103,9 +103,9 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 		if !time.Now().Before(leaf.NotAfter) {
 			level = slog.LevelError // nobody can connect to this member
 		}
-		a.log.Log(ctx, level, "certificate renewal failed", "err", err, "not_after", leaf.NotAfter, "retry_at", retry)
-		if !waitUntil(ctx, a.renewalChanged, func() time.Time {
-			if !a.ca().intermediate.Equal(tried.intermediate) {
+		r.log.Log(ctx, level, "certificate renewal failed", "err", err, "not_after", leaf.NotAfter, "retry_at", retry)
+		if !waitUntil(ctx, r.renewalChanged, func() time.Time {
+			if !r.trust.ca().intermediate.Equal(tried.intermediate) {
 				return time.Time{} // the CA that had expired may have been replaced
 			}
 			return retry
@@ -118,46 +118,46 @@ func (a *Authority) renewWithRetries(ctx context.Context) bool {
 // renewBefore renews the certificate and records it, but gives up at the deadline: a
 // call to the ledger can take longer than a short certificate lives. If other
 // members reject the current certificate, it does not try the ledger.
-func (a *Authority) renewBefore(ctx context.Context, deadline time.Time, life time.Duration) error {
-	if a.identity.Load().rejected {
-		return a.renewUnrecorded(ctx)
+func (r *renewer) renewBefore(ctx context.Context, deadline time.Time, life time.Duration) error {
+	if r.identity.Load().rejected {
+		return r.renewUnrecorded(ctx)
 	}
 	if least := time.Now().Add(life / 100); deadline.Before(least) {
 		deadline = least
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	return a.renew(ctx)
+	return r.renew(ctx)
 }
 
 // renew makes a new key and certificate for this member, which the next handshakes
 // use. Only one goroutine may call it.
-func (a *Authority) renew(ctx context.Context) error { return a.renewWith(ctx, a.ca()) }
+func (r *renewer) renew(ctx context.Context) error { return r.renewWith(ctx, r.trust.ca()) }
 
 // renewUnrecorded renews without the ledger. Run records the certificate later.
-func (a *Authority) renewUnrecorded(ctx context.Context) error {
-	if err := a.renewWith(ctx, a.ca().withoutLedger()); err != nil {
+func (r *renewer) renewUnrecorded(ctx context.Context) error {
+	if err := r.renewWith(ctx, r.trust.ca().withoutLedger()); err != nil {
 		return err
 	}
-	a.recordPending.send()
+	r.recordPending.send()
 	return nil
 }
 
-func (a *Authority) renewWith(ctx context.Context, i *issuer) error {
-	t := a.identityOptions.Load()
-	key, chain, err := a.makeIdentity(ctx, i, t)
+func (r *renewer) renewWith(ctx context.Context, i *issuer) error {
+	t := r.options.Load()
+	key, chain, err := r.create(ctx, i, t)
 	if err != nil {
 		return err
 	}
-	a.saveMu.Lock()
-	defer a.saveMu.Unlock()
-	if a.identityOptions.Load() != t {
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	if r.options.Load() != t {
 		return nil // a reload made another one meanwhile
 	}
-	if err := a.saveIdentity(key, chain); err != nil {
+	if err := r.save(key, chain); err != nil {
 		return err
 	}
-	a.useIdentity(newIdentity(key, chain))
+	r.use(newIdentity(key, chain))
 	return nil
 }
 
@@ -170,7 +170,7 @@ type identityOptions struct {
 // Reload reads this member's key and certificate from the file again and uses them.
 // If they are not valid it changes nothing, and the error says what is wrong.
 func (a *Authority) Reload() error {
-	t := a.identityOptions.Load()
+	t := a.own.options.Load()
 	install, err := a.PrepareReload(t.hosts, t.ttl)
 	if err != nil {
 		return err
@@ -184,56 +184,60 @@ func (a *Authority) Reload() error {
 // handshakes use the result; renewals wait for it. On an error nothing has changed;
 // it is ErrName or ErrTTL for bad options.
 func (a *Authority) PrepareReload(hosts []string, ttl time.Duration) (install func(), err error) {
+	return a.own.prepareReload(hosts, ttl)
+}
+
+func (r *renewer) prepareReload(hosts []string, ttl time.Duration) (install func(), err error) {
 	next := &identityOptions{}
-	if next.hosts, err = memberHosts(a.config.Name, hosts); err != nil {
+	if next.hosts, err = memberHosts(r.config.Name, hosts); err != nil {
 		return nil, err
 	}
 	if next.ttl, err = profile.CheckTTL(ttl, DefaultMemberTTL); err != nil {
 		return nil, fmt.Errorf("members: %w", err)
 	}
-	a.saveMu.Lock()
+	r.saveMu.Lock()
 	defer func() {
 		if err != nil {
-			a.saveMu.Unlock()
+			r.saveMu.Unlock()
 		}
 	}()
-	now := a.identityOptions.Load()
-	id, err := a.loadIdentity()
+	now := r.options.Load()
+	id, err := r.load()
 	if err != nil {
-		return nil, fmt.Errorf("reload %s: %w", a.identityPath(), err)
+		return nil, fmt.Errorf("reload %s: %w", r.path(), err)
 	}
 	what := "certificate reloaded"
 	changed := now.ttl != next.ttl || !slices.Equal(now.hosts, next.hosts)
 	if changed {
 		what = "certificate created"
-		if id, err = a.makeUnrecorded(next); err != nil {
+		if id, err = r.createUnrecorded(next); err != nil {
 			return nil, err
 		}
 	}
 	return func() {
-		defer a.saveMu.Unlock()
+		defer r.saveMu.Unlock()
 		if changed {
-			a.identityOptions.Store(next)
-			a.recordPending.send()
+			r.options.Store(next)
+			r.recordPending.send()
 		}
-		if id.certificate.Leaf.Equal(a.identity.Load().certificate.Leaf) {
+		if id.certificate.Leaf.Equal(r.identity.Load().certificate.Leaf) {
 			return
 		}
-		a.useIdentity(id)
-		a.renewalChanged.send()
-		a.logIdentity(what)
-		a.auditIdentity(audit.Renew, what, "by a reload")
+		r.use(id)
+		r.renewalChanged.send()
+		r.logEvent(what)
+		r.auditEvent(audit.Renew, what, "by a reload")
 	}, nil
 }
 
-// makeUnrecorded makes and saves an identity without the ledger. The caller holds
+// createUnrecorded makes and saves an identity without the ledger. The caller holds
 // saveMu.
-func (a *Authority) makeUnrecorded(t *identityOptions) (*identity, error) {
-	key, chain, err := a.makeIdentity(context.Background(), a.ca().withoutLedger(), t) // does not block without the ledger
+func (r *renewer) createUnrecorded(t *identityOptions) (*identity, error) {
+	key, chain, err := r.create(context.Background(), r.trust.ca().withoutLedger(), t) // does not block without the ledger
 	if err != nil {
 		return nil, err
 	}
-	return newIdentity(key, chain), a.saveIdentity(key, chain)
+	return newIdentity(key, chain), r.save(key, chain)
 }
 
 const (
@@ -284,36 +288,36 @@ func (a *Authority) recordIdentity(ctx context.Context) error {
 	if err := a.refreshCA(ctx); err != nil {
 		return err
 	}
-	leaf := a.identity.Load().certificate.Leaf
+	leaf := a.own.identity.Load().certificate.Leaf
 	known, err := a.config.Ledger.Get(ctx, stepdb.MemberCertificatesBucket, []byte(leaf.SerialNumber.String()))
 	if err != nil || known != nil {
 		return err
 	}
 	err = a.ca().database(ctx).StoreCertificateChain(profileProvisioner{Peer}, leaf)
 	if err == nil {
-		a.logIdentity("certificate recorded")
+		a.own.logEvent("certificate recorded")
 	}
 	return err
 }
 
 // renewIfRevoked replaces this member's certificate if it was revoked. The member
 // itself may stay: an administrator who wants it gone removes it.
-func (a *Authority) renewIfRevoked() {
-	if a.revoked.Has(a.identity.Load().certificate.Leaf.SerialNumber) {
-		a.renewNow()
+func (r *renewer) renewIfRevoked() {
+	if r.trust.revoked.Has(r.identity.Load().certificate.Leaf.SerialNumber) {
+		r.renewNow()
 	}
 }
 
 // renewNow makes Run renew at once and without the ledger: other members reject this
 // member's certificate, so it may not reach them.
-func (a *Authority) renewNow() {
-	id := a.identity.Load()
+func (r *renewer) renewNow() {
+	id := r.identity.Load()
 	now := *id
 	now.renewAt, now.rejected = time.Now(), true
-	if !a.identity.CompareAndSwap(id, &now) {
+	if !r.identity.CompareAndSwap(id, &now) {
 		return // it was replaced meanwhile
 	}
-	a.renewalChanged.send()
+	r.renewalChanged.send()
 }
 
 // rejectionInterval limits how often rejections cause a renewal. A removed member
@@ -324,10 +328,12 @@ const rejectionInterval = time.Minute
 // certificate. It may have been revoked while this member was away, which this
 // member cannot learn without a connection. The certificate is replaced, at most
 // once a minute.
-func (a *Authority) CertificateRejected() {
-	last, now := a.rejectedAt.Load(), time.Now().UnixNano()
-	if time.Duration(now-last).Abs() > rejectionInterval && a.rejectedAt.CompareAndSwap(last, now) {
-		a.log.Info("other members reject this member's certificate; replacing it")
-		a.renewNow()
+func (a *Authority) CertificateRejected() { a.own.noteRejection() }
+
+func (r *renewer) noteRejection() {
+	last, now := r.rejectedAt.Load(), time.Now().UnixNano()
+	if time.Duration(now-last).Abs() > rejectionInterval && r.rejectedAt.CompareAndSwap(last, now) {
+		r.log.Info("other members reject this member's certificate; replacing it")
+		r.renewNow()
 	}
 }

@@ -84,7 +84,7 @@ func TestRenewal_HappensBetween50And80PercentOfTheLife(t *testing.T) {
 					if leafOf(a).Equal(before) {
 						t.Fatal("not renewed at 80 % of its life")
 					}
-					if err := a.checkIdentity(leafOf(a)); err != nil {
+					if err := a.own.check(leafOf(a)); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -197,7 +197,7 @@ func TestRenewal_IsRetriedWithGrowingDelaysEvenAfterExpiry(t *testing.T) {
 		if leafOf(a).Equal(before) {
 			t.Error("not renewed when the ledger came back")
 		}
-		if err := a.checkIdentity(leafOf(a)); err != nil {
+		if err := a.own.check(leafOf(a)); err != nil {
 			t.Error(err)
 		}
 	})
@@ -213,7 +213,7 @@ func TestRenewal_NeedsNoQuorumAndIsRecordedLater(t *testing.T) {
 		run(t, a)
 		for range 50 {
 			pass(5 * time.Minute)
-			if err := a.checkIdentity(leafOf(a)); err != nil {
+			if err := a.own.check(leafOf(a)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -251,11 +251,11 @@ func TestRenewal_ReplacesACertificateThatExpiredWhileTheMemberWasOff(t *testing.
 		c.MemberTTL = 2 * time.Second
 		first := open(t, c)
 		pass(365 * 24 * time.Hour)
-		if got := RefusalReason(first.checkIdentity(leafOf(first))); got != ReasonExpired {
+		if got := RefusalReason(first.own.check(leafOf(first))); got != ReasonExpired {
 			t.Fatalf("the certificate is not expired: %q", got)
 		}
 		second := open(t, c)
-		if err := second.checkIdentity(leafOf(second)); err != nil {
+		if err := second.own.check(leafOf(second)); err != nil {
 			t.Error(err)
 		}
 		if n := c.Ledger.(*ledgertest.Memory).Count(t, stepdb.CertificatesBucket); n != 2 {
@@ -290,7 +290,7 @@ func TestRenewal_DoesNotWaitForTheLedgerPastTheExpiry(t *testing.T) {
 		l.hangs.Store(true)
 		for range 600 {
 			pass(100 * time.Millisecond)
-			if err := a.checkIdentity(leafOf(a)); err != nil {
+			if err := a.own.check(leafOf(a)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -304,16 +304,16 @@ func TestRenewal_ReplacesACertificateFromTheFutureWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		open(t, c)
 		pass(365 * 24 * time.Hour)
-		future = open(t, c).identity.Load()
+		future = open(t, c).own.identity.Load()
 	})
 	synctest.Test(t, func(t *testing.T) {
 		a := open(t, c)
 		run(t, a)
 		synctest.Wait()
 		c.Ledger.(*ledgertest.Memory).Fail(ledgertest.Err)
-		a.useIdentity(future)
+		a.own.use(future)
 		pass(maxTimer)
-		if err := a.checkIdentity(leafOf(a)); err != nil {
+		if err := a.own.check(leafOf(a)); err != nil {
 			t.Error(err)
 		}
 	})
@@ -324,7 +324,7 @@ func TestRenewal_NeverOutlivesTheCA(t *testing.T) {
 		c := testConfig(t)
 		a := open(t, c)
 		pass(time.Until(a.ca().intermediate.NotAfter) - 48*time.Hour)
-		if err := a.renew(t.Context()); err != nil {
+		if err := a.own.renew(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if leafOf(a).NotAfter.After(a.ca().intermediate.NotAfter) {
@@ -340,13 +340,13 @@ func TestRenewal_NeverOutlivesTheCA(t *testing.T) {
 func TestMemberCertificate_IsReplacedAtTheStartIfItIsNotValid(t *testing.T) {
 	expire := func(t *testing.T, c Config, a *Authority) {
 		key := newKey(t)
-		s := a.ownSubject()
+		s := a.own.subject()
 		options := profileProvisioner{Peer}.options(s, time.Now().Add(-time.Hour), time.Now().Add(-time.Minute))
 		chain, err := signingAuthority(t, a).SignWithContext(t.Context(), request(t, key, named(s.Name)), provisioner.SignOptions{}, options...)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := a.saveIdentity(key, chain); err != nil {
+		if err := a.own.save(key, chain); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -388,7 +388,7 @@ func TestMemberCertificate_IsReplacedAtTheStartIfItIsNotValid(t *testing.T) {
 			if leafOf(second).Equal(leafOf(first)) {
 				t.Error("the old certificate is still in use")
 			}
-			if err := second.checkIdentity(leafOf(second)); err != nil {
+			if err := second.own.check(leafOf(second)); err != nil {
 				t.Error(err)
 			}
 			if !second.ca().root.Equal(first.ca().root) {
@@ -404,7 +404,7 @@ func TestMemberCertificate_IsReplacedAtTheStartIfItIsNotValid(t *testing.T) {
 func TestReload_UsesTheFileIfItIsValid(t *testing.T) {
 	c := testConfig(t)
 	a, other := open(t, c), open(t, c)
-	if err := other.renew(t.Context()); err != nil {
+	if err := other.own.renew(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.Reload(); err != nil {
@@ -414,14 +414,14 @@ func TestReload_UsesTheFileIfItIsValid(t *testing.T) {
 		t.Error("the new certificate is not in use")
 	}
 	stranger := open(t, testConfig(t))
-	text, err := os.ReadFile(stranger.identityPath())
+	text, err := os.ReadFile(stranger.own.path())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(a.identityPath(), text, 0o600); err != nil {
+	if err := os.WriteFile(a.own.path(), text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.Reload(); RefusalReason(err) != ReasonUnknownAuthority || !strings.Contains(err.Error(), a.identityPath()) {
+	if err := a.Reload(); RefusalReason(err) != ReasonUnknownAuthority || !strings.Contains(err.Error(), a.own.path()) {
 		t.Errorf("got %v, want a refusal that names the file", err)
 	}
 	if !leafOf(a).Equal(leafOf(other)) {

@@ -144,22 +144,22 @@ func TestJoin_TrustsOnlyTheRootInTheToken(t *testing.T) {
 	}
 	alice := issue(t, a, Client, named("alice"))
 	web := issue(t, a, Server, x509.CertificateRequest{DNSNames: []string{"web"}})
-	rootless := shows(a.identity.Load().certificate)
+	rootless := shows(a.own.identity.Load().certificate)
 	rootless.Certificates[0].Certificate = rootless.Certificates[0].Certificate[:2]
 	for name, test := range map[string]struct {
 		listener *tls.Config
 		want     error
 	}{
-		"a member":                             {shows(a.identity.Load().certificate), nil},
+		"a member":                             {shows(a.own.identity.Load().certificate), nil},
 		"another cluster":                      {stranger.PeerListenerTLS(), ErrTokenDigest},
-		"another cluster that shows our root":  {shows(stranger.identity.Load().certificate), ErrTokenDigest},
+		"another cluster that shows our root":  {shows(stranger.own.identity.Load().certificate), ErrTokenDigest},
 		"a member that does not show the root": {rootless, ErrTokenDigest},
 		"a client":                             {shows(alice), ErrTokenDigest},
 		"a service":                            {shows(web), ErrTokenDigest},
 		"a member whose certificate is from tomorrow": {
-			shows(*signFor(t, a, Peer, a.ownSubject(), 24*time.Hour, 48*time.Hour)), ErrClock},
+			shows(*signFor(t, a, Peer, a.own.subject(), 24*time.Hour, 48*time.Hour)), ErrClock},
 		"a member whose certificate ended": {
-			shows(*signFor(t, a, Peer, a.ownSubject(), -5*time.Minute, -time.Minute)), ErrClock},
+			shows(*signFor(t, a, Peer, a.own.subject(), -5*time.Minute, -time.Minute)), ErrClock},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := accept(t, test.listener, join(t, token).DialTLS()); !errors.Is(err, test.want) {
@@ -282,7 +282,7 @@ func resume(t *testing.T, a *Authority, broken *JoinAttempt) {
 		t.Fatal(err)
 	}
 	b := open(t, newcomer(a, j, m))
-	if err := b.checkIdentity(leafOf(b)); err != nil {
+	if err := b.own.check(leafOf(b)); err != nil {
 		t.Error(err)
 	}
 	if entries, _ := os.ReadDir(j.dir); len(entries) != 3 {

@@ -96,7 +96,7 @@ func TestMemberNames_ReadOtherCertificatesOnlyUntilAllMembersAreIndexed(t *testi
 			t.Fatal(err)
 		}
 	}
-	commit(Op{Bucket: stepdb.MemberCertificatesBucket, Key: []byte(older.identity.Load().certificate.Leaf.SerialNumber.String())})
+	commit(Op{Bucket: stepdb.MemberCertificatesBucket, Key: []byte(older.own.identity.Load().certificate.Leaf.SerialNumber.String())})
 	a := anotherMember(t, older, 99)
 	if found, err := a.memberCertificates(t.Context()); err != nil || len(found) != 1 {
 		t.Errorf("without the index: %v, %v", found, err)

@@ -72,7 +72,7 @@ func (a *Authority) RevocationsChanged() <-chan struct{} {
 // state until ctx is done. It returns at once without Config.Replica. Its error is the
 // state's.
 func (a *Authority) FollowRevocations(ctx context.Context) error {
-	return a.revoked.Follow(ctx, a.renewIfRevoked)
+	return a.revoked.Follow(ctx, a.own.renewIfRevoked)
 }
 
 // CRL returns the newest revocation list of an issuer, in DER, from memory. The

@@ -229,7 +229,7 @@ func (a *Authority) confirmCA(ctx context.Context) error {
 		return nil
 	}
 	next := confirmation{Format: confirmationFormat, Version: i.record.Version}
-	leaf := a.identity.Load().certificate.Leaf
+	leaf := a.own.identity.Load().certificate.Leaf
 	for _, g := range i.generations {
 		if g.issued(leaf) {
 			next.Issuer = fingerprint(g.intermediate)

@@ -115,7 +115,7 @@ func (f *fleet) verified(when, which string, root *x509.Certificate) {
 	roots := x509.NewCertPool()
 	roots.AddCert(root)
 	for _, a := range f.members {
-		shown, err := a.currentCertificate(nil)
+		shown, err := a.own.certificate(nil)
 		if err != nil {
 			f.t.Fatal(err)
 		}

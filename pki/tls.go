@@ -62,7 +62,7 @@ func (a *Authority) joinListenerTLS() *tls.Config {
 		NextProtos: []string{JoinProtocol},
 		ClientAuth: tls.NoClientCert,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			shown := a.identity.Load().certificate
+			shown := a.own.identity.Load().certificate
 			shown.Certificate = appendDER(slices.Clip(shown.Certificate), a.ca().roots)
 			return &shown, nil
 		},
@@ -78,7 +78,7 @@ func (a *Authority) listenerTLS(verify func(tls.ConnectionState) error) *tls.Con
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS13,
 		ClientAuth:     tls.RequireAnyClientCert,
-		GetCertificate: a.currentCertificate,
+		GetCertificate: a.own.certificate,
 		VerifyConnection: func(c tls.ConnectionState) error {
 			if err := checkChainSize(c.PeerCertificates); err != nil {
 				return err
@@ -108,10 +108,6 @@ func chainSize(chain []*x509.Certificate) (size int) {
 	return size
 }
 
-func (a *Authority) currentCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	return &a.identity.Load().certificate, nil
-}
-
 // CAListenerTLS returns the TLS configuration for the HTTP API of package ca. A
 // client certificate is optional. If there is one it must be valid, but may have any
 // profile, since all of them are renewed there; it must not be that of a removed
@@ -136,7 +132,7 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // VerifyConnection checks every handshake
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return a.currentCertificate(nil)
+			return a.own.certificate(nil)
 		},
 		VerifyConnection: func(c tls.ConnectionState) error {
 			if err := a.trust.verifyPeer(c); err != nil || member == 0 {

@@ -13,7 +13,7 @@ import (
 // A connection keeps its chain in memory, and no quota counts that.
 func TestListenerTLS_RefusesAnOversizedChain(t *testing.T) {
 	a := open(t, testConfig(t))
-	leaf, err := x509.ParseCertificate(a.identity.Load().certificate.Certificate[0])
+	leaf, err := x509.ParseCertificate(a.own.identity.Load().certificate.Certificate[0])
 	if err != nil {
 		t.Fatal(err)
 	}

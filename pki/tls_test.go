@@ -78,7 +78,7 @@ func signFor(t testing.TB, a *Authority, p Profile, s profile.Subject, from, to 
 func TestListeners_AcceptTheirProfiles(t *testing.T) {
 	a := open(t, testConfig(t))
 	alice := issue(t, a, Client, named("alice"))
-	member := &a.identity.Load().certificate
+	member := &a.own.identity.Load().certificate
 	cases := []struct {
 		name     string
 		listener *tls.Config
@@ -105,7 +105,7 @@ func TestListeners_RefuseWithAReason(t *testing.T) {
 	strange := issue(t, stranger, Client, named("alice"))
 	c.ClusterID++
 	foreign := open(t, c) // another cluster with the same CA
-	bare, plain := profile.Subject{Name: "alice"}, a.ownSubject()
+	bare, plain := profile.Subject{Name: "alice"}, a.own.subject()
 	plain.SANs = plain.SANs[:len(plain.SANs)-1]
 	mismatched := tls.Certificate{Certificate: alice.Certificate, PrivateKey: newKey(t)}
 	cases := []struct {
@@ -120,13 +120,13 @@ func TestListeners_RefuseWithAReason(t *testing.T) {
 		{"an expired client of another CA", a.ClientListenerTLS(), signFor(t, stranger, Client, bare, -time.Hour, -time.Second), ReasonUnknownAuthority},
 		{"a client from the future", a.ClientListenerTLS(), signFor(t, a, Client, bare, time.Hour, 2*time.Hour), ReasonNotYetValid},
 		{"a server certificate", a.ClientListenerTLS(), &web, ReasonWrongUsage},
-		{"a member of another cluster", a.ClientListenerTLS(), &foreign.identity.Load().certificate, ReasonBadCertificate},
+		{"a member of another cluster", a.ClientListenerTLS(), &foreign.own.identity.Load().certificate, ReasonBadCertificate},
 		{"a client without the key", a.ClientListenerTLS(), &mismatched, ReasonBadCertificate},
 		{"no certificate at the peer listener", a.PeerListenerTLS(), nil, ReasonNoCertificate},
 		{"a client at the peer listener", a.PeerListenerTLS(), &alice, ReasonWrongUsage},
 		{"a server certificate at the peer listener", a.PeerListenerTLS(), &web, ReasonWrongUsage},
 		{"a peer certificate without a member", a.PeerListenerTLS(), signFor(t, a, Peer, plain, -time.Hour, time.Hour), ReasonWrongUsage},
-		{"a member of another cluster at the peer listener", a.PeerListenerTLS(), &foreign.identity.Load().certificate, ReasonBadCertificate},
+		{"a member of another cluster at the peer listener", a.PeerListenerTLS(), &foreign.own.identity.Load().certificate, ReasonBadCertificate},
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
@@ -180,7 +180,7 @@ func TestListeners_UseARenewedCertificateForNewHandshakes(t *testing.T) {
 
 	ping(t, client)
 	before := leafOf(a)
-	if err := a.renew(t.Context()); err != nil {
+	if err := a.own.renew(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	ping(t, client)

@@ -65,7 +65,7 @@ func TestPeerTLS_ReachesOnlyTheIntendedMember(t *testing.T) {
 	blue := anotherMember(t, green, 2)
 	alice := issue(t, green, Client, named("alice"))
 	web := signFor(t, green, Server, profile.Subject{Name: "web", SANs: []string{"localhost"}}, -time.Hour, time.Hour)
-	expired := signFor(t, green, Peer, blue.ownSubject(), -time.Hour, -time.Minute)
+	expired := signFor(t, green, Peer, blue.own.subject(), -time.Hour, -time.Minute)
 	c.ClusterID++
 	foreign := open(t, c)
 	stranger := open(t, testConfig(t))
@@ -73,12 +73,12 @@ func TestPeerTLS_ReachesOnlyTheIntendedMember(t *testing.T) {
 		listener tls.Certificate
 		reason   string
 	}{
-		"another member":                        {green.identity.Load().certificate, ReasonBadCertificate},
+		"another member":                        {green.own.identity.Load().certificate, ReasonBadCertificate},
 		"a client":                              {alice, ReasonWrongUsage},
 		"a service":                             {*web, ReasonWrongUsage},
 		"the member, expired":                   {*expired, ReasonExpired},
-		"a member of another cluster":           {foreign.identity.Load().certificate, ReasonBadCertificate},
-		"a member of a cluster with another CA": {stranger.identity.Load().certificate, ReasonUnknownAuthority},
+		"a member of another cluster":           {foreign.own.identity.Load().certificate, ReasonBadCertificate},
+		"a member of a cluster with another CA": {stranger.own.identity.Load().certificate, ReasonUnknownAuthority},
 	} {
 		t.Run(name, func(t *testing.T) {
 			listener := &tls.Config{Certificates: []tls.Certificate{test.listener}, ClientAuth: tls.RequireAnyClientCert}
@@ -156,7 +156,7 @@ func TestRemovalProtocol_AcceptsOnlyRemovedMembers(t *testing.T) {
 		err, _ := accept(t, green.PeerListenerTLS(), dialer)
 		return err
 	}
-	member := blue.identity.Load().certificate
+	member := blue.own.identity.Load().certificate
 	if err := ask(member); RefusalReason(err) != ReasonBadCertificate {
 		t.Errorf("before the removal: %v", err)
 	}
@@ -164,14 +164,14 @@ func TestRemovalProtocol_AcceptsOnlyRemovedMembers(t *testing.T) {
 	if err := ask(member); err != nil {
 		t.Errorf("after the removal: %v", err)
 	}
-	if err := ask(*signFor(t, green, Peer, blue.ownSubject(), -time.Hour, -time.Minute)); err != nil {
+	if err := ask(*signFor(t, green, Peer, blue.own.subject(), -time.Hour, -time.Minute)); err != nil {
 		t.Errorf("with an expired certificate: %v", err)
 	}
 	for name, shown := range map[string]tls.Certificate{
-		"another member":                        green.identity.Load().certificate,
+		"another member":                        green.own.identity.Load().certificate,
 		"a client":                              issue(t, green, Client, named("alice")),
-		"a member of another cluster":           open(t, foreign).identity.Load().certificate,
-		"a member of a cluster with another CA": open(t, stranger).identity.Load().certificate,
+		"a member of another cluster":           open(t, foreign).own.identity.Load().certificate,
+		"a member of a cluster with another CA": open(t, stranger).own.identity.Load().certificate,
 	} {
 		if err := ask(shown); RefusalReason(err) == "" {
 			t.Errorf("%s: %v", name, err)
