@@ -213,8 +213,8 @@ func (b *Bundle) RenewAt() time.Time {
 	return issued.Add(time.Duration((0.5 + 0.3*share) * float64(life)))
 }
 
-// lifetime starts when the certificate was received. Its NotBefore is earlier, for
-// machines whose clock is behind. A receipt after the expiry was read from a wrong clock.
+// lifetime counts from when the certificate was received, because the CA backdates
+// NotBefore. It ignores a time of receipt after the expiry, which comes from a wrong clock.
 func (b *Bundle) lifetime(leaf *x509.Certificate) (issued time.Time, life time.Duration) {
 	issued = leaf.NotBefore
 	if a, err := b.info(); err == nil && a.Serial == leaf.SerialNumber.String() && a.Issued.After(issued) && a.Issued.Before(leaf.NotAfter) {

@@ -21,8 +21,8 @@ import (
 var (
 	// ErrToken means that a text is not a token that a client can log in with.
 	ErrToken = errors.New("client: not a token")
-	// ErrCluster means that the server is not a member of the cluster that the
-	// token or the bundle is of.
+	// ErrCluster means that the server is not a member of the cluster to which the
+	// token or the bundle belongs.
 	ErrCluster = errors.New("client: not a member of this cluster")
 )
 
@@ -54,9 +54,11 @@ func isMember(leaf *x509.Certificate) bool {
 
 // CheckServer refuses a server that poses as a member: its certificate has a member's
 // name or address, but is not a member's. The caller has verified the chain and the name.
-// An endpoint that the cluster has not reported, because the user chose it or the login
-// guessed it, may be a proxy, so there only a certificate from ACME is refused. The members
-// are those of the last login or renewal. The error is ErrCluster or ErrBundle.
+// The members are those of the last login or renewal.
+//
+// An endpoint that the user chose or the login guessed may be a proxy with a member's name.
+// At such an endpoint CheckServer refuses only a certificate from ACME. The error is
+// ErrCluster or ErrBundle.
 func (b *Bundle) CheckServer(leaf *x509.Certificate, chosen bool) error {
 	if isMember(leaf) {
 		return nil

@@ -65,8 +65,9 @@ type Config struct {
 	Members         func() []uint64
 	FetchClusterKey func(context.Context, ClusterKeyRequest) ([]byte, error)
 
-	// ConfirmedTime returns the latest time that has certainly passed if the time of day is
-	// now. Rotations and revocations count certificates and tokens as expired by it. Nil: now.
+	// ConfirmedTime takes the reading of the clock, which may be ahead, and returns the
+	// latest time that has certainly passed. Rotations and revocations use the result to
+	// decide whether a certificate or a token has expired. Nil: the clock is trusted.
 	ConfirmedTime func(now time.Time) time.Time
 
 	Ledger     Ledger

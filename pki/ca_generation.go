@@ -101,9 +101,9 @@ func intermediatesOf(generations []generation) []*x509.Certificate {
 // caTTL is the lifetime of a root and its intermediate.
 const caTTL = 10 * 365 * 24 * time.Hour
 
-// caEpoch is a time before the first cluster. A CA is valid from then on, and for caTTL
-// after it at least, whatever the clock of its first member shows: members cannot connect
-// to each other with an invalid CA, and so cannot replace it.
+// caEpoch is a time before any cluster existed. Every CA is valid at least from caEpoch
+// until caTTL later, even if the clock of its first member is wrong. Members could not
+// replace an invalid CA, because they could not connect to each other.
 var caEpoch = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // minRootLife is the time that a root must have left for a new intermediate below

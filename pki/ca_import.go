@@ -42,7 +42,7 @@ const (
 	chainHeadroom = 2 << 10
 )
 
-// importRequest is that key in the ledger, in JSON.
+// importRequest is the record under importRequestKey, in JSON.
 type importRequest struct {
 	Format int    `json:"format"`
 	Key    []byte `json:"key"` // sealed with the role of an intermediate
@@ -233,8 +233,8 @@ func chainToRoot(intermediate *x509.Certificate, candidates []*x509.Certificate)
 }
 
 // memberSubjects returns the names of every member, as in its newest certificate.
-// Certificates tell the second of their issue only, so all of the newest second
-// count.
+// NotBefore has a precision of one second, so a member may have several newest
+// certificates. The result has the names of each.
 func (a *Authority) memberSubjects(ctx context.Context) ([]profile.Subject, error) {
 	certs, err := a.memberCertificates(ctx)
 	if err != nil {

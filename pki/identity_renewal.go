@@ -282,8 +282,8 @@ func (a *Authority) runPending(ctx context.Context, pending signal, task func(co
 	}
 }
 
-// recordIdentity applies the cluster's current CA, and records the certificate in
-// use unless the ledger has it, also in the index that older versions did not write.
+// recordIdentity applies the cluster's current CA, and records the certificate in use if
+// the index of members' certificates lacks it. Older versions did not write that index.
 func (a *Authority) recordIdentity(ctx context.Context) error {
 	if err := a.refreshCA(ctx); err != nil {
 		return err

@@ -284,10 +284,10 @@ func (b *Bucket) saveMarked(ctx context.Context, key string, snapshot archive.Sn
 // partSize returns the size of each part of an upload. S3 permits 10,000 parts.
 func partSize(size int64) uint64 { return uint64(max(8<<20, size/9_999)) }
 
-// summed is a snapshot with its checksum at the end.
+// summed reads a snapshot and then its checksum. It calls pause after each block.
 type summed struct {
 	from  io.Reader
-	sum   hash.Hash // in the end of all that was read, including the checksum
+	sum   hash.Hash // of all bytes that Read returns, including the final checksum
 	pause func() error
 	last  *bytes.Reader // the checksum, once from is at EOF
 	block int           // bytes since the last pause

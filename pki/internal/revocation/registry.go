@@ -96,7 +96,7 @@ type Registry struct {
 }
 
 // NewRegistry returns the registry in the ledger. Confirmed returns the latest time that has
-// certainly passed; a revocation skips only certificates that have expired by it.
+// certainly passed. A revocation skips a certificate only if it expired before that time.
 func NewRegistry(l ledger.Ledger, ca CA, log *audit.Log, confirmed func(now time.Time) time.Time) *Registry {
 	return &Registry{l, ca, log, confirmed}
 }
