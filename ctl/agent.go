@@ -40,7 +40,7 @@ func logInAgent(c *cli.Context, address, token string) error {
 		if who == "" {
 			acts = "This machine is an agent: root and the group cleat act"
 		}
-		return s.out.printOutcome(protoJSON{reply}, "%s as user %s of the cluster", acts, reply.GetUser())
+		return s.out.printOutcome(protoJSON(reply), "%s as user %s of the cluster", acts, reply.GetUser())
 	})
 }
 
@@ -71,9 +71,9 @@ func logOutAgent(c *cli.Context) error {
 			return err
 		}
 		if left == nil {
-			return s.out.printOutcome(protoJSON{reply}, "This machine is no agent any more; it has a new member without data")
+			return s.out.printOutcome(protoJSON(reply), "This machine is no agent any more; it has a new member without data")
 		}
-		return s.out.printOutcome(protoJSON{reply}, "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
+		return s.out.printOutcome(protoJSON(reply), "The agent is logged out; it refuses applications until cleatctl login --agent or cleatctl join")
 	})
 }
 
@@ -142,7 +142,7 @@ func agentList(ctx context.Context, s *session) error {
 	for _, a := range now.GetAgent().GetAccess() {
 		rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
 	}
-	return s.out.print(printable{json: protoJSON{now.GetAgent()}, table: rows})
+	return s.out.print(printable{json: protoJSON(now.GetAgent()), table: rows})
 }
 
 func agentRemoveCommand() *cli.Command {
@@ -153,21 +153,15 @@ access of root ends with "cleatctl logout --agent".
 
 Example:
   cleatctl agent remove www-data`,
-		Action: agentRemove,
+		Action: requestAction(adminFormats, chooseSocketDialer, nameArgument, agentRemove),
 	}
 }
 
-func agentRemove(c *cli.Context) error {
-	who, err := nameArgument(c)
-	if err != nil {
-		return err
+func agentRemove(ctx context.Context, s *session, who string) error {
+	if _, err := s.admin().RemoveAgentAccess(ctx, &admin.RemoveAgentAccessRequest{Who: who}); err != nil {
+		return fmt.Errorf("remove the access of %s: %w", who, err)
 	}
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		if _, err := s.admin().RemoveAgentAccess(ctx, &admin.RemoveAgentAccessRequest{Who: who}); err != nil {
-			return fmt.Errorf("remove the access of %s: %w", who, err)
-		}
-		return s.out.printOutcome(struct {
-			Removed string `json:"removed"`
-		}{who}, "%s has no access any more", who)
-	})
+	return s.out.printOutcome(struct {
+		Removed string `json:"removed"`
+	}{who}, "%s has no access any more", who)
 }

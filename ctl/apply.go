@@ -68,15 +68,12 @@ func runApply(c *cli.Context) error {
 		return err
 	}
 	liftRequestLimit(c)
-	s, since, err := openSessionAt(c, "since")
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	if c.Bool("force") {
-		f.Revision = 0
-	}
-	return s.applyFile(f, cmp.Or(since, f.Revision))
+	return withMoment(c, "since", func(s *session, since moment) error {
+		if c.Bool("force") {
+			f.Revision = 0
+		}
+		return s.applyFile(f, cmp.Or(since.Revision, f.Revision))
+	})
 }
 
 // readKeyFile reads the command's argument.
@@ -255,7 +252,7 @@ func (s *session) noteNextApply(f *keyfile.File, now *plan.Snapshot, written []i
 // showPlan prints nothing in JSON, where the only object is the result.
 func (s *session) showPlan(p *plan.Plan) (err error) {
 	if s.out.format != jsonFormat {
-		_, err = s.printDifferences(p.Changes)
+		err = s.printDifferences(p.Changes)
 	}
 	return err
 }
@@ -271,7 +268,7 @@ type applyReport struct {
 
 // writePlan makes the changes, unless --dry-run is set, and prints the result.
 func (s *session) writePlan(from *plan.Snapshot, p *plan.Plan) (done guarded.Result, err error) {
-	report := applyReport{From: from.Revision, Changes: []keyDifference{}}
+	report := applyReport{From: from.Revision}
 	report.add(p.Changes...)
 	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.c.Duration("command-timeout"), MaxOps: s.c.Int("max-txn-ops")}, p.Writes()
 	if writer.NoSplit = writer.Atomic(writes); !writer.NoSplit {
@@ -291,9 +288,7 @@ func (s *session) writePlan(from *plan.Snapshot, p *plan.Plan) (done guarded.Res
 		for _, key := range p.Theirs {
 			report.Kept = append(report.Kept, []byte(key))
 		}
-		for _, change := range p.Changes {
-			report.Changes = append(report.Changes, s.differenceOf(change))
-		}
+		report.Changes = mapped(p.Changes, func(change plan.Change) keyDifference { return s.differenceOf(change) })
 		err = s.out.print(printable{json: report})
 	case n > 0:
 		err = s.out.printf("Wrote %s in %s, at revision %d", formatKeys(int64(done.Keys)), english.Plural(n, "transaction", ""), done.Revisions[n-1])
@@ -320,7 +315,7 @@ func (s *session) sendWrites(writer guarded.Writer, writes []guarded.Write) (gua
 	shown := startProgress(s.c, "Writing", formatKeys)
 	defer shown.Close()
 	shown.set(0, int64(len(writes)))
-	writer.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	writer.Progress = shown.add
 	done, err := writer.Apply(ctx, writes)
 	if errors.Is(err, guarded.ErrTooLarge) {
 		return done, fmt.Errorf("nothing was written: %w: raise the members' limits, or use apply --max-txn-ops %d, which is not atomic", err, len(writes)/2)

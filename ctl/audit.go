@@ -4,9 +4,7 @@ package ctl
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -58,30 +56,18 @@ func audit(c *cli.Context) error {
 	default:
 		return usageErrorf("invalid --act %q: use issue, renew, refuse, revoke, invite, join, rotate or keys", c.String("act"))
 	}
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, cancel := c.Context, context.CancelFunc(func() {})
-	if !c.Bool("follow") {
-		ctx, cancel = context.WithTimeout(ctx, c.Duration("command-timeout"))
-	}
-	defer cancel()
-	stream, err := s.admin().Audit(ctx, &admin.AuditRequest{Since: since, Follow: c.Bool("follow")})
-	for err == nil {
-		var reply *admin.AuditResponse
-		if reply, err = stream.Recv(); err == nil {
-			err = s.printEvents(reply.GetEvents(), act)
+	read := func(ctx context.Context, s *session) error {
+		request := &admin.AuditRequest{Since: since, Follow: c.Bool("follow")}
+		err := receiveAll(ctx, s.admin().Audit, request, func(reply *admin.AuditResponse) error { return s.printEvents(reply.GetEvents(), act) })
+		if err == nil || c.Context.Err() != nil && status.Code(err) == codes.Canceled { // an interrupt stops --follow
+			return nil
 		}
+		return fmt.Errorf("read the audit log: %w", err)
 	}
-	switch {
-	case errors.Is(err, io.EOF):
-		return nil
-	case c.Context.Err() != nil && status.Code(err) == codes.Canceled:
-		return nil // interrupted, which is how --follow ends
+	if c.Bool("follow") {
+		return withConnection(c, adminFormats, chooseSocketDialer, read)
 	}
-	return fmt.Errorf("read the audit log: %w", err)
+	return withSocketSession(c, adminFormats, read)
 }
 
 func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {

@@ -84,10 +84,7 @@ func backupList(ctx context.Context, s *session) error {
 	if err != nil {
 		return err
 	}
-	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(), []savedBackup{}}
-	for _, each := range reply.GetBackups() {
-		folder.Backups = append(folder.Backups, newSavedBackup(each))
-	}
+	folder := backupFolder{reply.GetFolder(), reply.GetEvery().AsDuration().String(), reply.GetKeep(), mapped(reply.GetBackups(), newSavedBackup)}
 	return s.out.print(printable{
 		json: folder,
 		simple: func(p *printer) {
@@ -117,23 +114,20 @@ func backupVerify(c *cli.Context) error {
 
 // followBackup shows the progress until the member has finished. There is no timeout.
 func followBackup(c *cli.Context, what, done string, begin func(context.Context, admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error)) error {
-	s, err := openSession(c, adminFormats, chooseSocketDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, stop := interruptible(c)
-	defer stop()
-	steps, err := begin(ctx, admin.NewBackupClient(s.ActiveConnection()))
-	if err != nil {
-		return err
-	}
-	result, err := s.receiveBackup(steps, what)
-	if err != nil {
-		return interrupted(ctx, err)
-	}
-	saved := newSavedBackup(result)
-	return s.out.printOutcome(saved, "%s: %s, revision %d, %s", done, saved.File, saved.Revision, formatBytes(saved.Size))
+	return withConnection(c, adminFormats, chooseSocketDialer, func(_ context.Context, s *session) error {
+		ctx, stop := interruptible(c)
+		defer stop()
+		steps, err := begin(ctx, admin.NewBackupClient(s.ActiveConnection()))
+		if err != nil {
+			return err
+		}
+		result, err := s.receiveBackup(steps, what)
+		if err != nil {
+			return interrupted(ctx, err)
+		}
+		saved := newSavedBackup(result)
+		return s.out.printOutcome(saved, "%s: %s, revision %d, %s", done, saved.File, saved.Revision, formatBytes(saved.Size))
+	})
 }
 
 func (s *session) receiveBackup(steps grpc.ServerStreamingClient[admin.BackupProgress], what string) (*admin.SavedBackup, error) {

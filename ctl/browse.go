@@ -3,11 +3,10 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -27,12 +26,9 @@ func withPrefix(c *cli.Context, args []string, call func(s *session, prefix []by
 	if c.IsSet("limit") && c.Int64("limit") <= 0 {
 		return usageErrorf("invalid --limit %d: use a positive number", c.Int64("limit"))
 	}
-	s, err := openSession(c, adminFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	return call(s, []byte(strings.Join(args, "")))
+	return withConnection(c, adminFormats, chooseDialer, func(_ context.Context, s *session) error {
+		return call(s, []byte(strings.Join(args, "")))
+	})
 }
 
 func (s *session) browse() admin.BrowseClient { return admin.NewBrowseClient(s.ActiveConnection()) }
@@ -48,26 +44,20 @@ func receiveScan[Q, R any](s *session, open func(context.Context, Q, ...grpc.Cal
 	silence := time.AfterFunc(s.c.Duration("command-timeout"), func() { cancel(context.DeadlineExceeded) })
 	defer silence.Stop()
 	last := new(R)
-	stream, err := open(ctx, request)
-	for err == nil {
-		var reply *R
-		if reply, err = stream.Recv(); errors.Is(err, io.EOF) {
-			return last, nil
-		} else if err != nil {
-			break
-		}
+	err := receiveAll(ctx, open, request, func(reply *R) error {
 		silence.Stop() // the output may block
-		last, err = reply, handle(reply)
-		silence.Reset(timeoutOr(s.c, scanSilence))
+		defer silence.Reset(timeoutOr(s.c, scanSilence))
+		last = reply
+		return handle(reply)
+	})
+	if err != nil {
+		return nil, cmp.Or(context.Cause(ctx), err)
 	}
-	if ctx.Err() != nil {
-		return nil, context.Cause(ctx)
-	}
-	return nil, err
+	return last, nil
 }
 
-// printScanned prints a line for each item, all at once: there may be millions.
-func printScanned[T any](p *printer, shown *progress, items []T, text func(T) string) error {
+// printEach prints a line for each item, all at once: there may be millions.
+func printEach[T any](p *printer, items []T, text func(T) string) error {
 	if len(items) == 0 {
 		return nil
 	}
@@ -83,7 +73,15 @@ func printScanned[T any](p *printer, shown *progress, items []T, text func(T) st
 		}
 		lines[i] = string(raw)
 	}
-	return shown.hideDuring(func() error { return p.printf("%s", strings.Join(lines, "\n")) })
+	return p.printf("%s", strings.Join(lines, "\n"))
+}
+
+// printScanned is printEach while a progress line is shown.
+func printScanned[T any](p *printer, shown *progress, items []T, text func(T) string) error {
+	if len(items) == 0 {
+		return nil
+	}
+	return shown.hideDuring(func() error { return printEach(p, items, text) })
 }
 
 // escaped returns a key or value as one line that is safe for a terminal.

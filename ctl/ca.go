@@ -52,7 +52,7 @@ func caStatus(ctx context.Context, s *session) error {
 }
 
 func (s *session) showCA(r *admin.CAStatusResponse) error {
-	return s.out.print(printable{json: protoJSON{r}, simple: func(p *printer) {
+	return s.out.print(printable{json: protoJSON(r), simple: func(p *printer) {
 		for _, c := range r.GetRoots() {
 			p.certificate("root", c)
 		}
@@ -219,7 +219,7 @@ func explainLostAnswer(err error, next string) error {
 	if code := status.Code(err); code != codes.Unavailable && code != codes.Unknown {
 		return err
 	}
-	return explainedError{fmt.Errorf("%w: a member went down, so the change may or may not have been made: %s", err, next)}
+	return explained(fmt.Errorf("%w: a member went down, so the change may or may not have been made: %s", err, next))
 }
 
 // watchRotation prints each step until the rotation ends or waits for the user. Its only
@@ -332,5 +332,5 @@ func printRequest(ctx context.Context, s *session) error {
 	if err != nil {
 		return fmt.Errorf("create the signing request: %w", err)
 	}
-	return s.out.print(printable{json: protoJSON{reply}, simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
+	return s.out.print(printable{json: protoJSON(reply), simple: func(p *printer) { _, _ = p.out.Write(reply.GetCsrPem()) }})
 }

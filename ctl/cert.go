@@ -94,12 +94,8 @@ func certIssue(c *cli.Context) error {
 			return err
 		}
 	}
-	request, key, err := signingRequest(name)
-	if err != nil {
-		return err
-	}
 	return withSocketSession(c, anyFormat, func(ctx context.Context, s *session) error {
-		issued, err := s.issueCertificate(ctx, name, request)
+		issued, key, err := s.issueCertificate(ctx, name)
 		if err != nil {
 			return err
 		}
@@ -114,15 +110,20 @@ func certIssue(c *cli.Context) error {
 	})
 }
 
-// issueCertificate asks the cluster CA for a client certificate that is valid for --ttl.
-func (s *session) issueCertificate(ctx context.Context, name string, request []byte) (*admin.IssueCertificateResponse, error) {
+// issueCertificate makes a private key, and asks the cluster CA for a client certificate
+// that is valid for --ttl.
+func (s *session) issueCertificate(ctx context.Context, name string) (_ *admin.IssueCertificateResponse, keyPEM []byte, _ error) {
+	request, keyPEM, err := signingRequest(name)
+	if err != nil {
+		return nil, nil, err
+	}
 	issued, err := s.admin().IssueCertificate(ctx, &admin.IssueCertificateRequest{
 		Csr: request, Profile: "client", TtlSeconds: int64(s.c.Duration("ttl") / time.Second),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("issue a certificate for %s: %w", name, err)
+		return nil, nil, fmt.Errorf("issue a certificate for %s: %w", name, err)
 	}
-	return issued, nil
+	return issued, keyPEM, nil
 }
 
 // signingRequest makes a key, in PEM, and the request to certify it.

@@ -10,7 +10,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
+	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,28 +47,22 @@ Examples:
 			&cli.DurationFlag{Name: "ends-within", DefaultText: "any time", Usage: "Only certificates that expire within `DURATION`, such as 168h"},
 			&cli.BoolFlag{Name: "all", Usage: "Include expired certificates"},
 		},
-		Action: certList,
+		Action: requestAction(listFormats, chooseSocketDialer, certFilter, certList),
 	}
 }
 
-func certList(c *cli.Context) error {
-	if c.NArg() > 0 {
-		return usageErrorf("cert list takes no argument: filter with --name %s", c.Args().First())
-	}
-	request, err := certFilter(c)
+func certList(ctx context.Context, s *session, request *admin.ListCertificatesRequest) error {
+	reply, err := s.admin().ListCertificates(ctx, request)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the certificates: %w", err)
 	}
-	return withSocketSession(c, listFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.admin().ListCertificates(ctx, request)
-		if err != nil {
-			return fmt.Errorf("list the certificates: %w", err)
-		}
-		return s.printCertificates(reply.GetCertificates())
-	})
+	return s.printCertificates(reply.GetCertificates())
 }
 
 func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
+	if c.NArg() > 0 {
+		return nil, usageErrorf("cert list takes no argument: filter with --name %s", c.Args().First())
+	}
 	r := &admin.ListCertificatesRequest{
 		Certificate: c.String("name"), Profile: strings.ToLower(c.String("profile")), Revoked: c.Bool("revoked"), Ended: c.Bool("all"),
 		EndsWithinSeconds: int64(c.Duration("ends-within") / time.Second),
@@ -124,10 +121,7 @@ func (i certificate) row() []string {
 }
 
 func (s *session) printCertificates(found []*admin.IssuedCertificate) error {
-	shown := []certificate{} // in JSON none is [], not null
-	for _, i := range found {
-		shown = append(shown, certificateOf(i))
-	}
+	shown := mapped(found, certificateOf)
 	return s.out.print(printable{
 		json: struct {
 			Certificates []certificate `json:"certificates"`
@@ -244,15 +238,10 @@ type certificateDetails struct {
 func detailsOf(leaf *x509.Certificate, known *admin.IssuedCertificate) certificateDetails {
 	d := certificateDetails{
 		Issuer: leaf.Issuer.CommonName, IssuerKeyID: hex.EncodeToString(leaf.AuthorityKeyId),
-		Names: leaf.DNSNames, Usages: usagesOf(leaf),
-		Key: leaf.PublicKeyAlgorithm.String(), SHA256: fmt.Sprintf("%x", sha256.Sum256(leaf.Raw)),
+		Usages: usagesOf(leaf),
+		Key:    leaf.PublicKeyAlgorithm.String(), SHA256: fmt.Sprintf("%x", sha256.Sum256(leaf.Raw)),
 	}
-	for _, ip := range leaf.IPAddresses {
-		d.Names = append(d.Names, ip.String())
-	}
-	for _, uri := range leaf.URIs {
-		d.Names = append(d.Names, uri.String())
-	}
+	d.Names = slices.Concat(leaf.DNSNames, mapped(leaf.IPAddresses, net.IP.String), mapped(leaf.URIs, (*url.URL).String))
 	if known != nil {
 		d.certificate = certificateOf(known)
 		d.State = d.state()

@@ -182,11 +182,7 @@ func (t *secretTarget) issue(ctx context.Context, s *session) error {
 	if own, err := s.admin().Status(ctx, &admin.StatusRequest{Members: true}); err == nil && clockIsOutvoted(own) {
 		return errors.New("this member's clock differs from most others', so it leaves the Secret to them: correct the clock")
 	}
-	request, key, err := signingRequest(t.user)
-	if err != nil {
-		return err
-	}
-	issued, err := s.issueCertificate(ctx, t.user, request)
+	issued, key, err := s.issueCertificate(ctx, t.user)
 	if err != nil {
 		return err
 	}
@@ -248,10 +244,7 @@ func certificateDue(text []byte, user string, oldest time.Time) bool {
 // followsCA reports whether a chain has the intermediate that issues now, and a bundle
 // exactly the CA's roots.
 func followsCA(chain, bundle []byte, ca *admin.CAStatusResponse) bool {
-	var roots []string
-	for _, root := range ca.GetRoots() {
-		roots = append(roots, root.GetDigest())
-	}
+	roots := mapped(ca.GetRoots(), (*admin.CACertificate).GetDigest)
 	slices.Sort(roots)
 	issuers := ca.GetIntermediates()
 	return len(issuers) > 0 && slices.Contains(pemDigests(chain), issuers[0].GetDigest()) && slices.Equal(pemDigests(bundle), roots)

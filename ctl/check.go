@@ -7,12 +7,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -62,7 +62,7 @@ func runLoadTest(c *cli.Context, n int, check func(context.Context, *loadTest) e
 	}
 	defer clients.Close()
 	t := &loadTest{loadClients: clients, c: c, d: d, out: out, prefix: c.String("prefix")}
-	limited, cancel := context.WithTimeout(ctx, c.Duration("command-timeout"))
+	limited, cancel := withTimeout(ctx, c)
 	defer cancel()
 	existing, err := clients[0].Get(limited, t.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1))
 	if err != nil {
@@ -130,13 +130,8 @@ func (t *loadTest) printFailures(of loadResult) bool {
 		return false
 	}
 	t.say("FAIL: too many errors")
-	var lines []string
-	for text, n := range of.failures {
-		lines = append(lines, fmt.Sprintf("FAIL: ERROR(%s) -> %d", text, n))
-	}
-	slices.Sort(lines)
-	for _, line := range lines {
-		t.say("%s", line)
+	for _, text := range slices.Sorted(maps.Keys(of.failures)) {
+		t.say("FAIL: ERROR(%s) -> %d", text, of.failures[text])
 	}
 	return true
 }
@@ -186,13 +181,9 @@ func checkPerf(c *cli.Context) error {
 func (t *loadTest) putAtRate(ctx context.Context, size perfWorkload, duration time.Duration) loadResult {
 	timed, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
-	puts := make(chan clientv3.Op, size.clients)
-	var pacing sync.WaitGroup
-	defer pacing.Wait()
-	pacing.Go(func() {
+	return t.run(ctx, func(puts chan<- clientv3.Op) {
 		sendAtRate(timed, size.rate, puts, func() clientv3.Op { return randomPut(t.prefix, 256, 1024) })
 	})
-	return t.run(ctx, t.c.Duration("command-timeout"), puts)
 }
 
 // verdict applies etcdctl's limits and prints its messages.
@@ -276,10 +267,7 @@ func (t *loadTest) memoryUnknown(when string, err error) error {
 
 // putAll writes all keys as fast as possible.
 func (t *loadTest) putAll(ctx context.Context, size datascaleWorkload) loadResult {
-	puts := make(chan clientv3.Op, size.clients)
-	var pouring sync.WaitGroup
-	defer pouring.Wait()
-	pouring.Go(func() {
+	return t.run(ctx, func(puts chan<- clientv3.Op) {
 		defer close(puts)
 		for range size.keys {
 			select {
@@ -289,12 +277,11 @@ func (t *loadTest) putAll(ctx context.Context, size datascaleWorkload) loadResul
 			}
 		}
 	})
-	return t.run(ctx, t.c.Duration("command-timeout"), puts)
 }
 
 // memory reads the resident memory from the metrics of the first endpoint.
 func (t *loadTest) memory(ctx context.Context) (float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, t.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(ctx, t.c)
 	defer cancel()
 	get, address, err := t.d.httpClient()
 	if err != nil {

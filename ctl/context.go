@@ -160,23 +160,16 @@ the expiry of the certificate.
 
 Example:
   cleatctl context list -w table`,
-		Action: withoutArguments(contextList),
+		Action: withoutArguments(printingAction(listFormats, contextList)),
 	}
 }
 
-func contextList(c *cli.Context) error {
-	out, err := newPrinter(c, listFormats)
-	if err != nil {
-		return err
-	}
+func contextList(c *cli.Context, out *printer) error {
 	names, err := client.Contexts()
 	if err != nil {
 		return fmt.Errorf("list the contexts: %w", err)
 	}
-	rows := make([]contextInfo, len(names))
-	for i, name := range names {
-		rows[i] = readContext(name)
-	}
+	rows := mapped(names, readContext)
 	return out.print(printable{json: rows, table: tableOf(rows, contextInfo.cells, "name", "", "user", "endpoints", "valid until")})
 }
 

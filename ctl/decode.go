@@ -21,11 +21,8 @@ type decodedRecord struct {
 	Note    string          `json:"note,omitempty"`
 }
 
-func decodedRange(r *pb.RangeResponse, at *moment) printable {
-	records := make([]decodedRecord, len(r.GetKvs()))
-	for i, record := range r.GetKvs() {
-		records[i] = decodeRecord(record)
-	}
+func decodedRange(r *pb.RangeResponse, at moment) printable {
+	records := mapped(r.GetKvs(), decodeRecord)
 	return printable{
 		simple: func(p *printer) {
 			for i, record := range records {
@@ -40,7 +37,7 @@ func decodedRange(r *pb.RangeResponse, at *moment) printable {
 		json: struct {
 			*pb.RangeResponse
 			Kvs []decodedRecord `json:"kvs,omitempty"`
-			At  *moment         `json:"at,omitempty"`
+			At  moment          `json:"at,omitzero"`
 		}{r, records, at},
 	}
 }

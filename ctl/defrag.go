@@ -3,7 +3,6 @@
 package ctl
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -22,7 +21,7 @@ defragmented one at a time.
 Example:
   cleatctl defrag --cluster`,
 		Flags:  []cli.Flag{clusterFlag()},
-		Action: withoutArguments(defrag),
+		Action: withoutArguments(printingAction(anyFormat, defrag)),
 	}
 }
 
@@ -31,12 +30,8 @@ type defragmented struct {
 	Took     string `json:"took"`
 }
 
-func defrag(c *cli.Context) error {
-	out, err := newPrinter(c, anyFormat)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+func defrag(c *cli.Context, out *printer) error {
+	ctx, cancel := withTimeout(c.Context, c)
 	defer cancel()
 	all, err := membersFromFlags(ctx, c)
 	if err != nil {
@@ -64,7 +59,7 @@ func (p memberEndpoint) defragment(c *cli.Context) (time.Duration, error) {
 		return 0, err
 	}
 	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(c.Context, c)
 	defer cancel()
 	start := time.Now()
 	_, err = s.Defragment(ctx, p.dialer.endpoints[0])

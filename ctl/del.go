@@ -86,10 +86,7 @@ func delOp(c *cli.Context) (clientv3.Op, error) {
 	if c.Bool("prev-kv") && c.Bool("compact") {
 		return clientv3.Op{}, usageErrorf("--prev-kv and --compact cannot be combined")
 	}
-	options := []clientv3.OpOption{clientv3.WithRange(end)}
-	if c.Bool("prev-kv") {
-		options = append(options, clientv3.WithPrevKV())
-	}
+	options := append(switchOptions(c), clientv3.WithRange(end))
 	return clientv3.OpDelete(key, options...), nil
 }
 

@@ -63,7 +63,11 @@ func chooseDialer(c *cli.Context) (dialer, error) {
 	case named != fromDefault:
 		return contextDialer(c, c.String("context"), files)
 	case network != fromDefault:
-		return networkDialer(c, files)
+		endpoints, err := endpointsFromFlags(c)
+		if err != nil {
+			return dialer{}, err
+		}
+		return newDialer(endpoints, files, verificationFromFlags(c)), nil
 	}
 	current, err := client.CurrentContext()
 	if err != nil {
@@ -114,14 +118,6 @@ func newSocketDialer(c *cli.Context, files client.Config, only string) (dialer, 
 		path = found
 	}
 	return dialer{socket: path, endpoints: []string{socketURL(path)}, files: files}, nil
-}
-
-func networkDialer(c *cli.Context, files client.Config) (dialer, error) {
-	endpoints, err := endpointsFromFlags(c)
-	if err != nil {
-		return dialer{}, err
-	}
-	return newDialer(endpoints, files, verificationFromFlags(c)), nil
 }
 
 func endpointsFromFlags(c *cli.Context) ([]string, error) {

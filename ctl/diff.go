@@ -5,6 +5,7 @@ package ctl
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 
 	"github.com/urfave/cli/v2"
@@ -50,77 +51,75 @@ func runDiff(c *cli.Context) error {
 	if c.IsSet("with") || c.IsSet("at") {
 		compare = diffStores
 	}
-	counts, err := compare(c)
-	switch {
+	var counts changeCounts
+	switch err := compare(c, &counts); {
 	case !c.Bool("exit-code"):
 		return err
 	case err != nil:
-		return comparisonError{err}
+		return comparisonError{err: err}
 	case counts.total() > 0:
 		return errors.New("the keys differ")
 	}
 	return nil
 }
 
-// comparisonError has another exit code than a difference, as in diff(1).
-type comparisonError struct{ error }
+// comparisonError is a failure of diff --exit-code. It has another exit code than a
+// difference, as in diff(1).
+type comparisonError struct{ err error }
 
-func (e comparisonError) Unwrap() error { return e.error }
+func (e comparisonError) Error() string { return e.err.Error() }
 
-func diffFile(c *cli.Context) (counts changeCounts, err error) {
+func (e comparisonError) Unwrap() error { return e.err }
+
+func diffFile(c *cli.Context, counts *changeCounts) error {
 	if c.NArg() != 1 {
-		return counts, usageErrorf("diff needs FILE, or PREFIX with --at TIME or --with CONTEXT")
+		return usageErrorf("diff needs FILE, or PREFIX with --at TIME or --with CONTEXT")
 	}
 	f, err := readKeyFile(c)
 	if err != nil {
-		return counts, err
+		return err
 	}
-	s, err := openSession(c, adminFormats, chooseDialer)
-	if err != nil {
-		return counts, err
-	}
-	defer s.Close()
-	_, p, err := s.planFile(f, true)
-	if err != nil {
-		return counts, err
-	}
-	return s.printDifferences(p.Changes)
+	return withConnection(c, adminFormats, chooseDialer, func(_ context.Context, s *session) error {
+		_, p, err := s.planFile(f, true)
+		if err != nil {
+			return err
+		}
+		counts.add(p.Changes...)
+		return s.printDifferences(p.Changes)
+	})
 }
 
-func diffStores(c *cli.Context) (counts changeCounts, err error) {
+func diffStores(c *cli.Context, counts *changeCounts) error {
 	if c.NArg() > 1 || c.IsSet("prefix") == (c.NArg() == 1) {
-		return counts, usageErrorf("diff needs one PREFIX, and no file, with --at or --with")
+		return usageErrorf("diff needs one PREFIX, and no file, with --at or --with")
 	}
 	if c.IsSet("with") && c.String("with") == "" {
-		return counts, errEmptyFlag("with")
+		return errEmptyFlag("with")
 	}
-	s, revision, err := openSessionAt(c, "at")
-	if err != nil {
-		return counts, err
-	}
-	defer s.Close()
-	other := s
-	if c.IsSet("with") {
-		if other, err = s.openContext(c.String("with")); err != nil {
-			return counts, err
+	return withMoment(c, "at", func(s *session, at moment) (err error) {
+		other := s
+		if c.IsSet("with") {
+			if other, err = s.openContext(c.String("with")); err != nil {
+				return err
+			}
+			defer other.Close()
 		}
-		defer other.Close()
-	}
-	prefix, read := cmp.Or(c.Args().First(), c.String("prefix")), 0
-	from, to := s.prefixAt(prefix, revision), other.prefixAt(prefix, 0)
-	to.Context = c.String("with")
-	to.Progress = func(keys int) { read += keys }
-	err = plan.Diff(c.Context, from, to, func(change plan.Change) error {
-		counts.add(change)
-		return s.printDifference(change)
+		prefix, read := cmp.Or(c.Args().First(), c.String("prefix")), 0
+		from, to := s.prefixAt(prefix, at.Revision), other.prefixAt(prefix, 0)
+		to.Context = c.String("with")
+		to.Progress = func(keys int) { read += keys }
+		err = plan.Diff(c.Context, from, to, func(change plan.Change) error {
+			counts.add(change)
+			return s.printDifference(change)
+		})
+		if err != nil {
+			return err
+		}
+		if read+counts.total() == 0 {
+			note(c, "no key begins with %q on either side", prefix)
+		}
+		return s.printCounts(*counts)
 	})
-	if err != nil {
-		return counts, err
-	}
-	if read+counts.total() == 0 {
-		note(c, "no key begins with %q on either side", prefix)
-	}
-	return counts, s.printCounts(counts)
 }
 
 type changeCounts struct {
@@ -144,14 +143,15 @@ func (n *changeCounts) add(changes ...plan.Change) {
 
 func (n *changeCounts) total() int { return n.Added + n.Changed + n.Deleted }
 
-func (s *session) printDifferences(changes []plan.Change) (counts changeCounts, err error) {
+func (s *session) printDifferences(changes []plan.Change) error {
 	for _, change := range changes {
 		if err := s.printDifference(change); err != nil {
-			return counts, err
+			return err
 		}
 	}
+	var counts changeCounts
 	counts.add(changes...)
-	return counts, s.printCounts(counts)
+	return s.printCounts(counts)
 }
 
 func (s *session) printCounts(n changeCounts) error {

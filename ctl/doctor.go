@@ -37,15 +37,11 @@ Examples:
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "config", DefaultText: doctor.DefaultConfigFile + ", if it exists", Usage: "Check the settings in `FILE`"},
 		},
-		Action: withoutArguments(runDoctor),
+		Action: withoutArguments(printingAction(adminFormats, runDoctor)),
 	}
 }
 
-func runDoctor(c *cli.Context) error {
-	out, err := newPrinter(c, adminFormats)
-	if err != nil {
-		return err
-	}
+func runDoctor(c *cli.Context, out *printer) error {
 	if _, err := chooseSocketDialer(c); err != nil && sourceOf(c, "endpoints") == fromCommandLine {
 		return err
 	}
@@ -68,7 +64,7 @@ func examiner(c *cli.Context) func(context.Context) doctor.Findings {
 // doctorSubject asks the member for its status. A member that does not respond is
 // examined, too.
 func doctorSubject(c *cli.Context) doctor.Subject {
-	s := doctor.Subject{Socket: socketPaths()[0], ConfigFile: c.String("config"), Version: Version, Timeout: c.Duration("dial-timeout")}
+	s := doctor.Subject{Socket: socketPaths()[0], ConfigFile: c.String("config"), Version: programVersion(c), Timeout: c.Duration("dial-timeout")}
 	s.Cleatd, _ = findCleatd()
 	dialer, err := chooseSocketDialer(c)
 	if err != nil {
@@ -82,9 +78,11 @@ func doctorSubject(c *cli.Context) doctor.Subject {
 		s.Down = err
 		return s
 	}
-	attemptOf(c).connected(c)
+	if commandPath(c) == "doctor" { // it reports an outage itself, whereas ui needs the reason later
+		forgetCluster(c)
+	}
 	defer func() { _ = client.Close() }() // all answers have arrived
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(c.Context, c)
 	defer cancel()
 	status, err := admin.NewAdminClient(client.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true})
 	if err != nil {

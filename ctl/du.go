@@ -44,10 +44,7 @@ func printSpaceUsage(s *session, prefix []byte) error {
 	if err != nil {
 		return fmt.Errorf("measure the keys: %w", err)
 	}
-	u := spaceUsage{Revision: reply.Revision, Total: spaceEntryOf(reply.Total), Entries: []spaceEntry{}, Omitted: reply.Omitted}
-	for _, e := range reply.Entries {
-		u.Entries = append(u.Entries, spaceEntryOf(e))
-	}
+	u := spaceUsage{Revision: reply.Revision, Total: spaceEntryOf(reply.Total), Entries: mapped(reply.Entries, spaceEntryOf), Omitted: reply.Omitted}
 	if err := s.out.print(printable{json: u, simple: u.print}); err != nil {
 		return err
 	}

@@ -69,20 +69,17 @@ func runEdit(c *cli.Context) error {
 		return err
 	}
 	liftRequestLimit(c)
-	s, err := openSession(c, adminFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	read := s.draftOfKey
-	if c.Bool("prefix") {
-		read = s.draftOfPrefix
-	}
-	d, err := read(c.Args().First())
-	if err != nil {
-		return err
-	}
-	return s.editDraft(editor, d)
+	return withConnection(c, adminFormats, chooseDialer, func(_ context.Context, s *session) error {
+		read := draftOfKey
+		if c.Bool("prefix") {
+			read = draftOfPrefix
+		}
+		d, err := read(s, c.Args().First())
+		if err != nil {
+			return err
+		}
+		return s.editDraft(editor, d)
+	})
 }
 
 func chooseEditor(c *cli.Context) (string, error) {
@@ -99,8 +96,8 @@ func chooseEditor(c *cli.Context) (string, error) {
 
 var keyExtension = regexp.MustCompile(`\.\w{1,10}$`)
 
-func (s *session) draftOfKey(key string) (*draft, error) {
-	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("command-timeout"))
+func draftOfKey(s *session, key string) (*draft, error) {
+	ctx, cancel := withTimeout(s.c.Context, s.c)
 	defer cancel()
 	reply, err := s.Get(ctx, key)
 	if err != nil {
@@ -132,7 +129,7 @@ func (s *session) draftOfKey(key string) (*draft, error) {
 	}, nil
 }
 
-func (s *session) draftOfPrefix(prefix string) (*draft, error) {
+func draftOfPrefix(s *session, prefix string) (*draft, error) {
 	from, err := s.readPrefix(prefix, 0, plan.Limit{})
 	if err != nil {
 		return nil, err

@@ -56,11 +56,7 @@ func membersFromFlags(ctx context.Context, c *cli.Context) ([]memberEndpoint, er
 	if c.Bool("cluster") {
 		return clusterMembers(ctx, c, d)
 	}
-	var out []memberEndpoint
-	for _, endpoint := range d.endpoints {
-		out = append(out, d.member(endpoint))
-	}
-	return out, nil
+	return mapped(d.endpoints, d.member), nil
 }
 
 func (d dialer) member(endpoint string) memberEndpoint {
@@ -114,7 +110,7 @@ func (p memberEndpoint) connect(c *cli.Context) (*session, error) {
 // askMembers sends a request to all members at the same time. It returns the responses
 // in the order of the endpoints, and the joined errors.
 func askMembers[T any](c *cli.Context, ask func(context.Context, memberEndpoint) (T, error)) ([]T, error) {
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(c.Context, c)
 	defer cancel()
 	all, err := membersFromFlags(ctx, c)
 	if err != nil {
@@ -148,7 +144,7 @@ to their client listeners: add --cacert, --cert and --key to check those.
 Example:
   cleatctl endpoint health --cluster`,
 		Flags:  []cli.Flag{clusterFlag()},
-		Action: endpointHealth,
+		Action: printingAction(endpointFormats, endpointHealth),
 	}
 }
 
@@ -167,18 +163,14 @@ func (h health) failed(err error) health {
 	return h
 }
 
-func endpointHealth(c *cli.Context) error {
-	out, err := newPrinter(c, endpointFormats)
-	if err != nil {
-		return err
-	}
+func endpointHealth(c *cli.Context, out *printer) error {
 	all, err := askMembers(c, func(ctx context.Context, p memberEndpoint) (health, error) { return check(ctx, c, p), nil })
 	if err != nil {
 		return err
 	}
 	for _, each := range all {
 		if !each.Health {
-			err = errors.Join(err, explainedError{fmt.Errorf("%s is unhealthy: %w", each.Endpoint, cmp.Or(each.cause, errors.New(each.Error)))})
+			err = errors.Join(err, explained(fmt.Errorf("%s is unhealthy: %w", each.Endpoint, cmp.Or(each.cause, errors.New(each.Error)))))
 		}
 	}
 	return errors.Join(out.print(healthAnswer(all)), err)
@@ -261,7 +253,7 @@ Raft applied index, errors, downgrade target version and downgrade enabled.
 Example:
   cleatctl endpoint status -w table`,
 		Flags:  []cli.Flag{clusterFlag()},
-		Action: endpointStatus,
+		Action: printingAction(endpointFormats, endpointStatus),
 	}
 }
 
@@ -271,11 +263,7 @@ type memberStatus struct {
 	Status   *pb.StatusResponse
 }
 
-func endpointStatus(c *cli.Context) error {
-	out, err := newPrinter(c, endpointFormats)
-	if err != nil {
-		return err
-	}
+func endpointStatus(c *cli.Context, out *printer) error {
 	all, failed := askMembers(c, func(ctx context.Context, p memberEndpoint) (memberStatus, error) {
 		reply, err := p.status(ctx, c)
 		if err != nil {
@@ -376,7 +364,7 @@ Example:
 			clusterFlag(),
 			&cli.Int64Flag{Name: "rev", DefaultText: "the latest", Usage: "Hash the history up to revision `REV`"},
 		},
-		Action: endpointHashKV,
+		Action: printingAction(endpointFormats, endpointHashKV),
 	}
 }
 
@@ -386,11 +374,7 @@ type memberHash struct {
 	HashKV   *pb.HashKVResponse
 }
 
-func endpointHashKV(c *cli.Context) error {
-	out, err := newPrinter(c, endpointFormats)
-	if err != nil {
-		return err
-	}
+func endpointHashKV(c *cli.Context, out *printer) error {
 	all, failed := askMembers(c, func(ctx context.Context, p memberEndpoint) (memberHash, error) {
 		s, err := p.connect(c)
 		if err != nil {

@@ -42,7 +42,7 @@ func printError(stderr io.Writer, err error) int {
 	}
 	all, unserved := err, unservedError{changes: true}
 	if errors.As(err, &unserved) {
-		all = unserved.error
+		all = unserved.err
 	}
 	for _, each := range unjoin(all) {
 		fmt.Fprintf(stderr, "cleatctl: %s\n", unserved.message(each))
@@ -137,6 +137,9 @@ var hints = []struct {
 
 // explainedError needs no hint.
 type explainedError struct{ error }
+
+// explained marks an error that says itself what to do, so that it gets no hint.
+func explained(err error) error { return explainedError{err} }
 
 func (e explainedError) Unwrap() error { return e.error }
 

@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -63,12 +64,11 @@ func runExec(c *cli.Context) error {
 	if run.Err != nil {
 		return run.Err
 	}
-	s, err := openSession(c, anyFormat, chooseDialer)
-	if err != nil {
+	var variables []keyfile.Variable
+	err := withConnection(c, anyFormat, chooseDialer, func(_ context.Context, s *session) (err error) {
+		variables, err = s.readVariables(prefixes, envPrefix)
 		return err
-	}
-	variables, err := s.readVariables(prefixes, envPrefix)
-	s.Close()
+	})
 	if err != nil {
 		return err
 	}
@@ -129,13 +129,13 @@ func replaceProcess(c *cli.Context, run *exec.Cmd) error {
 	if runtime.GOOS != "windows" && run.Stdin == os.Stdin && run.Stdout == os.Stdout && run.Stderr == os.Stderr {
 		return fmt.Errorf("run %s: %w", run.Path, syscall.Exec(run.Path, run.Args, run.Environ()))
 	}
-	attemptOf(c).dialer.Store(nil) // an outage no longer matters
+	forgetCluster(c)
 
 	_, stop := signal.NotifyContext(c.Context, os.Interrupt) // the console sends it to the child too
 	defer stop()
 	err := run.Run()
 	if errors.As(err, new(*exec.ExitError)) {
-		return commandFailed{run.Args[0], run.ProcessState}
+		return commandFailed{command: run.Args[0], state: run.ProcessState}
 	}
 	return err
 }

@@ -101,7 +101,7 @@ func (d dialer) explainUnreachable(c *cli.Context, err error) error {
 		why := fmt.Errorf("connect to %s: %w", endpoint, d.probeEndpoint(c, endpoint, err))
 		if network, address := dialAddress(endpoint); network == "tcp" {
 			if proxied := proxyenv.Explain(address, why); proxied != why { // the probe has bypassed it
-				why = explainedError{proxied}
+				why = explained(proxied)
 			}
 		}
 		all = append(all, why)

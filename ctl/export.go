@@ -4,7 +4,6 @@ package ctl
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -61,33 +60,30 @@ func runExport(c *cli.Context) error {
 	if info, err := os.Stat(path); err == nil && !isStdout(path) && info.Mode().IsRegular() && info.Size() > 0 && !c.Bool("force") {
 		return fmt.Errorf("%s exists and may have edits: use another name, or --force to replace it", path)
 	}
-	s, revision, err := openSessionAt(c, "at")
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	snapshot, err := s.readPrefix(c.Args().First(), revision, plan.Limit{})
-	if err != nil {
-		return err
-	}
-	if err := snapshot.Check(); err != nil {
-		return err
-	}
-	f := snapshot.File(c.Bool("leased"))
-	if omitted := len(snapshot.Records) - len(f.Entries); omitted > 0 {
-		note(c, "omitted %s on leases: use --leased to include them", formatKeys(int64(omitted)))
-	} else if len(f.Entries) == 0 {
-		note(c, "no key begins with %q", f.Prefix)
-	}
-	if err := writeKeyFile(c, f, format, path); err != nil || isStdout(path) {
-		return err
-	}
-	return s.out.printOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": f.Revision},
-		"Exported %s at revision %d to %s", formatKeys(int64(len(f.Entries))), f.Revision, path)
+	return withMoment(c, "at", func(s *session, at moment) error {
+		snapshot, err := s.readPrefix(c.Args().First(), at.Revision, plan.Limit{})
+		if err != nil {
+			return err
+		}
+		if err := snapshot.Check(); err != nil {
+			return err
+		}
+		f := snapshot.File(c.Bool("leased"))
+		if omitted := len(snapshot.Records) - len(f.Entries); omitted > 0 {
+			note(c, "omitted %s on leases: use --leased to include them", formatKeys(int64(omitted)))
+		} else if len(f.Entries) == 0 {
+			note(c, "no key begins with %q", f.Prefix)
+		}
+		if err := writeKeyFile(c, f, format, path); err != nil || isStdout(path) {
+			return err
+		}
+		return s.out.printOutcome(map[string]any{"path": path, "keys": len(f.Entries), "revision": f.Revision},
+			"Exported %s at revision %d to %s", formatKeys(int64(len(f.Entries))), f.Revision, path)
+	})
 }
 
 func exportFormat(c *cli.Context, path string) (string, error) {
-	output, err := outputFormat(c)
+	printed, err := outputFormat(c)
 	switch format := strings.ToLower(c.String("format")); {
 	case err != nil:
 		return "", err
@@ -103,7 +99,7 @@ func exportFormat(c *cli.Context, path string) (string, error) {
 		return treeFormat, nil
 	case keyfile.IsEnvFile(path):
 		return envFormat, nil
-	case strings.EqualFold(filepath.Ext(path), ".json") || isStdout(path) && output == jsonFormat:
+	case strings.EqualFold(filepath.Ext(path), ".json") || isStdout(path) && printed == jsonFormat:
 		return jsonFormat, nil
 	}
 	return yamlFormat, nil
@@ -144,33 +140,12 @@ func exportTree(c *cli.Context, f *keyfile.File, dir string) error {
 	}
 	shown := startProgress(c, "Writing", formatKeys)
 	shown.set(0, int64(len(f.Entries)))
-	indexed, err := f.WriteTree(dir, func() { shown.done.Add(1) })
+	indexed, err := f.WriteTree(dir, func() { shown.add(1) })
 	shown.Close()
 	if err == nil && indexed > 0 {
 		note(c, "%s has %s without a portable file name", filepath.Join(dir, keyfile.Index), formatKeys(int64(indexed)))
 	}
 	return err
-}
-
-// openSessionAt also returns the revision that a flag names, or zero if it is not set.
-func openSessionAt(c *cli.Context, flag string) (s *session, revision int64, err error) {
-	var point pointInTime
-	if c.IsSet(flag) {
-		if point, err = pointFromFlag(c, flag); err != nil {
-			return nil, 0, err
-		}
-	}
-	if s, err = openSession(c, adminFormats, chooseDialer); err != nil || !c.IsSet(flag) {
-		return s, 0, err
-	}
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
-	defer cancel()
-	at, err := s.locate(ctx, point)
-	if err != nil {
-		s.Close()
-		return nil, 0, err
-	}
-	return s, at.Revision, nil
 }
 
 func rawPrefixFlag() cli.Flag {
@@ -185,6 +160,6 @@ func (s *session) readPrefix(prefix string, revision int64, limit plan.Limit) (*
 	shown := startProgress(s.c, "Reading", formatKeys)
 	defer shown.Close()
 	source := s.prefixAt(prefix, revision)
-	source.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	source.Progress = shown.add
 	return source.Read(s.c.Context, limit)
 }

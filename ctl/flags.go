@@ -195,14 +195,10 @@ func explainUsageError(c *cli.Context, err error, _ bool) error {
 // expectedValue describes the values of a flag of this command or of a parent.
 func expectedValue(c *cli.Context, name string) string {
 	for _, each := range c.Lineage() {
-		flags := []cli.Flag{}
-		if each.Command != nil {
-			flags = append(flags, each.Command.Flags...)
+		if each.Command == nil {
+			continue
 		}
-		if each.App != nil {
-			flags = append(flags, each.App.Flags...)
-		}
-		for _, f := range flags {
+		for _, f := range each.Command.Flags { // the root command has the global ones
 			if !slices.Contains(f.Names(), name) {
 				continue
 			}

@@ -139,8 +139,8 @@ func followSource(c *cli.Context, source dialer) error {
 		Timeout: c.Duration("command-timeout"),
 		Report:  func(format string, args ...any) { fmt.Fprintf(c.App.Writer, format+"\n", args...) },
 		Loading: func() (io.Writer, func()) {
-			bytes := startProgress(c, "loading a snapshot", formatBytes)
-			return bytes, bytes.Close
+			bar := startProgress(c, "loading a snapshot", formatBytes)
+			return bar, bar.Close
 		},
 	}
 	if isTerminal(c.App.Reader) && !c.Bool("yes") {

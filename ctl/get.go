@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -67,38 +68,24 @@ func get(c *cli.Context) error {
 	if c.Bool("decode") && (form != simpleFormat && form != jsonFormat || c.Bool("hex") || c.Bool("keys-only") || c.Bool("count-only")) {
 		return usageErrorf("--decode needs -w simple or json, and cannot be combined with --hex, --keys-only or --count-only")
 	}
-	var point pointInTime
-	if c.IsSet("at") {
-		if c.IsSet("rev") {
-			return usageErrorf("--at and --rev cannot be combined")
-		}
-		if point, err = pointFromFlag(c, "at"); err != nil {
-			return err
-		}
+	if c.IsSet("at") && c.IsSet("rev") {
+		return usageErrorf("--at and --rev cannot be combined")
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		s.out.valueOnly = c.Bool("print-value-only")
-		if c.IsSet("at") {
-			return s.getAt(ctx, op, point)
-		}
-		reply, err := s.fetch(ctx, op)
-		if err != nil {
-			return err
-		}
-		if c.Bool("decode") {
-			return s.out.print(decodedRange(reply, nil))
-		}
-		return s.out.print(getAnswer(reply))
-	})
+	point, err := pointFromFlag(c, "at")
+	if err != nil {
+		return err
+	}
+	return withSession(c, keyFormats, func(ctx context.Context, s *session) error { return s.getAt(ctx, op, point) })
 }
 
-// getAt is get for a point in time. It tells which revision it has chosen.
-func (s *session) getAt(ctx context.Context, op clientv3.Op, point pointInTime) error {
+// getAt reads the keys at a point in time, and tells which revision it has chosen. A nil
+// point leaves the revision to op.
+func (s *session) getAt(ctx context.Context, op clientv3.Op, point *pointInTime) error {
 	at, err := s.locate(ctx, point)
 	if err != nil {
 		return err
 	}
-	clientv3.WithRev(at.Revision)(&op)
+	clientv3.WithRev(cmp.Or(at.Revision, op.Rev()))(&op)
 	reply, err := s.fetch(ctx, op)
 	if err != nil {
 		return err
@@ -106,14 +93,15 @@ func (s *session) getAt(ctx context.Context, op clientv3.Op, point pointInTime) 
 	shown := getAnswer(reply)
 	shown.json = struct {
 		*pb.RangeResponse
-		At moment `json:"at"`
+		At moment `json:"at,omitzero"`
 	}{reply, at}
 	if s.c.Bool("decode") {
-		shown = decodedRange(reply, &at)
+		shown = decodedRange(reply, at)
 	}
-	if s.out.format != jsonFormat {
+	if point != nil && s.out.format != jsonFormat {
 		note(s.c, "at %v", at)
 	}
+	s.out.valueOnly = s.c.Bool("print-value-only")
 	return s.out.print(shown)
 }
 
@@ -150,18 +138,27 @@ func getOp(c *cli.Context) (clientv3.Op, error) {
 	if err != nil {
 		return clientv3.Op{}, err
 	}
-	options := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(c.Int64("limit")), sorting}
-	options = slices.Concat(options, consistency, bounds)
-	if rev := c.Int64("rev"); rev > 0 {
-		options = append(options, clientv3.WithRev(rev))
+	options := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(c.Int64("limit")), clientv3.WithRev(max(c.Int64("rev"), 0)), sorting}
+	return clientv3.OpGet(key, slices.Concat(options, consistency, bounds, switchOptions(c))...), nil
+}
+
+// optionOfSwitch has the switches of put, get, del and watch that only turn on an option.
+var optionOfSwitch = map[string]clientv3.OpOption{
+	"count-only":      clientv3.WithCountOnly(),
+	"ignore-lease":    clientv3.WithIgnoreLease(),
+	"ignore-value":    clientv3.WithIgnoreValue(),
+	"keys-only":       clientv3.WithKeysOnly(),
+	"prev-kv":         clientv3.WithPrevKV(),
+	"progress-notify": clientv3.WithProgressNotify(),
+}
+
+func switchOptions(c *cli.Context) (options []clientv3.OpOption) {
+	for name, option := range optionOfSwitch {
+		if c.Bool(name) {
+			options = append(options, option)
+		}
 	}
-	if c.Bool("keys-only") {
-		options = append(options, clientv3.WithKeysOnly())
-	}
-	if c.Bool("count-only") {
-		options = append(options, clientv3.WithCountOnly())
-	}
-	return clientv3.OpGet(key, options...), nil
+	return options
 }
 
 func keyRange(c *cli.Context) (key, end string, err error) {
@@ -233,12 +230,7 @@ func revisionBounds(c *cli.Context) ([]clientv3.OpOption, error) {
 		if most > 0 && least > most {
 			return nil, usageErrorf("--min-%s-rev %d is above --max-%s-rev %d", bound.name, least, bound.name, most)
 		}
-		if least > 0 {
-			options = append(options, bound.min(least))
-		}
-		if most > 0 {
-			options = append(options, bound.max(most))
-		}
+		options = append(options, bound.min(max(least, 0)), bound.max(max(most, 0))) // 0 is no bound
 	}
 	return options, nil
 }

@@ -49,10 +49,7 @@ func printMatches(s *session, prefix []byte) error {
 	}
 	found, shown := 0, startProgress(s.c, "searching", formatScanned)
 	last, err := receiveScan(s, s.browse().Search, r, func(reply *admin.SearchResponse) error {
-		matches := make([]keyMatch, len(reply.Matches))
-		for i, m := range reply.Matches {
-			matches[i] = keyMatch{m.Key, m.Excerpt}
-		}
+		matches := mapped(reply.Matches, func(m *admin.Match) keyMatch { return keyMatch{m.Key, m.Excerpt} })
 		found += len(matches)
 		shown.set(reply.ScannedKeys, 0)
 		return printScanned(s.out, shown, matches, func(m keyMatch) string { return m.text(s.out) })

@@ -144,11 +144,7 @@ func versionCommand() *cli.Command {
 		Usage: "Print the version of cleatctl",
 		Description: `Example:
   cleatctl version`,
-		Action: func(c *cli.Context) error {
-			out, err := newPrinter(c, anyFormat)
-			if err != nil {
-				return err
-			}
+		Action: printingAction(anyFormat, func(_ *cli.Context, out *printer) error {
 			this := struct {
 				Cleatctl string `json:"cleatctl"`
 				API      string `json:"api"`
@@ -156,6 +152,12 @@ func versionCommand() *cli.Command {
 				Go       string `json:"go"`
 			}{Version, version.APIVersion, Commit, runtime.Version()}
 			return out.printLine(this, "cleatctl version: %s\nAPI version: %s\nCommit: %s\nGo version: %s", this.Cleatctl, this.API, this.Commit, this.Go)
-		},
+		}),
 	}
+}
+
+// programVersion returns cleatctl's version without the details of its build.
+func programVersion(c *cli.Context) string {
+	version, _, _ := strings.Cut(c.App.Version, " (commit ")
+	return version
 }

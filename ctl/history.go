@@ -3,18 +3,11 @@
 package ctl
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"math"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -50,51 +43,46 @@ func history(c *cli.Context) error {
 	if c.Int64("limit") < 0 {
 		return usageErrorf("invalid --limit %d: use a positive number", c.Int64("limit"))
 	}
-	var since pointInTime
-	if c.IsSet("since") {
-		if since, err = pointFromFlag(c, "since"); err != nil {
-			return err
-		}
-	}
-	s, err := openSession(c, adminFormats, chooseDialer)
+	since, err := pointFromFlag(c, "since")
 	if err != nil {
 		return err
 	}
-	defer s.Close()
-	r := &admin.ChangesRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: c.Int64("limit"), Values: c.Bool("values")}
-	if c.IsSet("since") {
-		if r.Since, err = s.firstSince(c.Context, since); err != nil {
+	return withConnection(c, adminFormats, chooseDialer, func(ctx context.Context, s *session) error {
+		r := &admin.ChangesRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: c.Int64("limit"), Values: c.Bool("values")}
+		if r.Since, err = s.firstSince(ctx, since); err != nil {
 			return err
 		}
-	}
-	shown, oldest, err := s.printHistory(c.Context, r)
-	if err != nil {
-		return fmt.Errorf("read the history: %w", err)
-	}
-	if shown == 0 && end == "" && s.isPrefix(c.Context, key) {
-		note(c, "%s has no changes, but other keys begin with it: add --prefix", quoteField(key))
-	}
-	if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
+		shown, oldest, err := s.printHistory(ctx, r)
+		if err != nil {
+			return fmt.Errorf("read the history: %w", err)
+		}
+		if shown == 0 && end == "" && s.isPrefix(ctx, key) {
+			note(c, "%s has no changes, but other keys begin with it: add --prefix", quoteField(key))
+		}
+		if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
+			return nil
+		}
+		note(c, "the history begins at %v%s", oldest, s.lastChangeBefore(ctx, key, end, shown))
 		return nil
-	}
-	note(c, "the history begins at %v%s", oldest, s.lastChangeBefore(c.Context, key, end, shown))
-	return nil
+	})
 }
 
-// firstSince returns the first revision after a time or a backup, or the given one.
-func (s *session) firstSince(ctx context.Context, p pointInTime) (int64, error) {
+// firstSince returns the first revision after a time or a backup, or the given one. It
+// returns 0 for a nil point.
+func (s *session) firstSince(ctx context.Context, p *pointInTime) (int64, error) {
+	if p == nil {
+		return 0, nil
+	}
 	if p.time.IsZero() {
 		return p.revision, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
-	defer cancel()
 	at, err := s.locate(ctx, p)
 	return at.Revision + 1, err
 }
 
 // isPrefix reports whether longer keys that begin with key exist, or have a history.
 func (s *session) isPrefix(ctx context.Context, key string) bool {
-	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(ctx, s.c)
 	defer cancel()
 	from, end := key+"\x00", clientv3.GetPrefixRangeEnd(key)
 	if reply, err := s.Get(ctx, from, clientv3.WithRange(end), clientv3.WithKeysOnly(), clientv3.WithLimit(1)); err != nil || len(reply.Kvs) > 0 {
@@ -115,7 +103,7 @@ func (s *session) lastChangeBefore(ctx context.Context, key, end string, shown i
 	if shown > 0 || end != "" {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(ctx, s.c)
 	defer cancel()
 	reply, err := s.Get(ctx, key, clientv3.WithKeysOnly())
 	if err != nil || len(reply.Kvs) == 0 {
@@ -127,43 +115,14 @@ func (s *session) lastChangeBefore(ctx context.Context, key, end string, shown i
 // printHistory prints the changes as they arrive. It returns their number and the
 // oldest revision that the cluster keeps.
 func (s *session) printHistory(ctx context.Context, r *admin.ChangesRequest) (shown int64, oldest moment, err error) {
-	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, r, grpc.MaxCallRecvMsgSize(cmp.Or(s.c.Int("max-recv-bytes"), math.MaxInt32)))
-	for err == nil {
-		var reply *admin.ChangesResponse
-		if reply, err = stream.Recv(); err != nil {
-			break
-		}
+	err = receiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(reply *admin.ChangesResponse) error {
 		if reply.GetOldest() != nil {
 			oldest = momentOf(reply.GetOldest())
 		}
 		shown += int64(len(reply.GetChanges()))
-		err = s.printChunk(reply.GetChanges(), r.Values)
-	}
-	if errors.Is(err, io.EOF) {
-		err = nil
-	}
+		return printEach(s.out, mapped(reply.GetChanges(), changeOf), func(k keyChange) string { return k.text(s.out.hex, r.Values) })
+	})
 	return shown, oldest, err
-}
-
-// printChunk prints a line for each change, all at once: there may be millions.
-func (s *session) printChunk(changes []*admin.Change, values bool) error {
-	if len(changes) == 0 {
-		return nil
-	}
-	lines := make([]string, len(changes))
-	for i, change := range changes {
-		shown := changeOf(change)
-		if s.out.format != jsonFormat {
-			lines[i] = shown.text(s.out.hex, values)
-			continue
-		}
-		raw, err := json.Marshal(shown)
-		if err != nil {
-			return fmt.Errorf("write as JSON: %w", err)
-		}
-		lines[i] = string(raw)
-	}
-	return s.out.printf("%s", strings.Join(lines, "\n"))
 }
 
 // keyChange is the JSON form of a change, printed on one line. Keys and values are

@@ -32,42 +32,33 @@ Examples:
 			&cli.IntFlag{Name: "uses", Value: 1, Usage: "Let `N` machines join with the token"},
 			&cli.StringFlag{Name: "member", Usage: "Let the machine join as the member `ID` that \"member add\" reserved"},
 		},
-		Action: invite,
+		Action: requestAction(adminFormats, chooseSocketDialer, inviteRequest, invite),
 	}
 }
 
-func invite(c *cli.Context) error {
-	if c.NArg() > 0 {
-		return usageErrorf("invite takes no argument: its command works on any machine")
-	}
-	request, err := inviteRequest(c)
+func invite(ctx context.Context, s *session, request *admin.InviteRequest) error {
+	made, err := s.admin().Invite(ctx, request)
 	if err != nil {
+		return fmt.Errorf("invite: %w", err)
+	}
+	if err := s.out.print(printable{json: protoJSON(made), simple: oneLine("cleatctl join --token %s %s", made.GetToken(), made.GetAddress())}); err != nil {
 		return err
 	}
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		made, err := s.admin().Invite(ctx, request)
-		if err != nil {
-			return fmt.Errorf("invite: %w", err)
-		}
-		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("cleatctl join --token %s %s", made.GetToken(), made.GetAddress())}); err != nil {
-			return err
-		}
-		info := made.GetInfo()
-		note(c, "valid for %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
-			countMachines(info.GetUsesLeft()), info.GetExpires().AsTime().Format(time.RFC3339), shortID(info.GetId()))
-		return nil
-	})
+	info := made.GetInfo()
+	note(s.c, "valid for %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
+		countMachines(info.GetUsesLeft()), info.GetExpires().AsTime().Format(time.RFC3339), shortID(info.GetId()))
+	return nil
 }
 
 func inviteRequest(c *cli.Context) (*admin.InviteRequest, error) {
-	r := &admin.InviteRequest{Learner: c.Bool("learner"), TtlSeconds: int64(c.Duration("ttl") / time.Second), Uses: int32(c.Int("uses"))}
-	if r.TtlSeconds < 1 {
-		return nil, usageErrorf("invalid --ttl %s: use 1s or more", c.Duration("ttl"))
+	if c.NArg() > 0 {
+		return nil, usageErrorf("invite takes no argument: its command works on any machine")
 	}
-	if c.Int("uses") < 1 || int(r.Uses) != c.Int("uses") {
-		return nil, usageErrorf("invalid --uses %d: use the number of machines, 1 or more", c.Int("uses"))
+	ttl, uses, err := tokenLimits(c, "machines")
+	if err != nil {
+		return nil, err
 	}
-	var err error
+	r := &admin.InviteRequest{Learner: c.Bool("learner"), TtlSeconds: ttl, Uses: uses}
 	if r.Member, err = memberFromFlag(c); r.Member != 0 && r.Uses != 1 {
 		return nil, usageErrorf("--member is for one machine and cannot be combined with --uses %d", r.Uses)
 	}

@@ -100,7 +100,7 @@ func (s *session) printJoined(r *admin.JoinResponse) error {
 // printCaughtUp prints the end of the join, or the whole result as JSON.
 func (s *session) printCaughtUp(r *admin.JoinResponse, caughtUp, votes bool) error {
 	if s.out.format == jsonFormat {
-		object, err := protoJSON{r}.with("caughtUp", caughtUp)
+		object, err := protoJSON(r).with("caughtUp", caughtUp)
 		if err != nil {
 			return err
 		}

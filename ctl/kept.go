@@ -40,6 +40,6 @@ func deleteKept(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("delete the kept data: %w", err)
 		}
-		return s.out.print(printable{json: protoJSON{reply}, simple: oneLine("Kept data %s deleted", name)})
+		return s.out.print(printable{json: protoJSON(reply), simple: oneLine("Kept data %s deleted", name)})
 	})
 }

@@ -80,22 +80,16 @@ func leaseRevokeCommand() *cli.Command {
 		ArgsUsage: "ID",
 		Description: `Example:
   cleatctl lease revoke 694d5765fc71500b`,
-		Action: leaseRevoke,
+		Action: requestAction(keyFormats, chooseDialer, leaseArgument, leaseRevoke),
 	}
 }
 
-func leaseRevoke(c *cli.Context) error {
-	id, err := leaseArgument(c)
+func leaseRevoke(ctx context.Context, s *session, id clientv3.LeaseID) error {
+	reply, err := s.Revoke(ctx, id)
 	if err != nil {
-		return err
+		return fmt.Errorf("revoke lease %016x: %w", uint64(id), err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.Revoke(ctx, id)
-		if err != nil {
-			return fmt.Errorf("revoke lease %016x: %w", uint64(id), err)
-		}
-		return s.out.printHeaderOnly((*pb.LeaseRevokeResponse)(reply), "lease %016x revoked", id)
-	})
+	return s.out.printHeaderOnly((*pb.LeaseRevokeResponse)(reply), "lease %016x revoked", id)
 }
 
 func leaseArgument(c *cli.Context) (clientv3.LeaseID, error) {
@@ -113,26 +107,20 @@ func leaseTimeToLiveCommand() *cli.Command {
 		Description: `Example:
   cleatctl lease timetolive 694d5765fc71500b --keys`,
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "keys", Usage: "Print the keys attached to the lease"}},
-		Action: leaseTimeToLive,
+		Action: requestAction(keyFormats, chooseDialer, leaseArgument, leaseTimeToLive),
 	}
 }
 
-func leaseTimeToLive(c *cli.Context) error {
-	id, err := leaseArgument(c)
+func leaseTimeToLive(ctx context.Context, s *session, id clientv3.LeaseID) error {
+	var options []clientv3.LeaseOption
+	if s.c.Bool("keys") {
+		options = append(options, clientv3.WithAttachedKeys())
+	}
+	reply, err := s.TimeToLive(ctx, id, options...)
 	if err != nil {
 		return err
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		var options []clientv3.LeaseOption
-		if c.Bool("keys") {
-			options = append(options, clientv3.WithAttachedKeys())
-		}
-		reply, err := s.TimeToLive(ctx, id, options...)
-		if err != nil {
-			return err
-		}
-		return s.out.print(timeToLiveAnswer(reply, c.Bool("keys")))
-	})
+	return s.out.print(timeToLiveAnswer(reply, s.c.Bool("keys")))
 }
 
 func timeToLiveAnswer(r *clientv3.LeaseTimeToLiveResponse, keys bool) printable {
@@ -246,12 +234,9 @@ func leaseKeepAlive(c *cli.Context) error {
 			return s.out.print(keepAliveAnswer(reply))
 		})
 	}
-	s, err := openSession(c, keyFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	return s.renew(id)
+	return withConnection(c, keyFormats, chooseDialer, func(_ context.Context, s *session) error {
+		return s.renew(id)
+	})
 }
 
 // renew keeps a lease alive until it is gone. etcd's client hides why its stream renews
@@ -273,7 +258,7 @@ func (s *session) renew(id clientv3.LeaseID) error {
 		case gone:
 			return nil
 		case err != nil && isUnserved(err):
-			return explainedError{err}
+			return explained(err)
 		case err != nil:
 			return err
 		}
@@ -303,7 +288,7 @@ func (s *session) printRenewals(id clientv3.LeaseID, replies <-chan *clientv3.Le
 }
 
 func (s *session) renewOnce(id clientv3.LeaseID) error {
-	ctx, cancel := context.WithTimeout(s.c.Context, s.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(s.c.Context, s.c)
 	defer cancel()
 	reply, err := s.KeepAliveOnce(ctx, id)
 	if err != nil {

@@ -70,13 +70,15 @@ func (all loadClients) Close() {
 	}
 }
 
-// run sends the requests from the channel until it is closed. It waits for requests
-// that were sent even if ctx is done: otherwise one could arrive after the cleanup.
-func (all loadClients) run(ctx context.Context, limit time.Duration, puts <-chan clientv3.Op) loadResult {
-	ctx = context.WithoutCancel(ctx)
+// run sends the requests of produce, which closes the channel after the last. It waits for
+// requests in flight even if ctx is done: otherwise one could arrive after the cleanup.
+func (t *loadTest) run(ctx context.Context, produce func(chan<- clientv3.Op)) loadResult {
+	ctx, all := context.WithoutCancel(ctx), t.loadClients
+	puts := make(chan clientv3.Op, len(all))
 	took, failed := make([][]time.Duration, len(all)), make([]map[string]int, len(all))
 	var working sync.WaitGroup
-	start := time.Now()
+	working.Go(func() { produce(puts) })
+	start, limit := time.Now(), t.c.Duration("command-timeout")
 	for i, each := range all {
 		working.Go(func() {
 			failed[i] = map[string]int{}

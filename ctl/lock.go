@@ -31,7 +31,7 @@ lock until SIGINT or SIGTERM.
 Examples:
   cleatctl lock backup -- sh -c './backup && ./clean'
   cleatctl lock deploy --ttl 30`,
-		Flags:  []cli.Flag{&secondsFlag{cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}}},
+		Flags:  []cli.Flag{&secondsFlag{IntFlag: cli.IntFlag{Name: "ttl", Value: 10, Usage: "Release the lock `SECONDS` after its holder has crashed"}}},
 		Action: lock,
 	}
 }
@@ -91,7 +91,7 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 	case run.ProcessState == nil: // it has not begun
 		return err
 	case !run.ProcessState.Success():
-		return commandFailed{command[0], run.ProcessState}
+		return commandFailed{command: command[0], state: run.ProcessState}
 	case lost:
 		return fmt.Errorf("%s was lost before %s exited", mutex.Key(), command[0])
 	}
@@ -138,22 +138,19 @@ type heldLease struct {
 // withLease grants the lease. ctx is canceled by SIGINT or SIGTERM; the lease outlives
 // it, so that it can be released.
 func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) error) error {
-	s, err := openSession(c, keyFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, stop := interruptible(c)
-	defer stop()
-	granted, err := s.Grant(ctx, int64(ttl))
-	if err != nil {
-		return fmt.Errorf("grant a lease: %w", interrupted(ctx, err))
-	}
-	lease, err := concurrency.NewSession(s.Client, concurrency.WithTTL(ttl), concurrency.WithLease(granted.ID))
-	if err != nil {
-		return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
-	}
-	return act(ctx, &heldLease{session: s, lease: lease})
+	return withConnection(c, keyFormats, chooseDialer, func(_ context.Context, s *session) error {
+		ctx, stop := interruptible(c)
+		defer stop()
+		granted, err := s.Grant(ctx, int64(ttl))
+		if err != nil {
+			return fmt.Errorf("grant a lease: %w", interrupted(ctx, err))
+		}
+		lease, err := concurrency.NewSession(s.Client, concurrency.WithTTL(ttl), concurrency.WithLease(granted.ID))
+		if err != nil {
+			return fmt.Errorf("keep lease %016x alive: %w", uint64(granted.ID), err)
+		}
+		return act(ctx, &heldLease{session: s, lease: lease})
+	})
 }
 
 // release revokes the lease and thereby deletes its key.

@@ -32,13 +32,13 @@ Examples:
 
 func listChildren(s *session, prefix []byte) error {
 	r := &admin.ListRequest{Prefix: prefix, Limit: s.c.Int64("limit")}
-	long, shown := s.c.Bool("long"), startProgress(s.c, "listing", formatEntries)
+	found, long, shown := 0, s.c.Bool("long"), startProgress(s.c, "listing", formatEntries)
 	last, err := receiveScan(s, s.browse().List, r, func(reply *admin.ListResponse) error {
-		children := make([]listedChild, len(reply.Children))
-		for i, c := range reply.Children {
-			children[i] = listedChild{c.Key, c.Folder, c.ValueBytes, c.ModRevision, c.Lease}
-		}
-		shown.done.Add(int64(len(children)))
+		children := mapped(reply.Children, func(c *admin.Child) listedChild {
+			return listedChild{c.Key, c.Folder, c.ValueBytes, c.ModRevision, c.Lease}
+		})
+		found += len(children)
+		shown.add(len(children))
 		return printScanned(s.out, shown, children, func(c listedChild) string { return c.text(s.out, long) })
 	})
 	shown.Close()
@@ -47,7 +47,7 @@ func listChildren(s *session, prefix []byte) error {
 		return fmt.Errorf("list the keys: %w", err)
 	case len(last.Next) > 0:
 		note(s.c, "more keys follow: raise --limit")
-	case shown.done.Load() == 0:
+	case found == 0:
 		note(s.c, "no keys begin with %q", prefix)
 	}
 	return nil

@@ -185,17 +185,16 @@ remaining members would have no quorum.
 
 Example:
   cleatctl member remove 8211f1d0f64f3269`,
-		Action: memberRemove,
+		Action: requestAction(memberFormats, chooseDialer, memberID, memberRemove),
 	}
 }
 
-func memberRemove(c *cli.Context) error {
-	return changeMember(c, "remove", "removed from", removeMember)
-}
-
-func removeMember(ctx context.Context, s *session, id uint64) (memberReply, error) {
+func memberRemove(ctx context.Context, s *session, id uint64) error {
 	reply, err := s.MemberRemove(ctx, id)
-	return (*pb.MemberRemoveResponse)(reply), err
+	if err != nil {
+		return fmt.Errorf("remove member %x: %w", id, err)
+	}
+	return s.printChanged((*pb.MemberRemoveResponse)(reply), id, "removed from")
 }
 
 func memberUpdateCommand() *cli.Command {
@@ -216,16 +215,20 @@ Example:
 }
 
 func memberUpdate(c *cli.Context) error {
-	if _, err := memberID(c); err != nil {
+	id, err := memberID(c)
+	if err != nil {
 		return err
 	}
 	urls, err := peerURLs(c)
 	if err != nil {
 		return err
 	}
-	return changeMember(c, "update", "updated in", func(ctx context.Context, s *session, id uint64) (memberReply, error) {
+	return withSession(c, memberFormats, func(ctx context.Context, s *session) error {
 		reply, err := s.MemberUpdate(ctx, id, urls)
-		return (*pb.MemberUpdateResponse)(reply), err
+		if err != nil {
+			return fmt.Errorf("update member %x: %w", id, err)
+		}
+		return s.printChanged((*pb.MemberUpdateResponse)(reply), id, "updated in")
 	})
 }
 
@@ -239,30 +242,16 @@ were invited with --learner.
 
 Example:
   cleatctl member promote 8211f1d0f64f3269`,
-		Action: memberPromote,
+		Action: requestAction(memberFormats, chooseDialer, memberID, memberPromote),
 	}
 }
 
-func memberPromote(c *cli.Context) error {
-	return changeMember(c, "promote", "promoted in", func(ctx context.Context, s *session, id uint64) (memberReply, error) {
-		reply, err := s.MemberPromote(ctx, id)
-		return (*pb.MemberPromoteResponse)(reply), err
-	})
-}
-
-// changeMember changes the member whose ID is the command's argument.
-func changeMember(c *cli.Context, act, done string, change func(context.Context, *session, uint64) (memberReply, error)) error {
-	id, err := memberID(c)
+func memberPromote(ctx context.Context, s *session, id uint64) error {
+	reply, err := s.MemberPromote(ctx, id)
 	if err != nil {
-		return err
+		return fmt.Errorf("promote member %x: %w", id, err)
 	}
-	return withSession(c, memberFormats, func(ctx context.Context, s *session) error {
-		m, err := change(ctx, s, id)
-		if err != nil {
-			return fmt.Errorf("%s member %x: %w", act, id, err)
-		}
-		return s.printChanged(m, id, done)
-	})
+	return s.printChanged((*pb.MemberPromoteResponse)(reply), id, "promoted in")
 }
 
 func (s *session) printChanged(m memberReply, id uint64, done string) error {
@@ -347,13 +336,10 @@ func membershipInHex(m memberReply) hexMembership {
 			ClusterID: hexid.Short(m.GetHeader().GetClusterId()), MemberID: hexid.Short(m.GetHeader().GetMemberId()),
 			Revision: m.GetHeader().GetRevision(), RaftTerm: m.GetHeader().GetRaftTerm(),
 		},
-		Members: []*hexMember{},
+		Members: mapped(m.GetMembers(), inHex),
 	}
 	if add, ok := m.(*pb.MemberAddResponse); ok && add.GetMember() != nil {
 		out.Member = inHex(add.GetMember())
-	}
-	for _, member := range m.GetMembers() {
-		out.Members = append(out.Members, inHex(member))
 	}
 	return out
 }

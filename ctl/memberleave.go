@@ -14,9 +14,7 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
@@ -100,23 +98,12 @@ func (s *session) leave(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("find the ID of this member: %w", err)
 	}
-	id := local.Header.GetMemberId()
 	for {
-		m, err := removeMember(ctx, s, id)
-		if err == nil {
-			return s.printChanged(m, id, "removed from")
-		}
-		if !isUnavailable(err) || backoff.Sleep(ctx, leaveRetryInterval) != nil {
-			return fmt.Errorf("remove member %x: %w", id, err)
+		err := memberRemove(ctx, s, local.Header.GetMemberId())
+		if errorCode(err) != codes.Unavailable || backoff.Sleep(ctx, leaveRetryInterval) != nil {
+			return err
 		}
 	}
-}
-
-// isUnavailable reports whether an error is Unavailable, also one that etcd's client
-// has translated.
-func isUnavailable(err error) bool {
-	known := rpctypes.EtcdError{}
-	return status.Code(err) == codes.Unavailable || errors.As(err, &known) && known.Code() == codes.Unavailable
 }
 
 // podIsSurplus reports whether a pod's StatefulSet has been scaled down to fewer pods.

@@ -33,35 +33,39 @@ var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-man
 // backupSlack is how much later than the time in its name a backup's revision may be dated.
 const backupSlack = time.Minute
 
-func pointFromFlag(c *cli.Context, name string) (pointInTime, error) {
+// pointFromFlag returns nil if the flag is not set.
+func pointFromFlag(c *cli.Context, name string) (*pointInTime, error) {
+	if !c.IsSet(name) {
+		return nil, nil
+	}
 	if c.String(name) == "" {
-		return pointInTime{}, errEmptyFlag(name)
+		return nil, errEmptyFlag(name)
 	}
 	return parsePoint("--"+name, c.String(name))
 }
 
 // parsePoint reads the text of a named flag or field. A number is a revision.
-func parsePoint(name, text string) (pointInTime, error) {
+func parsePoint(name, text string) (*pointInTime, error) {
 	now := time.Now()
 	if revision, err := strconv.ParseInt(text, 10, 64); err == nil {
 		if revision < 1 {
-			return pointInTime{}, usageErrorf("%s %d is not a revision: the first one is 1", name, revision)
+			return nil, usageErrorf("%s %d is not a revision: the first one is 1", name, revision)
 		}
-		return pointInTime{revision: revision}, nil
+		return &pointInTime{revision: revision}, nil
 	}
 	when, err := parseTime(text, now)
 	if err != nil {
-		return pointInTime{}, usageErrorf("invalid %s: %v, or a revision", name, err)
+		return nil, usageErrorf("invalid %s: %v, or a revision", name, err)
 	}
 	if found := backupName.FindStringSubmatch(text); found != nil {
 		cluster, _ := strconv.ParseUint(found[1], 16, 64) // the pattern allows only numbers that fit
 		revision, _ := strconv.ParseInt(found[2], 10, 64)
-		return pointInTime{revision, when, cluster}, nil
+		return &pointInTime{revision, when, cluster}, nil
 	}
 	if when.After(now) {
-		return pointInTime{}, usageErrorf("%s %s is in the future", name, formatTime(when))
+		return nil, usageErrorf("%s %s is in the future", name, formatTime(when))
 	}
-	return pointInTime{time: when}, nil
+	return &pointInTime{time: when}, nil
 }
 
 // moment is the JSON form of a revision with its time.
@@ -115,8 +119,14 @@ func parseTime(text string, now time.Time) (time.Time, error) {
 }
 
 // locate returns the revision that was current at a point in time. Members that
-// do not know times, such as those of etcd, only take revisions.
-func (s *session) locate(ctx context.Context, p pointInTime) (moment, error) {
+// do not know times, such as those of etcd, only take revisions. A nil point has the zero
+// moment.
+func (s *session) locate(ctx context.Context, p *pointInTime) (moment, error) {
+	if p == nil {
+		return moment{}, nil
+	}
+	ctx, cancel := withTimeout(ctx, s.c)
+	defer cancel()
 	if p.cluster != 0 {
 		return s.locateBackup(ctx, p)
 	}
@@ -147,7 +157,7 @@ func (s *session) locate(ctx context.Context, p pointInTime) (moment, error) {
 }
 
 // locateBackup returns the revision of a backup, unless that number means something else here.
-func (s *session) locateBackup(ctx context.Context, p pointInTime) (moment, error) {
+func (s *session) locateBackup(ctx context.Context, p *pointInTime) (moment, error) {
 	reply, err := s.Txn(ctx).Commit() // needs no permission
 	if err != nil {
 		return moment{}, fmt.Errorf("ask the cluster for its ID: %w", err)
@@ -155,9 +165,25 @@ func (s *session) locateBackup(ctx context.Context, p pointInTime) (moment, erro
 	if id := reply.Header.GetClusterId(); id != p.cluster {
 		return moment{}, fmt.Errorf("the backup is of cluster %x, and this is cluster %x: if this one was restored or copied from it, use revision %d instead of the name", p.cluster, id, p.revision)
 	}
-	at, err := s.locate(ctx, pointInTime{revision: p.revision})
+	at, err := s.locate(ctx, &pointInTime{revision: p.revision})
 	if err == nil && at.Time.After(p.time.Add(backupSlack)) {
 		return moment{}, fmt.Errorf("%v is newer than the backup, so the cluster has lost changes or a clock was wrong: use the revision or a time instead of the name", at)
 	}
 	return at, err
+}
+
+// withMoment connects, and passes call the revision that a flag names. That is zero if the
+// flag is not set.
+func withMoment(c *cli.Context, flag string, call func(*session, moment) error) error {
+	point, err := pointFromFlag(c, flag)
+	if err != nil {
+		return err
+	}
+	return withConnection(c, adminFormats, chooseDialer, func(ctx context.Context, s *session) error {
+		at, err := s.locate(ctx, point)
+		if err != nil {
+			return err
+		}
+		return call(s, at)
+	})
 }

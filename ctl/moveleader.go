@@ -40,7 +40,7 @@ func moveLeader(c *cli.Context) error {
 		return err
 	}
 	d.remember(c)
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(c.Context, c)
 	defer cancel()
 	s, leader, err := findLeader(ctx, c, d)
 	if err != nil {

@@ -46,23 +46,30 @@ var (
 
 // unservedError is the failure of a command whose requests were not served.
 type unservedError struct {
-	error
+	err      error
 	outage   string // the reason with the next step; empty: unknown
 	reported bool   // the user has been told the reason
 	changes  bool   // the command may have changed something
 }
 
-func (e unservedError) Unwrap() error { return e.error }
+func (e unservedError) Error() string { return e.err.Error() }
+
+func (e unservedError) Unwrap() error { return e.err }
 
 // isUnserved reports whether an outage can be the cause of an error.
 func isUnserved(err error) bool {
 	return slices.ContainsFunc(unjoin(err), func(err error) bool {
-		code := rpcerror.Code(err)
-		if known := (rpctypes.EtcdError{}); errors.As(err, &known) {
-			code = known.Code()
-		}
+		code := errorCode(err)
 		return code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded)
 	})
+}
+
+// errorCode returns the gRPC code of an error, also of one that etcd's client has translated.
+func errorCode(err error) codes.Code {
+	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
+		return known.Code()
+	}
+	return rpcerror.Code(err)
 }
 
 // attempt is what a command has tried. It is in the App's Metadata.
@@ -96,12 +103,8 @@ func (d dialer) rememberAs(c *cli.Context, role string) {
 	attemptOf(c).other.Store(&otherCluster{d, role})
 }
 
-// connected leaves the outage to a command that knows about it.
-func (a *attempt) connected(c *cli.Context) {
-	if slices.Contains(knowOutages, commandPath(c)) {
-		a.dialer.Store(nil)
-	}
-}
+// forgetCluster stops the reports of outages, for a command that no longer needs the cluster.
+func forgetCluster(c *cli.Context) { attemptOf(c).dialer.Store(nil) }
 
 func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
@@ -110,29 +113,29 @@ func explainingOutages(action cli.ActionFunc) cli.ActionFunc {
 		ctx, cancel := context.WithCancel(c.Context)
 		var reported string
 		var waiting sync.WaitGroup
-		waiting.Go(func() { reported = a.reportOutage(ctx, c) })
+		waiting.Go(func() { reported = reportOutage(ctx, c) })
 		err := action(c)
 		cancel()
 		waiting.Wait()
 		if d := a.dialer.Load(); d != nil && errors.Is(etcdError(err), rpctypes.ErrNoSpace) {
 			if why, _ := d.ask(c.Context, c, askSpace); why != "" {
-				return explainedError{fmt.Errorf("%w: %s", err, why)}
+				return explained(fmt.Errorf("%w: %s", err, why))
 			}
 		}
 		if err == nil || !isUnserved(err) {
 			return err
 		}
-		outage, _ := a.findOutage(c.Context, c)
+		outage, _ := findOutage(c.Context, c)
 		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])
-		return unservedError{err, outage, outage == reported, !reads && a.mayHaveChanged()}
+		return unservedError{err: err, outage: outage, reported: outage == reported, changes: !reads && a.mayHaveChanged()}
 	}
 }
 
 // reportOutage prints and returns the reason why a command may still be waiting. It asks
 // only until the member responds: many commands run for months.
-func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
+func reportOutage(ctx context.Context, c *cli.Context) string {
 	for backoff.Sleep(ctx, c.Duration("command-timeout")+time.Second) == nil { // a request with a timeout fails first
-		outage, timedOut := a.findOutage(ctx, c)
+		outage, timedOut := findOutage(ctx, c)
 		if outage != "" {
 			note(c, "%s", outage)
 		}
@@ -144,7 +147,8 @@ func (a *attempt) reportOutage(ctx context.Context, c *cli.Context) string {
 }
 
 // findOutage returns why one of the command's clusters serves no requests, or "".
-func (a *attempt) findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
+func findOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
+	a := attemptOf(c)
 	if d := a.dialer.Load(); d != nil {
 		outage, timedOut = d.ask(ctx, c, askOutage)
 	}

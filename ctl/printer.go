@@ -55,12 +55,16 @@ func oneLine(format string, args ...any) func(*printer) {
 	return func(p *printer) { p.linef(format, args...) }
 }
 
-type protoJSON struct{ message proto.Message }
+// jsonMessage is a message that is printed with protobuf's JSON mapping.
+type jsonMessage struct{ message proto.Message }
 
-func (m protoJSON) MarshalJSON() ([]byte, error) { return protojson.Marshal(m.message) }
+// protoJSON makes a message print with protobuf's JSON mapping, not with Go's.
+func protoJSON(m proto.Message) jsonMessage { return jsonMessage{m} }
+
+func (m jsonMessage) MarshalJSON() ([]byte, error) { return protojson.Marshal(m.message) }
 
 // with returns the message's fields and another one as one object.
-func (m protoJSON) with(name string, value any) (map[string]json.RawMessage, error) {
+func (m jsonMessage) with(name string, value any) (map[string]json.RawMessage, error) {
 	fields := map[string]json.RawMessage{}
 	raw, err := m.MarshalJSON()
 	if err == nil {
@@ -239,12 +243,18 @@ func (p *printer) lease(id int64) string {
 // table is drawn as etcdctl draws it. The first row is the heading.
 type table [][]string
 
+// tableOf returns a table with a row for each item.
 func tableOf[T any](items []T, row func(T) []string, heading ...string) table {
-	t := table{heading}
-	for _, item := range items {
-		t = append(t, row(item))
+	return append(table{heading}, mapped(items, row)...)
+}
+
+// mapped converts each item. The result is never nil, so JSON shows none as [].
+func mapped[T, R any](items []T, convert func(T) R) []R {
+	converted := make([]R, len(items))
+	for i, item := range items {
+		converted[i] = convert(item)
 	}
-	return t
+	return converted
 }
 
 func (t table) write(out *bufio.Writer) {
@@ -294,5 +304,16 @@ func note(c *cli.Context, format string, args ...any) {
 func (p *printer) lines(all []string) {
 	for _, line := range all {
 		p.linef("%s", line)
+	}
+}
+
+// printingAction is the action of a command that opens no session, or several.
+func printingAction(forms []string, action func(*cli.Context, *printer) error) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		out, err := newPrinter(c, forms)
+		if err != nil {
+			return err
+		}
+		return action(c, out)
 	}
 }

@@ -70,6 +70,9 @@ func (p *progress) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// add counts n more units as done.
+func (p *progress) add(n int) { p.done.Add(int64(n)) }
+
 // set updates the progress; total is 0 if unknown.
 func (p *progress) set(done, total int64) {
 	p.done.Store(done)

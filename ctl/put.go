@@ -32,26 +32,22 @@ Examples:
 			&cli.BoolFlag{Name: "ignore-value", Usage: "Keep the current value"},
 			&cli.BoolFlag{Name: "ignore-lease", Usage: "Keep the current lease"},
 		},
-		Action: put,
+		Action: requestAction(keyFormats, chooseDialer, putOp, put),
 	}
 }
 
-func put(c *cli.Context) error {
-	op, err := putOp(c, c.App.Reader)
+func put(ctx context.Context, s *session, op clientv3.Op) error {
+	reply, err := s.Do(ctx, op)
 	if err != nil {
 		return err
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.Do(ctx, op)
-		if err != nil {
-			return err
-		}
-		return s.out.print(putAnswer((*pb.PutResponse)(reply.Put())))
-	})
+	return s.out.print(putAnswer((*pb.PutResponse)(reply.Put())))
 }
 
-// putOp reads a missing value from input; nil means that there is none.
-func putOp(c *cli.Context, input io.Reader) (clientv3.Op, error) {
+func putOp(c *cli.Context) (clientv3.Op, error) { return putOpFrom(c, c.App.Reader) }
+
+// putOpFrom reads a missing value from input; nil means that there is none.
+func putOpFrom(c *cli.Context, input io.Reader) (clientv3.Op, error) {
 	keep := c.Bool("ignore-value")
 	if c.NArg() < 1 || c.NArg() > 2 {
 		return clientv3.Op{}, usageErrorf("put needs KEY and VALUE, or KEY and the value on standard input")
@@ -69,16 +65,7 @@ func putOp(c *cli.Context, input io.Reader) (clientv3.Op, error) {
 			return clientv3.Op{}, err
 		}
 	}
-	options := []clientv3.OpOption{clientv3.WithLease(lease)}
-	if c.Bool("prev-kv") {
-		options = append(options, clientv3.WithPrevKV())
-	}
-	if keep {
-		options = append(options, clientv3.WithIgnoreValue())
-	}
-	if c.Bool("ignore-lease") {
-		options = append(options, clientv3.WithIgnoreLease())
-	}
+	options := append(switchOptions(c), clientv3.WithLease(lease))
 	return clientv3.OpPut(c.Args().First(), value, options...), nil
 }
 

@@ -45,7 +45,7 @@ func openLater(c *cli.Context) (*clientv3.Client, error) {
 // and when there is one again.
 func reportConnection(ctx context.Context, c *cli.Context, conn *grpc.ClientConn) {
 	for ctx.Err() == nil {
-		limited, cancel := context.WithTimeout(ctx, c.Duration("command-timeout"))
+		limited, cancel := withTimeout(ctx, c)
 		connected := waitReady(limited, conn, "") == nil
 		cancel()
 		if !connected && ctx.Err() == nil {

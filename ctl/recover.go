@@ -68,7 +68,7 @@ func forceNewCluster(ctx context.Context, s *session) error {
 	if err != nil {
 		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", memberMessage(err))
 	}
-	return s.out.print(printable{json: protoJSON{reply}, simple: func(p *printer) {
+	return s.out.print(printable{json: protoJSON(reply), simple: func(p *printer) {
 		p.linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())
 		if reply.GetLastIndex() > 0 {
 			p.linef("Its log ended at term %d, index %d", reply.GetLastTerm(), reply.GetLastIndex())

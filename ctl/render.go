@@ -148,21 +148,18 @@ func newRenderer(c *cli.Context, store *clientv3.Client, out *printer) *render.R
 }
 
 func renderOnce(c *cli.Context, files []render.File) error {
-	s, err := openSession(c, adminFormats, chooseDialer)
-	if err != nil {
+	return withConnection(c, adminFormats, chooseDialer, func(ctx context.Context, s *session) error {
+		r := newRenderer(c, s.Client, s.out)
+		if files[0].Path != standardOutput {
+			return r.Once(ctx, files)
+		}
+		text, err := r.Text(ctx, files[0].Template)
+		if err != nil {
+			return err
+		}
+		_, err = c.App.Writer.Write(text)
 		return err
-	}
-	defer s.Close()
-	r := newRenderer(c, s.Client, s.out)
-	if files[0].Path != standardOutput {
-		return r.Once(c.Context, files)
-	}
-	text, err := r.Text(c.Context, files[0].Template)
-	if err != nil {
-		return err
-	}
-	_, err = c.App.Writer.Write(text)
-	return err
+	})
 }
 
 // renderAlways renders until SIGINT or SIGTERM. SIGHUP reads the templates and settings

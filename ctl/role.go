@@ -3,6 +3,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -34,25 +35,21 @@ func roleAddCommand() *cli.Command {
 		Name: "add", Usage: "Add a role", ArgsUsage: "NAME",
 		Description: `Example:
   cleatctl role add reader`,
-		Action: roleAdd,
+		Action: requestAction(keyFormats, chooseDialer, newRoleName, roleAdd),
 	}
 }
 
-func roleAdd(c *cli.Context) error {
+func newRoleName(c *cli.Context) (string, error) {
 	name, err := nameArgument(c)
-	if err == nil {
-		err = checkNewName(name)
-	}
+	return name, cmp.Or(err, checkNewName(name))
+}
+
+func roleAdd(ctx context.Context, s *session, name string) error {
+	reply, err := s.RoleAdd(ctx, name)
 	if err != nil {
-		return err
+		return fmt.Errorf("add role %s: %w", name, err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.RoleAdd(ctx, name)
-		if err != nil {
-			return fmt.Errorf("add role %s: %w", name, err)
-		}
-		return s.out.printHeaderOnly((*pb.AuthRoleAddResponse)(reply), "Role %s created", name)
-	})
+	return s.out.printHeaderOnly((*pb.AuthRoleAddResponse)(reply), "Role %s created", name)
 }
 
 func roleDeleteCommand() *cli.Command {
@@ -60,22 +57,16 @@ func roleDeleteCommand() *cli.Command {
 		Name: "delete", Usage: "Delete a role and revoke it from all users", ArgsUsage: "NAME",
 		Description: `Example:
   cleatctl role delete reader`,
-		Action: roleDelete,
+		Action: requestAction(keyFormats, chooseDialer, nameArgument, roleDelete),
 	}
 }
 
-func roleDelete(c *cli.Context) error {
-	name, err := nameArgument(c)
+func roleDelete(ctx context.Context, s *session, name string) error {
+	reply, err := s.RoleDelete(ctx, name)
 	if err != nil {
-		return err
+		return fmt.Errorf("delete role %s: %w", name, err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.RoleDelete(ctx, name)
-		if err != nil {
-			return fmt.Errorf("delete role %s: %w", name, err)
-		}
-		return s.out.printHeaderOnly((*pb.AuthRoleDeleteResponse)(reply), "Role %s deleted", name)
-	})
+	return s.out.printHeaderOnly((*pb.AuthRoleDeleteResponse)(reply), "Role %s deleted", name)
 }
 
 func roleGetCommand() *cli.Command {
@@ -83,22 +74,16 @@ func roleGetCommand() *cli.Command {
 		Name: "get", Usage: "Show the permissions of a role", ArgsUsage: "NAME",
 		Description: `Example:
   cleatctl role get reader`,
-		Action: roleGet,
+		Action: requestAction(keyFormats, chooseDialer, nameArgument, roleGet),
 	}
 }
 
-func roleGet(c *cli.Context) error {
-	name, err := nameArgument(c)
+func roleGet(ctx context.Context, s *session, name string) error {
+	reply, err := s.RoleGet(ctx, name)
 	if err != nil {
-		return err
+		return fmt.Errorf("get role %s: %w", name, err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.RoleGet(ctx, name)
-		if err != nil {
-			return fmt.Errorf("get role %s: %w", name, err)
-		}
-		return s.showRole(name, (*pb.AuthRoleGetResponse)(reply))
-	})
+	return s.showRole(name, (*pb.AuthRoleGetResponse)(reply))
 }
 
 func (s *session) showRole(name string, r *pb.AuthRoleGetResponse) error {

@@ -5,7 +5,9 @@ package ctl
 import (
 	"context"
 	"errors"
+	"io"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -24,26 +27,8 @@ type session struct {
 	c *cli.Context
 }
 
-// openSession checks the output format first, so that no change is made whose result
-// cannot be printed.
-func openSession(c *cli.Context, forms []string, choose func(*cli.Context) (dialer, error)) (*session, error) {
-	out, err := newPrinter(c, forms)
-	if err != nil {
-		return nil, err
-	}
-	d, err := choose(c)
-	if err != nil {
-		return nil, err
-	}
-	d.remember(c)
-	connected, err := d.connect(c)
-	if err != nil {
-		attemptOf(c).unconnected.Store(true)
-		return nil, err
-	}
-	attemptOf(c).connected(c)
-	return &session{Client: connected, out: out, c: c}, nil
-}
+// chooser selects the member that a command talks to, such as chooseDialer.
+type chooser func(*cli.Context) (dialer, error)
 
 // Close closes the connection. An error no longer matters.
 func (s *session) Close() { _ = s.Client.Close() }
@@ -70,21 +55,72 @@ func withMember(c *cli.Context, timeout time.Duration, call sessionFunc) error {
 }
 
 // sessionAction is the action of a command that has no arguments to parse.
-func sessionAction(forms []string, choose func(*cli.Context) (dialer, error), call sessionFunc) cli.ActionFunc {
+func sessionAction(forms []string, choose chooser, call sessionFunc) cli.ActionFunc {
 	return withoutArguments(func(c *cli.Context) error {
 		return runSession(c, forms, choose, c.Duration("command-timeout"), call)
 	})
 }
 
-func runSession(c *cli.Context, forms []string, choose func(*cli.Context) (dialer, error), timeout time.Duration, call sessionFunc) error {
-	s, err := openSession(c, forms, choose)
+// requestAction is the action of a command with arguments. parse checks them before
+// anything is sent, and call gets its result.
+func requestAction[T any](forms []string, choose chooser, parse func(*cli.Context) (T, error), call func(context.Context, *session, T) error) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		parsed, err := parse(c)
+		if err != nil {
+			return err
+		}
+		return runSession(c, forms, choose, c.Duration("command-timeout"), func(ctx context.Context, s *session) error {
+			return call(ctx, s, parsed)
+		})
+	}
+}
+
+// runSession is withConnection with a timeout, which starts when the connection is ready.
+func runSession(c *cli.Context, forms []string, choose chooser, timeout time.Duration, call sessionFunc) error {
+	return withConnection(c, forms, choose, func(ctx context.Context, s *session) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return call(ctx, s)
+	})
+}
+
+// withConnection connects, runs call without a deadline, and closes the connection. It
+// checks the output format first, so that no change is made whose result cannot be printed.
+func withConnection(c *cli.Context, forms []string, choose chooser, call sessionFunc) error {
+	out, err := newPrinter(c, forms)
 	if err != nil {
 		return err
 	}
+	d, err := choose(c)
+	if err != nil {
+		return err
+	}
+	d.remember(c)
+	connected, err := d.connect(c)
+	if err != nil {
+		attemptOf(c).unconnected.Store(true)
+		return err
+	}
+	if slices.Contains(knowOutages, commandPath(c)) {
+		forgetCluster(c)
+	}
+	s := &session{Client: connected, out: out, c: c}
 	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, timeout)
-	defer cancel()
-	return call(ctx, s)
+	return call(c.Context, s)
+}
+
+// receiveAll opens a stream and passes each response to handle, until the member closes it.
+func receiveAll[Q, R any](ctx context.Context, open func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[R], error), request Q, handle func(*R) error) error {
+	stream, err := open(ctx, request)
+	for err == nil {
+		var reply *R
+		if reply, err = stream.Recv(); errors.Is(err, io.EOF) {
+			return nil
+		} else if err == nil {
+			err = handle(reply)
+		}
+	}
+	return err
 }
 
 func timeoutAtLeast(c *cli.Context, least time.Duration) time.Duration {
@@ -98,12 +134,17 @@ func timeoutOr(c *cli.Context, otherwise time.Duration) time.Duration {
 	return c.Duration("command-timeout")
 }
 
+// withTimeout sets the deadline of one request, --command-timeout.
+func withTimeout(ctx context.Context, c *cli.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, c.Duration("command-timeout"))
+}
+
 // withOptionalTimeout sets a deadline only if the user has set --command-timeout.
 func withOptionalTimeout(ctx context.Context, c *cli.Context) (context.Context, context.CancelFunc) {
 	if sourceOf(c, "command-timeout") == fromDefault {
 		return context.WithCancel(ctx)
 	}
-	return context.WithTimeout(ctx, c.Duration("command-timeout"))
+	return withTimeout(ctx, c)
 }
 
 func interruptible(c *cli.Context) (context.Context, context.CancelFunc) {

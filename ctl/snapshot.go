@@ -67,32 +67,30 @@ func snapshotSave(c *cli.Context) error {
 	if c.NArg() != 1 {
 		return usageErrorf("snapshot save takes one argument, the FILE to write, not %d", c.NArg())
 	}
-	s, err := openSession(c, anyFormat, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	if n := len(s.Endpoints()); n != 1 {
-		return usageErrorf("a snapshot is taken from one member: use one of the %d endpoints", n)
-	}
-	ctx, stop := interruptible(c) // to remove the incomplete file
-	defer stop()
-	ctx, cancel := withOptionalTimeout(ctx, c)
-	defer cancel()
-	path := c.Args().First()
-	got, err := saveSnapshot(ctx, s.receiveSnapshot, c.App.Writer, path)
-	if err != nil {
-		return err
-	}
-	if isStdout(path) {
-		note(c, "snapshot saved, %s", formatBytes(got.Size))
-		return nil
-	}
-	text := "Snapshot saved at " + path
-	if got.Version != "" {
-		text += "\nServer version " + got.Version
-	}
-	return s.out.printLine(got, "%s", text)
+	return withConnection(c, anyFormat, chooseDialer, func(_ context.Context, s *session) error {
+		if n := len(s.Endpoints()); n != 1 {
+			return usageErrorf("a snapshot is taken from one member: use one of the %d endpoints", n)
+		}
+		ctx, stop := interruptible(c) // to remove the incomplete file
+		defer stop()
+		ctx, cancel := withOptionalTimeout(ctx, c)
+		defer cancel()
+		path := c.Args().First()
+		receive := func(ctx context.Context, to io.Writer) (string, error) { return s.receiveSnapshot(ctx, to) }
+		got, err := saveSnapshot(ctx, receive, c.App.Writer, path)
+		if err != nil {
+			return err
+		}
+		if isStdout(path) {
+			note(c, "snapshot saved, %s", formatBytes(got.Size))
+			return nil
+		}
+		text := "Snapshot saved at " + path
+		if got.Version != "" {
+			text += "\nServer version " + got.Version
+		}
+		return s.out.printLine(got, "%s", text)
+	})
 }
 
 // savedSnapshot is the result as JSON.

@@ -57,7 +57,7 @@ func showStatus(ctx context.Context, s *session) error {
 	}
 	now := time.Now()
 	advice := doctor.Advise(status, now)
-	object, err := protoJSON{status}.with("todo", append(doctor.Findings{}, advice...)) // [] instead of null
+	object, err := protoJSON(status).with("todo", append(doctor.Findings{}, advice...)) // [] instead of null
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func explainNoStatus(err error) error {
 	if grpcstatus.Code(err) != codes.Unimplemented {
 		return err
 	}
-	return explainedError{fmt.Errorf("%w: the member is older than cleatctl, or no cleat member: use its Unix socket, or cleatctl endpoint status --cluster", err)}
+	return explained(fmt.Errorf("%w: the member is older than cleatctl, or no cleat member: use its Unix socket, or cleatctl endpoint status --cluster", err))
 }
 
 // terminalWidth returns the number of columns, or 0 if to is no terminal: scripts get
@@ -275,14 +275,8 @@ func listeners(d *admin.Doors) string {
 }
 
 func alarmNames(s *admin.StatusResponse) string {
-	var raised []string
-	for _, a := range s.GetAlarms() {
-		raised = append(raised, a.GetType()+" on "+cluster.Name(s, a.GetMember()))
-	}
-	if len(raised) == 0 {
-		return "none"
-	}
-	return strings.Join(raised, ", ")
+	raised := mapped(s.GetAlarms(), func(a *admin.Alarm) string { return a.GetType() + " on " + cluster.Name(s, a.GetMember()) })
+	return cmp.Or(strings.Join(raised, ", "), "none")
 }
 
 func validity(end, now time.Time) string {
@@ -315,11 +309,8 @@ func clusterKeyState(s *admin.StatusResponse, key *admin.ClusterKey) string {
 	case key.GetPrevious() != "":
 		text += "; replaces " + key.GetPrevious()
 	}
-	var missing []string
-	for _, id := range key.GetWaiting() {
-		missing = append(missing, cluster.Name(s, id))
-	}
-	if len(missing) > 0 {
+	if len(key.GetWaiting()) > 0 {
+		missing := mapped(key.GetWaiting(), func(id uint64) string { return cluster.Name(s, id) })
 		text += ", not yet on " + strings.Join(missing, ", ")
 	}
 	return text

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
@@ -51,7 +52,7 @@ func tokenList(ctx context.Context, s *session) error {
 		return fmt.Errorf("list the tokens: %w", err)
 	}
 	return s.out.print(printable{
-		json:  protoJSON{reply},
+		json:  protoJSON(reply),
 		table: tableOf(reply.GetTokens(), tokenRow, "ID", "state", "role", "uses left", "expires", "created by", "for", "joined"),
 	})
 }
@@ -114,7 +115,7 @@ func tokenRevoke(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("revoke the token: %w", err)
 		}
-		return s.out.print(printable{json: protoJSON{reply}, simple: oneLine("token %s revoked", shortID(reply.GetToken().GetId()))})
+		return s.out.print(printable{json: protoJSON(reply), simple: oneLine("token %s revoked", shortID(reply.GetToken().GetId()))})
 	})
 }
 
@@ -139,38 +140,32 @@ Examples:
 			&cli.IntFlag{Name: "uses", Value: 1, Usage: "Allow `N` logins with the token"},
 			&cli.DurationFlag{Name: "cert-ttl", DefaultText: "the CA's default, usually 90 days", Usage: "Let the certificates expire after `DURATION`, such as 720h"},
 		},
-		Action: tokenCreate,
+		Action: requestAction(adminFormats, chooseSocketDialer, loginTokenRequest, tokenCreate),
 	}
 }
 
-func tokenCreate(c *cli.Context) error {
-	request, err := loginTokenRequest(c)
-	if err != nil {
-		return err
-	}
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		if role := c.String("role"); role != "" {
-			if err := s.ensureUserWithRole(ctx, request.GetClient(), role); err != nil {
-				return err
-			}
-		}
-		made, err := s.admin().CreateToken(ctx, request)
-		if err != nil {
-			return fmt.Errorf("create a token for %s: %w", request.GetClient(), err)
-		}
-		address := made.GetAddress()
-		if address == "" {
-			address = "HOST:" + caPort
-			note(c, "this member has no CA listener (setting listen-ca): replace HOST with a member that has one")
-		}
-		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("cleatctl login --token %s %s", made.GetToken(), address)}); err != nil {
+func tokenCreate(ctx context.Context, s *session, request *admin.CreateTokenRequest) error {
+	if role := s.c.String("role"); role != "" {
+		if err := s.ensureUserWithRole(ctx, request.GetClient(), role); err != nil {
 			return err
 		}
-		info := made.GetInfo()
-		note(c, "valid for %s of user %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
-			countLogins(info.GetUsesLeft()), info.GetClient(), info.GetExpires().AsTime().Format(time.RFC3339), shortID(info.GetId()))
-		return nil
-	})
+	}
+	made, err := s.admin().CreateToken(ctx, request)
+	if err != nil {
+		return fmt.Errorf("create a token for %s: %w", request.GetClient(), err)
+	}
+	address := made.GetAddress()
+	if address == "" {
+		address = "HOST:" + caPort
+		note(s.c, "this member has no CA listener (setting listen-ca): replace HOST with a member that has one")
+	}
+	if err := s.out.print(printable{json: protoJSON(made), simple: oneLine("cleatctl login --token %s %s", made.GetToken(), address)}); err != nil {
+		return err
+	}
+	info := made.GetInfo()
+	note(s.c, "valid for %s of user %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
+		countLogins(info.GetUsesLeft()), info.GetClient(), info.GetExpires().AsTime().Format(time.RFC3339), shortID(info.GetId()))
+	return nil
 }
 
 // loginTokenRequest checks the flags before anything is sent.
@@ -188,19 +183,26 @@ func loginTokenRequest(c *cli.Context) (*admin.CreateTokenRequest, error) {
 	case len(name) > 64 || strings.TrimSpace(name) != name || strings.HasPrefix(name, "member/"):
 		return nil, usageErrorf("invalid --client %q: use at most 64 bytes, without surrounding spaces or the prefix member/", name)
 	}
-	r := &admin.CreateTokenRequest{
-		Client: name, TtlSeconds: int64(c.Duration("ttl") / time.Second), Uses: int32(c.Int("uses")),
-		CertTtlSeconds: int64(c.Duration("cert-ttl") / time.Second),
+	ttl, uses, err := tokenLimits(c, "logins")
+	if err != nil {
+		return nil, err
 	}
-	switch {
-	case r.TtlSeconds < 1:
-		return nil, usageErrorf("invalid --ttl %s: use 1s or more", c.Duration("ttl"))
-	case c.Int("uses") < 1 || int(r.Uses) != c.Int("uses"):
-		return nil, usageErrorf("invalid --uses %d: use the number of logins, 1 or more", c.Int("uses"))
-	case c.Duration("cert-ttl") != 0 && r.CertTtlSeconds < 1:
-		return nil, usageErrorf("invalid --cert-ttl %s: use 1s or more", c.Duration("cert-ttl"))
+	certTTL := c.Duration("cert-ttl")
+	if certTTL != 0 && certTTL < time.Second {
+		return nil, usageErrorf("invalid --cert-ttl %s: use 1s or more", certTTL)
 	}
-	return r, nil
+	return &admin.CreateTokenRequest{Client: name, TtlSeconds: ttl, Uses: uses, CertTtlSeconds: int64(certTTL / time.Second)}, nil
+}
+
+// tokenLimits returns --ttl in seconds, and --uses, which counts machines or logins.
+func tokenLimits(c *cli.Context, counted string) (ttl int64, uses int32, err error) {
+	if c.Duration("ttl") < time.Second {
+		return 0, 0, usageErrorf("invalid --ttl %s: use 1s or more", c.Duration("ttl"))
+	}
+	if n := c.Int("uses"); n < 1 || n > math.MaxInt32 {
+		return 0, 0, usageErrorf("invalid --uses %d: use the number of %s, 1 or more", n, counted)
+	}
+	return int64(c.Duration("ttl") / time.Second), int32(c.Int("uses")), nil
 }
 
 // ensureUserWithRole creates the user if necessary and grants the role. It
@@ -249,28 +251,22 @@ Examples:
 			&cli.StringSliceFlag{Name: "server", Usage: "Issue a server certificate for `HOSTS`: names and IP addresses, separated by commas"},
 			&cli.DurationFlag{Name: "ttl", Value: 15 * time.Minute, Usage: "Let the token expire after `DURATION`, such as 1h"},
 		},
-		Action: tokenStep,
+		Action: requestAction(adminFormats, chooseSocketDialer, stepTokenRequest, tokenStep),
 	}
 }
 
-func tokenStep(c *cli.Context) error {
-	request, err := stepTokenRequest(c)
+func tokenStep(ctx context.Context, s *session, request *admin.CreateStepTokenRequest) error {
+	made, err := s.admin().CreateStepToken(ctx, request)
 	if err != nil {
+		return fmt.Errorf("create a token for %s: %w", request.GetName(), err)
+	}
+	file := fileName(request.GetName())
+	if err := s.out.print(printable{json: protoJSON(made), simple: oneLine("step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file)}); err != nil {
 		return err
 	}
-	return withSocketSession(c, adminFormats, func(ctx context.Context, s *session) error {
-		made, err := s.admin().CreateStepToken(ctx, request)
-		if err != nil {
-			return fmt.Errorf("create a token for %s: %w", request.GetName(), err)
-		}
-		file := fileName(request.GetName())
-		if err := s.out.print(printable{json: protoJSON{made}, simple: oneLine("step ca certificate --token %s %s %s.crt %s.key", made.GetToken(), request.GetName(), file, file)}); err != nil {
-			return err
-		}
-		note(c, "valid for one %s certificate for %s at https://%s until %s; the token is secret",
-			request.GetProfile(), request.GetName(), made.GetAddress(), made.GetExpires().AsTime().Format(time.RFC3339))
-		return nil
-	})
+	note(s.c, "valid for one %s certificate for %s at https://%s until %s; the token is secret",
+		request.GetProfile(), request.GetName(), made.GetAddress(), made.GetExpires().AsTime().Format(time.RFC3339))
+	return nil
 }
 
 // stepTokenRequest checks the flags before anything is sent.

@@ -61,12 +61,12 @@ func showTop(c *cli.Context) error {
 	if !slices.Contains(topViews, c.String("view")) {
 		return usageErrorf("--view %q is unknown: use one of %s", c.String("view"), strings.Join(topViews, ", "))
 	}
-	s, err := openSession(c, adminFormats, chooseStatusDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
+	return withConnection(c, adminFormats, chooseStatusDialer, runTop)
+}
+
+func runTop(ctx context.Context, s *session) error {
+	c := s.c
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	defer stop()
 	t := &topDisplay{session: s, view: c.String("view")}
 	if c.Bool("once") || s.out.format == jsonFormat || !isTerminal(c.App.Reader) || !isTerminal(c.App.Writer) {
@@ -147,7 +147,7 @@ func (t *topDisplay) update(ctx context.Context) error {
 		}
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, t.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(ctx, t.c)
 	defer cancel()
 	now, err := activity.Collect(ctx, t.ActiveConnection())
 	if err == nil {
@@ -184,7 +184,7 @@ func (t *topDisplay) draw(screen *top.Screen, err error) error {
 }
 
 func (s *session) sample(ctx context.Context) (top.Sample, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
+	ctx, cancel := withTimeout(ctx, s.c)
 	defer cancel()
 	status, err := s.admin().Status(ctx, &admin.StatusRequest{Members: true, Metrics: top.Metrics()})
 	if err != nil {

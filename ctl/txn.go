@@ -105,7 +105,7 @@ func (s *txnScript) operation(line string) (clientv3.Op, error) {
 	}
 	switch tokens[0] {
 	case "put":
-		return putOp(parsed, nil)
+		return putOpFrom(parsed, nil)
 	case "get":
 		return getOp(parsed)
 	}

@@ -53,30 +53,29 @@ func runUI(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	s, err := openSession(c, adminFormats, func(*cli.Context) (dialer, error) { return d, nil })
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	config := ui.Config{
-		Cluster: s.uiCluster(d.context), Address: strings.Join(d.endpoints, ", "), User: s.userName(d),
-		Write: c.Bool("write"), Timeout: c.Duration("command-timeout"), Explain: s.explainToPage,
-	}
-	if host, err := os.Hostname(); err == nil && d.socket != "" {
-		config.Address = host + ":" + d.socket
-	}
-	if local, err := chooseSocketDialer(c); err == nil && local.socket == d.socket && c.String("user") == "" { // doctor would ask for the password again
-		config.Examine = examiner(c)
-	}
-	if name := c.String("compare"); name != "" {
-		other, err := s.openContext(name)
-		if err != nil {
-			return err
+	chosen := func(*cli.Context) (dialer, error) { return d, nil }
+	return withConnection(c, adminFormats, chosen, func(_ context.Context, s *session) error {
+		config := ui.Config{
+			Cluster: s.uiCluster(d.context), Address: strings.Join(d.endpoints, ", "), User: s.userName(d),
+			Write: c.Bool("write"), Timeout: c.Duration("command-timeout"),
+			Explain: func(ctx context.Context, err error) string { return explainToPage(ctx, c, err) },
 		}
-		defer other.Close()
-		config.Other = other.uiCluster(name)
-	}
-	return s.serveUI(ui.New(config))
+		if host, err := os.Hostname(); err == nil && d.socket != "" {
+			config.Address = host + ":" + d.socket
+		}
+		if local, err := chooseSocketDialer(c); err == nil && local.socket == d.socket && c.String("user") == "" { // doctor would ask for the password again
+			config.Examine = examiner(c)
+		}
+		if name := c.String("compare"); name != "" {
+			other, err := s.openContext(name)
+			if err != nil {
+				return err
+			}
+			defer other.Close()
+			config.Other = other.uiCluster(name)
+		}
+		return s.serveUI(ui.New(config))
+	})
 }
 
 // userName follows the member's precedence: a token or password overrides the connection.
@@ -100,11 +99,11 @@ func (s *session) userName(d dialer) string {
 }
 
 // explainToPage replaces a timeout by the reason of the outage, if there is one.
-func (s *session) explainToPage(ctx context.Context, err error) string {
-	if !isUnserved(err) {
-		return unservedError{}.message(err)
+func explainToPage(ctx context.Context, c *cli.Context, err error) string {
+	outage := ""
+	if isUnserved(err) {
+		outage, _ = findOutage(ctx, c)
 	}
-	outage, _ := attemptOf(s.c).findOutage(ctx, s.c)
 	if outage == "" {
 		return unservedError{}.message(err)
 	}
@@ -122,8 +121,6 @@ func (s *session) uiCluster(name string) ui.Cluster {
 		if err != nil {
 			return 0, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, s.c.Duration("command-timeout"))
-		defer cancel()
 		at, err := s.locate(ctx, point)
 		return at.Revision, err
 	}}

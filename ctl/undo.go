@@ -59,28 +59,15 @@ func runUndo(c *cli.Context) error {
 	if c.Int("max-txn-ops") < 1 {
 		return usageErrorf("invalid --max-txn-ops %d: use a positive number", c.Int("max-txn-ops"))
 	}
-	to, err := pointFromFlag(c, "to")
-	if err != nil {
-		return err
-	}
 	liftRequestLimit(c)
-	s, err := openSession(c, adminFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("command-timeout"))
-	at, err := s.locate(ctx, to)
-	cancel()
-	if err != nil {
-		return err
-	}
-	u := &undo.Undo{
-		Client: s.Client, Range: undo.Range{Key: key, End: end},
-		To: at.Revision, Timeout: c.Duration("command-timeout"),
-	}
-	s.noteDelete(c.Context, u)
-	return s.undo(c.Context, u, at)
+	return withMoment(c, "to", func(s *session, at moment) error {
+		u := &undo.Undo{
+			Client: s.Client, Range: undo.Range{Key: key, End: end},
+			To: at.Revision, Timeout: c.Duration("command-timeout"),
+		}
+		s.noteDelete(c.Context, u)
+		return s.undo(c.Context, u, at)
+	})
 }
 
 // noteDelete helps a user who has copied the revision or time of a delete from the history: at
@@ -150,7 +137,7 @@ func formatKeys(n int64) string { return english.Plural(int(n), "key", "") }
 func (s *session) compare(ctx context.Context, u *undo.Undo) (*undo.Difference, error) {
 	shown := startProgress(s.c, "Comparing", formatKeys)
 	defer shown.Close()
-	u.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	u.Progress = shown.add
 	difference, err := u.Compare(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("compare with revision %d: %w", u.To, err)
@@ -187,7 +174,7 @@ func (s *session) apply(ctx context.Context, u *undo.Undo, d *undo.Difference) (
 	shown := startProgress(s.c, "Putting back", formatKeys)
 	defer shown.Close()
 	shown.set(0, int64(len(d.Changes)))
-	u.Progress = func(keys int) { shown.done.Add(int64(keys)) }
+	u.Progress = shown.add
 	done, err := u.Apply(ctx, d, s.c.Int("max-txn-ops"), s.c.Bool("force"))
 	return done, explainConflict(err)
 }

@@ -103,22 +103,16 @@ no permissions while authentication is enabled.
 
 Example:
   cleatctl user delete alice`,
-		Action: userDelete,
+		Action: requestAction(keyFormats, chooseDialer, nameArgument, userDelete),
 	}
 }
 
-func userDelete(c *cli.Context) error {
-	name, err := nameArgument(c)
+func userDelete(ctx context.Context, s *session, name string) error {
+	reply, err := s.UserDelete(ctx, name)
 	if err != nil {
-		return err
+		return fmt.Errorf("delete user %s: %w", name, err)
 	}
-	return withSession(c, keyFormats, func(ctx context.Context, s *session) error {
-		reply, err := s.UserDelete(ctx, name)
-		if err != nil {
-			return fmt.Errorf("delete user %s: %w", name, err)
-		}
-		return s.out.printHeaderOnly((*pb.AuthUserDeleteResponse)(reply), "User %s deleted", name)
-	})
+	return s.out.printHeaderOnly((*pb.AuthUserDeleteResponse)(reply), "User %s deleted", name)
 }
 
 func userGetCommand() *cli.Command {

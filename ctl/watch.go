@@ -55,21 +55,18 @@ type watchRequest struct {
 
 func watch(c *cli.Context) error {
 	if c.Bool("interactive") {
-		return watchInteractively(c)
+		return withConnection(c, keyFormats, chooseDialer, watchInteractively)
 	}
 	w, err := readWatch(c)
 	if err != nil {
 		return err
 	}
-	s, err := openSession(c, keyFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	if err := s.printChanges(w); err != nil {
-		return err
-	}
-	return errors.New("the member closed the watch: run the command again with --rev at the next revision to miss no changes")
+	return withConnection(c, keyFormats, chooseDialer, func(_ context.Context, s *session) error {
+		if err := s.printChanges(w); err != nil {
+			return err
+		}
+		return errors.New("the member closed the watch: run the command again with --rev at the next revision to miss no changes")
+	})
 }
 
 // readWatch parses the arguments: the keys, which stand before the separator or
@@ -114,18 +111,12 @@ func addWatchEnvironment(args []string) ([]string, error) {
 }
 
 func watchOptions(c *cli.Context, args []string) []clientv3.OpOption {
-	options := []clientv3.OpOption{clientv3.WithRev(c.Int64("rev"))}
+	options := append(switchOptions(c), clientv3.WithRev(c.Int64("rev")))
 	if len(args) == 2 {
 		options = append(options, clientv3.WithRange(args[1]))
 	}
 	if c.Bool("prefix") {
 		options = append(options, clientv3.WithPrefix())
-	}
-	if c.Bool("prev-kv") {
-		options = append(options, clientv3.WithPrevKV())
-	}
-	if c.Bool("progress-notify") {
-		options = append(options, clientv3.WithProgressNotify())
 	}
 	return options
 }
@@ -216,15 +207,11 @@ func watchAnswer(r *clientv3.WatchResponse) printable {
 
 // watchInteractively starts a watch for each line that asks for one. All
 // share one connection, and the end of the input cancels them.
-func watchInteractively(c *cli.Context) error {
-	s, err := openSession(c, keyFormats, chooseDialer)
-	if err != nil {
-		return err
-	}
+func watchInteractively(_ context.Context, s *session) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	defer s.Close()
-	input := bufio.NewReader(&textInput{input: c.App.Reader})
+	defer s.Close() // cancels the watches
+	input := bufio.NewReader(&textInput{input: s.c.App.Reader})
 	for {
 		line, err := input.ReadString('\n')
 		if errors.Is(err, io.EOF) {
@@ -234,7 +221,7 @@ func watchInteractively(c *cli.Context) error {
 			return fmt.Errorf("read watch request line: %w", err)
 		}
 		if err := s.startWatch(line, &running); err != nil {
-			fmt.Fprintf(c.App.ErrWriter, "cleatctl: %v\n", err)
+			fmt.Fprintf(s.c.App.ErrWriter, "cleatctl: %v\n", err)
 		}
 	}
 }
