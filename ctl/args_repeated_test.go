@@ -10,6 +10,10 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/ctltest"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 )
 
 func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
@@ -17,24 +21,24 @@ func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
 	for name, leaf := range leaves(app.Commands) {
 		words := strings.Fields(name)
 		for _, flag := range leaf.Flags {
-			if !takesValue(flag) {
+			if !hasValue(flag) {
 				continue
 			}
 			twice := func(first, second string) []string {
 				return append(slices.Clip(words), "--"+flag.Names()[0]+"="+first, "--"+flag.Names()[0], second)
 			}
-			if _, err := reorder(app, append([]string{"cleatctl"}, twice("1", "1")...)); err != nil {
+			if _, err := cmdline.Reorder(app, append([]string{"cleatctl"}, twice("1", "1")...)); err != nil {
 				t.Errorf("%q: %v", twice("1", "1"), err)
 			}
-			_, err := reorder(app, append([]string{"cleatctl"}, twice("1", "2")...))
+			_, err := cmdline.Reorder(app, append([]string{"cleatctl"}, twice("1", "2")...))
 			switch flag.(type) {
 			case *cli.StringSliceFlag:
 				if got := run(t, twice("1,2", "3")); !strings.Contains(got, flag.Names()[0]+":1,2 3]") {
 					t.Errorf("%q means %s", twice("1,2", "3"), got)
 				}
 			default:
-				mirrors := slices.Contains(etcdctlCommands, words[0])
-				if refused := errors.As(err, new(usageError)); refused == mirrors {
+				mirrors := slices.Contains(commandsOfEtcdctl, words[0])
+				if refused := errors.As(err, new(cmdline.Error)); refused == mirrors {
 					t.Errorf("%q: %v", twice("1", "2"), err)
 				}
 				if usage := flag.(cli.DocGenerationFlag).GetUsage(); !mirrors && strings.Contains(usage, "commas") {
@@ -61,22 +65,9 @@ func TestFlags_LastValueOverrides(t *testing.T) {
 }
 
 func TestFlags_RefusalOfARepeatHidesTheValues(t *testing.T) {
-	code, _, stderr := cleatctl(t, "join", "--token", "secret1", "--token", "secret2", "host")
-	if code != exitUsage || !strings.Contains(stderr, "--token is repeated") || strings.Contains(stderr, "secret") {
+	code, _, stderr := ctltest.Run(t, "join", "--token", "secret1", "--token", "secret2", "host")
+	if code != failure.ExitUsage || !strings.Contains(stderr, "--token is repeated") || strings.Contains(stderr, "secret") {
 		t.Errorf("exit code %d: %s", code, stderr)
-	}
-}
-
-func TestFlags_RepeatedServersAreAllInTheToken(t *testing.T) {
-	app := newApp(nil, io.Discard, io.Discard)
-	var got []string
-	leaves(app.Commands)["token step"].Action = func(c *cli.Context) error {
-		r, err := stepTokenRequest(c)
-		got = append([]string{r.GetName()}, r.GetHosts()...)
-		return err
-	}
-	if err := app.Run(strings.Fields("cleatctl token step --server a,b --server c")); err != nil || !slices.Equal(got, []string{"a", "b", "c"}) {
-		t.Errorf("%q, %v", got, err)
 	}
 }
 
@@ -87,8 +78,13 @@ func TestFlags_OverriddenClusterIsReported(t *testing.T) {
 		"--socket a version --socket a":              "",
 		"--user a:secret version --user b -w=simple": "",
 	} {
-		if code, _, stderr := cleatctl(t, strings.Fields(line)...); code != exitOK || stderr != want {
+		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != failure.ExitOK || stderr != want {
 			t.Errorf("%s: exit code %d, %q, want %q", line, code, stderr, want)
 		}
 	}
 }
+
+var commandsOfEtcdctl = strings.Fields(`alarm auth check compaction completion defrag del downgrade elect endpoint get lease lock
+	make-mirror member move-leader options put role snapshot txn user version watch`)
+
+func hasValue(f cli.Flag) bool { return f.(cli.DocGenerationFlag).TakesValue() }

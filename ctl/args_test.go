@@ -11,9 +11,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/ctltest"
+	"github.com/cleatd/cleat/ctl/internal/failure"
 	"github.com/cleatd/cleat/internal/unraced"
 )
 
@@ -91,9 +95,11 @@ func value(random *rand.Rand, flag cli.Flag) string {
 		return fmt.Sprint(random.IntN(3) > 0)
 	case *cli.UintFlag:
 		return fmt.Sprint(random.IntN(100))
-	case *cli.Int64Flag, *cli.IntFlag, *secondsFlag:
+	case *cli.Int64Flag, *cli.IntFlag, *cmdline.SecondsFlag:
 		return fmt.Sprint(random.IntN(100) - 50)
-	case *durationFlag:
+	case interface {
+		Get(*cli.Context) time.Duration
+	}:
 		return fmt.Sprintf("%ds", random.IntN(60))
 	}
 	return []string{"x", "-y", "--prefix", "a=b", "get"}[random.IntN(5)]
@@ -112,7 +118,7 @@ func spell(random *rand.Rand, want typed) []string {
 	}
 	line := slices.Concat(chunks...)
 	if want.split {
-		line = append(append(line, separator), want.rest...)
+		line = append(append(line, cmdline.Separator), want.rest...)
 	}
 	return line
 }
@@ -154,7 +160,7 @@ func run(t *testing.T, line []string) string {
 			return nil
 		}
 	}
-	arranged, err := reorder(app, append([]string{"cleatctl"}, line...))
+	arranged, err := cmdline.Reorder(app, append([]string{"cleatctl"}, line...))
 	if err != nil {
 		t.Fatalf("cleatctl %q: %v", line, err)
 	}
@@ -174,7 +180,7 @@ func shown(c *cli.Context, name string) string {
 func describe(s typed) string {
 	args := s.args
 	if s.split && (s.command == "watch" || s.command == "exec") {
-		args = append(slices.Clip(args), separator)
+		args = append(slices.Clip(args), cmdline.Separator)
 	}
 	return fmt.Sprintf("%s %v %q", s.command, s.flags, append(slices.Clip(args), s.rest...))
 }
@@ -185,11 +191,11 @@ func FuzzReorder(f *testing.F) {
 	f.Add("-w\x00=\x00-=")
 	f.Fuzz(func(t *testing.T, joined string) {
 		app := newApp(nil, io.Discard, io.Discard)
-		once, err := reorder(app, append([]string{"cleatctl"}, strings.Split(joined, "\x00")...))
+		once, err := cmdline.Reorder(app, append([]string{"cleatctl"}, strings.Split(joined, "\x00")...))
 		if err != nil || slices.Contains(once, "watch") || slices.Contains(once, "exec") {
 			return // watch keeps its separator as an argument
 		}
-		twice, err := reorder(app, once)
+		twice, err := cmdline.Reorder(app, once)
 		if err != nil || !slices.Equal(once, twice) {
 			t.Fatalf("%q arranged again is %q, %v", once, twice, err)
 		}
@@ -204,13 +210,13 @@ func TestFlags_TakeAValueInAllCommandsOrNone(t *testing.T) {
 	check := func(where string, flags []cli.Flag) {
 		for _, flag := range flags {
 			for _, name := range flag.Names() {
-				if name == "prefix" && takesValue(flag) && (slices.Contains([]string{"make-mirror", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
+				if name == "prefix" && hasValue(flag) && (slices.Contains([]string{"make-mirror", "diff", "apply", "exec"}, where) || strings.HasPrefix(where, "check ")) {
 					continue // covered by the next test
 				}
-				if !takesValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
+				if !hasValue(flag) && (where == "ls" && name == "l" || where == "grep" && name == "i") {
 					continue // see TestFlags_LettersOfUnixToolsLeaveOthersAlone
 				}
-				kind := fmt.Sprintf("%s %v", flag.Names()[0], takesValue(flag))
+				kind := fmt.Sprintf("%s %v", flag.Names()[0], hasValue(flag))
 				if before, ok := kinds[name]; ok && before != kind {
 					t.Errorf("--%s of %s is %s, elsewhere %s", name, where, kind, before)
 				}
@@ -255,7 +261,7 @@ func TestFlags_LettersOfUnixToolsLeaveOthersAlone(t *testing.T) {
 }
 
 func TestFlags_VersionDoesNotReplaceACommand(t *testing.T) {
-	for line, want := range map[string]int{"grep -v a": exitUsage, "apply a -v": exitUsage, "put -v -- k v": exitUsage, "-v": exitOK, "version -v": exitOK, "get --version": exitOK} {
+	for line, want := range map[string]int{"grep -v a": failure.ExitUsage, "apply a -v": failure.ExitUsage, "put -v -- k v": failure.ExitUsage, "-v": failure.ExitOK, "version -v": failure.ExitOK, "get --version": failure.ExitOK} {
 		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != want {
 			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, want)
 		}
@@ -274,7 +280,7 @@ func TestCommandNames_CanBeShortened(t *testing.T) {
 		for name, leaf := range leaves(app.Commands) {
 			leaf.Action = func(*cli.Context) error { got = name; return nil }
 		}
-		arranged, err := reorder(app, append([]string{"cleatctl"}, strings.Split(line, " ")...))
+		arranged, err := cmdline.Reorder(app, append([]string{"cleatctl"}, strings.Split(line, " ")...))
 		if err != nil {
 			t.Fatalf("cleatctl %s: %v", line, err)
 		}
@@ -286,7 +292,7 @@ func TestCommandNames_CanBeShortened(t *testing.T) {
 
 func TestFlags_TypographicDashIsAnArgumentBehindTheSeparator(t *testing.T) {
 	for _, line := range []string{"put a — x", "put a —alice", "put a -- —prefix"} {
-		if _, err := reorder(newApp(nil, io.Discard, io.Discard), strings.Fields("cleatctl "+line)); err != nil {
+		if _, err := cmdline.Reorder(newApp(nil, io.Discard, io.Discard), strings.Fields("cleatctl "+line)); err != nil {
 			t.Errorf("%s: %v", line, err)
 		}
 	}
@@ -299,7 +305,7 @@ func TestEnumeratedValues_InAnyCase(t *testing.T) {
 		"cert list --profile Client", "cert revoke a --reason keyCompromise", "cert revoke a --reason Key-Compromise", "audit --act Issue",
 	} {
 		args := append(strings.Split(line, " "), "--socket", filepath.Join(t.TempDir(), "none"))
-		if code, _, stderr := cleatctl(t, args...); code != exitFailed || !strings.Contains(stderr, "does not exist") {
+		if code, _, stderr := ctltest.Run(t, args...); code != failure.ExitFailed || !strings.Contains(stderr, "does not exist") {
 			t.Errorf("%q: exit code %d, stderr %q", line, code, stderr)
 		}
 	}
@@ -390,41 +396,17 @@ func TestUsageErrors_ExitWithCode2(t *testing.T) {
 		t.Run(c.line, func(t *testing.T) {
 			var stdout, stderr bytes.Buffer
 			code := Main(append([]string{"cleatctl"}, strings.Fields(c.line)...), strings.NewReader(""), &stdout, &stderr)
-			if code != exitUsage || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) || !strings.HasPrefix(stderr.String(), "cleatctl: ") {
+			if code != failure.ExitUsage || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) || !strings.HasPrefix(stderr.String(), "cleatctl: ") {
 				t.Fatalf("exit code %d, stdout %q, stderr %q; want 2, none, and %q", code, &stdout, &stderr, c.want)
 			}
 		})
 	}
 }
 
-func TestSplitWords_AsAShellDoes(t *testing.T) {
-	for _, c := range []struct {
-		line string
-		want []string
-	}{
-		{`put key value`, []string{"put", "key", "value"}},
-		{`put  key	"a value" `, []string{"put", "key", "a value"}},
-		{`put 'a "key"' "a\tvalue\x00\"é"`, []string{"put", `a "key"`, "a\tvalue\x00\"é"}},
-		{`get "" --prefix`, []string{"get", "", "--prefix"}},
-		{`put a=b c"d"`, []string{"put", "a=b", `c"d"`}},
-		{``, nil},
-	} {
-		got, err := splitWords(c.line)
-		if err != nil || !slices.Equal(got, c.want) {
-			t.Errorf("%s: got %q, %v; want %q", c.line, got, err, c.want)
-		}
-	}
-	for _, line := range []string{`put k “a b”`, `put "a`, `put 'a`, `put "\q"`} {
-		if got, err := splitWords(line); err == nil {
-			t.Errorf("%s: got %q, want an error", line, got)
-		}
-	}
-}
-
 func TestFlags_VersionDoesNotPassForASuccess(t *testing.T) {
 	for _, line := range []string{"endpoint health -v", "defrag -v", "auth enable -v", "txn -v", "get k --version 3"} {
-		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != exitUsage {
-			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, exitUsage)
+		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != failure.ExitUsage {
+			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, failure.ExitUsage)
 		}
 	}
 }

@@ -7,11 +7,9 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
-)
 
-// completionRequest is the argument with which a shell's script asks the
-// library for completions.
-const completionRequest = "--generate-bash-completion"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+)
 
 const bashCompletion = `_cleatctl() {
   local current="${COMP_WORDS[COMP_CWORD]}"
@@ -65,7 +63,7 @@ func completion(c *cli.Context) error {
 		script, err = c.App.ToFishCompletion()
 		script = strings.ReplaceAll(script, "`", "") // the library leaves the quotes around the names of flags' values
 	default:
-		return usageErrorf("completion needs a shell: bash, zsh or fish")
+		return cmdline.Errorf("completion needs a shell: bash, zsh or fish")
 	}
 	if err != nil {
 		return err

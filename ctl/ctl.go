@@ -8,12 +8,18 @@
 // on what to try next. The exit code is 0 for success, 1 for a failure and 2 for an
 // invalid command line, which is detected before any request is sent.
 //
-// Each command has a file with its flags. They share args.go, which puts a command
-// line in the library's order, flags.go with the global flags, dialer.go, which connects
-// to a member, reconnect.go for commands that outlast a connection, printer.go with the
-// output formats, errors.go with the hints, and outage.go, which says why a request was
-// not served. Requests use etcd's client, or package admin for what etcd's API does not
-// have. The packages below ctl hold the logic of the commands of their names.
+// This package only assembles the application. Each group of "cleatctl --help" is a
+// package in internal/command, and no group imports another. They share these packages
+// in internal, each of which imports only those above it:
+//
+//	cmdline   global flags, the order of arguments, usage errors
+//	terminal  notes, prompts and progress
+//	output    results in each format, and output files
+//	failure   error messages with hints, and exit codes
+//	connect   the choice of a member, the connection, and why it fails
+//	timeline  revisions that are named by a time or a backup
+//
+// The other packages below ctl hold the logic of the commands of their names.
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.
@@ -26,6 +32,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
 	"github.com/cleatd/cleat/internal/buildinfo"
 )
 
@@ -38,13 +48,13 @@ var (
 // Main runs one command line, args[0] being the program's name, and returns
 // the process's exit code.
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	applyTZ()
+	timeline.ApplyTZ()
 	app := newApp(stdin, stdout, stderr)
-	line, err := reorder(app, args)
+	line, err := cmdline.Reorder(app, args)
 	if err == nil {
 		err = app.Run(line)
 	}
-	return printError(stderr, err)
+	return failure.Print(stderr, err)
 }
 
 // App describes the command line, for the manual.
@@ -58,17 +68,17 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Reader:               stdin,
 		Writer:               stdout,
 		ErrWriter:            stderr,
-		Flags:                globalFlags(),
-		Before:               applyEnvironment,
+		Flags:                cmdline.GlobalFlags(),
+		Before:               cmdline.ApplyEnvironment,
 		HideHelpCommand:      true,
 		EnableBashCompletion: true,
-		ExitErrHandler:       func(*cli.Context, error) {}, // printError decides the exit code
-		OnUsageError:         explainUsageError,
+		ExitErrHandler:       func(*cli.Context, error) {}, // failure.Print decides the exit code
+		OnUsageError:         cmdline.ExplainUsageError,
 		Action:               unknownCommand,
 	}
-	app.DisableSliceFlagSeparator = true // keys may contain commas; see commaList
+	app.DisableSliceFlagSeparator = true // keys may contain commas; see cmdline.CommaList
 	addCommands(app, commandGroups())
-	finishFlags(app.Flags)
+	cmdline.FinishFlags(app.Flags)
 	for _, command := range app.Commands {
 		finish(command)
 	}
@@ -80,29 +90,16 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 func finish(command *cli.Command) {
 	command.HideHelpCommand = true
 	command.CustomHelpTemplate = commandHelp
-	finishFlags(command.Flags)
-	command.OnUsageError = explainUsageError
+	cmdline.FinishFlags(command.Flags)
+	command.OnUsageError = cmdline.ExplainUsageError
 	if len(command.Subcommands) > 0 {
 		command.Action = unknownCommand
 		command.CustomHelpTemplate = groupHelp
 	} else if command.Action != nil {
-		command.Action = explainingOutages(command.Action)
+		command.Action = connect.ExplainingOutages(command.Action)
 	}
 	for _, sub := range command.Subcommands {
 		finish(sub)
-	}
-}
-
-// finishFlags removes "(default: false)" from switches, and makes durations accept days
-// and weeks.
-func finishFlags(flags []cli.Flag) {
-	for i, f := range flags {
-		switch f := f.(type) {
-		case *cli.BoolFlag:
-			f.DisableDefaultText = true
-		case *cli.DurationFlag:
-			flags[i] = &durationFlag{*f}
-		}
 	}
 }
 
@@ -110,23 +107,7 @@ func finishFlags(flags []cli.Flag) {
 // subcommand.
 func unknownCommand(c *cli.Context) error {
 	if word := c.Args().First(); word != "" {
-		return usageErrorf("unknown command %q: see %s --help", word, c.Command.HelpName)
+		return cmdline.Errorf("unknown command %q: see %s --help", word, c.Command.HelpName)
 	}
 	return cli.ShowSubcommandHelp(c)
-}
-
-func noArguments(c *cli.Context) error {
-	if c.NArg() != 0 {
-		return usageErrorf("%s takes no argument", commandPath(c))
-	}
-	return nil
-}
-
-func withoutArguments(action cli.ActionFunc) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		if err := noArguments(c); err != nil {
-			return err
-		}
-		return action(c)
-	}
 }

@@ -5,6 +5,7 @@ package ctl
 import (
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/ctltest"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/internal/unraced"
 )
 
@@ -41,8 +47,8 @@ func TestEnvironment_CLEATCTLOverridesETCDCTL(t *testing.T) {
 
 func TestEnvironment_InvalidVariableIsNamed(t *testing.T) {
 	t.Setenv("ETCDCTL_DIAL_TIMEOUT", "soon")
-	code, _, stderr := cleatctl(t, "get", "a")
-	if code != exitUsage || !strings.Contains(stderr, `invalid value ETCDCTL_DIAL_TIMEOUT="soon" for --dial-timeout`) {
+	code, _, stderr := ctltest.Run(t, "get", "a")
+	if code != failure.ExitUsage || !strings.Contains(stderr, `invalid value ETCDCTL_DIAL_TIMEOUT="soon" for --dial-timeout`) {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
 }
@@ -59,7 +65,7 @@ func TestSwitches_AcceptTheUsualWords(t *testing.T) {
 			got = fmt.Sprint(c.Bool("keys-only"), c.Bool("hex"), c.Bool("debug"), c.Bool("insecure-transport"))
 			return nil
 		}
-		line, err := reorder(app, []string{"cleatctl", "--hex=" + word, "get", "a", "--keys-only=" + word})
+		line, err := cmdline.Reorder(app, []string{"cleatctl", "--hex=" + word, "get", "a", "--keys-only=" + word})
 		if err == nil {
 			err = app.Run(line)
 		}
@@ -67,7 +73,7 @@ func TestSwitches_AcceptTheUsualWords(t *testing.T) {
 			t.Errorf("%s: %s, %v", word, got, err)
 		}
 	}
-	if code, _, stderr := cleatctl(t, "get", "a", "--hex=maybe"); code != exitUsage || !strings.Contains(stderr, `--hex "maybe" is not true or false`) {
+	if code, _, stderr := ctltest.Run(t, "get", "a", "--hex=maybe"); code != failure.ExitUsage || !strings.Contains(stderr, `--hex "maybe" is not true or false`) {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
@@ -76,7 +82,7 @@ func TestEndpoints_AreSeparatedByCommasOrBlanks(t *testing.T) {
 	for _, text := range []string{"a:1,b:2", "a:1 b:2", " a:1, b:2,", "a:1\r\nb:2\r\n", "a:1,\tb:2 ,", "“a:1”,“b:2”"} {
 		app := newApp(nil, io.Discard, io.Discard)
 		var got []string
-		leaves(app.Commands)["get"].Action = func(c *cli.Context) (err error) { got, err = endpointsFromFlags(c); return err }
+		leaves(app.Commands)["get"].Action = func(c *cli.Context) (err error) { got, err = connect.URLsFromFlags(c); return err }
 		if err := app.Run([]string{"cleatctl", "--endpoints=" + text, "get"}); err != nil || !slices.Equal(got, []string{"a:1", "b:2"}) {
 			t.Errorf("%q: %q, %v", text, got, err)
 		}
@@ -92,7 +98,7 @@ func TestSecondsFlags_AcceptDurations(t *testing.T) {
 			t.Errorf("%s: %d, %v", text, got, err)
 		}
 	}
-	if code, _, stderr := cleatctl(t, "lock", "x", "--ttl=1500ms"); code != exitUsage || !strings.Contains(stderr, "a number of seconds, or a duration such as 5m") {
+	if code, _, stderr := ctltest.Run(t, "lock", "x", "--ttl=1500ms"); code != failure.ExitUsage || !strings.Contains(stderr, "a number of seconds, or a duration such as 5m") {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
@@ -107,13 +113,50 @@ func TestDurationFlags_AcceptDaysAndWeeks(t *testing.T) {
 			}
 			var given time.Duration
 			command.Action = func(c *cli.Context) error { given = c.Duration(f.Names()[0]); return nil }
-			line, err := reorder(app, append(append([]string{"cleatctl"}, strings.Fields(name)...), "--"+f.Names()[0], "2w"))
+			line, err := cmdline.Reorder(app, append(append([]string{"cleatctl"}, strings.Fields(name)...), "--"+f.Names()[0], "2w"))
 			if err == nil {
 				err = app.Run(line)
 			}
 			if err != nil || given != 14*24*time.Hour {
 				t.Errorf("cleatctl %s --%s 2w: read %v, %v", name, f.Names()[0], given, err)
 			}
+		}
+	}
+}
+
+func TestTokenFile_InUTF16(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "token")
+	ctltest.WriteFile(t, path, "\xff\xfea\x00b\x00\r\x00\n\x00", 0o600)
+	app, token := newApp(nil, io.Discard, io.Discard), ""
+	for _, command := range app.Commands {
+		command.Action = func(c *cli.Context) (err error) {
+			token, err = terminal.TokenFromFlags(c, "cleatctl invite")
+			return err
+		}
+	}
+	if err := app.Run([]string{"cleatctl", "join", "--token-file", path, "host"}); err != nil || token != "ab" {
+		t.Errorf("read %q, %v", token, err)
+	}
+}
+
+func TestNewName_RefusesQuotesAroundIt(t *testing.T) {
+	for name, character := range map[string]string{
+		"“bob”": "'“' (U+201C)", "„bob“": "'„' (U+201E)", "‘bob’": "'‘' (U+2018)", "«bob»": "'«' (U+00AB)", "bob”": "'”' (U+201D)",
+		"'bob'": `'\'' (U+0027)`, "`bob`": "'`' (U+0060)", "bob\u200b": `'\u200b' (U+200B)`, "\ufeffbob": `'\ufeff' (U+FEFF)`, "bob\r": `'\r' (U+000D)`,
+	} {
+		for _, line := range [][]string{
+			{"cert", "issue", name}, {"user", "add", name}, {"user", "add", name + ":secret"}, {"role", "add", name}, {"token", "create", "--client", name},
+			{"token", "step", "--client", name},
+		} {
+			code, _, stderr := ctltest.Run(t, append(line, "--socket", "/none")...)
+			if code != failure.ExitUsage || !strings.Contains(stderr, character) || !strings.Contains(stderr, "write bob") {
+				t.Errorf("%q: exit code %d, %s", line, code, stderr)
+			}
+		}
+	}
+	for _, name := range []string{"bob", "Зоя", "josé", "王", "O'Brien", "O’Brien", "a-b", "''", "x"} {
+		if err := cmdline.CheckNewName(name); err != nil {
+			t.Error(err)
 		}
 	}
 }

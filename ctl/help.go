@@ -9,6 +9,15 @@ import (
 
 	"github.com/urfave/cli/v2"
 	"go.etcd.io/etcd/api/v3/version"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/command/access"
+	"github.com/cleatd/cleat/ctl/internal/command/files"
+	"github.com/cleatd/cleat/ctl/internal/command/keys"
+	"github.com/cleatd/cleat/ctl/internal/command/login"
+	"github.com/cleatd/cleat/ctl/internal/command/maintenance"
+	"github.com/cleatd/cleat/ctl/internal/command/members"
+	"github.com/cleatd/cleat/ctl/internal/output"
 )
 
 type group struct {
@@ -18,26 +27,12 @@ type group struct {
 
 func commandGroups() []group {
 	return []group{
-		{"Key-value commands", []*cli.Command{
-			putCommand(), getCommand(), delCommand(), txnCommand(), watchCommand(), historyCommand(), undoCommand(), leaseCommand(), lockCommand(), electCommand(),
-			lsCommand(), duCommand(), grepCommand(), locksCommand(), watchersCommand(),
-		}},
-		{"File and service commands", []*cli.Command{
-			exportCommand(), diffCommand(), applyCommand(), editCommand(), execCommand(), renderCommand(), registerCommand(),
-		}},
-		{"Cluster commands", []*cli.Command{
-			statusCommand(), topCommand(), uiCommand(), doctorCommand(), endpointCommand(), memberCommand(), inviteCommand(), joinCommand(),
-			moveLeaderCommand(), recoverCommand(), keptCommand(),
-		}},
-		{"Maintenance commands", []*cli.Command{
-			snapshotCommand(), backupCommand(), compactionCommand(), alarmCommand(), followCommand(), makeMirrorCommand(), checkCommand(), defragCommand(), downgradeCommand(),
-		}},
-		{"Access control commands", []*cli.Command{
-			authCommand(), userCommand(), roleCommand(), tokenCommand(), certCommand(), caCommand(), auditCommand(),
-		}},
-		{"Login commands", []*cli.Command{
-			loginCommand(), logoutCommand(), contextCommand(), renewCommand(), agentCommand(),
-		}},
+		{"Key-value commands", keys.Commands()},
+		{"File and service commands", files.Commands()},
+		{"Cluster commands", members.Commands()},
+		{"Maintenance commands", maintenance.Commands()},
+		{"Access control commands", access.Commands()},
+		{"Login commands", login.Commands()},
 		{"Other commands", []*cli.Command{
 			optionsCommand(), completionCommand(), versionCommand(),
 		}},
@@ -111,7 +106,7 @@ func optionsCommand() *cli.Command {
 		Usage: "List the flags that every command accepts",
 		Description: `Example:
   cleatctl options`,
-		Action: withoutArguments(func(c *cli.Context) error {
+		Action: cmdline.WithoutArguments(func(c *cli.Context) error {
 			cli.HelpPrinterCustom(c.App.Writer, optionsHelp, c.App, map[string]any{"line": flagLine})
 			return nil
 		}),
@@ -133,31 +128,20 @@ func flagLine(f cli.Flag) string {
 	return names + "\t" + strings.ToUpper(usage[:1]) + usage[1:]
 }
 
-// commandPath is the command as it is typed, without the program's name.
-func commandPath(c *cli.Context) string {
-	return strings.TrimPrefix(c.Command.HelpName, c.App.Name+" ")
-}
-
 func versionCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "version",
 		Usage: "Print the version of cleatctl",
 		Description: `Example:
   cleatctl version`,
-		Action: printingAction(anyFormat, func(_ *cli.Context, out *printer) error {
+		Action: output.Action(output.AnyFormat, func(_ *cli.Context, out *output.Printer) error {
 			this := struct {
 				Cleatctl string `json:"cleatctl"`
 				API      string `json:"api"`
 				Commit   string `json:"commit"`
 				Go       string `json:"go"`
 			}{Version, version.APIVersion, Commit, runtime.Version()}
-			return out.printLine(this, "cleatctl version: %s\nAPI version: %s\nCommit: %s\nGo version: %s", this.Cleatctl, this.API, this.Commit, this.Go)
+			return out.PrintLine(this, "cleatctl version: %s\nAPI version: %s\nCommit: %s\nGo version: %s", this.Cleatctl, this.API, this.Commit, this.Go)
 		}),
 	}
-}
-
-// programVersion returns cleatctl's version without the details of its build.
-func programVersion(c *cli.Context) string {
-	version, _, _ := strings.Cut(c.App.Version, " (commit ")
-	return version
 }

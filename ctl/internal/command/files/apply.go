@@ -1,0 +1,346 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package files
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/internal/keyfile"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
+)
+
+func applyCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "apply",
+		Usage:     "Write the keys of a file that differ from the store",
+		ArgsUsage: "FILE",
+		Description: `Shows the difference, and writes it in one transaction if it fits. FILE is an export,
+or - for standard input. With --prefix it may also be nested YAML or JSON, or a .env file.
+
+Changes that others made after the export are merged. The command refuses to overwrite
+them, and to apply another cluster's export.
+
+Examples:
+  cleatctl apply app.yaml --prune --dry-run
+  cleatctl apply .env --prefix /app/
+  cleatctl apply staging.yaml --context prod --force`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prune", Usage: "Delete the keys that the file does not have, except those on leases"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference and check for conflicts"},
+			&cli.StringFlag{Name: "prefix", Usage: "Write below `PREFIX` instead of the file's own"},
+			cmdline.RawPrefixFlag(),
+			nestedFlag(),
+			&cli.StringFlag{Name: "since", Usage: "Protect the changes after `TIME` or a revision, instead of after the export"},
+			&cli.BoolFlag{Name: "force", Usage: "Ignore the cluster and revision of the export"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most keys, or with an empty prefix"},
+			&cli.BoolFlag{Name: "keys-only", Usage: "Print keys without their values"},
+			&cli.IntFlag{Name: "max-txn-ops", Value: guarded.DefaultMaxOps, Usage: "Change at most `N` keys in one transaction"},
+		},
+		Action: runApply,
+	}
+}
+
+func nestedFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "nested", Usage: "Read nested YAML or JSON even if it has the fields of an export"}
+}
+
+func runApply(c *cli.Context) error {
+	switch {
+	case c.NArg() != 1:
+		return cmdline.Errorf("apply needs one FILE or directory, or - for standard input")
+	case c.Int("max-txn-ops") < 1:
+		return cmdline.Errorf("invalid --max-txn-ops %d: use a positive number", c.Int("max-txn-ops"))
+	case c.Bool("force") && c.IsSet("since"):
+		return cmdline.Errorf("--force and --since cannot be combined")
+	}
+	f, err := readKeyFile(c)
+	if err != nil {
+		return err
+	}
+	connect.LiftRequestLimit(c)
+	return timeline.WithMoment(c, "since", func(s *connect.Session, since timeline.Moment) error {
+		if c.Bool("force") {
+			f.Revision = 0
+		}
+		return applyFile(s, f, cmp.Or(since.Revision, f.Revision))
+	})
+}
+
+// readKeyFile reads the command's argument.
+func readKeyFile(c *cli.Context) (*keyfile.File, error) {
+	path, prefix := c.Args().First(), c.String("prefix")
+	if c.IsSet("prefix") && prefix == "" {
+		return nil, cmdline.EmptyFlagError("prefix")
+	}
+	f, err := parseKeyFile(c, path)
+	switch {
+	case errors.Is(err, os.ErrNotExist) && cmdline.CommandPath(c) == "diff":
+		return nil, fmt.Errorf("%w: if it is a prefix, add --at TIME or --with CONTEXT", err)
+	case err != nil:
+		return nil, err
+	case prefix == "" && !f.HasPrefix:
+		return nil, cmdline.Errorf("%s does not name its prefix: use --prefix PREFIX", path)
+	case f.HasPrefix && prefix != "" && prefix != f.Prefix:
+		f.Revision = 0 // it says nothing about the other prefix
+	}
+	return f, nil
+}
+
+func parseKeyFile(c *cli.Context, path string) (*keyfile.File, error) {
+	if path == "-" {
+		return keyfile.Read("standard input", c.App.Reader, c.Bool("nested"))
+	}
+	if namesDirectory(path) {
+		f, skipped, err := keyfile.ReadTree(path)
+		if len(skipped) > 0 {
+			terminal.Note(c, "ignored hidden and backup files: %s", guarded.Quote(skipped))
+		}
+		return f, err
+	}
+	if strings.EqualFold(filepath.Base(path), keyfile.Index) {
+		return nil, cmdline.Errorf("%s is only a part of a tree: use the directory %q", path, filepath.Dir(path))
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return keyfile.Read(path, file, c.Bool("nested"))
+}
+
+func planFile(s *connect.Session, f *keyfile.File, prune bool) (*plan.Snapshot, *plan.Plan, error) {
+	now, err := readPrefix(s, cmp.Or(s.CLI.String("prefix"), f.Prefix), 0, plan.Limit{})
+	if err == nil && f.IsEnv {
+		err = f.MatchVariables(now.File(true))
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	p, err := now.Plan(f, prune)
+	if err == nil && prune && p.Leased > 0 {
+		terminal.Note(s.CLI, "ignored %s on leases that the file does not have", terminal.FormatKeys(int64(p.Leased)))
+	}
+	return now, p, err
+}
+
+func applyFile(s *connect.Session, f *keyfile.File, since int64) error {
+	now, p, err := planFile(s, f, s.CLI.Bool("prune"))
+	if err != nil {
+		return err
+	}
+	refusal := merge(s, f, since, now, p)
+	if err := showPlan(s, p); err != nil {
+		return err
+	}
+	if p.Kept > 0 {
+		terminal.Note(s.CLI, "the store has %s that the file does not, which --prune would delete", terminal.FormatKeys(int64(p.Kept)))
+	}
+	if refusal != nil {
+		return refusal
+	}
+	if len(p.Theirs) > 0 {
+		terminal.Note(s.CLI, "kept what changed in %s after revision %d, because the file did not change it: export again before further edits, or use --force to revert it", guarded.Quote(p.Theirs), since)
+	}
+	done, err := writePlan(s, now, p)
+	if errors.As(err, new(*guarded.ConflictError)) {
+		return fmt.Errorf("%w: run the command with --dry-run to see the new difference", err)
+	}
+	if err != nil && done.Keys+done.Unknown > 0 {
+		return fmt.Errorf("%w; it is safe to repeat the command, which writes only what still differs", err)
+	}
+	if err == nil && f.Revision != 0 && done.Keys > 0 && len(p.Theirs) == 0 {
+		noteNextApply(s, f, now, done.Revisions)
+	}
+	return err
+}
+
+// merge removes from the plan the keys that only others have changed after a
+// revision. It refuses a plan that overwrites what the file's author has not seen.
+func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Snapshot, p *plan.Plan) (err error) {
+	refuse := func(format string, args ...any) error {
+		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
+	}
+	var counts changeCounts
+	counts.add(p.Changes...)
+	m := plan.Merge{Ours: p.Changes}
+	switch {
+	case len(p.Changes) == 0 || s.CLI.Bool("force"):
+		return nil
+	case f.Cluster != 0 && f.Cluster != now.Cluster:
+		return fmt.Errorf("nothing was written: the file is from cluster %x, and this is cluster %x: check the context, or use --force", f.Cluster, now.Cluster)
+	case f.Foreign && counts.Deleted > 0 && counts.Deleted == len(now.Records)-p.Leased: // such as an error page that a download has saved
+		return errors.New("nothing was written: the file has none of the stored keys, so --prune would delete all: check the file and the prefix, or use --force")
+	case since > now.Revision:
+		return refuse("the cluster has not reached revision %d, so it may have been restored", since)
+	case since != 0 && since != now.Revision:
+		m, err = p.Merge(s.CLI.Context, prefixAt(s, now.Prefix, since))
+	}
+	var reasons []string
+	if len(m.Conflicts) > 0 {
+		reasons = append(reasons, fmt.Sprintf("another client or an earlier apply changed %s after revision %d", guarded.Quote(m.Conflicts), since))
+	}
+	if len(m.Conflicts) > 0 && len(m.Theirs) > 0 { // with a later --since, the whole difference is the file's
+		reasons = append(reasons, "overwriting would also revert "+guarded.Quote(m.Theirs))
+	}
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		reasons = append(reasons, fmt.Sprintf("revision %d was compacted, so it is unknown whether keys shown as added were deleted since", since))
+	} else if err != nil {
+		return err
+	}
+	if len(reasons) > 0 {
+		return fmt.Errorf("nothing was written: %s: first copy the values and deletions that you want to keep into the file, then use --since %d or --force", strings.Join(reasons, ", and "), now.Revision)
+	}
+	if len(m.Ours) == 0 && !isEdited(s, f, now.Prefix, since) { // probably a restore
+		return refuse("the file has no edits, and would only revert what changed after revision %d", since)
+	}
+	// An apply without --prune does not show the keys that others added, so --since must
+	// not permit deleting them.
+	var unseen []string
+	for _, change := range m.Ours {
+		if change.Kind == plan.Deleted && f.Revision != 0 && change.Seen > f.Revision {
+			unseen = append(unseen, change.Key)
+		}
+	}
+	if len(unseen) > 0 {
+		return fmt.Errorf("nothing was written: --prune would delete %s, written after the export: omit --prune, or export again", guarded.Quote(unseen))
+	}
+	p.Changes, p.Theirs = m.Ours, m.Theirs
+	return nil
+}
+
+// isEdited reports whether the file is known to differ from the prefix at a revision.
+func isEdited(s *connect.Session, f *keyfile.File, prefix string, revision int64) bool {
+	base, err := readPrefix(s, prefix, revision, plan.Limit{})
+	if err != nil {
+		return false
+	}
+	p, err := base.Plan(f, s.CLI.Bool("prune"))
+	return err == nil && len(p.Changes) > 0
+}
+
+// noteNextApply names the revision that the file now matches, unless that would hide what
+// others wrote after the export.
+func noteNextApply(s *connect.Session, f *keyfile.File, now *plan.Snapshot, written []int64) {
+	last := written[len(written)-1]
+	if last != now.Revision+int64(len(written)) {
+		after, err := readPrefix(s, now.Prefix, last, plan.Limit{})
+		if err != nil {
+			return // the keys are written, and only the advice is missing
+		}
+		if p, err := after.Plan(f, s.CLI.Bool("prune")); err != nil || len(p.Changes) > 0 {
+			return
+		}
+		now = after
+	}
+	if unseen := now.Unseen(f); len(unseen) > 0 {
+		terminal.Note(s.CLI, "the file does not have %s, written after the export: export again before further edits", guarded.Quote(unseen))
+		return
+	}
+	terminal.Note(s.CLI, "to apply further edits of this file, use --since %d", last)
+}
+
+// showPlan prints nothing in JSON, where the only object is the result.
+func showPlan(s *connect.Session, p *plan.Plan) (err error) {
+	if s.Out.Format != output.JSONFormat {
+		err = printDifferences(s, p.Changes)
+	}
+	return err
+}
+
+// applyReport is the JSON form of what apply and edit do.
+type applyReport struct {
+	changeCounts
+	Changes   []keyDifference `json:"changes"`
+	Kept      [][]byte        `json:"kept,omitempty"`      // keys that a merge left as others changed them
+	From      int64           `json:"from"`                // the revision that was compared
+	Revisions []int64         `json:"revisions,omitempty"` // of the transactions; empty if nothing was written
+}
+
+// writePlan makes the changes, unless --dry-run is set, and prints the result.
+func writePlan(s *connect.Session, from *plan.Snapshot, p *plan.Plan) (done guarded.Result, err error) {
+	report := applyReport{From: from.Revision}
+	report.add(p.Changes...)
+	writer, writes := guarded.Writer{Client: s.Client, Timeout: s.CLI.Duration("command-timeout"), MaxOps: s.CLI.Int("max-txn-ops")}, p.Writes()
+	if writer.NoSplit = writer.Atomic(writes); !writer.NoSplit {
+		terminal.Note(s.CLI, "this change is not atomic: %d keys do not fit into one transaction", len(writes))
+	}
+	if !s.CLI.Bool("dry-run") {
+		if err := confirmPrune(s, from.Prefix, report.Deleted, len(from.Records)-p.Leased); err != nil {
+			return done, err
+		}
+		if done, err = sendWrites(s, writer, writes); err != nil {
+			return done, err
+		}
+	}
+	switch n := len(done.Revisions); {
+	case s.Out.Format == output.JSONFormat:
+		report.Revisions = done.Revisions
+		for _, key := range p.Theirs {
+			report.Kept = append(report.Kept, []byte(key))
+		}
+		report.Changes = output.Map(p.Changes, func(change plan.Change) keyDifference { return differenceOf(s, change) })
+		err = s.Out.Print(output.Result{JSON: report})
+	case n > 0:
+		err = s.Out.Printf("Wrote %s in %s, at revision %d", terminal.FormatKeys(int64(done.Keys)), english.Plural(n, "transaction", ""), done.Revisions[n-1])
+	}
+	return done, err
+}
+
+// confirmPrune asks if the deletes suggest a wrong prefix or an incomplete file.
+func confirmPrune(s *connect.Session, prefix string, deleted, all int) error {
+	if deleted == 0 || s.CLI.Bool("yes") || prefix != "" && 2*deleted <= all {
+		return nil
+	}
+	what := fmt.Sprintf("%d of %s below %q", deleted, terminal.FormatKeys(int64(all)), prefix)
+	if !terminal.IsTerminal(s.CLI.App.Reader) {
+		return fmt.Errorf("nothing was written: this deletes %s: confirm it with --yes", what)
+	}
+	return terminal.Confirm(s.CLI, "Delete "+what)
+}
+
+// sendWrites says in its error what was written, also after an interrupt.
+func sendWrites(s *connect.Session, writer guarded.Writer, writes []guarded.Write) (guarded.Result, error) {
+	ctx, stop := connect.Interruptible(s.CLI)
+	defer stop()
+	shown := terminal.StartProgress(s.CLI, "Writing", terminal.FormatKeys)
+	defer shown.Close()
+	shown.Set(0, int64(len(writes)))
+	writer.Progress = shown.Add
+	done, err := writer.Apply(ctx, writes)
+	if errors.Is(err, guarded.ErrTooLarge) {
+		return done, fmt.Errorf("nothing was written: %w: raise the members' limits, or use apply --max-txn-ops %d, which is not atomic", err, len(writes)/2)
+	}
+	if conflict, ok := errors.AsType[*guarded.ConflictError](err); ok {
+		return done, fmt.Errorf("%s: %w", describeWritten(done, writes), conflict)
+	}
+	if err != nil {
+		err = fmt.Errorf("%s: %w", describeWritten(done, writes), connect.Interrupted(ctx, fmt.Errorf("write %w", err)))
+	}
+	return done, err
+}
+
+func describeWritten(done guarded.Result, writes []guarded.Write) string {
+	var parts []string
+	if done.Keys > 0 {
+		parts = append(parts, fmt.Sprintf("wrote %d of %d keys (puts before deletes, up to %q)", done.Keys, len(writes), writes[done.Keys-1].Key))
+	}
+	if done.Unknown > 0 {
+		parts = append(parts, fmt.Sprintf("the outcome of a transaction with %s is unknown", terminal.FormatKeys(int64(done.Unknown))))
+	}
+	return cmp.Or(strings.Join(parts, ", and "), "nothing was written")
+}

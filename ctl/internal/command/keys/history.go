@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keys
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
+)
+
+func historyCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "history",
+		Usage:     "Show who changed keys, and when",
+		ArgsUsage: "KEY [RANGE_END]",
+		Description: `Prints a line for each change, newest first: revision, time, user, what happened, the
+size of the value, and the key. The history goes back as far as the cluster keeps
+revisions, by default one day.
+
+Examples:
+  cleatctl history foo --values
+  cleatctl history --prefix /app/ --limit 20
+  cleatctl history --prefix /app/ --since '2 hours ago'`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prefix", Usage: "Show all keys that begin with KEY"},
+			&cli.BoolFlag{Name: "values", Usage: "Print the values too"},
+			&cli.Int64Flag{Name: "limit", DefaultText: "no limit", Usage: "Print at most `N` changes"},
+			&cli.StringFlag{Name: "since", Usage: "Only changes since `TIME` or a revision, such as '2 hours ago', 14:00 or 245"},
+		},
+		Action: history,
+	}
+}
+
+func history(c *cli.Context) error {
+	key, end, err := keyRange(c)
+	if err != nil {
+		return err
+	}
+	if c.Int64("limit") < 0 {
+		return cmdline.Errorf("invalid --limit %d: use a positive number", c.Int64("limit"))
+	}
+	since, err := timeline.PointFromFlag(c, "since")
+	if err != nil {
+		return err
+	}
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+		r := &admin.ChangesRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: c.Int64("limit"), Values: c.Bool("values")}
+		if r.Since, err = firstSince(ctx, s, since); err != nil {
+			return err
+		}
+		shown, oldest, err := printHistory(ctx, s, r)
+		if err != nil {
+			return fmt.Errorf("read the history: %w", err)
+		}
+		if shown == 0 && end == "" && isPrefix(ctx, s, key) {
+			terminal.Note(c, "%s has no changes, but other keys begin with it: add --prefix", output.QuoteField(key))
+		}
+		if r.Limit > 0 && shown == r.Limit || r.Since > oldest.Revision {
+			return nil
+		}
+		terminal.Note(c, "the history begins at %v%s", oldest, lastChangeBefore(ctx, s, key, end, shown))
+		return nil
+	})
+}
+
+// firstSince returns the first revision after a time or a backup, or the given one. It
+// returns 0 for a nil point.
+func firstSince(ctx context.Context, s *connect.Session, p *timeline.Point) (int64, error) {
+	if p == nil {
+		return 0, nil
+	}
+	if p.Time.IsZero() {
+		return p.Revision, nil
+	}
+	at, err := timeline.Locate(ctx, s, p)
+	return at.Revision + 1, err
+}
+
+// isPrefix reports whether longer keys that begin with key exist, or have a history.
+func isPrefix(ctx context.Context, s *connect.Session, key string) bool {
+	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
+	defer cancel()
+	from, end := key+"\x00", clientv3.GetPrefixRangeEnd(key)
+	if reply, err := s.Get(ctx, from, clientv3.WithRange(end), clientv3.WithKeysOnly(), clientv3.WithLimit(1)); err != nil || len(reply.Kvs) > 0 {
+		return err == nil
+	}
+	stream, err := admin.NewHistoryClient(s.ActiveConnection()).Changes(ctx, &admin.ChangesRequest{Key: []byte(from), RangeEnd: []byte(end), Limit: 1})
+	for err == nil {
+		var reply *admin.ChangesResponse
+		if reply, err = stream.Recv(); len(reply.GetChanges()) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// lastChangeBefore explains why an existing key has no history.
+func lastChangeBefore(ctx context.Context, s *connect.Session, key, end string, shown int64) string {
+	if shown > 0 || end != "" {
+		return ""
+	}
+	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
+	defer cancel()
+	reply, err := s.Get(ctx, key, clientv3.WithKeysOnly())
+	if err != nil || len(reply.Kvs) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; %s was last changed before, at revision %d", output.QuoteField(key), reply.Kvs[0].GetModRevision())
+}
+
+// printHistory prints the changes as they arrive. It returns their number and the
+// oldest revision that the cluster keeps.
+func printHistory(ctx context.Context, s *connect.Session, r *admin.ChangesRequest) (shown int64, oldest timeline.Moment, err error) {
+	err = connect.ReceiveAll(ctx, admin.NewHistoryClient(s.ActiveConnection()).Changes, r, func(reply *admin.ChangesResponse) error {
+		if reply.GetOldest() != nil {
+			oldest = timeline.MomentOf(reply.GetOldest())
+		}
+		shown += int64(len(reply.GetChanges()))
+		return output.PrintEach(s.Out, output.Map(reply.GetChanges(), changeOf), func(k keyChange) string { return k.text(s.Out.Hex, r.Values) })
+	})
+	return shown, oldest, err
+}
+
+// keyChange is the JSON form of a change, printed on one line. Keys and values are
+// in base64, as in the other commands.
+type keyChange struct {
+	timeline.Moment
+	User   string `json:"user,omitempty"`
+	Change string `json:"change"` // put, delete or expire
+	Key    []byte `json:"key"`
+	Size   int64  `json:"size"`
+	Value  []byte `json:"value,omitempty"`
+	Lease  int64  `json:"lease,omitempty"`
+}
+
+func changeOf(c *admin.Change) keyChange {
+	what := "put"
+	switch {
+	case c.GetExpired():
+		what = "expire"
+	case c.GetDeleted():
+		what = "delete"
+	}
+	return keyChange{
+		Moment: timeline.MomentOf(c.GetAt()), User: c.GetUser(), Change: what,
+		Key: c.GetKey(), Size: c.GetSize(), Value: c.GetValue(), Lease: c.GetLease(),
+	}
+}
+
+func (k keyChange) text(hex, values bool) string {
+	when, user, size := "-", "-", "-"
+	if !k.Time.IsZero() {
+		when = timeline.FormatTime(k.Time)
+	}
+	if k.User != "" {
+		user = output.QuoteField(k.User)
+	}
+	if k.Change == "put" {
+		size = fmt.Sprint(k.Size)
+	}
+	format := func(b []byte) string { return output.QuoteField(string(b)) }
+	if hex {
+		format = func(b []byte) string { return fmt.Sprintf("%x", b) }
+	}
+	line := fmt.Sprintf("%-8d %-19s %-12s %-6s %8s  %s", k.Revision, when, user, k.Change, size, format(k.Key))
+	if values && k.Change == "put" {
+		line += " = " + format(k.Value)
+	}
+	return line
+}

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keys
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/ctltest"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+)
+
+// fakeHistory is a member with some changes.
+type fakeHistory struct {
+	admin.UnimplementedHistoryServer
+	changes []*admin.Change
+	asked   *admin.ChangesRequest
+}
+
+func (f *fakeHistory) Changes(r *admin.ChangesRequest, out grpc.ServerStreamingServer[admin.ChangesResponse]) error {
+	f.asked = r
+	for i, c := range f.changes {
+		reply := &admin.ChangesResponse{Changes: []*admin.Change{c, c}}
+		if i == 0 {
+			reply.Oldest, reply.Newest = &admin.Moment{Revision: 5}, &admin.Moment{Revision: 9}
+		}
+		if err := out.Send(reply); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *fakeHistory) serve(t *testing.T) string {
+	o := new(ctltest.Admin)
+	return ctltest.Serve(t, o, func(r grpc.ServiceRegistrar) { admin.RegisterHistoryServer(r, f) })
+}
+
+// Keys and users may have any characters, and each change is one line.
+func TestHistory_PrintsALinePerChange(t *testing.T) {
+	at := time.Date(2026, 5, 1, 8, 0, 0, 0, time.UTC)
+	f := &fakeHistory{changes: []*admin.Change{
+		{Key: []byte("a\nb"), At: &admin.Moment{Revision: 9, Time: timestamppb.New(at)}, Deleted: true, Expired: true},
+		{Key: []byte("c"), At: &admin.Moment{Revision: 7}, User: "a b", Size: 2, Value: []byte("x\x1b")},
+	}}
+	socket := f.serve(t)
+	gone := fmt.Sprintf("9        %s -            expire        -  \"a\\nb\"\n", at.Local().Format(time.DateTime))
+	kept := `7        -                   "a b"        put           2  c = "x\x1b"` + "\n"
+	code, stdout, stderr := ctltest.Run(t, "history", "--values", "a", "z", "--socket", socket)
+	if want := gone + gone + kept + kept; code != failure.ExitOK || stdout != want || stderr != "cleatctl: the history begins at revision 5\n" {
+		t.Errorf("exit code %d, got\n%s%s\nwant\n%s", code, stdout, stderr, want)
+	}
+	if string(f.asked.Key) != "a" || string(f.asked.RangeEnd) != "z" || !f.asked.Values {
+		t.Errorf("asked for %v", f.asked)
+	}
+	_, stdout, _ = ctltest.Run(t, "history", "a", "--json", "--socket", socket)
+	want := `{"revision":9,"time":"2026-05-01T08:00:00Z","change":"expire","key":"YQpi","size":0}` + "\n"
+	if !strings.HasPrefix(stdout, want+want) || strings.Count(stdout, "\n") != 4 {
+		t.Errorf("got\n%s\nwant\n%s", stdout, want)
+	}
+}
+
+func TestHistoryAndUndo_RejectInvalidArguments(t *testing.T) {
+	for line, want := range map[string]string{
+		"history":                           "needs KEY",
+		"history a --limit=-1":              "invalid --limit",
+		"history a --since=soon":            "invalid --since",
+		"history a --since=2999-01-01":      "is in the future",
+		"history a -w table":                "does not support -w",
+		"undo a":                            "needs --to",
+		"undo --to=5":                       "needs KEY",
+		"undo a --to=":                      "--to is empty",
+		"undo a --to=0":                     "not a revision",
+		"undo a --to=5 --max-txn-ops=0":     "invalid --max-txn-ops",
+		"get a --at=1h --rev=5":             "cannot be combined",
+		"get a --at=nonsense":               "or a revision",
+		"get a --at=1h --count-only":        "--count-only needs",
+		"undo a b --prefix --to=2026-05-01": "take KEY without RANGE_END",
+	} {
+		code, stdout, stderr := ctltest.Run(t, append(strings.Fields(line), "--socket=/nonexistent")...)
+		if code != failure.ExitUsage || stdout != "" || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit code %d, %q", line, code, stderr)
+		}
+	}
+}

@@ -1,0 +1,243 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/plan"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/internal/timeline"
+	"github.com/cleatd/cleat/ctl/undo"
+)
+
+const shownChanges = 10
+
+func undoCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "undo",
+		Usage:     "Put keys back as they were",
+		ArgsUsage: "KEY [RANGE_END]",
+		Description: `Shows what differs from the earlier state, asks, and then restores it: deleted keys come
+back, changed ones get their old value, added ones are deleted. --to takes a time or a
+revision that the cluster still keeps, by default up to one day back.
+
+The command writes one transaction if the keys fit, otherwise several. It stops if
+others have changed the keys since it showed the difference; run it again to see the new
+one, or use --force to overwrite their changes. A key whose lease is gone comes back
+without a lease.
+
+Examples:
+  cleatctl undo --prefix /app/ --to '10 minutes ago' --dry-run
+  cleatctl undo --prefix /app/ --to 14:00
+  cleatctl undo foo --to 245 --yes`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "prefix", Usage: "Put back all keys that begin with KEY"},
+			cmdline.RawPrefixFlag(),
+			&cli.StringFlag{Name: "to", Usage: "Go back to `TIME` or a revision, such as '10 minutes ago', 14:00 or 245"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask for confirmation"},
+			&cli.BoolFlag{Name: "force", Usage: "Overwrite what others change meanwhile"},
+			&cli.IntFlag{Name: "max-txn-ops", Value: undo.DefaultMaxOps, Usage: "Change at most `N` keys in one transaction"},
+		},
+		Action: runUndo,
+	}
+}
+
+func runUndo(c *cli.Context) error {
+	key, end, err := keyRange(c)
+	if err != nil {
+		return err
+	}
+	if !c.IsSet("to") {
+		return cmdline.Errorf("undo needs --to TIME or --to REVISION: cleatctl history shows both")
+	}
+	if c.Int("max-txn-ops") < 1 {
+		return cmdline.Errorf("invalid --max-txn-ops %d: use a positive number", c.Int("max-txn-ops"))
+	}
+	connect.LiftRequestLimit(c)
+	return timeline.WithMoment(c, "to", func(s *connect.Session, at timeline.Moment) error {
+		u := &undo.Undo{
+			Client: s.Client, Range: undo.Range{Key: key, End: end},
+			To: at.Revision, Timeout: c.Duration("command-timeout"),
+		}
+		noteDelete(c.Context, s, u)
+		return confirmAndUndo(c.Context, s, u, at)
+	})
+}
+
+// noteDelete helps a user who has copied the revision or time of a delete from the history: at
+// that revision, the keys are gone already.
+func noteDelete(ctx context.Context, s *connect.Session, u *undo.Undo) {
+	if u.To < 2 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, u.Timeout)
+	defer cancel()
+	count := func(revision int64) clientv3.Op {
+		return clientv3.OpGet(u.Range.Key, clientv3.WithRange(u.Range.End), clientv3.WithRev(revision), clientv3.WithCountOnly())
+	}
+	reply, err := s.Txn(ctx).Then(count(u.To-1), count(u.To)).Commit()
+	if err != nil {
+		return // the revision before may be compacted
+	}
+	if deleted := reply.Responses[0].GetResponseRange().GetCount() - reply.Responses[1].GetResponseRange().GetCount(); deleted > 0 {
+		terminal.Note(s.CLI, "revision %d deleted %s: to undo that too, use --to %d", u.To, terminal.FormatKeys(deleted), u.To-1)
+	}
+}
+
+func confirmAndUndo(ctx context.Context, s *connect.Session, u *undo.Undo, to timeline.Moment) error {
+	difference, err := compareForUndo(ctx, s, u)
+	if err != nil {
+		return err
+	}
+	report := newUndoReport(to, difference)
+	show := func() error {
+		return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.print(p, difference.Changes) }})
+	}
+	if len(difference.Changes) == 0 || s.CLI.Bool("dry-run") {
+		return show()
+	}
+	if !s.CLI.Bool("yes") || s.Out.Format != output.JSONFormat { // otherwise the only object is the result
+		if err := show(); err != nil {
+			return err
+		}
+	}
+	if !s.CLI.Bool("yes") {
+		if err := terminal.Confirm(s.CLI, "Put back "+terminal.FormatKeys(int64(len(difference.Changes)))); err != nil {
+			return err
+		}
+	}
+	if s.CLI.Bool("force") {
+		difference, err = compareForUndo(ctx, s, u)
+	} else {
+		err = refuseChanged(ctx, u, difference)
+	}
+	if err != nil {
+		return err
+	}
+	done, err := applyUndo(ctx, s, u, difference)
+	if err != nil && len(done.Revisions) > 0 {
+		return fmt.Errorf("%w; %d of %d keys are back: run the command with --to %d to go on", err, done.Keys, len(difference.Changes), to.Revision)
+	}
+	if err != nil {
+		return err
+	}
+	report = newUndoReport(to, difference)
+	report.Revisions = done.Revisions
+	return s.Out.Print(output.Result{JSON: report, Simple: func(p *output.Printer) { report.printDone(p, done) }})
+}
+
+func compareForUndo(ctx context.Context, s *connect.Session, u *undo.Undo) (*undo.Difference, error) {
+	shown := terminal.StartProgress(s.CLI, "Comparing", terminal.FormatKeys)
+	defer shown.Close()
+	u.Progress = shown.Add
+	difference, err := u.Compare(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("compare with revision %d: %w", u.To, err)
+	}
+	if !s.CLI.Bool("prefix") || s.CLI.Bool("raw-prefix") {
+		return difference, nil
+	}
+	for _, change := range difference.Changes {
+		if err := plan.CheckKey(s.CLI.Args().First(), change.Key); err != nil {
+			return nil, err
+		}
+	}
+	return difference, nil
+}
+
+// refuseChanged fails if others have changed the keys since they were compared.
+func refuseChanged(ctx context.Context, u *undo.Undo, d *undo.Difference) error {
+	u.Progress = func(int) {}
+	changed, err := u.Changed(ctx, d)
+	if err == nil && len(changed) > 0 {
+		err = &undo.ConflictError{Keys: changed}
+	}
+	return explainConflict(err)
+}
+
+func explainConflict(err error) error {
+	if conflict := (*undo.ConflictError)(nil); errors.As(err, &conflict) {
+		return fmt.Errorf("%w: run the command again to see the new difference, or use --force to overwrite these changes", err)
+	}
+	return err
+}
+
+func applyUndo(ctx context.Context, s *connect.Session, u *undo.Undo, d *undo.Difference) (undo.Result, error) {
+	shown := terminal.StartProgress(s.CLI, "Putting back", terminal.FormatKeys)
+	defer shown.Close()
+	shown.Set(0, int64(len(d.Changes)))
+	u.Progress = shown.Add
+	done, err := u.Apply(ctx, d, s.CLI.Int("max-txn-ops"), s.CLI.Bool("force"))
+	return done, explainConflict(err)
+}
+
+// undoReport is the JSON form of what undo does.
+type undoReport struct {
+	To           timeline.Moment `json:"to"`
+	From         int64           `json:"from"` // the revision before
+	Restored     int             `json:"restored"`
+	Reverted     int             `json:"reverted"`
+	Deleted      int             `json:"deleted"`
+	WithoutLease [][]byte        `json:"without_lease,omitempty"` // keys in base64
+	Revisions    []int64         `json:"revisions,omitempty"`     // of the transactions; empty if nothing was written
+}
+
+func newUndoReport(to timeline.Moment, d *undo.Difference) *undoReport {
+	r := &undoReport{To: to, From: d.Seen}
+	for _, c := range d.Changes {
+		switch c.Kind() {
+		case undo.Restore:
+			r.Restored++
+		case undo.Revert:
+			r.Reverted++
+		case undo.Delete:
+			r.Deleted++
+		}
+		if c.LeaseGone {
+			r.WithoutLease = append(r.WithoutLease, []byte(c.Key))
+		}
+	}
+	return r
+}
+
+// print shows the difference as the changes that undo makes.
+func (r *undoReport) print(p *output.Printer, changes []undo.Change) {
+	if len(changes) == 0 {
+		p.Linef("Nothing to undo: the keys are as at %v", r.To)
+		return
+	}
+	p.Linef("Back to %v, from revision %d:", r.To, r.From)
+	p.Linef("%d deleted since and restored, %d changed since and reverted, %d added since and deleted", r.Restored, r.Reverted, r.Deleted)
+	for _, c := range changes[:min(len(changes), shownChanges)] {
+		text := map[undo.Kind]string{undo.Restore: "restore", undo.Revert: "revert ", undo.Delete: "delete "}[c.Kind()] + " " + output.QuoteField(c.Key)
+		if c.LeaseGone {
+			text += " (without its lease, which is gone)"
+		}
+		p.Linef("  %s", text)
+	}
+	if more := len(changes) - shownChanges; more > 0 {
+		p.Linef("  and %d more", more)
+	}
+}
+
+func (r *undoReport) printDone(p *output.Printer, done undo.Result) {
+	p.Linef("Put back %s in %s; --to %d takes that back",
+		terminal.FormatKeys(int64(done.Keys)), english.Plural(len(done.Revisions), "transaction", ""), r.From)
+	if len(r.WithoutLease) > 0 {
+		p.Linef("Without their lease, which is gone:")
+	}
+	for _, key := range r.WithoutLease {
+		p.Linef("  %s", output.QuoteField(string(key)))
+	}
+}

@@ -1,0 +1,277 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package maintenance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/internal/backoff"
+)
+
+func makeMirrorCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "make-mirror",
+		Usage:     "Copy keys to another cluster and keep the copy up to date",
+		ArgsUsage: "DESTINATION",
+		Description: `Runs until it is stopped, and prints the number of mirrored changes every 30
+seconds. Leases are not mirrored, and keys that exist only at the destination are
+kept. The changes of one revision appear at the destination together, unless they exceed
+--max-txn-ops or the destination's max-request-bytes.
+
+Examples:
+  cleatctl make-mirror 10.1.0.1:2379 --dest-cacert=ca.crt --dest-cert=a.crt --dest-key=a.key
+  cleatctl make-mirror unix:///run/other.sock --prefix=/app/ --dest-prefix=/copy/`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "prefix", Usage: "Mirror only keys that begin with `PREFIX`"},
+			&cli.StringFlag{Name: "dest-prefix", DefaultText: "the same as --prefix", Usage: "Replace --prefix with `PREFIX` at the destination"},
+			&cli.BoolFlag{Name: "no-dest-prefix", Usage: "Remove --prefix from the keys at the destination"},
+			&cli.Int64Flag{Name: "rev", DefaultText: "all keys, then changes", Usage: "Mirror only changes from revision `REV` of the source on"},
+			&cli.UintFlag{Name: "max-txn-ops", Value: 128, Usage: "Write at most `N` changes in one transaction"},
+			&cli.StringFlag{Name: "dest-cacert", Usage: "Verify the destination with the CA certificates in `FILE`"},
+			&cli.StringFlag{Name: "dest-cert", Usage: "Authenticate at the destination with the client certificate in `FILE`"},
+			&cli.StringFlag{Name: "dest-key", Usage: "Private key `FILE` of --dest-cert"},
+			&cli.BoolFlag{Name: "dest-insecure-transport", Value: true, Usage: "Allow an unencrypted connection to the destination; set to false to require TLS"},
+			&cli.StringFlag{Name: "dest-user", Usage: "Authenticate at the destination as user `NAME`, or NAME:PASSWORD"},
+			&cli.StringFlag{Name: "dest-password", Usage: "`PASSWORD` of --dest-user"},
+		},
+		Action: makeMirror,
+	}
+}
+
+// destinationDialer connects to the destination. The user of the source does
+// not apply there.
+func destinationDialer(c *cli.Context) (connect.Dialer, error) {
+	files := client.Config{CACert: c.String("dest-cacert"), Cert: c.String("dest-cert"), Key: c.String("dest-key")}
+	if (files.Cert == "") != (files.Key == "") {
+		return connect.Dialer{}, cmdline.Errorf("--dest-cert and --dest-key must be used together")
+	}
+	if !c.IsSet("dest-user") && c.String("dest-password") != "" {
+		return connect.Dialer{}, cmdline.Errorf("--dest-password needs --dest-user NAME")
+	}
+	user, err := connect.PasswordIdentity(c, "dest-user", "dest-password")
+	if err != nil {
+		return connect.Dialer{}, err
+	}
+	d := connect.NewDialer([]string{c.Args().First()}, files, connect.Verification{RequireTLS: !c.Bool("dest-insecure-transport")})
+	d.Identity = &user
+	return d, nil
+}
+
+type mirrorJob struct {
+	from, to   *clientv3.Client
+	prefix     string        // of the source's keys
+	destPrefix string        // replaces prefix at the destination
+	maxOps     int           // operations of a transaction
+	timeout    time.Duration // of a request
+
+	total atomic.Int64 // keys put and deleted so far
+	done  int64        // the last revision of the source that is complete at the destination
+}
+
+func makeMirror(c *cli.Context) error {
+	m, err := newMirror(c)
+	if err != nil {
+		return err
+	}
+	connect.LiftRequestLimit(c)
+	destination, err := destinationDialer(c)
+	if err != nil {
+		return err
+	}
+	here, err := connect.Choose(c)
+	if err != nil {
+		return err
+	}
+	here.Remember(c)
+	destination.RememberAs(c, "destination")
+	if m.to, err = destination.Connect(c); err != nil {
+		return err
+	}
+	defer m.to.Close()
+	if m.from, err = here.Connect(c); err != nil {
+		return err
+	}
+	defer m.from.Close()
+	ctx, stop := context.WithCancel(c.Context)
+	var printing sync.WaitGroup
+	printing.Go(func() { m.printTotals(ctx, c) })
+	err = m.run(ctx, c.Int64("rev"))
+	stop()
+	printing.Wait()
+	if m.done > 0 {
+		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
+	}
+	return err
+}
+
+func newMirror(c *cli.Context) (*mirrorJob, error) {
+	m := &mirrorJob{prefix: c.String("prefix"), destPrefix: c.String("dest-prefix"), maxOps: int(c.Uint("max-txn-ops"))}
+	m.timeout = connect.TimeoutAtLeast(c, time.Minute)
+	switch {
+	case c.NArg() != 1 || c.Args().First() == "":
+		return nil, cmdline.Errorf("make-mirror needs DESTINATION, the HOST:PORT of a member of the other cluster")
+	case c.Bool("no-dest-prefix") && m.destPrefix != "":
+		return nil, cmdline.Errorf("--dest-prefix and --no-dest-prefix cannot be combined")
+	case m.maxOps < 1:
+		return nil, cmdline.Errorf("invalid --max-txn-ops %d: use 1 or more", m.maxOps)
+	case c.Int64("rev") < 0:
+		return nil, cmdline.Errorf("invalid --rev %d: use a revision of the source", c.Int64("rev"))
+	case m.destPrefix == "" && !c.Bool("no-dest-prefix"):
+		m.destPrefix = m.prefix
+	}
+	return m, nil
+}
+
+func (m *mirrorJob) printTotals(ctx context.Context, c *cli.Context) {
+	for backoff.Sleep(ctx, 30*time.Second) == nil {
+		fmt.Fprintln(c.App.Writer, m.total.Load())
+	}
+}
+
+// run copies the existing keys, unless rev says where to start, and then
+// follows the changes until an error.
+func (m *mirrorJob) run(ctx context.Context, rev int64) error {
+	if rev <= 1 {
+		copied, err := m.copy(ctx)
+		if err != nil {
+			return err
+		}
+		rev = copied + 1
+	}
+	for r := range m.from.Watch(ctx, m.prefix, clientv3.WithPrefix(), clientv3.WithRev(rev)) {
+		if err := r.Err(); err != nil {
+			return fmt.Errorf("watch the source: %w", err)
+		}
+		if err := m.apply(ctx, r.Events); err != nil {
+			return err
+		}
+	}
+	return errors.New("the source closed the watch")
+}
+
+// do sends one request. Its deadline starts when there is a connection: a mirror outlasts
+// the restart of a member.
+func (m *mirrorJob) do(ctx context.Context, to *clientv3.Client, op clientv3.Op) (clientv3.OpResponse, error) {
+	_ = connect.WaitReady(ctx, to.ActiveConnection(), "") // fails only with ctx, as the request then does
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	return to.Do(ctx, op)
+}
+
+// mirrorPageKeys is how many keys copy reads at once, unless the source finds that too large.
+const mirrorPageKeys = 1000
+
+// copy copies the keys of one revision, which it returns. It puts each key in a request
+// of its own, because a value may be as large as a request allows.
+func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
+	from, end := cmp.Or(m.prefix, "\x00"), clientv3.GetPrefixRangeEnd(m.prefix)
+	for keys := int64(mirrorPageKeys); ; {
+		reply, err := m.do(ctx, m.from, clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(keys)))
+		if status.Code(err) == codes.ResourceExhausted && keys > 1 {
+			keys = max(keys/8, 1)
+			continue
+		}
+		if err != nil {
+			return 0, fmt.Errorf("read the source: %w", err)
+		}
+		page := reply.Get()
+		revision = cmp.Or(revision, page.Header.GetRevision())
+		for _, record := range page.Kvs {
+			if _, err := m.do(ctx, m.to, clientv3.OpPut(m.name(record.GetKey()), string(record.GetValue()))); err != nil {
+				return 0, fmt.Errorf("put %q at the destination: %w", record.GetKey(), err)
+			}
+			m.total.Add(1)
+			from = string(record.GetKey()) + "\x00"
+		}
+		if !page.More {
+			return revision, nil
+		}
+		keys = min(2*keys, mirrorPageKeys)
+	}
+}
+
+// commit writes operations in one transaction, or in halves if the destination refuses its size.
+func (m *mirrorJob) commit(ctx context.Context, ops []clientv3.Op) error {
+	_, err := m.do(ctx, m.to, clientv3.OpTxn(nil, ops, nil))
+	if half := len(ops) / 2; half > 0 && exceedsRequestLimit(err) {
+		if err := m.commit(ctx, ops[:half]); err != nil {
+			return err
+		}
+		return m.commit(ctx, ops[half:])
+	}
+	if err != nil {
+		return fmt.Errorf("write to the destination: %w", err)
+	}
+	m.total.Add(int64(len(ops)))
+	return nil
+}
+
+// exceedsRequestLimit needs the text to tell gRPC's limit from a member's load shedding.
+func exceedsRequestLimit(err error) bool {
+	return errors.Is(err, rpctypes.ErrRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
+}
+
+// apply writes the changes of each revision in one transaction, or in several
+// if there are more than maxOps.
+func (m *mirrorJob) apply(ctx context.Context, events []*clientv3.Event) error {
+	var ops []clientv3.Op
+	events = lastOfEachKey(events)
+	for i, event := range events {
+		key := m.name(event.GetKv().GetKey())
+		if event.GetType() == mvccpb.Event_DELETE {
+			ops = append(ops, clientv3.OpDelete(key))
+		} else {
+			ops = append(ops, clientv3.OpPut(key, string(event.GetKv().GetValue())))
+		}
+		rev := event.GetKv().GetModRevision()
+		whole := i+1 == len(events) || events[i+1].GetKv().GetModRevision() > rev
+		if !whole && len(ops) < m.maxOps {
+			continue
+		}
+		if err := m.commit(ctx, ops); err != nil {
+			return err
+		}
+		ops = nil
+		if whole {
+			m.done = rev
+		}
+	}
+	return nil
+}
+
+// lastOfEachKey leaves out the events of a key that the same revision changes again. etcd's
+// nested transactions can do that, but a flat one that repeats them is refused.
+func lastOfEachKey(events []*clientv3.Event) []*clientv3.Event {
+	kept := make([]*clientv3.Event, 0, len(events))
+	later := map[string]int64{} // the revision of each key's next event
+	for _, event := range slices.Backward(events) {
+		key, revision := string(event.GetKv().GetKey()), event.GetKv().GetModRevision()
+		if later[key] != revision {
+			kept, later[key] = append(kept, event), revision
+		}
+	}
+	slices.Reverse(kept)
+	return kept
+}
+
+func (m *mirrorJob) name(key []byte) string {
+	return m.destPrefix + strings.TrimPrefix(string(key), m.prefix)
+}

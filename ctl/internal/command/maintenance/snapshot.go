@@ -1,0 +1,353 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package maintenance
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+)
+
+func snapshotCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "snapshot",
+		Usage: "Save, check and restore backups",
+		Description: `Example:
+  cleatctl snapshot save backup.db`,
+		Subcommands: []*cli.Command{
+			{
+				Name:      "save",
+				Usage:     "Save a snapshot of all keys, users and leases to a file",
+				ArgsUsage: "FILE",
+				Description: `FILE has the format of etcd's snapshots, so that etcd can restore it, too. It is
+replaced only when the snapshot is complete, and is readable only by you. FILE can
+also be a pipe, or - for standard output. There is no timeout unless
+--command-timeout is given.
+
+Examples:
+  cleatctl snapshot save backup.db
+  cleatctl snapshot save - | gzip > backup.db.gz`,
+				Action: snapshotSave,
+			},
+			{
+				Name:      "status",
+				Usage:     "Verify a snapshot and show its revision and size",
+				ArgsUsage: "FILE",
+				Description: `The simple format lists hash, revision, total keys, total size and version.
+
+Example:
+  cleatctl snapshot status backup.db -w table`,
+				Action: snapshotStatus,
+			},
+			snapshotRestoreCommand(),
+		},
+	}
+}
+
+func snapshotSave(c *cli.Context) error {
+	if c.NArg() != 1 {
+		return cmdline.Errorf("snapshot save takes one argument, the FILE to write, not %d", c.NArg())
+	}
+	return connect.WithConnection(c, output.AnyFormat, connect.Choose, func(_ context.Context, s *connect.Session) error {
+		if n := len(s.Endpoints()); n != 1 {
+			return cmdline.Errorf("a snapshot is taken from one member: use one of the %d endpoints", n)
+		}
+		ctx, stop := connect.Interruptible(c) // to remove the incomplete file
+		defer stop()
+		ctx, cancel := connect.WithOptionalTimeout(ctx, c)
+		defer cancel()
+		path := c.Args().First()
+		receive := func(ctx context.Context, to io.Writer) (string, error) { return receiveSnapshot(ctx, s, to) }
+		got, err := saveSnapshot(ctx, receive, c.App.Writer, path)
+		if err != nil {
+			return err
+		}
+		if output.IsStdout(path) {
+			terminal.Note(c, "snapshot saved, %s", terminal.FormatBytes(got.Size))
+			return nil
+		}
+		text := "Snapshot saved at " + path
+		if got.Version != "" {
+			text += "\nServer version " + got.Version
+		}
+		return s.Out.PrintLine(got, "%s", text)
+	})
+}
+
+// savedSnapshot is the result as JSON.
+type savedSnapshot struct {
+	File    string `json:"file"`
+	Size    int64  `json:"size"`
+	Version string `json:"version"`
+}
+
+// saveSnapshot verifies the checksum before the file replaces an existing one.
+func saveSnapshot(ctx context.Context, receive func(context.Context, io.Writer) (version string, err error), stdout io.Writer, path string) (got savedSnapshot, err error) {
+	f, err := output.Create(stdout, path)
+	if err != nil {
+		return got, err
+	}
+	sum := &hashTrailer{hash: sha256.New()}
+	version, err := receive(ctx, io.MultiWriter(f, sum))
+	if err == nil && !sum.valid() {
+		err = errors.New("receive the snapshot: wrong checksum: try again, or use another member")
+	}
+	if err != nil {
+		return got, errors.Join(err, f.Discard())
+	}
+	return savedSnapshot{path, sum.size, version}, f.Commit()
+}
+
+// receiveSnapshot replaces the client library's method, which does not report the
+// remaining size.
+func receiveSnapshot(ctx context.Context, s *connect.Session, to io.Writer) (version string, err error) {
+	bar := terminal.StartProgress(s.CLI, "saving", terminal.FormatBytes)
+	defer bar.Close()
+	pieces, err := pb.NewMaintenanceClient(s.ActiveConnection()).Snapshot(ctx, &pb.SnapshotRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	if err != nil {
+		return "", fmt.Errorf("request a snapshot: %w", rpctypes.Error(err))
+	}
+	for received := int64(0); ; {
+		piece, err := pieces.Recv()
+		if errors.Is(err, io.EOF) && received > 0 {
+			return version, nil
+		}
+		if err != nil {
+			return "", fmt.Errorf("receive the snapshot: %w", rpctypes.Error(err))
+		}
+		version = piece.GetVersion()
+		if _, err := to.Write(piece.GetBlob()); err != nil {
+			return "", fmt.Errorf("write the snapshot: %w", err)
+		}
+		received += int64(len(piece.GetBlob()))
+		bar.Set(received, received+int64(piece.GetRemainingBytes()))
+	}
+}
+
+// hashTrailer compares the last bytes with the hash of all bytes before them.
+type hashTrailer struct {
+	hash hash.Hash
+	last []byte
+	size int64
+}
+
+func (t *hashTrailer) Write(b []byte) (int, error) {
+	t.size += int64(len(b))
+	t.last = append(t.last, b...)
+	if rest := len(t.last) - sha256.Size; rest > 0 {
+		t.hash.Write(t.last[:rest])
+		t.last = append(t.last[:0], t.last[rest:]...)
+	}
+	return len(b), nil
+}
+
+func (t *hashTrailer) valid() bool {
+	return file.HasChecksum(t.size) && string(t.hash.Sum(nil)) == string(t.last)
+}
+
+func snapshotStatus(c *cli.Context) error {
+	if c.NArg() != 1 {
+		return cmdline.Errorf("snapshot status takes one argument, the snapshot FILE, not %d", c.NArg())
+	}
+	out, err := output.NewPrinter(c, output.EndpointFormats)
+	if err != nil {
+		return err
+	}
+	path := c.Args().First()
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	snapshot, err := file.Open(path, !file.HasChecksum(info.Size())) // a copy of etcd's own database has none
+	if err != nil {
+		return err
+	}
+	defer func() { _ = snapshot.Close() }() // it was only read
+	status, err := snapshot.Status()
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	row := []string{
+		fmt.Sprintf("%x", status.Hash), fmt.Sprint(status.Revision), fmt.Sprint(status.TotalKey),
+		humanize.Bytes(uint64(status.TotalSize)), status.Version,
+	}
+	return out.Print(output.Result{
+		JSON: status,
+		Fields: func(p *output.Printer) {
+			p.Linef(`"Hash" : %d`, status.Hash)
+			p.Linef(`"Revision" : %d`, status.Revision)
+			p.Linef(`"Keys" : %d`, status.TotalKey)
+			p.Linef(`"Size" : %d`, status.TotalSize)
+			p.Linef(`"Version" : %s`, status.Version)
+		},
+		Table: output.Table{{"hash", "revision", "total keys", "total size", "version"}, row},
+	})
+}
+
+func snapshotRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "restore",
+		Usage:     "Restore a snapshot to an empty data directory",
+		ArgsUsage: "FILE",
+		Description: `Runs "cleatd restore" on this machine. The restored data starts a new cluster with
+one member. Snapshots of etcd can be restored, too.
+
+Stop cleatd.service and its socket units first; the data directory must be empty. The
+command does not switch users: run it as cleatd's user, who must be able to read the
+files. It reads cleatd's settings only if CLEATD_CONFIG names their file.
+
+To keep the cluster's CA, give the file that "cleatctl ca key export" wrote as
+--cluster-key.
+
+Examples:
+  export CLEATD_CONFIG=/etc/cleat/cleatd.toml
+  runuser -u cleat -- cleatctl snapshot restore backup.db --cluster-key cluster-key.age
+  runuser -u cleat -- cleatctl snapshot restore backup.db --bump-revision 1000000000 --mark-compacted`,
+		Flags: append(ignoredRestoreFlags(),
+			&cli.StringFlag{Name: "data-dir", Usage: "Restore to the empty directory `DIR`"},
+			&cli.Int64Flag{Name: "bump-revision", DefaultText: "none", Usage: "Start `N` revisions after the snapshot's revision"},
+			&cli.BoolFlag{Name: "mark-compacted", Usage: "Mark the revisions before the new one as compacted; requires --bump-revision"},
+			&cli.StringFlag{Name: "cluster-key", Usage: "Keep the CA, whose cluster key was exported to `FILE`"},
+			&cli.StringFlag{Name: "passphrase-file", Usage: "Read the passphrase of --cluster-key from the first line of `FILE`"},
+			&cli.BoolFlag{Name: "skip-hash-check", Usage: "Accept a file without a checksum, such as member/snap/db of a stopped etcd"},
+		),
+		Action: snapshotRestore,
+	}
+}
+
+func snapshotRestore(c *cli.Context) error {
+	if c.NArg() != 1 {
+		return cmdline.Errorf("snapshot restore takes one argument, the snapshot FILE, not %d", c.NArg())
+	}
+	bump := c.Int64("bump-revision")
+	if bump < 0 || (bump > 0) != c.Bool("mark-compacted") {
+		return cmdline.Errorf("--bump-revision N, with a positive N, and --mark-compacted must be used together")
+	}
+	if err := checkIgnoredFlags(c); err != nil {
+		return err
+	}
+	for _, name := range []string{"data-dir", "cluster-key", "passphrase-file"} {
+		if c.IsSet(name) && c.String(name) == "" { // it would restore to the default directory, or without the CA
+			return cmdline.EmptyFlagError(name)
+		}
+	}
+	args := []string{"restore"}
+	if dir := c.String("data-dir"); dir != "" {
+		if err := cmdline.CheckNewPath(dir); err != nil {
+			return err
+		}
+		absolute, err := filepath.Abs(dir)
+		if err != nil {
+			return err
+		}
+		args = append(args, "--data-dir", absolute)
+	}
+	if bump > 0 {
+		args = append(args, "--bump-revision", strconv.FormatInt(bump, 10), "--mark-compacted")
+	}
+	if c.Bool("skip-hash-check") {
+		args = append(args, "--skip-hash-check")
+	}
+	for _, name := range []string{"cluster-key", "passphrase-file"} {
+		if path := c.String(name); path != "" {
+			args = append(args, "--"+name, path)
+		}
+	}
+	form, err := output.Format(c)
+	if err != nil {
+		return err
+	}
+	if form == output.JSONFormat {
+		args = append(args, "--json")
+	}
+	daemon, err := connect.FindCleatd()
+	if err != nil {
+		return err
+	}
+	err = runWithProgress(c, daemon, append(args, "--progress-fd", "3", "--", c.Args().First()))
+	if ended := (*exec.ExitError)(nil); errors.As(err, &ended) {
+		return fmt.Errorf("restore: %s exited with code %d, see above", daemon, ended.ExitCode())
+	}
+	return err
+}
+
+// runWithProgress runs cleatd and shows the progress that cleatd writes to file
+// descriptor 3.
+func runWithProgress(c *cli.Context, daemon string, args []string) error {
+	reading, writing, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer reading.Close()
+	var stderr bytes.Buffer // printed at the end, so that it does not mix with the progress line
+	run := exec.CommandContext(c.Context, daemon, args...)
+	run.Stdout, run.Stderr, run.ExtraFiles = c.App.Writer, &stderr, []*os.File{writing}
+	err = run.Start()
+	_ = writing.Close() // this program's copy, so that the pipe ends with cleatd
+	if err != nil {
+		return err
+	}
+	bar := terminal.StartProgress(c, "restoring", terminal.FormatBytes)
+	for lines := bufio.NewScanner(reading); lines.Scan(); {
+		var done, total int64
+		if n, _ := fmt.Sscan(lines.Text(), &done, &total); n == 2 { // the last line may be incomplete
+			bar.Set(done, total)
+		}
+	}
+	err = run.Wait()
+	bar.Close()
+	_, _ = c.App.ErrWriter.Write(stderr.Bytes()) // standard error may be closed
+	return err
+}
+
+// ignoredRestoreFlags are etcdutl's flags for the members of the restored
+// cluster. cleat restores one member, which others join, so other values are
+// refused.
+func ignoredRestoreFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "name", Hidden: true},
+		&cli.StringFlag{Name: "initial-cluster", Hidden: true},
+		&cli.StringFlag{Name: "initial-cluster-token", Hidden: true},
+		&cli.StringFlag{Name: "initial-advertise-peer-urls", Hidden: true},
+		&cli.StringFlag{Name: "initial-memory-map-size", Hidden: true},
+		&cli.StringFlag{Name: "wal-dir", Hidden: true},
+	}
+}
+
+func checkIgnoredFlags(c *cli.Context) error {
+	if c.String("wal-dir") != "" {
+		return cmdline.Errorf("--wal-dir %s: the log is always in the data directory; omit the flag", c.String("wal-dir"))
+	}
+	if members := c.String("initial-cluster"); strings.Contains(members, ",") {
+		return cmdline.Errorf("--initial-cluster %s: a restored cluster starts with one member: restore on one machine, and let the others join it with cleatctl invite", members)
+	}
+	for _, flag := range ignoredRestoreFlags() {
+		if name := flag.Names()[0]; c.String(name) != "" {
+			terminal.Note(c, "--%s has no effect: a member's name and address are the settings name and advertise of cleatd", name)
+		}
+	}
+	return nil
+}

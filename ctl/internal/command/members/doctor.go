@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package members
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/output"
+)
+
+func doctorCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "doctor",
+		Usage: "Diagnose problems of this machine and its member",
+		Description: `Checks the settings, data directory, disk, memory, open files, clock, certificates,
+ports, socket, systemd units and the other members. It changes nothing, and also works
+while the member is down. Run it as root for all checks. To measure the disk's latency
+it writes to a temporary file in the data directory.
+
+It checks the settings of the running member, or else those in --config. The exit code
+is 1 if there is a fault; warnings do not change it.
+
+Examples:
+  cleatctl doctor
+  cleatctl doctor --json`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "config", DefaultText: doctor.DefaultConfigFile + ", if it exists", Usage: "Check the settings in `FILE`"},
+		},
+		Action: cmdline.WithoutArguments(output.Action(output.AdminFormats, runDoctor)),
+	}
+}
+
+func runDoctor(c *cli.Context, out *output.Printer) error {
+	if _, err := connect.ChooseSocket(c); err != nil && cmdline.SourceOf(c, "endpoints") == cmdline.FromCommandLine {
+		return err
+	}
+	findings := examiner(c)(c.Context)
+	if err := out.Print(output.Result{
+		JSON: struct {
+			Findings doctor.Findings `json:"findings"`
+		}{findings},
+		Simple: func(p *output.Printer) { printFindings(p, findings) },
+	}); err != nil {
+		return err
+	}
+	return findings.Err()
+}
+
+func examiner(c *cli.Context) func(context.Context) doctor.Findings {
+	return func(ctx context.Context) doctor.Findings { return doctor.Examine(ctx, doctorSubject(c)) }
+}
+
+// doctorSubject asks the member for its status. A member that does not respond is
+// examined, too.
+func doctorSubject(c *cli.Context) doctor.Subject {
+	s := doctor.Subject{Socket: cmdline.SocketPaths()[0], ConfigFile: c.String("config"), Version: cmdline.ProgramVersion(c), Timeout: c.Duration("dial-timeout")}
+	s.Cleatd, _ = connect.FindCleatd()
+	dialer, err := connect.ChooseSocket(c)
+	if err != nil {
+		s.Down = err
+		return s
+	}
+	s.Socket = dialer.Socket
+	dialer.Remember(c)
+	client, err := dialer.Connect(c)
+	if err != nil {
+		s.Down = err
+		return s
+	}
+	if cmdline.CommandPath(c) == "doctor" { // it reports an outage itself, whereas ui needs the reason later
+		connect.ForgetCluster(c)
+	}
+	defer func() { _ = client.Close() }() // all answers have arrived
+	ctx, cancel := connect.WithTimeout(c.Context, c)
+	defer cancel()
+	status, err := admin.NewAdminClient(client.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil {
+		s.Down = errors.New("get the status: " + failure.WithoutGRPCCode(err.Error()))
+		return s
+	}
+	s.Status = status
+	if list, err := client.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked
+		s.Members = list.Members
+	}
+	return s
+}
+
+func printFindings(p *output.Printer, all doctor.Findings) {
+	lines := tabwriter.NewWriter(p.Out, 0, 0, 2, ' ', 0)
+	for _, f := range all {
+		fmt.Fprintf(lines, "%s\t%s\t%s\n", f.Grade, f.Check, strings.ReplaceAll(f.String(), "\n", " "))
+	}
+	_ = lines.Flush() // print reports a failure
+	p.Linef("\n%s ok, %s, %s", english.Plural(all.Count(doctor.OK), "check", ""),
+		english.Plural(all.Count(doctor.Warning), "warning", ""), english.Plural(all.Count(doctor.Fault), "fault", ""))
+}

@@ -1,0 +1,426 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package members
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/hexid"
+)
+
+func memberCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "member",
+		Usage: "Manage cluster members",
+		Description: `To add a machine, use "cleatctl invite" and "cleatctl join". "cleatctl member add"
+is only needed to reserve a member ID and peer URL in advance.
+
+Example:
+  cleatctl member list -w table
+  cleatctl member remove 8211f1d0f64f3269`,
+		Subcommands: []*cli.Command{
+			memberListCommand(), memberAddCommand(), memberRemoveCommand(), memberLeaveCommand(), memberUpdateCommand(), memberPromoteCommand(),
+		},
+	}
+}
+
+// memberFormats are the formats of etcdctl member list. Here, all member commands have
+// them.
+var memberFormats = []string{output.SimpleFormat, output.FieldsFormat, output.JSONFormat, output.TableFormat, output.ProtobufFormat}
+
+func memberListCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "list",
+		Usage: "List cluster members",
+		Description: `The simple format lists ID, status, name, peer URLs, client URLs and whether the
+member is a learner.
+
+Example:
+  cleatctl member list -w table`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "consistency", Value: "l", Usage: "Consistency `MODE`: l (linearizable), or s (serializable: as this member knows the list)"},
+		},
+		Action: cmdline.WithoutArguments(memberList),
+	}
+}
+
+func memberList(c *cli.Context) error {
+	var options []clientv3.OpOption
+	switch consistency := c.String("consistency"); consistency {
+	case "l":
+	case "s":
+		options = append(options, clientv3.WithSerializable())
+	default:
+		return cmdline.Errorf("invalid --consistency %q: use l (linearizable) or s (serializable)", consistency)
+	}
+	return connect.WithSession(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
+		reply, err := s.MemberList(ctx, options...)
+		if err != nil {
+			return fmt.Errorf("list the members: %w", err)
+		}
+		return printMembers(s, (*pb.MemberListResponse)(reply), nil)
+	})
+}
+
+func memberID(c *cli.Context) (uint64, error) {
+	if c.NArg() != 1 {
+		return 0, cmdline.Errorf("%s needs one member ID from member list", cmdline.CommandPath(c))
+	}
+	id, err := cmdline.ParseID(c.Args().First())
+	if err != nil {
+		return 0, cmdline.Errorf("invalid member ID %q: use a hexadecimal ID from member list", c.Args().First())
+	}
+	return id, nil
+}
+
+func peerURLsFlag(whose string) cli.Flag {
+	return &cli.StringFlag{Name: "peer-urls", Usage: "Peer `URLS` of " + whose + ", separated by commas"}
+}
+
+func peerURLs(c *cli.Context) ([]string, error) {
+	if c.String("peer-urls") == "" {
+		return nil, cmdline.Errorf("%s needs --peer-urls, such as https://10.0.0.2:2380", cmdline.CommandPath(c))
+	}
+	return cmdline.SplitList(c.String("peer-urls")), nil
+}
+
+func memberAddCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "add",
+		Usage:     "Reserve an ID for a member that will join later",
+		ArgsUsage: "NAME",
+		Description: `The quorum does not change until the machine joins with the command that
+"cleatctl invite --member ID" prints.
+
+Example:
+  cleatctl member add three --peer-urls=https://10.0.0.3:2380`,
+		Flags: []cli.Flag{
+			peerURLsFlag("the new member"),
+			&cli.BoolFlag{Name: "learner", Usage: "Add the member as a learner, which never votes"},
+		},
+		Action: memberAdd,
+	}
+}
+
+func memberAdd(c *cli.Context) error {
+	name := c.Args().First()
+	if c.NArg() != 1 || name == "" {
+		return cmdline.Errorf("member add needs NAME and --peer-urls, such as https://10.0.0.3:2380")
+	}
+	urls, err := peerURLs(c)
+	if err != nil {
+		return err
+	}
+	return connect.WithSession(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
+		add := s.MemberAdd
+		if c.Bool("learner") {
+			add = s.MemberAddAsLearner
+		}
+		reply, err := add(ctx, urls)
+		if err != nil {
+			return fmt.Errorf("add member %s: %w", name, err)
+		}
+		if err := printMembers(s, (*pb.MemberAddResponse)(reply), func(p *output.Printer) { printAdded(p, reply, name, c.String("peer-urls")) }); err != nil {
+			return err
+		}
+		terminal.Note(c, "to let the machine join, run cleatctl invite --member %x on a member", reply.Member.GetID())
+		return nil
+	})
+}
+
+// printAdded prints the simple format of member add. Scripts for etcd read the variables; a
+// cleat member does not need them.
+func printAdded(p *output.Printer, r *clientv3.MemberAddResponse, name, urls string) {
+	as := " "
+	if r.Member.GetIsLearner() {
+		as = " as learner "
+	}
+	p.Linef("Member %16x added%sto cluster %16x", r.Member.GetID(), as, r.Header.GetClusterId())
+	var cluster []string
+	for _, member := range r.Members {
+		called := member.GetName()
+		if member.GetID() == r.Member.GetID() {
+			called = name
+		}
+		for _, url := range member.GetPeerURLs() {
+			cluster = append(cluster, called+"="+url)
+		}
+	}
+	p.Linef("")
+	p.Linef("ETCD_NAME=%q", name)
+	p.Linef("ETCD_INITIAL_CLUSTER=%q", strings.Join(cluster, ","))
+	p.Linef("ETCD_INITIAL_ADVERTISE_PEER_URLS=%q", urls)
+	p.Linef(`ETCD_INITIAL_CLUSTER_STATE="existing"`)
+}
+
+func memberRemoveCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "remove",
+		Usage:     "Remove a member from the cluster",
+		ArgsUsage: "ID",
+		Description: `Its certificate is revoked and its ID is never reused. The request is refused if the
+remaining members would have no quorum.
+
+Example:
+  cleatctl member remove 8211f1d0f64f3269`,
+		Action: connect.ActionWith(memberFormats, connect.Choose, memberID, memberRemove),
+	}
+}
+
+func memberRemove(ctx context.Context, s *connect.Session, id uint64) error {
+	reply, err := s.MemberRemove(ctx, id)
+	if err != nil {
+		return fmt.Errorf("remove member %x: %w", id, err)
+	}
+	return printChanged(s, (*pb.MemberRemoveResponse)(reply), id, "removed from")
+}
+
+func memberUpdateCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "update",
+		Usage:     "Change the peer URLs of a member",
+		ArgsUsage: "ID",
+		Description: `A member announces a changed address itself when it restarts with another "advertise"
+setting. Use this command only if the other members must know the address before, or
+if the member cannot find them. The URL of another member is accepted only if this
+member already runs there.
+
+Example:
+  cleatctl member update 8211f1d0f64f3269 --peer-urls=https://10.0.0.4:2380`,
+		Flags:  []cli.Flag{peerURLsFlag("the member")},
+		Action: memberUpdate,
+	}
+}
+
+func memberUpdate(c *cli.Context) error {
+	id, err := memberID(c)
+	if err != nil {
+		return err
+	}
+	urls, err := peerURLs(c)
+	if err != nil {
+		return err
+	}
+	return connect.WithSession(c, memberFormats, func(ctx context.Context, s *connect.Session) error {
+		reply, err := s.MemberUpdate(ctx, id, urls)
+		if err != nil {
+			return fmt.Errorf("update member %x: %w", id, err)
+		}
+		return printChanged(s, (*pb.MemberUpdateResponse)(reply), id, "updated in")
+	})
+}
+
+func memberPromoteCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "promote",
+		Usage:     "Promote a learner to a voting member",
+		ArgsUsage: "ID",
+		Description: `Members that join are promoted automatically once they have caught up, unless they
+were invited with --learner.
+
+Example:
+  cleatctl member promote 8211f1d0f64f3269`,
+		Action: connect.ActionWith(memberFormats, connect.Choose, memberID, memberPromote),
+	}
+}
+
+func memberPromote(ctx context.Context, s *connect.Session, id uint64) error {
+	reply, err := s.MemberPromote(ctx, id)
+	if err != nil {
+		return fmt.Errorf("promote member %x: %w", id, err)
+	}
+	return printChanged(s, (*pb.MemberPromoteResponse)(reply), id, "promoted in")
+}
+
+func printChanged(s *connect.Session, m memberReply, id uint64, done string) error {
+	return printMembers(s, m, func(p *output.Printer) {
+		p.Linef("Member %16x %s cluster %16x", id, done, m.GetHeader().GetClusterId())
+	})
+}
+
+type memberReply interface {
+	output.HeaderMessage
+	GetMembers() []*pb.Member
+}
+
+// printMembers prints a response. Only the simple format differs between the commands.
+func printMembers(s *connect.Session, m memberReply, simple func(*output.Printer)) error {
+	shown := output.Result{
+		Simple:  simple,
+		Message: m,
+		Fields: func(p *output.Printer) {
+			p.Header(m.GetHeader())
+			for _, member := range m.GetMembers() {
+				printMemberFields(p, member)
+			}
+		},
+		Table: output.TableOf(m.GetMembers(), memberRow, "ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"),
+	}
+	if s.Out.Hex {
+		shown.JSON = membershipInHex(m)
+	}
+	return s.Out.Print(shown)
+}
+
+func memberRow(m *pb.Member) []string {
+	status := "started"
+	if m.GetName() == "" {
+		status = "unstarted"
+	}
+	return []string{
+		hexid.Short(m.GetID()), status, m.GetName(),
+		strings.Join(m.GetPeerURLs(), ","), strings.Join(m.GetClientURLs(), ","), fmt.Sprint(m.GetIsLearner()),
+	}
+}
+
+func printMemberFields(p *output.Printer, m *pb.Member) {
+	p.Linef(`"ID" : %s`, p.ID(m.GetID()))
+	p.Linef(`"Name" : %q`, m.GetName())
+	for _, url := range m.GetPeerURLs() {
+		p.Linef(`"PeerURL" : %q`, url)
+	}
+	for _, url := range m.GetClientURLs() {
+		p.Linef(`"ClientURL" : %q`, url)
+	}
+	p.Linef(`"IsLearner" : %t`, m.GetIsLearner())
+	p.Linef("")
+}
+
+// With --hex, IDs in JSON are strings, as in etcdctl.
+type (
+	hexMembership struct {
+		Header  *hexHeader   `json:"header"`
+		Member  *hexMember   `json:"member,omitempty"`
+		Members []*hexMember `json:"members"`
+	}
+	hexHeader struct {
+		ClusterID string `json:"cluster_id"`
+		MemberID  string `json:"member_id"`
+		Revision  int64  `json:"revision,omitempty"`
+		RaftTerm  uint64 `json:"raft_term,omitempty"`
+	}
+	hexMember struct {
+		ID         string   `json:"ID"`
+		Name       string   `json:"name,omitempty"`
+		PeerURLs   []string `json:"peerURLs,omitempty"`
+		ClientURLs []string `json:"clientURLs,omitempty"`
+		IsLearner  bool     `json:"isLearner,omitempty"`
+	}
+)
+
+func membershipInHex(m memberReply) hexMembership {
+	out := hexMembership{
+		Header: &hexHeader{
+			ClusterID: hexid.Short(m.GetHeader().GetClusterId()), MemberID: hexid.Short(m.GetHeader().GetMemberId()),
+			Revision: m.GetHeader().GetRevision(), RaftTerm: m.GetHeader().GetRaftTerm(),
+		},
+		Members: output.Map(m.GetMembers(), inHex),
+	}
+	if add, ok := m.(*pb.MemberAddResponse); ok && add.GetMember() != nil {
+		out.Member = inHex(add.GetMember())
+	}
+	return out
+}
+
+func inHex(m *pb.Member) *hexMember {
+	return &hexMember{
+		ID: hexid.Short(m.GetID()), Name: m.GetName(),
+		PeerURLs: m.GetPeerURLs(), ClientURLs: m.GetClientURLs(), IsLearner: m.GetIsLearner(),
+	}
+}
+
+func moveLeaderCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "move-leader",
+		Usage:     "Transfer leadership to another member",
+		ArgsUsage: "ID",
+		Description: `The request goes to the leader if it is among --endpoints, otherwise to the first
+endpoint. A leader that is stopped transfers its leadership by itself.
+
+Example:
+  cleatctl move-leader 8211f1d0f64f3269`,
+		Action: moveLeader,
+	}
+}
+
+func moveLeader(c *cli.Context) error {
+	target, err := memberID(c)
+	if err != nil {
+		return err
+	}
+	out, err := output.NewPrinter(c, output.KeyFormats)
+	if err != nil {
+		return err
+	}
+	d, err := connect.Choose(c)
+	if err != nil {
+		return err
+	}
+	d.Remember(c)
+	ctx, cancel := connect.WithTimeout(c.Context, c)
+	defer cancel()
+	s, leader, err := findLeader(ctx, c, d)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	reply, err := s.MoveLeader(ctx, target)
+	if err != nil {
+		return fmt.Errorf("move leadership from %x to %x: %w", leader, target, err)
+	}
+	return out.PrintHeaderOnly((*pb.MoveLeaderResponse)(reply), "Leadership transferred from %x to %x", leader, target)
+}
+
+// findLeader opens a session with the leader. If the leader is not among the
+// endpoints, it uses the first member that knows the leader.
+func findLeader(ctx context.Context, c *cli.Context, d connect.Dialer) (s *connect.Session, leader uint64, err error) {
+	var failed []error
+	for _, endpoint := range d.Endpoints {
+		next, status, err := askStatus(ctx, c, d.Endpoint(endpoint))
+		if err != nil {
+			failed = append(failed, err)
+			continue
+		}
+		leads := status.GetLeader() == status.GetHeader().GetMemberId()
+		if !leads && (s != nil || status.GetLeader() == 0) {
+			next.Close()
+			continue
+		}
+		if s != nil {
+			s.Close()
+		}
+		if s, leader = next, status.GetLeader(); leads {
+			break
+		}
+	}
+	if s == nil {
+		failed = append(failed, fmt.Errorf("no member that responds knows a leader: %w", rpctypes.ErrNoLeader))
+		return nil, 0, errors.Join(failed...)
+	}
+	return s, leader, nil
+}
+
+func askStatus(ctx context.Context, c *cli.Context, p connect.Endpoint) (*connect.Session, *pb.StatusResponse, error) {
+	s, err := p.Connect(c)
+	if err != nil {
+		return nil, nil, fmt.Errorf("get the status of %s: %w", p.URL, err)
+	}
+	status, err := s.Status(ctx, p.Dialer.Endpoints[0])
+	if err != nil {
+		s.Close()
+		return nil, nil, fmt.Errorf("get the status of %s: %w", p.URL, err)
+	}
+	return s, (*pb.StatusResponse)(status), nil
+}

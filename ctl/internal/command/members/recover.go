@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package members
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/internal/backoff"
+)
+
+func recoverCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "recover",
+		Usage: "Start a new cluster from this member when the quorum is lost for good",
+		Description: `Use this only if most members are lost for good. The member must be running; the
+command uses its Unix socket. It first tries for some seconds to commit an entry, and
+refuses if that succeeds. Otherwise the member becomes the only member of a new cluster
+and keeps all of its data.
+
+If several members are left, choose the one with the newest log, which "cleatctl status"
+shows: the highest term, then the highest index. The command refuses if it reaches a
+member with a newer log, knows that another member was recovered already, or finds the CA
+locked. Writes that only the other members have stored are lost.
+
+Members of the old cluster must join again with "cleatctl join --discard". If cleatd
+does not run, use "cleatd recover" instead.
+
+Example:
+  cleatctl recover --force-new-cluster`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "force-new-cluster", Usage: "Confirm that writes which this member has not received are lost"},
+		},
+		Action: recoverMember,
+	}
+}
+
+func recoverMember(c *cli.Context) error {
+	if c.Args().Present() {
+		return cmdline.Errorf("recover takes no argument, not %q", c.Args().First())
+	}
+	if !c.Bool("force-new-cluster") {
+		return cmdline.Errorf("recover starts a new cluster from this member, and writes that it has not received are lost: if most members are lost for good, add --force-new-cluster")
+	}
+	return connect.WithMember(c, connect.TimeoutAtLeast(c, 30*time.Second), forceNewCluster)
+}
+
+func forceNewCluster(ctx context.Context, s *connect.Session) error {
+	calls := s.Admin()
+	before, err := calls.Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil {
+		return fmt.Errorf("recover: %s", failure.MemberMessage(err))
+	}
+	if why, down := doctor.Outage(before); down && (before.GetSuperseded() != "" || doctor.Recovered(before) != nil) {
+		return fmt.Errorf("a second recovery would split the cluster: %s. If the recovered cluster is lost too, stop cleatd and use cleatd recover", why)
+	}
+	reply, err := calls.Recover(ctx, &admin.RecoverRequest{ForceNewCluster: true})
+	if err != nil {
+		return fmt.Errorf("recover: %s", failure.MemberMessage(err))
+	}
+	now, err := waitNewCluster(ctx, calls, before.GetClusterId())
+	if err != nil {
+		return fmt.Errorf("recover: the member accepted the request but does not respond yet: %s; see its log", failure.MemberMessage(err))
+	}
+	return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: func(p *output.Printer) {
+		p.Linef("Member %x started new cluster %x at revision %d", now.GetMemberId(), now.GetClusterId(), now.GetDatabase().GetRevision())
+		if reply.GetLastIndex() > 0 {
+			p.Linef("Its log ended at term %d, index %d", reply.GetLastTerm(), reply.GetLastIndex())
+		}
+		if n := reply.GetUnconfirmed(); n > 0 {
+			p.Linef("The last %d log entries were applied without confirmation by a quorum", n)
+		}
+		for _, m := range reply.GetRemoved() {
+			p.Linef("Member %x (%s) was removed; writes that only removed members have stored are lost", m.GetId(), m.GetName())
+		}
+	}})
+}
+
+// waitNewCluster waits until the member serves another cluster than before.
+func waitNewCluster(ctx context.Context, calls admin.AdminClient, before uint64) (*admin.StatusResponse, error) {
+	for {
+		s, err := calls.Status(ctx, &admin.StatusRequest{})
+		if err == nil && s.GetClusterId() != before && s.GetRaft().GetLeader() != 0 {
+			return s, nil
+		}
+		if backoff.Sleep(ctx, 20*time.Millisecond) != nil {
+			return nil, cmp.Or(err, ctx.Err())
+		}
+	}
+}
+
+func keptCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "kept",
+		Usage: "Manage the data that this machine keeps of former members",
+		Subcommands: []*cli.Command{{
+			Name:      "delete",
+			Usage:     "Delete the data of a former member for good",
+			ArgsUsage: "NAME",
+			Description: `When a machine with data joins a cluster or becomes an agent, the data is moved to the
+folder kept in its data directory, because it may be the last copy. "cleatctl status"
+shows the names. The command uses the Unix socket.
+
+Example:
+  cleatctl kept delete 20261226T101500Z`,
+			Action: deleteKept,
+		}},
+	}
+}
+
+func deleteKept(c *cli.Context) error {
+	if c.NArg() != 1 {
+		return cmdline.Errorf("kept delete takes one name, as cleatctl status shows it")
+	}
+	name := c.Args().First()
+	return connect.WithSocket(c, output.AdminFormats, func(ctx context.Context, s *connect.Session) error {
+		reply, err := s.Admin().DeleteKept(ctx, &admin.DeleteKeptRequest{Name: name})
+		if err != nil {
+			return fmt.Errorf("delete the kept data: %w", err)
+		}
+		return s.Out.Print(output.Result{JSON: output.ProtoJSON(reply), Simple: output.OneLine("Kept data %s deleted", name)})
+	})
+}

@@ -1,0 +1,379 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package members
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/ctl/layout"
+	"github.com/cleatd/cleat/internal/hexid"
+)
+
+func statusCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "status",
+		Usage: "Show the state of the cluster and what to do about problems",
+		Description: `One member asks the others. If this machine has a member, it is that one, and the
+command fails while it is down; --context or --endpoints selects another. Other machines
+use the current context. Over the network, paths, listeners and the cluster key are not
+shown or checked.
+
+REACHED shows whether a member responded, and BEHIND how many log entries it has not
+applied yet. Without a leader, LOG ENDS AT shows each member's last log entry, by which
+the member to recover is chosen. An agent shows its cluster, its users, and the member
+to which each is connected.
+
+The exit code is 1 if there is a fault: something that is broken or soon will be.
+Warnings can wait and do not change the exit code.
+
+Example:
+  cleatctl status`,
+		Action: connect.Action(output.AdminFormats, chooseStatusDialer, showStatus),
+	}
+}
+
+func showStatus(ctx context.Context, s *connect.Session) error {
+	status, err := s.Admin().Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil {
+		return fmt.Errorf("get the status: %w", explainNoStatus(err))
+	}
+	now := time.Now()
+	advice := doctor.Advise(status, now)
+	object, err := output.ProtoJSON(status).With("todo", append(doctor.Findings{}, advice...)) // [] instead of null
+	if err != nil {
+		return err
+	}
+	width := terminal.Width(s.CLI.App.Writer)
+	if err := s.Out.Print(output.Result{
+		JSON:   object,
+		Simple: func(p *output.Printer) { printClusterStatus(p, status, advice, now, width) },
+	}); err != nil {
+		return err
+	}
+	return advice.Err()
+}
+
+func explainNoStatus(err error) error {
+	if grpcstatus.Code(err) != codes.Unimplemented {
+		return err
+	}
+	return failure.Explained(fmt.Errorf("%w: the member is older than cleatctl, or no cleat member: use its Unix socket, or cleatctl endpoint status --cluster", err))
+}
+
+func printClusterStatus(p *output.Printer, s *admin.StatusResponse, advice doctor.Findings, now time.Time, width int) {
+	var text strings.Builder
+	whole := &output.Printer{Out: bufio.NewWriter(&text)}
+	if s.GetAgent() != nil {
+		printAgent(whole, s, now)
+	} else {
+		printMemberTable(p, s, width)
+		printLocalMember(whole, s, now)
+	}
+	printAdvice(whole, advice)
+	_ = whole.Out.Flush() // memory does not fail
+	for line := range strings.Lines(text.String()) {
+		p.Lines(layout.Wrap(strings.TrimSuffix(line, "\n"), width))
+	}
+}
+
+func printMemberTable(p *output.Printer, s *admin.StatusResponse, width int) {
+	if len(s.GetMembers()) == 0 { // the member is older than this program
+		return
+	}
+	rows := [][]string{{"MEMBER", "ID", "ROLE", "REACHED", "VERSION", "BEHIND", "DATABASE", "DISK FREE"}}
+	leaderless := s.GetRaft().GetLeader() == 0
+	if leaderless {
+		rows[0] = append(rows[0], "LOG ENDS AT")
+	}
+	for _, m := range s.GetMembers() {
+		row := []string{cmp.Or(m.GetName(), m.GetAddress()), hexid.Short(m.GetId()), cluster.Role(s, m)}
+		if own := m.GetStatus(); own == nil {
+			row = append(row, "NO", "?", "?", "?", "?")
+		} else {
+			reached := "yes"
+			if m.GetId() == s.GetMemberId() {
+				reached = "this one"
+			}
+			row = append(row, reached, own.GetVersion(), humanize.Comma(cluster.Lag(s, own)),
+				humanize.Bytes(uint64(own.GetDatabase().GetSize())), humanize.Bytes(own.GetSpace().GetFree()))
+		}
+		if leaderless {
+			row = append(row, logEnd(m.GetStatus().GetRaft()))
+		}
+		rows = append(rows, row)
+	}
+	p.Lines(layout.Table(rows, width, false))
+	p.Linef("")
+}
+
+// printLocalMember prints the status of the connected member, one subject per line.
+func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time) {
+	p.Linef("member        %s, ID %x, cluster %x", s.GetName(), s.GetMemberId(), s.GetClusterId())
+	p.Linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
+	p.Linef("raft          %s, term %d, applied %d of %d", raftRole(s), s.GetRaft().GetTerm(), s.GetRaft().GetApplied(), s.GetRaft().GetCommit())
+	if s.GetRaft().GetLastIndex() > 0 {
+		p.Linef("log           ends at %s", logEnd(s.GetRaft()))
+	}
+	d := s.GetDatabase()
+	compacted := "never compacted"
+	if d.GetCompacted() >= 0 {
+		compacted = fmt.Sprintf("compacted up to %d", d.GetCompacted())
+	}
+	if s.GetRaft().GetReplaying() {
+		compacted += "; MAY BE OUTDATED: the log is not replayed yet"
+	}
+	p.Linef("revision      %d, %s", d.GetRevision(), compacted)
+	if d.GetSource() != 0 {
+		lag := "an unknown lag"
+		if d.GetSourceLag() != nil {
+			lag = "a lag of at most " + (d.GetSourceLag().AsDuration().Truncate(time.Second) + time.Second).String()
+		}
+		p.Linef("follows       cluster %x with %s, and refuses writes until cleatctl follow --take-over", d.GetSource(), lag)
+	}
+	quota := "no quota"
+	if d.GetQuota() != 0 {
+		quota = "quota " + humanize.Bytes(uint64(d.GetQuota()))
+	}
+	p.Linef("database      %s, %s in use, %s", humanize.Bytes(uint64(d.GetSize())), humanize.Bytes(uint64(d.GetSizeInUse())), quota)
+	p.Linef("disk          %s", diskSpace(s))
+	for _, k := range s.GetKept() {
+		until := "until cleatctl kept delete " + k.GetName()
+		if k.GetTemporary() {
+			until = "until this member has caught up"
+		}
+		p.Linef("kept          %s, %s of a former member, %s", k.GetPath(), humanize.Bytes(uint64(k.GetBytes())), until)
+	}
+	if !s.GetPartial() {
+		p.Linef("listeners     %s", listeners(s.GetDoors()))
+	}
+	p.Linef("alarms        %s", alarmNames(s))
+	for _, certificate := range s.GetCertificates() {
+		p.Linef("certificate   %s, %s", certificate.GetKind(), validity(certificate.GetNotAfter().AsTime(), now))
+	}
+	if key := s.GetClusterKey(); key != nil {
+		p.Linef("cluster key   %s", clusterKeyState(s, key))
+	}
+	p.Linef("backups       %s", backupState(s, now))
+	if s.GetPartial() {
+		p.Linef("not checked   cluster key, CA rotation, kept data: use the Unix socket")
+	}
+}
+
+// backupState describes the backups of the connected member, or names those that make some.
+func backupState(s *admin.StatusResponse, now time.Time) string {
+	b := s.GetBackups()
+	if b == nil {
+		return "not reported by this version of cleatd: see cleatctl backup list"
+	}
+	if b.GetEvery() == nil {
+		var others []string
+		for _, m := range s.GetMembers() {
+			if m.GetStatus().GetBackups().GetEvery() != nil {
+				others = append(others, m.GetName())
+			}
+		}
+		if len(others) > 0 {
+			return "scheduled on " + strings.Join(others, ", ") + ", not on this member"
+		}
+		return "not scheduled on this member: set backup-to"
+	}
+	text := "none yet"
+	if b.GetNewest() != nil {
+		text = "newest " + humanize.RelTime(b.GetNewest().AsTime(), now, "ago", "from now")
+	}
+	every := b.GetEvery().AsDuration().String()
+	for _, zero := range []string{"m0s", "h0m"} {
+		if strings.HasSuffix(every, zero) {
+			every = every[:len(every)-2]
+		}
+	}
+	if text += ", every " + every; b.GetTo() != "" {
+		text += " to " + b.GetTo()
+	}
+	return text
+}
+
+func printAdvice(p *output.Printer, findings doctor.Findings) {
+	if len(findings) == 0 {
+		p.Linef("\nNo problems found.")
+		return
+	}
+	p.Linef("\nProblems:")
+	for _, each := range findings {
+		p.Linef("  %-8s %s", each.Grade, each)
+	}
+}
+
+func raftRole(s *admin.StatusResponse) string {
+	switch s.GetRaft().GetLeader() {
+	case 0:
+		return "no leader: writes wait for a quorum"
+	case s.GetMemberId():
+		return "leader"
+	}
+	role := "follower"
+	if s.GetRaft().GetLearner() {
+		role = "learner"
+	}
+	return fmt.Sprintf("%s of %x", role, s.GetRaft().GetLeader())
+}
+
+func logEnd(r *admin.Raft) string {
+	if r.GetLastIndex() == 0 {
+		return "?"
+	}
+	return fmt.Sprintf("term %d, index %d", r.GetLastTerm(), r.GetLastIndex())
+}
+
+func diskSpace(own *admin.StatusResponse) string {
+	s := own.GetSpace()
+	text := fmt.Sprintf("%s free, writes stop below %s", humanize.Bytes(s.GetFree()), humanize.Bytes(s.GetReserve()))
+	if !s.GetOk() {
+		text += ": WRITES ARE REFUSED; " + doctor.SpaceAdvice(own)
+	}
+	return text
+}
+
+func listeners(d *admin.Doors) string {
+	var open []string
+	for _, each := range [][2]string{{"socket", d.GetSocket()}, {"client", d.GetClient()}, {"peer", d.GetPeer()}, {"ca", d.GetCa()}, {"agent", d.GetAgent()}} {
+		if each[1] != "" {
+			open = append(open, each[0]+" "+each[1])
+		}
+	}
+	return strings.Join(open, ", ")
+}
+
+func alarmNames(s *admin.StatusResponse) string {
+	raised := output.Map(s.GetAlarms(), func(a *admin.Alarm) string { return a.GetType() + " on " + cluster.Name(s, a.GetMember()) })
+	return cmp.Or(strings.Join(raised, ", "), "none")
+}
+
+func validity(end, now time.Time) string {
+	if end.Before(now) {
+		return "EXPIRED on " + end.Format(time.RFC3339)
+	}
+	return fmt.Sprintf("valid until %s (%s)", end.Format(time.RFC3339), humanize.RelTime(now, end, "from now", "ago"))
+}
+
+func clusterKeyState(s *admin.StatusResponse, key *admin.ClusterKey) string {
+	text := key.GetId()
+	switch {
+	case key.GetLocked() != "":
+		text += ", LOCKED: this member cannot issue certificates"
+	case key.GetCredential():
+		text += ", systemd credential"
+	default:
+		text += ", on disk"
+	}
+	if key.GetExported() {
+		text += ", exported"
+	} else {
+		text += ", never exported"
+	}
+	switch {
+	case key.GetNext() != "":
+		text += "; rotation to " + key.GetNext() + " is incomplete, continue it with cleatctl ca key rotate"
+	case key.GetPrevious() != "" && key.GetPrevious() == key.GetId():
+		text += "; replaced by a new key"
+	case key.GetPrevious() != "":
+		text += "; replaces " + key.GetPrevious()
+	}
+	if len(key.GetWaiting()) > 0 {
+		missing := output.Map(key.GetWaiting(), func(id uint64) string { return cluster.Name(s, id) })
+		text += ", not yet on " + strings.Join(missing, ", ")
+	}
+	return text
+}
+
+// chooseStatusDialer chooses the member that status and top ask.
+func chooseStatusDialer(c *cli.Context) (connect.Dialer, error) {
+	traces := []string{"/var/lib/cleat", "/etc/cleat/cleatd.toml"}
+	for _, socket := range cmdline.SocketPaths() {
+		traces = append(traces, filepath.Dir(socket))
+	}
+	return statusDialer(c, traces, connect.ChooseSocket)
+}
+
+// statusDialer uses the local member if the machine has one, even if it is down: monitoring
+// relies on that failure. traces are the files that a stopped member leaves.
+func statusDialer(c *cli.Context, traces []string, local func(*cli.Context) (connect.Dialer, error)) (connect.Dialer, error) {
+	if cmdline.SourceOf(c, "endpoints") == cmdline.FromCommandLine || cmdline.SourceOf(c, "context") == cmdline.FromCommandLine {
+		return connect.Choose(c)
+	}
+	if c.String("socket") != "" {
+		return local(c)
+	}
+	if _, hasMember := connect.FindSocket(traces); !hasMember {
+		d, err := connect.Choose(c)
+		switch {
+		case err == nil && d.Context != "":
+			terminal.Note(c, "no member on this machine: using context %s", d.Context)
+		case err == nil:
+			terminal.Note(c, "no member on this machine: using %s", strings.Join(d.Endpoints, ","))
+		}
+		return d, err
+	}
+	d, err := local(c)
+	name := c.String("context")
+	if name == "" {
+		name, _ = client.CurrentContext() // only for the hint
+	}
+	if name == "" {
+		return d, err
+	}
+	if err == nil {
+		if err = connect.TryConnect(c.Context, d.Socket); err == nil {
+			return d, nil
+		}
+		err = connect.ExplainSocket(d.Socket, err)
+	}
+	return connect.Dialer{}, fmt.Errorf("%w; to ask the cluster that you are logged in to, add --context %s", err, name)
+}
+
+func printAgent(p *output.Printer, s *admin.StatusResponse, now time.Time) {
+	of := "a cluster that it has not reached yet"
+	if s.GetClusterId() != 0 {
+		of = fmt.Sprintf("cluster %x", s.GetClusterId())
+	} else if len(s.GetAgent().GetUsers()) == 0 {
+		of = "no cluster"
+	}
+	p.Linef("agent         %s, of %s", s.GetName(), of)
+	p.Linef("version       %s, up %s", s.GetVersion(), now.Sub(s.GetStarted().AsTime()).Round(time.Second))
+	p.Linef("listeners     %s", listeners(s.GetDoors()))
+	for _, u := range s.GetAgent().GetUsers() {
+		to := "NOT CONNECTED"
+		if u.GetConnected() {
+			to = fmt.Sprintf("connected to %s (%s)", u.GetMember(), u.GetAddress())
+		}
+		p.Linef("\nuser          %s, %s", u.GetName(), to)
+		p.Linef("certificate   %s", validity(u.GetCertificate().GetNotAfter().AsTime(), now))
+		var who []string
+		for _, a := range s.GetAgent().GetAccess() {
+			if a.GetUser() == u.GetName() {
+				who = append(who, a.GetWho())
+			}
+		}
+		p.Linef("used by       %s", strings.Join(who, ", "))
+	}
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package connect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/client"
+	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/ctl/internal/output"
+)
+
+func ClusterFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "cluster", Usage: "Use all endpoints from the cluster's member list"}
+}
+
+type Endpoint struct {
+	URL      string
+	Dialer   Dialer
+	Indirect *IndirectMember // nil if the dialer can reach it
+}
+
+func (p Endpoint) Connect(c *cli.Context) (*Session, error) {
+	connected, err := p.Dialer.Connect(c)
+	if err != nil {
+		return nil, err
+	}
+	return &Session{Client: connected, CLI: c}, nil
+}
+
+// IndirectMember is a member whose client listener cleatctl has no certificate for. The
+// member at the Unix socket has asked it for its status.
+type IndirectMember struct {
+	*admin.MemberStatus
+	Through Dialer
+}
+
+// Endpoints returns the given endpoints, or with --cluster those in the
+// member list. The connected member is asked through the existing connection, so
+// that a single member needs no certificate.
+func Endpoints(ctx context.Context, c *cli.Context) ([]Endpoint, error) {
+	d, err := Choose(c)
+	if err != nil {
+		return nil, err
+	}
+	d.Remember(c)
+	if c.Bool("cluster") {
+		return clusterMembers(ctx, c, d)
+	}
+	return output.Map(d.Endpoints, d.Endpoint), nil
+}
+
+func (d Dialer) Endpoint(endpoint string) Endpoint {
+	d.Endpoints = []string{endpoint}
+	return Endpoint{URL: endpoint, Dialer: d}
+}
+
+func clusterMembers(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, error) {
+	connected, err := d.Connect(c)
+	if err != nil {
+		return nil, err
+	}
+	defer connected.Close()
+	// A serializable request also works without a quorum, when the list is
+	// needed most.
+	reply, err := connected.MemberList(ctx, clientv3.WithSerializable())
+	if err != nil {
+		return nil, fmt.Errorf("list the cluster's members: %w", err)
+	}
+	var known *admin.StatusResponse
+	if d.Socket != "" && d.Files == (client.Config{}) && len(reply.Members) > 1 {
+		known, _ = admin.NewAdminClient(connected.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true}) // without it they are dialed
+	}
+	var out []Endpoint
+	for _, member := range reply.Members {
+		for _, url := range member.ClientURLs {
+			each := Endpoint{URL: url, Dialer: d}
+			if d.Socket == "" || member.ID != reply.Header.MemberId {
+				each.Dialer = Dialer{Endpoints: []string{url}, Files: d.Files, Verify: d.Verify}
+				if m := cluster.Member(known, member.ID); m != nil {
+					each.Indirect = &IndirectMember{m, d}
+				}
+			}
+			out = append(out, each)
+		}
+	}
+	if len(out) == 0 {
+		return nil, errors.New("no member has a client URL: omit --cluster")
+	}
+	return out, nil
+}

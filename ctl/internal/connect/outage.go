@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package connect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+	"github.com/cleatd/cleat/internal/backoff"
+)
+
+// Without a leader, requests time out or wait, and none says why. So a command that fails
+// in this way, or outlasts --command-timeout, asks its member for the reason.
+
+// outageTimeout limits that request. The member waits half of it for the others.
+const outageTimeout = 4 * time.Second
+
+var (
+	// knowOutages are the commands that report an outage themselves, or end one, once they
+	// are connected. With --user they do not get that far.
+	knowOutages = []string{"status", "top", "doctor", "recover", "join"}
+	// readingVerbs are the last words of the commands that change nothing.
+	readingVerbs = []string{
+		"get", "list", "status", "show", "history", "watch", "timetolive", "health", "hashkv", "audit", "top", "save", "verify", "crl", "render",
+		"ls", "du", "grep", "locks", "watchers", "export", "diff", "exec", "ui",
+	}
+)
+
+// attempt is what a command has tried. It is in the App's Metadata.
+type attempt struct {
+	dialer      atomic.Pointer[Dialer]
+	other       atomic.Pointer[otherCluster]
+	unconnected atomic.Bool // it could not connect, so it has sent nothing
+	read, wrote atomic.Bool // it has sent such a request; see observe
+}
+
+// otherCluster is the second cluster of a command that copies keys.
+type otherCluster struct {
+	Dialer
+	role string
+}
+
+const attemptKey = "attempt"
+
+func attemptOf(c *cli.Context) *attempt {
+	if a, ok := c.App.Metadata[attemptKey].(*attempt); ok {
+		return a
+	}
+	return new(attempt)
+}
+
+// Remember makes d the dialer with which an outage is explained.
+func (d Dialer) Remember(c *cli.Context) { attemptOf(c).dialer.Store(&d) }
+
+// RememberAs adds d as the dialer of a second cluster, such as the source.
+func (d Dialer) RememberAs(c *cli.Context, role string) {
+	attemptOf(c).other.Store(&otherCluster{d, role})
+}
+
+// ForgetCluster stops the reports of outages, for a command that no longer needs the cluster.
+func ForgetCluster(c *cli.Context) { attemptOf(c).dialer.Store(nil) }
+
+func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		path, a := cmdline.CommandPath(c), new(attempt)
+		c.App.Metadata[attemptKey] = a
+		ctx, cancel := context.WithCancel(c.Context)
+		var reported string
+		var waiting sync.WaitGroup
+		waiting.Go(func() { reported = reportOutage(ctx, c) })
+		err := action(c)
+		cancel()
+		waiting.Wait()
+		if d := a.dialer.Load(); d != nil && errors.Is(failure.EtcdError(err), rpctypes.ErrNoSpace) {
+			if why, _ := d.ask(c.Context, c, askSpace); why != "" {
+				return failure.Explained(fmt.Errorf("%w: %s", err, why))
+			}
+		}
+		if err == nil || !failure.IsUnserved(err) {
+			return err
+		}
+		outage, _ := FindOutage(c.Context, c)
+		reads := slices.Contains(readingVerbs, path[strings.LastIndex(path, " ")+1:])
+		return failure.Unserved{Err: err, Outage: outage, Reported: outage == reported, Changes: !reads && a.mayHaveChanged()}
+	}
+}
+
+// reportOutage prints and returns the reason why a command may still be waiting. It asks
+// only until the member responds: many commands run for months.
+func reportOutage(ctx context.Context, c *cli.Context) string {
+	for backoff.Sleep(ctx, c.Duration("command-timeout")+time.Second) == nil { // a request with a timeout fails first
+		outage, timedOut := FindOutage(ctx, c)
+		if outage != "" {
+			terminal.Note(c, "%s", outage)
+		}
+		if outage != "" || !timedOut {
+			return outage
+		}
+	}
+	return ""
+}
+
+// FindOutage returns why one of the command's clusters serves no requests, or "".
+func FindOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bool) {
+	a := attemptOf(c)
+	if d := a.dialer.Load(); d != nil {
+		outage, timedOut = d.ask(ctx, c, askOutage)
+	}
+	other := a.other.Load()
+	if outage != "" || other == nil {
+		return outage, timedOut
+	}
+	outage, late := other.ask(ctx, c, askOutage)
+	if outage != "" {
+		outage = "at the " + other.role + ", " + outage
+	}
+	return outage, timedOut || late
+}
+
+// ask opens a connection without a password, because logging in needs a leader.
+func (d Dialer) ask(ctx context.Context, c *cli.Context, question func(context.Context, grpc.ClientConnInterface) string) (reason string, timedOut bool) {
+	d.Identity, d.MaxAttempts = &Identity{}, 1
+	config, err := d.config(c)
+	if err != nil {
+		return "", false
+	}
+	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
+	defer cancel()
+	config.Context, config.DialTimeout = ctx, 0
+	client, err := clientv3.New(config)
+	if err != nil {
+		return "", false
+	}
+	defer client.Close()
+	return question(ctx, client.ActiveConnection()), ctx.Err() != nil
+}
+
+func askSpace(ctx context.Context, conn grpc.ClientConnInterface) string {
+	s, _ := admin.NewAdminClient(conn).Status(ctx, &admin.StatusRequest{Members: true}) // without it, the hint names both causes
+	return doctor.FilledByOthers(s)
+}
+
+func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
+	s, err := admin.NewAdminClient(conn).Status(ctx, &admin.StatusRequest{Members: true})
+	if err != nil || s.GetRaft() == nil { // an agent, an older member or etcd
+		if s, err := pb.NewMaintenanceClient(conn).Status(ctx, new(pb.StatusRequest)); err == nil && s.GetLeader() == 0 {
+			return "the cluster has no leader: start the members that are down; cleatctl status on a member names them"
+		}
+		return ""
+	}
+	var reasons []string
+	if f, down := doctor.Outage(s); down {
+		reasons = append(reasons, f.String())
+	}
+	if s.GetRaft().GetReplaying() && s.GetSuperseded() == "" {
+		until := "once there is a leader"
+		if len(reasons) == 0 {
+			until = "when it has caught up: try again, or use another member"
+		}
+		reasons = append(reasons, cluster.Name(s, s.GetMemberId())+" has not replayed its log since a crash, and serves data again "+until)
+	}
+	return strings.Join(reasons, "; ")
+}
+
+// readingMethods are the RPCs that commands call before their change. Any other counts as
+// a write.
+var readingMethods = []string{
+	"Authenticate", "AuthStatus", "Range", "RangeStream", "Watch", "LeaseTimeToLive", "LeaseLeases", "MemberList",
+	"Status", "CAStatus", "HashKV", "Snapshot", "Locate", "Changes", "State",
+}
+
+// observe returns the options with which a connection records what the command sends.
+func (a *attempt) observe() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			a.record(method, request)
+			return invoke(ctx, method, request, reply, conn, options...)
+		}),
+		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+			a.record(method, nil)
+			return open(ctx, desc, conn, method, options...)
+		}),
+	}
+}
+
+func (a *attempt) record(method string, request any) {
+	txn, isTxn := request.(*pb.TxnRequest)
+	writes := func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }
+	if slices.Contains(readingMethods, path.Base(method)) || isTxn && !slices.ContainsFunc(slices.Concat(txn.GetSuccess(), txn.GetFailure()), writes) {
+		a.read.Store(true)
+		return
+	}
+	a.wrote.Store(true)
+}
+
+// mayHaveChanged is also true if nothing was recorded: not every connection is observed.
+func (a *attempt) mayHaveChanged() bool {
+	return a.wrote.Load() || !a.read.Load() && !a.unconnected.Load()
+}

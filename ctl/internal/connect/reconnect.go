@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package connect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
+
+	"github.com/cleatd/cleat/ctl/internal/terminal"
+)
+
+// OpenLater returns a client that connects when it is used, and again whenever the
+// connection is lost, for commands that outlast a member.
+func OpenLater(c *cli.Context) (*clientv3.Client, error) {
+	d, err := Choose(c)
+	if err != nil {
+		return nil, err
+	}
+	d.Remember(c)
+	config, err := d.config(c)
+	if err != nil {
+		return nil, err
+	}
+	const longest = 10 * time.Second // between two attempts; gRPC's default is two minutes
+	delays := backoff.DefaultConfig
+	delays.MaxDelay = longest
+	config.DialOptions = append(config.DialOptions, grpc.WithConnectParams(grpc.ConnectParams{Backoff: delays, MinConnectTimeout: config.DialTimeout}))
+	opened, err := clientv3.New(config)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, d.explainUnreachable(c, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("connect: %w", err)
+	}
+	return opened, nil
+}
+
+// ReportConnection reports when there is no connection for longer than a request may take,
+// and when there is one again.
+func ReportConnection(ctx context.Context, c *cli.Context, conn *grpc.ClientConn) {
+	for ctx.Err() == nil {
+		limited, cancel := WithTimeout(ctx, c)
+		connected := WaitReady(limited, conn, "") == nil
+		cancel()
+		if !connected && ctx.Err() == nil {
+			terminal.Note(c, "no connection to the cluster: trying again until there is one")
+			if WaitReady(ctx, conn, "") == nil {
+				terminal.Note(c, "connected to the cluster again")
+			}
+		}
+		conn.WaitForStateChange(ctx, connectivity.Ready)
+	}
+}

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package connect gives a command of cleatctl its connection to a member.
+//
+// A Chooser selects the member from the flags, the current context or the Unix socket, and
+// returns a Dialer. Action and the functions named With… check the output format, connect,
+// and call the command with a Session. Requests use etcd's client, or package admin for
+// what etcd's API does not have.
+//
+// etcd's client reports most failures as a timeout, so this package finds the reason: it
+// probes an endpoint that is unreachable, and asks a member why it serves no requests.
+// Package failure prints the result.
+package connect
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os/signal"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/output"
+)
+
+type Session struct {
+	*clientv3.Client
+	Out *output.Printer
+
+	CLI *cli.Context
+}
+
+// Chooser selects the member that a command talks to, such as Choose.
+type Chooser func(*cli.Context) (Dialer, error)
+
+// Close closes the connection. An error no longer matters.
+func (s *Session) Close() { _ = s.Client.Close() }
+
+func (s *Session) Admin() admin.AdminClient { return admin.NewAdminClient(s.ActiveConnection()) }
+
+type Func func(context.Context, *Session) error
+
+// WithSession runs one request within --command-timeout.
+func WithSession(c *cli.Context, forms []string, call Func) error {
+	return Run(c, forms, Choose, c.Duration("command-timeout"), call)
+}
+
+// WithSocket is WithSession for requests that are only served through the
+// Unix socket.
+func WithSocket(c *cli.Context, forms []string, call Func) error {
+	return Run(c, forms, ChooseSocket, c.Duration("command-timeout"), call)
+}
+
+// WithMember is WithSocket for requests that need another timeout, because the
+// member asks others or restarts.
+func WithMember(c *cli.Context, timeout time.Duration, call Func) error {
+	return Run(c, output.AdminFormats, ChooseSocket, timeout, call)
+}
+
+// Action is the action of a command that has no arguments to parse.
+func Action(forms []string, choose Chooser, call Func) cli.ActionFunc {
+	return cmdline.WithoutArguments(func(c *cli.Context) error {
+		return Run(c, forms, choose, c.Duration("command-timeout"), call)
+	})
+}
+
+// ActionWith is the action of a command with arguments. parse checks them before
+// anything is sent, and call gets its result.
+func ActionWith[T any](forms []string, choose Chooser, parse func(*cli.Context) (T, error), call func(context.Context, *Session, T) error) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		parsed, err := parse(c)
+		if err != nil {
+			return err
+		}
+		return Run(c, forms, choose, c.Duration("command-timeout"), func(ctx context.Context, s *Session) error {
+			return call(ctx, s, parsed)
+		})
+	}
+}
+
+// Run is WithConnection with a timeout, which starts when the connection is ready.
+func Run(c *cli.Context, forms []string, choose Chooser, timeout time.Duration, call Func) error {
+	return WithConnection(c, forms, choose, func(ctx context.Context, s *Session) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return call(ctx, s)
+	})
+}
+
+// WithConnection connects, runs call without a deadline, and closes the connection. It
+// checks the output format first, so that no change is made whose result cannot be printed.
+func WithConnection(c *cli.Context, forms []string, choose Chooser, call Func) error {
+	out, err := output.NewPrinter(c, forms)
+	if err != nil {
+		return err
+	}
+	d, err := choose(c)
+	if err != nil {
+		return err
+	}
+	d.Remember(c)
+	connected, err := d.Connect(c)
+	if err != nil {
+		attemptOf(c).unconnected.Store(true)
+		return err
+	}
+	if slices.Contains(knowOutages, cmdline.CommandPath(c)) {
+		ForgetCluster(c)
+	}
+	s := &Session{Client: connected, Out: out, CLI: c}
+	defer s.Close()
+	return call(c.Context, s)
+}
+
+// ReceiveAll opens a stream and passes each response to handle, until the member closes it.
+func ReceiveAll[Q, R any](ctx context.Context, open func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[R], error), request Q, handle func(*R) error) error {
+	stream, err := open(ctx, request)
+	for err == nil {
+		var reply *R
+		if reply, err = stream.Recv(); errors.Is(err, io.EOF) {
+			return nil
+		} else if err == nil {
+			err = handle(reply)
+		}
+	}
+	return err
+}
+
+func TimeoutAtLeast(c *cli.Context, least time.Duration) time.Duration {
+	return max(c.Duration("command-timeout"), least)
+}
+
+func TimeoutOr(c *cli.Context, otherwise time.Duration) time.Duration {
+	if cmdline.SourceOf(c, "command-timeout") == cmdline.FromDefault {
+		return otherwise
+	}
+	return c.Duration("command-timeout")
+}
+
+// WithTimeout sets the deadline of one request, --command-timeout.
+func WithTimeout(ctx context.Context, c *cli.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, c.Duration("command-timeout"))
+}
+
+// WithOptionalTimeout sets a deadline only if the user has set --command-timeout.
+func WithOptionalTimeout(ctx context.Context, c *cli.Context) (context.Context, context.CancelFunc) {
+	if cmdline.SourceOf(c, "command-timeout") == cmdline.FromDefault {
+		return context.WithCancel(ctx)
+	}
+	return WithTimeout(ctx, c)
+}
+
+func Interruptible(c *cli.Context) (context.Context, context.CancelFunc) {
+	return signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
+}
+
+// Interrupted replaces errors that were caused by the interruption.
+func Interrupted(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return errors.New("interrupted")
+	}
+	return err
+}
+
+const PollInterval = 100 * time.Millisecond
+
+// PollStatus has its own timeout, because a restarting member may not respond.
+func PollStatus(ctx context.Context, calls admin.AdminClient) (*admin.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	return calls.Status(ctx, &admin.StatusRequest{Members: true})
+}

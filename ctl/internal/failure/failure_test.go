@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package failure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+)
+
+func TestErrors_APrintedLineEachWithAHint(t *testing.T) {
+	for _, c := range []struct {
+		err  error
+		code int
+		want string
+	}{
+		{nil, ExitOK, ""},
+		{cmdline.Errorf("give KEY"), ExitUsage, "cleatctl: give KEY\n"},
+		{fmt.Errorf("revoke: %w", rpctypes.ErrLeaseNotFound), ExitFailed,
+			"cleatctl: revoke: etcdserver: requested lease not found: it expired or was revoked; cleatctl lease list shows the active leases\n"},
+		{errors.Join(errors.New("one"), errors.Join(nil, errors.New("two"))), ExitFailed, "cleatctl: one\ncleatctl: two\n"},
+		{errors.New("open ca.crt\r: no such file"), ExitFailed, "cleatctl: open ca.crt\\r: no such file\n"},
+		{errors.New("disk on fire"), ExitFailed, "cleatctl: disk on fire\n"},
+		{status.Error(codes.Internal, "odd"), ExitFailed, "cleatctl: odd\n"},
+	} {
+		var stderr strings.Builder
+		if code := Print(&stderr, c.err); code != c.code || stderr.String() != c.want {
+			t.Errorf("%v: exit code %d, %q; want %d, %q", c.err, code, &stderr, c.code, c.want)
+		}
+	}
+}
+
+func TestErrors_CommonAnswersHaveAHint(t *testing.T) {
+	for _, err := range []error{
+		context.DeadlineExceeded, status.Error(codes.DeadlineExceeded, "x"), status.Error(codes.Unavailable, "x"),
+		status.Error(codes.Unimplemented, "x"),
+	} {
+		if hint(err) == "" {
+			t.Errorf("%v: no advice", err)
+		}
+	}
+	for _, known := range hints {
+		if got := hint(fmt.Errorf("put: %w", known.err)); got != known.next {
+			t.Errorf("%v: got %q", known.err, got)
+		}
+	}
+}
+
+func TestErrors_HintNamesTheLimitThatWasReached(t *testing.T) {
+	for text, want := range map[string]string{
+		"trying to send message larger than max (9 vs. 2)":                                          "--max-request-bytes",
+		"grpc: received message larger than max (9 vs. 2)":                                          "--max-recv-bytes",
+		"cleat: the response needs more memory: ask for less with a limit, or with RangeStream":     "--stream",
+		"cleat: too many connections, calls and watches for the agent's memory: raise memory-bytes": "",
+	} {
+		if got := hint(status.Error(codes.ResourceExhausted, text)); !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s: %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestPrintError_HasNoControlCharactersOrPasswords(t *testing.T) {
+	var got strings.Builder
+	Print(&got, errors.New("connect to http://me:secret@h: a\x1b[2J\nb"))
+	if want := `cleatctl: connect to http://xxxxx@h: a\x1b[2J\nb` + "\n"; got.String() != want {
+		t.Errorf("%q, want %q", got.String(), want)
+	}
+}

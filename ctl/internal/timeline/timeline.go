@@ -1,0 +1,197 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package timeline finds the revision that a person means by a number, a time or the name
+// of a backup, as in --at, --since and --to.
+//
+// Parsing a Point needs no connection, so an invalid one is a usage error. Locate asks a
+// member for its Moment.
+package timeline
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/internal/cmdline"
+	"github.com/cleatd/cleat/ctl/internal/connect"
+	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/internal/duration"
+)
+
+// Point is a revision that a person names by its number, by a time or by a backup.
+type Point struct {
+	Revision int64     // zero: only the time is given
+	Time     time.Time // zero: only the revision is given
+	cluster  uint64    // of a backup, which has both
+}
+
+// backupName captures a backup's cluster and revision. Its time is truncated to the second,
+// and so may be before that revision.
+var backupName = regexp.MustCompile(`^.*cleat-([0-9a-f]{16})-\d{8}T\d{6}Z(?:-manual)?-r([1-9]\d{0,17})(?:[^\d\s]\S*)?\s*$`)
+
+// backupSlack is how much later than the time in its name a backup's revision may be dated.
+const backupSlack = time.Minute
+
+// PointFromFlag returns nil if the flag is not set.
+func PointFromFlag(c *cli.Context, name string) (*Point, error) {
+	if !c.IsSet(name) {
+		return nil, nil
+	}
+	if c.String(name) == "" {
+		return nil, cmdline.EmptyFlagError(name)
+	}
+	return ParsePoint("--"+name, c.String(name))
+}
+
+// ParsePoint reads the text of a named flag or field. A number is a revision.
+func ParsePoint(name, text string) (*Point, error) {
+	now := time.Now()
+	if revision, err := strconv.ParseInt(text, 10, 64); err == nil {
+		if revision < 1 {
+			return nil, cmdline.Errorf("%s %d is not a revision: the first one is 1", name, revision)
+		}
+		return &Point{Revision: revision}, nil
+	}
+	when, err := ParseTime(text, now)
+	if err != nil {
+		return nil, cmdline.Errorf("invalid %s: %v, or a revision", name, err)
+	}
+	if found := backupName.FindStringSubmatch(text); found != nil {
+		cluster, _ := strconv.ParseUint(found[1], 16, 64) // the pattern allows only numbers that fit
+		revision, _ := strconv.ParseInt(found[2], 10, 64)
+		return &Point{revision, when, cluster}, nil
+	}
+	if when.After(now) {
+		return nil, cmdline.Errorf("%s %s is in the future", name, FormatTime(when))
+	}
+	return &Point{Time: when}, nil
+}
+
+// Moment is the JSON form of a revision with its time.
+type Moment struct {
+	Revision int64     `json:"revision"`
+	Time     time.Time `json:"time,omitzero"`
+}
+
+func MomentOf(m *admin.Moment) Moment {
+	if m.GetTime() == nil {
+		return Moment{Revision: m.GetRevision()}
+	}
+	return Moment{m.GetRevision(), m.GetTime().AsTime()}
+}
+
+func (m Moment) String() string {
+	if m.Time.IsZero() {
+		return fmt.Sprintf("revision %d", m.Revision)
+	}
+	return fmt.Sprintf("revision %d of %s", m.Revision, FormatTime(m.Time))
+}
+
+func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
+
+// zoneFromTZ returns the zone of a TZ that package time has silently replaced by UTC.
+// Otherwise it returns nil.
+func zoneFromTZ() (*time.Location, error) {
+	tz := os.Getenv("TZ")
+	if tz == "" || tz == "UTC" || time.Local.String() != "UTC" {
+		return nil, nil
+	}
+	return duration.ParseTZ(tz)
+}
+
+// ApplyTZ makes the process read and print times in the zone of a POSIX rule, as date does.
+func ApplyTZ() {
+	if zone, _ := zoneFromTZ(); zone != nil && zone != time.UTC { // ParseTime reports the error where it matters
+		time.Local = zone
+	}
+}
+
+// ParseTime reads the time in a flag. If TZ is invalid, it refuses one that depends on the zone.
+func ParseTime(text string, now time.Time) (time.Time, error) {
+	when, err := duration.ParseMoment(text, now)
+	if _, invalid := zoneFromTZ(); err == nil && invalid != nil {
+		if elsewhere, _ := duration.ParseMoment(text, now.In(time.FixedZone("", 3600))); !elsewhere.Equal(when) {
+			return time.Time{}, fmt.Errorf("%w: fix it, or use a time with an offset", invalid)
+		}
+	}
+	return when, err
+}
+
+// Locate returns the revision that was current at a point in time. Members that
+// do not know times, such as those of etcd, only take revisions. A nil point has the zero
+// moment.
+func Locate(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
+	if p == nil {
+		return Moment{}, nil
+	}
+	ctx, cancel := connect.WithTimeout(ctx, s.CLI)
+	defer cancel()
+	if p.cluster != 0 {
+		return locateBackup(ctx, s, p)
+	}
+	question := &admin.LocateRequest{Revision: p.Revision}
+	if p.Revision == 0 {
+		question.Time = timestamppb.New(p.Time)
+	}
+	reply, err := admin.NewHistoryClient(s.ActiveConnection()).Locate(ctx, question)
+	if status.Code(err) == codes.Unimplemented && p.Revision != 0 {
+		return Moment{Revision: p.Revision}, nil
+	}
+	if err != nil {
+		return Moment{}, fmt.Errorf("find the revision: %w", err)
+	}
+	if reply.GetAt() != nil {
+		return MomentOf(reply.GetAt()), nil
+	}
+	oldest, newest := MomentOf(reply.GetOldest()), MomentOf(reply.GetNewest())
+	switch {
+	case p.Revision > newest.Revision:
+		return Moment{}, fmt.Errorf("revision %d does not exist yet: the current one is %d", p.Revision, newest.Revision)
+	case p.Revision != 0:
+		return Moment{}, fmt.Errorf("revision %d is no longer kept: the history begins at %v", p.Revision, oldest)
+	case reply.GetTimed() == nil:
+		return Moment{}, fmt.Errorf("the cluster has no times of its revisions yet: use a revision from %d to %d", oldest.Revision, newest.Revision)
+	}
+	return Moment{}, fmt.Errorf("%s is before the history, which has times since %v", FormatTime(p.Time), MomentOf(reply.GetTimed()))
+}
+
+// locateBackup returns the revision of a backup, unless that number means something else here.
+func locateBackup(ctx context.Context, s *connect.Session, p *Point) (Moment, error) {
+	reply, err := s.Txn(ctx).Commit() // needs no permission
+	if err != nil {
+		return Moment{}, fmt.Errorf("ask the cluster for its ID: %w", err)
+	}
+	if id := reply.Header.GetClusterId(); id != p.cluster {
+		return Moment{}, fmt.Errorf("the backup is of cluster %x, and this is cluster %x: if this one was restored or copied from it, use revision %d instead of the name", p.cluster, id, p.Revision)
+	}
+	at, err := Locate(ctx, s, &Point{Revision: p.Revision})
+	if err == nil && at.Time.After(p.Time.Add(backupSlack)) {
+		return Moment{}, fmt.Errorf("%v is newer than the backup, so the cluster has lost changes or a clock was wrong: use the revision or a time instead of the name", at)
+	}
+	return at, err
+}
+
+// WithMoment connects, and passes call the revision that a flag names. That is zero if the
+// flag is not set.
+func WithMoment(c *cli.Context, flag string, call func(*connect.Session, Moment) error) error {
+	point, err := PointFromFlag(c, flag)
+	if err != nil {
+		return err
+	}
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
+		at, err := Locate(ctx, s, point)
+		if err != nil {
+			return err
+		}
+		return call(s, at)
+	})
+}
