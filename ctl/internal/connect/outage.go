@@ -9,7 +9,6 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -83,13 +82,10 @@ func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := cmdline.CommandPath(c), new(attempt)
 		c.App.Metadata[attemptKey] = a
-		ctx, cancel := context.WithCancel(c.Context)
 		var reported string
-		var waiting sync.WaitGroup
-		waiting.Go(func() { reported = reportOutage(ctx, c) })
+		stop := InBackground(c.Context, func(ctx context.Context) { reported = reportOutage(ctx, c) })
 		err := action(c)
-		cancel()
-		waiting.Wait()
+		stop()
 		if d := a.dialer.Load(); d != nil && errors.Is(failure.EtcdError(err), rpctypes.ErrNoSpace) {
 			if why, _ := d.ask(c.Context, c, askSpace); why != "" {
 				return failure.Explained(fmt.Errorf("%w: %s", err, why))

@@ -14,17 +14,17 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
-// OpenLater returns a client that connects when it is used, and again whenever the
-// connection is lost, for commands that outlast a member.
-func OpenLater(c *cli.Context) (*clientv3.Client, error) {
-	d, err := Choose(c)
+// OpenLater returns a session that connects when it is used, and again whenever the
+// connection is lost. It is for commands that outlast a member. The caller closes it.
+func OpenLater(c *cli.Context) (*Session, error) {
+	out, d, err := Prepare(c, output.AdminFormats, Choose)
 	if err != nil {
 		return nil, err
 	}
-	d.Remember(c)
 	config, err := d.config(c)
 	if err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func OpenLater(c *cli.Context) (*clientv3.Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	return opened, nil
+	return &Session{Client: opened, Out: out, CLI: c}, nil
 }
 
 // ReportConnection reports when there is no connection for longer than a request may take,

@@ -18,6 +18,7 @@ import (
 	"io"
 	"os/signal"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -94,18 +95,12 @@ func Run(c *cli.Context, forms []string, choose Chooser, timeout time.Duration, 
 	})
 }
 
-// WithConnection connects, runs call without a deadline, and closes the connection. It
-// checks the output format first, so that no change is made whose result cannot be printed.
+// WithConnection connects, runs call without a deadline, and closes the connection.
 func WithConnection(c *cli.Context, forms []string, choose Chooser, call Func) error {
-	out, err := output.NewPrinter(c, forms)
+	out, d, err := Prepare(c, forms, choose)
 	if err != nil {
 		return err
 	}
-	d, err := choose(c)
-	if err != nil {
-		return err
-	}
-	d.Remember(c)
 	connected, err := d.Connect(c)
 	if err != nil {
 		attemptOf(c).unconnected.Store(true)
@@ -117,6 +112,20 @@ func WithConnection(c *cli.Context, forms []string, choose Chooser, call Func) e
 	s := &Session{Client: connected, Out: out, CLI: c}
 	defer s.Close()
 	return call(c.Context, s)
+}
+
+// Prepare does what precedes connecting. It checks the output format first, so that no
+// change is made whose result cannot be printed. Then it chooses and remembers the member.
+func Prepare(c *cli.Context, forms []string, choose Chooser) (*output.Printer, Dialer, error) {
+	out, err := output.NewPrinter(c, forms)
+	if err != nil {
+		return nil, Dialer{}, err
+	}
+	d, err := choose(c)
+	if err == nil {
+		d.Remember(c)
+	}
+	return out, d, err
 }
 
 // ReceiveAll opens a stream and passes each response to handle, until the member closes it.
@@ -169,6 +178,15 @@ func Interrupted(ctx context.Context, err error) error {
 	return err
 }
 
+// InBackground runs do beside a command. stop cancels its context and waits for it.
+func InBackground(ctx context.Context, do func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { do(ctx) })
+	return func() { cancel(); running.Wait() }
+}
+
+// PollInterval is the delay between the requests of a command that waits for a change.
 const PollInterval = 100 * time.Millisecond
 
 // PollStatus has its own timeout, because a restarting member may not respond.

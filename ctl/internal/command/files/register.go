@@ -10,7 +10,6 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/ctl/internal/output"
 	"github.com/cleatd/cleat/ctl/internal/terminal"
 	"github.com/cleatd/cleat/ctl/register"
 )
@@ -52,19 +51,15 @@ func registerService(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	out, err := output.NewPrinter(c, output.AdminFormats)
+	s, err := connect.OpenLater(c)
 	if err != nil {
 		return err
 	}
-	store, err := connect.OpenLater(c)
-	if err != nil {
-		return err
-	}
-	defer store.Close()
-	r.Store = store
+	defer s.Close()
+	r.Store = s.Client
 	report := func(registered bool, reason, text string) {
 		now := registrationState{r.Record.Name, r.Record.Address(), r.Record.Key(), registered, reason}
-		if err := out.PrintOutcome(now, "%s %s at %s", text, r.Record.Name, r.Record.Address()); err != nil {
+		if err := s.Out.PrintOutcome(now, "%s %s at %s", text, r.Record.Name, r.Record.Address()); err != nil {
 			terminal.Note(c, "%v", err)
 		}
 	}

@@ -10,13 +10,11 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/urfave/cli/v2"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
@@ -139,11 +137,12 @@ type renderedFile struct {
 	Revision int64  `json:"revision"`
 }
 
-func newRenderer(c *cli.Context, store *clientv3.Client, out *output.Printer) *render.Renderer {
+func newRenderer(s *connect.Session) *render.Renderer {
+	c := s.CLI
 	return &render.Renderer{
-		Store: store, Timeout: c.Duration("command-timeout"), Wait: c.Duration("wait"),
+		Store: s.Client, Timeout: c.Duration("command-timeout"), Wait: c.Duration("wait"),
 		Wrote: func(path string, revision int64) {
-			if err := out.PrintOutcome(renderedFile{path, revision}, "Wrote %s at revision %d", path, revision); err != nil {
+			if err := s.Out.PrintOutcome(renderedFile{path, revision}, "Wrote %s at revision %d", path, revision); err != nil {
 				terminal.Note(c, "%v", err)
 			}
 		},
@@ -154,7 +153,7 @@ func newRenderer(c *cli.Context, store *clientv3.Client, out *output.Printer) *r
 
 func renderOnce(c *cli.Context, files []render.File) error {
 	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
-		r := newRenderer(c, s.Client, s.Out)
+		r := newRenderer(s)
 		if files[0].Path != standardOutput {
 			return r.Once(ctx, files)
 		}
@@ -170,37 +169,30 @@ func renderOnce(c *cli.Context, files []render.File) error {
 // renderAlways renders until SIGINT or SIGTERM. SIGHUP reads the templates and settings
 // again.
 func renderAlways(c *cli.Context, files []render.File, read func() ([]render.File, error)) error {
-	out, err := output.NewPrinter(c, output.AdminFormats)
+	s, err := connect.OpenLater(c)
 	if err != nil {
 		return err
 	}
-	store, err := connect.OpenLater(c)
-	if err != nil {
-		return err
-	}
-	defer store.Close()
+	defer s.Close()
 	ctx, stop := connect.Interruptible(c)
 	defer stop()
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
-	var reporting sync.WaitGroup
-	defer reporting.Wait()
-	reporting.Go(func() { connect.ReportConnection(ctx, c, store.ActiveConnection()) })
-	r := newRenderer(c, store, out)
+	defer connect.InBackground(ctx, func(ctx context.Context) { connect.ReportConnection(ctx, c, s.ActiveConnection()) })()
+	r := newRenderer(s)
 	for ctx.Err() == nil {
-		running, restart := context.WithCancel(ctx)
-		var rendering sync.WaitGroup
 		current := files
-		rendering.Go(func() { r.Run(running, current, func() { notifySystemd(c, daemon.SdNotifyReady) }) })
+		stopRendering := connect.InBackground(ctx, func(ctx context.Context) {
+			r.Run(ctx, current, func() { notifySystemd(c, daemon.SdNotifyReady) })
+		})
 		select {
 		case <-ctx.Done():
 		case <-hangup:
 			notifySystemd(c, daemon.SdNotifyReloading)
 			files = reread(c, files, read)
 		}
-		restart()
-		rendering.Wait()
+		stopRendering()
 	}
 	return nil
 }

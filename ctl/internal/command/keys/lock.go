@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"sync"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
@@ -90,36 +89,26 @@ func (h *heldLease) runCommand(ctx context.Context, mutex *concurrency.Mutex, co
 	}
 	run.Stdout, run.Stderr = h.CLI.App.Writer, h.CLI.App.ErrWriter
 	run.Env = append(os.Environ(), "ETCD_LOCK_KEY="+mutex.Key(), fmt.Sprintf("ETCD_LOCK_REV=%d", mutex.Header().GetRevision()))
-	stopWarning := h.warnWhenLost(mutex.Key(), command[0])
+	stopWarning := connect.InBackground(h.CLI.Context, func(ctx context.Context) { h.warnWhenLost(ctx, mutex.Key(), command[0]) })
 	err := run.Run()
-	lost := stopWarning()
+	stopWarning()
 	switch {
 	case run.ProcessState == nil: // it has not begun
 		return err
 	case !run.ProcessState.Success():
 		return failure.ChildFailed{Command: command[0], State: run.ProcessState}
-	case lost:
+	case h.lost():
 		return fmt.Errorf("%s was lost before %s exited", mutex.Key(), command[0])
 	}
 	return nil
 }
 
-// warnWhenLost prints a warning as soon as the lock is lost. The returned function
-// stops the check and reports whether it was lost.
-func (h *heldLease) warnWhenLost(key, command string) func() (lost bool) {
-	ended := make(chan struct{})
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		select {
-		case <-h.lease.Done():
-			terminal.Note(h.CLI, "%s was lost: another client may acquire the lock while %s still runs", key, command)
-		case <-ended:
-		}
-	})
-	return func() bool {
-		close(ended)
-		watching.Wait()
-		return h.lost()
+// warnWhenLost prints a warning if the lock is lost before ctx is done.
+func (h *heldLease) warnWhenLost(ctx context.Context, key, command string) {
+	select {
+	case <-h.lease.Done():
+		terminal.Note(h.CLI, "%s was lost: another client may acquire the lock while %s still runs", key, command)
+	case <-ctx.Done():
 	}
 }
 

@@ -54,11 +54,7 @@ type loadTest struct {
 // runLoadTest connects n clients and checks that the prefix is empty. The context is
 // canceled by SIGINT or SIGTERM, so that the keys are deleted then.
 func runLoadTest(c *cli.Context, n int, check func(context.Context, *loadTest) error) error {
-	out, err := output.NewPrinter(c, output.AnyFormat)
-	if err != nil {
-		return err
-	}
-	d, err := connect.Choose(c)
+	out, d, err := connect.Prepare(c, output.AnyFormat, connect.Choose)
 	if err != nil {
 		return err
 	}
@@ -345,7 +341,6 @@ func connectClients(ctx context.Context, c *cli.Context, d connect.Dialer, n int
 		return nil, err
 	}
 	d.Identity = &user
-	d.Remember(c)
 	var all loadClients
 	for range n {
 		connected, err := d.Connect(c)

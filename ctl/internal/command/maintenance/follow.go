@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
@@ -73,7 +72,7 @@ func followCluster(c *cli.Context) error {
 		}
 		if bundle := source.Verify.Bundle; bundle != nil && !renewing && !c.Bool("take-over") {
 			renewing = true
-			defer inBackground(c.Context, func(ctx context.Context) { keepRenewed(ctx, c, source.Context, bundle) })()
+			defer connect.InBackground(c.Context, func(ctx context.Context) { keepRenewed(ctx, c, source.Context, bundle) })()
 		}
 		if err == nil {
 			err = followSource(c, source)
@@ -90,14 +89,6 @@ func followCluster(c *cli.Context) error {
 			return err
 		}
 	}
-}
-
-// inBackground runs do until stop is called.
-func inBackground(ctx context.Context, do func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() { do(ctx) })
-	return func() { cancel(); running.Wait() }
 }
 
 func keepRenewed(ctx context.Context, c *cli.Context, name string, bundle *client.Bundle) {
@@ -169,7 +160,7 @@ func followSource(c *cli.Context, source connect.Dialer) error {
 		return f.TakeOver(ctx, c.Bool("fence"))
 	}
 	if bundle := source.Verify.Bundle; bundle != nil && !source.Verify.Chosen {
-		defer inBackground(c.Context, func(ctx context.Context) { trackMembers(ctx, bundle, f.Source) })()
+		defer connect.InBackground(c.Context, func(ctx context.Context) { trackMembers(ctx, bundle, f.Source) })()
 	}
 	return f.Run(c.Context)
 }

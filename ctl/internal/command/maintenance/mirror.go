@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -110,12 +109,8 @@ func makeMirror(c *cli.Context) error {
 		return err
 	}
 	defer m.from.Close()
-	ctx, stop := context.WithCancel(c.Context)
-	var printing sync.WaitGroup
-	printing.Go(func() { m.printTotals(ctx, c) })
-	err = m.run(ctx, c.Int64("rev"))
-	stop()
-	printing.Wait()
+	defer connect.InBackground(c.Context, func(ctx context.Context) { m.printTotals(ctx, c) })()
+	err = m.run(c.Context, c.Int64("rev"))
 	if m.done > 0 {
 		err = fmt.Errorf("%w; the mirror is complete up to revision %d: continue with --rev %d", err, m.done, m.done+1)
 	}

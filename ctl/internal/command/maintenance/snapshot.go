@@ -106,19 +106,16 @@ type savedSnapshot struct {
 
 // saveSnapshot verifies the checksum before the file replaces an existing one.
 func saveSnapshot(ctx context.Context, receive func(context.Context, io.Writer) (version string, err error), stdout io.Writer, path string) (got savedSnapshot, err error) {
-	f, err := output.Create(stdout, path)
-	if err != nil {
-		return got, err
-	}
 	sum := &hashTrailer{hash: sha256.New()}
-	version, err := receive(ctx, io.MultiWriter(f, sum))
-	if err == nil && !sum.valid() {
-		err = errors.New("receive the snapshot: wrong checksum: try again, or use another member")
-	}
-	if err != nil {
-		return got, errors.Join(err, f.Discard())
-	}
-	return savedSnapshot{path, sum.size, version}, f.Commit()
+	err = output.Replace(stdout, path, func(to io.Writer) error {
+		version, err := receive(ctx, io.MultiWriter(to, sum))
+		if err == nil && !sum.valid() {
+			return errors.New("receive the snapshot: wrong checksum: try again, or use another member")
+		}
+		got = savedSnapshot{path, sum.size, version}
+		return err
+	})
+	return got, err
 }
 
 // receiveSnapshot replaces the client library's method, which does not report the

@@ -5,6 +5,7 @@
 package members
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,33 +71,20 @@ func examiner(c *cli.Context) func(context.Context) doctor.Findings {
 func doctorSubject(c *cli.Context) doctor.Subject {
 	s := doctor.Subject{Socket: cmdline.SocketPaths()[0], ConfigFile: c.String("config"), Version: cmdline.ProgramVersion(c), Timeout: c.Duration("dial-timeout")}
 	s.Cleatd, _ = connect.FindCleatd()
-	dialer, err := connect.ChooseSocket(c)
-	if err != nil {
-		s.Down = err
-		return s
+	choose := func(c *cli.Context) (connect.Dialer, error) {
+		d, err := connect.ChooseSocket(c)
+		s.Socket = cmp.Or(d.Socket, s.Socket)
+		return d, err
 	}
-	s.Socket = dialer.Socket
-	dialer.Remember(c)
-	client, err := dialer.Connect(c)
-	if err != nil {
-		s.Down = err
-		return s
-	}
-	if cmdline.CommandPath(c) == "doctor" { // it reports an outage itself, whereas ui needs the reason later
-		connect.ForgetCluster(c)
-	}
-	defer func() { _ = client.Close() }() // all answers have arrived
-	ctx, cancel := connect.WithTimeout(c.Context, c)
-	defer cancel()
-	status, err := admin.NewAdminClient(client.ActiveConnection()).Status(ctx, &admin.StatusRequest{Members: true})
-	if err != nil {
-		s.Down = errors.New("get the status: " + failure.WithoutGRPCCode(err.Error()))
-		return s
-	}
-	s.Status = status
-	if list, err := client.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked
-		s.Members = list.Members
-	}
+	s.Down = connect.Run(c, output.AnyFormat, choose, c.Duration("command-timeout"), func(ctx context.Context, member *connect.Session) (err error) {
+		if s.Status, err = member.Admin().Status(ctx, &admin.StatusRequest{Members: true}); err != nil {
+			return errors.New("get the status: " + failure.WithoutGRPCCode(err.Error()))
+		}
+		if list, err := member.MemberList(ctx, clientv3.WithSerializable()); err == nil { // without it the other members' ports are not checked
+			s.Members = list.Members
+		}
+		return nil
+	})
 	return s
 }
 

@@ -360,15 +360,10 @@ func moveLeader(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	out, err := output.NewPrinter(c, output.KeyFormats)
+	out, d, err := connect.Prepare(c, output.KeyFormats, connect.Choose)
 	if err != nil {
 		return err
 	}
-	d, err := connect.Choose(c)
-	if err != nil {
-		return err
-	}
-	d.Remember(c)
 	ctx, cancel := connect.WithTimeout(c.Context, c)
 	defer cancel()
 	s, leader, err := findLeader(ctx, c, d)
