@@ -58,9 +58,10 @@ type typed struct {
 // flags, and the same arguments in the same order.
 func TestFlags_MeanTheSameInAnyOrder(t *testing.T) {
 	unraced.Skip(t, "computes at length in one goroutine")
+	app := App()
 	for seed := range uint64(1000) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		want := invent(random)
+		want := invent(random, app)
 		line := spell(random, want)
 		if got := run(t, line); got != describe(want) {
 			t.Fatalf("seed %d: cleatctl %q\n got %s\nwant %s", seed, line, got, describe(want))
@@ -68,8 +69,7 @@ func TestFlags_MeanTheSameInAnyOrder(t *testing.T) {
 	}
 }
 
-func invent(random *rand.Rand) typed {
-	app := newApp(nil, io.Discard, io.Discard)
+func invent(random *rand.Rand, app *cli.App) typed {
 	all := leaves(app.Commands)
 	names := sorted(all)
 	want := typed{command: names[random.IntN(len(names))], flags: map[string]string{}}

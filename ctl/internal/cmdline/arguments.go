@@ -30,6 +30,7 @@ type Error struct{ text string }
 
 func (e Error) Error() string { return e.text }
 
+// Errorf returns an Error.
 func Errorf(format string, args ...any) error {
 	return Error{fmt.Sprintf(format, args...)}
 }
@@ -45,6 +46,7 @@ func ProgramVersion(c *cli.Context) string {
 	return version
 }
 
+// NoArguments fails if the command has an argument.
 func NoArguments(c *cli.Context) error {
 	if c.NArg() != 0 {
 		return Errorf("%s takes no argument", CommandPath(c))
@@ -52,6 +54,7 @@ func NoArguments(c *cli.Context) error {
 	return nil
 }
 
+// WithoutArguments makes an action reject arguments.
 func WithoutArguments(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if err := NoArguments(c); err != nil {
@@ -61,6 +64,7 @@ func WithoutArguments(action cli.ActionFunc) cli.ActionFunc {
 	}
 }
 
+// NameArgument returns the command's only argument, which must not be empty.
 func NameArgument(c *cli.Context) (string, error) {
 	if c.NArg() != 1 || c.Args().First() == "" {
 		return "", Errorf("%s needs NAME", CommandPath(c))
@@ -147,6 +151,7 @@ func MemberAddress(text, defaultPort string) (string, error) {
 	return net.JoinHostPort(host, cmp.Or(port, defaultPort)), nil
 }
 
+// HostAndPort splits HOST or HOST:PORT. An IPv6 address without a port needs no brackets.
 func HostAndPort(text string) (host, port string, err error) {
 	bare := strings.TrimSuffix(strings.TrimPrefix(text, "["), "]")
 	if _, err := netip.ParseAddr(bare); err == nil {

@@ -107,6 +107,7 @@ func (v parsedValue[T]) Set(text string) error {
 // the command could run as administrator, or on another cluster.
 var decideAccess = []string{"user", "auth-jwt-token", "context", "socket"}
 
+// EmptyFlagError rejects an empty value, which usually comes from an unset shell variable.
 func EmptyFlagError(name string) error {
 	return Errorf("--%s is empty: is a variable empty? Omit the flag to use the default", name)
 }
@@ -141,6 +142,7 @@ func ApplyEnvironment(c *cli.Context) error {
 	return nil
 }
 
+// Environment looks up a flag's variable: CLEATCTL_NAME, and then ETCDCTL_NAME.
 func Environment(name string) (value, variable string, from valueSource) {
 	suffix := strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 	for _, known := range []struct {
@@ -154,6 +156,7 @@ func Environment(name string) (value, variable string, from valueSource) {
 	return "", "", FromDefault
 }
 
+// SourceOf returns where the value of a global flag came from.
 func SourceOf(c *cli.Context, name string) valueSource {
 	sources, _ := c.App.Metadata[valueSourcesKey].(map[string]valueSource)
 	return sources[name]
@@ -163,8 +166,8 @@ func SourceOf(c *cli.Context, name string) valueSource {
 // the flag and the reason.
 var badValue = regexp.MustCompile(`^invalid (?:boolean )?value "(.*)" for (?:flag )?-([a-z0-9-]+): (.*)$`)
 
-// ExplainUsageError says which values a flag accepts. The library would print the
-// help to standard output and exit with code 1.
+// ExplainUsageError turns an error of the library into an Error that says which values the
+// flag accepts. The library would print the help to standard output and exit with code 1.
 func ExplainUsageError(c *cli.Context, err error, _ bool) error {
 	found := badValue.FindStringSubmatch(err.Error())
 	if found == nil {
@@ -206,6 +209,7 @@ func expectedValue(c *cli.Context, name string) string {
 	return ""
 }
 
+// SplitList splits text at commas and white space.
 func SplitList(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
@@ -213,6 +217,8 @@ func SplitList(text string) []string {
 // CommaList joins the values of a repeated flag with commas. Each value may be a list.
 func CommaList(c *cli.Context, name string) string { return strings.Join(c.StringSlice(name), ",") }
 
+// SocketPaths returns where a member's Unix socket is looked for without --socket. The first
+// is that of the packaged member.
 func SocketPaths() []string {
 	paths := []string{"/run/cleat/cleat.sock"}
 	if dir := os.Getenv("XDG_RUNTIME_DIR"); dir != "" {
@@ -234,6 +240,7 @@ func FinishFlags(flags []cli.Flag) {
 	}
 }
 
+// RawPrefixFlag is --raw-prefix, for the commands that treat a prefix as a folder.
 func RawPrefixFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "raw-prefix", Usage: "Take the prefix as plain text, so that /app also matches /app-admin"}
 }

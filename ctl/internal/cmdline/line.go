@@ -54,6 +54,7 @@ func nextWord(line string) (word, rest string, err error) {
 	return line, "", nil
 }
 
+// CutQuoted removes the quoted Go string that text begins with, and returns its value.
 func CutQuoted(text string) (value, rest string, ok bool) {
 	quoted, err := strconv.QuotedPrefix(text)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // The library stops reading flags at the first argument, and accepts a flag only at the
-// level that declares it. Users also write "get foo --prefix -w json". Therefore reorder
+// level that declares it. Users also write "get foo --prefix -w json". Therefore Reorder
 // puts a command line in the library's order:
 //
 //	cleatctl [global flags] command [its flags] [subcommand [its flags]] -- arguments
@@ -23,6 +23,7 @@ import (
 // --prefix, which takes a value only in some commands, such as make-mirror and exec: there
 // it stands after the command, or has the form --prefix=VALUE.
 
+// Separator ends the flags of a command line.
 const Separator = "--"
 
 type parsedTokens struct {
@@ -105,6 +106,8 @@ func takesValue(f cli.Flag) bool {
 	return ok && d.TakesValue()
 }
 
+// Reorder returns args, which begin with the program's name, in the library's order. It
+// fails with an Error for an unknown, misplaced or contradictory flag.
 func Reorder(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == completionRequest {
 		return args, nil

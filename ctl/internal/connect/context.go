@@ -90,6 +90,7 @@ func checkExpiry(c *cli.Context, name string, b *client.Bundle) error {
 	return nil
 }
 
+// ExplainContext adds what to do to an error of loading or changing a context.
 func ExplainContext(name string, err error) error {
 	switch {
 	case errors.Is(err, client.ErrNoContext):

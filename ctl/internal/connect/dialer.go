@@ -30,6 +30,8 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
+// Dialer says how to reach a member, and as whom. It is a value, which commands may copy and
+// change.
 type Dialer struct {
 	Socket      string // empty: over the network
 	Endpoints   []string
@@ -40,8 +42,9 @@ type Dialer struct {
 	MaxAttempts uint      // of a call; 0: the default of etcd's client
 }
 
-// Choose uses the setting with the highest precedence: command line, CLEATCTL_*, ETCDCTL_*.
-// Without any it uses the current context, and otherwise the Unix socket.
+// Choose selects the member by the flag with the highest precedence: command line,
+// CLEATCTL_*, ETCDCTL_*. Without any it uses the current context, and otherwise the Unix
+// socket.
 func Choose(c *cli.Context) (Dialer, error) {
 	socket, network, named := cmdline.SourceOf(c, "socket"), max(cmdline.SourceOf(c, "endpoints"), cmdline.SourceOf(c, "discovery-srv")), cmdline.SourceOf(c, "context")
 	if socket != cmdline.FromDefault && socket == network {
@@ -104,7 +107,8 @@ func socketDialer(c *cli.Context, files client.Config, only string) (Dialer, err
 	return NewSocketDialer(c, files, only)
 }
 
-// NewSocketDialer is socketDialer for a command whose certificates are for somebody else.
+// NewSocketDialer finds the Unix socket without rejecting --cacert, --cert and --key, for a
+// command that uses them for another cluster. only is as for socketDialer.
 func NewSocketDialer(c *cli.Context, files client.Config, only string) (Dialer, error) {
 	path := c.String("socket")
 	if path == "" {
@@ -120,6 +124,8 @@ func NewSocketDialer(c *cli.Context, files client.Config, only string) (Dialer, 
 	return Dialer{Socket: path, Endpoints: []string{socketURL(path)}, Files: files}, nil
 }
 
+// URLsFromFlags returns the endpoints that --discovery-srv finds, or else those of
+// --endpoints.
 func URLsFromFlags(c *cli.Context) ([]string, error) {
 	if c.String("discovery-srv") != "" {
 		return discover(c, net.DefaultResolver)
@@ -140,7 +146,8 @@ func URLsFromFlags(c *cli.Context) ([]string, error) {
 	return endpoints, nil
 }
 
-// NewDialer recognizes a Unix socket that is given as an endpoint.
+// NewDialer returns a dialer for the network, or for a Unix socket if that is the only
+// endpoint.
 func NewDialer(endpoints []string, files client.Config, how Verification) Dialer {
 	d := Dialer{Endpoints: endpoints, Files: files, Verify: how}
 	if path, ok := strings.CutPrefix(endpoints[0], "unix://"); ok && len(endpoints) == 1 {
@@ -149,6 +156,7 @@ func NewDialer(endpoints []string, files client.Config, how Verification) Dialer
 	return d
 }
 
+// TLSFiles returns --cacert, --cert and --key. It rejects half of a key pair.
 func TLSFiles(c *cli.Context) (client.Config, error) {
 	files := client.Config{CACert: c.String("cacert"), Cert: c.String("cert"), Key: c.String("key")}
 	if files.Cert != "" && files.Key == "" {
@@ -160,8 +168,8 @@ func TLSFiles(c *cli.Context) (client.Config, error) {
 	return files, nil
 }
 
-// Connect waits until a member is connected, because etcd's client would only report
-// a timeout.
+// Connect returns a client whose connection is ready, or says why the member is unreachable.
+// etcd's client alone would only report a timeout. The caller closes the client.
 func (d Dialer) Connect(c *cli.Context) (*clientv3.Client, error) {
 	config, err := d.config(c)
 	if err != nil {
@@ -243,6 +251,7 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	return config, nil
 }
 
+// Identify returns who the dialer authenticates as. It may prompt for a password.
 func (d Dialer) Identify(c *cli.Context) (Identity, error) {
 	if d.Identity != nil {
 		return *d.Identity, nil

@@ -16,16 +16,19 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/output"
 )
 
+// ClusterFlag is --cluster, which Endpoints reads.
 func ClusterFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "cluster", Usage: "Use all endpoints from the cluster's member list"}
 }
 
+// Endpoint is one member, for commands that ask each member on its own.
 type Endpoint struct {
 	URL      string
 	Dialer   Dialer
 	Indirect *IndirectMember // nil if the dialer can reach it
 }
 
+// Connect returns a session without a printer. The caller closes it.
 func (p Endpoint) Connect(c *cli.Context) (*Session, error) {
 	connected, err := p.Dialer.Connect(c)
 	if err != nil {
@@ -56,6 +59,7 @@ func Endpoints(ctx context.Context, c *cli.Context) ([]Endpoint, error) {
 	return output.Map(d.Endpoints, d.Endpoint), nil
 }
 
+// Endpoint restricts the dialer to one of its endpoints.
 func (d Dialer) Endpoint(endpoint string) Endpoint {
 	d.Endpoints = []string{endpoint}
 	return Endpoint{URL: endpoint, Dialer: d}

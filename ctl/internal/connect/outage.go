@@ -78,6 +78,8 @@ func (d Dialer) RememberAs(c *cli.Context, role string) {
 // ForgetCluster stops the reports of outages, for a command that no longer needs the cluster.
 func ForgetCluster(c *cli.Context) { attemptOf(c).dialer.Store(nil) }
 
+// ExplainingOutages makes an action ask its member for the reason when requests time out, or
+// are refused for lack of space.
 func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		path, a := cmdline.CommandPath(c), new(attempt)
@@ -132,7 +134,8 @@ func FindOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bo
 	return outage, timedOut || late
 }
 
-// ask opens a connection without a password, because logging in needs a leader.
+// ask opens another connection and calls question on it. It sends no password, because
+// authenticating needs a leader.
 func (d Dialer) ask(ctx context.Context, c *cli.Context, question func(context.Context, grpc.ClientConnInterface) string) (reason string, timedOut bool) {
 	d.Identity, d.MaxAttempts = &Identity{}, 1
 	config, err := d.config(c)

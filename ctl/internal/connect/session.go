@@ -31,21 +31,23 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/output"
 )
 
+// Session is a command's connection, with its printer and its command line.
 type Session struct {
 	*clientv3.Client
 	Out *output.Printer
-
 	CLI *cli.Context
 }
-
-// Chooser selects the member that a command talks to, such as Choose.
-type Chooser func(*cli.Context) (Dialer, error)
 
 // Close closes the connection. An error no longer matters.
 func (s *Session) Close() { _ = s.Client.Close() }
 
+// Admin returns a client of the member's admin API.
 func (s *Session) Admin() admin.AdminClient { return admin.NewAdminClient(s.ActiveConnection()) }
 
+// Chooser selects the member that a command talks to, such as Choose.
+type Chooser func(*cli.Context) (Dialer, error)
+
+// Func is the part of a command that needs a connection.
 type Func func(context.Context, *Session) error
 
 // WithSession runs one request within --command-timeout.
@@ -142,10 +144,13 @@ func ReceiveAll[Q, R any](ctx context.Context, open func(context.Context, Q, ...
 	return err
 }
 
+// TimeoutAtLeast returns --command-timeout, but no less than a slow request needs.
 func TimeoutAtLeast(c *cli.Context, least time.Duration) time.Duration {
 	return max(c.Duration("command-timeout"), least)
 }
 
+// TimeoutOr returns --command-timeout if the user has set it, and otherwise the command's
+// own default.
 func TimeoutOr(c *cli.Context, otherwise time.Duration) time.Duration {
 	if cmdline.SourceOf(c, "command-timeout") == cmdline.FromDefault {
 		return otherwise
@@ -166,11 +171,13 @@ func WithOptionalTimeout(ctx context.Context, c *cli.Context) (context.Context, 
 	return WithTimeout(ctx, c)
 }
 
+// Interruptible returns a context that SIGINT and SIGTERM cancel, so that the command can
+// clean up.
 func Interruptible(c *cli.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(c.Context, syscall.SIGINT, syscall.SIGTERM)
 }
 
-// Interrupted replaces errors that were caused by the interruption.
+// Interrupted returns err, or the error "interrupted" if ctx is done.
 func Interrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return errors.New("interrupted")
@@ -189,7 +196,8 @@ func InBackground(ctx context.Context, do func(context.Context)) (stop func()) {
 // PollInterval is the delay between the requests of a command that waits for a change.
 const PollInterval = 100 * time.Millisecond
 
-// PollStatus has its own timeout, because a restarting member may not respond.
+// PollStatus asks for the status of all members. It has its own timeout, because a
+// restarting member may not respond.
 func PollStatus(ctx context.Context, calls admin.AdminClient) (*admin.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

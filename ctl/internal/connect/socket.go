@@ -43,8 +43,8 @@ func errNoSocket(system string, paths []string, only string) error {
 	return errors.New("no member on this machine, as members run on Linux: connect to one with --endpoints HOST:PORT, and use the files that cleatctl cert issue NAME writes there as --cacert, --cert and --key")
 }
 
-// socketURL needs three slashes, or etcd's client takes the first directory for a
-// host.
+// socketURL returns the endpoint of a Unix socket. The URL needs three slashes, or etcd's
+// client takes the first directory for a host.
 func socketURL(path string) string {
 	if absolute, err := filepath.Abs(path); err == nil {
 		path = absolute

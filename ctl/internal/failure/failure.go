@@ -58,6 +58,7 @@ func Print(stderr io.Writer, err error) int {
 	return ExitFailed
 }
 
+// WithoutGRPCCode removes gRPC's "rpc error: code = … desc = " from the text of an error.
 func WithoutGRPCCode(text string) string {
 	before, after, found := strings.Cut(text, "rpc error: code = ")
 	if _, description, ok := strings.Cut(after, " desc = "); found && ok {
@@ -71,6 +72,8 @@ func WithoutPackageNames(text string) string {
 	return strings.NewReplacer("pki: ", "", "raft: ", "", "client: ", "").Replace(text)
 }
 
+// MemberMessage returns what a member has said in an error. Wrapping this text, not the
+// error, prevents a hint.
 func MemberMessage(err error) string { return WithoutPackageNames(status.Convert(err).Message()) }
 
 // unjoin returns the errors that errors.Join combined, at any depth.

@@ -23,16 +23,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// ServiceAccountFlag is --service-account, the directory that New takes.
 func ServiceAccountFlag() cli.Flag {
 	return &cli.StringFlag{Name: "service-account", Value: "/var/run/secrets/kubernetes.io/serviceaccount", Usage: "Read the pod's token, namespace and CA from `DIR`"}
 }
 
+// Client calls the API server of the cluster that this pod runs in.
 type Client struct {
 	server  string
 	account string // directory
 	HTTP    *http.Client
 }
 
+// New fails outside a pod. account is the directory with the service account's files.
 func New(account string) (*Client, error) {
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
@@ -52,6 +55,7 @@ func New(account string) (*Client, error) {
 	}, nil
 }
 
+// Namespace returns the pod's namespace.
 func (a *Client) Namespace() (string, error) {
 	own, err := os.ReadFile(filepath.Join(a.account, "namespace"))
 	if err != nil {
@@ -67,12 +71,14 @@ type apiError struct {
 
 func (e *apiError) Error() string { return e.text }
 
+// HasCode reports whether the API server has responded with this HTTP status code.
 func HasCode(err error, code int) bool {
 	refused := new(apiError)
 	return errors.As(err, &refused) && refused.code == code
 }
 
-// Call sends a request. A body is a merge patch.
+// Call sends a request, and decodes the response into reply unless that is nil. body is nil
+// or a merge patch.
 func (a *Client) Call(ctx context.Context, method, path string, body, reply any) error {
 	token, err := os.ReadFile(filepath.Join(a.account, "token")) // kubelet replaces it
 	if err != nil {

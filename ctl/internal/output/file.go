@@ -12,8 +12,8 @@ import (
 	"github.com/cleatd/cleat/internal/durable"
 )
 
-// IsStdout also recognizes the names under which a process opens its own standard
-// output, so that messages are kept out of the data.
+// IsStdout reports whether path is "-", or a name under which a process opens its own
+// standard output. Commands then keep their messages out of the data.
 func IsStdout(path string) bool {
 	return path == "-" || path == "/dev/stdout" || path == "/dev/fd/1" || path == "/proc/self/fd/1"
 }

@@ -57,6 +57,7 @@ type Result struct {
 	Table   Table
 }
 
+// OneLine is a Result's Simple for a single line.
 func OneLine(format string, args ...any) func(*Printer) {
 	return func(p *Printer) { p.Linef(format, args...) }
 }
@@ -97,7 +98,8 @@ type Printer struct {
 	Out *bufio.Writer // under mu
 }
 
-// NewPrinter rejects a format that the command does not support.
+// NewPrinter returns a printer for the format that the user has selected. It rejects a
+// format that is not among forms.
 func NewPrinter(c *cli.Context, forms []string) (*Printer, error) {
 	form, err := Format(c)
 	if err != nil {
@@ -173,6 +175,7 @@ func (p *Printer) PrintLine(done any, format string, args ...any) error {
 	return p.Printf(format, args...)
 }
 
+// HeaderMessage is a response of etcd's API.
 type HeaderMessage interface {
 	proto.Message
 	GetHeader() *pb.ResponseHeader
@@ -187,7 +190,8 @@ func (p *Printer) PrintHeaderOnly(r HeaderMessage, format string, args ...any) e
 	})
 }
 
-// Linef writes to the buffer; Flush reports an error.
+// Linef adds a line to a result. Only the functions of a Result may call it; Print reports
+// an error.
 func (p *Printer) Linef(format string, args ...any) {
 	fmt.Fprintf(p.Out, format+"\n", args...)
 }
@@ -212,6 +216,7 @@ func (p *Printer) bytes(b []byte) string {
 	return text.String()
 }
 
+// Header prints a response's header in the fields format.
 func (p *Printer) Header(h *pb.ResponseHeader) {
 	p.Linef(`"ClusterID" : %s`, p.ID(h.GetClusterId()))
 	p.Linef(`"MemberID" : %s`, p.ID(h.GetMemberId()))
@@ -232,6 +237,7 @@ func (p *Printer) Record(prefix string, r *mvccpb.KeyValue) {
 	p.Linef(`"%sLease" : %s`, prefix, p.Lease(r.GetLease()))
 }
 
+// ID formats the ID of a member or cluster: in decimal, unless --hex is set.
 func (p *Printer) ID(id uint64) string {
 	if p.Hex {
 		return hexid.Short(id)
@@ -239,6 +245,7 @@ func (p *Printer) ID(id uint64) string {
 	return fmt.Sprint(id)
 }
 
+// Lease formats the ID of a lease: in decimal, unless --hex is set.
 func (p *Printer) Lease(id int64) string {
 	if p.Hex {
 		return hexid.Padded(uint64(id))
@@ -246,6 +253,7 @@ func (p *Printer) Lease(id int64) string {
 	return fmt.Sprint(id)
 }
 
+// Lines calls Linef for each line.
 func (p *Printer) Lines(all []string) {
 	for _, line := range all {
 		p.Linef("%s", line)

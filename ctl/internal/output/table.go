@@ -86,6 +86,8 @@ func SecondsCell(seconds int64) string {
 	return (time.Duration(seconds) * time.Second).String()
 }
 
+// QuoteField quotes a text unless it is one word of printable ASCII, so that untrusted input
+// cannot forge other fields of a line.
 func QuoteField(text string) string {
 	other := func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '"' || r == '=' }
 	if strings.IndexFunc(text, other) < 0 {

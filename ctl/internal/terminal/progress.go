@@ -43,12 +43,14 @@ type sample struct {
 	done int64
 }
 
+// FormatBytes is the unit of a Progress that counts bytes.
 func FormatBytes(n int64) string { return humanize.Bytes(uint64(n)) }
 
+// FormatEntries is the unit of a Progress that counts entries.
 func FormatEntries(n int64) string { return humanize.Comma(n) + " entries" }
 
-// StartProgress shows nothing unless standard error is a terminal. Close it before
-// other output.
+// StartProgress returns a Progress, which shows nothing unless standard error is a terminal.
+// Close it before other output.
 func StartProgress(c *cli.Context, what string, unit func(int64) string) *Progress {
 	to := c.App.ErrWriter
 	if !IsTerminal(to) {
@@ -146,4 +148,5 @@ func (p *Progress) line(now time.Time) string {
 	return text + ", " + left.Round(time.Second).String() + " left"
 }
 
+// FormatKeys returns "1 key", "2 keys" and so on.
 func FormatKeys(n int64) string { return english.Plural(int(n), "key", "") }

@@ -26,6 +26,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
+// Note prints a message on standard error, as one line without control characters.
 func Note(c *cli.Context, format string, args ...any) {
 	fmt.Fprintf(c.App.ErrWriter, "cleatctl: %s\n", usertext.Line(fmt.Sprintf(format, args...)))
 }

@@ -76,12 +76,13 @@ func ParsePoint(name, text string) (*Point, error) {
 	return &Point{Time: when}, nil
 }
 
-// Moment is the JSON form of a revision with its time.
+// Moment is a revision with its time, which is zero if the member does not know it.
 type Moment struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time,omitzero"`
 }
 
+// MomentOf converts a member's moment, whose time may be unknown.
 func MomentOf(m *admin.Moment) Moment {
 	if m.GetTime() == nil {
 		return Moment{Revision: m.GetRevision()}
@@ -96,6 +97,7 @@ func (m Moment) String() string {
 	return fmt.Sprintf("revision %d of %s", m.Revision, FormatTime(m.Time))
 }
 
+// FormatTime formats a time in the local zone, as ParseTime reads it.
 func FormatTime(t time.Time) string { return duration.FormatMoment(t.Local()) }
 
 // zoneFromTZ returns the zone of a TZ that package time has silently replaced by UTC.

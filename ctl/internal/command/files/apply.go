@@ -254,7 +254,8 @@ func noteNextApply(s *connect.Session, f *keyfile.File, now *plan.Snapshot, writ
 	terminal.Note(s.CLI, "to apply further edits of this file, use --since %d", last)
 }
 
-// showPlan prints nothing in JSON, where the only object is the result.
+// showPlan prints the differences. In JSON it prints nothing, because the result is the only
+// object there.
 func showPlan(s *connect.Session, p *plan.Plan) (err error) {
 	if s.Out.Format != output.JSONFormat {
 		err = printDifferences(s, p.Changes)
@@ -313,7 +314,8 @@ func confirmPrune(s *connect.Session, prefix string, deleted, all int) error {
 	return terminal.Confirm(s.CLI, "Delete "+what)
 }
 
-// sendWrites says in its error what was written, also after an interrupt.
+// sendWrites makes the writes and shows their progress. Its error says what was written,
+// also after an interrupt.
 func sendWrites(s *connect.Session, writer guarded.Writer, writes []guarded.Write) (guarded.Result, error) {
 	ctx, stop := connect.Interruptible(s.CLI)
 	defer stop()

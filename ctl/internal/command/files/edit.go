@@ -164,7 +164,8 @@ func draftOfPrefix(s *connect.Session, prefix string) (*draft, error) {
 	}, nil
 }
 
-// editDraft removes the file only if it has no edit, or the edit is in the store.
+// editDraft lets the user edit the draft in a temporary file, and writes the result. It
+// removes the file only if that has no edit, or the edit is in the store.
 func editDraft(s *connect.Session, editor string, d *draft) error {
 	dir, err := os.MkdirTemp("", "cleatctl-edit-") // private, also for the editor's swap files
 	if err != nil {

@@ -118,8 +118,8 @@ type heldLease struct {
 	lease *concurrency.Session
 }
 
-// withLease grants the lease. ctx is canceled by SIGINT or SIGTERM; the lease outlives
-// it, so that it can be released.
+// withLease grants a lease and keeps it alive while act runs. SIGINT and SIGTERM cancel
+// act's context, but not the lease, so that act can still release it.
 func withLease(c *cli.Context, ttl int, act func(context.Context, *heldLease) error) error {
 	return connect.WithConnection(c, output.KeyFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
 		ctx, stop := connect.Interruptible(c)

@@ -20,7 +20,7 @@ import (
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
-// logInAgent has the machine log in instead of the user.
+// logInAgent is login --agent: the machine logs in, and not the user.
 func logInAgent(c *cli.Context, address, token string) error {
 	who, namespace := c.String("for"), c.String("namespace")
 	switch {

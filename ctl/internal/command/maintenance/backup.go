@@ -116,7 +116,8 @@ func backupVerify(c *cli.Context) error {
 	})
 }
 
-// followBackup shows the progress until the member has finished. There is no timeout.
+// followBackup starts a backup or its verification, and shows the progress until the member
+// has finished. There is no timeout.
 func followBackup(c *cli.Context, what, done string, begin func(context.Context, admin.BackupClient) (grpc.ServerStreamingClient[admin.BackupProgress], error)) error {
 	return connect.WithConnection(c, output.AdminFormats, connect.ChooseSocket, func(_ context.Context, s *connect.Session) error {
 		ctx, stop := connect.Interruptible(c)

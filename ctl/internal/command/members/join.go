@@ -282,8 +282,9 @@ func (p *joinPosition) advance(s *admin.StatusResponse) bool {
 	return *p != before
 }
 
-// caughtUp relies on the leader, which promotes a voter when it has caught up. A
-// member that stays a learner is compared with the leader's commit index.
+// caughtUp reports whether a joining member has caught up. A future voter has when the
+// leader has promoted it. A member that stays a learner is compared with the leader's commit
+// index.
 func caughtUp(s *admin.StatusResponse) bool {
 	self, leader := cluster.Member(s, s.GetMemberId()), cluster.Member(s, s.GetRaft().GetLeader())
 	if self == nil || leader == nil {

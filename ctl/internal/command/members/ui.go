@@ -84,7 +84,8 @@ func runUI(c *cli.Context) error {
 	})
 }
 
-// userName follows the member's precedence: a token or password overrides the connection.
+// userName returns the user that the page acts as. As in the member, a token or password
+// overrides the identity of the connection.
 func userName(s *connect.Session, d connect.Dialer) string {
 	if s.CLI.String("auth-jwt-token") != "" {
 		return "the user of --auth-jwt-token"
