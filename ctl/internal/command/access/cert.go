@@ -6,12 +6,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,6 +21,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 )
 
@@ -131,20 +126,12 @@ func issueCertificate(ctx context.Context, s *connect.Session, name string) (_ *
 
 // signingRequest makes a key, in PEM, and the request to certify it.
 func signingRequest(name string) (request, keyPEM []byte, err error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, request, err := certificate.NewRequest(name)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make a key: %w", err)
+		return nil, nil, err
 	}
-	template := &x509.CertificateRequest{Subject: pkix.Name{CommonName: name}}
-	request, err = x509.CreateCertificateRequest(rand.Reader, template, key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("make a signing request: %w", err)
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("encode the key: %w", err)
-	}
-	return request, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
+	keyPEM, err = certificate.EncodeWithKey(key)
+	return request, keyPEM, err
 }
 
 // clientURLs returns where clients reach the members, this one first. The member list

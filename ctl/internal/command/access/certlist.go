@@ -85,8 +85,8 @@ func certFilter(c *cli.Context) (*admin.ListCertificatesRequest, error) {
 	return r, err
 }
 
-// certificate is the JSON form of a certificate.
-type certificate struct {
+// certificateRow is the JSON form of a certificate.
+type certificateRow struct {
 	Serial        string    `json:"serial"`
 	Name          string    `json:"name"`
 	Profile       string    `json:"profile"`
@@ -97,8 +97,8 @@ type certificate struct {
 	RevokedReason string    `json:"revoked_reason,omitempty"`
 }
 
-func certificateOf(i *admin.IssuedCertificate) certificate {
-	out := certificate{
+func certificateOf(i *admin.IssuedCertificate) certificateRow {
+	out := certificateRow{
 		Serial: i.GetSerial(), Name: i.GetName(), Profile: i.GetProfile(),
 		NotBefore: i.GetNotBefore().AsTime(), NotAfter: i.GetNotAfter().AsTime(),
 	}
@@ -111,7 +111,7 @@ func certificateOf(i *admin.IssuedCertificate) certificate {
 	return out
 }
 
-func (i certificate) state() string {
+func (i certificateRow) state() string {
 	switch {
 	case !i.Revoked.IsZero():
 		return fmt.Sprintf("revoked %s (%s)", i.Revoked.Format(time.RFC3339), i.RevokedReason)
@@ -121,7 +121,7 @@ func (i certificate) state() string {
 	return "good"
 }
 
-func (i certificate) row() []string {
+func (i certificateRow) row() []string {
 	return []string{i.Serial, i.Name, i.Profile, i.Member, i.NotAfter.Format(time.RFC3339), i.state()}
 }
 
@@ -129,9 +129,9 @@ func printCertificates(s *connect.Session, found []*admin.IssuedCertificate) err
 	shown := output.Map(found, certificateOf)
 	return s.Out.Print(output.Result{
 		JSON: struct {
-			Certificates []certificate `json:"certificates"`
+			Certificates []certificateRow `json:"certificates"`
 		}{shown},
-		Table: output.TableOf(shown, certificate.row, "serial", "name", "profile", "member", "expires", "state"),
+		Table: output.TableOf(shown, certificateRow.row, "serial", "name", "profile", "member", "expires", "state"),
 	})
 }
 
@@ -202,7 +202,7 @@ func printUnrecorded(s *connect.Session, leaf *x509.Certificate, i *admin.Issued
 		i.Name, i.NotBefore, i.NotAfter = leaf.Subject.CommonName, timestamppb.New(leaf.NotBefore), timestamppb.New(leaf.NotAfter)
 		return printDetails(s, leaf, i)
 	}
-	d := certificateDetails{certificate: certificateOf(i), Usages: []string{}}
+	d := certificateDetails{certificateRow: certificateOf(i), Usages: []string{}}
 	d.State = d.state()
 	return s.Out.Print(output.Result{JSON: d, Simple: func(p *output.Printer) {
 		p.Linef("serial: %s", d.Serial)
@@ -229,7 +229,7 @@ func readCertificates(path string) ([]*x509.Certificate, error) {
 
 // certificateDetails is the JSON output of cert show.
 type certificateDetails struct {
-	certificate
+	certificateRow
 	State       string   `json:"state"`
 	Issuer      string   `json:"issuer"`
 	IssuerKeyID string   `json:"issuer_key_id"`
@@ -248,11 +248,11 @@ func detailsOf(leaf *x509.Certificate, known *admin.IssuedCertificate) certifica
 	}
 	d.Names = slices.Concat(leaf.DNSNames, output.Map(leaf.IPAddresses, net.IP.String), output.Map(leaf.URIs, (*url.URL).String))
 	if known != nil {
-		d.certificate = certificateOf(known)
+		d.certificateRow = certificateOf(known)
 		d.State = d.state()
 		return d
 	}
-	d.certificate = certificate{
+	d.certificateRow = certificateRow{
 		Serial: leaf.SerialNumber.String(), Name: leaf.Subject.CommonName, NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter,
 	}
 	d.State = "unknown to the cluster"
