@@ -236,6 +236,13 @@ func compareStates(t *testing.T, a, b *testState) {
 	for rev := max(a.store.Compacted(), 0) + 1; rev <= a.store.Revision(); rev++ {
 		revisions = append(revisions, rev)
 	}
+	compareStatesAt(t, a, b, revisions...)
+}
+
+// compareStatesAt is compareStates with the hashes of some revisions only. Each hash
+// reads the whole history up to its revision.
+func compareStatesAt(t *testing.T, a, b *testState, revisions ...int64) {
+	t.Helper()
 	for _, rev := range revisions {
 		if x, y := a.hash(rev), b.hash(rev); x != y {
 			t.Fatalf("at revision %d: %+v, restored %+v", rev, x, y)

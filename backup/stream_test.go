@@ -50,7 +50,7 @@ func TestStream_NeedsSpaceOnlyForStoredValues(t *testing.T) {
 	if n, err := io.Copy(io.Discard, stream); err != nil || n != stream.Size() || n < 40e6 {
 		t.Errorf("read %d of %d bytes: %v", n, stream.Size(), err)
 	}
-	compareStates(t, s, restored(t, s.save(), 0))
+	compareStatesAt(t, s, restored(t, s.save(), 0), s.store.Revision()/2, s.store.Revision())
 }
 
 // A reader must not take a failure for the end, and add a valid checksum.
