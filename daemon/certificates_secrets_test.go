@@ -181,7 +181,8 @@ func findExposedSecrets(t *testing.T) map[string][]string {
 	t.Helper()
 	var said logBuffer
 	short := func(o *Options) {
-		o.faults.raft = func(c *raft.Config) { c.SnapshotBytes, c.TrailingBytes = 4<<10, 1 }
+		// One segment holds every entry, so that the search also covers truncated ones.
+		o.faults.raft = func(c *raft.Config) { c.SnapshotBytes, c.TrailingBytes, c.SegmentBytes = 4<<10, 1, 4<<20 }
 		o.Logger = NewLogger(&said, o.Level)
 	}
 	o := advertisedOptions(t, "one")

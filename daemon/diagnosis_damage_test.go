@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/raft"
 )
 
 const (
@@ -36,6 +37,8 @@ func filledMember(t *testing.T, log string) Options {
 	o := testOptions(t, shortDir(t))
 	o.Config.RaftLog = log
 	o.useSmallTables()
+	// The log fits into one segment, which the tests read whole, with its preallocated part.
+	o.faults.raft = func(c *raft.Config) { c.SnapshotBytes, c.SegmentBytes = 2<<20, 4<<20 }
 	m := startMember(t, o)
 	for i := range furnishedKeys {
 		if i == furnishedKeys-5 {
