@@ -242,9 +242,9 @@ func TestDamage_RecordStopsTheMemberThatReadsIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	m = startMember(t, o)
-	lost := 0
+	lost, calls := 0, pb.NewKVClient(m.grpcConn())
 	for i := range keys {
-		if _, err := pb.NewKVClient(m.grpcConn()).Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, i), Serializable: true}); err != nil {
+		if _, err := calls.Range(testContext(t), &pb.RangeRequest{Key: fmt.Append(nil, i), Serializable: true}); err != nil {
 			lost++
 		}
 	}
