@@ -105,7 +105,7 @@ func TestRecover_MakesASurvivorAClusterOfOne(t *testing.T) {
 func uncommittedTail(t *testing.T, kind string) (c *cluster, committed []string) {
 	t.Helper()
 	c = newCluster(t)
-	c.with = func(o *Config) { steady(o); o.LogStore = kind }
+	c.with = func(o *Config) { steady(o); o.LogStore, o.SegmentBytes = kind, minStepBytes } // tests copy the log often
 	c.startVoters()
 	committed = []string{"one", "two"}
 	for _, line := range committed {
