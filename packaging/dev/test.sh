@@ -11,6 +11,15 @@ cd "$(dirname "$0")/../.." || exit 1
 # The tests of test/compat that need programs which are not written in Go.
 external='^TestExternal_'
 
+# The race detector makes these dependencies up to a hundred times slower, so they are not
+# instrumented: the arithmetic of TLS and passwords, regexp, and Pebble's loops that
+# overwrite released buffers. Do not add a package that publishes data with sync/atomic or
+# sync.Once: the detector would miss that synchronization, and report races.
+uninstrumented=(
+	crypto/internal/fips140/{bigmod,edwards25519/field,mlkem,nistec/fiat,sha3}
+	golang.org/x/crypto/{blowfish,scrypt} regexp github.com/cockroachdb/pebble/v2/internal/invariants
+)
+
 # run tests packages, with the reasons of skipped tests in the file $skipped.
 run() {
 	echo "go test $*" | sed 's|github.com/cleatd/cleat|.|g'
@@ -31,7 +40,7 @@ rest_packages() {
 	race=$(sh packaging/dev/setup.sh race)
 	[ -z "$race" ] || cgo=1
 	# By default, a program with the race detector sleeps for a second before it exits.
-	CGO_ENABLED=$cgo GORACE=atexit_sleep_ms=0 \
+	CGO_ENABLED=$cgo GORACE=atexit_sleep_ms=0 GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
 		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
 	# Tests that skip themselves under the race detector (internal/unraced) run here
 	# without it, unless they have no build tag and so are part of make test.
