@@ -44,11 +44,11 @@ Example:
 }
 
 type loadTest struct {
-	loadClients
-	c      *cli.Context
-	d      connect.Dialer
-	out    *output.Printer
-	prefix string
+	clients []*clientv3.Client // with a connection each
+	c       *cli.Context
+	d       connect.Dialer
+	out     *output.Printer
+	prefix  string
 }
 
 // runLoadTest connects n clients and checks that the prefix is empty. The context is
@@ -60,15 +60,26 @@ func runLoadTest(c *cli.Context, n int, check func(context.Context, *loadTest) e
 	}
 	ctx, stop := connect.Interruptible(c)
 	defer stop()
-	clients, err := connectClients(ctx, c, d, n)
+	user, err := d.Identify(c) // prompts once, not for each connection
 	if err != nil {
 		return err
 	}
-	defer clients.Close()
-	t := &loadTest{loadClients: clients, c: c, d: d, out: out, prefix: c.String("prefix")}
+	d.Identity = &user
+	t := &loadTest{c: c, d: d, out: out, prefix: c.String("prefix")}
+	for range n {
+		connected, err := d.Connect(c)
+		if err != nil {
+			return connect.Interrupted(ctx, err)
+		}
+		defer connected.Close()
+		if ctx.Err() != nil {
+			return connect.Interrupted(ctx, nil)
+		}
+		t.clients = append(t.clients, connected)
+	}
 	limited, cancel := connect.WithTimeout(ctx, c)
 	defer cancel()
-	existing, err := clients[0].Get(limited, t.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1))
+	existing, err := t.clients[0].Get(limited, t.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1))
 	if err != nil {
 		return fmt.Errorf("look for keys under prefix %q: %w", t.prefix, connect.Interrupted(ctx, err))
 	}
@@ -86,7 +97,7 @@ func (t *loadTest) say(format string, args ...any) { _ = t.out.Printf(format, ar
 func (t *loadTest) cleanUp() error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.c.Context), cleanupTimeout)
 	defer cancel()
-	deleted, err := t.loadClients[0].Delete(ctx, t.prefix, clientv3.WithPrefix())
+	deleted, err := t.clients[0].Delete(ctx, t.prefix, clientv3.WithPrefix())
 	if err != nil {
 		return fmt.Errorf("delete the keys under prefix %q: %w", t.prefix, err)
 	}
@@ -98,7 +109,7 @@ func (t *loadTest) cleanUp() error {
 	if !t.c.Bool("auto-defrag") {
 		return nil
 	}
-	for _, endpoint := range t.loadClients[0].Endpoints() {
+	for _, endpoint := range t.clients[0].Endpoints() {
 		if err := t.defragment(endpoint); err != nil {
 			return err
 		}
@@ -110,7 +121,7 @@ func (t *loadTest) compact(rev int64) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.c.Context), cleanupTimeout)
 	defer cancel()
 	t.say("Compacting with revision %d", rev)
-	if _, err := t.loadClients[0].Compact(ctx, rev, clientv3.WithCompactPhysical()); err != nil {
+	if _, err := t.clients[0].Compact(ctx, rev, clientv3.WithCompactPhysical()); err != nil {
 		return fmt.Errorf("compact up to %d: %w", rev, err)
 	}
 	t.say("Compacted with revision %d", rev)
@@ -121,7 +132,7 @@ func (t *loadTest) defragment(endpoint string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.c.Context), cleanupTimeout)
 	defer cancel()
 	t.say("Defragmenting %q", endpoint)
-	if _, err := t.loadClients[0].Defragment(ctx, endpoint); err != nil {
+	if _, err := t.clients[0].Defragment(ctx, endpoint); err != nil {
 		return fmt.Errorf("defragment %s: %w", endpoint, err)
 	}
 	t.say("Defragmented %q", endpoint)
@@ -331,41 +342,10 @@ func workload[T any](c *cli.Context, loads map[string]T) (T, error) {
 	return size, cmdline.NoArguments(c)
 }
 
-// loadClients are clients with a connection each.
-type loadClients []*clientv3.Client
-
-// connectClients stops when ctx is done.
-func connectClients(ctx context.Context, c *cli.Context, d connect.Dialer, n int) (loadClients, error) {
-	user, err := d.Identify(c) // once, not for each connection
-	if err != nil {
-		return nil, err
-	}
-	d.Identity = &user
-	var all loadClients
-	for range n {
-		connected, err := d.Connect(c)
-		if err == nil {
-			all = append(all, connected)
-		}
-		if err != nil || ctx.Err() != nil {
-			all.Close()
-			return nil, connect.Interrupted(ctx, err)
-		}
-	}
-	return all, nil
-}
-
-// Close closes the connections. Errors no longer matter.
-func (all loadClients) Close() {
-	for _, each := range all {
-		_ = each.Close()
-	}
-}
-
 // run sends the requests of produce, which closes the channel after the last. It waits for
 // requests in flight even if ctx is done: otherwise one could arrive after the cleanup.
 func (t *loadTest) run(ctx context.Context, produce func(chan<- clientv3.Op)) loadResult {
-	ctx, all := context.WithoutCancel(ctx), t.loadClients
+	ctx, all := context.WithoutCancel(ctx), t.clients
 	puts := make(chan clientv3.Op, len(all))
 	took, failed := make([][]time.Duration, len(all)), make([]map[string]int, len(all))
 	var working sync.WaitGroup

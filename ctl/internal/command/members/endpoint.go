@@ -35,24 +35,26 @@ func endpointCommand() *cli.Command {
 
 // askMembers sends a request to all members at the same time. It returns the responses
 // in the order of the endpoints, and the joined errors.
-func askMembers[T any](c *cli.Context, ask func(context.Context, connect.Endpoint) (T, error)) ([]T, error) {
+func askMembers[T any](c *cli.Context, what string, ask func(context.Context, connect.Endpoint) (T, error)) ([]T, error) {
 	ctx, cancel := connect.WithTimeout(c.Context, c)
 	defer cancel()
 	all, err := connect.Endpoints(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	answers, failures := make([]T, len(all)), make([]error, len(all))
+	responses, failures := make([]T, len(all)), make([]error, len(all))
 	var asking sync.WaitGroup
 	for i, each := range all {
-		asking.Go(func() { answers[i], failures[i] = ask(ctx, each) })
+		asking.Go(func() { responses[i], failures[i] = ask(ctx, each) })
 	}
 	asking.Wait()
 	var good []T
-	for i := range all {
-		if failures[i] == nil {
-			good = append(good, answers[i])
+	for i, each := range all {
+		if failures[i] != nil {
+			failures[i] = fmt.Errorf("get the %s of %s: %w", what, each.URL, failures[i])
+			continue
 		}
+		good = append(good, responses[i])
 	}
 	return good, errors.Join(failures...)
 }
@@ -90,7 +92,7 @@ func (h health) failed(err error) health {
 }
 
 func endpointHealth(c *cli.Context, out *output.Printer) error {
-	all, err := askMembers(c, func(ctx context.Context, p connect.Endpoint) (health, error) { return check(ctx, c, p), nil })
+	all, err := askMembers(c, "health", func(ctx context.Context, p connect.Endpoint) (health, error) { return check(ctx, c, p), nil })
 	if err != nil {
 		return err
 	}
@@ -190,12 +192,9 @@ type memberStatus struct {
 }
 
 func endpointStatus(c *cli.Context, out *output.Printer) error {
-	all, failed := askMembers(c, func(ctx context.Context, p connect.Endpoint) (memberStatus, error) {
+	all, failed := askMembers(c, "status", func(ctx context.Context, p connect.Endpoint) (memberStatus, error) {
 		reply, err := statusOf(ctx, p, c)
-		if err != nil {
-			return memberStatus{}, fmt.Errorf("get the status of %s: %w", p.URL, err)
-		}
-		return memberStatus{p.URL, reply}, nil
+		return memberStatus{p.URL, reply}, err
 	})
 	return errors.Join(out.Print(statusResult(all)), failed)
 }
@@ -285,17 +284,14 @@ type memberHash struct {
 }
 
 func endpointHashKV(c *cli.Context, out *output.Printer) error {
-	all, failed := askMembers(c, func(ctx context.Context, p connect.Endpoint) (memberHash, error) {
+	all, failed := askMembers(c, "hash", func(ctx context.Context, p connect.Endpoint) (memberHash, error) {
 		s, err := p.Connect(c)
 		if err != nil {
-			return memberHash{}, fmt.Errorf("get the hash of %s: %w", p.URL, err)
+			return memberHash{}, err
 		}
 		defer s.Close()
 		reply, err := s.HashKV(ctx, p.Dialer.Endpoints[0], c.Int64("rev"))
-		if err != nil {
-			return memberHash{}, fmt.Errorf("get the hash of %s: %w", p.URL, err)
-		}
-		return memberHash{p.URL, (*pb.HashKVResponse)(reply)}, nil
+		return memberHash{p.URL, (*pb.HashKVResponse)(reply)}, err
 	})
 	return errors.Join(out.Print(hashResult(all)), failed)
 }

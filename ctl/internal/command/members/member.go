@@ -385,7 +385,7 @@ func findLeader(ctx context.Context, c *cli.Context, d connect.Dialer) (s *conne
 	for _, endpoint := range d.Endpoints {
 		next, status, err := askStatus(ctx, c, d.Endpoint(endpoint))
 		if err != nil {
-			failed = append(failed, err)
+			failed = append(failed, fmt.Errorf("get the status of %s: %w", endpoint, err))
 			continue
 		}
 		leads := status.GetLeader() == status.GetHeader().GetMemberId()
@@ -410,12 +410,12 @@ func findLeader(ctx context.Context, c *cli.Context, d connect.Dialer) (s *conne
 func askStatus(ctx context.Context, c *cli.Context, p connect.Endpoint) (*connect.Session, *pb.StatusResponse, error) {
 	s, err := p.Connect(c)
 	if err != nil {
-		return nil, nil, fmt.Errorf("get the status of %s: %w", p.URL, err)
+		return nil, nil, err
 	}
 	status, err := s.Status(ctx, p.Dialer.Endpoints[0])
 	if err != nil {
 		s.Close()
-		return nil, nil, fmt.Errorf("get the status of %s: %w", p.URL, err)
+		return nil, nil, err
 	}
 	return s, (*pb.StatusResponse)(status), nil
 }
