@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -21,14 +22,14 @@ import (
 	"github.com/cleatd/cleat/api/recipe"
 )
 
-// A namespace is the prefix of all keys that a tenant's programs can reach. It is
-// put before the keys of their requests and taken from those of the responses, as
-// etcd's client package namespace does. A method is served only if it is
-// listed here: all others concern the whole cluster.
+// A namespace is the prefix of all keys that a tenant can reach. The proxy prepends it to
+// the keys of requests and removes it from those of responses, like etcd's client package
+// namespace. A tenant may call only the methods that are listed below, because all others
+// concern the whole cluster.
 type namespace string
 
-// translated are the methods with keys or leases in their messages, or with requests
-// that a tenant may send in part.
+// translated are the methods with keys or leases in their messages. Alarm is among them
+// because a tenant may list alarms, but not set them.
 var translated = methodSet("/etcdserverpb.KV/", "Range", "RangeStream", "Put", "DeleteRange", "Txn").
 	with("/etcdserverpb.Watch/", "Watch").
 	with("/etcdserverpb.Lease/", "LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive").
@@ -163,14 +164,7 @@ func (n namespace) addToRange(key, end *[]byte) error {
 }
 
 // end returns the first key after the namespace, or "\x00" if there is none.
-func (n namespace) end() []byte {
-	for end := []byte(n); len(end) > 0; end = end[:len(end)-1] {
-		if end[len(end)-1]++; end[len(end)-1] != 0 {
-			return end
-		}
-	}
-	return []byte{0}
-}
+func (n namespace) end() []byte { return []byte(clientv3.GetPrefixRangeEnd(string(n))) }
 
 func (n namespace) addToWatch(r *pb.WatchCreateRequest) {
 	if len(r.Key) == 0 {
@@ -218,98 +212,95 @@ func (n namespace) addToLeader(k *recipe.LeaderKey) {
 	}
 }
 
-// addToOwnKey is for the key of a lock's or election's owner. The member refuses an
-// empty one with a code of its own.
+// addToOwnKey translates the key of a lock's or an election's owner. It leaves an empty key
+// empty, so that the member refuses it with its usual code.
 func (n namespace) addToOwnKey(key *[]byte) {
 	if len(*key) > 0 {
 		*key = n.add(*key)
 	}
 }
 
-func (n namespace) removeFrom(m proto.Message) error {
-	switch r := m.(type) {
-	case *pb.RangeResponse:
-		return n.removeFromKeys(r.Kvs...)
-	case *pb.RangeStreamResponse:
-		return n.removeFromKeys(r.GetRangeResponse().GetKvs()...)
-	case *pb.PutResponse:
-		return n.removeFromKeys(r.PrevKv)
-	case *pb.DeleteRangeResponse:
-		return n.removeFromKeys(r.PrevKvs...)
-	case *pb.TxnResponse:
-		return n.removeFromTxn(r)
-	case *pb.WatchResponse:
-		for _, e := range r.Events {
-			if err := n.removeFromKeys(e.Kv, e.PrevKv); err != nil {
-				return err
-			}
-		}
-	case *admin.ChangesResponse:
-		for _, c := range r.Changes {
-			if err := n.remove(&c.Key); err != nil {
-				return err
-			}
-		}
-	case *admin.ListResponse, *admin.UsageResponse, *admin.SearchResponse:
-		return n.removeFromScan(r)
-	case *pb.LeaseTimeToLiveResponse:
+// removeFrom removes the namespace from the keys of a response.
+func (n namespace) removeFrom(response proto.Message) error {
+	if r, ok := response.(*pb.LeaseTimeToLiveResponse); ok { // others may have attached keys to the lease
 		r.Keys = slices.DeleteFunc(r.Keys, func(key []byte) bool { return !n.has(key) })
-		for i := range r.Keys {
-			r.Keys[i] = r.Keys[i][len(n):]
-		}
-	case *recipe.LockResponse:
-		return n.remove(&r.Key)
-	case *recipe.CampaignResponse:
-		if r.Leader != nil {
-			if err := n.remove(&r.Leader.Name); err != nil {
-				return err
-			}
-			return n.remove(&r.Leader.Key)
-		}
-	case *recipe.LeaderResponse:
-		return n.removeFromKeys(r.Kv)
 	}
-	return nil // the others have no keys
+	for _, key := range appendKeys(nil, response) {
+		if !n.has(*key) {
+			return status.Error(codes.Internal, "cleat: the member responded with a key of another namespace")
+		}
+		*key = (*key)[len(n):]
+	}
+	return nil
 }
 
 func (n namespace) has(key []byte) bool { return strings.HasPrefix(string(key), string(n)) }
 
-func (n namespace) remove(key *[]byte) error {
-	if !n.has(*key) {
-		return status.Error(codes.Internal, "cleat: the member responded with a key of another namespace")
+// appendKeys appends the fields of a response that hold keys.
+func appendKeys(keys []*[]byte, response proto.Message) []*[]byte {
+	switch r := response.(type) {
+	case *pb.RangeResponse:
+		return appendRecordKeys(keys, r.GetKvs()...)
+	case *pb.RangeStreamResponse:
+		return appendKeys(keys, r.RangeResponse)
+	case *pb.PutResponse:
+		return appendRecordKeys(keys, r.GetPrevKv())
+	case *pb.DeleteRangeResponse:
+		return appendRecordKeys(keys, r.GetPrevKvs()...)
+	case *pb.TxnResponse:
+		for _, op := range r.GetResponses() { // each has one of the four, and the others are nil
+			for _, inner := range []proto.Message{op.GetResponseRange(), op.GetResponsePut(), op.GetResponseDeleteRange(), op.GetResponseTxn()} {
+				keys = appendKeys(keys, inner)
+			}
+		}
+	case *pb.WatchResponse:
+		for _, e := range r.Events {
+			keys = appendRecordKeys(keys, e.Kv, e.PrevKv)
+		}
+	case *pb.LeaseTimeToLiveResponse:
+		for i := range r.Keys {
+			keys = append(keys, &r.Keys[i])
+		}
+	case *admin.ChangesResponse:
+		for _, c := range r.Changes {
+			keys = append(keys, &c.Key)
+		}
+	case *admin.ListResponse:
+		for _, c := range r.Children {
+			keys = append(keys, &c.Key)
+		}
+		if len(r.Next) > 0 {
+			keys = append(keys, &r.Next)
+		}
+	case *admin.UsageResponse:
+		for _, e := range r.Entries {
+			keys = append(keys, &e.Key)
+		}
+		if r.Total != nil {
+			keys = append(keys, &r.Total.Key)
+		}
+	case *admin.SearchResponse:
+		for _, match := range r.Matches {
+			keys = append(keys, &match.Key)
+		}
+	case *recipe.LockResponse:
+		return append(keys, &r.Key)
+	case *recipe.CampaignResponse:
+		if r.Leader != nil {
+			return append(keys, &r.Leader.Name, &r.Leader.Key)
+		}
+	case *recipe.LeaderResponse:
+		return appendRecordKeys(keys, r.Kv)
 	}
-	*key = (*key)[len(n):]
-	return nil
+	return keys
 }
 
-func (n namespace) removeFromKeys(all ...*mvccpb.KeyValue) error {
+func appendRecordKeys(keys []*[]byte, all ...*mvccpb.KeyValue) []*[]byte {
+	keys = slices.Grow(keys, len(all))
 	for _, kv := range all {
-		if kv == nil {
-			continue
-		}
-		if err := n.remove(&kv.Key); err != nil {
-			return err
+		if kv != nil {
+			keys = append(keys, &kv.Key)
 		}
 	}
-	return nil
-}
-
-func (n namespace) removeFromTxn(r *pb.TxnResponse) error {
-	for _, op := range r.Responses {
-		var inner proto.Message
-		switch response := op.GetResponse().(type) {
-		case *pb.ResponseOp_ResponseRange:
-			inner = response.ResponseRange
-		case *pb.ResponseOp_ResponsePut:
-			inner = response.ResponsePut
-		case *pb.ResponseOp_ResponseDeleteRange:
-			inner = response.ResponseDeleteRange
-		case *pb.ResponseOp_ResponseTxn:
-			inner = response.ResponseTxn
-		}
-		if err := n.removeFrom(inner); err != nil {
-			return err
-		}
-	}
-	return nil
+	return keys
 }
