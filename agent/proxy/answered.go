@@ -9,6 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
 // Answered is the newest state that a response has shown to programs. No cached read
@@ -42,8 +44,8 @@ func (a *Answered) note(revision int64) {
 	a.newest.revision = max(a.newest.revision, revision)
 }
 
-// noteFrom is note for a response of a member. The revisions of two clusters cannot be
-// compared, so a change of the cluster is a restart.
+// noteFrom records the revision in a member's response. The revisions of two clusters cannot
+// be compared, so a response of another cluster forgets the earlier ones, as restart does.
 func (a *Answered) noteFrom(cluster uint64, revision int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -98,13 +100,9 @@ const (
 // headerOf returns the header at the start of an encoded response, or nil if there is
 // none.
 func headerOf(response []byte) *pb.ResponseHeader {
-	number, kind, tag := protowire.ConsumeTag(response)
-	if tag < 0 || number != headerField || kind != protowire.BytesType {
-		return nil
-	}
-	b, size := protowire.ConsumeBytes(response[tag:])
+	f, err := protofield.First(response)
 	h := new(pb.ResponseHeader)
-	if size < 0 || proto.Unmarshal(b, h) != nil {
+	if err != nil || f.Number != headerField || f.Type != protowire.BytesType || proto.Unmarshal(f.Bytes, h) != nil {
 		return nil
 	}
 	return h

@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
 // translator translates the messages of one call between a tenant and the member. One
@@ -97,17 +99,18 @@ const operationBytes = 256
 // those of nested transactions.
 func countOperations(txn []byte, depth int) (count int) {
 	const compareField, nestedTxnField = 1, 4
-	// The decoder reports malformed messages and excessive depth.
-	_ = eachField(txn, func(number protowire.Number, _ uint64, op, _ []byte) error {
-		if count++; number == compareField || depth == 0 {
-			return nil
+	for op, err := range protofield.All(txn) {
+		if err != nil {
+			break // the decoder reports malformed messages and excessive depth
 		}
-		return eachField(op, func(number protowire.Number, _ uint64, inner, _ []byte) error {
-			if number == nestedTxnField {
-				count += countOperations(inner, depth-1)
+		if count++; op.Number == compareField || depth == 0 {
+			continue
+		}
+		for request := range protofield.All(op.Bytes) {
+			if request.Number == nestedTxnField {
+				count += countOperations(request.Bytes, depth-1)
 			}
-			return nil
-		})
-	})
+		}
+	}
 	return count
 }

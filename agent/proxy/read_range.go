@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
 // Field numbers of RangeResponse.
@@ -40,24 +42,26 @@ func (r *record) size() int { return recordOverhead + len(r.key) + len(r.encoded
 // newRecord copies an encoded mvccpb.KeyValue.
 func newRecord(kv []byte) (*record, error) {
 	r := &record{encoded: bytes.Clone(kv)}
-	err := eachField(r.encoded, func(number protowire.Number, varint uint64, value, _ []byte) error {
-		switch number {
-		case kvKey:
-			r.key = string(value)
-		case kvCreateRevision:
-			r.create = int64(varint)
-		case kvModRevision:
-			r.mod = int64(varint)
-		case kvVersion:
-			r.version = int64(varint)
-		case kvLease:
-			r.lease = int64(varint)
-		case kvValue:
-			r.value = value
+	for f, err := range protofield.All(r.encoded) {
+		if err != nil {
+			return nil, errMalformed
 		}
-		return nil
-	})
-	return r, err
+		switch f.Number {
+		case kvKey:
+			r.key = string(f.Bytes)
+		case kvCreateRevision:
+			r.create = int64(f.Integer)
+		case kvModRevision:
+			r.mod = int64(f.Integer)
+		case kvVersion:
+			r.version = int64(f.Integer)
+		case kvLease:
+			r.lease = int64(f.Integer)
+		case kvValue:
+			r.value = f.Bytes
+		}
+	}
+	return r, nil
 }
 
 // withoutValue returns the record as a read of keys only does.
@@ -68,16 +72,18 @@ func (r *record) withoutValue() ([]byte, error) {
 // records are those of a range, in the order of their keys.
 type records []*record
 
-func parseRecords(response []byte) (all records, err error) {
-	err = eachField(response, func(number protowire.Number, _ uint64, value, _ []byte) error {
-		if number != rangeKVs {
-			return nil
+func parseRecords(response []byte) (all records, _ error) {
+	for f, err := range protofield.All(response) {
+		if f.Number == rangeKVs {
+			var r *record
+			r, err = newRecord(f.Bytes)
+			all = append(all, r)
 		}
-		r, err := newRecord(value)
-		all = append(all, r)
-		return err
-	})
-	return all, err
+		if err != nil {
+			return nil, errMalformed
+		}
+	}
+	return all, nil
 }
 
 func (all records) size() (bytes int) {
@@ -90,20 +96,16 @@ func (all records) size() (bytes int) {
 // apply changes the records by an encoded mvccpb.Event, and returns how many bytes they
 // have grown.
 func (all records) apply(event []byte) (_ records, grown int, err error) {
-	deleted := false
-	var changed *record
-	err = eachField(event, func(number protowire.Number, varint uint64, value, _ []byte) (err error) {
-		switch number {
-		case eventType:
-			deleted = mvccpb.Event_EventType(varint) == mvccpb.Event_DELETE
-		case eventKV:
-			changed, err = newRecord(value)
-		}
-		return err
-	})
-	if err != nil || changed == nil {
+	kind, _ := protofield.Find(event, eventType) // if the event is malformed, the next call fails too
+	kv, err := protofield.Find(event, eventKV)
+	if err != nil || kv.Number == 0 {
 		return nil, 0, errMalformed
 	}
+	changed, err := newRecord(kv.Bytes)
+	if err != nil {
+		return nil, 0, err
+	}
+	deleted := mvccpb.Event_EventType(kind.Integer) == mvccpb.Event_DELETE
 	at, found := slices.BinarySearchFunc(all, changed.key, func(r *record, key string) int { return strings.Compare(r.key, key) })
 	if found {
 		grown = -all[at].size()
@@ -121,10 +123,10 @@ func (all records) apply(event []byte) (_ records, grown int, err error) {
 	return all, grown + changed.size(), nil
 }
 
-// answerable reports whether a range's records give the response to a request. The
-// member answers what concerns the past or has options with effects of their own: a
-// target without an order sorts after the limit, and keys sorted by value keep their
-// lease.
+// answerable reports whether the records of a range suffice to respond to a request. The
+// member serves reads of past revisions, and two special cases. With a sort target but no
+// order, it sorts after it has applied the limit. With keys only, sorted by value, it
+// includes their leases.
 func answerable(r *pb.RangeRequest) bool {
 	_, knownOrder := pb.RangeRequest_SortOrder_name[int32(r.SortOrder)]
 	_, knownTarget := pb.RangeRequest_SortTarget_name[int32(r.SortTarget)]

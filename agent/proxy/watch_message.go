@@ -12,9 +12,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
-// Field numbers of WatchResponse, ResponseHeader, mvccpb.Event and KeyValue.
+// Field numbers of WatchResponse, mvccpb.Event and KeyValue.
 const (
 	watchHeader          = 1
 	watchID              = 2
@@ -25,10 +28,8 @@ const (
 	watchFragment        = 7
 	watchEvents          = 11
 
-	headerCluster  = 1
-	headerRevision = 3
-	eventType      = 1
-	eventKV        = 2
+	eventType = 1
+	eventKV   = 2
 
 	kvKey            = 1
 	kvCreateRevision = 2
@@ -67,82 +68,44 @@ var errMalformed = errors.New("proxy: the member sent a malformed watch response
 
 func parseWatchResponse(b []byte) (*watchResponse, error) {
 	r := new(watchResponse)
-	err := eachField(b, func(number protowire.Number, varint uint64, value, field []byte) error {
-		switch number {
+	for f, err := range protofield.All(b) {
+		switch f.Number {
 		case watchHeader:
-			r.header = bytes.Clone(field) // the response outlives b
-			return eachField(value, func(number protowire.Number, varint uint64, _, _ []byte) error {
-				switch number {
-				case headerCluster:
-					r.cluster = varint
-				case headerRevision:
-					r.revision = int64(varint)
-				}
-				return nil
-			})
+			var header pb.ResponseHeader
+			err = proto.Unmarshal(f.Bytes, &header)
+			r.cluster, r.revision = header.ClusterId, header.Revision
+			r.header = bytes.Clone(f.Encoded) // the response outlives b
 		case watchID:
-			r.id = int64(varint)
+			r.id = int64(f.Integer)
 		case watchCreated:
-			r.created = varint != 0
+			r.created = f.Integer != 0
 		case watchCanceled:
-			r.canceled = varint != 0
+			r.canceled = f.Integer != 0
 		case watchCompactRevision:
-			r.compactRevision = int64(varint)
+			r.compactRevision = int64(f.Integer)
 		case watchCancelReason:
-			r.cancelReason = string(value)
+			r.cancelReason = string(f.Bytes)
 		case watchEvents:
-			revision, err := eventRevision(value)
-			r.fields = append(r.fields, field...)
-			r.events = append(r.events, watchedEvent{revision, len(r.fields)})
-			return err
+			r.fields = append(r.fields, f.Encoded...)
+			e := watchedEvent{end: len(r.fields)}
+			e.revision, err = eventRevision(f.Bytes)
+			r.events = append(r.events, e)
 		}
-		return nil
-	})
-	return r, err
+		if err != nil {
+			return nil, errMalformed
+		}
+	}
+	return r, nil
 }
 
 // eventRevision returns the revision of an encoded mvccpb.Event.
-func eventRevision(event []byte) (revision int64, err error) {
-	err = eachField(event, func(number protowire.Number, _ uint64, kv, _ []byte) error {
-		if number != eventKV {
-			return nil
-		}
-		return eachField(kv, func(number protowire.Number, varint uint64, _, _ []byte) error {
-			if number == kvModRevision {
-				revision = int64(varint)
-			}
-			return nil
-		})
-	})
-	return revision, err
-}
-
-// eachField calls visit for each field of an encoded message, with its value as a
-// number or as bytes, and with the whole field.
-func eachField(b []byte, visit func(number protowire.Number, varint uint64, value, field []byte) error) error {
-	for len(b) > 0 {
-		number, kind, tag := protowire.ConsumeTag(b)
-		if tag < 0 {
-			return errMalformed
-		}
-		size := protowire.ConsumeFieldValue(number, kind, b[tag:])
-		if size < 0 {
-			return errMalformed
-		}
-		var varint uint64
-		var value []byte
-		switch kind {
-		case protowire.VarintType:
-			varint, _ = protowire.ConsumeVarint(b[tag:])
-		case protowire.BytesType:
-			value, _ = protowire.ConsumeBytes(b[tag:])
-		}
-		if err := visit(number, varint, value, b[:tag+size]); err != nil {
-			return err
-		}
-		b = b[tag+size:]
+func eventRevision(event []byte) (int64, error) {
+	kv, err := protofield.Find(event, eventKV)
+	if err != nil {
+		return 0, err
 	}
-	return nil
+	revision, err := protofield.Find(kv.Bytes, kvModRevision)
+	return int64(revision.Integer), err
 }
 
 // headerOnly returns a response with the same header and nothing else.
@@ -160,10 +123,8 @@ func (r *watchResponse) lastRevision() int64 {
 
 // event returns an encoded mvccpb.Event.
 func (r *watchResponse) event(i int) []byte {
-	field := r.fields[r.start(i):r.events[i].end]
-	_, _, tag := protowire.ConsumeTag(field)
-	event, _ := protowire.ConsumeBytes(field[tag:]) // parseWatchResponse has checked it
-	return event
+	f, _ := protofield.First(r.fields[r.start(i):]) // parseWatchResponse has checked it
+	return f.Bytes
 }
 
 // size is about the memory that the response takes.
@@ -214,8 +175,8 @@ func (r *watchResponse) encode(id int64, events []byte, fragment bool) *message 
 // fragments is split: that of a member with default settings.
 const maxFragmentBytes = 1536<<10 + 512<<10
 
-// fragments calls send for the events from the first one on: at once, or in
-// pieces below the limit that have at least one event each.
+// fragments calls send with the events from the index first on, in pieces below the limit.
+// An event that exceeds the limit is a piece of its own.
 func (r *watchResponse) fragments(first, limit int, send func(events []byte, more bool) error) error {
 	for first < len(r.events) {
 		begin, next := r.start(first), first+1

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
 const (
@@ -47,42 +49,23 @@ func countTxnParts(txn []byte, depth int) (parts int) {
 	if depth > protowire.DefaultRecursionLimit {
 		return 0
 	}
-	for field, part := range messageFields(txn) {
-		switch field {
+	for part := range protofield.All(txn) { // the decoder reports a malformed message
+		if part.Type != protowire.BytesType {
+			continue
+		}
+		switch part.Number {
 		case compare:
 			parts++
 		case success, failure:
 			parts++
-			for field, request := range messageFields(part) {
-				if field == nested {
-					parts += countTxnParts(request, depth+2)
+			for request := range protofield.All(part.Bytes) {
+				if request.Number == nested {
+					parts += countTxnParts(request.Bytes, depth+2)
 				}
 			}
 		}
 	}
 	return parts
-}
-
-// messageFields yields the length-delimited fields of an encoded message.
-func messageFields(b []byte) func(yield func(protowire.Number, []byte) bool) {
-	return func(yield func(protowire.Number, []byte) bool) {
-		for len(b) > 0 {
-			field, kind, n := protowire.ConsumeTag(b)
-			if n < 0 {
-				return
-			}
-			size := protowire.ConsumeFieldValue(field, kind, b[n:])
-			if size < 0 {
-				return
-			}
-			if kind == protowire.BytesType {
-				if value, _ := protowire.ConsumeBytes(b[n:]); !yield(field, value) {
-					return
-				}
-			}
-			b = b[n+size:]
-		}
-	}
 }
 
 const (

@@ -10,6 +10,8 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/internal/protofield"
 )
 
 // maxDepth limits the nesting of protobuf messages. Deeper ones are shown in base64.
@@ -29,39 +31,14 @@ type field struct {
 // fields before the fault.
 func parse(b []byte) (all fields, ok bool) {
 	for len(b) > 0 {
-		f, n := parseField(b)
-		if n < 0 {
+		f, err := protofield.First(b)
+		if err != nil || f.Type == protowire.StartGroupType { // Kubernetes uses no groups
 			break
 		}
-		all, b = append(all, f), b[n:]
+		all, b = append(all, field{f.Number, f.Type, f.Integer, f.Bytes}), b[len(f.Encoded):]
 	}
 	slices.SortStableFunc(all, func(a, b field) int { return cmp.Compare(a.number, b.number) })
 	return all, len(b) == 0
-}
-
-// parseField returns a negative length if b does not start with a field. Kubernetes uses no
-// groups.
-func parseField(b []byte) (f field, length int) {
-	if f.number, f.wire, length = protowire.ConsumeTag(b); length < 0 {
-		return f, length
-	}
-	n := -1
-	switch b = b[length:]; f.wire {
-	case protowire.VarintType:
-		f.integer, n = protowire.ConsumeVarint(b)
-	case protowire.Fixed64Type:
-		f.integer, n = protowire.ConsumeFixed64(b)
-	case protowire.Fixed32Type:
-		var v uint32
-		v, n = protowire.ConsumeFixed32(b)
-		f.integer = uint64(v)
-	case protowire.BytesType:
-		f.bytes, n = protowire.ConsumeBytes(b)
-	}
-	if n < 0 {
-		return f, n
-	}
-	return f, length + n
 }
 
 // numbered returns the occurrences of one field.
