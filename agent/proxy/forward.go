@@ -8,7 +8,6 @@ import (
 	"io"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,6 +22,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 // knownMethods are those of etcd's services and of cleat's own.
@@ -128,7 +128,8 @@ func (p *Proxy) forwardUnary(method string, down *call) error {
 			return errMessageMemory
 		}
 		// A read is repeated with a reservation, which grows until the response fits.
-		// Behind stalled clients it settles for what it had: it may only have yielded.
+		// If stalled clients hold the memory, the size so far is reserved: the read may
+		// have been dropped only to let others go first.
 		want := nextReservation(size, down.connection.limit(forLarge))
 		if reserved, err = down.connection.reserve(ctx, size, want); err != nil {
 			return err
@@ -149,8 +150,8 @@ func (p *Proxy) invoke(ctx context.Context, t *translator, m *message, d *downlo
 	case err == nil:
 	case errors.Is(context.Cause(ctx), errResponseDropped):
 		return errResponseDropped
-	case isRange && isOversized(err) && m.data.Len() <= maxWatchKeyBytes:
-		return errMessageMemory // the response, because every member accepts such a request
+	case isRange && rpcerror.TooLarge(err) && m.data.Len() <= maxWatchKeyBytes:
+		return errMessageMemory // the response was too large, because every member accepts a request of this size
 	default:
 		down.SetTrailer(trailer)
 		return err
@@ -194,11 +195,6 @@ func onlyReads(txn *pb.TxnRequest) bool {
 	return !slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), func(op *pb.RequestOp) bool {
 		return op.GetRequestRange() == nil && (op.GetRequestTxn() == nil || !onlyReads(op.GetRequestTxn()))
 	})
-}
-
-// isOversized reports whether gRPC, here or at the member, has refused a message for its size.
-func isOversized(err error) bool {
-	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o ...grpc.CallOption) (*message, error) {

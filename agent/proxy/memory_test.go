@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cleatd/cleat/internal/rpcerror"
 	"github.com/cleatd/cleat/internal/testprocess"
 )
 
@@ -60,7 +61,7 @@ func TestBudget_RefusesLargeRequests(t *testing.T) {
 	}
 	wantRefusal(t, put(4<<20), errMessageMemory)
 	wantRefusal(t, put(4<<20, grpc.UseCompressor(gzip.Name)), errMessageMemory)
-	if err := put(maxRequestBytes + 1); !isOversized(err) {
+	if err := put(maxRequestBytes + 1); !rpcerror.TooLarge(err) {
 		t.Errorf("got %v", err)
 	}
 	many := &pb.TxnRequest{Success: make([]*pb.RequestOp, 10_000)} // 20 KB on the wire

@@ -9,9 +9,9 @@
 //	       ── leases, users, compactions, HashKV ──► compared every few seconds
 //	       ── its revision, as often ──────────────► the cluster's lag
 //
-// The cluster keeps its place, so a follower can end at any time, and the next one goes
-// on where it stopped. Two at once disturb nothing: a change that exists already is
-// refused.
+// The cluster stores its position, so a follower can exit at any time, and the next one
+// resumes there. Two followers may run at once, because the cluster refuses a change that
+// it already has.
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.
@@ -33,6 +33,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 const (
@@ -47,8 +48,8 @@ const (
 type Follower struct {
 	Source *clientv3.Client // as a user with the root role
 	Here   *clientv3.Client // the member on this machine, over its Unix socket
-	// Loading is called when a snapshot arrives. It returns what counts its bytes, and
-	// what ends that.
+	// Loading is called when a snapshot arrives. It returns a writer that counts the
+	// snapshot's bytes, and a function to call after the transfer.
 	Loading func() (count io.Writer, end func())
 	// Report tells the user about something that has happened.
 	Report func(format string, args ...any)
@@ -167,7 +168,7 @@ func (f *Follower) follow(ctx context.Context, after int64) (err error) {
 		if ctx.Err() != nil && !IsRefusal(err) {
 			err = context.Cause(ctx)
 		}
-		if isTooLarge(err) {
+		if rpcerror.TooLarge(err) {
 			f.Report("The next changes are too large for one message; loading a snapshot")
 			err = errNeedsSnapshot
 		}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -99,10 +98,4 @@ func refuse(err error) error {
 		err = errors.New("a revision of the source is too large for this version of cleatd: upgrade all members of this cluster")
 	}
 	return refusal{err}
-}
-
-// isTooLarge reports whether gRPC has refused a message for its size. Only the text tells
-// that from a member's load shedding.
-func isTooLarge(err error) bool {
-	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }

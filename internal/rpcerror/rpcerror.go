@@ -27,3 +27,9 @@ func Unserved(err error) bool {
 	code := Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
+
+// TooLarge reports whether gRPC, on either side, has refused a message for its size. Only
+// the text distinguishes that from a quota or from load shedding.
+func TooLarge(err error) bool {
+	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
+}

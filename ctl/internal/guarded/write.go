@@ -20,6 +20,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 // Limits of a transaction, which are also the defaults of the members.
@@ -178,10 +180,8 @@ func (w Writer) commit(ctx context.Context, step []Write) (revision int64, err e
 	return 0, conflict
 }
 
-// exceedsLimit includes gRPC's own limit, which only its text distinguishes from a quota.
 func exceedsLimit(err error) bool {
-	return errors.Is(err, rpctypes.ErrTooManyOps) || errors.Is(err, rpctypes.ErrRequestTooLarge) ||
-		status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
+	return errors.Is(err, rpctypes.ErrTooManyOps) || errors.Is(err, rpctypes.ErrRequestTooLarge) || rpcerror.TooLarge(err)
 }
 
 // refused reports whether an error proves that the transaction wrote nothing.
