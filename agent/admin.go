@@ -66,15 +66,16 @@ func (s *adminService) close() {
 	<-s.served
 }
 
-// router sends requests for the admin API to this agent, and all others to the member.
+// router is the connection of an identity. It sends requests for the admin API to this
+// agent, and all others to the member, for which it waits if necessary.
 type router struct {
-	member grpc.ClientConnInterface
+	member *upstream
 	admin  *adminService
 }
 
 func (r router) choose(ctx context.Context, method string) (grpc.ClientConnInterface, error) {
 	if !slices.ContainsFunc(adminPrefixes, func(prefix string) bool { return strings.HasPrefix(method, prefix) }) {
-		return r.member, nil
+		return r.member.awaitMember(ctx)
 	}
 	if p, ok := peer.FromContext(ctx); ok {
 		if c, ok := p.Addr.(*caller); ok && c.administrator {

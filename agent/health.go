@@ -33,7 +33,7 @@ func (i *identity) followCluster(ctx context.Context) {
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for timeout := checkTimeout; ; {
-		list, err := memberList(ctx, i.upstream, timeout)
+		list, err := memberList(ctx, router{i.upstream, i.agent.admin}, timeout)
 		switch {
 		case err == nil:
 			i.noteMembers(list)

@@ -116,22 +116,17 @@ func (u *upstream) dial(ctx context.Context, l *link) (net.Conn, error) {
 func memberOf(conn *tls.Conn) Member {
 	certificate := conn.ConnectionState().PeerCertificates[0]
 	m := Member{Address: conn.RemoteAddr().String()}
-	m.Cluster, m.ID = memberIDs(certificate)
+	for _, u := range certificate.URIs { // spiffe://CLUSTER/member/ID
+		if id, found := strings.CutPrefix(u.Path, "/member/"); found {
+			m.Cluster, m.ID = u.Host, id
+			break
+		}
+	}
 	m.Name = m.ID
 	if len(certificate.DNSNames) > 0 {
 		m.Name = certificate.DNSNames[0]
 	}
 	return m
-}
-
-// memberIDs reads spiffe://CLUSTER/member/ID.
-func memberIDs(c *x509.Certificate) (cluster, id string) {
-	for _, u := range c.URIs {
-		if id, found := strings.CutPrefix(u.Path, "/member/"); found {
-			return u.Host, id
-		}
-	}
-	return "", ""
 }
 
 // current returns the last member, and whether it is connected.
@@ -141,26 +136,8 @@ func (u *upstream) current() (Member, bool) {
 	return u.link.member, u.link.GetState() == connectivity.Ready
 }
 
-// Invoke sends a request to the connected member, and waits for one if necessary.
-func (u *upstream) Invoke(ctx context.Context, method string, args, reply any, o ...grpc.CallOption) error {
-	l, err := u.awaitMember(ctx)
-	if err != nil {
-		return err
-	}
-	return l.Invoke(ctx, method, args, reply, o...)
-}
-
-// NewStream is Invoke for streams.
-func (u *upstream) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, o ...grpc.CallOption) (grpc.ClientStream, error) {
-	l, err := u.awaitMember(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return l.NewStream(ctx, d, method, o...)
-}
-
-// awaitMember returns the link when it is connected. It leaves the caller a part of its
-// time for an error that says why there is no member.
+// awaitMember returns the link when it is connected. It gives up before the caller's
+// deadline, so that the caller gets an error that says why there is no member.
 func (u *upstream) awaitMember(ctx context.Context) (*link, error) {
 	l := u.currentLink()
 	if l.GetState() == connectivity.Ready {
@@ -212,8 +189,8 @@ func (u *upstream) problem() string {
 
 const logInAgain = "run cleatctl login --agent again, with a new token and the same --for and --namespace"
 
-// refused returns the error of a user whose certificate is not accepted any more, which
-// waiting would not help.
+// refused returns an error if the user's certificate has expired or was refused. Waiting
+// for a member would not help then.
 func (u *upstream) refused(l *link) error {
 	u.mu.Lock()
 	refused := refusedCertificate(l.failure)

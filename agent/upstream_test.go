@@ -179,7 +179,7 @@ func (c *fakeCluster) connect(endpoints ...string) *upstream {
 func get(t *testing.T, u *upstream) error {
 	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()
-	_, err := pb.NewKVClient(u).Range(ctx, new(pb.RangeRequest))
+	_, err := pb.NewKVClient(router{member: u}).Range(ctx, new(pb.RangeRequest))
 	return err
 }
 
@@ -266,7 +266,7 @@ func TestUpstream_LeavesAMemberWithoutQuorumOnlyForABetterOne(t *testing.T) {
 	for _, m := range members {
 		m.alone.Store(true)
 	}
-	if _, err := memberList(t.Context(), u, checkTimeout); hasQuorum(err) {
+	if _, err := memberList(t.Context(), router{member: u}, checkTimeout); hasQuorum(err) {
 		t.Errorf("a quorum without a leader: %v", err)
 	}
 	if u.leave(t.Context()) {
@@ -337,7 +337,7 @@ func TestUpstream_ReplacesConnectionsBeforeTheirCertificateExpires(t *testing.T)
 	if err := u.replace(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := memberList(t.Context(), u, testprocess.Timeout); err != nil { // which waits for the connection
+	if _, err := memberList(t.Context(), router{member: u}, testprocess.Timeout); err != nil { // which waits for the connection
 		t.Fatal(err)
 	}
 	u.mu.Lock()
