@@ -292,16 +292,9 @@ func (r *renewals) dropIdle() {
 // hangs, or it has lost the quorum.
 const stallTimeout = 2 * time.Second
 
-// watch reports a member that renews no leases, repeatedly until one does.
+// watch reports at intervals that the member renews no leases, for as long as that is so.
 func (r *renewals) watch() {
-	tick := time.NewTicker(stallTimeout)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-r.proxy.lifetime.Done():
-			return
-		}
+	for range backoff.Ticks(r.proxy.lifetime, stallTimeout) {
 		if r.stalled() {
 			r.proxy.log.Warn("the member renews no leases")
 			r.proxy.onStall()

@@ -99,12 +99,10 @@ func (s *readSession) wait(ctx context.Context, limit time.Duration) bool {
 	changed := s.changed
 	s.mu.Unlock()
 	defer s.mu.Lock()
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
 	select {
 	case <-changed:
 		return true
-	case <-timer.C:
+	case <-time.After(limit):
 	case <-ctx.Done():
 	}
 	return false

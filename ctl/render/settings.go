@@ -27,11 +27,12 @@ func ReadFolder(dir string) ([]File, error) {
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, fmt.Errorf("%s is not a directory: create it, and in it a file NAME.toml for each file to render", dir)
 	}
-	paths, err := filepath.Glob(filepath.Join(escapeGlob(dir), "*.toml"))
+	names, err := fs.Glob(os.DirFS(filepath.Clean(dir)), "*.toml")
 	failed := []error{err}
 	var files []File
 	from := map[string]string{} // settings by the file that they describe
-	for _, path := range paths {
+	for _, name := range names {
+		path := filepath.Join(dir, name)
 		f, err := ReadSettings(path)
 		if err == nil && from[f.Path] != "" {
 			err = fmt.Errorf("%s: %s writes %s already: remove one of them", path, from[f.Path], f.Path)
@@ -44,13 +45,6 @@ func ReadFolder(dir string) ([]File, error) {
 		files = append(files, f)
 	}
 	return files, errors.Join(failed...)
-}
-
-func escapeGlob(path string) string {
-	if os.PathSeparator == '\\' { // Windows has no escapes
-		return path
-	}
-	return strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`).Replace(path)
 }
 
 // confdNames are what confd calls the settings.
