@@ -18,6 +18,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/cleatd/cleat/internal/cgroup"
 	"github.com/cleatd/cleat/internal/diskspace"
 )
 
@@ -176,7 +177,7 @@ func roundDuration(d time.Duration) time.Duration {
 func (e *examination) memory() {
 	machine := e.readNumber("proc/meminfo", "MemTotal:") << 10
 	limit, source := machine, "the machine has"
-	if group := e.cgroupMemory(); group > 0 && group < machine {
+	if group := cgroup.MemoryLimit(e.root, strconv.Itoa(e.pid)); group > 0 && group < machine {
 		limit, source = group, "the cgroup is limited to"
 	}
 	set, _ := strconv.ParseInt(e.settings["memory-bytes"], 10, 64) // zero if unknown
@@ -194,28 +195,6 @@ func (e *examination) memory() {
 	default:
 		e.add(OK, "memory", "", "%s", measured)
 	}
-}
-
-// cgroupMemory is the lowest limit of the member's cgroup and its
-// parents, zero if there is none.
-func (e *examination) cgroupMemory() (limit int64) {
-	own, _ := os.ReadFile(e.proc("cgroup")) // empty without a member or cgroups
-	for line := range strings.Lines(string(own)) {
-		path, unified := strings.CutPrefix(strings.TrimSpace(line), "0::/")
-		for unified {
-			for _, file := range []string{"memory.max", "memory.high"} {
-				text, _ := os.ReadFile(filepath.Join(e.root, "sys/fs/cgroup", path, file)) // the root group has none
-				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 && (limit == 0 || n < limit) {
-					limit = n // without a limit the text is "max"
-				}
-			}
-			if path == "" || path == "." {
-				break
-			}
-			path = filepath.Dir(path)
-		}
-	}
-	return limit
 }
 
 // readNumber returns the first number in the line that begins with a word, zero

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/cleatd/cleat/internal/cgroup"
 )
 
 // Limit returns how much memory the member may use, and sets the soft
@@ -32,7 +34,7 @@ func memoryLimitIn(setting, goMemLimit int64, root string, setGoLimit func(int64
 	if goMemLimit != math.MaxInt64 {
 		return goMemLimit
 	}
-	if group := cgroupMemory(root); group > 0 {
+	if group := cgroup.MemoryLimit(root, "self"); group > 0 {
 		limit := group / 10 * 9
 		setGoLimit(limit)
 		log.Info("memory limited by the cgroup", "group", group, "limit", limit)
@@ -48,32 +50,6 @@ func CacheBytes(memory int64) int64 { return min(max(memory/32, 96<<20), 1<<30) 
 // RecordCacheBytes returns the size to which the cache of records may grow. It
 // grows with the keys that are written, or read one by one.
 func RecordCacheBytes(memory int64) int64 { return min(memory/16, 4<<30) }
-
-// cgroupMemory returns the lowest memory limit of this process's cgroup
-// and its parents, zero if there is none.
-func cgroupMemory(root string) int64 {
-	own, _ := os.ReadFile(filepath.Join(root, "proc/self/cgroup")) // missing without cgroups
-	lowest := int64(0)
-	for line := range strings.Lines(string(own)) {
-		path, unified := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		if !unified {
-			continue
-		}
-		for {
-			for _, limit := range []string{"memory.max", "memory.high"} { // above the second the kernel slows the group down
-				text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", path, limit)) // missing in the root group
-				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 && (lowest == 0 || n < lowest) {
-					lowest = n
-				}
-			}
-			if path == "/" || path == "." || path == "" {
-				break
-			}
-			path = filepath.Dir(path)
-		}
-	}
-	return lowest
-}
 
 // machineMemory returns the machine's memory, zero if it is unknown.
 func machineMemory(root string) int64 {
