@@ -291,13 +291,7 @@ func (f *Findings) versions(s *admin.StatusResponse) {
 }
 
 func (f *Findings) voters(s *admin.StatusResponse) {
-	n := 0
-	for _, m := range s.GetMembers() {
-		if !m.GetLearner() && !m.GetAnnounced() {
-			n++
-		}
-	}
-	if n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
+	if n := len(votersOf(s)); n > 0 && n%2 == 0 && s.GetRaft().GetLeader() != 0 {
 		f.add(Warning, "voters", "add another member (cleatctl invite), or remove one",
 			"%d voters tolerate the loss of %d, no more than %d would", n, (n-1)/2, n-1)
 	}
@@ -331,12 +325,9 @@ func adviseAgent(a *admin.Agent, now time.Time) Findings {
 // whole cluster's writes.
 func (f *Findings) disks(s *admin.StatusResponse) {
 	var short []string
-	var voters, roomy, down int
-	for _, m := range s.GetMembers() {
-		if m.GetLearner() || m.GetAnnounced() {
-			continue
-		}
-		voters++
+	var roomy, down int
+	voters := votersOf(s)
+	for _, m := range voters {
 		switch {
 		case isShort(m):
 			short = append(short, cluster.Name(s, m.GetId()))
@@ -346,7 +337,7 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 			roomy++
 		}
 	}
-	if roomy > voters/2 || voters == 1 || len(short) == 0 {
+	if roomy > len(voters)/2 || len(voters) == 1 || len(short) == 0 {
 		return
 	}
 	slices.Sort(short)
@@ -358,10 +349,14 @@ func (f *Findings) disks(s *admin.StatusResponse) {
 		fix = "start the members that are down, or " + fix
 	}
 	f.add(Fault, "disk", fix, "all members refuse writes: %d of %d voters are up to date and have disk space, and space is short on %s",
-		roomy, voters, strings.Join(short, ", "))
+		roomy, len(voters), strings.Join(short, ", "))
 }
 
 func isShort(m *admin.MemberStatus) bool {
 	space := m.GetStatus().GetSpace()
 	return space.GetStalled() || !space.GetOk() && space.GetReserve() > 0
+}
+
+func votersOf(s *admin.StatusResponse) []*admin.MemberStatus {
+	return slices.DeleteFunc(slices.Clone(s.GetMembers()), func(m *admin.MemberStatus) bool { return m.GetLearner() || m.GetAnnounced() })
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cleatd/cleat/internal/cgroup"
 	"github.com/cleatd/cleat/internal/diskspace"
+	"github.com/cleatd/cleat/internal/duration"
 )
 
 const (
@@ -129,7 +130,7 @@ func (e *examination) disk() {
 	}
 	median, worst := took[len(took)/2], took[len(took)-1]
 	const advice = "use a local SSD that is not shared with other programs: every write waits for the disks of a majority"
-	measured := fmt.Sprintf("%s free; fsync takes %s (median), %s (maximum)", humanize.Bytes(uint64(free)), roundDuration(median), roundDuration(worst))
+	measured := fmt.Sprintf("%s free; fsync takes %s (median), %s (maximum)", humanize.Bytes(uint64(free)), duration.Round(median), duration.Round(worst))
 	switch {
 	case worst > stalledFsync:
 		e.add(Warning, "disk", advice, "%s, long enough to cause a leader election", measured)
@@ -163,15 +164,6 @@ func measureFsync(dir string) (took []time.Duration, err error) {
 	}
 	slices.Sort(took)
 	return took, nil
-}
-
-// roundDuration keeps three significant digits.
-func roundDuration(d time.Duration) time.Duration {
-	unit := time.Duration(1)
-	for d/unit >= 1000 {
-		unit *= 10
-	}
-	return d.Round(unit)
 }
 
 func (e *examination) memory() {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/duration"
 )
 
 func TestDirectory_OwnerAndMode(t *testing.T) {
@@ -50,7 +51,7 @@ func TestDisk_IsMeasuredWithoutLeavingFiles(t *testing.T) {
 		t.Errorf("%v, %v", left, err)
 	}
 	for d, want := range map[time.Duration]string{1234567: "1.23ms", 987: "987ns", 12345678901: "12.3s", 0: "0s"} {
-		if got := roundDuration(d).String(); got != want {
+		if got := duration.Round(d).String(); got != want {
 			t.Errorf("%v is shown as %s, want %s", d, got, want)
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cleatd/cleat/ctl/cluster"
+	"github.com/cleatd/cleat/internal/duration"
 )
 
 // socketGroup has access to the Unix socket, and with it full access to the
@@ -38,7 +39,7 @@ func (e *examination) clock() {
 	}
 	others := "there is no other member to compare it with"
 	if compared > 0 {
-		others = fmt.Sprintf("it differs by at most %s from %s", roundDuration(widest), english.Plural(compared, "other member", ""))
+		others = fmt.Sprintf("it differs by at most %s from %s", duration.Round(widest), english.Plural(compared, "other member", ""))
 	}
 	var kernel unix.Timex
 	state, err := unix.Adjtimex(&kernel)

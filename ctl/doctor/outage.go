@@ -20,7 +20,7 @@ func Outage(s *admin.StatusResponse) (Finding, bool) {
 	return f, f.What != ""
 }
 
-// outage also returns the last resort, if a recovery is one.
+// outage is Outage. If the quorum may be lost for good, it also returns the advice to recover.
 func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	if why := s.GetSuperseded(); why != "" {
 		return Finding{Check: "cluster", Grade: Fault, What: why}, ""
@@ -30,7 +30,7 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	}
 	self := cluster.Name(s, s.GetMemberId())
 	f := Finding{Check: "leader", Grade: Fault, What: "the cluster has no leader, so writes and linearizable reads wait"}
-	voters, missing := missingVoters(s)
+	voters, missing := len(votersOf(s)), missingVoters(s)
 	reached, quorum := voters-len(missing), voters/2+1
 	if len(missing) > 0 {
 		f.What = fmt.Sprintf("the cluster has no leader: %s reaches %d of %d voters and needs %d; %s %s missing",
@@ -82,13 +82,10 @@ func sightings(s *admin.StatusResponse) (all []*admin.OtherCluster) {
 	return all
 }
 
-// missingVoters returns the number of voters, and the names of those that do not respond.
-func missingVoters(s *admin.StatusResponse) (voters int, missing []string) {
-	for _, m := range s.GetMembers() {
-		if m.GetLearner() || m.GetAnnounced() {
-			continue
-		}
-		if voters++; m.GetStatus() != nil {
+// missingVoters returns the names of the voters that do not respond.
+func missingVoters(s *admin.StatusResponse) (missing []string) {
+	for _, m := range votersOf(s) {
+		if m.GetStatus() != nil {
 			continue
 		}
 		name := cluster.Name(s, m.GetId())
@@ -97,7 +94,7 @@ func missingVoters(s *admin.StatusResponse) (voters int, missing []string) {
 		}
 		missing = append(missing, name)
 	}
-	return voters, missing
+	return missing
 }
 
 // leaderOfOthers returns the leader that another member knows, or 0.

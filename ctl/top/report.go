@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/ctl/layout"
+	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -200,9 +201,5 @@ func formatSeconds(seconds float64) string {
 	if seconds == 0 {
 		return "-"
 	}
-	d, unit := time.Duration(seconds*float64(time.Second)), time.Duration(1)
-	for d/unit >= 1000 {
-		unit *= 10
-	}
-	return d.Round(unit).String()
+	return duration.Round(time.Duration(seconds * float64(time.Second))).String()
 }

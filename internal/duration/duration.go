@@ -60,3 +60,12 @@ func Seconds(text string) (int64, error) {
 	}
 	return int64(d / time.Second), err
 }
+
+// Round rounds a measured duration to three significant digits, for display.
+func Round(d time.Duration) time.Duration {
+	unit := time.Duration(1)
+	for d/unit >= 1000 {
+		unit *= 10
+	}
+	return d.Round(unit)
+}
