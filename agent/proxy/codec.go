@@ -4,10 +4,10 @@ package proxy
 
 import (
 	"compress/gzip"
-	"fmt"
 	"io"
 	"sync"
 
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
@@ -17,11 +17,6 @@ import (
 type message struct{ data mem.BufferSlice }
 
 func messageOf(encoded []byte) *message { return &message{mem.BufferSlice{mem.SliceBuffer(encoded)}} }
-
-func marshal(m proto.Message) (*message, error) {
-	b, err := proto.Marshal(m)
-	return messageOf(b), err
-}
 
 // unmarshal decodes a message and frees it.
 func (m *message) unmarshal(into proto.Message) error {
@@ -44,30 +39,30 @@ func (m *message) start(n int) []byte {
 	return b
 }
 
-// codec passes a message on as it came.
+// codec passes a *message on as it came. The proxy's own requests, and the responses that it
+// needs decoded, go through gRPC's usual codec.
 type codec struct{}
 
-func (codec) Marshal(v any) (mem.BufferSlice, error) {
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*message)
 	if !ok {
-		return nil, fmt.Errorf("proxy: cannot send a %T", v)
+		return encoding.GetCodecV2(c.Name()).Marshal(v)
 	}
 	m.data.Ref() // gRPC frees what it has sent
 	return m.data, nil
 }
 
-func (codec) Unmarshal(data mem.BufferSlice, v any) error {
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {
-		return fmt.Errorf("proxy: cannot receive a %T", v)
+		return encoding.GetCodecV2(c.Name()).Unmarshal(data, v)
 	}
 	data.Ref() // gRPC frees its own reference when this function returns
 	m.data = data
 	return nil
 }
 
-// Name is part of the content type, as which all clients and members expect
-// Protocol Buffers.
+// Name is the content subtype. All clients and members expect that of Protocol Buffers.
 func (codec) Name() string { return "proto" }
 
 // inflater decompresses one request at a time, because a request can be charged with its

@@ -197,15 +197,6 @@ func onlyReads(txn *pb.TxnRequest) bool {
 	})
 }
 
-func (p *Proxy) ask(ctx context.Context, method string, request proto.Message, o ...grpc.CallOption) (*message, error) {
-	m, err := marshal(request)
-	if err != nil {
-		return nil, err
-	}
-	reply := new(message)
-	return reply, p.conn.Invoke(ctx, method, m, reply, slices.Concat(callOptions, o)...)
-}
-
 // streamContext returns a context for a stream that is canceled when the proxy closes or a
 // request does not fit, with the error for the client as its cause.
 func (p *Proxy) streamContext(parent context.Context, down *call) (context.Context, context.CancelCauseFunc) {

@@ -233,12 +233,8 @@ func (r *renewals) renew(ctx context.Context, lease int64) ([]byte, error) {
 	}
 	// The stream outlives this request, unless that takes too long.
 	defer context.AfterFunc(ctx, s.cancel)()
-	request, err := marshal(&pb.LeaseKeepAliveRequest{ID: lease})
-	if err != nil {
-		return nil, err
-	}
 	reply := new(message)
-	_ = s.SendMsg(request) // receiving returns the reason
+	_ = s.SendMsg(&pb.LeaseKeepAliveRequest{ID: lease}) // receiving returns the reason
 	if err := s.RecvMsg(reply); err != nil {
 		s.cancel()
 		r.dropIdle() // they have the same connection

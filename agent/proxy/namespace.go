@@ -95,7 +95,8 @@ func (n namespace) translate(method string, m *message, kindOf func(protoreflect
 	if err := change(decoded); err != nil {
 		return nil, err
 	}
-	return marshal(decoded)
+	encoded, err := proto.Marshal(decoded)
+	return messageOf(encoded), err
 }
 
 func (n namespace) addTo(m proto.Message) error {

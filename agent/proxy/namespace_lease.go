@@ -180,12 +180,7 @@ func (t *tenantLeases) owns(ctx context.Context, id int64) (bool, error) {
 }
 
 func (t *tenantLeases) inspect(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
-	reply, err := t.proxy.ask(ctx, pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
-	if err != nil {
-		return nil, err
-	}
-	lease := new(pb.LeaseTimeToLiveResponse)
-	return lease, reply.unmarshal(lease)
+	return pb.NewLeaseClient(t.proxy.conn).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true}, callOptions...)
 }
 
 func (t *tenantLeases) hasOtherKeys(lease *pb.LeaseTimeToLiveResponse) bool {

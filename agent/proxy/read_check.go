@@ -177,10 +177,5 @@ func (s *readSession) check(ctx context.Context) error {
 func (p *Proxy) authStatus(ctx context.Context) (*pb.AuthStatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxStaleness)
 	defer cancel()
-	reply, err := p.ask(ctx, pb.Auth_AuthStatus_FullMethodName, new(pb.AuthStatusRequest))
-	if err != nil {
-		return nil, err
-	}
-	r := new(pb.AuthStatusResponse)
-	return r, reply.unmarshal(r)
+	return pb.NewAuthClient(p.conn).AuthStatus(ctx, new(pb.AuthStatusRequest), callOptions...)
 }

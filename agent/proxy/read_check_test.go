@@ -59,8 +59,7 @@ func (m *clockedMember) Invoke(ctx context.Context, method string, _, reply any,
 	if method == pb.KV_Range_FullMethodName {
 		r = &pb.RangeResponse{Header: m.header(), Count: 1, Kvs: []*mvccpb.KeyValue{{Key: []byte("k"), ModRevision: m.revision}}}
 	}
-	*reply.(*message) = *encoded(m, r)
-	return nil
+	return codec{}.Unmarshal(encoded(m, r).data, reply)
 }
 
 func (m *clockedMember) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -68,10 +67,7 @@ func (m *clockedMember) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ str
 }
 
 func (w *clockedWatch) SendMsg(r any) error {
-	request := new(pb.WatchRequest)
-	if err := proto.Unmarshal(r.(*message).data.Materialize(), request); err != nil {
-		return err
-	}
+	request := r.(*pb.WatchRequest)
 	w.member.requests.Add(1)
 	switch {
 	case w.member.hangs:

@@ -47,11 +47,10 @@ var (
 //
 //	add ── one read of the range at revision R ── watch from R+1 ── open: reads are answered
 //
-// A copy has all changes up to its revision. Events raise that, and the responses to
-// progress requests raise it for all copies. From time to time a check asks which
-// revision the cluster has reached, by a request that needs a quorum, and whether
-// users and roles are the same. So a copy that has this revision is as new as the
-// check. Checks and progress requests are only made for reads.
+// A copy has all changes up to its revision. An event raises the revision of its copy, and
+// the response to a progress request raises that of all copies. A check is a linearizable
+// request for the cluster's revision and the auth revision. A copy that has reached the
+// cluster's revision is as new as the check. Only reads cause checks and progress requests.
 type readSession struct {
 	proxy *Proxy
 
@@ -174,7 +173,7 @@ func (s *readSession) send(ctx context.Context, up grpc.ClientStream) error {
 		s.requests = nil
 		s.mu.Unlock()
 		for _, r := range requests {
-			if err := sendWatchRequest(up, r); err != nil {
+			if err := up.SendMsg(r); err != nil {
 				return err
 			}
 		}
@@ -300,12 +299,11 @@ func (s *readSession) read(ctx context.Context, key rangeKey) (records, *pb.Resp
 	ctx, cancel := context.WithTimeout(ctx, maxStaleness)
 	defer cancel()
 	request := &pb.RangeRequest{Key: []byte(key.key), RangeEnd: []byte(key.end), Serializable: true}
-	if s.proxy.namespace != "" {
-		if err := s.proxy.namespace.addTo(request); err != nil {
-			return nil, nil, err
-		}
+	if err := s.proxy.namespace.addTo(request); err != nil {
+		return nil, nil, err
 	}
-	reply, err := s.proxy.ask(ctx, pb.KV_Range_FullMethodName, request, grpc.MaxCallRecvMsgSize(maxRangeBytes))
+	reply, options := new(message), append(slices.Clip(callOptions), grpc.MaxCallRecvMsgSize(maxRangeBytes))
+	err := s.proxy.conn.Invoke(ctx, pb.KV_Range_FullMethodName, request, reply, options...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -341,9 +339,7 @@ func (s *readSession) filled(c *rangeCopy, all records, header *pb.ResponseHeade
 		return nil
 	}
 	create := &pb.WatchCreateRequest{Key: []byte(c.key.key), RangeEnd: []byte(c.key.end), StartRevision: c.revision + 1}
-	if s.proxy.namespace != "" {
-		s.proxy.namespace.addToWatch(create)
-	}
+	s.proxy.namespace.addToWatch(create)
 	s.creating = append(s.creating, c)
 	s.request(createRequest(create))
 	return nil

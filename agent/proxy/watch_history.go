@@ -172,8 +172,8 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 		return err
 	}
 	// If sending fails, receiving returns the reason.
-	_ = sendWatchRequest(up, r.key.create(r.next, false))
-	_ = sendWatchRequest(up, progressRequest())
+	_ = up.SendMsg(r.key.create(r.next, false))
+	_ = up.SendMsg(progressRequest())
 	for {
 		response, err := up.receive(ctx)
 		if err != nil {
@@ -198,8 +198,8 @@ func (r *historyReader) readStream(ctx context.Context, retry *retry) error {
 			if done, err := r.join(ctx); done || err != nil {
 				return err
 			}
-			retry.wait(ctx)                             // the member may lag behind the feed
-			_ = sendWatchRequest(up, progressRequest()) // as above
+			retry.wait(ctx)                   // the member may lag behind the feed
+			_ = up.SendMsg(progressRequest()) // as above
 		case len(response.events) > 0:
 			r.stream.down.connection.pin(response)
 			r.release()

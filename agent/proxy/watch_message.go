@@ -191,14 +191,6 @@ func (r *watchResponse) fragments(first, limit int, send func(events []byte, mor
 	return nil
 }
 
-func sendWatchRequest(up grpc.ClientStream, r *pb.WatchRequest) error {
-	m, err := marshal(r)
-	if err != nil {
-		return err
-	}
-	return up.SendMsg(m)
-}
-
 func (p *Proxy) receiveWatch(up grpc.ClientStream) (*watchResponse, error) {
 	m := new(message)
 	if err := up.RecvMsg(m); err != nil {

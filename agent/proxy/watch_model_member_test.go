@@ -54,7 +54,7 @@ func (m *modelMember) header(revision int64) *pb.ResponseHeader {
 func (m *modelMember) Invoke(_ context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
 	m.change(func() {
 		m.applied = m.history.revision()
-		*reply.(*message) = *encoded(m.t, &pb.AuthStatusResponse{Header: m.header(m.applied)})
+		reply.(*pb.AuthStatusResponse).Header = m.header(m.applied)
 	})
 	return nil
 }
@@ -87,8 +87,12 @@ type modelMemberWatcher struct {
 }
 
 func (s *modelMemberStream) SendMsg(m any) error {
+	data, err := codec{}.Marshal(m)
+	if err != nil {
+		return err
+	}
 	r := new(pb.WatchRequest)
-	err := proto.Unmarshal(m.(*message).data.Materialize(), r)
+	err = proto.Unmarshal(data.Materialize(), r)
 	s.member.change(func() { s.requests = append(s.requests, r) })
 	return err
 }

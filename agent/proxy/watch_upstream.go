@@ -128,7 +128,7 @@ func (h *hub) sendRequests(ctx context.Context, up grpc.ClientStream) {
 		for _, r := range requests {
 			// Only receiving tells whether the stream has ended. If the member has not seen
 			// it, gRPC retries it on the next connection even after an error.
-			_ = sendWatchRequest(up, r)
+			_ = up.SendMsg(r)
 		}
 	}
 }
