@@ -165,6 +165,7 @@ func (c *switchedConn) NewStream(ctx context.Context, d *grpc.StreamDesc, method
 
 // A member that hangs is reported, so that leases are renewed elsewhere in time.
 func TestKeepAlive_ReportsAMemberThatHangs(t *testing.T) {
+	t.Parallel()
 	hanging := startFake(t, &fakeMember{
 		keepAlive: answerRenewals(func(ctx context.Context, _ int64) (int64, error) {
 			<-ctx.Done()

@@ -3,8 +3,11 @@
 package proxy
 
 import (
+	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -14,7 +17,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
@@ -176,10 +178,29 @@ func TestBudget_ManyKeepAlivesAreNoLargeMessage(t *testing.T) {
 	}
 }
 
+// paddedGzip makes each message longer by the 500 bytes of its comment.
+type paddedGzip struct{}
+
+func (paddedGzip) Type() string { return "gzip" }
+
+func (paddedGzip) Do(w io.Writer, p []byte) error {
+	z := gzip.NewWriter(w)
+	z.Comment = strings.Repeat("x", 500)
+	_, err := z.Write(p)
+	return errors.Join(err, z.Close())
+}
+
 // gzip makes a renewal longer, and the difference adds up on a long stream.
 func TestBudget_CompressedRenewalsStaySmallMessages(t *testing.T) {
 	b := NewBudget(smallMemory)
-	leases := pb.NewLeaseClient(startProxy(t, startMember(t).conn, Options{Budget: b}))
+	//lint:ignore SA1019 its replacement is global, and would change the other tests too
+	padding := grpc.WithCompressor(paddedGzip{})
+	conn, err := grpc.NewClient(startProxy(t, startMember(t).conn, Options{Budget: b}).Target(), padding, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	leases := pb.NewLeaseClient(conn)
 	lease, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 600})
 	if err != nil {
 		t.Fatal(err)
@@ -187,11 +208,11 @@ func TestBudget_CompressedRenewalsStaySmallMessages(t *testing.T) {
 	others := b.all.open(4)
 	defer others.close()
 	others.force(forLarge, others.limit(forLarge))
-	renewals, err := leases.LeaseKeepAlive(t.Context(), grpc.UseCompressor(gzip.Name))
+	renewals, err := leases.LeaseKeepAlive(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range 4000 {
+	for i := range 200 { // their padding exceeds requestWindow + smallMessageBytes
 		_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID}) // Recv has the error
 		if _, err := renewals.Recv(); err != nil {
 			t.Fatalf("renewal %d: %v", i, err)

@@ -22,6 +22,7 @@ import (
 
 // Each request fits, but none is ever completed.
 func TestMeter_RefusesIncompleteRequestsThatDoNotFitTogether(t *testing.T) {
+	t.Parallel()
 	b := NewBudget(smallMemory)
 	conn, err := net.Dial("tcp", startProxy(t, nil, Options{Budget: b}).Target())
 	if err != nil {
