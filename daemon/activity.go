@@ -5,31 +5,34 @@ package daemon
 import (
 	"context"
 	"sync"
-	"time"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/api"
 	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/raft"
 )
 
-// otherActivity asks all other members at once. It takes at most half of the time until
-// ctx is done, so that the caller can still use the result.
-func (m *member) otherActivity(ctx context.Context, r *admin.OwnReportRequest) *admin.ReportResponse {
-	limit := cluster.StatusTimeout
-	if end, bounded := ctx.Deadline(); bounded {
-		limit = min(limit, time.Until(end)/2)
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// activity exchanges the counters of clients with the other members.
+type activity struct {
+	admin.UnimplementedPeerActivityServer
+	cluster.View
+	server atomic.Pointer[api.Server] // nil until the member serves clients; other members may call before
+}
+
+// ofOthers asks all other members at once.
+func (a *activity) ofOthers(ctx context.Context, r *admin.OwnReportRequest) *admin.ReportResponse {
+	ctx, cancel := cluster.WithinHalf(ctx, cluster.StatusTimeout)
 	defer cancel()
-	members := m.view.Node.Members()
+	members := a.Node.Members()
 	replies, reasons := make([]*admin.MemberActivity, len(members)), make([]string, len(members))
 	var requests sync.WaitGroup
 	for i, other := range members {
-		if other.ID != m.view.Self {
-			requests.Go(func() { replies[i], reasons[i] = m.fetchActivity(ctx, other, r) })
+		if other.ID != a.Self {
+			requests.Go(func() { replies[i], reasons[i] = a.fetch(ctx, other, r) })
 		}
 	}
 	requests.Wait()
@@ -37,20 +40,20 @@ func (m *member) otherActivity(ctx context.Context, r *admin.OwnReportRequest) *
 	for i, other := range members {
 		if replies[i] != nil {
 			all.Members = append(all.Members, replies[i])
-		} else if other.ID != m.view.Self {
-			all.Missing = append(all.Missing, &admin.MissingMember{Id: other.ID, Name: m.view.MemberName(other.ID), Reason: reasons[i]})
+		} else if other.ID != a.Self {
+			all.Missing = append(all.Missing, &admin.MissingMember{Id: other.ID, Name: a.MemberName(other.ID), Reason: reasons[i]})
 		}
 	}
 	return all
 }
 
-// fetchActivity returns a member's activity, or why it is missing.
-func (m *member) fetchActivity(ctx context.Context, other raft.Member, r *admin.OwnReportRequest) (*admin.MemberActivity, string) {
-	if m.view.Peers == nil {
+// fetch returns a member's activity, or why it is missing.
+func (a *activity) fetch(ctx context.Context, other raft.Member, r *admin.OwnReportRequest) (*admin.MemberActivity, string) {
+	if a.Peers == nil {
 		return nil, "this member has no peer listener"
 	}
 	reply := new(admin.MemberActivity)
-	switch status.Code(m.view.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, reply)) {
+	switch status.Code(a.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, reply)) {
 	case codes.OK:
 		return reply, ""
 	case codes.Unimplemented:
@@ -61,23 +64,9 @@ func (m *member) fetchActivity(ctx context.Context, other raft.Member, r *admin.
 	return nil, "no response from " + other.Address + "; see cleatctl status"
 }
 
-// estimateRemaining returns the remaining time of a lease, if this member knows it.
-func (m *member) estimateRemaining(id int64) (time.Duration, bool) {
-	if m.machine.Source() == 0 {
-		return m.keeper.Estimate(id)
-	}
-	left, err := leaseKeeper{m.keeper, m.machine}.Remaining(id)
-	return left, err == nil
-}
-
-type peerActivityServer struct {
-	admin.UnimplementedPeerActivityServer
-	*member
-}
-
 // OwnReport returns this member's activity to another member.
-func (s peerActivityServer) OwnReport(_ context.Context, r *admin.OwnReportRequest) (*admin.MemberActivity, error) {
-	server := s.serverForPeers.Load()
+func (a *activity) OwnReport(_ context.Context, r *admin.OwnReportRequest) (*admin.MemberActivity, error) {
+	server := a.server.Load()
 	if server == nil {
 		return nil, status.Error(codes.FailedPrecondition, "the member does not serve clients yet")
 	}

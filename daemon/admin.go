@@ -3,6 +3,11 @@
 package daemon
 
 import (
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/cleatd/cleat/admin"
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/daemon/internal/membership"
@@ -26,19 +31,29 @@ func (m *member) newAdminServer() *adminserver.Server {
 		Metrics:       m.registry,
 		Members:       m.members.Statuses,
 		CAMembers:     m.view.MemberIDs,
-		Join:          m.join,
-		LogInAgent:    m.becomeAgent,
-		Recover:       m.recoverRunning,
+		Join:          m.handover().join,
+		LogInAgent:    m.handover().becomeAgent,
+		Recover:       m.handover().recoverRunning,
 		Reload:        m.requestReload,
 		DeleteKept:    m.deleteKept,
 		CompleteStatus: func(s *admin.StatusResponse) {
 			s.Kept, s.OtherClusters, s.Superseded = membership.KeptData(m.dir, m.machine), m.detector.List(), m.facts.Superseded
 			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Schedule()
 			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.reloadFailure()
-			s.Database.SourceLag = m.sourceLag()
+			if lag, known := m.machine.FollowLag(time.Now()); known {
+				s.Database.SourceLag = durationpb.New(lag)
+			}
 		},
 		PeerAddress: m.listeners.PeerAddress, LoginAddress: m.listeners.LoginAddress,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(),
 		Name: m.config().Name, Version: m.version, DataDir: m.dir.Path(), Logger: m.log,
 	})
+}
+
+// registerAdmin adds the services of the Unix socket that are for root only.
+func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
+	m.adminServer.Register(r)
+	f := &adminserver.Follower{Machine: m.machine, Propose: m.node.Propose, Dir: m.dir.Path(), Free: m.reserve.FreeAboveReserve}
+	f.Register(r)
+	m.backups.Admin().Register(r)
 }

@@ -8,10 +8,8 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -29,16 +27,12 @@ import (
 // agentRole is one run of an agent, from start to shutdown. It serves the same socket as
 // a member would, and package agent handles the requests.
 type agentRole struct {
-	*process
 	*tasks
-	registry *prometheus.Registry
-	agent    *agent.Agent // nil unless it runs
+	agent *agent.Agent // nil unless it runs
 }
 
-func (a *agentRole) start(ctx context.Context) error {
-	var run context.Context
-	a.registry = a.newRegistry()
-	a.tasks, run = startTasks(ctx, a.process)
+// start runs the agent. Its tasks get the context run, which outlasts ctx.
+func (a *agentRole) start(ctx, run context.Context) error {
 	return a.runSteps(a.advisor, []step{
 		{"open the agent's listeners", func() error {
 			return a.listeners.Apply(ctx, listen.AgentAddresses(a.config()), a.startProgress.SetWaiting)
@@ -86,11 +80,7 @@ func (a *agentRole) serveAgent(run context.Context) error {
 		}
 		a.supervise(run, "listener "+name, func(context.Context) error { return a.agent.ServeLoopback(l.BorrowForProxy()) })
 	}
-	for _, name := range []string{listen.Agent, listen.Metrics} {
-		for _, l := range a.listeners.Named(name) {
-			a.serveListener(name, l)
-		}
-	}
+	a.serveNamed(listen.Agent, listen.Metrics)
 	if held := slices.Concat(a.listeners.Named(listen.Client), a.listeners.Named(listen.Peer), a.listeners.Named(listen.CA)); len(held) > 0 {
 		a.log.Warn("an agent does not serve the network listeners of systemd; close them with systemctl disable --now cleatd-net.socket", "address", held[0].Addr())
 	}
@@ -142,10 +132,7 @@ func (a *agentRole) statusText() string {
 		}
 		parts = append(parts, u.Name+": "+to)
 	}
-	if err := a.reloadError.Load(); err != nil {
-		parts = append(parts, "configuration reload failed: "+*err)
-	}
-	return strings.Join(parts, "; ")
+	return a.statusLine(parts)
 }
 
 func clusterText(id string) string {

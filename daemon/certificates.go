@@ -15,6 +15,7 @@ import (
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/ca"
+	"github.com/cleatd/cleat/state"
 )
 
 // openExistingCertificates opens the certificates of a member that has some. It
@@ -33,7 +34,7 @@ func (m *member) openExistingPeers() error {
 		return fmt.Errorf("%w: %s is missing, and this member cannot connect to the others without it: copy the file from another member",
 			ErrConfig, filepath.Join(m.pkiDir(), "ca.json"))
 	}
-	if m.pki != nil && m.hasPeers() {
+	if m.pki != nil && m.hasPeers(m.node) {
 		m.openPeers()
 	}
 	return nil
@@ -57,8 +58,6 @@ func (m *member) openCertificates(ctx context.Context) error {
 	return m.openPKI(ctx, false)
 }
 
-func (m *member) pkiDir() string { return filepath.Join(m.dir.Path(), "pki") }
-
 func (m *member) openPKI(ctx context.Context, offline bool) error {
 	key, err := credential.Path(credential.ClusterKey)
 	if err != nil {
@@ -76,8 +75,8 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 		Removed:         m.machine.Removed,
 		RemovedChanged:  m.machine.MembersChanged,
 		Credential:      key,
-		Members:         func() []uint64 { return m.view.MemberIDs() },
-		FetchClusterKey: m.fetchKey,
+		Members:         func() []uint64 { return m.view.MemberIDs() }, // m.view is set later
+		FetchClusterKey: func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) { return fetchKey(ctx, m.view, r) },
 		ConfirmedTime:   m.machine.ConfirmedTime,
 
 		Ledger:  ledger{m},
@@ -93,27 +92,20 @@ func (m *member) openPKI(ctx context.Context, offline bool) error {
 func (m *member) openCA() (err error) {
 	m.ca, err = ca.New(ca.Config{
 		Authority: m.pki, Version: m.version, Policy: m.config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, m.clientEndpoints, m.log)},
+		Handlers: map[string]http.Handler{ca.LoginPrefix: ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.log)},
 		Logger:   m.log, Registerer: m.registry,
 	})
 	return err
 }
 
-func (m *member) clientEndpoints() []string {
+func clientEndpoints(machine *state.Machine) []string {
 	var urls []string
-	for _, record := range m.machine.Members() {
+	for _, record := range machine.Members() {
 		if !record.Unstarted {
 			urls = append(urls, record.ClientURLs...)
 		}
 	}
 	return urls
-}
-
-func (m *member) superviseRevocation(run context.Context) {
-	m.supervise(run, "revocations", m.pki.FollowRevocations)
-	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
-	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
-	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
 }
 
 // closeRevokedConnections closes the connections of revoked certificates and of
@@ -137,8 +129,7 @@ func (m *member) closeRevokedConnections(ctx context.Context) error {
 	}
 }
 
-func (m *member) auditRefused(listener string) func(reason, remote string, err error) {
-	authority := m.pki // shutdown clears m.pki
+func auditRefused(authority *pki.Authority, listener string) func(reason, remote string, err error) {
 	return func(reason, remote string, err error) {
 		authority.AuditDenial(context.Background(), audit.Denial{Listener: listener, Reason: reason, Remote: remote, Err: err})
 	}

@@ -135,12 +135,7 @@ var errJoinInstead = errors.New("this member has never stored anything, and join
 // startOrJoin starts the member. One that ran before it got the setting join, and has
 // stored nothing, joins like a new one.
 func (d *Daemon) startOrJoin(ctx context.Context) error {
-	err := d.start(ctx, func(m *member) error {
-		if !m.facts.Blank && d.joiner.CanJoinOthers() && m.isUnused(ctx) {
-			return errJoinInstead
-		}
-		return nil
-	})
+	err := d.start(ctx, true)
 	if !errors.Is(err, errJoinInstead) {
 		return err
 	}
@@ -157,21 +152,23 @@ func (d *Daemon) startOrJoin(ctx context.Context) error {
 	if d.dir.SetUnused(false); err != nil {
 		return err
 	}
-	return d.start(ctx, nil)
+	return d.start(ctx, false)
 }
 
 // start reads the state of the data directory, which is open, and runs the member or the agent.
-func (d *Daemon) start(ctx context.Context, mayServe func(*member) error) error {
+// With mayJoin, it may return errJoinInstead.
+func (d *Daemon) start(ctx context.Context, mayJoin bool) error {
 	facts, err := d.dir.ReadFacts()
 	if err != nil {
 		return fmt.Errorf("check the data directory: %w", err)
 	}
+	tasks, run := startTasks(ctx, d.process)
 	if facts.State().IsAgent() {
-		a := &agentRole{process: d.process}
+		a := &agentRole{tasks: tasks}
 		d.role = a
-		return a.start(ctx)
+		return a.start(ctx, run)
 	}
-	m := &member{process: d.process, facts: facts}
+	m := &member{tasks: tasks, facts: facts, mayJoin: mayJoin}
 	d.role = m
-	return m.start(ctx, mayServe)
+	return m.start(ctx, run)
 }

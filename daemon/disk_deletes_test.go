@@ -80,7 +80,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 		t.Fatalf("revoke: %v, want %v", err, rpctypes.ErrNoSpace)
 	}
 	l, _ := m.member().machine.Leases().Lookup(int64(granted.ID))
-	if err := m.member().proposeExpiry(ctx, m.member().node.Status().Term, []lease.Ref{l.Ref()}); err == nil {
+	if err := m.member().keeper.proposeExpiry(ctx, m.member().node.Status().Term, []lease.Ref{l.Ref()}); err == nil {
 		t.Fatal("the expiry was not postponed")
 	}
 

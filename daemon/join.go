@@ -16,8 +16,10 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/internal/cluster"
 	"github.com/cleatd/cleat/daemon/internal/join"
 	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/pki"
@@ -66,36 +68,47 @@ func (p *process) failIfReplaced(action string, err error) {
 	}
 }
 
-func (m *member) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return m.switchCluster(ctx, r, func() (func() error, error) {
-		if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
-			return nil, cmp.Or(m.checkForeignToken(ctx, r.Token), err)
+// handover serves the requests that give the data directory of a running member to another
+// member, to an agent, or to a recovered cluster. Each changes the state by a restart.
+type handover struct {
+	*process
+	cluster.View
+	members *membership.Service
+	pki     *pki.Authority
+}
+
+func (m *member) handover() handover { return handover{m.process, m.view, m.members, m.pki} }
+
+func (h handover) join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
+	return h.switchCluster(ctx, r, func() (func() error, error) {
+		if err := h.checkMayLeaveCluster(ctx, r.Discard); err != nil {
+			return nil, cmp.Or(h.checkForeignToken(ctx, r.Token), err)
 		}
-		return m.replaceMember(m.isUnused(ctx)), nil
+		return h.replaceMember(h.isUnused(ctx)), nil
 	})
 }
 
 // becomeAgent makes the machine of this member an agent. When it returns, the identity
 // is on disk, and the process restarts with it.
-func (m *member) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
-	if err := m.lockOwner(); err != nil {
+func (h handover) becomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
+	if err := h.lockOwner(); err != nil {
 		return nil, err
 	}
-	defer m.joinLock.Unlock()
+	defer h.joinLock.Unlock()
 	if r.Who != "" || r.Namespace != "" {
 		return nil, status.Error(codes.FailedPrecondition, "this machine is no agent yet: log in without --for and --namespace first, for root and the group cleat")
 	}
-	if err := m.checkMayLeaveCluster(ctx, r.Discard); err != nil {
-		return nil, cmp.Or(m.checkForeignToken(ctx, r.Token), err)
+	if err := h.checkMayLeaveCluster(ctx, r.Discard); err != nil {
+		return nil, cmp.Or(h.checkForeignToken(ctx, r.Token), err)
 	}
-	next := m.replaceMember(m.isUnused(ctx))
-	if err := agent.Create(ctx, m.dir.AgentPath(), r.Address, r.Token); err != nil {
-		m.failIfReplaced("becoming an agent", err)
+	next := h.replaceMember(h.isUnused(ctx))
+	if err := agent.Create(ctx, h.dir.AgentPath(), r.Address, r.Token); err != nil {
+		h.failIfReplaced("becoming an agent", err)
 		return nil, join.LoginError(err)
 	}
-	m.log.Info("logged in as an agent", "by", r.Address)
-	m.requestRestart(restart{"becoming an agent", next})
-	return agentLogin(m.dir.AgentPath())
+	h.log.Info("logged in as an agent", "by", r.Address)
+	h.requestRestart(restart{"becoming an agent", next})
+	return agentLogin(h.dir.AgentPath())
 }
 
 func agentLogin(dir string) (*admin.LogInAgentResponse, error) {
@@ -109,20 +122,20 @@ func agentLogin(dir string) (*admin.LogInAgentResponse, error) {
 
 // checkMayLeaveCluster refuses to leave a working cluster, and to discard data
 // unless discard is set.
-func (m *member) checkMayLeaveCluster(ctx context.Context, discard bool) error {
-	leaderless := m.node.Status().Leader == 0 // no leader could remove this member
-	if m.hasPeers() && !(leaderless && discard) {
-		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexid.Padded(m.dir.MemberID()))
+func (h handover) checkMayLeaveCluster(ctx context.Context, discard bool) error {
+	leaderless := h.Node.Status().Leader == 0 // no leader could remove this member
+	if h.hasPeers(h.Node) && !(leaderless && discard) {
+		next := fmt.Sprintf("remove it there first (cleatctl member remove %s)", hexid.Padded(h.dir.MemberID()))
 		if leaderless {
 			next += "; if that cluster is permanently lost, run the command again with --discard"
 		}
 		return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s: %s",
-			hexid.Padded(m.dir.MemberID()), hexid.Padded(m.dir.ClusterID()), next)
+			hexid.Padded(h.dir.MemberID()), hexid.Padded(h.dir.ClusterID()), next)
 	}
 	if discard {
 		return nil
 	}
-	if data := m.existingData(ctx); data != "" {
+	if data := h.existingData(ctx); data != "" {
 		return status.Errorf(codes.FailedPrecondition,
 			"this would give up this member's data: %s; run the command again with --discard, which moves the data aside", data)
 	}
@@ -132,35 +145,35 @@ func (m *member) checkMayLeaveCluster(ctx context.Context, discard bool) error {
 // checkForeignToken refuses a token that this member's own cluster has created, for which
 // the advice to leave the cluster would do harm. It compares no roots, because a recovered
 // cluster has the same CA. Without a leader, the token may precede such a recovery.
-func (m *member) checkForeignToken(ctx context.Context, text string) error {
+func (h handover) checkForeignToken(ctx context.Context, text string) error {
 	token, err := join.ParseToken(text)
-	if err != nil || m.node.Status().Leader == 0 {
+	if err != nil || h.Node.Status().Leader == 0 {
 		return nil
 	}
-	tokens, _ := m.pki.Tokens(ctx) // the caller has another refusal
+	tokens, _ := h.pki.Tokens(ctx) // the caller has another refusal
 	at := slices.IndexFunc(tokens, func(t pki.TokenInfo) bool { return t.ID == token.ID() })
 	if at < 0 {
 		return nil
 	}
 	next := "run the command on the machine that the token is for"
-	if slices.Contains(tokens[at].Joined, m.dir.MemberID()) {
+	if slices.Contains(tokens[at].Joined, h.dir.MemberID()) {
 		next = "it has joined with this token, and cleatctl status shows its state"
 	}
 	return status.Errorf(codes.FailedPrecondition, "this machine is already member %s of cluster %s, which has created the token: %s",
-		hexid.Padded(m.dir.MemberID()), hexid.Padded(m.dir.ClusterID()), next)
+		hexid.Padded(h.dir.MemberID()), hexid.Padded(h.dir.ClusterID()), next)
 }
 
 // existingData lists what a newly created member does not have and clients would miss.
 // It returns "" if there is nothing.
-func (m *member) existingData(ctx context.Context) string {
+func (h handover) existingData(ctx context.Context) string {
 	var found []string
-	if rev := m.store.Revision(); rev > 1 {
+	if rev := h.Store.Revision(); rev > 1 {
 		found = append(found, fmt.Sprintf("keys up to revision %d", rev))
 	}
-	if n := m.machine.Leases().Len(); n > 0 {
+	if n := h.Machine.Leases().Len(); n > 0 {
 		found = append(found, fmt.Sprintf("%d leases", n))
 	}
-	if tokens, err := m.pki.Tokens(ctx); err == nil {
+	if tokens, err := h.pki.Tokens(ctx); err == nil {
 		open := 0
 		for _, t := range tokens {
 			if t.Left > 0 && t.Revoked.IsZero() && time.Now().Before(t.Expires) {
@@ -176,32 +189,32 @@ func (m *member) existingData(ctx context.Context) string {
 
 // isUnused reports whether this member is alone and has never stored anything, as after
 // the start that follows the installation of a package.
-func (m *member) isUnused(ctx context.Context) bool {
-	if m.hasPeers() || m.state.Salvages() || m.node.AwaitReadIndex(ctx) != nil {
+func (h handover) isUnused(ctx context.Context) bool {
+	if h.hasPeers(h.Node) || h.State.Salvages() || h.Node.AwaitReadIndex(ctx) != nil {
 		return false
 	}
-	if !m.stateIsEmpty() || len(m.machine.Members()) > 1 || m.machine.Source() != 0 || m.existingData(ctx) != "" {
+	if !h.stateIsEmpty() || len(h.Machine.Members()) > 1 || h.Machine.Source() != 0 || h.existingData(ctx) != "" {
 		return false
 	}
-	others, err := m.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != m.dir.MemberID() })
+	others, err := h.pki.ListIssued(ctx, func(c pki.IssuedCertificate) bool { return c.Member != h.dir.MemberID() })
 	if err != nil || len(others) > 0 {
 		return false
 	}
-	ca, err := m.pki.CAStatus(ctx, nil)
+	ca, err := h.pki.CAStatus(ctx, nil)
 	return err == nil && ca.Version == 0
 }
 
 // stateIsEmpty reads only memory, so it also works after the member has stopped.
-func (m *member) stateIsEmpty() bool {
-	rules := m.machine.Rules()
-	return m.machine.Store().Revision() == 1 && m.machine.Leases().Len() == 0 && len(rules.Users())+len(rules.Roles()) == 0
+func (h handover) stateIsEmpty() bool {
+	rules := h.Machine.Rules()
+	return h.Store.Revision() == 1 && h.Machine.Leases().Len() == 0 && len(rules.Users())+len(rules.Roles()) == 0
 }
 
 // replaceMember returns the step of a restart that gives the directory to a new member or
 // an agent. Clients may write until the restart, so it looks at the state again.
-func (m *member) replaceMember(unused bool) func() error {
+func (h handover) replaceMember(unused bool) func() error {
 	return func() error {
-		m.dir.SetUnused(unused && m.stateIsEmpty())
-		return m.dir.Reopen(m.config().RaftLog)
+		h.dir.SetUnused(unused && h.stateIsEmpty())
+		return h.dir.Reopen(h.config().RaftLog)
 	}
 }

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -13,13 +14,14 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
+// lead runs the tasks of the leader until its leadership is over.
 func (m *member) lead(ctx context.Context, term uint64) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return m.keepLeases(ctx, term) })
-	g.Go(func() error { return m.collectExpired(ctx) })
+	g.Go(func() error { return m.keeper.keepLeases(ctx, term) })
+	g.Go(func() error { return m.clock.collectExpired(ctx) })
 	g.Go(func() error { return m.members.CompleteChanges(ctx) })
 	g.Go(func() error { return m.members.RaiseFormat(ctx) })
-	g.Go(func() error { return m.recordTimes(ctx, term) })
+	g.Go(func() error { return m.clock.recordTimes(ctx, term) })
 	g.Go(func() error { return m.divergence.Run(ctx) })
 	g.Go(func() error { return m.guard.HandOverWhenShort(ctx) })
 	return g.Wait()
@@ -32,6 +34,13 @@ func (m *member) superviseAsLeader(run context.Context, name string, task func(c
 	})
 }
 
+// clock is the leader's part in keeping the cluster's time. It records when revisions were
+// made, and deletes the records of the ledger that have expired.
+type clock struct {
+	cluster.View
+	log *slog.Logger
+}
+
 const (
 	collectInterval = time.Minute
 	collectBatch    = 1000 // records in one command
@@ -42,10 +51,10 @@ const (
 	collectUptime = 24 * time.Hour
 )
 
-func (m *member) collectExpired(ctx context.Context) error {
+func (c clock) collectExpired(ctx context.Context) error {
 	for range backoff.Ticks(ctx, collectInterval) {
-		if err := m.collect(ctx, time.Now()); err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot delete expired ledger records; retrying", "cause", err)
+		if err := c.collect(ctx, time.Now()); err != nil && ctx.Err() == nil {
+			c.log.Warn("cannot delete expired ledger records; retrying", "cause", err)
 		}
 	}
 	return nil
@@ -53,22 +62,22 @@ func (m *member) collectExpired(ctx context.Context) error {
 
 // collect advances the cluster's clock, and deletes what has expired both by it and by
 // now, the time of day.
-func (m *member) collect(ctx context.Context, now time.Time) error {
-	if err := m.view.AdvanceClock(ctx, now); err != nil || m.machine.Uptime() < collectUptime {
+func (c clock) collect(ctx context.Context, now time.Time) error {
+	if err := c.AdvanceClock(ctx, now); err != nil || c.Machine.Uptime() < collectUptime {
 		return err
 	}
-	return m.deleteExpired(ctx, m.machine.ConfirmedTime(now))
+	return c.deleteExpired(ctx, c.Machine.ConfirmedTime(now))
 }
 
 // deleteExpired deletes everything that has expired at now, in several commands if
 // necessary.
-func (m *member) deleteExpired(ctx context.Context, now time.Time) error {
+func (c clock) deleteExpired(ctx context.Context, now time.Time) error {
 	for {
-		due, err := m.machine.LedgerHasExpired(now)
+		due, err := c.Machine.LedgerHasExpired(now)
 		if err != nil || !due {
 			return err
 		}
-		if _, err := cluster.Committed(m.node.Propose(ctx, state.LedgerExpireCommand(now, collectBatch))); err != nil {
+		if _, err := cluster.Committed(c.Node.Propose(ctx, state.LedgerExpireCommand(now, collectBatch))); err != nil {
 			return err
 		}
 	}
@@ -79,18 +88,18 @@ const timeInterval = time.Second
 
 // recordTimes records when revisions were made, while this member leads in term. An
 // idle cluster records nothing, and the first change after that gets its time at once.
-func (m *member) recordTimes(ctx context.Context, term uint64) error {
-	for m.awaitState(ctx, m.machine.RecordsTimes) == nil { // otherwise another member leads
-		last, err := m.machine.LastTimed()
+func (c clock) recordTimes(ctx context.Context, term uint64) error {
+	for c.Await(ctx, c.Machine.RecordsTimes) == nil { // otherwise another member leads
+		last, err := c.Machine.LastTimed()
 		if err != nil {
 			return err
 		}
-		if err := m.store.Wait(ctx, last+1); err != nil {
+		if err := c.Store.Wait(ctx, last+1); err != nil {
 			return nil
 		}
-		_, err = cluster.Committed(m.node.Propose(ctx, state.TimeCommand(term, time.Now())))
+		_, err = cluster.Committed(c.Node.Propose(ctx, state.TimeCommand(term, time.Now())))
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot record the time of changes; retrying", "cause", err)
+			c.log.Warn("cannot record the time of changes; retrying", "cause", err)
 		}
 		_ = backoff.Sleep(ctx, timeInterval) // the loop checks ctx
 	}

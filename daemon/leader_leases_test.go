@@ -216,13 +216,13 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 	if _, err := old.client.MoveLeader(testContext(t), next.d.dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
-	if err := old.member().proposeExpiry(testContext(t), term, refs); err != nil {
+	if err := old.member().keeper.proposeExpiry(testContext(t), term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 1 {
 		t.Fatal("a lease of 600 seconds ended by the clock of a deposed leader")
 	}
-	if err := old.member().proposeExpiry(testContext(t), next.member().node.Status().Term, refs); err != nil {
+	if err := old.member().keeper.proposeExpiry(testContext(t), next.member().node.Status().Term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 0 {

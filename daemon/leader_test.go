@@ -27,7 +27,7 @@ func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
 	m := startMember(t, o)
 	put := func() int64 {
 		r, err := m.client.Put(testContext(t), "k", "v")
-		must(t, err, m.member().collect(testContext(t), time.Now()))
+		must(t, err, m.member().clock.collect(testContext(t), time.Now()))
 		return r.Header.Revision
 	}
 	old, l := put(), ledger{m.member()}

@@ -105,7 +105,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{401 * day, []string{"pki/acme_accounts"}},
 	} {
 		now := began.Add(c.after)
-		if err := m.member().deleteExpired(testContext(t), now); err != nil {
+		if err := m.member().clock.deleteExpired(testContext(t), now); err != nil {
 			t.Fatal(err)
 		}
 		before := left
@@ -143,7 +143,7 @@ func TestLedgerExpiry_IgnoresAClockThatJumps(t *testing.T) {
 			if _, err := (ledger{m.member()}).Commit(testContext(t), []pki.Op{expired}); err != nil {
 				t.Fatal(err)
 			}
-			if err := m.member().collect(testContext(t), time.Now().Add(year)); err != nil {
+			if err := m.member().clock.collect(testContext(t), time.Now().Add(year)); err != nil {
 				t.Fatal(err)
 			}
 			left := bucketsOf(m.ledger())
@@ -204,7 +204,7 @@ func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := m.member().deleteExpired(testContext(t), ends); err != nil {
+	if err := m.member().clock.deleteExpired(testContext(t), ends); err != nil {
 		t.Fatal(err)
 	}
 	if left := bucketsOf(m.ledger()); slices.Contains(left, "test") {

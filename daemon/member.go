@@ -5,13 +5,6 @@ package daemon
 import (
 	"context"
 	"errors"
-	"fmt"
-	"path/filepath"
-	"slices"
-	"sync"
-	"sync/atomic"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	adminserver "github.com/cleatd/cleat/admin/server"
 	"github.com/cleatd/cleat/api"
@@ -27,40 +20,30 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/listen"
 	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/memory"
 	"github.com/cleatd/cleat/daemon/internal/splitbrain"
 	"github.com/cleatd/cleat/daemon/internal/tracing"
-	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/kv"
-	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/ca"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/watch"
 )
 
-// member is one run of a member, from start to shutdown. It only connects its parts,
-// each of which owns its state. A recovery or a restore uses one with only the store open.
+// member is one run of a member, from start to shutdown. It only connects its parts, each
+// of which owns its data. A field is set by the step of start that its comment names.
 type member struct {
-	*process
 	*tasks
-	registry     *prometheus.Registry
-	memoryBytes  int64 // limit of this member; used only by Open and Run
-	salvagingLog bool  // set while openRaftForSalvage runs; nothing else applies entries then
-
-	// Set by openState, which completes the facts.
 	facts   lifecycle.Facts
-	state   lifecycle.State
-	store   *kv.Store
-	machine *state.Machine
-	keeper  *lease.Keeper
-	quota   *disk.Quota
+	mayJoin bool // see checkInUse
 
-	// Set by openRaft.
+	// openState
+	storage
+	state        lifecycle.State
+	quota        *disk.Quota
+	salvagingLog bool // set while openRaftForSalvage runs; nothing else applies entries then
+
+	// openRaft
 	incarnations *incarnation.Table
 	departure    *membership.Departure
 	peers        *peer.Transport // nil: no peer listener
@@ -70,31 +53,35 @@ type member struct {
 	exchange     *incarnation.Exchange
 	detector     *splitbrain.Detector
 	guard        *disk.Guard
+	keeper       *leaseKeeper
+	clock        clock
+	activity     *activity
 	divergence   *divergence.Checker
 	backups      *backups.Service
 
-	// Set by the later steps of start.
-	hub         *watch.Hub
-	pki         *pki.Authority
+	// openExistingCertificates or openCertificates
+	pki *pki.Authority
+
+	// startClusterTasks
+	hub      *watch.Hub
+	liveness liveness
+
+	// openExistingPeers or acceptPeers
 	admission   *membership.Admission
 	adminServer *adminserver.Server
-	tracing     *tracing.Provider
-	passwords   *auth.Passwords
-	server      *api.Server
-	accessLog   *accesslog.Log // nil: none
-	ca          *ca.Server
 
-	liveness       liveness
-	serverForPeers atomic.Pointer[api.Server] // other members may call before server is set
+	// openTracing and serve
+	tracing   *tracing.Provider
+	passwords *auth.Passwords
+	server    *api.Server
+	accessLog *accesslog.Log // nil: none
+	ca        *ca.Server
 }
 
-// start runs the member on the data directory, which is open. If mayServe is not nil,
-// it is called before anybody can connect to a member that is alone.
-func (m *member) start(ctx context.Context, mayServe func(*member) error) error {
-	var run context.Context
-	m.registry = m.newRegistry()
-	m.tasks, run = startTasks(ctx, m.process)
-	err := m.runSteps(m.advisor, []step{
+// start runs the member on the data directory, which is open. Its tasks get the context run,
+// which outlasts ctx. A step may refuse the start; package lifecycle lists the reasons.
+func (m *member) start(ctx, run context.Context) error {
+	return m.runSteps(m.advisor, []step{
 		{"open the network listeners", func() error { return m.openNetworkListeners(ctx) }},
 		{"check the data directory", func() error { return m.advisor().Refusal(m.facts) }},
 		{"open the store", m.openState}, // before the log, which replays into it
@@ -106,14 +93,7 @@ func (m *member) start(ctx context.Context, mayServe func(*member) error) error 
 		{"start background tasks", func() error { return m.startClusterTasks(run) }},      // before this member can lead
 		{"form the cluster", func() error { return m.cancelOnFatal(ctx, m.formCluster) }}, // before the CA, whose keys are replicated
 		{"create the certificates", func() error { return m.cancelOnFatal(ctx, m.openCertificates) }},
-	})
-	if err == nil && mayServe != nil {
-		err = mayServe(m)
-	}
-	if err != nil {
-		return err
-	}
-	return m.runSteps(m.advisor, []step{
+		{"check whether to join a cluster", func() error { return m.checkInUse(ctx) }}, // before anybody can connect to a member that is alone
 		{"accept other members", m.acceptPeers},
 		{"start background tasks", func() error { return m.startOutwardTasks(run) }},
 		{"start tracing", func() error { return m.openTracing(run) }},
@@ -125,46 +105,15 @@ func (m *member) openNetworkListeners(ctx context.Context) error {
 	return m.listeners.Apply(ctx, listen.MemberAddresses(m.config(), m.advertisedWith(m.config())), m.startProgress.SetWaiting)
 }
 
+// openState opens the store, which has the last fact about the member's state.
 func (m *member) openState() error {
-	m.memoryBytes = m.memoryLimit(m.config().MemoryBytes)
-	o := kv.Options{
-		Dir: filepath.Join(m.dir.Path(), "state"), FS: m.faults.state, Space: m.reserve.InitialStoreSpace(),
-		CacheBytes: memory.CacheBytes(m.memoryBytes), RecordCacheBytes: memory.RecordCacheBytes(m.memoryBytes),
-		Logger: m.log, Registerer: m.registry, Fatal: m.fail, OpenFiles: listen.StoreFiles(),
-	}
-	if _, total, err := diskspace.Measure(m.dir.Path()); err == nil {
-		o.TableBytes = disk.TableBytes(total)
-	}
-	if m.faults.kv != nil {
-		m.faults.kv(&o)
-	}
-	if m.probe != nil {
-		m.probe.ConfigureStore(&o)
-	}
-	var err error
-	if m.store, err = kv.Open(o); err != nil {
-		return m.advisor().OnDataDir(err)
-	}
-	if err := state.CheckFormat(m.store, m.newestFormat); err != nil {
-		return m.advisor().OnDataDir(err)
+	if err := m.storage.open(m.process, m.registry, m.failMachine); err != nil {
+		return err
 	}
 	m.facts.Salvage = m.store.Salvaging()
 	m.state = m.facts.State()
 	store := m.store // shutdown clears the field
 	m.quota = disk.NewQuota(m.config().QuotaBytes, func() int64 { total, _ := store.Size(); return total }, m.log)
-	leases, err := lease.Load(state.LeaseReader(m.store), m.registry)
-	if err != nil {
-		return err
-	}
-	tokens := auth.NewTokens(m.config().TokenTTL())
-	m.machine = state.New(state.Config{
-		Store: m.store, Leases: leases, Tokens: tokens, MaxFormat: m.newestFormat, Logger: m.log, Fatal: m.failMachine,
-	})
-	m.startProgress.Follow(m.machine)
-	m.keeper = lease.NewKeeper(leases, lease.KeeperOptions{
-		ConfirmLeadership: m.confirmLeadership, Expire: m.proposeExpiry, Checkpoint: m.proposeCheckpoint, Logger: m.log, Registerer: m.registry,
-		CheckpointInterval: m.steps.LeaseCheckpoint,
-	})
 	return nil
 }
 
@@ -192,9 +141,13 @@ func (m *member) assemble() {
 	m.exchange = incarnation.NewExchange(v, m.incarnations, m.dir, m.fail, m.log)
 	m.detector = splitbrain.New(v, splitbrain.Config{
 		Dir: m.dir, Settings: m.settings, Listeners: m.listeners, Incarnations: m.incarnations, Members: m.members, Fail: m.fail, Logger: m.log,
-		Yield: func() { m.requestRestart(restart{"yielding to a recovered cluster", m.replaceMember(false)}) }, // a join may finish meanwhile
+		Yield: func() {
+			m.requestRestart(restart{"yielding to a recovered cluster", m.handover().replaceMember(false)})
+		}, // a join may finish meanwhile
 	})
 	m.guard = disk.NewGuard(v, m.reserve, m.quota, m.steps.DiskPoll, m.log)
+	m.keeper = newLeaseKeeper(v, m.guard, m.steps.LeaseCheckpoint, m.registry, m.log)
+	m.clock, m.activity = clock{v, m.log}, &activity{View: v}
 	m.divergence = divergence.New(v, m.settings, m.steps.SliceCost, m.registry, m.log)
 	m.backups = backups.New(v, m.dir.Path(), m.reserve, m.settings, m.log)
 }
@@ -221,6 +174,15 @@ func (m *member) startClusterTasks(run context.Context) error {
 	return nil
 }
 
+// checkInUse returns errJoinInstead for a member that has run before, has stored nothing, and
+// now has settings that name other members.
+func (m *member) checkInUse(ctx context.Context) error {
+	if m.mayJoin && !m.facts.Blank && m.joiner.CanJoinOthers() && m.handover().isUnused(ctx) {
+		return errJoinInstead
+	}
+	return nil
+}
+
 // startOutwardTasks starts the tasks that reach beyond the cluster. A member that joins
 // another one instead of serving must not run them.
 func (m *member) startOutwardTasks(run context.Context) error {
@@ -231,56 +193,6 @@ func (m *member) startOutwardTasks(run context.Context) error {
 	return nil
 }
 
-// formCluster stores the cluster ID in a new cluster. With other members it does
-// nothing, because they may be down and there may be no leader to wait for.
-func (m *member) formCluster(ctx context.Context) error {
-	if m.hasPeers() || m.state.Salvages() {
-		return nil
-	}
-	ctx, cancel := m.withApplyTimeout(ctx)
-	defer cancel()
-	if err := m.awaitLeader(ctx); err != nil {
-		return err
-	}
-	if cluster, err := m.machine.Cluster(); err != nil || cluster != 0 {
-		return err
-	}
-	if _, err := cluster.Committed(m.node.Propose(ctx, state.FormCommand(m.dir.ClusterID()))); err != nil {
-		return err
-	}
-	return m.members.Register(ctx)
-}
-
-// withApplyTimeout returns a context that is canceled when nothing has been applied for
-// cluster.StartTimeout. A fixed timeout would fail the start of a member with a long log
-// or a large entry.
-func (m *member) withApplyTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		applied := func() [2]uint64 { return [2]uint64{m.machine.AppliedIndex(), m.machine.ApplySteps()} }
-		for last := applied(); backoff.Sleep(ctx, cluster.StartTimeout) == nil; {
-			now := applied()
-			if now == last {
-				cancel(fmt.Errorf("no entry was applied for %v: %w", cluster.StartTimeout, context.DeadlineExceeded))
-			}
-			last = now
-		}
-	})
-	return ctx, func() {
-		cancel(nil)
-		watching.Wait()
-	}
-}
-
-// hasPeers reports whether the cluster has other members, or will have once this
-// one has joined.
-func (m *member) hasPeers() bool {
-	members := m.node.Members()
-	other := slices.ContainsFunc(members, func(s raft.Member) bool { return s.ID != m.dir.MemberID() }) // this one may be removed
-	return other || len(members) == 0 && m.dir.Joined() != nil
-}
-
 // advisor also knows whether the running member has peers.
 func (m *member) advisor() diagnosis.Advisor {
 	a := m.process.advisor()
@@ -288,7 +200,7 @@ func (m *member) advisor() diagnosis.Advisor {
 		switch {
 		case m.node == nil:
 			return m.standing()
-		case m.hasPeers():
+		case m.hasPeers(m.node):
 			return diagnosis.InCluster
 		}
 		return diagnosis.Alone

@@ -3,9 +3,11 @@
 package daemon
 
 import (
+	"math"
 	"os"
 	"runtime"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -103,4 +105,13 @@ func (m memberMetrics) Collect(out chan<- prometheus.Metric) {
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil {
 		send(descFDLimit, float64(limit.Cur))
 	}
+}
+
+// sourceLagSeconds is infinite for an unknown lag, so that it exceeds every alert's threshold.
+func (m memberMetrics) sourceLagSeconds() float64 {
+	lag, known := m.machine.FollowLag(time.Now())
+	if !known && m.machine.Source() != 0 {
+		return math.Inf(1)
+	}
+	return lag.Seconds()
 }

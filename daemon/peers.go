@@ -38,10 +38,10 @@ func (m *member) openPeers() {
 		HandleCheckpoint: m.node.ReceiveCheckpoint,
 		RegisterMember: func(r grpc.ServiceRegistrar) {
 			admin.RegisterPeerServer(r, peerServer{member: m})
-			admin.RegisterPeerActivityServer(r, peerActivityServer{member: m})
+			admin.RegisterPeerActivityServer(r, m.activity)
 		},
 		RegisterJoin:        join.Register,
-		OnRefusedConnection: m.auditRefused(listen.Peer),
+		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
 		OnRemoved:           func() { m.onRemoved(nil) },
 		Supersedes:          m.detector.Supersedes,
 	}, m.listeners.Borrow(listen.Peer)...)
@@ -85,18 +85,18 @@ func (m *member) onRemoved(receipt []byte) {
 const clusterKeyTimeout = 5 * time.Second
 
 // fetchKey requests a cluster key from the other members, one after the other.
-func (m *member) fetchKey(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) {
-	if m.peers == nil {
+func fetchKey(ctx context.Context, v cluster.View, r pki.ClusterKeyRequest) ([]byte, error) {
+	if v.Peers == nil {
 		return nil, errors.New("this member has no peer listener and cannot ask other members")
 	}
 	var refused []error
-	for _, other := range m.node.Members() {
-		if other.ID == m.dir.MemberID() {
+	for _, other := range v.Node.Members() {
+		if other.ID == v.Self {
 			continue
 		}
 		reply := new(admin.ClusterKeyResponse)
 		attempt, cancel := context.WithTimeout(ctx, clusterKeyTimeout)
-		err := m.peers.Invoke(attempt, other.ID, other.Address, admin.Peer_ClusterKey_FullMethodName, &admin.ClusterKeyRequest{Want: r.Want, Have: r.Have}, reply)
+		err := v.Peers.Invoke(attempt, other.ID, other.Address, admin.Peer_ClusterKey_FullMethodName, &admin.ClusterKeyRequest{Want: r.Want, Have: r.Have}, reply)
 		cancel()
 		if err == nil {
 			return reply.Sealed, nil

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -28,6 +29,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/probe"
+	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
@@ -129,6 +131,21 @@ func (p *process) openListeners() (err error) {
 // advertisedWith returns the host at which others reach this member, "" if none is known.
 func (p *process) advertisedWith(c *settings.Config) string {
 	return cmp.Or(c.Advertise, p.dir.Advertise())
+}
+
+func (p *process) pkiDir() string { return filepath.Join(p.dir.Path(), "pki") }
+
+// raftConfig returns what is needed to open the log without running it.
+func (p *process) raftConfig() raft.Config {
+	return raft.Config{Dir: filepath.Join(p.dir.Path(), "raft"), Member: p.dir.MemberID(), LogStore: p.config().RaftLog, Logger: p.log}
+}
+
+// hasPeers reports whether the cluster has other members, or will have once this
+// one has joined.
+func (p *process) hasPeers(node *raft.Node) bool {
+	members := node.Members()
+	other := slices.ContainsFunc(members, func(s raft.Member) bool { return s.ID != p.dir.MemberID() }) // this one may be removed
+	return other || len(members) == 0 && p.dir.Joined() != nil
 }
 
 // memoryLimit returns how much memory the process may use, and tells the garbage collector.

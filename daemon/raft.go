@@ -6,7 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
+	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/cleatd/cleat/api"
@@ -16,26 +17,19 @@ import (
 	"github.com/cleatd/cleat/daemon/internal/lifecycle"
 	"github.com/cleatd/cleat/daemon/internal/membership"
 	"github.com/cleatd/cleat/daemon/replica"
-	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/peer"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/state"
 )
 
 func (m *member) openRaft() error {
-	c := raft.Config{
-		Dir:             filepath.Join(m.dir.Path(), "raft"),
-		Member:          m.dir.MemberID(),
-		LogStore:        m.config().RaftLog,
-		Bootstrap:       m.machine.AppliedIndex() == 0 && m.dir.Joined() == nil,
-		ElectionTimeout: m.config().ElectionTimeout,
-		HandleRequest:   m.handleRequest,
-		DigestAt:        m.machine.DigestAt,
-		Removed:         func() { m.onRemoved(nil) },
-		Logger:          m.log,
-		Registerer:      m.registry,
-		Fatal:           func(err error) { m.fail(m.noteDivergence(err)) },
-	}
+	c := m.raftConfig()
+	c.Bootstrap = m.machine.AppliedIndex() == 0 && m.dir.Joined() == nil
+	c.ElectionTimeout, c.Registerer = m.config().ElectionTimeout, m.registry
+	c.HandleRequest, c.DigestAt = m.handleRequest, m.machine.DigestAt
+	c.Removed = func() { m.onRemoved(nil) }
+	c.Fatal = func(err error) { m.fail(noteDivergence(m.dir, err, m.log)) }
 	m.incarnations = incarnation.NewTable(m.listeners.PeerAddress())
 	m.departure = membership.NewDeparture(m.dir, m.machine, m.settings, m.fail, m.log)
 	c.MayVote = m.incarnations.MayVote()
@@ -74,39 +68,33 @@ func (m *member) openRaft() error {
 	return m.checkSuperseded()
 }
 
+// checkSuperseded refuses to start a superseded member that needs no other one to write.
+func (m *member) checkSuperseded() error {
+	why := m.facts.Superseded
+	if why == "" {
+		return nil
+	}
+	if !m.view.HasOtherVoters() {
+		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start: move %s away before it joins", why, m.dir.Path())
+	}
+	m.log.Error(why)
+	return nil
+}
+
 // noteDivergence adds advice to the error of a member that has applied another history,
 // and makes its next starts fail: the leader may by then have truncated the entries that
 // show the difference, and its checkpoint would replace the last copy of this history.
-func (m *member) noteDivergence(err error) error {
+func noteDivergence(dir *datadir.Dir, err error, log *slog.Logger) error {
 	if !errors.Is(err, raft.ErrDiverged) {
 		return err
 	}
 	// The note names no path, because it is copied with the directory.
 	err = fmt.Errorf("%w; keep a copy of its data directory, run `cleatctl member remove %x` on another member, and join again with an empty one; "+
-		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, m.dir.MemberID(), datadir.OutdatedNote)
-	if failed := m.dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
-		m.log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
+		"if this member has the right data, stop those that do not, and delete the file %q in its data directory, or run `cleatd recover` if no majority is left", err, dir.MemberID(), datadir.OutdatedNote)
+	if failed := dir.WriteNote(datadir.OutdatedNote, err.Error()); failed != nil {
+		log.Warn("cannot record that the member has diverged; copy its data directory before it starts again", "cause", failed)
 	}
-	return lifecycle.Outdated.Errorf("data directory %s: %w", m.dir.Path(), err)
-}
-
-// forwardedKeeper is the lease keeper as other members see it.
-type forwardedKeeper struct {
-	*lease.Keeper
-	node *raft.Node
-}
-
-// Remaining first applies what is committed, because the caller may already know a
-// newer grant of the ID.
-func (k forwardedKeeper) Remaining(id int64) (time.Duration, error) {
-	if s := k.node.Status(); s.Leader == s.Member && s.Applied < s.Commit {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		if k.node.AwaitReadIndex(ctx) != nil {
-			return 0, lease.ErrNotLeading // the caller tries again
-		}
-	}
-	return k.Keeper.Remaining(id)
+	return lifecycle.Outdated.Errorf("data directory %s: %w", dir.Path(), err)
 }
 
 // handleRequest handles a request of another member, or of this one.
@@ -116,7 +104,7 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 	}
 	switch request[0] {
 	case cluster.RequestLease:
-		return api.HandleForwardedLease(ctx, forwardedKeeper{m.keeper, m.node}, request[1:])
+		return api.HandleForwardedLease(ctx, forwardedKeeper{m.keeper.Keeper, m.node}, request[1:])
 	case cluster.RequestRemoval:
 		return m.members.HandleRemoval(ctx, request[1:])
 	case cluster.RequestHash:
@@ -125,16 +113,54 @@ func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([
 	return nil, fmt.Errorf("daemon: unknown request type %d from a member; it may run a newer cleatd", request[0])
 }
 
-func (m *member) forwardLeaseRequest(ctx context.Context, request []byte) ([]byte, error) {
-	return m.node.Request(ctx, 0, append([]byte{cluster.RequestLease}, request...))
+// formCluster stores the cluster ID in a new cluster. With other members it does
+// nothing, because they may be down and there may be no leader to wait for.
+func (m *member) formCluster(ctx context.Context) error {
+	if m.hasPeers(m.node) || m.state.Salvages() {
+		return nil
+	}
+	ctx, cancel := withApplyTimeout(ctx, m.machine)
+	defer cancel()
+	if err := awaitLeader(ctx, m.node); err != nil {
+		return err
+	}
+	if cluster, err := m.machine.Cluster(); err != nil || cluster != 0 {
+		return err
+	}
+	if _, err := cluster.Committed(m.node.Propose(ctx, state.FormCommand(m.dir.ClusterID()))); err != nil {
+		return err
+	}
+	return m.members.Register(ctx)
+}
+
+// withApplyTimeout returns a context that is canceled when nothing has been applied for
+// cluster.StartTimeout. A fixed timeout would fail the start of a member with a long log
+// or a large entry.
+func withApplyTimeout(ctx context.Context, machine *state.Machine) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		applied := func() [2]uint64 { return [2]uint64{machine.AppliedIndex(), machine.ApplySteps()} }
+		for last := applied(); backoff.Sleep(ctx, cluster.StartTimeout) == nil; {
+			now := applied()
+			if now == last {
+				cancel(fmt.Errorf("no entry was applied for %v: %w", cluster.StartTimeout, context.DeadlineExceeded))
+			}
+			last = now
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
 }
 
 // awaitLeader waits until there is a leader and this member has applied its log.
-func (m *member) awaitLeader(ctx context.Context) error {
+func awaitLeader(ctx context.Context, node *raft.Node) error {
 	retry := time.NewTicker(2 * time.Millisecond)
 	defer retry.Stop()
 	for {
-		err := m.node.AwaitReadIndex(ctx)
+		err := node.AwaitReadIndex(ctx)
 		if !errors.Is(err, raft.ErrNoLeader) {
 			return err
 		}
@@ -148,39 +174,4 @@ func (m *member) awaitLeader(ctx context.Context) error {
 
 func (m *member) applyProgress() replica.Progress {
 	return replica.ProgressOf(m.node, m.machine)
-}
-
-func (m *member) confirmLeadership(ctx context.Context, term uint64) error {
-	return m.node.ConfirmLeadership(ctx, term)
-}
-
-func (m *member) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
-	if cluster.IsCorrupt(m.machine) {
-		return state.ErrCorrupt // older formats would apply it
-	}
-	refs, done, postponed := m.guard.AdmitExpiry(refs)
-	defer done()
-	if len(refs) == 0 {
-		return postponed
-	}
-	_, err := cluster.Committed(m.node.Propose(ctx, state.ExpireCommand(term, refs)))
-	return errors.Join(err, postponed)
-}
-
-func (m *member) proposeCheckpoint(ctx context.Context, term uint64, remaining map[lease.Ref]int64) error {
-	_, err := cluster.Committed(m.node.Propose(ctx, state.CheckpointCommand(term, remaining)))
-	return err
-}
-
-// checkSuperseded refuses to start a superseded member that needs no other one to write.
-func (m *member) checkSuperseded() error {
-	why := m.facts.Superseded
-	if why == "" {
-		return nil
-	}
-	if !m.view.HasOtherVoters() {
-		return lifecycle.SupersededAlone.Errorf("%s. This member is the only voter and does not start: move %s away before it joins", why, m.dir.Path())
-	}
-	m.log.Error(why)
-	return nil
 }

@@ -11,9 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -46,7 +44,7 @@ func Recover(o Options) (r RecoverResult, err error) {
 	if _, err := os.Stat(file); err != nil {
 		return r, fmt.Errorf("%w: there is no member to recover: %v", ErrConfig, err)
 	}
-	m := &member{process: newProcess(o)}
+	m := &offline{process: newProcess(o)}
 	if err := m.openDataDir(); err != nil {
 		return r, err
 	}
@@ -57,15 +55,11 @@ func Recover(o Options) (r RecoverResult, err error) {
 	if !raft.HasFiles(filepath.Join(m.dir.Path(), "raft")) {
 		return r, fmt.Errorf("%w: there is no member to recover: %s has no raft log", ErrConfig, m.dir.Path())
 	}
-	var recovered RecoverResult
-	err = m.unlessFatal(func() (err error) {
-		recovered, err = m.recoverDir()
-		return err
-	})
-	if err != nil {
+	recovered := new(RecoverResult) // not r, because recoverDir may outlast this call after a fatal error
+	if err := m.unlessFatal(func() error { return m.recoverDir(recovered) }); err != nil {
 		return r, m.advisor().ToRepeat(err)
 	}
-	return recovered, nil
+	return *recovered, nil
 }
 
 // ReadLogEnd returns the end of a stopped member's log, by which the member to
@@ -80,39 +74,31 @@ func ReadLogEnd(o Options) (_ raft.LogEnd, err error) {
 }
 
 // recoverDir recovers the member while only its data directory is open.
-func (m *member) recoverDir() (r RecoverResult, err error) {
-	m.registry = prometheus.NewRegistry() // not served
-	defer func() {
-		if m.store != nil { // also if a later step of openState fails
-			err = errors.Join(err, m.store.Close())
-			m.store = nil
+func (m *offline) recoverDir(r *RecoverResult) error {
+	return m.withStorage(func() (err error) {
+		r.Member = m.dir.MemberID()
+		if r.Cluster, err = m.machine.Cluster(); err != nil {
+			return err
 		}
-	}()
-	if err := m.openState(); err != nil {
-		return r, err
-	}
-	r.Member = m.dir.MemberID()
-	if r.Cluster, err = m.machine.Cluster(); err != nil {
-		return r, err
-	}
-	if r.Cluster == m.dir.ClusterID() || r.Cluster == 0 {
-		err = m.forceNewCluster(&r)
-	} else { // an interrupted recovery has come this far
-		err = raft.FinishRecovery(m.recoveryConfig(), replica.Machine{Machine: m.machine})
-	}
-	if err != nil {
-		return r, err
-	}
-	r.Revision = m.store.Revision()
-	if err := m.dir.SetCluster(r.Cluster); err != nil {
-		return r, err
-	}
-	m.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
-		"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member), "revision", r.Revision, "removed", len(r.Removed))
-	return r, nil
+		if r.Cluster == m.dir.ClusterID() || r.Cluster == 0 {
+			err = m.forceNewCluster(r)
+		} else { // an interrupted recovery has come this far
+			err = raft.FinishRecovery(m.raftConfig(), replica.Machine{Machine: m.machine})
+		}
+		if err != nil {
+			return err
+		}
+		r.Revision = m.store.Revision()
+		if err := m.dir.SetCluster(r.Cluster); err != nil {
+			return err
+		}
+		m.log.Warn("recovered as a new single-member cluster; writes that this member had not received are lost",
+			"cluster", hexid.Padded(r.Cluster), "member", hexid.Padded(r.Member), "revision", r.Revision, "removed", len(r.Removed))
+		return nil
+	})
 }
 
-func (m *member) forceNewCluster(r *RecoverResult) error {
+func (m *offline) forceNewCluster(r *RecoverResult) error {
 	if err := m.dir.SuspendRemoval(); err != nil {
 		return err
 	}
@@ -120,7 +106,7 @@ func (m *member) forceNewCluster(r *RecoverResult) error {
 	recorder := &memberRecorder{
 		Machine: replica.Machine{Machine: m.machine}, command: state.RecoverCommand(r.Cluster, r.Member), note: m.dir.NoteRecovery,
 	}
-	done, err := raft.Recover(m.recoveryConfig(), recorder, recorder.command)
+	done, err := raft.Recover(m.raftConfig(), recorder, recorder.command)
 	r.Log = raft.LogEnd{Term: done.LastTerm, Index: done.Last}
 	r.Unconfirmed = done.Last - min(done.Applied, done.Last)
 	for _, other := range recorder.members {
@@ -129,10 +115,6 @@ func (m *member) forceNewCluster(r *RecoverResult) error {
 		}
 	}
 	return cmp.Or(recorder.err, err)
-}
-
-func (m *member) recoveryConfig() raft.Config {
-	return raft.Config{Dir: filepath.Join(m.dir.Path(), "raft"), Member: m.dir.MemberID(), LogStore: m.config().RaftLog, Logger: m.log}
 }
 
 // memberRecorder notes the members just before a recovery's command removes them.
@@ -160,51 +142,51 @@ func (r *memberRecorder) Apply(entries []raft.Entry) [][]byte {
 
 // recoverRunning recovers a running member that has lost its quorum. When it
 // returns, the member restarts as a new cluster.
-func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+func (h handover) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
 	if !r.ForceNewCluster {
 		return nil, status.Error(codes.InvalidArgument, "a recovery loses writes that this member has not received: it must be forced")
 	}
-	commits, err := m.canCommit(ctx)
+	commits, err := h.canCommit(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := m.node.Status()
+	s := h.Node.Status()
 	if commits {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the cluster has a leader, member %s, commits writes and needs no recovery; remove lost members with cleatctl member remove", hexid.Padded(s.Leader))
 	}
-	end, err := m.node.LogEnd()
+	end, err := h.Node.LogEnd()
 	if err != nil {
 		return nil, err
 	}
-	members := m.members.Statuses(ctx, nil)
+	members := h.members.Statuses(ctx, nil)
 	if err := checkNewestLog(end, members); err != nil {
 		return nil, err
 	}
-	if err := checkUnreportedLogs(ctx, end, members, m.node.LastIndexOf); err != nil {
+	if err := checkUnreportedLogs(ctx, end, members, h.Node.LastIndexOf); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil { // the checks above were cut short
 		return nil, status.FromContextError(err).Err()
 	}
 	reply := &admin.RecoverResponse{
-		MemberId: m.dir.MemberID(), Revision: m.store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
+		MemberId: h.dir.MemberID(), Revision: h.Store.Revision(), Unconfirmed: s.Last - min(s.Applied, s.Last),
 		LastTerm: end.Term, LastIndex: end.Index,
 	}
-	for _, other := range m.members.Known() {
-		if other.ID != m.dir.MemberID() {
-			record, _ := m.machine.Member(other.ID) // zero if only the log knows the member
+	for _, other := range h.members.Known() {
+		if other.ID != h.dir.MemberID() {
+			record, _ := h.Machine.Member(other.ID) // zero if only the log knows the member
 			reply.Removed = append(reply.Removed, &admin.Member{Id: other.ID, Name: other.Name, PeerUrls: other.PeerURLs, ClientUrls: other.ClientURLs, Learner: record.Learner})
 		}
 	}
-	if why := m.pki.Locked(); why != nil {
+	if why := h.pki.Locked(); why != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "a recovered member needs a new certificate, and this one cannot issue it: %v; run cleatctl ca unlock first", why)
 	}
-	if err := m.lockOwner(); err != nil {
+	if err := h.lockOwner(); err != nil {
 		return nil, err
 	}
-	defer m.joinLock.Unlock()
-	if !m.requestRestart(restart{recovering, m.recoverBeforeRestart}) {
+	defer h.joinLock.Unlock()
+	if !h.requestRestart(restart{recovering, h.recoverBeforeRestart}) {
 		return nil, errRestarting
 	}
 	return reply, nil
@@ -214,18 +196,15 @@ func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*
 const recovering = "recovering"
 
 // recoverBeforeRestart is the step of the restart that recovers a running member.
-func (m *member) recoverBeforeRestart() error {
-	_ = m.takeFatal() // an error of the stopped member
-	err := m.unlessFatal(func() error {
-		_, err := (&member{process: m.process}).recoverDir() // not m, which Close uses meanwhile after a fatal error
-		return err
-	})
+func (p *process) recoverBeforeRestart() error {
+	_ = p.takeFatal() // an error of the stopped member
+	err := p.unlessFatal(func() error { return (&offline{process: p}).recoverDir(new(RecoverResult)) })
 	if err == nil {
 		return nil
 	}
-	err = m.advisor().OnContent(err)
+	err = p.advisor().OnContent(err)
 	if errno := syscall.Errno(0); errors.As(err, &errno) && !errors.Is(err, ErrConfig) {
-		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, m.dir.Path())
+		return fmt.Errorf("%w; free space on the disk of %s or repair it, stop cleatd, and run cleatd recover --force-new-cluster with this member's settings and user", err, p.dir.Path())
 	}
 	return err
 }
@@ -233,23 +212,19 @@ func (m *member) recoverBeforeRestart() error {
 // canCommit reports whether the cluster commits an entry in the time that a write
 // may take, which includes an election. A leader alone does not prove that: its
 // followers may vote and yet be unable to append. The command changes nothing.
-func (m *member) canCommit(ctx context.Context) (bool, error) {
-	timeout := m.config().RequestTimeout()
-	if end, bounded := ctx.Deadline(); bounded {
-		timeout = min(timeout, time.Until(end)/2)
-	}
-	probe, cancel := context.WithTimeout(ctx, timeout)
+func (h handover) canCommit(ctx context.Context) (bool, error) {
+	probe, cancel := cluster.WithinHalf(ctx, h.config().RequestTimeout())
 	defer cancel()
-	before := m.node.Status().Commit
+	before := h.Node.Status().Commit
 	for {
-		_, err := m.node.Propose(probe, state.FormCommand(m.dir.ClusterID()))
+		_, err := h.Node.Propose(probe, state.FormCommand(h.dir.ClusterID()))
 		switch {
-		case err == nil, m.node.Status().Commit > before: // this member may be slow to apply
+		case err == nil, h.Node.Status().Commit > before: // this member may be slow to apply
 			return true, nil
 		case errors.Is(err, raft.ErrStopped):
 			return false, status.Error(codes.Aborted, "this member is stopping")
 		}
-		if backoff.Sleep(probe, m.config().ElectionTimeout) != nil {
+		if backoff.Sleep(probe, h.config().ElectionTimeout) != nil {
 			return false, nil
 		}
 	}

@@ -109,7 +109,7 @@ func TestRecover_RunningMemberExitsWithAdviceOnAReadError(t *testing.T) {
 
 func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &member{process: newProcess(o)}
+	d := &offline{process: newProcess(o)}
 	must(t, d.openDataDir())
 	d.fail(errors.New("an error of the stopped member"))
 	err := d.recoverBeforeRestart()

@@ -96,7 +96,7 @@ func (m *member) reload(next settings.Config) reloadResult {
 	if err != nil {
 		return reloadResult{err: err}
 	}
-	accesses, err := m.openAccessLog(&next)
+	accesses, err := openAccessLog(&next, m.log)
 	if err != nil {
 		listen.AbortMoves(moves)
 		return reloadResult{err: err}
@@ -114,15 +114,15 @@ func (m *member) reload(next settings.Config) reloadResult {
 }
 
 // checkFixedSettings refuses settings with which the next start would fail.
-func (m *member) checkFixedSettings(next *settings.Config) error {
+func (p *process) checkFixedSettings(next *settings.Config) error {
 	if err := cmp.Or(checkMember(next)...); err != nil {
 		return err
 	}
-	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != m.config().ClusterTokenFile {
+	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != p.config().ClusterTokenFile {
 		return err
 	}
-	if next.DataDir == m.dir.Path() {
-		return m.dir.CheckRaftLog(next.RaftLog)
+	if next.DataDir == p.dir.Path() {
+		return p.dir.CheckRaftLog(next.RaftLog)
 	}
 	return nil
 }

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/cleatd/cleat/backup"
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/backup/s3"
@@ -86,14 +84,18 @@ func Restore(o Options, r RestoreOptions) (done RestoreResult, err error) {
 	if err != nil {
 		return done, adviseOnSnapshot(fmt.Errorf("%s: %w", r.File, err))
 	}
-	m := &member{process: newProcess(o)}
+	m := &offline{process: newProcess(o)}
 	if m.dir, err = datadir.OpenEmpty(o.Config.DataDir, o.Config.RaftLog); err != nil {
 		return done, m.advisor().ToRepeat(err)
 	}
 	defer func() { err = errors.Join(err, m.dir.Close()) }()
 	revision := int64(0)
-	err = m.unlessFatal(func() (err error) {
-		if revision, err = m.restore(snapshot.Reader, found, r); err != nil {
+	err = m.unlessFatal(func() error {
+		err := m.withStorage(func() (err error) {
+			revision, err = m.restore(snapshot.Reader, found, r)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 		return m.dir.FinishRestore()
@@ -138,12 +140,7 @@ func adviseOnSnapshot(err error) error {
 // restore fills the store and begins the raft log with the entry that names the
 // new cluster. The log lacks the restored data, so members that join later start
 // with a checkpoint.
-func (m *member) restore(snapshot *file.Reader, found backup.Contents, r RestoreOptions) (revision int64, err error) {
-	m.registry = prometheus.NewRegistry() // not served
-	if err := m.openState(); err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, m.store.Close()) }()
+func (m *offline) restore(snapshot *file.Reader, found backup.Contents, r RestoreOptions) (revision int64, err error) {
 	if revision, err = backup.Restore(snapshot, found, m.store, m.machine, r.BumpRevision); err != nil {
 		return 0, err
 	}
@@ -152,7 +149,7 @@ func (m *member) restore(snapshot *file.Reader, found backup.Contents, r Restore
 			return 0, err
 		}
 	}
-	_, err = raft.Recover(m.recoveryConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
+	_, err = raft.Recover(m.raftConfig(), replica.Machine{Machine: m.machine}, state.FormCommand(m.dir.ClusterID()))
 	return revision, err
 }
 
@@ -172,7 +169,7 @@ func checkCA(snapshot *file.Reader, r RestoreOptions) (*pki.Backup, error) {
 
 // restoreCA restores the CA and installs its cluster key. The member gets its
 // certificate at the first start.
-func (m *member) restoreCA(snapshot *file.Reader, key []byte) error {
+func (m *offline) restoreCA(snapshot *file.Reader, key []byte) error {
 	err := backup.RestoreLedger(snapshot, m.machine, func(i state.LedgerItem) bool { return pki.Restorable(i.Bucket) })
 	return errors.Join(err, pki.InstallClusterKey(m.pkiDir(), key))
 }

@@ -54,7 +54,7 @@ func (d *Daemon) restart(ctx context.Context, next restart) error {
 		return fmt.Errorf("%s: %w", next.reason, err)
 	}
 	_ = d.takeFatal() // an error of the stopped member
-	return d.start(ctx, nil)
+	return d.start(ctx, false)
 }
 
 // shutdownToRestart stops the member before this process changes or reopens its data

@@ -97,11 +97,11 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 
 func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	o, _ := stoppedByAWrite(t)
-	d := &member{process: newProcess(o)} // Recover would return before the store is closed
+	d := &offline{process: newProcess(o)} // Recover would return before the store is closed
 	if err := d.openDataDir(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.recoverDir(); err == nil || len(d.fatal) == 0 {
+	if err := d.recoverDir(new(RecoverResult)); err == nil || len(d.fatal) == 0 {
 		t.Fatalf("the recovery did not find the corruption: %v", err)
 	}
 	if err := d.dir.Close(); err != nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 
@@ -25,9 +26,9 @@ func (m *member) serve(run context.Context) error {
 	}
 	m.passwords = auth.NewPasswords(int(m.config().BcryptCost))
 	m.server, err = api.New(api.Config{
-		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: leaseKeeper{m.keeper, m.machine},
+		Node: m.node, Machine: m.machine, Hub: m.hub, LeaseKeeper: m.keeper,
 		ClusterID: m.dir.ClusterID(), MemberID: m.dir.MemberID(), Version: m.version,
-		Members: m.members, ForwardToLeader: m.forwardLeaseRequest, OtherActivity: m.otherActivity, EstimateRemaining: m.estimateRemaining,
+		Members: m.members, ForwardToLeader: m.keeper.forwardToLeader, OtherActivity: m.activity.ofOthers, EstimateRemaining: m.keeper.estimateRemaining,
 		Passwords: m.passwords, JWT: tokens, Limits: m.limits(), EventBytes: m.steps.EventBytes,
 		MinLeaseTTL: m.config().MinLeaseTTL(), RequestTimeout: m.config().RequestTimeout(), StreamWorkers: m.steps.StreamWorkers,
 		ReserveSpace: m.guard.AdmitWrite, DiskHasSpace: m.reserve.Enough, ShortMembers: m.guard.Blocking, Deletes: m.guard.Deletes(),
@@ -38,13 +39,13 @@ func (m *member) serve(run context.Context) error {
 		Tracer:              m.tracing.Tracer(),
 		Logger:              m.log, Registerer: m.registry, Gatherer: m.registry,
 		Snapshot:           m.backups.Snapshot,
-		CertificateRevoked: m.pki.Revoked, OnRefusedConnection: m.auditRefused(listen.Client),
+		CertificateRevoked: m.pki.Revoked, OnRefusedConnection: auditRefused(m.pki, listen.Client),
 	})
 	if err != nil {
 		return err
 	}
-	m.serverForPeers.Store(m.server)
-	accesses, err := m.openAccessLog(m.config())
+	m.activity.server.Store(m.server)
+	accesses, err := openAccessLog(m.config(), m.log)
 	if err != nil {
 		return err
 	}
@@ -54,18 +55,15 @@ func (m *member) serve(run context.Context) error {
 		m.supervise(run, "listener "+listen.Socket, func(context.Context) error { return m.server.ServeSocket(l.Borrow()) })
 	}
 	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
-	for _, name := range []string{listen.Client, listen.Metrics} {
-		for _, l := range m.listeners.Named(name) {
-			m.serveListener(name, l)
-		}
-	}
+	m.serveNamed(listen.Client, listen.Metrics)
 	if err := m.openCA(); err != nil {
 		return err
 	}
-	m.superviseRevocation(run)
-	for _, l := range m.listeners.Named(listen.CA) {
-		m.serveListener(listen.CA, l)
-	}
+	m.supervise(run, "revocations", m.pki.FollowRevocations)
+	m.supervise(run, "closing revoked connections", m.closeRevokedConnections)
+	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
+	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
+	m.serveNamed(listen.CA)
 	m.supervise(run, "certificate renewal", m.pki.Run)
 	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error { return m.pki.RunRotation(ctx, caMembers{m.view}) })
 	attrs := []any{"name", m.config().Name}
@@ -121,14 +119,14 @@ func (m *member) openTracing(ctx context.Context) (err error) {
 
 // openAccessLog opens the log that the settings name; it is nil without one. A reload
 // opens it anew, which is cheap, whether its settings have changed or not.
-func (m *member) openAccessLog(c *settings.Config) (*accesslog.Log, error) {
+func openAccessLog(c *settings.Config, log *slog.Logger) (*accesslog.Log, error) {
 	if c.AuditLog == "" {
 		return nil, nil
 	}
 	rules, err := accesslog.ParseRules(c.AuditLogRules)
 	if err == nil {
 		var l *accesslog.Log
-		if l, err = accesslog.Open(c.AuditLog, rules, m.log); err == nil {
+		if l, err = accesslog.Open(c.AuditLog, rules, log); err == nil {
 			return l, nil
 		}
 	}

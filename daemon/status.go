@@ -12,8 +12,8 @@ import (
 )
 
 func (m *member) statusText() string {
-	members, s := m.node.Members(), m.node.Status()
-	parts := []string{m.roleText(s, members) + " of cluster " + hexid.Padded(m.dir.ClusterID())}
+	members := m.node.Members()
+	parts := []string{roleText(m.view, members, m.dir.Joined() != nil) + " of cluster " + hexid.Padded(m.dir.ClusterID())}
 	voters := 0
 	for _, server := range members {
 		if !server.Learner {
@@ -31,26 +31,31 @@ func (m *member) statusText() string {
 	if raised, _ := m.guard.OwnNoSpaceAlarm(); raised {
 		parts = append(parts, "writes are refused: the storage quota is exceeded")
 	}
-	if err := m.reloadError.Load(); err != nil {
-		parts = append(parts, "configuration reload failed: "+*err)
-	}
-	return strings.Join(parts, "; ")
+	return m.statusLine(parts)
 }
 
-func (m *member) roleText(s raft.Status, members []raft.Member) string {
-	own := m.dir.MemberID()
+func roleText(v cluster.View, members []raft.Member, joined bool) string {
+	own, s := v.Self, v.Node.Status()
 	_, listed := cluster.FindMember(members, own)
 	switch {
-	case m.state.Status() != "":
-		return m.state.Status() + ", member"
-	case len(members) > 0 && !listed, len(members) == 0 && m.dir.Joined() != nil:
+	case v.State.Status() != "":
+		return v.State.Status() + ", member"
+	case len(members) > 0 && !listed, len(members) == 0 && joined:
 		return "waiting to be added as a member"
 	case s.Leader == own:
 		return "leader"
 	case s.Leader == 0:
 		return "no leader, only serializable reads are served, member"
 	case s.Learner:
-		return "learner of " + m.view.MemberName(s.Leader) + ", member"
+		return "learner of " + v.MemberName(s.Leader) + ", member"
 	}
-	return "follower of " + m.view.MemberName(s.Leader) + ", member"
+	return "follower of " + v.MemberName(s.Leader) + ", member"
+}
+
+// statusLine joins the parts of the line that systemctl status shows.
+func (p *process) statusLine(parts []string) string {
+	if err := p.reloadError.Load(); err != nil {
+		parts = append(parts, "configuration reload failed: "+*err)
+	}
+	return strings.Join(parts, "; ")
 }

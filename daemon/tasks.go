@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"sync"
 
@@ -17,10 +16,10 @@ import (
 	"github.com/cleatd/cleat/raft"
 )
 
-// tasks are the goroutines of one member or agent.
+// tasks are the goroutines and the metrics of one run of a member or an agent.
 type tasks struct {
-	onFailure func(error)
-	logger    *slog.Logger
+	*process
+	registry *prometheus.Registry
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -32,7 +31,7 @@ type tasks struct {
 
 // startTasks returns the context of the tasks, which only stopTasks cancels.
 func startTasks(ctx context.Context, p *process) (t *tasks, run context.Context) {
-	t = &tasks{onFailure: p.fail, logger: p.log}
+	t = &tasks{process: p, registry: p.newRegistry()}
 	run, t.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return t, run
 }
@@ -43,7 +42,7 @@ func startTasks(ctx context.Context, p *process) (t *tasks, run context.Context)
 func (t *tasks) supervise(run context.Context, name string, task func(context.Context) error) {
 	t.running.Go(func() {
 		if err := task(run); err != nil && run.Err() == nil && !errors.Is(err, raft.ErrStopped) {
-			t.onFailure(fmt.Errorf("%s: %w", name, err))
+			t.fail(fmt.Errorf("%s: %w", name, err))
 		}
 	})
 }
@@ -53,11 +52,20 @@ func (t *tasks) stopTasks() {
 	t.running.Wait()
 }
 
+// serveNamed serves the network listeners that have one of the names.
+func (t *tasks) serveNamed(names ...string) {
+	for _, name := range names {
+		for _, l := range t.listeners.Named(name) {
+			t.serveListener(name, l)
+		}
+	}
+}
+
 // serveMetrics serves a metrics listener. It warns if other machines can reach
 // it, because clients need no certificate.
 func (t *tasks) serveMetrics(run context.Context, l *listen.Listener, serve func(net.Listener) error) {
 	if a, ok := l.Addr().(*net.TCPAddr); !ok || !a.IP.IsLoopback() {
-		t.logger.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
+		t.log.Warn("listen-metrics is not on loopback: everybody who can connect reads metrics and health, without encryption or a certificate; restrict access with a firewall",
 			"address", l.Addr())
 	}
 	t.serveUntilRetired(run, listen.Metrics, l, serve)

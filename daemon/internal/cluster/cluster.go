@@ -42,6 +42,15 @@ const StartTimeout = 30 * time.Second
 // member responds within milliseconds, and the caller waits for the slowest.
 const StatusTimeout = 2 * time.Second
 
+// WithinHalf is context.WithTimeout, but takes at most half of the time until ctx is done.
+// So the caller can still use the result of a step that has timed out.
+func WithinHalf(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if end, bounded := ctx.Deadline(); bounded {
+		timeout = min(timeout, time.Until(end)/2)
+	}
+	return context.WithTimeout(ctx, timeout)
+}
+
 // Root is the identity of the commands that a member proposes on its own.
 var Root = state.Identity{Root: true, Name: "root"}
 
@@ -157,6 +166,22 @@ func (v View) AdvanceClock(ctx context.Context, now time.Time) error {
 		_, err := Committed(v.Node.Propose(ctx, command))
 		return err
 	})
+}
+
+// Await waits for a condition on the members, the format or the source of the
+// cluster. It returns ctx's error.
+func (v View) Await(ctx context.Context, holds func() bool) error {
+	for ctx.Err() == nil {
+		changed := v.Machine.MembersChanged()
+		if holds() {
+			break
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		}
+	}
+	return ctx.Err()
 }
 
 // IsCorrupt reports whether a CORRUPT alarm stands.

@@ -21,14 +21,8 @@ import (
 )
 
 // Statuses asks all members for their status at once. It needs no leader.
-// It takes at most half of the time until ctx is done, so that the caller can still
-// use the result.
 func (s *Service) Statuses(ctx context.Context, metrics []string) []*admin.MemberStatus {
-	limit := cluster.StatusTimeout
-	if end, bounded := ctx.Deadline(); bounded {
-		limit = min(limit, time.Until(end)/2)
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := cluster.WithinHalf(ctx, cluster.StatusTimeout)
 	defer cancel()
 	servers := s.Node.Members()
 	var all []*admin.MemberStatus

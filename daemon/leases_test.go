@@ -45,15 +45,15 @@ func TestKeepLeases_WaitsForItsGoroutine(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m := &member{
-			machine: state.New(state.Config{Store: store, Leases: table, Logger: slog.New(slog.DiscardHandler)}),
-			keeper:  lease.NewKeeper(table, lease.KeeperOptions{Registerer: registry}),
+		m := &leaseKeeper{
+			View:   cluster.View{Machine: state.New(state.Config{Store: store, Leases: table, Logger: slog.New(slog.DiscardHandler)})},
+			Keeper: lease.NewKeeper(table, lease.KeeperOptions{Registerer: registry}),
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		resume, returned := make(chan struct{}), make(chan error, 1)
 		go func() { returned <- m.keepLeases(stallingContext{ctx, resume}, 1) }()
 		synctest.Wait()
-		m.machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{
+		m.Machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{
 			state.MemberSetCommand(cluster.Root, state.Member{ID: 1, Name: "one", Format: state.Format}),
 			state.FormatCommand(state.Format), state.FollowCommand(42),
 		}}})
