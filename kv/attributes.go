@@ -22,7 +22,7 @@ func shortAttribute(key []byte, _ int, value []byte) (a pebble.ShortAttribute, _
 	if sub == 0 {
 		a |= firstInRevision
 	}
-	if record.head().Lease() == 0 {
+	if record.Head().Lease() == 0 {
 		a |= withoutLease
 	}
 	return a, nil

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // Batch collects the effects of whole log entries. Commit makes all of them
@@ -20,7 +22,7 @@ type Batch struct {
 	tables      *pebble.Batch // writes to side tables, which the batch can read back; nil before the first one
 	revision    int64         // after the batch's transactions so far
 	compacted   int64         // after the batch's compactions so far
-	events      []storedEvent
+	events      []eventcache.Event
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
 	incomplete  bool     // the replayed history lacks changes
@@ -64,7 +66,7 @@ func (b *Batch) Upgrade() {
 // returns nil if the key is missing.
 func (b *Batch) Get(table byte, key []byte) ([]byte, error) {
 	b.store.batchSteps.Add(1)
-	v, err := b.store.copyValue(b.tableReader().Get(tableKey(table, key)))
+	v, err := b.store.db.CopyValue(b.tableReader().Get(tableKey(table, key)))
 	return v, b.keepError(err)
 }
 
@@ -137,11 +139,11 @@ func (b *Batch) compactFrom(rev, previous int64) (done <-chan struct{}, err erro
 
 // Commit makes the batch visible; applied is the index of its newest log entry.
 // The next flush makes it durable. Commit waits before it returns if Pebble's
-// compactions are behind (see throttle). After an error nothing of the batch is
+// compactions are behind (see engine.Throttle). After an error nothing of the batch is
 // visible and, unless it is ErrUnreadable, the store accepts no more writes.
 func (b *Batch) Commit(applied uint64) error {
 	s := b.store
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return err
 	}
 	defer s.metrics.observeCommit(time.Now())
@@ -161,11 +163,11 @@ func (b *Batch) Commit(applied uint64) error {
 		_ = b.keepError(b.batch.Apply(b.tables, nil))
 	}
 	if b.err != nil {
-		return s.failRead(b.err)
+		return s.db.FailRead(b.err)
 	}
 	defer s.countCommit(b.batch.Count())()
 	if err := b.write(); err != nil {
-		return s.fail(err)
+		return s.db.Fail(err)
 	}
 	b.committed = true
 	s.upgraded.Store(b.upgraded)
@@ -189,7 +191,11 @@ func (b *Batch) Commit(applied uint64) error {
 	for _, r := range b.compactions {
 		s.compactor.enqueue(r)
 	}
-	s.throttle.wait(b.Size(), s.metrics)
+	if delay := s.db.Throttle.Delay(b.Size()); delay > 0 {
+		time.Sleep(delay)
+		s.metrics.throttled.Add(delay.Seconds())
+		s.metrics.rested.Add(delay.Seconds())
+	}
 	return nil
 }
 
@@ -197,9 +203,7 @@ func (b *Batch) write() error {
 	if b.largeBytes > 0 {
 		return b.ingest()
 	}
-	err := b.batch.Commit(pebble.NoSync)
-	b.store.committedBytes.Add(int64(b.batch.Len()))
-	return err
+	return b.store.db.Commit(b.batch)
 }
 
 // cacheEvents keeps the batch's events for watchers, unless some are missing.
@@ -212,9 +216,9 @@ func (s *Store) cacheEvents(b *Batch) {
 		return
 	}
 	if b.uncountable {
-		s.events.uncountable.Store(b.revision)
+		s.events.MarkUncountable(b.revision)
 	}
-	s.events.append(b.events, b.revision)
+	s.events.Append(b.events, b.revision)
 }
 
 // A large batch keeps Pebble and the caches busy for seconds, in which no keys

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // batchReader reads keys for the open batch, including what the batch has
@@ -29,7 +31,6 @@ import (
 // never come, if it waits for free disk space.
 type batchReader struct {
 	store   *Store
-	stale   chan struct{} // capacity 1; has a token when the iterator keeps old files on the disk
 	quit    chan struct{} // closed by stop
 	running sync.WaitGroup
 
@@ -37,14 +38,14 @@ type batchReader struct {
 	iter        *pebble.Iterator // over all committed data; nil until the first look-up
 	generation  uint64           // of the record cache when the iterator was created
 	behind      bool             // something was committed after the iterator was created
-	pending     map[string]pendingVersions
+	pending     map[string]codec.Versions
 	pendingKeys pendingKeys // of pending
 	mostPending int         // the most keys that this map has held
 	deletes     largeDeletes
 
 	// The last look-up of the open batch that reached committed data. A compare-and-swap repeats it.
 	lastKey  []byte // empty: none
-	lastHead storedRecord
+	lastHead codec.Stored
 
 	seek []byte // buffer for keys
 }
@@ -57,33 +58,20 @@ const (
 )
 
 func newBatchReader(s *Store) *batchReader {
-	return &batchReader{store: s, stale: make(chan struct{}, 1), quit: make(chan struct{})}
-}
-
-// invalidate asks run to close the iterator. It does not block, because Pebble
-// calls it with locks held.
-func (b *batchReader) invalidate() {
-	select {
-	case b.stale <- struct{}{}:
-	default:
-	}
+	return &batchReader{store: s, quit: make(chan struct{})}
 }
 
 // run closes the iterator when Pebble has replaced files, and updates what
 // depends on the files, until stop.
 func (b *batchReader) run() {
 	for {
-		// Pebble reports a compaction with its lock held, and then changes the
-		// files that iterators read. This waits for the lock.
-		b.store.throttle.update(b.store.db)
-		b.store.blockCache.update(b.store.db)
 		var again <-chan time.Time
-		if !b.store.filters.update(b.store.db) {
+		if !b.store.db.Retune() {
 			again = time.After(statisticsDelay)
 		}
 		b.closeIter()
 		select {
-		case <-b.stale:
+		case <-b.store.db.FilesChanged():
 		case <-again:
 		case <-b.quit:
 			return
@@ -106,7 +94,7 @@ func (b *batchReader) begin() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.pending == nil {
-		b.pending = make(map[string]pendingVersions)
+		b.pending = make(map[string]codec.Versions)
 	}
 }
 
@@ -138,12 +126,12 @@ func (b *batchReader) iterLocked() (*pebble.Iterator, error) {
 	if b.iter != nil {
 		return b.iter, nil
 	}
-	_, _, b.generation = b.store.recordCache.find(nil, false)
+	_, _, b.generation = b.store.recordCache.Find(nil, false)
 	it, err := b.store.db.NewIter(&pebble.IterOptions{
-		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: b.store.filters.useful(),
+		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: b.store.db.Filters.Useful(),
 	})
 	if err != nil {
-		return nil, b.store.readFailed(err)
+		return nil, b.store.db.ReadFailed(err)
 	}
 	b.iter = it
 	return it, nil
@@ -151,12 +139,12 @@ func (b *batchReader) iterLocked() (*pebble.Iterator, error) {
 
 // latest returns the newest record of a key, nil if there is none. With headOnly it
 // may lack the value, which takes longer to read.
-func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
+func (b *batchReader) latest(key []byte, headOnly bool) (codec.Stored, error) {
 	b.store.batchSteps.Add(1)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if p, known := b.pending[string(key)]; known {
-		return p.newest.record, nil
+		return p.Newest.Record, nil
 	}
 	if b.deletes.revisionOf(key) != 0 {
 		return nil, nil
@@ -172,10 +160,10 @@ func (b *batchReader) latest(key []byte, headOnly bool) (storedRecord, error) {
 }
 
 // committedLocked is latest without the batch's own changes.
-func (b *batchReader) committedLocked(key []byte, headOnly bool) (storedRecord, error) {
-	v, known, generation := b.store.recordCache.find(key, headOnly)
+func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, error) {
+	v, known, generation := b.store.recordCache.Find(key, headOnly)
 	if known {
-		return v.record, nil
+		return v.Record, nil
 	}
 	if generation > b.generation+1 {
 		b.closeIterLocked()
@@ -190,7 +178,7 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (storedRecord, 
 	}
 	_, _, deleted, err := decodeVersionedKey(it.Key())
 	if err != nil {
-		return nil, b.store.readFailed(err)
+		return nil, b.store.db.ReadFailed(err)
 	}
 	if deleted {
 		return nil, nil
@@ -202,7 +190,7 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (storedRecord, 
 	if !headOnly {
 		return bytes.Clone(record), nil
 	}
-	return storedRecord(record.head().withLeaseOnly()), nil
+	return record.CloneWithoutValue(), nil
 }
 
 // reserve makes room for many more pending keys at once. Growing step by step leaves more
@@ -211,20 +199,20 @@ func (b *batchReader) reserve(keys int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if keys > max(maxPending, len(b.pending)) {
-		larger := make(map[string]pendingVersions, len(b.pending)+keys)
+		larger := make(map[string]codec.Versions, len(b.pending)+keys)
 		maps.Copy(larger, b.pending)
 		b.pending, b.pendingKeys = larger, pendingKeys{} // the next range sorts them again
 	}
 }
 
-func (b *batchReader) addPending(key []byte, v version) {
+func (b *batchReader) addPending(key []byte, v codec.Version) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p, known := b.pending[string(key)]
 	if !known {
 		b.pendingKeys.add(key)
 	}
-	b.pending[string(key)] = p.with(v)
+	b.pending[string(key)] = p.With(v)
 }
 
 // addLargeDelete adds a version to the keys that are pending, so that those have all
@@ -232,24 +220,31 @@ func (b *batchReader) addPending(key []byte, v version) {
 func (b *batchReader) addLargeDelete(d *largeDelete) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for key := range d.keys.within(everythingAndEmptyKey) {
+	for key := range d.keys.Within(everythingAndEmptyKey.set()) {
 		b.store.batchSteps.Add(1)
 		if p, known := b.pending[string(key)]; known {
-			b.pending[string(key)] = p.with(version{main: d.first.main})
+			b.pending[string(key)] = p.With(codec.Version{Main: d.first.main})
 		}
 	}
 	b.deletes = append(b.deletes, d)
 }
 
-// committed moves the batch's versions to the record cache. A large delete empties that.
+func (b *batchReader) largeDeletes() largeDeletes {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.deletes
+}
+
+// committed moves the batch's versions to the record cache. After a large delete it empties
+// the cache instead.
 func (b *batchReader) committed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.deletes) > 0 {
-		b.store.recordCache.reset()
+		b.store.recordCache.Reset()
 		b.closeIterLocked()
 	} else if len(b.pending) > 0 {
-		b.store.recordCache.addCommitted(b.pending)
+		b.store.recordCache.AddCommitted(b.pending)
 		b.behind = true
 	}
 	b.discardLocked()
@@ -267,7 +262,7 @@ func (b *batchReader) discardLocked() {
 	b.pendingKeys, b.deletes = pendingKeys{}, nil
 	b.mostPending = max(b.mostPending, keys)
 	if keys > maxPending || keys > 0 && b.mostPending > maxPendingSlack*keys {
-		b.pending, b.mostPending = make(map[string]pendingVersions), 0
+		b.pending, b.mostPending = make(map[string]codec.Versions), 0
 		return
 	}
 	clear(b.pending)
@@ -296,10 +291,10 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 		}
 		if more && pending == string(key) {
 			p := b.pending[pending]
-			if v, found := p.at(main); found {
-				k.Exists, k.record = !v.deleted(), v.record
+			if v, found := p.At(main); found {
+				k.Exists, k.record = !v.Deleted(), v.Record
 			}
-			newest = p.newest.main
+			newest = p.Newest.Main
 			pending, more = cursor.next(r)
 		}
 		if !k.Exists && newest < compacted {
@@ -331,27 +326,27 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 
 func (s *Store) iteratorError(it *pebble.Iterator) error {
 	if err := it.Error(); err != nil {
-		return s.readFailed(err)
+		return s.db.ReadFailed(err)
 	}
 	return nil
 }
 
 // recordAt returns a copy of the record under the iterator.
-func (s *Store) recordAt(it *pebble.Iterator) (storedRecord, error) {
+func (s *Store) recordAt(it *pebble.Iterator) (codec.Stored, error) {
 	record, err := s.recordViewAt(it)
 	return bytes.Clone(record), err
 }
 
 // recordViewAt returns the record under the iterator; it is valid until the
 // iterator moves.
-func (s *Store) recordViewAt(it *pebble.Iterator) (storedRecord, error) {
+func (s *Store) recordViewAt(it *pebble.Iterator) (codec.Stored, error) {
 	v, err := it.ValueAndErr()
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	_, record, err := decodeVersionedValue(v)
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	return record, nil
 }
@@ -362,12 +357,12 @@ func (s *Store) recordViewAt(it *pebble.Iterator) (storedRecord, error) {
 // spaceKeys. steps, if not nil, counts the keys.
 func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *atomic.Uint64,
 	fn func(key []byte, newest int64, exists bool) error) error {
-	if r.empty() {
+	if r.set().Empty() {
 		return nil
 	}
 	var seek, end []byte
-	if !r.unbounded() {
-		end = r.upper()
+	if !r.set().Unbounded() {
+		end = r.set().Upper()
 	}
 	for ok := it.SeekGE(appendPrefix(nil, r.Key)); ok; {
 		if steps != nil {
@@ -375,7 +370,7 @@ func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *at
 		}
 		key, newest, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return s.readFailed(err)
+			return s.db.ReadFailed(err)
 		}
 		if end != nil && bytes.Compare(key, end) >= 0 {
 			break
@@ -391,7 +386,7 @@ func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *at
 				next, _, deleted, err = decodeVersionedKey(it.Key())
 			}
 			if err != nil {
-				return s.readFailed(err)
+				return s.db.ReadFailed(err)
 			}
 			atKey = ok && bytes.Equal(next, key)
 		}

@@ -13,7 +13,7 @@ import (
 func TestBatchReader_PutFindsThePreviousVersion(t *testing.T) {
 	const keys = 400
 	s := newStore(t)
-	s.recordCache.limit = recordCacheOverhead // so small that it forgets everything
+	limitRecordCache(s, oneVersion, defaultRecordCacheBytes) // so small that it forgets everything
 	versions := make([]int64, keys)
 	for index := range uint64(3000) {
 		b := s.NewBatch()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path"
 	"strings"
 	"testing"
 	"time"
@@ -89,3 +90,5 @@ func damageBlobFiles(t *testing.T, fs vfs.FS) {
 		}
 	}
 }
+
+func isBlob(name string) bool { return path.Ext(name) == ".blob" }

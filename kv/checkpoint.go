@@ -13,6 +13,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // A checkpoint is a consistent copy of the store from which another member
@@ -47,15 +49,15 @@ type Checkpoint struct {
 
 // Checkpoint returns a view of the store after the newest commit.
 func (s *Store) Checkpoint() (*Checkpoint, error) {
-	it, err := s.newIter(nil)
+	it, err := s.db.NewReadIter(nil)
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	applied, err := s.indexAt(it)
 	if err != nil {
 		return nil, cmp.Or(err, it.Close())
 	}
-	s.space.countCheckpoints(1)
+	s.db.Space.CountCheckpoints(1)
 	return &Checkpoint{it: it, store: s, applied: applied}, nil
 }
 
@@ -64,7 +66,7 @@ func (c *Checkpoint) Index() uint64 { return c.applied }
 
 // Close releases the files.
 func (c *Checkpoint) Close() error {
-	defer c.store.space.countCheckpoints(-1)
+	defer c.store.db.Space.CountCheckpoints(-1)
 	return c.it.Close()
 }
 
@@ -77,13 +79,13 @@ func (c *Checkpoint) WriteTo(to io.Writer) (int64, error) {
 	for ok := c.it.First(); ok && w.err == nil; ok = c.it.Next() {
 		v, err := c.it.ValueAndErr()
 		if err != nil {
-			return w.written, c.store.readFailed(err)
+			return w.written, c.store.db.ReadFailed(err)
 		}
 		w.add(c.it.Key(), v)
 		pairs++
 	}
 	if err := c.it.Error(); err != nil {
-		return w.written, c.store.readFailed(err)
+		return w.written, c.store.db.ReadFailed(err)
 	}
 	w.flush()
 	w.block = binary.BigEndian.AppendUint64(w.block, pairs)
@@ -176,8 +178,8 @@ func readCheckpoint(from io.Reader, fn func(key, value []byte) error) error {
 			return nil
 		}
 		for rest := block; len(rest) > 0; pairs++ {
-			key, after, keyOK := cutField(rest)
-			value, after, valueOK := cutField(after)
+			key, after, keyOK := codec.CutField(rest)
+			value, after, valueOK := codec.CutField(after)
 			if !keyOK || !valueOK {
 				return fmt.Errorf("%w: malformed pair %d", ErrDamagedCheckpoint, pairs)
 			}
@@ -189,7 +191,4 @@ func readCheckpoint(from io.Reader, fn func(key, value []byte) error) error {
 	}
 }
 
-func cutField(b []byte) (part, rest []byte, ok bool) {
-	part, n := protowire.ConsumeBytes(b)
-	return part, b[max(n, 0):], n > 0
-}
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)

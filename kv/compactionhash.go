@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // At the revision of a compaction, etcd's HashKV returns the hash from before the
@@ -27,7 +29,7 @@ import (
 // compactionHash is the checksum of B. It is stored under metaHash.
 type compactionHash struct {
 	compacted, previous int64 // R and P
-	sum                 checksum
+	sum                 codec.Checksum
 }
 
 // unknownRevision is the compact revision before a compaction of an older version
@@ -74,14 +76,14 @@ func (c *compactor) hash(next *compaction) error {
 
 // hashEntries adds a chunk of the changes from a revision up to rev, and returns where the
 // next chunk starts. It reads no records if the history has their checksums.
-func (s *Store) hashEntries(sum *checksum, from, rev int64) (next int64, err error) {
+func (s *Store) hashEntries(sum *codec.Checksum, from, rev int64) (next int64, err error) {
 	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
-		if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.length == 0 }) {
+		if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.Length == 0 }) {
 			return s.hashRecords(sum, changes)
 		}
 		for _, c := range changes {
-			sum.addChange(c, nil)
-			*sum = sum.followedBy(c.sum)
+			addChange(sum, c, nil)
+			*sum = sum.FollowedBy(c.sum)
 		}
 		return nil
 	})
@@ -100,8 +102,8 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 		if newest.rev == rev {
 			select {
 			case <-newest.hashed:
-			case <-s.failed:
-				return Hash{}, false, s.err()
+			case <-s.db.Failed():
+				return Hash{}, false, s.db.Err()
 			}
 		}
 		if h, err = s.compactionHash(); err != nil {
@@ -120,26 +122,26 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 	if rev != s.Compacted() {
 		return Hash{}, false, ErrCompacted
 	}
-	return Hash{Hash: sum.followedBy(h.sum).crc, Revision: s.Revision(), CompactRevision: h.previous, HashRevision: rev}, true, nil
+	return Hash{Hash: sum.FollowedBy(h.sum).CRC, Revision: s.Revision(), CompactRevision: h.previous, HashRevision: rev}, true, nil
 }
 
 // compactionHash returns the stored checksum. Without one, its compacted is
 // unknownRevision.
 func (s *Store) compactionHash() (compactionHash, error) {
-	value, err := s.get(metaKey(metaHash))
+	value, err := s.db.Read(metaKey(metaHash))
 	if err != nil || value == nil {
 		return compactionHash{compacted: unknownRevision}, err
 	}
 	h, err := decodeCompactionHash(value)
 	if err != nil {
-		return h, s.readFailed(err)
+		return h, s.db.ReadFailed(err)
 	}
 	return h, nil
 }
 
 func (h compactionHash) encode() []byte {
 	b := []byte{format}
-	for _, n := range []int64{h.compacted, h.previous, int64(h.sum.crc), h.sum.length} {
+	for _, n := range []int64{h.compacted, h.previous, int64(h.sum.CRC), h.sum.Length} {
 		b = binary.BigEndian.AppendUint64(b, uint64(n))
 	}
 	return b
@@ -147,8 +149,8 @@ func (h compactionHash) encode() []byte {
 
 func decodeCompactionHash(b []byte) (compactionHash, error) {
 	if len(b) != 1+4*8 || b[0] != format {
-		return compactionHash{}, fmt.Errorf("%w: hash of a compaction %x", errCorrupt, b)
+		return compactionHash{}, fmt.Errorf("%w: hash of a compaction %x", codec.ErrCorrupt, b)
 	}
 	n := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[1+8*i:])) }
-	return compactionHash{compacted: n(0), previous: n(1), sum: checksum{crc: uint32(n(2)), length: n(3)}}, nil
+	return compactionHash{compacted: n(0), previous: n(1), sum: codec.Checksum{CRC: uint32(n(2)), Length: n(3)}}, nil
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // compactor deletes the versions that a compaction discarded, in the
@@ -85,11 +87,11 @@ func (c *compactor) run() {
 		case <-c.quit:
 			return
 		case <-c.wake:
-		case <-c.store.space.becameShort:
+		case <-c.store.db.Space.BecameShort():
 			// Pebble looks for garbage only after a flush or a compaction, and a member
 			// below its reserve accepts no writes that would cause one.
 			if _, err := c.store.db.AsyncFlush(); err != nil {
-				_ = c.store.fail(err)
+				_ = c.store.db.Fail(err)
 				return
 			}
 		}
@@ -97,7 +99,7 @@ func (c *compactor) run() {
 			start := time.Now()
 			if err := c.compact(next); err != nil {
 				if !errors.Is(err, errCompactorStopped) {
-					_ = c.store.fail(err) // only a disk error makes a compaction fail
+					_ = c.store.db.Fail(err) // only a disk error makes a compaction fail
 				}
 				return
 			}
@@ -167,7 +169,7 @@ func (c *compactor) compact(next *compaction) error {
 // next level, which may stay up to a ninth above its target.
 func (c *compactor) reclaimSpace() error {
 	db := c.store.db
-	for range l0CompactionFiles + 1 {
+	for range engine.L0CompactionFiles + 1 {
 		flushed, err := db.AsyncFlush()
 		if err != nil {
 			return err
@@ -176,15 +178,15 @@ func (c *compactor) reclaimSpace() error {
 		case <-flushed:
 		case <-c.quit:
 			return errCompactorStopped
-		case <-c.store.failed:
-			return c.store.err()
+		case <-c.store.db.Failed():
+			return c.store.db.Err()
 		}
 		err = errors.Join(db.Delete([]byte{spaceKeys, 0}, pebble.NoSync), db.Delete([]byte{spaceHistory + 1, 0}, pebble.NoSync))
 		if err != nil {
 			return err
 		}
 	}
-	c.store.scheduler.resume() // with the deletions, a compaction that was too large may fit
+	c.store.db.Scheduler.Resume() // with the deletions, a compaction that was too large may fit
 	if err := c.awaitMerges(); err != nil {
 		return err
 	}
@@ -201,11 +203,11 @@ func (c *compactor) awaitMerges() error {
 	c.mu.Lock()
 	last := len(c.queue) == 1
 	c.mu.Unlock()
-	if !last || !c.store.space.short.Load() {
+	if !last || !c.store.db.Space.Short() {
 		return nil
 	}
 	select {
-	case <-c.store.scheduler.settled():
+	case <-c.store.db.Scheduler.Settled():
 	case <-time.After(maxMergeWait):
 	case <-c.quit:
 		return errCompactorStopped
@@ -279,7 +281,7 @@ func deleteVersion(b *pebble.Batch, key []byte, v oldVersion) error {
 func (s *Store) readHistoryStep(from revision, rev int64) (changes []change, next revision, err error) {
 	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(revision{main: rev + 1})})
 	if err != nil {
-		return nil, from, s.readFailed(err)
+		return nil, from, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {
@@ -302,7 +304,7 @@ func (s *Store) previousVersions(changes []change) (found []oldVersion, err erro
 	found = make([]oldVersion, len(changes))
 	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var seek []byte
@@ -311,20 +313,20 @@ func (s *Store) previousVersions(changes []change) (found []oldVersion, err erro
 		seek = appendVersionedKey(seek[:0], c.key, seekVersion(c.main-1))
 		if !it.SeekGE(seek) {
 			if err := it.Error(); err != nil {
-				return nil, s.readFailed(err)
+				return nil, s.db.ReadFailed(err)
 			}
 			continue
 		}
 		key, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return nil, s.readFailed(err)
+			return nil, s.db.ReadFailed(err)
 		}
 		if !bytes.Equal(key, c.key) {
 			continue
 		}
 		sub, err := subRevisionAt(it)
 		if err != nil {
-			return nil, s.readFailed(err)
+			return nil, s.db.ReadFailed(err)
 		}
 		value := it.LazyValue()
 		found[i] = oldVersion{revision{main, sub}, deleted, value.Len()}

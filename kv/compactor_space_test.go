@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // Pebble compacts L0 only if it is fuller than the next level, which may stay a little
@@ -25,8 +27,8 @@ func TestCompactor_FreesSpaceAboveAnOverfullLevel(t *testing.T) {
 		defer s.Close()
 		keys, value, chance := 0, make([]byte, size), rand.NewChaCha8([32]byte{})
 		fillL0 := func(values int) {
-			for range l0CompactionFiles {
-				for range values / l0CompactionFiles {
+			for range engine.L0CompactionFiles {
+				for range values / engine.L0CompactionFiles {
 					keys++
 					_, _ = chance.Read(value) // never fails
 					put(t, s, uint64(keys), fmt.Sprint(keys), string(value))
@@ -35,7 +37,7 @@ func TestCompactor_FreesSpaceAboveAnOverfullLevel(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			<-time.After(2 * idleCompactionCheckInterval)
+			<-time.After(2 * engine.IdleCheckInterval)
 		}
 		fillL0(320)
 		if err := s.db.Compact(t.Context(), []byte{0, 0}, []byte{0xff, 0}, false); err != nil {
@@ -59,7 +61,7 @@ func TestCompactor_FreesSpaceAboveAnOverfullLevel(t *testing.T) {
 			t.Fatal(err)
 		}
 		<-done
-		<-time.After(2 * idleCompactionCheckInterval)
+		<-time.After(2 * engine.IdleCheckInterval)
 		if m := s.db.Metrics(); m.BlobFiles.LiveSize > uint64(keys*size/2) {
 			t.Errorf("%d of %d values still take space:\n%s", m.BlobFiles.LiveSize/size, keys, m)
 		}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -18,6 +19,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 const storedKeys = 2000
@@ -153,8 +155,7 @@ func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
 	s := open(t, fs)
 	err := errors.Join(s.db.Set([]byte{0xff, 0}, nil, pebble.NoSync), s.db.Flush()) // a table that Open does not read
 	levels, listErr := s.db.SSTables()
-	note := corruptionNote{fs: fs, dir: "db"}
-	if err := errors.Join(err, listErr, s.Close(), note.write(""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
+	if err := errors.Join(err, listErr, s.Close(), writeFile(fs, "db/"+CorruptFile, ""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
 		t.Fatal(err)
 	}
 	table := fmt.Sprint(levels[0][len(levels[0])-1].FileNum, ".sst")
@@ -170,7 +171,7 @@ func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
 	})))
 	defer s.Close()
 	<-retried
-	if took := time.Since(began); took < 2*corruptionBackoff {
+	if took := time.Since(began); took < 2*engine.CorruptionBackoff {
 		t.Errorf("%d attempts in %v", attempts, took)
 	}
 }
@@ -178,8 +179,7 @@ func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
 func TestSalvage_DeletesNoHistory(t *testing.T) {
 	fs := storedFiles(t)
 	damageOnly(t, fs, ".sst", 100)
-	note := corruptionNote{fs: fs, dir: "db"}
-	if err := errors.Join(note.write(""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
+	if err := errors.Join(writeFile(fs, "db/"+CorruptFile, ""), fs.Rename("db/"+CorruptFile, "db/"+SalvageFile)); err != nil {
 		t.Fatal(err)
 	}
 	s := open(t, fs)
@@ -204,25 +204,13 @@ func TestSalvage_DeletesNoHistory(t *testing.T) {
 // An older version ignores the note, and may install a checkpoint.
 func TestCorruption_IsForgottenWithItsFile(t *testing.T) {
 	fs := storedFiles(t)
-	note := corruptionNote{fs: fs, dir: "db"}
-	if err := note.write("999999.sst\nchecksum mismatch\n"); err != nil {
+	if err := writeFile(fs, "db/"+CorruptFile, "999999.sst\nchecksum mismatch\n"); err != nil {
 		t.Fatal(err)
 	}
-	if err := open(t, fs).Close(); err != nil || !note.isGone(CorruptFile) {
-		t.Errorf("close: %v, or the note is still there", err)
+	if err := open(t, fs).Close(); err != nil {
+		t.Error(err)
 	}
-}
-
-func FuzzCorruptionNote(f *testing.F) {
-	f.Add("000004.sst\nchecksum mismatch\n")
-	f.Add("")
-	f.Fuzz(func(t *testing.T, text string) {
-		note := corruptionNote{fs: vfs.NewMem(), dir: "/"}
-		if err := note.write(text); err != nil {
-			t.Fatal(err)
-		}
-		if err := note.check(); errors.Is(err, ErrCorruptFile) == (len(note.obsolete) > 0) {
-			t.Errorf("%v, obsolete: %q", err, note.obsolete)
-		}
-	})
+	if _, err := fs.Stat("db/" + CorruptFile); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the note is still there: %v", err)
+	}
 }

@@ -19,18 +19,27 @@
 // which comes with Pebble): the key, a zero byte, and for versions eight bytes
 // and their length. The versions of a key are stored together, newest first.
 //
-//	k<key> 00 <version>      -> format, sub-revision, record (see storedRecord)
+//	k<key> 00 <version>      -> format, sub-revision, record (see codec.Stored)
 //	r<main><sub> 00          -> the history in order (see historyEntry)
 //	t<table><key> 00         -> side tables for state: leases, ledger, meta
 //	m<name> 00               -> format, revision, applied index, compaction
 //
 // A version is the main revision shifted left by one; the lowest bit marks a
 // tombstone, so that counting keys reads no values. Records of 256 bytes and
-// more are stored in separate blob files, which compactions do not rewrite (see
-// blobfiles.go).
+// more are stored in separate blob files, which compactions do not rewrite.
 //
 // One goroutine writes, with one Batch at a time; any number may read.
-// Neighbours: state above writes and watch follows; only Pebble is below.
+// Neighbours: state above writes and watch follows. Below are the internal packages:
+//
+//	engine       Pebble, its background work and its failures
+//	pebblefs     the file system wrappers under Pebble
+//	damage       the checks for corrupt files, and the note that records one
+//	recordcache  the newest version of recent keys
+//	eventcache   the events of recent revisions
+//	countcache   the number of keys in large ranges
+//	blockcache   the size of Pebble's block cache
+//	codec        the encoding of records
+//	keyset       ranges and lists of keys
 //
 // This is an implementation package. The supported Go API is client, cleattest
 // and the protocols.

@@ -4,12 +4,13 @@ package kv
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math"
 
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // format is the first byte of every value on disk.
@@ -26,8 +27,6 @@ const (
 	spaceTables  = 't'
 	spaceMeta    = 'm'
 )
-
-var errCorrupt = errors.New("kv: corrupt record")
 
 // revision identifies a change: main counts transactions, sub the changes
 // within one.
@@ -68,7 +67,7 @@ func appendVersionedKey(dst, key []byte, version uint64) []byte {
 func decodeVersionedKey(k []byte) (key []byte, main int64, deleted bool, err error) {
 	const suffix = 9
 	if len(k) < 2+suffix || k[0] != spaceKeys || k[len(k)-1] != suffix || k[len(k)-suffix-1] != 0 {
-		return nil, 0, false, fmt.Errorf("%w: key %x", errCorrupt, k)
+		return nil, 0, false, fmt.Errorf("%w: key %x", codec.ErrCorrupt, k)
 	}
 	version := binary.BigEndian.Uint64(k[len(k)-suffix:])
 	return k[1 : len(k)-suffix-1], int64(version >> 1), version&1 != 0, nil
@@ -76,27 +75,27 @@ func decodeVersionedKey(k []byte) (key []byte, main int64, deleted bool, err err
 
 // encodeVersionedValue returns the value of a versioned key; a tombstone has no
 // record.
-func encodeVersionedValue(sub uint32, r storedRecord) []byte {
+func encodeVersionedValue(sub uint32, r codec.Stored) []byte {
 	return appendVersionedValue(make([]byte, 0, versionedValueSize(sub, r)), sub, r)
 }
 
-func appendVersionedValue(dst []byte, sub uint32, r storedRecord) []byte {
+func appendVersionedValue(dst []byte, sub uint32, r codec.Stored) []byte {
 	return append(binary.AppendUvarint(append(dst, format), uint64(sub)), r...)
 }
 
-func versionedValueSize(sub uint32, r storedRecord) int {
+func versionedValueSize(sub uint32, r codec.Stored) int {
 	return 1 + protowire.SizeVarint(uint64(sub)) + len(r)
 }
 
-func decodeVersionedValue(v []byte) (sub uint32, r storedRecord, err error) {
+func decodeVersionedValue(v []byte) (sub uint32, r codec.Stored, err error) {
 	if len(v) < 2 || v[0] != format {
-		return 0, nil, fmt.Errorf("%w: value of %d bytes", errCorrupt, len(v))
+		return 0, nil, fmt.Errorf("%w: value of %d bytes", codec.ErrCorrupt, len(v))
 	}
 	n, size := binary.Uvarint(v[1:])
 	if size <= 0 || n > 1<<32-1 {
-		return 0, nil, fmt.Errorf("%w: sub-revision", errCorrupt)
+		return 0, nil, fmt.Errorf("%w: sub-revision", codec.ErrCorrupt)
 	}
-	r, err = parseStoredRecord(v[1+size:])
+	r, err = codec.ParseStored(v[1+size:])
 	return uint32(n), r, err
 }
 
@@ -113,7 +112,7 @@ func appendHistoryKey(k []byte, r revision) []byte {
 
 func decodeHistoryKey(k []byte) (revision, error) {
 	if len(k) != historyKeySize || k[0] != spaceHistory {
-		return revision{}, fmt.Errorf("%w: history key %x", errCorrupt, k)
+		return revision{}, fmt.Errorf("%w: history key %x", codec.ErrCorrupt, k)
 	}
 	return revision{int64(binary.BigEndian.Uint64(k[1:])), binary.BigEndian.Uint32(k[9:])}, nil
 }
@@ -135,30 +134,30 @@ const (
 type historyEntry struct {
 	key     []byte
 	deleted bool
-	sum     checksum // of the expanded record; zero if unknown
-	created bool     // certainly, the key did not exist at the revision before; stored only with sum
+	sum     codec.Checksum // of the expanded record; zero if unknown
+	created bool           // certainly, the key did not exist at the revision before; stored only with sum
 }
 
 func (e historyEntry) size() int {
-	if e.sum.length == 0 {
+	if e.sum.Length == 0 {
 		return 2 + len(e.key)
 	}
-	return 2 + 4 + protowire.SizeVarint(uint64(e.sum.length)) + len(e.key)
+	return 2 + 4 + protowire.SizeVarint(uint64(e.sum.Length)) + len(e.key)
 }
 
 func (e historyEntry) appendTo(dst []byte) []byte {
 	switch {
 	case e.deleted:
 		return append(append(dst, format, kindDelete), e.key...)
-	case e.sum.length == 0:
+	case e.sum.Length == 0:
 		return append(append(dst, format, kindPut), e.key...)
 	case e.created:
 		dst = append(dst, format, kindCreate)
 	default:
 		dst = append(dst, format, kindUpdate)
 	}
-	dst = binary.BigEndian.AppendUint32(dst, e.sum.crc)
-	return append(binary.AppendUvarint(dst, uint64(e.sum.length)), e.key...)
+	dst = binary.BigEndian.AppendUint32(dst, e.sum.CRC)
+	return append(binary.AppendUvarint(dst, uint64(e.sum.Length)), e.key...)
 }
 
 // decodeHistory reverses appendTo. The key shares v's memory.
@@ -167,13 +166,13 @@ func decodeHistory(v []byte) (historyEntry, error) {
 		return historyEntry{key: v[2:], deleted: v[1] == kindDelete}, nil
 	}
 	if len(v) < 2+4 || v[0] != format || v[1] > kindCreate {
-		return historyEntry{}, fmt.Errorf("%w: history value of %d bytes", errCorrupt, len(v))
+		return historyEntry{}, fmt.Errorf("%w: history value of %d bytes", codec.ErrCorrupt, len(v))
 	}
 	length, n := binary.Uvarint(v[2+4:])
 	if n <= 0 || length == 0 || length > math.MaxInt32 {
-		return historyEntry{}, fmt.Errorf("%w: history value without a length", errCorrupt)
+		return historyEntry{}, fmt.Errorf("%w: history value without a length", codec.ErrCorrupt)
 	}
-	sum := checksum{binary.BigEndian.Uint32(v[2:]), int64(length)}
+	sum := codec.Checksum{CRC: binary.BigEndian.Uint32(v[2:]), Length: int64(length)}
 	return historyEntry{key: v[2+4+n:], sum: sum, created: v[1] == kindCreate}, nil
 }
 
@@ -196,7 +195,7 @@ func decodeNumber(v []byte) (uint64, error) {
 		return 0, fmt.Errorf("%w %d of a number, this version reads up to %d", ErrFormat, v[0], format)
 	}
 	if len(v) != 9 || v[0] != format {
-		return 0, fmt.Errorf("%w: number of %d bytes", errCorrupt, len(v))
+		return 0, fmt.Errorf("%w: number of %d bytes", codec.ErrCorrupt, len(v))
 	}
 	return binary.BigEndian.Uint64(v[1:]), nil
 }

@@ -9,13 +9,23 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
+
+// Event is one change of one key. A deletion's record has only the key and the
+// revision of the deletion.
+type Event struct {
+	Delete bool
+	Record Record
+}
 
 // change is one entry of the history. Its record is read separately.
 type change struct {
 	revision
 	historyEntry
-	record storedRecord
+	record codec.Stored
 }
 
 // maxChunkChanges and maxChunkBytes limit how many changes are read together.
@@ -41,7 +51,7 @@ func (s *Store) Events(r Range, from, to int64, maxBytes int) (events []Event, n
 	return events, next, err
 }
 
-func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []storedEvent, next int64, err error) {
+func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []eventcache.Event, next int64, err error) {
 	if from < s.Compacted() {
 		return nil, 0, ErrCompacted
 	}
@@ -51,7 +61,7 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []st
 	}
 	single := len(r.End) == 0
 	if !single {
-		if events, next, ok := s.events.read(r, from, to, maxBytes); ok {
+		if events, next, ok := s.events.Read(r.set(), from, to, maxBytes); ok {
 			return events, max(next, from), nil
 		}
 	}
@@ -69,7 +79,7 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []st
 		return nil, 0, ErrCompacted
 	}
 	for _, c := range changes {
-		events = append(events, newEvent(c.key, c.main, c.deleted, c.record))
+		events = append(events, eventcache.NewEvent(c.key, c.main, c.deleted, c.record))
 	}
 	return events, next, nil
 }
@@ -78,7 +88,7 @@ func (s *Store) storedEvents(r Range, from, to int64, maxBytes int) (events []st
 // following the history before a compaction: it also returns compacted events.
 // ok is false if the event cache does not have revision from.
 func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
-	stored, next, ok := s.events.read(r, from, min(to, s.Revision()), maxBytes)
+	stored, next, ok := s.events.Read(r.set(), from, min(to, s.Revision()), maxBytes)
 	events, err := s.expandEvents(stored, r) // an error stops the store
 	return events, next, ok && next > from && err == nil
 }
@@ -86,7 +96,30 @@ func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Ev
 // RetainEvents asks the event cache to keep the revisions from a revision on,
 // because a reader has yet to read them; zero means none. The cache exceeds its
 // size for them by the newest batch and a constant factor at most.
-func (s *Store) RetainEvents(from int64) { s.events.retained.Store(from) }
+func (s *Store) RetainEvents(from int64) { s.events.Retain(from) }
+
+// expandEvents takes only the keys of r from a large delete.
+func (s *Store) expandEvents(stored []eventcache.Event, r Range) ([]Event, error) {
+	events := slices.Grow([]Event(nil), len(stored))
+	for _, e := range stored {
+		if e.Large != nil {
+			events = slices.AppendSeq(events, largeEvents(e, r))
+			continue
+		}
+		record, err := s.expand(e.Record)
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, Event{Delete: e.Deleted, Record: record})
+	}
+	return events, nil
+}
+
+// resetEvents empties the event cache and what depends on it.
+func (s *Store) resetEvents(next int64) {
+	s.events.Reset(next)
+	s.rangeCounts.Reset()
+}
 
 // changesByRevision reads the changes of r in [from, to] with their records. It
 // stops between two revisions once it has about maxBytes.
@@ -121,11 +154,11 @@ func (s *Store) history(r Range, from, to int64, maxBytes int) (changes []change
 
 // scanHistory is history in parts, because one revision may have millions of changes.
 func (s *Store) scanHistory(r Range, from, to int64, maxBytes int, fn func([]change) error) (next int64, err error) {
-	it, err := s.newIter(&pebble.IterOptions{
+	it, err := s.db.NewReadIter(&pebble.IterOptions{
 		LowerBound: historyKey(revision{main: from}), UpperBound: historyKey(revision{main: to + 1}),
 	})
 	if err != nil {
-		return 0, s.readFailed(err)
+		return 0, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var part []change
@@ -145,9 +178,9 @@ func (s *Store) scanHistory(r Range, from, to int64, maxBytes int, fn func([]cha
 			part = nil
 		}
 		seen = c.main
-		if r.contains(c.key) {
+		if r.set().Contains(c.key) {
 			part, count = append(part, c), count+1
-			size += len(c.key) + max(int(c.sum.length), estimatedRecordBytes)
+			size += len(c.key) + max(int(c.sum.Length), estimatedRecordBytes)
 		}
 	}
 	if err := s.iteratorError(it); err != nil {
@@ -163,15 +196,15 @@ const estimatedRecordBytes = 512
 func (s *Store) changeAt(it *pebble.Iterator) (change, error) {
 	rev, err := decodeHistoryKey(it.Key())
 	if err != nil {
-		return change{}, s.readFailed(err)
+		return change{}, s.db.ReadFailed(err)
 	}
 	v, err := it.ValueAndErr()
 	if err != nil {
-		return change{}, s.readFailed(err)
+		return change{}, s.db.ReadFailed(err)
 	}
 	entry, err := decodeHistory(v)
 	if err != nil {
-		return change{}, s.readFailed(err)
+		return change{}, s.db.ReadFailed(err)
 	}
 	entry.key = bytes.Clone(entry.key)
 	return change{revision: rev, historyEntry: entry}, nil
@@ -187,9 +220,9 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 	if len(order) == 0 {
 		return changes, nil
 	}
-	it, err := s.newIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
+	it, err := s.db.NewReadIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var seek []byte
@@ -203,11 +236,11 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 		if c.record, err = s.readRecord(it, seek, c.revision); err != nil {
 			return nil, err
 		}
-		size += c.record.size()
+		size += c.record.Size()
 		for size > maxBytes && changes[0].main != changes[len(changes)-1].main {
 			n := splitPoint(changes)
 			for j := range changes[n:] {
-				size -= changes[n+j].record.size()
+				size -= changes[n+j].record.Size()
 				changes[n+j].record = nil
 			}
 			changes = changes[:n]
@@ -217,17 +250,17 @@ func (s *Store) readRecordsUpTo(changes []change, maxBytes int) (kept []change, 
 }
 
 // readRecord reads the record of a change, which is stored under the key seek.
-func (s *Store) readRecord(it *pebble.Iterator, seek []byte, rev revision) (storedRecord, error) {
+func (s *Store) readRecord(it *pebble.Iterator, seek []byte, rev revision) (codec.Stored, error) {
 	if it.SeekGE(seek) && bytes.Equal(it.Key(), seek) {
 		return s.recordAt(it)
 	}
 	if err := it.Error(); err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	if rev.main < s.Compacted() {
 		return nil, ErrCompacted
 	}
-	return nil, s.readFailed(fmt.Errorf("%w: revision %d.%d has no record", errCorrupt, rev.main, rev.sub))
+	return nil, s.db.ReadFailed(fmt.Errorf("%w: revision %d.%d has no record", codec.ErrCorrupt, rev.main, rev.sub))
 }
 
 // splitPoint returns the index of the revision boundary that is nearest to the
@@ -262,19 +295,19 @@ func inKeyOrder(changes []change, wanted func(change) bool) (order []int) {
 // ten thousand times.
 func (s *Store) changesOfKey(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
 	key := r.Key
-	it, err := s.newIter(&pebble.IterOptions{ // newest first
+	it, err := s.db.NewReadIter(&pebble.IterOptions{ // newest first
 		LowerBound: appendVersionedKey(nil, key, seekVersion(to)),
 		UpperBound: appendVersionedKey(nil, key, seekVersion(max(from, 1)-1)),
 	})
 	if err != nil {
-		return nil, 0, s.readFailed(err)
+		return nil, 0, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	size := 0
 	for ok := it.Last(); ok; ok = it.Prev() {
 		_, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return nil, 0, s.readFailed(err)
+			return nil, 0, s.db.ReadFailed(err)
 		}
 		if size >= maxBytes && size > 0 {
 			return changes, main, nil
@@ -286,7 +319,7 @@ func (s *Store) changesOfKey(r Range, from, to int64, maxBytes int) (changes []c
 			}
 		}
 		changes = append(changes, c)
-		size += len(key) + c.record.size()
+		size += len(key) + c.record.Size()
 	}
 	return changes, to + 1, s.iteratorError(it)
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // Compactions begin before the last steps of Open, and one disk error can fail both.
@@ -22,8 +24,8 @@ func TestOpen_FailsBesideAHaltedCompaction(t *testing.T) {
 func openBesideHaltedCompaction(t *testing.T, lastStepErr error) {
 	disk := vfs.NewMem()
 	s := open(t, disk)
-	s.scheduler.pause()
-	for index := range uint64(2 * l0CompactionFiles) {
+	s.db.Scheduler.Pause()
+	for index := range uint64(2 * engine.L0CompactionFiles) {
 		put(t, s, index+1, "key", "value")
 		if err := s.Flush(); err != nil {
 			t.Fatal(err)

@@ -15,19 +15,19 @@ func (s *Store) DurableIndex() uint64 { return s.durable.Load() }
 
 // Flush makes everything durable that was committed before the call.
 func (s *Store) Flush() error {
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return err
 	}
 	covered := s.applied.Load()
 	flushed, err := s.db.AsyncFlush()
 	if err != nil {
-		return s.fail(fmt.Errorf("flush: %w", err))
+		return s.db.Fail(fmt.Errorf("flush: %w", err))
 	}
 	select {
 	case <-flushed:
-	case <-s.failed: // Pebble retries a failing flush forever
+	case <-s.db.Failed(): // Pebble retries a failing flush forever
 	}
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return err
 	}
 	s.setDurable(covered)
@@ -46,13 +46,13 @@ const (
 // write a small file: large puts were about 15 % slower and took 40 % more memory.
 func (s *Store) FlushSoon() error {
 	covered := s.applied.Load()
-	filledLately := func() bool { return time.Since(time.Unix(0, s.memtableFilled.Load())) < memtableFillTime }
+	filledLately := func() bool { return time.Since(s.db.MemtableFilled()) < memtableFillTime }
 	for start := time.Now(); filledLately() && time.Since(start) < memtableFillTime; {
-		committed := s.committedBytes.Load()
+		committed := s.db.CommittedBytes()
 		select {
 		case <-time.After(flushCheckDelay):
-		case <-s.failed:
-			return s.err()
+		case <-s.db.Failed():
+			return s.db.Err()
 		}
 		index, err := s.flushedIndex()
 		if err != nil {
@@ -62,26 +62,18 @@ func (s *Store) FlushSoon() error {
 			s.setDurable(index)
 			return nil
 		}
-		if s.committedBytes.Load() == committed {
+		if s.db.CommittedBytes() == committed {
 			break
 		}
 	}
 	return s.Flush()
 }
 
-// noteFlush is called when a flush begins.
-func (s *Store) noteFlush(i pebble.FlushInfo, memtableBytes int) {
-	s.flushingBytes.Store(s.committedBytes.Load())
-	if i.InputBytes > uint64(memtableBytes/2) {
-		s.memtableFilled.Store(time.Now().UnixNano())
-	}
-}
-
 // flushedIndex returns the log index up to which everything is flushed.
 func (s *Store) flushedIndex() (uint64, error) {
-	it, err := s.newIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true})
+	it, err := s.db.NewReadIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true})
 	if err != nil {
-		return 0, s.readFailed(err)
+		return 0, s.db.ReadFailed(err)
 	}
 	index, err := s.indexAt(it)
 	_ = it.Close() // indexAt has returned its error
@@ -101,11 +93,11 @@ func (s *Store) numberAt(it *pebble.Iterator, name string, missing int64) (int64
 	}
 	value, err := it.ValueAndErr()
 	if err != nil {
-		return 0, s.readFailed(err)
+		return 0, s.db.ReadFailed(err)
 	}
 	n, err := decodeNumber(value)
 	if err != nil {
-		return 0, s.readFailed(err)
+		return 0, s.db.ReadFailed(err)
 	}
 	return int64(n), nil
 }

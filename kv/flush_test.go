@@ -33,7 +33,9 @@ func TestFlushSoon_WaitsForTheFlushesOfWrites(t *testing.T) {
 			}
 		}()
 		time.Sleep(writes / 4 * time.Millisecond)
-		flushed := func() (flushes, filled int64) { return s.db.Metrics().Flush.Count, s.committedBytes.Load() / memtable }
+		flushed := func() (flushes, filled int64) {
+			return s.db.Metrics().Flush.Count, s.db.CommittedBytes() / memtable
+		}
 		flushesBefore, filledBefore := flushed()
 		calls := int64(0)
 		check := func() {

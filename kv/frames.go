@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // frameTag precedes each record of a range response on the wire. It is the tag
@@ -63,15 +65,15 @@ type frames struct {
 }
 
 // add expands or copies a record, and returns the result.
-func (f *frames) add(r storedRecord) (Record, error) {
+func (f *frames) add(r codec.Stored) (Record, error) {
 	if size := f.newBlockSize(r); size > 0 {
 		f.blocks = append(f.blocks, newBlock(size))
 	}
 	last := len(f.blocks) - 1
 	b := append(f.blocks[last], frameTag)
-	b = binary.AppendUvarint(b, uint64(r.size()))
+	b = binary.AppendUvarint(b, uint64(r.Size()))
 	at := len(b)
-	b, err := r.appendTo(b)
+	b, err := r.AppendTo(b)
 	if err != nil {
 		return nil, err
 	}
@@ -82,8 +84,8 @@ func (f *frames) add(r storedRecord) (Record, error) {
 // newBlockSize returns the size of the block that add has to allocate for r, or
 // zero if r fits into the last one. The first block has about the size of its
 // record, because most results have only one.
-func (f *frames) newBlockSize(r storedRecord) int {
-	need := 1 + protowire.SizeBytes(r.size())
+func (f *frames) newBlockSize(r codec.Stored) int {
+	need := 1 + protowire.SizeBytes(r.Size())
 	switch n := len(f.blocks); {
 	case n == 0 && need < minBlock:
 		return need

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // Each size has a pool of its own, and no block is a quarter larger than its record.
@@ -37,13 +39,13 @@ func TestBlockSize_HasItsOwnPool(t *testing.T) {
 // Readers that release the frames of large records do not see each other's.
 func TestRange_LargeRecordsUseReleasedMemory(t *testing.T) {
 	s := newStore(t)
-	s.recordCache.large.limit = 0 // all reads go to Pebble
+	s.recordCache = recordcache.New(recordcache.Limits{Generation: 8 << 20}) // no large records, so all reads go to Pebble
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte('a' + i)}, 60<<10+i) }
 	const keys = 8
 	for i := range keys {
 		put(t, s, uint64(i+1), fmt.Sprint(i), string(value(i)))
 	}
-	s.recordCache.reset() // it has what was written last
+	s.recordCache.Reset() // it has what was written last
 	var readers sync.WaitGroup
 	for i := range keys {
 		readers.Go(func() {

@@ -5,6 +5,9 @@ package kv
 import (
 	"cmp"
 	"errors"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // rangeNewest is Range for the newest version of one key. A cached record is shared unless
@@ -12,15 +15,15 @@ import (
 func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, error) {
 	for {
 		res := Result{Revision: s.Revision()}
-		v, known, generation := s.recordCache.find(key, false)
+		v, known, generation := s.recordCache.Find(key, false)
 		var cache bool
 		var err error
 		switch {
-		case !known || v.main > res.Revision: // a newer version is about to be committed
+		case !known || v.Main > res.Revision: // a newer version is about to be committed
 			v, cache, err = s.readNewestVersion(key, &res, reserve)
-			s.blockCache.noteRead(len(v.record))
-		case v.record.isCompressed():
-			v.record, err = s.copyRecord(v.record, &res, reserve)
+			s.db.Blocks.NoteRead(len(v.Record))
+		case v.Record.IsCompressed():
+			v.Record, err = s.copyRecord(v.Record, &res, reserve)
 			cache = res.Frames != nil // for other readers to share
 		}
 		if errors.Is(err, ErrCompacted) {
@@ -30,10 +33,10 @@ func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, 
 			return Result{Revision: res.Revision}, err
 		}
 		if cache {
-			s.recordCache.addRead(generation, key, v)
+			s.recordCache.AddRead(generation, key, v)
 		}
-		if !v.deleted() {
-			res.Records, res.Count = []Record{Record(v.record)}, 1
+		if !v.Deleted() {
+			res.Records, res.Count = []Record{Record(v.Record)}, 1
 		}
 		return res, nil
 	}
@@ -41,46 +44,46 @@ func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, 
 
 // readNewestVersion reads a key from Pebble at the result's revision, with copyRecord.
 // last reports that there is no newer version. A missing key has no record.
-func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes int) error) (v version, last bool, err error) {
+func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes int) error) (v codec.Version, last bool, err error) {
 	it, err := s.readIter(Range{Key: key})
 	if err != nil {
-		return version{}, false, err
+		return codec.Version{}, false, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	rev := res.Revision
 	// A compaction may have happened before the iterator was created.
 	if rev < s.Compacted() {
-		return version{}, false, ErrCompacted
+		return codec.Version{}, false, ErrCompacted
 	}
 	last = true
 	for found := it.SeekPrefixGE(appendPrefix(nil, key)); found; {
 		_, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return version{}, false, s.readFailed(err)
+			return codec.Version{}, false, s.db.ReadFailed(err)
 		}
 		if main > rev {
 			last = false
 			found = it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(rev)))
 			continue
 		}
-		v.main = main
+		v.Main = main
 		if deleted {
 			return v, last, nil
 		}
-		if v.record, err = s.recordViewAt(it); err == nil {
-			v.record, err = s.copyRecord(v.record, res, reserve)
+		if v.Record, err = s.recordViewAt(it); err == nil {
+			v.Record, err = s.copyRecord(v.Record, res, reserve)
 		}
 		return v, last, err
 	}
-	return version{main: rev}, last, s.iteratorError(it)
+	return codec.Version{Main: rev}, last, s.iteratorError(it)
 }
 
-// copyRecord returns an expanded copy. Above maxCachedRead that is in the result's frames.
-func (s *Store) copyRecord(r storedRecord, res *Result, reserve func(bytes int) error) (storedRecord, error) {
-	if size := r.size(); size <= maxCachedRead {
-		copied, err := r.appendTo(make([]byte, 0, size))
+// copyRecord returns an expanded copy. Above recordcache.MaxSmallRead that is in the result's frames.
+func (s *Store) copyRecord(r codec.Stored, res *Result, reserve func(bytes int) error) (codec.Stored, error) {
+	if size := r.Size(); size <= recordcache.MaxSmallRead {
+		copied, err := r.AppendTo(make([]byte, 0, size))
 		if err != nil {
-			return nil, s.readFailed(err)
+			return nil, s.db.ReadFailed(err)
 		}
 		return copied, nil
 	}
@@ -89,5 +92,5 @@ func (s *Store) copyRecord(r storedRecord, res *Result, reserve func(bytes int) 
 		return nil, err
 	}
 	res.Frames = c.frames.blocks
-	return storedRecord(c.records[0]), nil
+	return codec.Stored(c.records[0]), nil
 }

@@ -24,7 +24,7 @@ func TestGet_ReservesALargeCopyAndThenSharesIt(t *testing.T) {
 			}
 		})
 		if !c.cached {
-			s.recordCache.reset()
+			s.recordCache.Reset()
 		}
 		refused := errors.New("no memory")
 		if _, err := s.Range(Range{Key: key}, ReadOptions{Reserve: func(int) error { return refused }}); !errors.Is(err, refused) {

@@ -5,8 +5,9 @@ package kv
 import (
 	"encoding/binary"
 	"errors"
-	"hash/crc32"
 	"time"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // Hash is the result of HashKV.
@@ -20,8 +21,6 @@ type Hash struct {
 // maxHashAttempts aborts a hash of the current revision that takes longer than the time
 // between two compactions. Nothing else would, not even the caller's deadline.
 const maxHashAttempts = 8
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // HashKV computes etcd's checksum of the history up to rev. Zero means the
 // current revision, a negative rev an empty history. The checksum is the same
@@ -89,7 +88,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	case rev > s.Revision():
 		return p, ErrFuture
 	case p.Next == 0 || p.Compacted != compacted:
-		p = HashProgress{Compacted: compacted, Hash: newHistoryChecksum().crc}
+		p = HashProgress{Compacted: compacted, Hash: newHistoryChecksum().CRC}
 	}
 	if p.Next > rev { // rev is negative
 		p.Done = true
@@ -106,7 +105,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	if len(live.Records) == 0 {
 		keep = compacted
 	}
-	sum := checksum{crc: p.Hash}
+	sum := codec.Checksum{CRC: p.Hash}
 	p.Next, err = s.hashChunk(&sum, p.Next, rev, compacted, keep)
 	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) { // it may have deleted versions of the chunk
 		return HashProgress{}, nil
@@ -114,7 +113,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Hash, p.Done = sum.crc, p.Next > rev
+	p.Hash, p.Done = sum.CRC, p.Next > rev
 	return p, nil
 }
 
@@ -122,7 +121,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 // the changes up to compacted it takes only those that are the newest of their
 // key at revision keep, and no tombstones: older versions of etcd delete the one
 // at compacted and newer ones keep it. It returns where the next chunk starts.
-func (s *Store) hashChunk(sum *checksum, from, rev, compacted, keep int64) (next int64, err error) {
+func (s *Store) hashChunk(sum *codec.Checksum, from, rev, compacted, keep int64) (next int64, err error) {
 	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
 		old, recent := splitAtRevision(changes, compacted)
 		kept, err := s.newestAt(old, keep)
@@ -134,7 +133,7 @@ func (s *Store) hashChunk(sum *checksum, from, rev, compacted, keep int64) (next
 }
 
 // hashRecords reads the records of changes, and adds them.
-func (s *Store) hashRecords(sum *checksum, changes []change) error {
+func (s *Store) hashRecords(sum *codec.Checksum, changes []change) error {
 	var buffer []byte
 	for len(changes) > 0 {
 		read, err := s.readRecordsUpTo(changes, maxChunkBytes)
@@ -146,7 +145,7 @@ func (s *Store) hashRecords(sum *checksum, changes []change) error {
 			if err != nil {
 				return err
 			}
-			sum.addChange(c, record)
+			addChange(sum, c, record)
 			read[i].record = nil // frees the memory
 		}
 		changes = changes[len(read):]
@@ -155,12 +154,12 @@ func (s *Store) hashRecords(sum *checksum, changes []change) error {
 }
 
 // addChange adds a change as etcd stores it.
-func (c *checksum) addChange(changed change, value Record) {
+func addChange(c *codec.Checksum, changed change, value Record) {
 	if changed.deleted {
 		value = NewRecord(changed.key, nil, 0, 0, 0, 0)
 	}
-	c.add(etcdRevision(changed))
-	c.add(value)
+	c.Add(etcdRevision(changed))
+	c.Add(value)
 }
 
 var everything = Range{Key: []byte{0}, End: []byte{0}}
@@ -210,4 +209,11 @@ func etcdRevision(c change) []byte {
 		k = append(k, 't')
 	}
 	return k
+}
+
+// newHistoryChecksum returns the checksum with which etcd begins.
+func newHistoryChecksum() codec.Checksum {
+	var c codec.Checksum
+	c.Add([]byte("key")) // the name of etcd's bucket
+	return c
 }

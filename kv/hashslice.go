@@ -8,6 +8,8 @@ import (
 	"errors"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // Slice is a part of the store that members hash to compare their data. A pass
@@ -84,21 +86,21 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 	}
 	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{space, 0}, UpperBound: []byte{space + 1, 0}})
 	if err != nil {
-		return 0, next, s.readFailed(err)
+		return 0, next, s.db.ReadFailed(err)
 	}
 	next, err = walk(it)
 	if err = cmp.Or(err, it.Close()); err != nil {
-		return 0, next, s.readFailed(err)
+		return 0, next, s.db.ReadFailed(err)
 	}
 	// Members that differ in the next entry would otherwise agree, and one of them
 	// would skip that entry.
 	h.add([]byte(next.Key), next.Main, int64(next.Sub), int64(next.Stage))
-	return h.sum.crc, next, nil
+	return h.sum.CRC, next, nil
 }
 
 type sliceHasher struct {
 	Slice
-	sum    checksum
+	sum    codec.Checksum
 	spent  int64  // of Cost
 	header []byte // buffer for add
 	record []byte // buffer for addVersion
@@ -112,8 +114,8 @@ func (h *sliceHasher) add(data []byte, numbers ...int64) {
 	for _, n := range numbers {
 		h.header = binary.AppendVarint(h.header, n)
 	}
-	h.sum.add(h.header)
-	h.sum.add(data)
+	h.sum.Add(h.header)
+	h.sum.Add(data)
 	h.spent += int64(len(data) / bytesPerCost)
 }
 
@@ -190,7 +192,7 @@ func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, de
 	if err != nil {
 		return err
 	}
-	if h.record, err = record.appendTo(h.record[:0]); err != nil {
+	if h.record, err = record.AppendTo(h.record[:0]); err != nil {
 		return err
 	}
 	h.add(h.record, int64(sub))

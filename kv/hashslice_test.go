@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // currentSlice returns the slice at a cursor with the store's revisions.
@@ -74,7 +76,7 @@ func TestHashSlice_FindsEveryDifference(t *testing.T) {
 	version := func(key string, main int64) []byte {
 		return appendVersionedKey(nil, []byte(key), encodeVersion(main, false))
 	}
-	other := encodeVersionedValue(0, storedRecord(NewRecord([]byte("b"), []byte("other"), 3, 3, 1, 0)))
+	other := encodeVersionedValue(0, codec.Stored(NewRecord([]byte("b"), []byte("other"), 3, 3, 1, 0)))
 	for name, corrupt := range map[string]func(*pebble.DB) error{
 		"a value below the compact revision": func(db *pebble.DB) error { return db.Set(version("a", 2), other, pebble.NoSync) },
 		"an old value":                       func(db *pebble.DB) error { return db.Set(version("b", 3), other, pebble.NoSync) },
@@ -92,7 +94,7 @@ func TestHashSlice_FindsEveryDifference(t *testing.T) {
 				compact(t, s, 6, 3)
 				<-s.newestCompaction.Load().done
 			}
-			if err := corrupt(bad.db); err != nil {
+			if err := corrupt(bad.db.DB); err != nil {
 				t.Fatal(err)
 			}
 			for _, cost := range []int64{1, 2, 10, 1000} {

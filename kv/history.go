@@ -6,6 +6,9 @@ import (
 	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // History reads the changes of a range, newest first, in chunks. Between two
@@ -28,7 +31,7 @@ func (s *Store) History(r Range, since int64) *History {
 // returns none at the end. check is called after every few hundred changes that
 // were read, those of other keys included; its error aborts the call.
 func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error) {
-	if h.ended || h.keys.empty() {
+	if h.ended || h.keys.set().Empty() {
 		return nil, nil
 	}
 	chunk := historyChunk{limit: limit, maxBytes: maxBytes, check: check}
@@ -47,15 +50,15 @@ type historyChunk struct {
 	limit, maxBytes int
 	check           func() error
 
-	events      []storedEvent
+	events      []eventcache.Event
 	bytes, seen int
 }
 
 func (c *historyChunk) full() bool { return len(c.events) >= c.limit || c.bytes >= c.maxBytes }
 
-func (c *historyChunk) add(e storedEvent) {
+func (c *historyChunk) add(e eventcache.Event) {
 	c.events = append(c.events, e)
-	c.bytes += e.record.size()
+	c.bytes += e.Record.Size()
 }
 
 func (c *historyChunk) visit() error {
@@ -72,14 +75,14 @@ func (c *historyChunk) visit() error {
 // was created.
 func (h *History) readRange(c *historyChunk) (full bool, err error) {
 	s := h.store
-	it, err := s.newIter(&pebble.IterOptions{LowerBound: historyKey(revision{main: max(h.since, 0)}), UpperBound: historyKey(h.before)})
+	it, err := s.db.NewReadIter(&pebble.IterOptions{LowerBound: historyKey(revision{main: max(h.since, 0)}), UpperBound: historyKey(h.before)})
 	if err != nil {
-		return false, s.readFailed(err)
+		return false, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	records, err := it.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}}})
 	if err != nil {
-		return false, s.readFailed(err)
+		return false, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, records.Close()) }()
 	compacted := s.Compacted()
@@ -99,7 +102,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 			return false, err
 		}
 		h.before = change.revision
-		if !h.keys.contains(change.key) {
+		if !h.keys.set().Contains(change.key) {
 			continue
 		}
 		if !change.deleted {
@@ -108,7 +111,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 				return false, err
 			}
 		}
-		c.add(newEvent(change.key, change.main, change.deleted, change.record))
+		c.add(eventcache.NewEvent(change.key, change.main, change.deleted, change.record))
 	}
 	return false, s.iteratorError(it)
 }
@@ -117,12 +120,12 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 // cost does not depend on other changes.
 func (h *History) readKey(c *historyChunk) (full bool, err error) {
 	s, key := h.store, h.keys.Key
-	it, err := s.newIter(&pebble.IterOptions{
+	it, err := s.db.NewReadIter(&pebble.IterOptions{
 		LowerBound: appendVersionedKey(nil, key, seekVersion(h.before.main-1)),
 		UpperBound: appendVersionedKey(nil, key, seekVersion(max(h.since, 1)-1)),
 	})
 	if err != nil {
-		return false, s.readFailed(err)
+		return false, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	compacted := s.Compacted()
@@ -132,7 +135,7 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 		}
 		_, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return false, s.readFailed(err)
+			return false, s.db.ReadFailed(err)
 		}
 		if main < compacted {
 			return false, nil
@@ -141,13 +144,13 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 			return false, err
 		}
 		h.before = revision{main: main}
-		var record storedRecord
+		var record codec.Stored
 		if !deleted {
 			if record, err = s.recordAt(it); err != nil {
 				return false, err
 			}
 		}
-		c.add(newEvent(key, main, deleted, record))
+		c.add(eventcache.NewEvent(key, main, deleted, record))
 	}
 	return false, s.iteratorError(it)
 }

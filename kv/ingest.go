@@ -5,8 +5,6 @@ package kv
 import (
 	"bytes"
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -15,12 +13,13 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
+	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
 // ingestDir is the directory below the store's own in which a commit builds tables.
 const ingestDir = "ingest"
-
-func (s *Store) ingestPath() string { return s.fs.PathJoin(s.dir, ingestDir) }
 
 // ingest commits a batch with large deletes. All that it writes goes into tables, which
 // Pebble adds in one durable step. So earlier batches are flushed before.
@@ -29,46 +28,19 @@ func (b *Batch) ingest() (err error) {
 	if err := s.Flush(); err != nil {
 		return err
 	}
-	w := &tableWriter{store: s, dir: s.ingestPath(), category: ingestCategory, tableBytes: uint64(s.options.TargetFileSizes[0])}
-	if err := s.fs.MkdirAll(w.dir, 0o700); err != nil {
+	dir := s.db.Path(ingestDir)
+	w := s.db.NewTableWriter(dir, pebblefs.CommitCategory, uint64(s.db.Options.TargetFileSizes[0]))
+	if err := s.db.FS.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	defer func() { _ = s.fs.RemoveAll(w.dir) }() // otherwise Open does
-	if err := cmp.Or(b.writeTables(w), w.close()); err != nil {
+	defer func() { _ = s.db.FS.RemoveAll(dir) }() // otherwise Open does
+	if err := cmp.Or(b.writeTables(w), w.Close()); err != nil {
 		return err
 	}
-	defer s.batchReader.invalidate()
-	return s.addTables(func() error {
-		// A new iterator takes Pebble's files first, and then its sequence number. One that
-		// has the new tables but the old number needs what they replace. One that has the
-		// old files must get its number before the next batch.
-		replaced := s.db.NewSnapshot()
-		err := s.db.Ingest(context.Background(), w.paths)
-		s.awaitNewIterators()
-		return errors.Join(err, replaced.Close())
-	})
+	return w.Ingest()
 }
 
-// awaitNewIterators waits for those that are being created.
-func (s *Store) awaitNewIterators() {
-	s.installing.Lock()
-	defer s.installing.Unlock()
-}
-
-// addTables runs an ingestion, and returns early if the store fails.
-func (s *Store) addTables(ingest func() error) error {
-	ingested := make(chan error, 1)
-	go func() { ingested <- ingest() }()
-	select {
-	case err := <-ingested:
-		return err
-	case <-s.failed: // the ingestion may never end, or go on and panic in a closed Pebble
-		s.halting.Do(func() { close(s.halted) })
-		return s.err()
-	}
-}
-
-func (b *Batch) writeTables(w *tableWriter) error {
+func (b *Batch) writeTables(w *engine.TableWriter) error {
 	points, ranges, err := sortedWrites(b.batch)
 	if err != nil {
 		return err
@@ -80,23 +52,21 @@ func (b *Batch) writeTables(w *tableWriter) error {
 		*next, points = points[0], points[1:]
 		return true
 	}}
-	for _, e := range b.events {
-		if e.large != nil {
-			sources = append(sources, e.large.writes(encodeTombstone), e.large.writes(encodeDeletion))
-		}
+	for _, d := range b.store.batchReader.largeDeletes() {
+		sources = append(sources, d.writes(encodeTombstone), d.writes(encodeDeletion))
 	}
 	for p := range mergeWrites(sources) {
 		b.store.batchSteps.Add(1)
 		if p.key[0] == spaceTables && len(ranges) > 0 {
-			w.tableBytes = math.MaxUint64 // tables must not overlap
+			w.TableBytes = math.MaxUint64 // tables must not overlap
 		}
-		if err := w.add(p); err != nil {
+		if err := w.Add(p.key, p.value, p.deletes); err != nil {
 			return err
 		}
 	}
 	// They delete nothing of their own table, which has all writes to side tables.
 	for _, start := range slices.Sorted(maps.Keys(ranges)) {
-		if err := w.table.DeleteRange([]byte(start), ranges[start]); err != nil {
+		if err := w.DeleteRange([]byte(start), ranges[start]); err != nil {
 			return err
 		}
 	}
@@ -143,12 +113,12 @@ type writeSource func(*pointWrite) bool
 
 // writes returns one write for each deleted key.
 func (d *largeDelete) writes(encode func(p *pointWrite, key []byte, at revision)) writeSource {
-	keys, at := keyListReader{blocks: d.keys.blocks}, d.first
+	keys, at := d.keys.Reader(), d.first
 	return func(p *pointWrite) bool {
-		if !keys.next() {
+		if !keys.Next() {
 			return false
 		}
-		encode(p, keys.key, at)
+		encode(p, keys.Key, at)
 		at.sub++
 		return true
 	}

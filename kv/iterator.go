@@ -72,7 +72,7 @@ func (i *Iterator) decode(found bool) bool {
 	}
 	var err error
 	if i.key, i.revision, i.deleted, err = decodeVersionedKey(i.it.Key()); err != nil {
-		i.err = i.store.readFailed(err)
+		i.err = i.store.db.ReadFailed(err)
 	}
 	return i.err == nil
 }

@@ -5,6 +5,9 @@ package kv
 import (
 	"iter"
 	"slices"
+
+	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
 // largeDelete is a deletion of so many keys that it has one entry, instead of one for each
@@ -12,7 +15,7 @@ import (
 // straight to tables (see ingest.go). Nothing that is read or stored tells it from others.
 type largeDelete struct {
 	first revision // of the first key; the others have the next sub-revisions
-	keys  keyList
+	keys  keyset.List
 }
 
 const (
@@ -37,7 +40,7 @@ func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted
 		if lease != 0 {
 			detach(k.Key, lease)
 		}
-		d.keys.add(k.Key)
+		d.keys.Add(k.Key)
 		size += 2*len(k.Key) + tombstoneOverhead
 		return err
 	})
@@ -47,13 +50,13 @@ func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted
 	if b.deletedBytes += size; t.isLarge(size) {
 		t.writeLarge(d)
 		b.largeBytes += size
-		return d.keys.count
+		return d.keys.Len()
 	}
-	t.reserve(d.keys.count)
-	for key := range d.keys.within(r) {
+	t.reserve(d.keys.Len())
+	for key := range d.keys.Within(r.set()) {
 		t.write(key, nil, nil)
 	}
-	return d.keys.count
+	return d.keys.Len()
 }
 
 // isLarge leaves out a store that is salvaged, because an ingestion reads its tables.
@@ -65,17 +68,18 @@ func (t *Txn) isLarge(size int) bool {
 func (t *Txn) writeLarge(d *largeDelete) {
 	b := t.batch
 	b.store.batchReader.addLargeDelete(d)
-	event := newEvent(d.keys.last, d.first.main, true, nil)
-	event.large = d
+	event := eventcache.NewEvent(d.keys.Last(), d.first.main, true, nil)
+	event.Large = &d.keys
 	b.events, b.uncountable = append(b.events, event), true
-	t.sub += uint32(d.keys.count)
+	t.sub += uint32(d.keys.Len())
 }
 
-// events yields those of r.
-func (d *largeDelete) events(r Range) iter.Seq[Event] {
+// largeEvents yields the deletions within r that the event of a large delete stands for.
+func largeEvents(e eventcache.Event, r Range) iter.Seq[Event] {
 	return func(yield func(Event) bool) {
-		for key := range d.keys.within(r) {
-			if !yield(Event{Delete: true, Record: Record(newEvent(key, d.first.main, true, nil).record)}) {
+		main := e.Record.Head().ModRevision()
+		for key := range e.Large.Within(r.set()) {
+			if !yield(Event{Delete: true, Record: Record(eventcache.NewEvent(key, main, true, nil).Record)}) {
 				return
 			}
 		}
@@ -88,7 +92,7 @@ type largeDeletes []*largeDelete
 // revisionOf returns the first revision at which they delete a key, or zero.
 func (all largeDeletes) revisionOf(key []byte) int64 {
 	for _, d := range all {
-		if d.keys.overlaps(Range{Key: key}) {
+		if d.keys.Overlaps(keyset.Range{Key: key}) {
 			return d.first.main
 		}
 	}
@@ -96,29 +100,29 @@ func (all largeDeletes) revisionOf(key []byte) int64 {
 }
 
 func (all largeDeletes) within(r Range) largeDeletes {
-	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.overlaps(r) })
+	return slices.DeleteFunc(slices.Clone(all), func(d *largeDelete) bool { return !d.keys.Overlaps(r.set()) })
 }
 
 // LargeRevision returns all events of a recent revision one at a time, if they are too many
 // to hold at once, and otherwise nil. Like [Store.RecentEvents] it ignores compactions.
 // A chunk of recent events has such a revision only at its beginning.
 func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
-	cached := s.events.revision(rev)
-	if !cached.large {
+	cached := s.events.LargeRevision(rev)
+	if cached == nil {
 		return nil
 	}
-	records := make([]Record, len(cached.events))
-	for i, e := range cached.events {
+	records := make([]Record, len(cached))
+	for i, e := range cached {
 		var err error
-		if records[i], err = s.expand(e.record); err != nil {
+		if records[i], err = s.expand(e.Record); err != nil {
 			return nil // Events returns it
 		}
 	}
 	return func(yield func(Event) bool) {
-		for i, stored := range cached.events {
-			events := slices.Values([]Event{{Delete: stored.deleted, Record: records[i]}})
-			if stored.large != nil {
-				events = stored.large.events(everything)
+		for i, stored := range cached {
+			events := slices.Values([]Event{{Delete: stored.Deleted, Record: records[i]}})
+			if stored.Large != nil {
+				events = largeEvents(stored, everything)
 			}
 			for e := range events {
 				if !yield(e) {

@@ -18,35 +18,6 @@ import (
 	"github.com/cleatd/cleat/internal/unraced"
 )
 
-func TestKeyList_FindsTheKeysOfARange(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	key := func() []byte { return fmt.Appendf(nil, "%b", random.IntN(1000)) }
-	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 300} {
-		var keys [][]byte
-		for len(keys) < n {
-			if k := key(); !slices.ContainsFunc(keys, Range{Key: k}.contains) {
-				keys = append(keys, k)
-			}
-		}
-		slices.SortFunc(keys, bytes.Compare)
-		var list keyList
-		for _, k := range keys {
-			list.add(k)
-		}
-		for i := range 1000 {
-			r := Range{Key: key(), End: [][]byte{nil, {0}, key()}[i%3]}
-			want := slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool { return !r.contains(k) })
-			var got [][]byte
-			for k := range list.within(r) {
-				got = append(got, bytes.Clone(k))
-			}
-			if !slices.EqualFunc(got, want, bytes.Equal) || list.overlaps(r) != (len(want) > 0) {
-				t.Fatalf("%q of %d keys: %q (overlaps: %t), want %q", r, n, got, list.overlaps(r), want)
-			}
-		}
-	}
-}
-
 // mixedBatch commits random writes of all kinds, and returns what they have read.
 func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
 	random := rand.New(rand.NewPCG(seed, 5))
@@ -78,7 +49,7 @@ func mixedBatch(t *testing.T, s *Store, seed uint64) (read []string) {
 
 func TestLargeDelete_ReadsAndStoresTheSameAsASmallOne(t *testing.T) {
 	small, large := newStore(t), newStore(t)
-	large.largeDeleteBytes, large.options.TargetFileSizes[0] = 1, 1<<10
+	large.largeDeleteBytes, large.db.Options.TargetFileSizes[0] = 1, 1<<10
 	for seed := range uint64(12) {
 		if got, want := mixedBatch(t, large, seed), mixedBatch(t, small, seed); !slices.Equal(got, want) {
 			t.Fatalf("batch %d has read %q, want %q", seed, got, want)
@@ -116,7 +87,7 @@ func TestLargeDelete_IsAtomicAtEveryCrash(t *testing.T) {
 		}
 		return nil
 	})))
-	s.largeDeleteBytes, s.options.TargetFileSizes[0] = 1, 4<<10
+	s.largeDeleteBytes, s.db.Options.TargetFileSizes[0] = 1, 4<<10
 	states := map[int64][]byte{}
 	putNumbered(t, s, keys)
 	states[s.Revision()] = checkpointOf(t, s)
@@ -132,7 +103,7 @@ func TestLargeDelete_IsAtomicAtEveryCrash(t *testing.T) {
 		if seen[s.Revision()] = true; s.Revision() > 1 && !bytes.Equal(checkpointOf(t, s), states[s.Revision()]) {
 			t.Errorf("crash %d: the store at revision %d has other content", i, s.Revision())
 		}
-		if _, err := disk.Stat(s.ingestPath()); err == nil {
+		if _, err := disk.Stat(s.db.Path(ingestDir)); err == nil {
 			t.Errorf("crash %d: unfinished tables are left", i)
 		}
 		if err := s.Close(); err != nil {
@@ -167,7 +138,7 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 		if !e.Delete || !bytes.Equal(e.Record, NewRecord(leaseKey(n), nil, 0, s.Revision(), 0, 0)) {
 			t.Fatalf("event %d is %v", n, e)
 		}
-		want.addChange(change{revision: revision{s.Revision(), uint32(n)}, historyEntry: historyEntry{key: leaseKey(n), deleted: true}}, nil)
+		addChange(&want, change{revision: revision{s.Revision(), uint32(n)}, historyEntry: historyEntry{key: leaseKey(n), deleted: true}}, nil)
 		n++
 	}
 	got := newHistoryChecksum()

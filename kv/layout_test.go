@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"hash/crc32"
-	"log/slog"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -14,6 +13,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // This benchmark decided how records are stored. Each layout contains the same
@@ -57,13 +59,12 @@ func BenchmarkLayout(b *testing.B) {
 }
 
 func measureLayout(b *testing.B, l layout) {
-	s := &Store{log: slog.New(slog.DiscardHandler), failed: make(chan struct{}), fatal: func(err error) { b.Error(err) }}
-	s.batchReader = &batchReader{store: s}
-	db, err := pebble.Open(b.TempDir(), s.pebbleOptions(Options{}))
+	s, err := Open(Options{Dir: b.TempDir(), Fatal: func(err error) { b.Error(err) }})
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer db.Close()
+	defer s.Close()
+	db := s.db.DB
 
 	spent := cpu()
 	fillLayout(b, db, l)
@@ -154,14 +155,14 @@ func rangeLayout(it *pebble.Iterator, db *pebble.DB, l layout, first int) (n int
 type byKey struct{ chunk int }
 
 func (byKey) put(b *pebble.Batch, key []byte, main int64, record Record) {
-	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), encodeVersionedValue(0, storedRecord(record)), nil)
+	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), encodeVersionedValue(0, codec.Stored(record)), nil)
 	_ = b.Set(historyKey(revision{main: main}), historyEntry{key: key}.appendTo(nil), nil)
 }
 
 func (byKey) get(it *pebble.Iterator, _ *pebble.DB, key []byte) []byte { return newest(it, key) }
 
 func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
-	s := &Store{db: db, log: slog.New(slog.DiscardHandler), fatal: func(error) {}, failed: make(chan struct{})}
+	s := &Store{db: &engine.DB{DB: db}}
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceHistory, 0}, UpperBound: []byte{spaceHistory + 1, 0}})
 	if err != nil {
 		panic(err)
@@ -194,7 +195,7 @@ type byRevision struct{}
 
 func (byRevision) put(b *pebble.Batch, key []byte, main int64, record Record) {
 	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), []byte{format, 0}, nil)
-	_ = b.Set(historyKey(revision{main: main}), encodeVersionedValue(0, storedRecord(record)), nil)
+	_ = b.Set(historyKey(revision{main: main}), encodeVersionedValue(0, codec.Stored(record)), nil)
 }
 
 func (l byRevision) get(it *pebble.Iterator, db *pebble.DB, key []byte) []byte {
@@ -220,7 +221,7 @@ func (byRevision) walk(db *pebble.DB, fn func([]byte)) { walkHistory(db, fn) }
 type both struct{}
 
 func (both) put(b *pebble.Batch, key []byte, main int64, record Record) {
-	value := encodeVersionedValue(0, storedRecord(record))
+	value := encodeVersionedValue(0, codec.Stored(record))
 	_ = b.Set(appendVersionedKey(nil, key, encodeVersion(main, false)), value, nil)
 	_ = b.Set(historyKey(revision{main: main}), value, nil)
 }

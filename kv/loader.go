@@ -7,6 +7,8 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // ErrNotEmpty: history can only be loaded into an empty store.
@@ -28,7 +30,7 @@ type Loader struct {
 // Load returns a Loader. It fails with ErrNotEmpty if anything was ever
 // written.
 func (s *Store) Load() (*Loader, error) {
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
 	if s.Revision() != 1 || s.AppliedIndex() != 0 || s.Compacted() != -1 {
@@ -51,7 +53,7 @@ func (l *Loader) Add(c Change) error {
 	}
 	l.dropDuplicate(c)
 	l.last = rev
-	record := storedRecord(c.Record)
+	record := codec.Stored(c.Record)
 	if c.Deleted {
 		record = nil
 	}
@@ -88,11 +90,11 @@ func (l *Loader) Finish(revision, compacted int64) error {
 		return l.err
 	}
 	if err := s.db.Flush(); err != nil {
-		return s.fail(fmt.Errorf("load: %w", err))
+		return s.db.Fail(fmt.Errorf("load: %w", err))
 	}
-	s.recordCache.reset()
+	s.recordCache.Reset()
 	if err := s.loadMeta(); err != nil {
-		return s.fail(fmt.Errorf("load: %w", err))
+		return s.db.Fail(fmt.Errorf("load: %w", err))
 	}
 	s.batchReader.reset()
 	s.resetEvents(revision + 1)
@@ -116,7 +118,7 @@ func (l *Loader) commit() {
 		return
 	}
 	if l.err = l.batch.Commit(pebble.NoSync); l.err != nil {
-		l.err = l.store.fail(l.err)
+		l.err = l.store.db.Fail(l.err)
 		return
 	}
 	l.err = l.batch.Close()

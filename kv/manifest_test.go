@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,11 +14,10 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/kv/internal/damage"
 )
 
 // fullDisk makes writes to files whose name contains name fail while full is
@@ -210,55 +208,6 @@ func TestManifest_DamagedIsRefusedAndNothingIsDeleted(t *testing.T) {
 	}
 }
 
-// manifestOf returns records of these sizes without zeros, and the offset of the last.
-func manifestOf(t *testing.T, sizes ...int) (manifest []byte, last int) {
-	t.Helper()
-	var file bytes.Buffer
-	w := record.NewWriter(&file)
-	for _, size := range sizes {
-		last = file.Len()
-		if _, err := w.WriteRecord(bytes.Repeat([]byte{0x5a}, size)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return file.Bytes(), last
-}
-
-func TestManifest_LastRecordIsTornOnlyIfACrashExplainsIt(t *testing.T) {
-	unraced.Skip(t, "a long sequential sweep")
-	for name, sizes := range map[string][]int{
-		"within a sector":          {100, 100},
-		"length in another sector": {sectorBytes - chunkHeader - 5, 700},
-		"in two blocks":            {blockBytes - 700, 1400},
-		"after padding":            {blockBytes - chunkHeader - 3, 700},
-		"after an empty chunk":     {blockBytes - 2*chunkHeader, 700},
-	} {
-		t.Run(name, func(t *testing.T) {
-			whole, last := manifestOf(t, sizes...)
-			for at := last; at < len(whole); at++ {
-				if _, damaged := findDamage(whole[:at]); damaged {
-					t.Fatalf("cut at byte %d: damaged", at)
-				}
-				torn, sector := bytes.Clone(whole), at-at%sectorBytes
-				clear(torn[max(sector, last):min(sector+sectorBytes, len(torn))])
-				for _, size := range []int{at, len(torn)} {
-					if _, damaged := findDamage(torn[:size]); damaged {
-						t.Fatalf("the sector of byte %d is missing, of %d bytes: damaged", at, size)
-					}
-				}
-				if at < blockBytes && last > blockBytes-chunkHeader {
-					continue // padding
-				}
-				flipped := bytes.Clone(whole)
-				flipped[at] ^= 1 << (at % 8)
-				if _, damaged := findDamage(flipped); !damaged {
-					t.Errorf("a bit of byte %d is flipped: not damaged", at)
-				}
-			}
-		})
-	}
-}
-
 func TestManifest_MissingIsRefused(t *testing.T) {
 	fs := usedStore(t)
 	if err := fs.Remove(findFile(t, fs, "marker.manifest")); err != nil {
@@ -295,20 +244,6 @@ func TestOpen_StoreOfANewerPebbleIsNotDamaged(t *testing.T) {
 	}
 }
 
-func TestManifest_GarbageInTheLastSectorIsDamage(t *testing.T) {
-	whole, _ := manifestOf(t, sectorBytes-chunkHeader, 100, 100)
-	random, torn := rand.NewChaCha8([32]byte{}), 0
-	for range 1000 {
-		_, _ = random.Read(whole[sectorBytes:]) // never fails
-		if _, damaged := findDamage(whole); !damaged {
-			torn++
-		}
-	}
-	if torn > 20 { // one header in 128 is possible
-		t.Errorf("garbage counts as a torn record in %d of 1000 cases", torn)
-	}
-}
-
 // The manifest counts against the quota, and no history compaction shrinks it.
 func TestManifest_DoesNotGrowWithTheNumberOfFlushes(t *testing.T) {
 	o := Options{Dir: "db", FS: vfs.NewMem(), TableBytes: 2 << 20}
@@ -342,7 +277,7 @@ func TestManifest_DoesNotGrowWithTheNumberOfFlushes(t *testing.T) {
 }
 
 func TestManifest_IsCorruptWithoutItsSecondRecord(t *testing.T) {
-	for _, zeros := range []int{0, sectorBytes} {
+	for _, zeros := range []int{0, 512} {
 		disk := usedStore(t)
 		if err := open(t, disk).Close(); err != nil {
 			t.Fatal(err)
@@ -355,12 +290,9 @@ func TestManifest_IsCorruptWithoutItsSecondRecord(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f, err := disk.Create(desc.ManifestFilename, vfs.WriteCategoryUnspecified)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = f.Write(append(raw[:chunkHeader+binary.LittleEndian.Uint16(raw[4:])], make([]byte, zeros)...))
-		if err := syncOpened(f, err); err != nil {
+		const chunkHeader = 7 // checksum, length and type
+		first := raw[:chunkHeader+binary.LittleEndian.Uint16(raw[4:])]
+		if err := writeFile(disk, desc.ManifestFilename, string(first)+strings.Repeat("\x00", zeros)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(Options{Dir: "db", FS: disk}); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "second record") {
@@ -373,7 +305,7 @@ func TestManifest_NewMarkerIsDurableBeforeTheOldIsRemoved(t *testing.T) {
 	disk := usedStore(t)
 	var crashed *vfs.MemFS
 	s := open(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, manifestMarker) {
+		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, damage.ManifestMarker) {
 			return nil
 		}
 		crashed = disk.CrashClone(vfs.CrashCloneCfg{})

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // metrics use etcd's names where the meaning is the same.
@@ -87,17 +89,17 @@ func (m *metrics) observeCommit(start time.Time) {
 	}
 }
 
-func (m *metrics) countEvents(events []storedEvent) {
+func (m *metrics) countEvents(events []eventcache.Event) {
 	puts, deleted, bytes := 0, 0, 0
 	for _, e := range events {
 		switch {
-		case e.large != nil:
-			deleted += e.large.keys.count
-		case e.deleted:
+		case e.Large != nil:
+			deleted += e.Large.Len()
+		case e.Deleted:
 			deleted++
 		default:
 			puts++
-			bytes += len(e.record.head().Key()) + e.record.valueLen()
+			bytes += len(e.Record.Head().Key()) + e.Record.ValueLen()
 		}
 	}
 	m.putBytes.Add(float64(bytes))

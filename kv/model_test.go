@@ -16,6 +16,8 @@ import (
 
 	"github.com/cleatd/cleat/internal/compressed"
 	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // pair is a store with its model.
@@ -90,7 +92,7 @@ func (p *pair) write() {
 func (p *pair) put(txn *Txn, key string) {
 	value, lease := fmt.Append(nil, p.rand.IntN(1000)), p.rand.Int64N(2)
 	if p.index > 30 && p.rand.IntN(3) == 0 {
-		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/4*maxCachedRead)
+		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/4*recordcache.MaxSmallRead)
 		txn.PutCompressed([]byte(key), compressed.Compress(value), lease)
 	} else {
 		txn.Put([]byte(key), value, lease)
@@ -153,7 +155,7 @@ func (p *pair) compareRead(current int64, read func(Range, ReadOptions) (Result,
 	if got.Frames != nil {
 		again := frames{}
 		for _, record := range got.Records {
-			_, _ = again.add(storedRecord(record))
+			_, _ = again.add(codec.Stored(record))
 		}
 		if !bytes.Equal(bytes.Join(got.Frames, nil), bytes.Join(again.blocks, nil)) {
 			p.t.Fatalf("range %q %+v: frames %x do not hold %x", r, o, got.Frames, got.Records)
@@ -164,7 +166,7 @@ func (p *pair) compareRead(current int64, read func(Range, ReadOptions) (Result,
 	if lean, err := read(r, o); err == nil && lean.Frames != nil {
 		again := frames{}
 		for _, record := range got.Records {
-			_, _ = again.add(storedRecord(record))
+			_, _ = again.add(codec.Stored(record))
 		}
 		if !bytes.Equal(bytes.Join(lean.Frames, nil), bytes.Join(again.blocks, nil)) || lean.More != got.More || lean.Count != got.Count {
 			p.t.Fatalf("range %q %+v: frames alone differ: %+v", r, o, lean)
@@ -196,7 +198,7 @@ func (p *pair) compareEvents() {
 	var want []Event
 	for _, c := range p.model.changes {
 		switch {
-		case c.main < from || !r.contains(c.key) || c.main < p.model.compacted && p.model.removedBy(c):
+		case c.main < from || !r.set().Contains(c.key) || c.main < p.model.compacted && p.model.removedBy(c):
 		case c.deleted:
 			want = append(want, Event{Delete: true, Record: NewRecord(c.key, nil, 0, c.main, 0, 0)})
 		default:
@@ -264,7 +266,7 @@ func (p *pair) compact() {
 // compareLeftovers checks the versions and history entries that a finished compaction has left.
 func (p *pair) compareLeftovers() {
 	want := len(slices.DeleteFunc(slices.Clone(p.model.changes), p.model.removedBy))
-	it, err := p.store.newIter(nil)
+	it, err := p.store.db.NewReadIter(nil)
 	if err != nil {
 		p.t.Fatal(err)
 	}

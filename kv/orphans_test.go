@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // orphanedDisk is full until the files of a failed flush are deleted.
@@ -36,7 +38,7 @@ func TestRemoveOrphans_StoreOpensOnADiskThatTheyFill(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const keys = 2 * l0CompactionFiles
+	const keys = 2 * engine.L0CompactionFiles
 	for i := range uint64(keys) {
 		put(t, s, i+1, fmt.Sprint(i), strings.Repeat("v", 1000))
 		if err := s.Flush(); err != nil {

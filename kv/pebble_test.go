@@ -35,7 +35,7 @@ func TestBloomFilters_AreUsedIfTheCacheCanHoldThem(t *testing.T) {
 			t.Fatal(err)
 		}
 		looked := func() error {
-			if got := s.filters.useful(); got != fit {
+			if got := s.db.Filters.Useful(); got != fit {
 				return fmt.Errorf("with a cache of %d bytes they fit: %v, want %v", cache, got, fit)
 			}
 			return nil

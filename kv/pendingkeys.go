@@ -2,7 +2,11 @@
 
 package kv
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+)
 
 // pendingKeys are the keys that the open batch has written, in order, so that a
 // range costs only as much as the keys in it. Most batches read no range, so
@@ -21,7 +25,7 @@ func (p *pendingKeys) add(key []byte) {
 }
 
 // from returns the keys from a key on; all are the batch's versions.
-func (p *pendingKeys) from(key []byte, all map[string]pendingVersions) keyCursor {
+func (p *pendingKeys) from(key []byte, all map[string]codec.Versions) keyCursor {
 	if !p.active {
 		p.active = true
 		for key := range all {
@@ -72,5 +76,5 @@ func (c keyCursor) next(r Range) (key string, ok bool) {
 		return "", false
 	}
 	key, c[least] = c[least][0], c[least][1:]
-	return key, r.contains([]byte(key))
+	return key, r.set().Contains([]byte(key))
 }

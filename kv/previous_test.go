@@ -20,12 +20,12 @@ func renewLeases(t testing.TB, s *Store, keys int) {
 func TestPrevious_TravelsWithEventsOnceItIsWanted(t *testing.T) {
 	const keys = 100
 	s := newStore(t)
-	s.recordCache.limit = 4 << 10
+	limitRecordCache(s, 4<<10, defaultRecordCacheBytes)
 	for _, want := range []bool{false, true} {
 		renewLeases(t, s, keys)
 		renewLeases(t, s, keys)
 		key, rev := leaseKey(keys-1), s.Revision()
-		if got := s.events.previous(key, rev) != nil; got != want {
+		if got := s.events.Previous(key, rev) != nil; got != want {
 			t.Errorf("revision %d carries its previous record: %t, want %t", rev, got, want)
 		}
 		if r, err := s.Previous(key, rev); err != nil || r.ModRevision() != rev-keys || len(r.Value()) != 350 {
@@ -41,7 +41,7 @@ func BenchmarkPrevious(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer s.Close()
-	s.recordCache.previousWanted.Store(true)
+	s.recordCache.WantPrevious()
 	for range 3 {
 		renewLeases(b, s, keys)
 	}

@@ -12,6 +12,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
 // Range selects keys like etcd's requests. An empty End selects only Key. An
@@ -21,26 +25,8 @@ type Range struct {
 	Key, End []byte
 }
 
-func (r Range) unbounded() bool { return len(r.End) == 1 && r.End[0] == 0 }
-
-// upper returns the exclusive upper bound of a range that has one.
-func (r Range) upper() []byte {
-	if len(r.End) == 0 {
-		return append(bytes.Clone(r.Key), 0)
-	}
-	return r.End
-}
-
-func (r Range) empty() bool {
-	return len(r.End) > 0 && !r.unbounded() && bytes.Compare(r.Key, r.End) >= 0
-}
-
-func (r Range) contains(key []byte) bool {
-	if len(r.End) == 0 {
-		return bytes.Equal(key, r.Key)
-	}
-	return bytes.Compare(key, r.Key) >= 0 && (r.unbounded() || bytes.Compare(key, r.End) < 0)
-}
+// set returns the range with the methods that compare keys. Range itself exports none.
+func (r Range) set() keyset.Range { return keyset.Range(r) }
 
 // ReadOptions select what Range reads; the zero value reads everything at the
 // current revision.
@@ -148,7 +134,7 @@ type collector struct {
 	// remaining keys.
 	chunkBytes, bytes int
 
-	counter *rangeCounter // nil: every key is counted
+	counter *countcache.Counter // nil: every key is counted
 }
 
 func (s *Store) newCollector(o ReadOptions) *collector {
@@ -167,20 +153,23 @@ func (c *collector) visit() error {
 	return c.options.Reserve(0)
 }
 
-var errChunkFull = errors.New("kv: chunk full")
+var (
+	errChunkFull  = errors.New("kv: chunk full")
+	errCountKnown = errors.New("kv: count known")
+)
 
 func (c *collector) full() bool {
 	return c.options.CountOnly || c.limit > 0 && c.taken >= c.limit || c.chunkBytes > 0 && c.bytes >= c.chunkBytes
 }
 
 // add adds a copy of r.
-func (c *collector) add(r storedRecord) error {
+func (c *collector) add(r codec.Stored) error {
 	c.count++
-	if c.full() || c.bounded && !c.options.inBounds(r.head()) {
+	if c.full() || c.bounded && !c.options.inBounds(r.Head()) {
 		return nil
 	}
 	if c.options.KeysOnly && c.options.SortTarget != pb.RangeRequest_VALUE {
-		r = storedRecord(r.head().withoutValue())
+		r = r.WithoutValue()
 	}
 	if size := c.frames.newBlockSize(r); size > 0 && c.options.Reserve != nil {
 		if err := c.options.Reserve(size); err != nil {
@@ -189,7 +178,7 @@ func (c *collector) add(r storedRecord) error {
 	}
 	record, err := c.frames.add(r)
 	if err != nil {
-		return c.store.readFailed(err)
+		return c.store.db.ReadFailed(err)
 	}
 	c.bytes += len(record)
 	if c.taken++; !c.framesOnly {
@@ -215,7 +204,7 @@ func (c *collector) result(rev int64) Result {
 	}
 	if o.KeysOnly && o.SortTarget == pb.RangeRequest_VALUE {
 		for i, r := range res.Records {
-			res.Records[i] = r.withLeaseOnly()
+			res.Records[i] = Record(codec.Stored(r).CloneWithoutValue())
 		}
 	}
 	return res
@@ -256,7 +245,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		}
 		c := s.newCollector(o)
 		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly) {
-			c.counter = &rangeCounter{cache: s.rangeCounts, end: r.End, main: main}
+			c.counter = s.rangeCounts.Counter(r.End, main)
 		}
 		err = s.read(r, main, c)
 		if errors.Is(err, ErrCompacted) && o.Revision <= 0 {
@@ -265,7 +254,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
-		s.blockCache.noteRead(c.bytes)
+		s.db.Blocks.NoteRead(c.bytes)
 		return c.result(rev), nil
 	}
 }
@@ -294,7 +283,7 @@ func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) 
 			return err
 		}
 		full := c.full()
-		if total, known := c.counter.visit(key, c.count, full); known {
+		if total, known := c.counter.Visit(key, c.count, full); known {
 			c.count = total
 			return errCountKnown
 		}
@@ -315,21 +304,21 @@ func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) 
 		return nil
 	}
 	if err == nil {
-		c.counter.finish(c.count)
+		c.counter.Finish(c.count)
 	}
 	return err
 }
 
-func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.newIter, r) }
+func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.db.NewReadIter, r) }
 
 func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error), r Range) (*pebble.Iterator, error) {
-	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.filters.useful()}
-	if !r.unbounded() && !r.empty() {
-		o.UpperBound = appendPrefix(nil, r.upper())
+	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.db.Filters.Useful()}
+	if !r.set().Unbounded() && !r.set().Empty() {
+		o.UpperBound = appendPrefix(nil, r.set().Upper())
 	}
 	it, err := open(o)
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	return it, nil
 }
@@ -340,7 +329,7 @@ func (s *Store) readOne(it *pebble.Iterator, key []byte, main int64, c *collecto
 	}
 	_, _, deleted, err := decodeVersionedKey(it.Key())
 	if err != nil {
-		return s.readFailed(err)
+		return s.db.ReadFailed(err)
 	}
 	if deleted {
 		return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/internal/unraced"
+	"github.com/cleatd/cleat/kv/internal/countcache"
 )
 
 // A read with a limit returns the count of the whole range, cached or not.
@@ -105,7 +106,7 @@ func TestRangeCount_IncludesReplayedKeysOfAnyVersion(t *testing.T) {
 	defer s.Close()
 	for main := int64(2); main <= 3; main++ {
 		b := s.NewBatch()
-		for sub := range uint32(minCachedCount) {
+		for sub := range uint32(countcache.MinKeys) {
 			key := fmt.Appendf(nil, "k%d/%d", main, sub)
 			b.Replay(Change{Main: main, Sub: sub, Key: key, Record: NewRecord(key, nil, 1, main, 2, 0)})
 		}
@@ -115,7 +116,7 @@ func TestRangeCount_IncludesReplayedKeysOfAnyVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := s.Range(Range{Key: []byte("k"), End: []byte("l")}, ReadOptions{CountOnly: true})
-		if want := (main - 1) * minCachedCount; err != nil || got.Count != want {
+		if want := (main - 1) * countcache.MinKeys; err != nil || got.Count != want {
 			t.Errorf("revision %d: %d keys, %v, want %d", main, got.Count, err, want)
 		}
 	}

@@ -11,14 +11,28 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
+
+const (
+	oneVersion = 96  // the bytes that the cache counts for a version beside its key and record
+	beyondHead = 256 // the size of a value that the ring keeps only after a read
+)
+
+// limitRecordCache replaces the cache of a new store.
+func limitRecordCache(s *Store, generation int, ring int64) {
+	limits := recordcache.LimitsFor(defaultRecordCacheBytes)
+	limits.Generation, limits.Ring = generation, ring
+	s.recordCache = recordcache.New(limits)
+}
 
 // Each revision changes one of a few keys, in turn, and some revisions delete
 // theirs. So the expected result follows from the revision in the response.
 func TestRecordCache_ReadsMatchTheRevision(t *testing.T) {
 	t.Run("with a ring", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, 5) })
 	t.Run("without a ring", func(t *testing.T) { testReadsOfRevisions(t, 0, 5) })
-	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, maxCachedRead) })
+	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, 1<<10, recordcache.MaxSmallRead) })
 }
 
 func testReadsOfRevisions(t *testing.T, ringBytes int64, valueBytes int) {
@@ -44,8 +58,7 @@ func testReadsOfRevisions(t *testing.T, ringBytes int64, valueBytes int) {
 		return nil
 	}
 	s := newStore(t)
-	s.recordCache.limit = recordCacheOverhead + 50 // room for one version, so it forgets everything else
-	s.recordCache.ringBytes = ringBytes
+	limitRecordCache(s, oneVersion+50, ringBytes) // so it forgets everything else
 	var readers errgroup.Group
 	for range 3 {
 		readers.Go(func() error {
@@ -111,32 +124,13 @@ func TestRecordCache_IsEmptyAfterARestore(t *testing.T) {
 	}
 }
 
-func TestRecordCache_IsLimitedInSize(t *testing.T) {
-	r := newRecordCache(64 << 10)
-	r.limit = 64 << 10
-	most := 0
-	for i := range 10_000 {
-		r.addRead(r.generation, fmt.Append(nil, "read", i), version{main: 1, record: make(storedRecord, 100)})
-		r.addCommitted(map[string]pendingVersions{fmt.Sprint("written", i): {newest: version{main: 2, record: make(storedRecord, 100)}}})
-		most = max(most, len(r.current)+len(r.previous))
-	}
-	if bound := 2*r.limit/(100+recordCacheOverhead) + 2; most > bound {
-		t.Errorf("%d versions were kept at once, want %d at most", most, bound)
-	}
-	r.addCommitted(map[string]pendingVersions{"huge": {newest: version{main: 3, record: make(storedRecord, 3*r.limit)}}})
-	if _, known, _ := r.find([]byte("huge"), false); known {
-		t.Error("a record larger than the cache is cached")
-	}
-}
-
 // Large and small values of a few keys replace one another, and some batches are
 // dropped. Each put and each delete finds the newest record with its lease, and
 // Latest finds the value, too.
 func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := newStore(t)
-	s.recordCache.limit = recordCacheOverhead // so small that it forgets everything
-	s.recordCache.ringBytes = 1               // as small as possible
+	limitRecordCache(s, oneVersion, 1) // so small that it forgets everything
 	newest := map[string]Record{}
 	check := func(key []byte, got Record) {
 		t.Helper()
@@ -166,7 +160,7 @@ func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 					t.Fatalf("%s has a record of %d bytes, want %d", key, len(got), len(newest[string(key)]))
 				}
 			default:
-				value := bytes.Repeat([]byte{byte(index)}, random.IntN(2)*2*smallRecord+random.IntN(9))
+				value := bytes.Repeat([]byte{byte(index)}, random.IntN(2)*beyondHead+random.IntN(9))
 				lease := random.Int64N(3)
 				old := txn.Put(key, value, lease)
 				check(key, old)
@@ -197,9 +191,9 @@ func TestRecordCache_FindsTheNewestRecord(t *testing.T) {
 
 // Gets run while the cache takes the keys of a large commit, and rotates several times.
 func TestRecordCache_ShowsALargeCommitAtOnce(t *testing.T) {
-	const keys, last = 5 * keysPerLock, 7
+	const keys, last = 5 << 10, 7 // a commit lets readers in after every 1024 keys
 	s := newStore(t)
-	s.recordCache.limit = 128 << 10
+	limitRecordCache(s, 128<<10, defaultRecordCacheBytes)
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	check := func(i int) {

@@ -2,6 +2,11 @@
 
 package kv
 
+import (
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
+)
+
 // Replay adds a change from another store, with the revisions that it has there.
 // Changes come in order and above the batch's revision; replayed is false for one
 // that does not, and nothing has changed then. It returns the record that the
@@ -21,16 +26,16 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 		_ = b.keepError(err) // Commit returns it
 		return nil, true
 	}
-	record := storedRecord(c.Record)
+	record := codec.Stored(c.Record)
 	if c.Deleted {
 		record = nil
 	}
 	b.storeVersion(revision{c.Main, c.Sub}, historyEntry{key: c.Key, deleted: c.Deleted}, record)
-	b.store.batchReader.addPending(c.Key, version{main: c.Main, record: record})
+	b.store.batchReader.addPending(c.Key, codec.Version{Main: c.Main, Record: record})
 	follows := c.Main == b.revision+1 && c.Sub == 0 || c.Main == b.revision && c.Sub == b.replayed.sub+1
 	b.incomplete = b.incomplete || !follows
 	if len(c.Key) > 0 {
-		b.events = append(b.events, newEvent(c.Key, c.Main, c.Deleted, record))
+		b.events = append(b.events, eventcache.NewEvent(c.Key, c.Main, c.Deleted, record))
 	}
 	b.replayed, b.revision, b.uncountable = revision{c.Main, c.Sub}, c.Main, true
 	return previous, true

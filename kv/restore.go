@@ -3,15 +3,15 @@
 package kv
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // ErrOldCheckpoint: a checkpoint is older than the store.
@@ -41,12 +41,13 @@ type PreparedRestore struct {
 // The error is ErrDamagedCheckpoint, ErrFormat for a checkpoint of a newer
 // version, or ErrOldCheckpoint if the store is newer.
 func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, value []byte) error) (_ *PreparedRestore, err error) {
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
-	w := tableWriter{store: s, dir: s.restorePath(), category: vfs.WriteCategoryUnspecified, tableBytes: restoreTableBytes}
-	p := &PreparedRestore{store: s, tables: &tableBuilder{tableWriter: w, visitTable: visitTable, numbers: map[string]uint64{}}}
-	if err := errors.Join(p.Close(), s.fs.MkdirAll(p.tables.dir, 0o700)); err != nil {
+	dir := s.db.Path(restoreDir)
+	w := s.db.NewTableWriter(dir, vfs.WriteCategoryUnspecified, restoreTableBytes)
+	p := &PreparedRestore{store: s, tables: &tableBuilder{TableWriter: w, visitTable: visitTable, numbers: map[string]uint64{}}}
+	if err := errors.Join(p.Close(), s.db.FS.MkdirAll(dir, 0o700)); err != nil {
 		return nil, fmt.Errorf("kv: prepare: %w", err)
 	}
 	defer func() {
@@ -56,7 +57,7 @@ func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, 
 	}()
 	start := time.Now()
 	err = readCheckpoint(from, p.tables.add)
-	if closed := p.tables.close(); err == nil {
+	if closed := p.tables.Close(); err == nil {
 		err = closed
 	}
 	if err == nil {
@@ -69,13 +70,11 @@ func (s *Store) PrepareRestore(from io.Reader, visitTable func(table byte, key, 
 	return p, nil
 }
 
-func (s *Store) restorePath() string { return s.fs.PathJoin(s.dir, restoreDir) }
-
 // Index returns the applied index of the checkpoint.
 func (p *PreparedRestore) Index() uint64 { return p.tables.numbers[metaApplied] }
 
 // Close deletes the tables if they were not installed.
-func (p *PreparedRestore) Close() error { return p.store.fs.RemoveAll(p.store.restorePath()) }
+func (p *PreparedRestore) Close() error { return p.store.db.FS.RemoveAll(p.store.db.Path(restoreDir)) }
 
 func (p *PreparedRestore) validate() error {
 	switch f, known := p.tables.numbers[metaFormat]; {
@@ -102,7 +101,7 @@ func (p *PreparedRestore) Install() error {
 		return err
 	}
 	s := p.store
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return err
 	}
 	s.metrics.installing.Set(1)
@@ -115,21 +114,12 @@ func (p *PreparedRestore) Install() error {
 		s.compacted.Store(newest.rev)    // first, so that readers below it fail instead of missing versions
 		left = append(left, newest)
 	}
-	everything := pebble.KeyRange{Start: []byte{0, 0}, End: []byte{0xff, 0}}
-	err := s.addTables(func() error {
-		s.installing.Lock()
-		defer s.installing.Unlock()
-		_, err := s.db.IngestAndExcise(context.Background(), p.tables.paths, nil, nil, everything)
-		return err
-	})
-	if err != nil {
-		return s.fail(fmt.Errorf("restore: %w", err))
+	if err := p.tables.Replace(); err != nil {
+		return s.db.Fail(fmt.Errorf("restore: %w", err))
 	}
-	s.throttle.update(s.db)
-	s.blockCache.update(s.db)
-	s.recordCache.reset() // readers of the new revision must not find old versions
+	s.recordCache.Reset() // readers of the new revision must not find old versions
 	if err := s.loadMeta(); err != nil {
-		return s.fail(fmt.Errorf("restore: %w", err))
+		return s.db.Fail(fmt.Errorf("restore: %w", err))
 	}
 	s.resetEvents(s.revision.Load() + 1)
 	newest.previous = s.previousCompacted
@@ -140,7 +130,7 @@ func (p *PreparedRestore) Install() error {
 
 // tableBuilder checks the pairs of a checkpoint, and writes them into tables.
 type tableBuilder struct {
-	tableWriter
+	*engine.TableWriter
 	visitTable func(table byte, key, value []byte) error // may be nil
 	numbers    map[string]uint64                         // of the meta keys
 	last       []byte                                    // key
@@ -168,5 +158,5 @@ func (b *tableBuilder) add(key, value []byte) error {
 			b.numbers[name] = n
 		}
 	}
-	return b.tableWriter.add(pointWrite{key: key, value: value})
+	return b.Add(key, value, false)
 }

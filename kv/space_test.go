@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // shrinkingDisk loses most of its free space with each file of a compaction, while it shrinks.
@@ -53,7 +55,7 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 	}
 	random, value := rand.NewChaCha8([32]byte{}), make([]byte, 150)
 	index := uint64(0)
-	for range l0CompactionFiles - 1 {
+	for range engine.L0CompactionFiles - 1 {
 		for key := range 1000 {
 			_, _ = random.Read(value) // never fails
 			index++
@@ -70,7 +72,7 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 		t.Fatal(err)
 	}
 	s.SetSpace(Space{Margin: 1 << 40})
-	for range l0CompactionFiles {
+	for range engine.L0CompactionFiles {
 		index++
 		put(t, s, index, "0", "")
 		if err := s.Flush(); err != nil {
@@ -84,59 +86,15 @@ func checkCanceledCompaction(t *testing.T, separation int) {
 		return nil
 	})
 	disk.shrinks.Store(false)
-	s.scheduler.resume()
+	s.db.Scheduler.Resume()
 	eventually(t, func() error {
-		if n := s.db.Metrics().Levels[0].Sublevels; n >= l0CompactionFiles {
+		if n := s.db.Metrics().Levels[0].Sublevels; n >= engine.L0CompactionFiles {
 			return fmt.Errorf("L0 has %d sublevels", n)
 		}
 		return nil
 	})
-	if err := s.Close(); err != nil || s.err() != nil {
-		t.Errorf("close: %v; the store has failed with %v", err, s.err())
-	}
-}
-
-func TestSpaceGuard_AConcurrentCompactionKeepsTheFloor(t *testing.T) {
-	disk := &blobLimitDisk{FS: vfs.NewMem()}
-	g := &spaceGuard{fs: disk}
-	g.margin.Store(100)
-	disk.free.Store(1000)
-	g.begin()
-	disk.free.Store(110)
-	g.begin()
-	g.end()
-	disk.free.Store(90)
-	if g.check() == nil {
-		t.Error("the first compaction may take the margin after another one has begun")
-	}
-	g.end()
-	g.begin()
-	if err := g.check(); err != nil {
-		t.Errorf("the next compaction may not use half of the free space: %v", err)
-	}
-}
-
-func TestSpaceGuard_CompactionsShareOneHalfWhileACheckpointKeepsTheirInputs(t *testing.T) {
-	disk := &blobLimitDisk{FS: vfs.NewMem()}
-	g := &spaceGuard{fs: disk}
-	g.margin.Store(100)
-	g.countCheckpoints(1)
-	compact := func(from, to int64) error {
-		disk.free.Store(from)
-		g.begin()
-		defer g.end()
-		disk.free.Store(to)
-		return g.check()
-	}
-	if err := compact(120, 70); err != nil {
-		t.Errorf("the first compaction may not use half of the free space: %v", err)
-	}
-	if compact(70, 40) == nil {
-		t.Error("the second compaction may use half of the rest")
-	}
-	g.countCheckpoints(-1)
-	if err := compact(70, 40); err != nil {
-		t.Errorf("after the checkpoint: %v", err)
+	if err := s.Close(); err != nil || s.db.Err() != nil {
+		t.Errorf("close: %v; the store has failed with %v", err, s.db.Err())
 	}
 }
 
@@ -215,8 +173,8 @@ func TestSpaceGuard_CancelsABlobFileThatDoesNotFit(t *testing.T) {
 			}
 			compact(t, s, keys+1, s.Revision())
 			eventually(t, func() error {
-				if s.err() == nil && !s.LacksSpace() {
-					s.scheduler.UpdateGetAllowedWithoutPermission()
+				if s.db.Err() == nil && !s.LacksSpace() {
+					s.db.Scheduler.UpdateGetAllowedWithoutPermission()
 					return errors.New("nothing was canceled")
 				}
 				return nil
@@ -229,26 +187,10 @@ func TestSpaceGuard_CancelsABlobFileThatDoesNotFit(t *testing.T) {
 			if r, err := s.Range(everything, ReadOptions{}); err != nil || r.Count != keys*9/10 {
 				t.Errorf("%d keys, %v", r.Count, err)
 			}
-			if err := s.Close(); err != nil || s.err() != nil {
-				t.Errorf("close: %v; the store has failed with %v", err, s.err())
+			if err := s.Close(); err != nil || s.db.Err() != nil {
+				t.Errorf("close: %v; the store has failed with %v", err, s.db.Err())
 			}
 		})
-	}
-}
-
-func TestTableBytes_LimitsWhatACompactionRewrites(t *testing.T) {
-	const limit = 2 << 20
-	small, usual := new(Store).pebbleOptions(Options{TableBytes: limit}), new(Store).pebbleOptions(Options{})
-	for level, size := range small.TargetFileSizes {
-		if size > limit {
-			t.Errorf("tables of level %d have %d bytes", level, size)
-		}
-	}
-	if total := int64(small.MemTableSize) + small.LBaseMaxBytes; total > 10*limit {
-		t.Errorf("a memtable and the base level have %d bytes", total)
-	}
-	if large := new(Store).pebbleOptions(Options{TableBytes: 1 << 30}); large.TargetFileSizes != usual.TargetFileSizes || large.MemTableSize != usual.MemTableSize {
-		t.Errorf("a large disk changes the sizes to %v and %d", large.TargetFileSizes, large.MemTableSize)
 	}
 }
 
@@ -278,7 +220,7 @@ func TestCompact_WaitsForPebbleOnAShortDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const rounds = l0CompactionFiles + 1
+		const rounds = engine.L0CompactionFiles + 1
 		for i := range uint64(rounds) {
 			put(t, s, i+1, "k", "v")
 			if err := s.Flush(); err != nil {
@@ -315,7 +257,7 @@ func TestCompact_WaitsForPebbleIfTheNextDeletesNothing(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const rounds = l0CompactionFiles + 1
+		const rounds = engine.L0CompactionFiles + 1
 		for i := range uint64(rounds) {
 			put(t, s, i+1, "k", "v")
 			if err := s.Flush(); err != nil {
@@ -366,7 +308,7 @@ func TestSetSpace_ShortFreesTheGarbageOfAnIdleStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		garbage := func() uint64 {
-			<-time.After(2 * idleCompactionCheckInterval)
+			<-time.After(2 * engine.IdleCheckInterval)
 			blobs := s.db.Metrics().BlobFiles
 			return 100 - 100*blobs.ReferencedValueSize/blobs.ValueSize
 		}
@@ -381,44 +323,4 @@ func TestSetSpace_ShortFreesTheGarbageOfAnIdleStore(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-}
-
-// fullFile is on a disk that has no space for its buffered data.
-type fullFile struct {
-	vfs.File
-	closed bool
-}
-
-func (*fullFile) SyncData() error { return syscall.ENOSPC }
-
-func (f *fullFile) Close() error {
-	f.closed = true
-	return errors.Join(syscall.ENOSPC, f.File.Close())
-}
-
-// A file that stays open keeps its space after it is deleted.
-func TestSpaceGuard_ReleasesACanceledFileOnAFullDisk(t *testing.T) {
-	disk := &blobLimitDisk{FS: vfs.NewMem()}
-	guard := &spaceGuard{fs: disk}
-	created, err := guardedFS{disk, guard}.Create("1.blob", "pebble-compaction")
-	if err != nil {
-		t.Fatal(err)
-	}
-	guarded := created.(*guardedFile)
-	full := &fullFile{File: guarded.File}
-	guarded.File = full
-	file := vfs.NewSyncingFile(guarded, vfs.SyncingFileOptions{}) // as in Pebble
-	if _, err := file.Write([]byte("unsynced")); err != nil {
-		t.Fatal(err)
-	}
-	guard.floor.Store(1)
-	if _, err := file.Write(make([]byte, spaceCheckBytes)); !errors.Is(err, errCompactionTooLarge) {
-		t.Fatalf("the write ends with %v", err)
-	}
-	if err := file.Close(); err != nil {
-		t.Errorf("close: %v; blobFS would stop the store", err)
-	}
-	if _, err := disk.Stat("1.blob"); !full.closed || err == nil {
-		t.Errorf("closed: %t, deleted: %t", full.closed, err != nil)
-	}
 }

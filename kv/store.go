@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,12 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/engine"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 var (
@@ -23,14 +28,14 @@ var (
 	// ErrFuture: the revision does not exist yet.
 	ErrFuture = errors.New("kv: required revision is a future revision")
 	// ErrClosed: the store is closed.
-	ErrClosed = errors.New("kv: closed")
+	ErrClosed = engine.ErrClosed
 	// ErrFailed: the disk has failed; Options.Fatal got the cause.
-	ErrFailed = errors.New("kv: failed")
+	ErrFailed = engine.ErrFailed
 	// ErrDamaged: a file of the store is missing or corrupt. Opening the store
 	// again fails the same way.
-	ErrDamaged = errors.New("kv: corrupt")
+	ErrDamaged = damage.ErrDamaged
 	// ErrFormat: the directory was written by a newer version.
-	ErrFormat = errors.New("kv: unknown format")
+	ErrFormat = damage.ErrFormat
 )
 
 // Options configure a [Store].
@@ -59,7 +64,7 @@ type Options struct {
 	OpenFiles int
 }
 
-const defaultCacheBytes = 96 << 20
+const defaultRecordCacheBytes = 64 << 20
 
 const (
 	metaFormat    = "format"
@@ -76,24 +81,13 @@ const (
 // Store is a multi-version store. Its methods may be called concurrently;
 // batches come from one goroutine.
 type Store struct {
-	db          *pebble.DB
-	fs          vfs.FS
-	dir         string
-	options     *pebble.Options
-	log         *slog.Logger
-	fatal       func(error)
+	db          *engine.DB
 	metrics     *metrics
-	events      *eventCache
-	recordCache *recordCache
-	rangeCounts *rangeCountCache
 	batchReader *batchReader
-	throttle    throttle
-	filters     bloomFilters
-	blockCache  blockCache
-	blobFS      *blobFS
-	space       spaceGuard
-	scheduler   compactionScheduler
-	corruption  corruptionNote
+
+	events      *eventcache.Cache
+	recordCache *recordcache.Cache
+	rangeCounts *countcache.Cache
 
 	largeDeleteBytes int
 
@@ -109,27 +103,11 @@ type Store struct {
 
 	batchSteps atomic.Uint64 // see BatchSteps
 
-	// Bytes of batches: committed, covered by the running flush, and on disk.
-	// Pebble's flush events write the last two, one flush at a time.
-	committedBytes, flushingBytes, flushedBytes atomic.Int64
-
-	lastSize atomic.Pointer[diskSize]
-
-	memtableFilled atomic.Int64 // when a flush of a full memtable began last, in Unix nanoseconds
-
-	closed  atomic.Bool
-	failure atomic.Pointer[error]
-	failed  chan struct{} // closed by fail
-	halted  chan struct{} // closed after a failure: Pebble is blocked or still in use, and cannot be closed
-	halting sync.Once
+	closed atomic.Bool
 
 	mu              sync.Mutex
 	revisionChanged chan struct{} // guarded by mu; closed and replaced at every new revision
 	waiting         bool          // guarded by mu; somebody waits for revisionChanged
-
-	// installing is held while Install replaces the content: an iterator
-	// created meanwhile would see neither the old nor the new content. See also Batch.ingest.
-	installing sync.RWMutex
 
 	compactor         *compactor
 	previousCompacted int64 // the compact revision before, when the content was loaded
@@ -150,46 +128,23 @@ func Open(o Options) (*Store, error) {
 	if o.EventCacheBytes == 0 {
 		o.EventCacheBytes = 16 << 20
 	}
-	s := &Store{dir: o.Dir, log: o.Logger, fatal: o.Fatal, revisionChanged: make(chan struct{}), failed: make(chan struct{}), halted: make(chan struct{}), recordCache: newRecordCache(cmp.Or(o.RecordCacheBytes, 64<<20))}
-	s.batchReader = newBatchReader(s)
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
-	s.corruption.fs, s.corruption.dir = o.FS, o.Dir
-	s.space.fs, s.space.dir = o.FS, o.Dir
-	s.SetSpace(o.Space)
-	s.space.becameShort = make(chan struct{}, 1) // only now: Pebble looks for garbage when it opens
-	s.blobFS = &blobFS{FS: stepFS{guardedFS{o.FS, &s.space}, func() { s.batchSteps.Add(1) }}, dir: o.Dir, halt: s.halt}
-	o.FS = s.blobFS
-	if err := cmp.Or(checkFiles(o.FS, o.Dir), s.corruption.check()); err != nil {
-		return nil, asDamaged(fmt.Errorf("open the store in %s: %w", o.Dir, err))
-	}
-	db, err := s.openPebble(o)
-	if err != nil {
+	s := &Store{revisionChanged: make(chan struct{}), recordCache: recordcache.New(recordcache.LimitsFor(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)))}
+	if err := s.open(o); err != nil {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
-	s.db, s.fs = db, o.FS
-	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.options.MemTableSize/8))
-	err = s.loadMeta()
-	if err == nil {
-		err = errors.Join(s.fs.RemoveAll(s.restorePath()), s.fs.RemoveAll(s.ingestPath()), s.corruption.removeObsolete()) // a crash leaves the directories
-	}
-	select {
-	case <-s.halted: // a compaction holds Pebble's locks for good
-		err = cmp.Or(err, s.haltError())
-	default:
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open the store in %s: %w", o.Dir, err), s.closeFailed())
-	}
-	s.events = newEventCache(o.EventCacheBytes, s.revision.Load()+1)
-	s.rangeCounts = newRangeCountCache(s.events)
+	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.db.Options.MemTableSize/8))
+	s.batchReader = newBatchReader(s)
+	s.events = eventcache.New(o.EventCacheBytes, s.revision.Load()+1)
+	s.rangeCounts = countcache.New(s.events)
 	s.metrics = newMetrics(o.Registerer, s)
 	s.batchReader.running.Go(s.batchReader.run)
 	var left []*compaction
-	if s.corruption.salvaging {
-		s.log.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
-			"path", s.fs.PathJoin(o.Dir, SalvageFile))
+	if s.db.Corruption.Salvaging {
+		o.Logger.Warn("salvaging a corrupt store: reads of corrupt blocks fail; save the data, then replace the data directory",
+			"path", s.db.Path(SalvageFile))
 	} else if rev := s.Compacted(); rev >= 0 { // it may have been interrupted by a restart
 		left = append(left, newCompaction(rev, s.previousCompacted))
 		s.newestCompaction.Store(left[0])
@@ -198,17 +153,25 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-// closeFailed closes Pebble after a failed Open. Pebble would wait forever for a
-// compaction that has halted.
-func (s *Store) closeFailed() error {
-	closed := make(chan error, 1)
-	go func() { closed <- s.db.Close() }()
-	select {
-	case err := <-closed:
+// open opens Pebble, reads the revisions, and removes what a crash has left.
+func (s *Store) open(o Options) error {
+	db, err := engine.Open(engine.Options{
+		Dir: o.Dir, FS: o.FS, Logger: o.Logger, Fatal: o.Fatal,
+		CacheBytes: o.CacheBytes, MemtableBytes: o.MemtableBytes, TableBytes: o.TableBytes,
+		ValueSeparationBytes: o.ValueSeparationBytes, OpenFiles: o.OpenFiles, Margin: o.Space.Margin, Short: o.Space.Short,
+		KeySpace: spaceKeys, Attributes: shortAttribute, Steps: &s.batchSteps,
+	})
+	if err != nil {
 		return err
-	case <-s.halted:
-		return s.haltError()
 	}
+	s.db = db
+	if err = s.loadMeta(); err == nil {
+		err = errors.Join(db.FS.RemoveAll(db.Path(restoreDir)), db.FS.RemoveAll(db.Path(ingestDir)), db.Corruption.RemoveObsolete())
+	}
+	if err = cmp.Or(err, db.Halted()); err != nil { // a Pebble compaction may have halted it already
+		return errors.Join(err, db.UnlessHalted(db.Close))
+	}
+	return nil
 }
 
 // loadMeta reads revisions and indexes. It writes the format of a new store.
@@ -262,36 +225,12 @@ func (s *Store) metaNumberOr(name string, missing int64) (int64, error) {
 }
 
 func (s *Store) metaNumber(name string) (n uint64, found bool, err error) {
-	v, err := s.get(metaKey(name))
+	v, err := s.db.Read(metaKey(name))
 	if err != nil || v == nil {
 		return 0, false, err
 	}
 	n, err = decodeNumber(v)
 	return n, err == nil, err
-}
-
-// get returns a copy of a value, nil if the key is missing.
-func (s *Store) get(key []byte) ([]byte, error) {
-	s.installing.RLock()
-	v, closer, err := s.db.Get(key)
-	s.installing.RUnlock()
-	return s.copyValue(v, closer, err)
-}
-
-// copyValue copies the result of Pebble's Get; it is nil for a missing key. Pebble
-// returns an empty value if it could not read it; only closer has the error.
-func (s *Store) copyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, nil
-	}
-	if err == nil {
-		v = append(make([]byte, 0, len(v)), v...)
-		err = closer.Close()
-	}
-	if err != nil {
-		return nil, s.readFailed(err)
-	}
-	return v, nil
 }
 
 // Revision returns the current revision; it is 1 in an empty store.
@@ -333,8 +272,8 @@ func (s *Store) awaitCompactRevision() error {
 		}
 		select {
 		case <-changed:
-		case <-s.failed:
-			return s.err()
+		case <-s.db.Failed():
+			return s.db.Err()
 		}
 	}
 }
@@ -358,19 +297,12 @@ func (s *Store) wakeWaiters() {
 }
 
 // Get returns a value of a side table, nil if it is missing.
-func (s *Store) Get(table byte, key []byte) ([]byte, error) { return s.get(tableKey(table, key)) }
+func (s *Store) Get(table byte, key []byte) ([]byte, error) { return s.db.Read(tableKey(table, key)) }
 
 // Scan calls fn in order for each key of a side table that has the prefix. The
 // slices are valid only during the call. An error from fn stops the scan.
 func (s *Store) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
-	return s.scan(s.newIter, table, prefix, fn)
-}
-
-// newIter returns an iterator over the committed data.
-func (s *Store) newIter(o *pebble.IterOptions) (*pebble.Iterator, error) {
-	s.installing.RLock()
-	defer s.installing.RUnlock()
-	return s.db.NewIter(o)
+	return s.scan(s.db.NewReadIter, table, prefix, fn)
 }
 
 func (s *Store) scan(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, prefix []byte, fn func(key, value []byte) error) (err error) {
@@ -378,13 +310,13 @@ func (s *Store) scan(open func(*pebble.IterOptions) (*pebble.Iterator, error), t
 	lower = lower[:len(lower)-1] // without the terminator, so that it is a prefix
 	it, err := open(&pebble.IterOptions{LowerBound: append(lower, 0), UpperBound: prefixEnd(lower)})
 	if err != nil {
-		return s.readFailed(err)
+		return s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {
 		v, err := it.ValueAndErr()
 		if err != nil {
-			return s.readFailed(err)
+			return s.db.ReadFailed(err)
 		}
 		k := it.Key()
 		if err := fn(k[2:len(k)-1], v); err != nil {
@@ -414,75 +346,19 @@ func (s *Store) Close() error {
 	if s.closed.Swap(true) {
 		return ErrClosed
 	}
-	closed := make(chan error, 1)
-	go func() { closed <- s.close() }() // any step may wait for a lock of a halted Pebble
-	select {
-	case err := <-closed:
-		return err
-	case <-s.halted:
-		return s.haltError()
-	}
+	return s.db.UnlessHalted(s.close)
 }
 
 func (s *Store) close() error {
 	s.compactor.stop()
 	s.batchReader.stop()
-	s.recordCache.close()
+	s.recordCache.Close()
 	err := s.Flush()
 	if errors.Is(err, ErrFailed) {
 		err = nil // Fatal has reported it
 	}
-	select {
-	case <-s.halted:
-		return s.haltError()
-	default:
-		return errors.Join(err, s.db.Close())
+	if err := s.db.Halted(); err != nil {
+		return err
 	}
-}
-
-// haltError returns the store's failure, which halt records after it has closed halted.
-func (s *Store) haltError() error {
-	<-s.failed
-	return s.err()
-}
-
-// halt is called on errors after which Pebble cannot continue. It blocks the
-// calling goroutine forever, with the locks that it holds.
-func (s *Store) halt(cause error) {
-	s.halting.Do(func() { close(s.halted) })
-	_ = s.fail(cause)
-	select {}
-}
-
-// fail reports the first failure to Fatal and makes all later writes fail. It
-// records a corrupt file first.
-func (s *Store) fail(cause error) error {
-	if errors.Is(cause, ErrCorruptFile) {
-		if err := s.corruption.record(cause); err != nil {
-			s.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
-		}
-	}
-	err := fmt.Errorf("%w: %w", ErrFailed, cause)
-	if s.failure.CompareAndSwap(nil, &err) {
-		close(s.failed)
-		s.fatal(fmt.Errorf("kv: %w", cause))
-	}
-	return *s.failure.Load()
-}
-
-func (s *Store) err() error {
-	if p := s.failure.Load(); p != nil {
-		return *p
-	}
-	return nil
-}
-
-// readFailed handles an error of a read. The member stops if the disk returns
-// wrong data, because it could not respond correctly. The Close of an iterator
-// repeats the raw cause, so callers do not join its error to this one.
-func (s *Store) readFailed(cause error) error {
-	if errors.Is(cause, pebble.ErrClosed) {
-		return ErrClosed
-	}
-	return s.failRead(fmt.Errorf("read: %w", s.nameDamagedBlob(cause)))
+	return errors.Join(err, s.db.Close())
 }

@@ -5,6 +5,7 @@ package kv
 import (
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -30,6 +31,24 @@ func newStore(t testing.TB) *Store {
 	s := open(t, vfs.NewMem())
 	t.Cleanup(func() { _ = s.Close() }) // some tests close it themselves
 	return s
+}
+
+func readFile(fs vfs.FS, name string) ([]byte, error) {
+	f, err := fs.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	data, err := io.ReadAll(f)
+	return data, errors.Join(err, f.Close())
+}
+
+func writeFile(fs vfs.FS, name, data string) error {
+	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = io.WriteString(f, data)
+	return errors.Join(err, f.Sync(), f.Close())
 }
 
 // put commits one put as log entry index.
@@ -275,7 +294,7 @@ func TestFormat_NewerRecordIsRefused(t *testing.T) {
 			fs := vfs.NewMem()
 			s := open(t, fs)
 			put(t, s, 1, "a", "1")
-			value, err := s.get(key)
+			value, err := s.db.Read(key)
 			if err != nil || value == nil {
 				t.Fatalf("%x: %x, %v", key, value, err)
 			}

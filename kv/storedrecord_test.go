@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // compressible returns a value that shrinks to about a quarter.
@@ -105,7 +106,7 @@ func readAfter(t *testing.T, reader string, write func(*Txn)) (string, error) {
 }
 
 func TestCompressedRecord_ReadsLikeAPlainOne(t *testing.T) {
-	for _, size := range []int{compressed.MinLen, 8 * maxCachedRead} {
+	for _, size := range []int{compressed.MinLen, 8 * recordcache.MaxSmallRead} {
 		value := compressible(rand.New(rand.NewPCG(1, 1)), size)
 		for name := range readers {
 			want, wantErr := readAfter(t, name, func(txn *Txn) { txn.Put([]byte("k"), value, -7) })
@@ -132,11 +133,11 @@ func TestCompressedRecord_CanBeSalvagedAroundOrDeletedIfItIsCorrupt(t *testing.T
 	value[len(value)/2]++
 	s := newStore(t) // the test fails if it stops
 	commit(t, s, func(txn *Txn) { txn.PutCompressed([]byte("k"), value, 0) })
-	s.corruption.salvaging = true
+	s.db.Corruption.Salvaging = true
 	if _, err := s.Range(everything, ReadOptions{}); !errors.Is(err, ErrUnreadable) {
 		t.Errorf("while salvaging: %v, want ErrUnreadable", err)
 	}
-	s.corruption.salvaging = false
+	s.db.Corruption.Salvaging = false
 
 	if r, err := s.Range(everything, ReadOptions{KeysOnly: true}); err != nil || r.Count != 1 {
 		t.Errorf("%d keys, %v", r.Count, err)
@@ -146,7 +147,7 @@ func TestCompressedRecord_CanBeSalvagedAroundOrDeletedIfItIsCorrupt(t *testing.T
 	commit(t, s, func(txn *Txn) { done, _ = txn.batch.Compact(s.Revision()) })
 	select {
 	case <-done:
-	case <-s.failed:
+	case <-s.db.Failed():
 	}
 	if _, err := s.HashKV(0); err != nil {
 		t.Error(err)
@@ -183,7 +184,7 @@ func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
 		t.Helper()
 		put(t, s, s.AppliedIndex()+1, "k", "v")
 		got, _, err := s.metaNumber(metaFormat)
-		entry, _ := s.get(historyKey(revision{main: s.Revision()}))
+		entry, _ := s.db.Read(historyKey(revision{main: s.Revision()}))
 		if err != nil || got != wantFormat || entry[1] != wantKind {
 			t.Errorf("format %d, history entry %x, %v; want %d and kind %d", got, entry, err, wantFormat, wantKind)
 		}
@@ -202,20 +203,4 @@ func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
 	s = open(t, fs)
 	defer s.Close()
 	want(upgradedFormat, kindUpdate)
-}
-
-func FuzzStoredRecord(f *testing.F) {
-	value := compressed.Compress(compressible(rand.New(rand.NewPCG(1, 1)), compressed.MinLen))
-	f.Add([]byte(newCompressedRecord(NewRecord([]byte("k"), nil, 2, 3, 4, 5), value)))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		r, err := parseStoredRecord(b)
-		if err != nil {
-			return
-		}
-		expanded, err := r.appendTo(nil)
-		var want checksum
-		if want.add(expanded); err == nil && (r.size() != len(expanded) || r.checksum() != want) {
-			t.Errorf("size %d and checksum %v, want %v", r.size(), r.checksum(), want)
-		}
-	})
 }

@@ -15,7 +15,7 @@ type Item struct{ Key, Value []byte }
 // Around returns the last item of a side table before key, and the first from key
 // on.
 func (s *Store) Around(table byte, key []byte) (before, from Item, err error) {
-	return s.around(s.newIter, table, key)
+	return s.around(s.db.NewReadIter, table, key)
 }
 
 // Around is [Store.Around] including the batch's own writes.
@@ -28,17 +28,17 @@ func (b *Batch) Around(table byte, key []byte) (before, from Item, err error) {
 func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, key []byte) (before, from Item, err error) {
 	it, err := open(&pebble.IterOptions{LowerBound: tableKey(table, nil), UpperBound: tableKey(table+1, nil)})
 	if err != nil {
-		return Item{}, Item{}, s.readFailed(err)
+		return Item{}, Item{}, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	if it.SeekLT(tableKey(table, key)) {
 		if before, err = itemAt(it); err != nil {
-			return Item{}, Item{}, s.readFailed(err)
+			return Item{}, Item{}, s.db.ReadFailed(err)
 		}
 	}
 	if it.Next() { // from before the first item, too
 		if from, err = itemAt(it); err != nil {
-			return Item{}, Item{}, s.readFailed(err)
+			return Item{}, Item{}, s.db.ReadFailed(err)
 		}
 	}
 	return before, from, s.iteratorError(it)
@@ -47,7 +47,7 @@ func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error),
 // First returns the first key of a side table from one key up to, not including,
 // another, or nil. Unlike [Store.Around] it skips no deleted items outside of them.
 func (s *Store) First(table byte, from, to []byte) ([]byte, error) {
-	return s.first(s.newIter, table, from, to)
+	return s.first(s.db.NewReadIter, table, from, to)
 }
 
 // First is [Store.First] including the batch's own writes.
@@ -60,7 +60,7 @@ func (b *Batch) First(table byte, from, to []byte) ([]byte, error) {
 func (s *Store) first(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, from, to []byte) (_ []byte, err error) {
 	it, err := open(&pebble.IterOptions{LowerBound: tableKey(table, from), UpperBound: tableKey(table, to)})
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	if !it.First() {

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // Txn is one transaction of a Batch. All its changes have the same revision,
@@ -47,8 +49,8 @@ func (t *Txn) Compacted() int64 { return t.batch.compacted }
 func (t *Txn) End() int64 {
 	if t.changed != nil {
 		for sub, e := range t.batch.events[len(t.batch.events)-len(t.changed):] {
-			entry := historyEntry{key: e.record.head().Key(), deleted: e.deleted} // version 1 may replace a record here
-			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, entry, e.record)
+			entry := historyEntry{key: e.Record.Head().Key(), deleted: e.Deleted} // version 1 may replace a record here
+			t.batch.storeVersion(revision{t.base + 1, uint32(sub)}, entry, e.Record)
 		}
 	}
 	t.batch.revision = t.Revision()
@@ -69,14 +71,14 @@ func (t *Txn) Latest(key []byte) (Record, bool) {
 // LatestHead is [Txn.Latest] for callers who do not need the value, which takes
 // longer to read. The record may lack it.
 func (t *Txn) LatestHead(key []byte) (Record, bool) {
-	r := t.latest(key, true).head()
+	r := t.latest(key, true).Head()
 	return r, r != nil
 }
 
 // LatestSize returns the length of the result of [Txn.Latest], without expanding it.
-func (t *Txn) LatestSize(key []byte) int { return t.latest(key, false).size() }
+func (t *Txn) LatestSize(key []byte) int { return t.latest(key, false).Size() }
 
-func (t *Txn) latest(key []byte, headOnly bool) storedRecord {
+func (t *Txn) latest(key []byte, headOnly bool) codec.Stored {
 	r, err := t.batch.store.batchReader.latest(key, headOnly)
 	_ = t.batch.keepError(err) // Commit returns it
 	return r
@@ -86,8 +88,8 @@ func (t *Txn) latest(key []byte, headOnly bool) storedRecord {
 // may lack its value. Put does not keep key and value.
 func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
 	replaced := t.latest(key, true)
-	t.write(key, storedRecord(t.nextRecord(replaced.head(), key, value, lease)), replaced)
-	return replaced.head()
+	t.write(key, codec.Stored(t.nextRecord(replaced.Head(), key, value, lease)), replaced)
+	return replaced.Head()
 }
 
 // PutCompressed is [Txn.Put] for a value that stays compressed until it is read. It implies
@@ -96,8 +98,8 @@ func (t *Txn) PutCompressed(key []byte, value compressed.Value, lease int64) (pr
 	t.batch.Upgrade()
 	t.batch.saved += int64(value.Len() - len(value))
 	replaced := t.latest(key, true)
-	t.write(key, newCompressedRecord(t.nextRecord(replaced.head(), key, nil, lease), value), replaced)
-	return replaced.head()
+	t.write(key, codec.NewCompressed(t.nextRecord(replaced.Head(), key, nil, lease), value), replaced)
+	return replaced.Head()
 }
 
 func (t *Txn) nextRecord(previous Record, key, value []byte, lease int64) Record {
@@ -131,11 +133,11 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 				return err
 			}
 			if !values {
-				record = storedRecord(record.head().withoutValue())
+				record = record.WithoutValue()
 			}
 			copied, err := copies.add(record)
 			if err != nil {
-				return t.batch.store.readFailed(err)
+				return t.batch.store.db.ReadFailed(err)
 			}
 			removed = append(removed, copied)
 			return nil
@@ -156,12 +158,12 @@ func (t *Txn) reserve(changes int) {
 
 // write adds a new version of a key; a nil record deletes it. A put passes the record
 // that it replaces, if there is one, with or without its value.
-func (t *Txn) write(key []byte, record, replaced storedRecord) {
+func (t *Txn) write(key []byte, record, replaced codec.Stored) {
 	b := t.batch
 	deleted := record == nil
-	event := newEvent(key, t.base+1, deleted, record)
-	event.previous = t.carried(replaced)
-	b.store.batchReader.addPending(key, version{main: t.base + 1, record: record})
+	event := eventcache.NewEvent(key, t.base+1, deleted, record)
+	event.Previous = t.carried(replaced)
+	b.store.batchReader.addPending(key, codec.Version{Main: t.base + 1, Record: record})
 	if t.changed == nil {
 		entry := historyEntry{key: key, deleted: deleted, created: !deleted && replaced == nil}
 		b.storeVersion(revision{t.base + 1, t.sub}, entry, record)
@@ -181,13 +183,13 @@ const maxHistoryApart = 1 << 20
 
 // storeVersion writes one version of a key. The history's part is kept apart until
 // Commit: Pebble adds keys that follow one another much faster.
-func (b *Batch) storeVersion(at revision, entry historyEntry, record storedRecord) {
+func (b *Batch) storeVersion(at revision, entry historyEntry, record codec.Stored) {
 	b.store.batchSteps.Add(1)
 	if entry.deleted {
 		record = nil
 	}
 	if b.upgraded {
-		entry.sum = record.checksum()
+		entry.sum = record.Checksum()
 	}
 	// encoded directly into the batch's memory
 	op := b.batch.SetDeferred(len(entry.key)+versionedKeyOverhead, versionedValueSize(at.sub, record))

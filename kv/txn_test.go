@@ -5,12 +5,14 @@ package kv
 import (
 	"fmt"
 	"testing"
+
+	"github.com/cleatd/cleat/kv/internal/countcache"
 )
 
 // The one event of a key that is changed twice does not tell whether the key
 // existed before.
 func TestTxn_RepeatedChangesKeepCountsRight(t *testing.T) {
-	const keys = 2 * minCachedCount
+	const keys = 2 * countcache.MinKeys
 	for name, change := range map[string]func(*Txn){
 		"put and delete a new key": func(txn *Txn) {
 			txn.Put([]byte("k-new"), nil, 0)

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // View is a read-only view of the store at one moment, for reading all of it.
@@ -25,12 +26,12 @@ type View struct {
 
 // View returns a view of the store after the newest commit.
 func (s *Store) View() (*View, error) {
-	if err := s.err(); err != nil {
+	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
-	it, err := s.newIter(nil)
+	it, err := s.db.NewReadIter(nil)
 	if err != nil {
-		return nil, s.readFailed(err)
+		return nil, s.db.ReadFailed(err)
 	}
 	v := &View{store: s, it: it}
 	v.revision, err = s.numberAt(it, metaRevision, 1)
@@ -100,7 +101,7 @@ func (v *View) MaxSize() (int64, error) {
 func (v *View) MaxPackedSize() (int64, error) {
 	levels, err := v.store.db.SSTables(pebble.WithProperties())
 	if err != nil {
-		return 0, v.store.readFailed(err)
+		return 0, v.store.db.ReadFailed(err)
 	}
 	size := uint64(0)
 	for _, tables := range levels {
@@ -128,7 +129,7 @@ type Change struct {
 func (v *View) Changes(fn func(Change) error) error {
 	var buffer []byte
 	return v.PackedChanges(func(c Change, r PackedRecord) (err error) {
-		if c.Record, err = v.store.expandIn(&buffer, storedRecord(r)); err != nil {
+		if c.Record, err = v.store.expandIn(&buffer, codec.Stored(r)); err != nil {
 			return err
 		}
 		return fn(c)
@@ -140,17 +141,17 @@ type PackedRecord []byte
 
 // Len returns the length of the Record.
 func (p PackedRecord) Len() (int, error) {
-	r, err := parseStoredRecord(p)
-	return r.size(), err
+	r, err := codec.ParseStored(p)
+	return r.Size(), err
 }
 
 // AppendTo appends the Record.
 func (p PackedRecord) AppendTo(dst []byte) ([]byte, error) {
-	r, err := parseStoredRecord(p)
+	r, err := codec.ParseStored(p)
 	if err != nil {
 		return nil, err
 	}
-	return r.appendTo(dst)
+	return r.AppendTo(dst)
 }
 
 // PackedChanges is [View.Changes] with a packed record instead of the change's own.
@@ -158,7 +159,7 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	s := v.store
 	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
 	if err != nil {
-		return s.readFailed(err)
+		return s.db.ReadFailed(err)
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var last []byte
@@ -166,7 +167,7 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	for ok := it.First(); ok; ok = it.Next() {
 		key, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return s.readFailed(err)
+			return s.db.ReadFailed(err)
 		}
 		if !bytes.Equal(key, last) {
 			last, compacted = append(last[:0], key...), false
@@ -182,13 +183,13 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 		}
 		value, err := it.ValueAndErr()
 		if err != nil {
-			return s.readFailed(err)
+			return s.db.ReadFailed(err)
 		}
 		sub, stored, err := decodeVersionedValue(value)
 		if err != nil {
-			return s.readFailed(err)
+			return s.db.ReadFailed(err)
 		}
-		if _, value := stored.split(); value != nil && !value.Intact() {
+		if _, value := stored.Split(); value != nil && !value.Intact() {
 			if _, err := s.expand(stored); err != nil { // otherwise only that checksum is wrong
 				return err
 			}

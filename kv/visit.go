@@ -6,6 +6,8 @@ import (
 	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
 // Visited is a key that a visit finds. It is valid only during the call that
@@ -17,7 +19,7 @@ type Visited struct {
 	// Older tombstones are left out: the compactor may have removed them.
 	Exists bool
 
-	record storedRecord // nil: the record is under the iterator
+	record codec.Stored // nil: the record is under the iterator
 	store  *Store
 	it     *pebble.Iterator
 }
@@ -35,7 +37,7 @@ func (v Visited) Record() (Record, error) {
 // that of the whole record.
 func (v Visited) Head() (head Record, size int, err error) {
 	record, err := v.stored()
-	return record.head(), record.size(), err
+	return record.Head(), record.Size(), err
 }
 
 // lease returns the lease ID of an existing key.
@@ -44,10 +46,10 @@ func (v Visited) lease() (int64, error) {
 		return 0, nil
 	}
 	record, err := v.stored()
-	return record.head().Lease(), err
+	return record.Head().Lease(), err
 }
 
-func (v Visited) stored() (storedRecord, error) {
+func (v Visited) stored() (codec.Stored, error) {
 	if v.record != nil {
 		return v.record, nil
 	}

@@ -29,7 +29,7 @@ func TestSimulation_CoversTheCore(t *testing.T) {
 	if *coverage == "" {
 		t.Skip("make reach runs it")
 	}
-	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module)+","+module+"raft/internal/...")
+	s := build(t, nil, "-cover", "-coverpkg", module+"test/simulation/internal/simulator,"+module+strings.Join(covered, ","+module)+","+module+"raft/internal/...,"+module+"kv/internal/...")
 	s.counters = t.TempDir()
 	s.check(t)
 	runs, _ := filepath.Glob(filepath.Join(s.counters, "*")) // its only error is a malformed pattern

@@ -53,7 +53,7 @@ var (
 var (
 	inRaft, inLease, inState = layer("raft", 10), layer("lease", 2), layer("state", 3)
 	inAPI, inAgent, inAuth   = layer("api", 8), layer("agent", 6), layer("auth", 2)
-	inKV, inKVReads          = layer("kv", 6), layer("kv.(*Store).newIter", 1)
+	inKV, inKVReads          = layer("kv", 6), layer("kv/internal/engine.(*DB).NewReadIter", 1)
 	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Longest: 3 * time.Second, Packages: []string{module + "raft", module + "lease"}}
 	// The tasks of a leader learn late that it is deposed, which raft.Node.RunAsLeader allows.
 	atStepDown = host.Delays{OneIn: 1, Chance: 1, Warmup: time.Millisecond, Longest: time.Minute, Packages: []string{module + "raft.(*Node).runOnce"}}
@@ -159,7 +159,7 @@ var stalls = []stall{
 	{workload.Grants, "", "api.(*leaseServer).leaseTimeToLive"},
 	{workload.Grants, "", "api."},
 	{workload.Compactions, "kv", "api."},
-	{workload.Compactions, "kv.(*Store).newIter", "api."},
+	{workload.Compactions, "kv/internal/engine.(*DB).NewReadIter", "api."},
 }
 
 // stallRequests is a race under one leader, whose clocks then decide when leases expire.

@@ -39,7 +39,7 @@ var delayReaders = &kind{"delayed readers", 1, func(i *injection) func() {
 		if !m.process.Running() {
 			return nothing
 		}
-		hub, streams, store := module+"watch.", module+"api.(*watchStream)", module+"kv."
+		hub, streams, store := module+"watch.", module+"api.(*watchStream)", module+"kv"
 		d := pick(i.dice,
 			host.Delays{Packages: []string{hub}},
 			host.Delays{Packages: []string{streams}},

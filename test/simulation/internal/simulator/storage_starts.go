@@ -134,7 +134,7 @@ func (i *injection) failStartsInCompactions() {
 		disarm := m.Disk.BeforeChange(1, func(path string) bool { return strings.Contains(path, "MANIFEST") }, func() {
 			time.AfterFunc(100*time.Millisecond, m.process.Delay(host.Delays{
 				OneIn: 1, Chance: pick(i.dice, 0.5, 0.2, 0.05), Longest: 100 * time.Millisecond, Packages: []string{pick(i.dice, pebble, module+"kv", module)},
-				Callers: []string{module + pick(i.dice, "daemon.Open", "kv.Open", "kv.(*Store)")},
+				Callers: []string{module + pick(i.dice, "daemon.Open", "kv.Open", "kv.(*Store)", "kv/internal/engine")},
 			}))
 		})
 		// Pebble writes and syncs a new manifest first. A failed write leaves the compaction for the next start.

@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package engine runs Pebble for package kv. It configures Pebble, follows its background
+// work, and turns its errors into one failure of the store. It knows nothing of revisions
+// or records.
+//
+//	kv → DB → Pebble → pebblefs → disk
+//	     ├ Scheduler     starts Pebble compactions, and pauses them on a full disk
+//	     ├ Throttle      slows writers down while those are behind
+//	     ├ BloomFilters  decides whether look-ups read the filters of the last level
+//	     └ TableWriter   writes tables that bypass the memtable
+//
+// The invariant: after the first error of the disk, Options.Fatal is called once and [DB.Err]
+// returns that error. Where Pebble would panic, its goroutine is blocked forever instead;
+// the database is then halted, and cannot be closed.
+package engine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/blockcache"
+	"github.com/cleatd/cleat/kv/internal/damage"
+	"github.com/cleatd/cleat/kv/internal/pebblefs"
+)
+
+// Options configure a [DB]. kv.Options documents the sizes and their defaults.
+type Options struct {
+	Dir    string
+	FS     vfs.FS
+	Logger *slog.Logger
+	Fatal  func(error) // called once, at the first failure
+
+	CacheBytes, MemtableBytes, TableBytes int64
+	ValueSeparationBytes, OpenFiles       int
+
+	Margin int64 // see pebblefs.SpaceGuard.Set
+	Short  bool
+
+	KeySpace   byte                           // the first byte of the keys that are looked up one by one
+	Attributes pebble.ShortAttributeExtractor // for the values in blob files
+	Steps      *atomic.Uint64                 // raised with each write and sync that a commit may wait for
+}
+
+// DB is an open Pebble database. Its methods may be called concurrently. Pebble's own
+// methods do not report their errors to Fatal; the caller passes those to Fail or ReadFailed.
+type DB struct {
+	*pebble.DB
+	Options    *pebble.Options
+	FS         *pebblefs.FS
+	Space      *pebblefs.SpaceGuard
+	Corruption *damage.Note
+	Scheduler  Scheduler
+	Throttle   Throttle
+	Filters    BloomFilters
+	Blocks     blockcache.Sizer
+
+	dir          string
+	log          *slog.Logger
+	filesChanged chan struct{} // capacity 1
+
+	// Bytes of batches: committed, covered by the running flush, and on disk.
+	// Pebble's flush events write the last two, one flush at a time.
+	committedBytes, flushingBytes, flushedBytes atomic.Int64
+
+	lastSize       atomic.Pointer[diskSize]
+	memtableFilled atomic.Int64 // in Unix nanoseconds
+
+	fatal   func(error)
+	failure atomic.Pointer[error]
+	failed  chan struct{} // closed by Fail
+	halted  chan struct{} // closed after a failure: Pebble is blocked or still in use, and cannot be closed
+	halting sync.Once
+
+	// installing is held while TableWriter.Replace replaces the content: an iterator created
+	// meanwhile would see neither the old nor the new content. See also TableWriter.Ingest.
+	installing sync.RWMutex
+}
+
+// Open checks the files in a directory and opens them, or creates a database.
+func Open(o Options) (_ *DB, err error) {
+	d := &DB{
+		Space: pebblefs.NewSpaceGuard(o.FS, o.Dir, o.Margin, o.Short), Corruption: damage.NewNote(o.FS, o.Dir),
+		dir: o.Dir, log: o.Logger, filesChanged: make(chan struct{}, 1),
+		fatal: o.Fatal, failed: make(chan struct{}), halted: make(chan struct{}),
+	}
+	d.FS = pebblefs.Wrap(d.Space, o.Steps, d.halt)
+	o.FS = d.FS
+	if err := cmp.Or(damage.CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
+		return nil, damage.Mark(err)
+	}
+	if d.DB, err = d.openPebble(o); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+// openPebble opens the database. If Pebble calls Fatalf meanwhile, its
+// goroutine stays blocked.
+func (d *DB) openPebble(o Options) (*pebble.DB, error) {
+	type result struct {
+		db  *pebble.DB
+		err error
+	}
+	opened := make(chan result, 1)
+	go func() {
+		d.Options = d.pebbleOptions(o)
+		d.Options.EnsureDefaults()
+		if err := pebblefs.RemoveOrphans(o.Dir, d.Options); err != nil {
+			d.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
+		}
+		d.Options.Cache = pebble.NewCache(d.Options.CacheSize)
+		defer d.Options.Cache.Unref() // Pebble has a reference of its own
+		d.Blocks.Reserve(d.Options.Cache, o.CacheBytes)
+		release := d.Scheduler.holdWhileOpening()
+		db, err := pebble.Open(o.Dir, d.Options)
+		if err == nil {
+			release()
+		}
+		opened <- result{db, err}
+	}()
+	select {
+	case r := <-opened:
+		return r.db, damage.Mark(withFileNames(o, r.err))
+	case <-d.failed:
+		return nil, d.Err()
+	}
+}
+
+// withFileNames adds the names of the files that Pebble reads first, because
+// its errors do not name them.
+func withFileNames(o Options, err error) error {
+	if err == nil {
+		return nil
+	}
+	desc, peekErr := pebble.Peek(o.Dir, o.FS)
+	if peekErr != nil || !desc.Exists {
+		return err
+	}
+	return fmt.Errorf("with %s and %s: %w", o.FS.PathBase(desc.ManifestFilename), o.FS.PathBase(desc.OptionsFilename), err)
+}
+
+// Path returns the path of a name in the database's directory.
+func (d *DB) Path(name string) string { return d.FS.PathJoin(d.dir, name) }
+
+// NewReadIter returns an iterator over the committed data. Unlike Pebble's NewIter, it may be
+// called while the content is being replaced.
+func (d *DB) NewReadIter(o *pebble.IterOptions) (*pebble.Iterator, error) {
+	d.installing.RLock()
+	defer d.installing.RUnlock()
+	return d.NewIter(o)
+}
+
+// Read returns a copy of a value, nil if the key is missing.
+func (d *DB) Read(key []byte) ([]byte, error) {
+	d.installing.RLock()
+	v, closer, err := d.Get(key)
+	d.installing.RUnlock()
+	return d.CopyValue(v, closer, err)
+}
+
+// CopyValue copies the result of Pebble's Get; it is nil for a missing key. Pebble
+// returns an empty value if it could not read it; only closer has the error.
+func (d *DB) CopyValue(v []byte, closer io.Closer, err error) ([]byte, error) {
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil, nil
+	}
+	if err == nil {
+		v = append(make([]byte, 0, len(v)), v...)
+		err = closer.Close()
+	}
+	if err != nil {
+		return nil, d.ReadFailed(err)
+	}
+	return v, nil
+}
+
+// FilesChanged returns a channel that has a token after Pebble has added or replaced files.
+// Its one receiver calls Retune, and closes the iterators that keep old files on the disk.
+func (d *DB) FilesChanged() <-chan struct{} { return d.filesChanged }
+
+// noteFilesChanged does not block, because Pebble calls it with locks held.
+func (d *DB) noteFilesChanged() {
+	select {
+	case d.filesChanged <- struct{}{}:
+	default:
+	}
+}
+
+// Retune adapts the throttle, the block cache and the use of Bloom filters to the present
+// files. It returns false if it has to be called again soon.
+//
+// Pebble reports a compaction with its lock held, and then changes the files that iterators
+// read. Retune waits for that lock, so later iterators read the new files.
+func (d *DB) Retune() (complete bool) {
+	d.measureFiles()
+	return d.Filters.update(d.DB)
+}
+
+func (d *DB) measureFiles() {
+	d.Throttle.update(d.DB)
+	d.Blocks.SetTableBytes(d.Metrics().Total().TablesSize)
+}

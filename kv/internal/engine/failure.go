@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/damage"
+)
+
+// Package kv exports and documents these.
+var (
+	ErrClosed     = errors.New("kv: closed")
+	ErrFailed     = errors.New("kv: failed")
+	ErrUnreadable = errors.New("kv: cannot salvage this data")
+)
+
+// Fail reports the first failure to Fatal and makes all later writes fail. It
+// records a corrupt file first.
+func (d *DB) Fail(cause error) error {
+	if errors.Is(cause, damage.ErrCorruptFile) {
+		if err := d.Corruption.Record(cause); err != nil {
+			d.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
+		}
+	}
+	err := fmt.Errorf("%w: %w", ErrFailed, cause)
+	if d.failure.CompareAndSwap(nil, &err) {
+		close(d.failed)
+		d.fatal(fmt.Errorf("kv: %w", cause))
+	}
+	return *d.failure.Load()
+}
+
+// Failed returns a channel that is closed at the first failure.
+func (d *DB) Failed() <-chan struct{} { return d.failed }
+
+// Err returns the first failure as an ErrFailed, or nil.
+func (d *DB) Err() error {
+	if p := d.failure.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+// ReadFailed handles an error of a read. The member stops if the disk returns
+// wrong data, because it could not respond correctly. The Close of an iterator
+// repeats the raw cause, so callers do not join its error to this one.
+func (d *DB) ReadFailed(cause error) error {
+	if errors.Is(cause, pebble.ErrClosed) {
+		return ErrClosed
+	}
+	return d.FailRead(fmt.Errorf("read: %w", d.nameDamagedBlob(cause)))
+}
+
+// FailRead is Fail for the error of a read. A store that is being salvaged survives a corrupt
+// file or value, and the result is then ErrUnreadable.
+func (d *DB) FailRead(cause error) error {
+	switch {
+	case errors.Is(cause, ErrUnreadable):
+		return cause
+	case d.Corruption.Salvaging && (errors.Is(cause, damage.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
+		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
+	}
+	return d.Fail(cause)
+}
+
+// CorruptionBackoff slows down Pebble, which reads the statistics of a corrupt table
+// again at once, for as long as the store is open.
+const CorruptionBackoff = 50 * time.Millisecond
+
+func (d *DB) noteBackgroundError(err error) {
+	_ = d.FailRead(fmt.Errorf("background: %w", d.nameDamagedBlob(err)))
+	if pebble.IsCorruptionError(err) {
+		time.Sleep(CorruptionBackoff)
+	}
+}
+
+var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
+
+// nameDamagedBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
+// the path of a blob file, for which Pebble gives only the number.
+func (d *DB) nameDamagedBlob(err error) error {
+	if !pebble.IsCorruptionError(err) {
+		return err
+	}
+	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
+		return damage.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details)) // err's text ends with a placeholder for info
+	}
+	damaged := "a file in " + d.dir
+	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {
+		damaged = path.Join(d.dir, number[1]+".blob")
+	}
+	return damage.MarkFile(fmt.Errorf("%s is corrupt: %w", damaged, err))
+}
+
+// halt is called on errors after which Pebble cannot continue. It blocks the
+// calling goroutine forever, with the locks that it holds.
+func (d *DB) halt(cause error) {
+	d.halting.Do(func() { close(d.halted) })
+	_ = d.Fail(cause)
+	select {}
+}
+
+// haltError returns the store's failure, which halt records after it has closed halted.
+func (d *DB) haltError() error {
+	<-d.failed
+	return d.Err()
+}
+
+// Halted returns the failure if it has left Pebble blocked or still in use, so that it must
+// not be closed. Otherwise it returns nil.
+func (d *DB) Halted() error {
+	select {
+	case <-d.halted:
+		return d.haltError()
+	default:
+		return nil
+	}
+}
+
+// UnlessHalted runs fn, which may wait forever for a lock of a halted Pebble. If Pebble
+// halts first, it returns the failure and leaves fn behind.
+func (d *DB) UnlessHalted(fn func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- fn() }()
+	select {
+	case err := <-done:
+		return err
+	case <-d.halted:
+		return d.haltError()
+	}
+}

@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package eventcache keeps the events of the newest revisions in memory. Reading them from
+// Pebble takes a seek for each.
+//
+// The invariant: the cache has all events from its first revision up to the newest commit.
+// A read that begins earlier reports a miss, and never a part of the events.
+//
+// Package kv appends each commit, and serves watchers from the cache. Watchers that are up to
+// date also rely on it to survive a compaction. Package countcache derives counts from it.
+package eventcache
+
+import (
+	"bytes"
+	"sort"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/keyset"
+)
+
+// Event is one change of one key. A deletion's record has only the key and the revision.
+type Event struct {
+	Deleted  bool
+	Record   codec.Stored
+	Previous codec.Stored // nil if it has to be looked up; see Cache.Previous
+	Large    *keyset.List // if set, the event stands for the deletion of all these keys
+}
+
+// NewEvent returns the event of a change. It ignores the record of a deletion.
+func NewEvent(key []byte, main int64, deleted bool, record codec.Stored) Event {
+	if deleted {
+		record = codec.Stored(codec.NewRecord(key, nil, 0, main, 0, 0))
+	}
+	return Event{Deleted: deleted, Record: record}
+}
+
+// Cache holds the most recent events in whole revisions, up to a size
+// limit. It always keeps the newest revision. It keeps retained revisions beyond
+// the limit: those of the newest batch, and older ones up to retainedFactor times
+// the limit.
+type Cache struct {
+	limit       int
+	retained    atomic.Int64 // the first retained revision; zero: none
+	uncountable atomic.Int64 // the newest revision of an uncountable batch; visit begins above it
+
+	mu        sync.RWMutex
+	first     int64            // the oldest revision from which all events are here
+	next      int64            // the newest revision + 1
+	revisions []cachedRevision // in order; a revision without events is left out
+	bytes     int
+}
+
+const (
+	retainedFactor = 4
+	// MaxCarrying is how many events of a revision may carry their previous record, which
+	// limits the search for one.
+	MaxCarrying = 128
+)
+
+type cachedRevision struct {
+	main   int64
+	events []Event
+	bytes  int
+	large  bool // it has a large delete
+}
+
+// New returns an empty cache of limit bytes. Its first event will have revision next.
+func New(limit int, next int64) *Cache {
+	return &Cache{limit: limit, first: next, next: next}
+}
+
+// Reset empties the cache; the next event will have revision next.
+func (c *Cache) Reset(next int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.first, c.next, c.revisions, c.bytes = next, next, nil, 0
+	c.uncountable.Store(0)
+}
+
+// Retain keeps the revisions from a revision on beyond the limit; zero means none.
+func (c *Cache) Retain(from int64) { c.retained.Store(from) }
+
+// MarkUncountable makes CountDelta fail for the revisions up to last. Their events do not
+// tell which keys were created and deleted.
+func (c *Cache) MarkUncountable(last int64) { c.uncountable.Store(last) }
+
+// Append adds the events of a batch whose newest revision is last.
+func (c *Cache) Append(events []Event, last int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	older, olderBytes := len(c.revisions), c.bytes
+	for len(events) > 0 {
+		main := events[0].Record.Head().ModRevision()
+		n := 1
+		for n < len(events) && events[n].Record.Head().ModRevision() == main {
+			n++
+		}
+		part := cachedRevision{main: main, events: events[:n:n]}
+		for _, e := range part.events {
+			part.bytes += len(e.Record) + len(e.Previous) + 64 // memory of an event beside its records
+			if e.Large != nil {
+				part.bytes, part.large = part.bytes+e.Large.Bytes(), true
+			}
+		}
+		c.revisions, c.bytes = append(c.revisions, part), c.bytes+part.bytes
+		events = events[n:]
+	}
+	c.next = last + 1
+	drop, retained := 0, c.retained.Load()
+	for c.bytes > c.limit && drop < len(c.revisions)-1 {
+		if retained > 0 && c.revisions[drop].main >= retained && (drop >= older || olderBytes <= retainedFactor*c.limit) {
+			break
+		}
+		olderBytes -= c.revisions[drop].bytes
+		c.bytes -= c.revisions[drop].bytes
+		c.first = c.revisions[drop].main + 1
+		c.revisions[drop] = cachedRevision{}
+		drop++
+	}
+	c.revisions = c.revisions[drop:]
+}
+
+// Read returns the events of r in [from, to], and the first revision that the
+// result does not cover. ok is false if the cache does not reach back to from.
+func (c *Cache) Read(r keyset.Range, from, to int64, maxBytes int) (events []Event, next int64, ok bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if from < c.first {
+		return nil, 0, false
+	}
+	i := c.searchLocked(from)
+	size := 0
+	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
+		if size >= maxBytes && size > 0 || c.revisions[i].large && c.revisions[i].main > from {
+			return events, c.revisions[i].main, true
+		}
+		for _, e := range c.revisions[i].events {
+			if e.Large != nil {
+				events, size = append(events, e), size+e.Large.Bytes()
+			} else if r.Contains(e.Record.Head().Key()) {
+				events, size = append(events, e), size+e.Record.Size()
+			}
+		}
+	}
+	return events, min(to+1, c.next), true
+}
+
+// CountDelta returns the number of keys of r that were created between two
+// revisions, minus those that were deleted. ok is false if the cache does not have
+// all revisions.
+func (c *Cache) CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool) {
+	ok = c.visit(r, from, to, func(e Event) bool {
+		if e.Deleted {
+			keys--
+		} else if e.Record.Head().Version() == 1 {
+			keys++
+		}
+		return true
+	})
+	return keys, ok
+}
+
+// visit calls fn with the events of r in [from, to]. It returns false if fn does,
+// or if the cache does not have all revisions.
+func (c *Cache) visit(r keyset.Range, from, to int64, fn func(Event) bool) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced
+		return false
+	}
+	i := c.searchLocked(from)
+	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
+		for _, e := range c.revisions[i].events {
+			if r.Contains(e.Record.Head().Key()) && !fn(e) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// LargeRevision returns the events of a cached revision that has a large delete, and
+// otherwise nil. The caller must not change them.
+func (c *Cache) LargeRevision(main int64) []Event {
+	if cached := c.revision(main); cached.large {
+		return cached.events
+	}
+	return nil
+}
+
+// revision returns the zero value if the revision is not cached. Its events never change.
+func (c *Cache) revision(main int64) cachedRevision {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if i := c.searchLocked(main); i < len(c.revisions) && c.revisions[i].main == main {
+		return c.revisions[i]
+	}
+	return cachedRevision{}
+}
+
+// searchLocked returns the index of the first cached revision from a revision on.
+func (c *Cache) searchLocked(from int64) int {
+	return sort.Search(len(c.revisions), func(i int) bool { return c.revisions[i].main >= from })
+}
+
+// Previous returns the record that a key's change at a revision has replaced. It is nil
+// unless the event is cached and carries that record.
+func (c *Cache) Previous(key []byte, main int64) codec.Stored {
+	events := c.revision(main).events
+	for _, e := range events[:min(len(events), MaxCarrying)] {
+		if e.Previous != nil && bytes.Equal(e.Previous.Head().Key(), key) {
+			return e.Previous
+		}
+	}
+	return nil
+}

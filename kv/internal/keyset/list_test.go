@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package keyset
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+func TestList_FindsTheKeysOfARange(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	key := func() []byte { return fmt.Appendf(nil, "%b", random.IntN(1000)) }
+	for _, n := range []int{1, keysPerBlock, keysPerBlock + 1, 300} {
+		var keys [][]byte
+		for len(keys) < n {
+			if k := key(); !slices.ContainsFunc(keys, Range{Key: k}.Contains) {
+				keys = append(keys, k)
+			}
+		}
+		slices.SortFunc(keys, bytes.Compare)
+		var list List
+		for _, k := range keys {
+			list.Add(k)
+		}
+		for i := range 1000 {
+			r := Range{Key: key(), End: [][]byte{nil, {0}, key()}[i%3]}
+			want := slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool { return !r.Contains(k) })
+			var got [][]byte
+			for k := range list.Within(r) {
+				got = append(got, bytes.Clone(k))
+			}
+			if !slices.EqualFunc(got, want, bytes.Equal) || list.Overlaps(r) != (len(want) > 0) {
+				t.Fatalf("%q of %d keys: %q (overlaps: %t), want %q", r, n, got, list.Overlaps(r), want)
+			}
+		}
+	}
+}

@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package pebblefs is the file system on which Pebble runs. Three wrappers lie between
+// Pebble and the disk:
+//
+//	FS         reports the errors on which Pebble would panic, and orders the syncs of a marker
+//	stepFS     counts the writes and syncs of flushes, so that a slow disk does not look hung
+//	guardedFS  cancels a Pebble compaction before it fills the disk (SpaceGuard)
+//
+// [RemoveOrphans] frees the space that Pebble needs to open a store on a full disk.
+//
+// The invariant: the wrappers add syncs and refuse writes, but never change the bytes of a
+// file. Package engine installs them, and passes Pebble's events on.
+package pebblefs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
+	blocks "github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatd/cleat/kv/internal/damage"
+)
+
+// FS is the file system that Pebble uses. It works around Pebble's handling
+// of errors in blob files, which hold the separated records, and in the store's
+// directory.
+//
+// Pebble panics without naming the file if the footer of a blob file is
+// corrupt, if a write fails, or if a block is unreadable while the file is
+// rewritten. FS reports a corrupt footer as a disk error. In the other two
+// cases it calls halt, and Pebble never sees the error. It does the same if the
+// directory cannot be synced, which makes Pebble panic, too.
+type FS struct {
+	vfs.FS
+	dir  string      // of the store
+	halt func(error) // does not return
+
+	rewriting sync.Map // names of the blob files being rewritten
+}
+
+// Wrap returns the file system for the store in the guard's directory, on the guard's disk.
+// Flushes and commits raise steps. halt must not return.
+func Wrap(guard *SpaceGuard, steps *atomic.Uint64, halt func(error)) *FS {
+	return &FS{FS: stepFS{guardedFS{guard.fs, guard}, steps}, dir: guard.dir, halt: halt}
+}
+
+// SetRewriting records that Pebble begins or has finished rewriting a blob file.
+func (r *FS) SetRewriting(file fmt.Stringer, begins bool) {
+	if name := file.String() + ".blob"; begins {
+		r.rewriting.Store(name, true)
+	} else {
+		r.rewriting.Delete(name)
+	}
+}
+
+func (r *FS) Unwrap() vfs.FS { return r.FS }
+
+func isBlob(name string) bool { return path.Ext(name) == ".blob" }
+
+func (r *FS) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
+	if isBlob(name) {
+		if err := r.check(name); err != nil {
+			return nil, err
+		}
+	}
+	f, err := r.FS.Open(name, o...)
+	if err != nil || !isBlob(name) {
+		return f, err
+	}
+	return blobReader{f, name, r}, nil
+}
+
+func (r *FS) check(name string) error {
+	f, err := r.FS.Open(name)
+	if err != nil {
+		return err
+	}
+	file, err := sstable.NewSimpleReadable(f)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	_, err = blob.NewFileReader(context.Background(), file, blob.FileReaderOptions{})
+	if pebble.IsCorruptionError(err) {
+		err = damage.MarkFile(fmt.Errorf("corrupt file %s: %v", name, err)) // not %w: Pebble panics over a corruption error
+	}
+	return errors.Join(err, file.Close())
+}
+
+func (r *FS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if err := r.syncBeforeMarker(name); err != nil {
+		return nil, err
+	}
+	f, err := r.FS.Create(name, category)
+	if err != nil || !isBlob(name) {
+		return f, err
+	}
+	return haltingFile{f, name, r.halt}, nil
+}
+
+func (r *FS) Remove(name string) error {
+	if err := r.syncBeforeMarker(name); err != nil {
+		return err
+	}
+	return r.FS.Remove(name)
+}
+
+func (r *FS) OpenDir(name string) (vfs.File, error) {
+	f, err := r.FS.OpenDir(name)
+	if err != nil || name != r.dir {
+		return f, err
+	}
+	return haltingFile{f, name, r.halt}, nil
+}
+
+// blobReader reads a blob file. Open has checked the footer already.
+type blobReader struct {
+	vfs.File
+	name string
+	fs   *FS
+}
+
+func (f blobReader) ReadAt(p []byte, at int64) (int, error) {
+	n, err := f.File.ReadAt(p, at)
+	if _, rewriting := f.fs.rewriting.Load(path.Base(f.name)); !rewriting {
+		return n, err
+	}
+	if err == nil {
+		err = f.verifyBlock(p, at)
+	}
+	if err != nil {
+		f.fs.halt(damage.MarkFile(fmt.Errorf("rewrite %s: %w", f.name, err)))
+	}
+	return n, err
+}
+
+func (f blobReader) verifyBlock(p []byte, at int64) error {
+	info, err := f.Stat()
+	if err != nil || at+int64(len(p)) == info.Size() {
+		return err
+	}
+	return blocks.ValidateChecksum(blocks.ChecksumTypeCRC32c, p, blocks.Handle{Offset: uint64(at), Length: uint64(len(p) - blocks.TrailerLen)})
+}
+
+// haltingFile is a file whose failed writes stop the store.
+type haltingFile struct {
+	vfs.File
+	name string
+	halt func(error)
+}
+
+func (f haltingFile) checkWrite(err error) error {
+	var named *fs.PathError
+	switch {
+	case err == nil, errors.Is(err, ErrCompactionTooLarge): // see guardedFile.Write
+	case errors.As(err, &named):
+		f.halt(err)
+	default:
+		f.halt(fmt.Errorf("write %s: %w", f.name, err))
+	}
+	return err
+}
+
+func (f haltingFile) Write(p []byte) (int, error) {
+	n, err := f.File.Write(p)
+	return n, f.checkWrite(err)
+}
+
+func (f haltingFile) SyncTo(length int64) (bool, error) {
+	all, err := f.File.SyncTo(length)
+	return all, f.checkWrite(err)
+}
+
+func (f haltingFile) Sync() error     { return f.checkWrite(f.File.Sync()) }
+func (f haltingFile) SyncData() error { return f.checkWrite(f.File.SyncData()) }
+func (f haltingFile) Close() error    { return f.checkWrite(f.File.Close()) }
+
+// syncBeforeMarker syncs the directory if name is a marker. Pebble creates a manifest and
+// its marker, removes the old marker, and syncs once: a power loss could keep a later step
+// without an earlier one.
+func (r *FS) syncBeforeMarker(name string) error {
+	if !strings.HasPrefix(path.Base(name), damage.ManifestMarker) || path.Dir(name) != path.Clean(r.dir) {
+		return nil
+	}
+	return syncOpened(r.OpenDir(r.dir))
+}

@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package recordcache
+
+import (
+	"bytes"
+	"encoding/binary"
+	"hash/maphash"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cleatd/cleat/kv/internal/codec"
+)
+
+// ring holds the newest records of millions of keys. New ones overwrite
+// the oldest. The records lie in memory outside of Go's heap: there the garbage
+// collector would keep twice as much.
+//
+// Of larger records it holds the head, the record without its value: the next put
+// needs no more of the record that it replaces. The value is there, too, if the key
+// was read since the put, or if there is room.
+//
+// An entry begins at a multiple of 8 bytes, and has its size in such units, the
+// length of the record, whose highest bit marks a head, and the record:
+//
+//	size uint16 | length uint16 | record | padding
+//
+// The ring contains the entries of two rounds. The current round has written
+// up to next; what remains of the previous one lies from oldest to end.
+type ring struct {
+	memory            []byte
+	next, oldest, end int
+	hash              func(key []byte) uint32
+	positions         map[uint32]uint32 // from a key's hash to the position of its entry, in units
+}
+
+const (
+	ringUnit       = 8
+	ringHeader     = 4
+	maxRingRecord  = 4 << 10
+	smallRecord    = 128 // no head is much smaller
+	headMark       = 1 << 15
+	maxRingEntry   = ringHeader + maxRingRecord + ringUnit
+	maxRingBytes   = ringUnit << 32
+	minRingEntries = 4 // of the largest size
+)
+
+// newRing returns nil if the memory is not available.
+func newRing(size int64) *ring {
+	size = min(max(size, minRingEntries*maxRingEntry), maxRingBytes) / ringUnit * ringUnit
+	memory, err := unix.Mmap(-1, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
+	if err != nil {
+		return nil
+	}
+	seed := maphash.MakeSeed()
+	hash := func(key []byte) uint32 { return uint32(maphash.Bytes(seed, key)) }
+	return &ring{memory: memory, hash: hash, positions: make(map[uint32]uint32)}
+}
+
+// close frees the memory. The ring must not be used afterwards.
+func (r *ring) close() { _ = unix.Munmap(r.memory) } // fails only for other addresses
+
+// at returns the record at an offset, in the ring's memory, whether it is only a
+// head, and the size of its entry.
+func (r *ring) at(offset int) (record codec.Stored, head bool, size int) {
+	entry := r.memory[offset:]
+	length := int(binary.LittleEndian.Uint16(entry[2:]))
+	head, length = length&headMark != 0, length&^headMark
+	return codec.Stored(entry[ringHeader : ringHeader+length]), head, int(binary.LittleEndian.Uint16(entry)) * ringUnit
+}
+
+// find returns the offset and the size of a key's entry; the size is zero if there
+// is none. Of two keys with the same hash, the ring has the newer one only.
+func (r *ring) find(key []byte) (offset, size int) {
+	position, found := r.positions[r.hash(key)]
+	if !found {
+		return 0, 0
+	}
+	offset = int(position) * ringUnit
+	record, _, size := r.at(offset)
+	if !bytes.Equal(record.Head().Key(), key) {
+		return 0, 0
+	}
+	return offset, size
+}
+
+// get returns a copy of a key's record, nil if it is missing. With headOnly it
+// may lack the value.
+func (r *ring) get(key []byte, headOnly bool) codec.Stored {
+	offset, size := r.find(key)
+	if size == 0 {
+		return nil
+	}
+	record, head, _ := r.at(offset)
+	if head && !headOnly {
+		return nil
+	}
+	return bytes.Clone(record)
+}
+
+// replace notes what a commit has made of a key; nil is a deletion.
+func (r *ring) replace(key []byte, record codec.Stored) {
+	offset, room := r.find(key)
+	switch {
+	case record == nil:
+	case len(record) <= max(smallRecord, min(room-ringHeader, maxRingRecord)):
+		r.write(key, record, false, offset, room)
+		return
+	default:
+		if head := record.CloneWithoutValue(); len(head) <= maxRingRecord {
+			r.write(key, head, true, offset, room)
+			return
+		}
+	}
+	if room > 0 {
+		delete(r.positions, r.hash(key))
+	}
+}
+
+// set keeps the newest record of a key with its value, of at most maxRingRecord
+// bytes.
+func (r *ring) set(key []byte, record codec.Stored) {
+	offset, room := r.find(key)
+	r.write(key, record, false, offset, room)
+}
+
+// write writes a record over the key's entry, if there is room, or into a new one.
+func (r *ring) write(key []byte, record codec.Stored, head bool, offset, room int) {
+	size := max(room, (ringHeader+len(record)+ringUnit-1)/ringUnit*ringUnit)
+	if size > room {
+		offset = r.reserve(size)
+		r.positions[r.hash(key)] = uint32(offset / ringUnit)
+	}
+	length := len(record)
+	if head {
+		length |= headMark
+	}
+	entry := r.memory[offset:]
+	binary.LittleEndian.PutUint16(entry, uint16(size/ringUnit))
+	binary.LittleEndian.PutUint16(entry[2:], uint16(length))
+	copy(entry[ringHeader:], record)
+}
+
+// reserve returns the offset of the next entry.
+func (r *ring) reserve(size int) int {
+	if r.next+size > len(r.memory) {
+		r.forget(len(r.memory))
+		r.next, r.oldest, r.end = 0, 0, r.next
+	}
+	r.forget(r.next + size)
+	r.next += size
+	return r.next - size
+}
+
+// forget removes the previous round's entries that begin before an offset.
+func (r *ring) forget(before int) {
+	for r.oldest < min(before, r.end) {
+		record, _, size := r.at(r.oldest)
+		if hash := r.hash(record.Head().Key()); r.positions[hash] == uint32(r.oldest/ringUnit) {
+			delete(r.positions, hash)
+		}
+		r.oldest += size
+	}
+}
