@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -66,14 +67,18 @@ func (b *Batch) Upgrade() {
 // returns nil if the key is missing.
 func (b *Batch) Get(table byte, key []byte) ([]byte, error) {
 	b.store.batchSteps.Add(1)
-	v, err := b.store.db.CopyValue(b.tableReader().Get(tableKey(table, key)))
+	var from pebble.Reader = b.store.db
+	if b.tables != nil {
+		from = b.tables
+	}
+	v, err := b.store.db.CopyValue(from.Get(tableKey(table, key)))
 	return v, b.keepError(err)
 }
 
 // Scan is [Store.Scan] including the batch's own writes. fn must not change the
 // batch.
 func (b *Batch) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
-	return b.store.scan(b.tableReader().NewIter, table, prefix, func(key, value []byte) error {
+	return b.source().scan(table, prefix, func(key, value []byte) error {
 		b.store.batchSteps.Add(1)
 		return fn(key, value)
 	})
@@ -99,13 +104,8 @@ func (b *Batch) tableWriter() *pebble.Batch {
 	return b.tables
 }
 
-// tableReader returns what reads side tables, including the batch's own writes.
-func (b *Batch) tableReader() pebble.Reader {
-	if b.tables == nil {
-		return b.store.db
-	}
-	return b.tables
-}
+// source reads side tables, including the batch's own writes.
+func (b *Batch) source() source { return source{db: b.store.db, tables: b.tables, direct: true} }
 
 // keepError keeps the first error for Commit and returns err.
 func (b *Batch) keepError(err error) error {
@@ -165,7 +165,7 @@ func (b *Batch) Commit(applied uint64) error {
 	if b.err != nil {
 		return s.db.FailRead(b.err)
 	}
-	defer s.countCommit(b.batch.Count())()
+	defer countCommit(&s.batchSteps, b.batch.Count())()
 	if err := b.write(); err != nil {
 		return s.db.Fail(err)
 	}
@@ -182,7 +182,7 @@ func (b *Batch) Commit(applied uint64) error {
 	}
 	s.compacted.Store(b.compacted)
 	if b.revision != s.Revision() {
-		s.cacheEvents(b)
+		b.cacheEvents()
 		s.metrics.countEvents(b.events)
 		s.metrics.txns.Add(float64(b.txns))
 		s.revision.Store(b.revision)
@@ -210,7 +210,8 @@ func (b *Batch) write() error {
 // Cached counts do not rely on replayed changes, because a compacted
 // history does not begin with the creation of its keys, nor on a transaction that
 // has changed a key twice, nor on a large delete.
-func (s *Store) cacheEvents(b *Batch) {
+func (b *Batch) cacheEvents() {
+	s := b.store
 	if b.incomplete {
 		s.resetEvents(b.revision + 1)
 		return
@@ -229,9 +230,9 @@ const (
 	commitStepInterval = 10 * time.Millisecond
 )
 
-// countCommit raises BatchSteps until done is called, but no longer than a
+// countCommit raises steps until done is called, but no longer than a
 // commit of that many entries may take, so that one that hangs is noticed.
-func (s *Store) countCommit(entries uint32) (done func()) {
+func countCommit(steps *atomic.Uint64, entries uint32) (done func()) {
 	if entries < largeCommit {
 		return func() {}
 	}
@@ -245,7 +246,7 @@ func (s *Store) countCommit(entries uint32) (done func()) {
 			case <-ctx.Done():
 				return
 			case <-tick.C:
-				s.batchSteps.Add(1)
+				steps.Add(1)
 			}
 		}
 	})

@@ -213,7 +213,7 @@ func TestBatchSteps_RiseWithinABatchAndNotWithReads(t *testing.T) {
 func TestBatchSteps_StopWhenALargeCommitHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(Store)
-		defer s.countCommit(1_000_000)()
+		defer countCommit(&s.batchSteps, 1_000_000)()
 		time.Sleep(time.Second)
 		if s.BatchSteps() == 0 {
 			t.Error("no step in the first second")

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -34,10 +33,10 @@ type batchReader struct {
 	quit    chan struct{} // closed by stop
 	running sync.WaitGroup
 
-	mu          sync.Mutex       // guards the fields below
-	iter        *pebble.Iterator // over all committed data; nil until the first look-up
-	generation  uint64           // of the record cache when the iterator was created
-	behind      bool             // something was committed after the iterator was created
+	mu          sync.Mutex // guards the fields below
+	iter        diskIter   // over all committed data; zero until the first look-up
+	generation  uint64     // of the record cache when the iterator was created
+	behind      bool       // something was committed after the iterator was created
 	pending     map[string]codec.Versions
 	pendingKeys pendingKeys // of pending
 	mostPending int         // the most keys that this map has held
@@ -115,26 +114,23 @@ func (b *batchReader) closeIter() {
 
 // closeIterLocked closes the iterator. The next one includes everything committed.
 func (b *batchReader) closeIterLocked() {
-	if b.iter != nil {
+	if b.iter.Iterator != nil {
 		_ = b.iter.Close() // errors were checked while reading
-		b.iter = nil
+		b.iter = diskIter{}
 	}
 	b.behind = false
 }
 
-func (b *batchReader) iterLocked() (*pebble.Iterator, error) {
-	if b.iter != nil {
+func (b *batchReader) iterLocked() (diskIter, error) {
+	if b.iter.Iterator != nil {
 		return b.iter, nil
 	}
 	_, _, b.generation = b.store.recordCache.Find(nil, false)
-	it, err := b.store.db.NewIter(&pebble.IterOptions{
+	it, err := source{db: b.store.db, direct: true}.newIter(&pebble.IterOptions{
 		LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: b.store.db.Filters.Useful(),
 	})
-	if err != nil {
-		return nil, b.store.db.ReadFailed(err)
-	}
 	b.iter = it
-	return it, nil
+	return it, err
 }
 
 // latest returns the newest record of a key, nil if there is none. With headOnly it
@@ -174,7 +170,7 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, 
 	}
 	b.seek = appendPrefix(b.seek[:0], key)
 	if !it.SeekPrefixGE(b.seek) {
-		return nil, b.store.iteratorError(it)
+		return nil, it.err()
 	}
 	_, _, deleted, err := decodeVersionedKey(it.Key())
 	if err != nil {
@@ -183,7 +179,7 @@ func (b *batchReader) committedLocked(key []byte, headOnly bool) (codec.Stored, 
 	if deleted {
 		return nil, nil
 	}
-	record, err := b.store.recordViewAt(it)
+	record, err := it.record()
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +281,7 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 	deletes := b.deletes.within(r)
 	// visit is called for each key once, with what is on disk.
 	visit := func(key []byte, newest int64, exists bool) error {
-		k := Visited{Key: key, Exists: exists, store: b.store, it: it}
+		k := Visited{Key: key, Exists: exists, it: it}
 		if deleted := deletes.revisionOf(key); deleted != 0 {
 			k.Exists, newest = exists && main < deleted, deleted
 		}
@@ -312,7 +308,7 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 		}
 		return nil
 	}
-	err = b.store.walkVersions(it, r, main, &b.store.batchSteps, func(key []byte, newest int64, exists bool) error {
+	err = it.walkVersions(r, main, &b.store.batchSteps, func(key []byte, newest int64, exists bool) error {
 		if err := flush(key); err != nil {
 			return err
 		}
@@ -322,80 +318,4 @@ func (b *batchReader) walk(r Range, main, compacted int64, fn func(Visited) erro
 		return err
 	}
 	return flush(nil)
-}
-
-func (s *Store) iteratorError(it *pebble.Iterator) error {
-	if err := it.Error(); err != nil {
-		return s.db.ReadFailed(err)
-	}
-	return nil
-}
-
-// recordAt returns a copy of the record under the iterator.
-func (s *Store) recordAt(it *pebble.Iterator) (codec.Stored, error) {
-	record, err := s.recordViewAt(it)
-	return bytes.Clone(record), err
-}
-
-// recordViewAt returns the record under the iterator; it is valid until the
-// iterator moves.
-func (s *Store) recordViewAt(it *pebble.Iterator) (codec.Stored, error) {
-	v, err := it.ValueAndErr()
-	if err != nil {
-		return nil, s.db.ReadFailed(err)
-	}
-	_, record, err := decodeVersionedValue(v)
-	if err != nil {
-		return nil, s.db.ReadFailed(err)
-	}
-	return record, nil
-}
-
-// walkVersions calls fn for each key in r that has a version, in key order, with
-// the revision of its newest version and whether it exists at revision main. If
-// it does, the iterator is at that record. The iterator must be limited to
-// spaceKeys. steps, if not nil, counts the keys.
-func (s *Store) walkVersions(it *pebble.Iterator, r Range, main int64, steps *atomic.Uint64,
-	fn func(key []byte, newest int64, exists bool) error) error {
-	if r.set().Empty() {
-		return nil
-	}
-	var seek, end []byte
-	if !r.set().Unbounded() {
-		end = r.set().Upper()
-	}
-	for ok := it.SeekGE(appendPrefix(nil, r.Key)); ok; {
-		if steps != nil {
-			steps.Add(1)
-		}
-		key, newest, deleted, err := decodeVersionedKey(it.Key())
-		if err != nil {
-			return s.db.ReadFailed(err)
-		}
-		if end != nil && bytes.Compare(key, end) >= 0 {
-			break
-		}
-		atKey := true // otherwise the key was created after main, and the iterator has left it
-		if newest > main {
-			seek = appendVersionedKey(seek[:0], key, seekVersion(main))
-			key = seek[1 : len(seek)-10]
-			var next []byte
-			if ok = it.SeekGE(seek); !ok {
-				err = it.Error()
-			} else {
-				next, _, deleted, err = decodeVersionedKey(it.Key())
-			}
-			if err != nil {
-				return s.db.ReadFailed(err)
-			}
-			atKey = ok && bytes.Equal(next, key)
-		}
-		if err := fn(key, newest, atKey && !deleted); err != nil {
-			return err
-		}
-		if atKey {
-			ok = it.NextPrefix()
-		}
-	}
-	return s.iteratorError(it)
 }

@@ -11,7 +11,6 @@ import (
 	"hash/crc32"
 	"io"
 
-	"github.com/cockroachdb/pebble/v2"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
@@ -42,18 +41,18 @@ const (
 // Checkpoint is a consistent view of the store. It keeps Pebble's files of that
 // moment on the disk until Close.
 type Checkpoint struct {
-	it      *pebble.Iterator
+	it      diskIter
 	store   *Store
 	applied uint64
 }
 
 // Checkpoint returns a view of the store after the newest commit.
 func (s *Store) Checkpoint() (*Checkpoint, error) {
-	it, err := s.db.NewReadIter(nil)
+	it, err := s.source().newIter(nil)
 	if err != nil {
-		return nil, s.db.ReadFailed(err)
+		return nil, err
 	}
-	applied, err := s.indexAt(it)
+	applied, err := it.appliedIndex()
 	if err != nil {
 		return nil, cmp.Or(err, it.Close())
 	}

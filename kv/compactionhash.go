@@ -67,7 +67,7 @@ func (c *compactor) hash(next *compaction) error {
 		default:
 		}
 		var err error
-		if from, err = s.hashEntries(&h.sum, from, next.rev); err != nil {
+		if from, err = s.changes.hashEntries(&h.sum, from, next.rev); err != nil {
 			return err
 		}
 	}
@@ -76,10 +76,10 @@ func (c *compactor) hash(next *compaction) error {
 
 // hashEntries adds a chunk of the changes from a revision up to rev, and returns where the
 // next chunk starts. It reads no records if the history has their checksums.
-func (s *Store) hashEntries(sum *codec.Checksum, from, rev int64) (next int64, err error) {
-	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
+func (l changeLog) hashEntries(sum *codec.Checksum, from, rev int64) (next int64, err error) {
+	return l.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
 		if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.Length == 0 }) {
-			return s.hashRecords(sum, changes)
+			return l.hashRecords(sum, changes)
 		}
 		for _, c := range changes {
 			addChange(sum, c, nil)
@@ -115,7 +115,7 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 	}
 	sum := newHistoryChecksum()
 	for from := int64(0); from <= h.previous; {
-		if from, err = s.hashChunk(&sum, from, h.previous, h.previous, rev); err != nil {
+		if from, err = s.changes.hashChunk(&sum, from, h.previous, h.previous, rev); err != nil {
 			return Hash{}, false, err
 		}
 	}

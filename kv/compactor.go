@@ -3,8 +3,6 @@
 package kv
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"sync"
 	"time"
@@ -219,13 +217,13 @@ func (c *compactor) awaitMerges() error {
 // where the next step begins.
 func (c *compactor) step(from revision, rev int64) (next revision, err error) {
 	s := c.store
-	changes, next, err := s.readHistoryStep(from, rev)
+	changes, next, err := s.changes.readHistoryStep(from, rev)
 	if err != nil {
 		return next, err
 	}
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
-	previous, err := s.previousVersions(changes)
+	previous, err := s.changes.previousVersions(changes)
 	if err != nil {
 		return next, err
 	}
@@ -274,62 +272,4 @@ func deleteVersion(b *pebble.Batch, key []byte, v oldVersion) error {
 		return errors.Join(b.Delete(k, nil), b.Delete(historyKey(v.revision), nil))
 	}
 	return errors.Join(b.DeleteSized(k, uint32(v.size), nil), b.Delete(historyKey(v.revision), nil))
-}
-
-// readHistoryStep reads up to compactionStep history entries, from a revision
-// up to rev.
-func (s *Store) readHistoryStep(from revision, rev int64) (changes []change, next revision, err error) {
-	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(revision{main: rev + 1})})
-	if err != nil {
-		return nil, from, s.db.ReadFailed(err)
-	}
-	defer func() { err = cmp.Or(err, it.Close()) }()
-	for ok := it.First(); ok; ok = it.Next() {
-		c, err := s.changeAt(it)
-		if err != nil {
-			return nil, from, err
-		}
-		if len(changes) == compactionStep {
-			return changes, c.revision, nil
-		}
-		changes = append(changes, c)
-	}
-	return changes, revision{main: rev + 1}, s.iteratorError(it)
-}
-
-// previousVersions returns, for each change, the version of its key before it;
-// the zero value means that there is none. It does not look before a creation: that could
-// only find a tombstone, which has a history entry of its own.
-func (s *Store) previousVersions(changes []change) (found []oldVersion, err error) {
-	found = make([]oldVersion, len(changes))
-	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
-	if err != nil {
-		return nil, s.db.ReadFailed(err)
-	}
-	defer func() { err = cmp.Or(err, it.Close()) }()
-	var seek []byte
-	for _, i := range inKeyOrder(changes, func(c change) bool { return !c.created }) {
-		c := changes[i]
-		seek = appendVersionedKey(seek[:0], c.key, seekVersion(c.main-1))
-		if !it.SeekGE(seek) {
-			if err := it.Error(); err != nil {
-				return nil, s.db.ReadFailed(err)
-			}
-			continue
-		}
-		key, main, deleted, err := decodeVersionedKey(it.Key())
-		if err != nil {
-			return nil, s.db.ReadFailed(err)
-		}
-		if !bytes.Equal(key, c.key) {
-			continue
-		}
-		sub, err := subRevisionAt(it)
-		if err != nil {
-			return nil, s.db.ReadFailed(err)
-		}
-		value := it.LazyValue()
-		found[i] = oldVersion{revision{main, sub}, deleted, value.Len()}
-	}
-	return found, nil
 }

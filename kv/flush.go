@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"bytes"
 	"fmt"
 	"time"
 
@@ -71,35 +70,13 @@ func (s *Store) FlushSoon() error {
 
 // flushedIndex returns the log index up to which everything is flushed.
 func (s *Store) flushedIndex() (uint64, error) {
-	it, err := s.db.NewReadIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true})
+	it, err := s.source().newIter(&pebble.IterOptions{OnlyReadGuaranteedDurable: true})
 	if err != nil {
-		return 0, s.db.ReadFailed(err)
+		return 0, err
 	}
-	index, err := s.indexAt(it)
-	_ = it.Close() // indexAt has returned its error
+	index, err := it.appliedIndex()
+	_ = it.Close() // appliedIndex has returned its error
 	return index, err
-}
-
-// indexAt returns the log index up to which an iterator sees everything.
-func (s *Store) indexAt(it *pebble.Iterator) (uint64, error) {
-	index, err := s.numberAt(it, metaApplied, 0)
-	return uint64(index), err
-}
-
-// numberAt is metaNumberOr for what an iterator sees.
-func (s *Store) numberAt(it *pebble.Iterator, name string, missing int64) (int64, error) {
-	if key := metaKey(name); !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
-		return missing, s.iteratorError(it)
-	}
-	value, err := it.ValueAndErr()
-	if err != nil {
-		return 0, s.db.ReadFailed(err)
-	}
-	n, err := decodeNumber(value)
-	if err != nil {
-		return 0, s.db.ReadFailed(err)
-	}
-	return int64(n), nil
 }
 
 // setDurable notes that a completed flush covers an index.

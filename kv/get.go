@@ -45,7 +45,7 @@ func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, 
 // readNewestVersion reads a key from Pebble at the result's revision, with copyRecord.
 // last reports that there is no newer version. A missing key has no record.
 func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes int) error) (v codec.Version, last bool, err error) {
-	it, err := s.readIter(Range{Key: key})
+	it, err := s.source().keysIter(Range{Key: key})
 	if err != nil {
 		return codec.Version{}, false, err
 	}
@@ -70,12 +70,12 @@ func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes in
 		if deleted {
 			return v, last, nil
 		}
-		if v.Record, err = s.recordViewAt(it); err == nil {
+		if v.Record, err = it.record(); err == nil {
 			v.Record, err = s.copyRecord(v.Record, res, reserve)
 		}
 		return v, last, err
 	}
-	return codec.Version{Main: rev}, last, s.iteratorError(it)
+	return codec.Version{Main: rev}, last, it.err()
 }
 
 // copyRecord returns an expanded copy. Above recordcache.MaxSmallRead that is in the result's frames.
@@ -87,7 +87,7 @@ func (s *Store) copyRecord(r codec.Stored, res *Result, reserve func(bytes int) 
 		}
 		return copied, nil
 	}
-	c := s.newCollector(ReadOptions{Reserve: reserve})
+	c := newCollector(s.db, ReadOptions{Reserve: reserve})
 	if err := c.add(r); err != nil {
 		return nil, err
 	}

@@ -106,7 +106,7 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 		keep = compacted
 	}
 	sum := codec.Checksum{CRC: p.Hash}
-	p.Next, err = s.hashChunk(&sum, p.Next, rev, compacted, keep)
+	p.Next, err = s.changes.hashChunk(&sum, p.Next, rev, compacted, keep)
 	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) { // it may have deleted versions of the chunk
 		return HashProgress{}, nil
 	}
@@ -121,27 +121,27 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 // the changes up to compacted it takes only those that are the newest of their
 // key at revision keep, and no tombstones: older versions of etcd delete the one
 // at compacted and newer ones keep it. It returns where the next chunk starts.
-func (s *Store) hashChunk(sum *codec.Checksum, from, rev, compacted, keep int64) (next int64, err error) {
-	return s.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
+func (l changeLog) hashChunk(sum *codec.Checksum, from, rev, compacted, keep int64) (next int64, err error) {
+	return l.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
 		old, recent := splitAtRevision(changes, compacted)
-		kept, err := s.newestAt(old, keep)
+		kept, err := l.newestAt(old, keep)
 		if err != nil {
 			return err
 		}
-		return s.hashRecords(sum, append(kept, recent...))
+		return l.hashRecords(sum, append(kept, recent...))
 	})
 }
 
 // hashRecords reads the records of changes, and adds them.
-func (s *Store) hashRecords(sum *codec.Checksum, changes []change) error {
+func (l changeLog) hashRecords(sum *codec.Checksum, changes []change) error {
 	var buffer []byte
 	for len(changes) > 0 {
-		read, err := s.readRecordsUpTo(changes, maxChunkBytes)
+		read, err := l.readRecordsUpTo(changes, maxChunkBytes)
 		if err != nil {
 			return err
 		}
 		for i, c := range read {
-			record, err := s.expandIn(&buffer, c.record)
+			record, err := expandIn(l.db, &buffer, c.record)
 			if err != nil {
 				return err
 			}
@@ -179,7 +179,7 @@ func splitAtRevision(changes []change, main int64) (old, recent []change) {
 
 // newestAt returns the changes that are the newest of their key at revision main
 // and are not deletions.
-func (s *Store) newestAt(changes []change, main int64) ([]change, error) {
+func (l changeLog) newestAt(changes []change, main int64) ([]change, error) {
 	if len(changes) == 0 {
 		return nil, nil
 	}
@@ -187,7 +187,7 @@ func (s *Store) newestAt(changes []change, main int64) ([]change, error) {
 	for i, c := range changes {
 		probes[i] = change{revision: revision{main: main + 1}, historyEntry: historyEntry{key: c.key}}
 	}
-	newest, err := s.previousVersions(probes)
+	newest, err := l.previousVersions(probes)
 	if err != nil {
 		return nil, err
 	}

@@ -84,11 +84,11 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 	if slice.From.Stage != StageHistory {
 		space, walk = spaceKeys, h.walkKeys
 	}
-	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{space, 0}, UpperBound: []byte{space + 1, 0}})
+	it, err := v.source().spaceIter(space)
 	if err != nil {
-		return 0, next, s.db.ReadFailed(err)
+		return 0, next, err
 	}
-	next, err = walk(it)
+	next, err = walk(it.Iterator)
 	if err = cmp.Or(err, it.Close()); err != nil {
 		return 0, next, s.db.ReadFailed(err)
 	}

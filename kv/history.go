@@ -41,7 +41,7 @@ func (h *History) Next(limit, maxBytes int, check func() error) ([]Event, error)
 	}
 	full, err := read(&chunk)
 	h.ended = !full
-	events, corrupt := h.store.expandEvents(chunk.events, everything)
+	events, corrupt := expandEvents(h.store.db, chunk.events, everything)
 	return events, cmp.Or(err, corrupt)
 }
 
@@ -75,14 +75,14 @@ func (c *historyChunk) visit() error {
 // was created.
 func (h *History) readRange(c *historyChunk) (full bool, err error) {
 	s := h.store
-	it, err := s.db.NewReadIter(&pebble.IterOptions{LowerBound: historyKey(revision{main: max(h.since, 0)}), UpperBound: historyKey(h.before)})
+	it, err := s.source().newIter(&pebble.IterOptions{LowerBound: historyKey(revision{main: max(h.since, 0)}), UpperBound: historyKey(h.before)})
 	if err != nil {
-		return false, s.db.ReadFailed(err)
+		return false, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	records, err := it.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}}})
+	records, err := source{db: s.db, view: it.Iterator}.spaceIter(spaceKeys)
 	if err != nil {
-		return false, s.db.ReadFailed(err)
+		return false, err
 	}
 	defer func() { err = cmp.Or(err, records.Close()) }()
 	compacted := s.Compacted()
@@ -91,7 +91,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 		if c.full() {
 			return true, nil
 		}
-		change, err := s.changeAt(it)
+		change, err := it.change()
 		if err != nil {
 			return false, err
 		}
@@ -107,25 +107,25 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 		}
 		if !change.deleted {
 			seek = appendVersionedKey(seek[:0], change.key, encodeVersion(change.main, false))
-			if change.record, err = s.readRecord(records, seek, change.revision); err != nil {
+			if change.record, err = s.changes.readRecord(records, seek, change.revision); err != nil {
 				return false, err
 			}
 		}
 		c.add(eventcache.NewEvent(change.key, change.main, change.deleted, change.record))
 	}
-	return false, s.iteratorError(it)
+	return false, it.err()
 }
 
 // readKey is readRange for a single key. It reads the versions of the key, so its
 // cost does not depend on other changes.
 func (h *History) readKey(c *historyChunk) (full bool, err error) {
 	s, key := h.store, h.keys.Key
-	it, err := s.db.NewReadIter(&pebble.IterOptions{
+	it, err := s.source().newIter(&pebble.IterOptions{
 		LowerBound: appendVersionedKey(nil, key, seekVersion(h.before.main-1)),
 		UpperBound: appendVersionedKey(nil, key, seekVersion(max(h.since, 1)-1)),
 	})
 	if err != nil {
-		return false, s.db.ReadFailed(err)
+		return false, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	compacted := s.Compacted()
@@ -146,11 +146,11 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 		h.before = revision{main: main}
 		var record codec.Stored
 		if !deleted {
-			if record, err = s.recordAt(it); err != nil {
+			if record, err = it.cloneRecord(); err != nil {
 				return false, err
 			}
 		}
 		c.add(eventcache.NewEvent(key, main, deleted, record))
 	}
-	return false, s.iteratorError(it)
+	return false, it.err()
 }

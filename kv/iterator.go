@@ -2,19 +2,14 @@
 
 package kv
 
-import (
-	"cmp"
-
-	"github.com/cockroachdb/pebble/v2"
-)
+import "cmp"
 
 // Iterator reads the stored versions of a view's keys: in key order, and newest first
 // within a key. That includes tombstones, and compacted versions that are not deleted
 // yet. A move returns false at the end or after an error; see [Iterator.Err]. One
 // goroutine uses it at a time, and closes it.
 type Iterator struct {
-	store  *Store
-	it     *pebble.Iterator
+	it     diskIter
 	seek   []byte
 	record []byte // buffer for Record
 	err    error
@@ -26,11 +21,11 @@ type Iterator struct {
 
 // Iterator returns an iterator over a range that is not empty. Its first move must be SeekGE.
 func (v *View) Iterator(r Range) (*Iterator, error) {
-	it, err := v.store.keysIter(v.clone, r)
+	it, err := v.source().keysIter(r)
 	if err != nil {
 		return nil, err
 	}
-	return &Iterator{store: v.store, it: it}, nil
+	return &Iterator{it: it}, nil
 }
 
 // SeekGE moves to the newest version of the first key at or after key.
@@ -52,11 +47,11 @@ func (i *Iterator) Version() (key []byte, revision int64, deleted bool) {
 
 // Record reads the current version. It is valid until the next move.
 func (i *Iterator) Record() (Record, error) {
-	record, err := i.store.recordViewAt(i.it)
+	record, err := i.it.record()
 	if err != nil {
 		return nil, err
 	}
-	return i.store.expandIn(&i.record, record)
+	return expandIn(i.it.db, &i.record, record)
 }
 
 // Err returns the first error of a move.
@@ -67,12 +62,12 @@ func (i *Iterator) Close() error { return i.it.Close() }
 
 func (i *Iterator) decode(found bool) bool {
 	if !found {
-		i.err = cmp.Or(i.err, i.store.iteratorError(i.it))
+		i.err = cmp.Or(i.err, i.it.err())
 		return false
 	}
 	var err error
 	if i.key, i.revision, i.deleted, err = decodeVersionedKey(i.it.Key()); err != nil {
-		i.err = i.store.db.ReadFailed(err)
+		i.err = i.it.db.ReadFailed(err)
 	}
 	return i.err == nil
 }

@@ -114,7 +114,7 @@ func (s *Store) LargeRevision(rev int64) iter.Seq[Event] {
 	records := make([]Record, len(cached))
 	for i, e := range cached {
 		var err error
-		if records[i], err = s.expand(e.Record); err != nil {
+		if records[i], err = expand(s.db, e.Record); err != nil {
 			return nil // Events returns it
 		}
 	}

@@ -142,7 +142,7 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 		n++
 	}
 	got := newHistoryChecksum()
-	if _, err := s.hashEntries(&got, s.Revision(), s.Revision()); n != keys || got != want || err != nil {
+	if _, err := s.changes.hashEntries(&got, s.Revision(), s.Revision()); n != keys || got != want || err != nil {
 		t.Errorf("%d events; their hash on disk is %v, want %v: %v", n, got, want, err)
 	}
 }

@@ -163,6 +163,7 @@ func (byKey) get(it *pebble.Iterator, _ *pebble.DB, key []byte) []byte { return 
 
 func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
 	s := &Store{db: &engine.DB{DB: db}}
+	s.changes.db = s.db
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceHistory, 0}, UpperBound: []byte{spaceHistory + 1, 0}})
 	if err != nil {
 		panic(err)
@@ -170,7 +171,7 @@ func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
 	defer it.Close()
 	var changes []change
 	pass := func() {
-		if _, err := s.readRecordsUpTo(changes, math.MaxInt); err != nil {
+		if _, err := s.changes.readRecordsUpTo(changes, math.MaxInt); err != nil {
 			panic(err)
 		}
 		for _, c := range changes {
@@ -179,7 +180,7 @@ func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
 		changes = changes[:0]
 	}
 	for ok := it.First(); ok; ok = it.Next() {
-		c, err := s.changeAt(it)
+		c, err := diskIter{it, s.db}.change()
 		if err != nil {
 			panic(err)
 		}

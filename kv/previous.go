@@ -18,9 +18,9 @@ func (s *Store) Previous(key []byte, rev int64) (Record, error) {
 		return nil, ErrCompacted
 	}
 	if record := s.events.Previous(key, rev); record != nil {
-		return s.expand(record)
+		return expand(s.db, record)
 	}
-	c := s.newCollector(ReadOptions{})
+	c := newCollector(s.db, ReadOptions{})
 	if err := s.read(Range{Key: key}, rev-1, c); err != nil || len(c.records) == 0 {
 		return nil, err
 	}

@@ -10,11 +10,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
 	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/engine"
 	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
@@ -118,7 +118,7 @@ func (o ReadOptions) inBounds(r Record) bool {
 
 // collector collects the records of a read, which come in key order.
 type collector struct {
-	store      *Store
+	db         *engine.DB
 	options    ReadOptions
 	limit      int64 // options.readLimit()
 	bounded    bool  // options.bounded()
@@ -137,8 +137,8 @@ type collector struct {
 	counter *countcache.Counter // nil: every key is counted
 }
 
-func (s *Store) newCollector(o ReadOptions) *collector {
-	return &collector{store: s, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
+func newCollector(db *engine.DB, o ReadOptions) *collector {
+	return &collector{db: db, options: o, limit: o.readLimit(), bounded: o.bounded(), framesOnly: o.framesSuffice()}
 }
 
 // keysPerCheck is the number of keys after which a read calls Reserve to ask
@@ -178,7 +178,7 @@ func (c *collector) add(r codec.Stored) error {
 	}
 	record, err := c.frames.add(r)
 	if err != nil {
-		return c.store.db.ReadFailed(err)
+		return c.db.ReadFailed(err)
 	}
 	c.bytes += len(record)
 	if c.taken++; !c.framesOnly {
@@ -243,7 +243,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 		if err != nil {
 			return Result{Revision: rev}, err
 		}
-		c := s.newCollector(o)
+		c := newCollector(s.db, o)
 		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly) {
 			c.counter = s.rangeCounts.Counter(r.End, main)
 		}
@@ -261,7 +261,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 
 // read fills c with the keys of r at revision main.
 func (s *Store) read(r Range, main int64, c *collector) (err error) {
-	it, err := s.readIter(r)
+	it, err := s.source().keysIter(r)
 	if err != nil {
 		return err
 	}
@@ -270,15 +270,15 @@ func (s *Store) read(r Range, main int64, c *collector) (err error) {
 	if main < s.Compacted() {
 		return ErrCompacted
 	}
-	return s.collect(it, r, main, c)
+	return c.collect(it, r, main)
 }
 
-// collect is read with an iterator over the keys of r.
-func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) error {
+// collect adds the keys of r at revision main, from an iterator over them.
+func (c *collector) collect(it diskIter, r Range, main int64) error {
 	if len(r.End) == 0 {
-		return s.readOne(it, r.Key, main, c)
+		return c.collectOne(it, r.Key, main)
 	}
-	err := s.walkVersions(it, r, main, nil, func(key []byte, _ int64, exists bool) error {
+	err := it.walkVersions(r, main, nil, func(key []byte, _ int64, exists bool) error {
 		if err := c.visit(); err != nil || !exists {
 			return err
 		}
@@ -294,7 +294,7 @@ func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) 
 			}
 			return nil
 		}
-		rec, err := s.recordViewAt(it)
+		rec, err := it.record()
 		if err != nil {
 			return err
 		}
@@ -309,27 +309,13 @@ func (s *Store) collect(it *pebble.Iterator, r Range, main int64, c *collector) 
 	return err
 }
 
-func (s *Store) readIter(r Range) (*pebble.Iterator, error) { return s.keysIter(s.db.NewReadIter, r) }
-
-func (s *Store) keysIter(open func(*pebble.IterOptions) (*pebble.Iterator, error), r Range) (*pebble.Iterator, error) {
-	o := &pebble.IterOptions{LowerBound: appendPrefix(nil, r.Key), UpperBound: []byte{spaceKeys + 1, 0}, UseL6Filters: len(r.End) == 0 && s.db.Filters.Useful()}
-	if !r.set().Unbounded() && !r.set().Empty() {
-		o.UpperBound = appendPrefix(nil, r.set().Upper())
-	}
-	it, err := open(o)
-	if err != nil {
-		return nil, s.db.ReadFailed(err)
-	}
-	return it, nil
-}
-
-func (s *Store) readOne(it *pebble.Iterator, key []byte, main int64, c *collector) error {
+func (c *collector) collectOne(it diskIter, key []byte, main int64) error {
 	if !it.SeekPrefixGE(appendVersionedKey(nil, key, seekVersion(main))) {
-		return s.iteratorError(it)
+		return it.err()
 	}
 	_, _, deleted, err := decodeVersionedKey(it.Key())
 	if err != nil {
-		return s.db.ReadFailed(err)
+		return c.db.ReadFailed(err)
 	}
 	if deleted {
 		return nil
@@ -338,7 +324,7 @@ func (s *Store) readOne(it *pebble.Iterator, key []byte, main int64, c *collecto
 		c.count++
 		return nil
 	}
-	record, err := s.recordViewAt(it)
+	record, err := it.record()
 	if err != nil {
 		return err
 	}

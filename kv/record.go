@@ -2,7 +2,10 @@
 
 package kv
 
-import "github.com/cleatd/cleat/kv/internal/codec"
+import (
+	"github.com/cleatd/cleat/kv/internal/codec"
+	"github.com/cleatd/cleat/kv/internal/engine"
+)
 
 // Record is an encoded mvccpb.KeyValue with its fields in order and zero fields
 // left out, as protobuf writes it. It is sent without decoding. Records are
@@ -17,13 +20,13 @@ func NewRecord(key, value []byte, create, mod, version, lease int64) Record {
 }
 
 // expand returns the record in r's memory if it is not compressed, and otherwise in new memory.
-func (s *Store) expand(r codec.Stored) (Record, error) {
+func expand(db *engine.DB, r codec.Stored) (Record, error) {
 	var buffer []byte
-	return s.expandIn(&buffer, r)
+	return expandIn(db, &buffer, r)
 }
 
 // expandIn is expand for a caller that reads one record at a time into the same buffer.
-func (s *Store) expandIn(buffer *[]byte, r codec.Stored) (Record, error) {
+func expandIn(db *engine.DB, buffer *[]byte, r codec.Stored) (Record, error) {
 	if !r.IsCompressed() {
 		return Record(r), nil
 	}
@@ -32,7 +35,7 @@ func (s *Store) expandIn(buffer *[]byte, r codec.Stored) (Record, error) {
 	}
 	record, err := r.AppendTo((*buffer)[:0])
 	if err != nil {
-		return nil, s.db.ReadFailed(err)
+		return nil, db.ReadFailed(err)
 	}
 	return record, nil
 }

@@ -20,7 +20,7 @@ func (b *Batch) Replay(c Change) (previous Record, replayed bool) {
 	}
 	replaced, err := b.store.batchReader.latest(c.Key, false)
 	if err == nil {
-		previous, err = b.store.expand(replaced)
+		previous, err = expand(b.store.db, replaced)
 	}
 	if err != nil {
 		_ = b.keepError(err) // Commit returns it

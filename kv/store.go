@@ -84,6 +84,7 @@ type Store struct {
 	db          *engine.DB
 	metrics     *metrics
 	batchReader *batchReader
+	changes     changeLog
 
 	events      *eventcache.Cache
 	recordCache *recordcache.Cache
@@ -164,7 +165,7 @@ func (s *Store) open(o Options) error {
 	if err != nil {
 		return err
 	}
-	s.db = db
+	s.db, s.changes = db, changeLog{source{db: db}, &s.compacted}
 	if err = s.loadMeta(); err == nil {
 		err = errors.Join(db.FS.RemoveAll(db.Path(restoreDir)), db.FS.RemoveAll(db.Path(ingestDir)), db.Corruption.RemoveObsolete())
 	}
@@ -233,6 +234,8 @@ func (s *Store) metaNumber(name string) (n uint64, found bool, err error) {
 	return n, err == nil, err
 }
 
+func (s *Store) source() source { return source{db: s.db} }
+
 // Revision returns the current revision; it is 1 in an empty store.
 func (s *Store) Revision() int64 { return s.revision.Load() }
 
@@ -294,49 +297,6 @@ func (s *Store) wakeWaiters() {
 		s.revisionChanged = make(chan struct{})
 		s.waiting = false
 	}
-}
-
-// Get returns a value of a side table, nil if it is missing.
-func (s *Store) Get(table byte, key []byte) ([]byte, error) { return s.db.Read(tableKey(table, key)) }
-
-// Scan calls fn in order for each key of a side table that has the prefix. The
-// slices are valid only during the call. An error from fn stops the scan.
-func (s *Store) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
-	return s.scan(s.db.NewReadIter, table, prefix, fn)
-}
-
-func (s *Store) scan(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, prefix []byte, fn func(key, value []byte) error) (err error) {
-	lower := tableKey(table, prefix)
-	lower = lower[:len(lower)-1] // without the terminator, so that it is a prefix
-	it, err := open(&pebble.IterOptions{LowerBound: append(lower, 0), UpperBound: prefixEnd(lower)})
-	if err != nil {
-		return s.db.ReadFailed(err)
-	}
-	defer func() { err = cmp.Or(err, it.Close()) }()
-	for ok := it.First(); ok; ok = it.Next() {
-		v, err := it.ValueAndErr()
-		if err != nil {
-			return s.db.ReadFailed(err)
-		}
-		k := it.Key()
-		if err := fn(k[2:len(k)-1], v); err != nil {
-			return err
-		}
-	}
-	return s.iteratorError(it)
-}
-
-// prefixEnd returns the first key after all those with the prefix, in the form
-// that the comparer needs.
-func prefixEnd(prefix []byte) []byte {
-	end := append([]byte(nil), prefix...)
-	for i := len(end) - 1; i >= 0; i-- {
-		if end[i] != 0xff {
-			end[i]++
-			return append(end[:i+1], 0)
-		}
-	}
-	return nil
 }
 
 // Close flushes and closes the store. Nobody may use it afterwards. A second

@@ -47,7 +47,7 @@ func (s *Store) Stream(r Range, o ReadOptions, fn func(Result) error) error {
 	}
 	count := int64(0)
 	for size := min(firstChunk, left); ; {
-		c := s.newCollector(ReadOptions{Limit: size, KeysOnly: o.KeysOnly, Reserve: o.Reserve})
+		c := newCollector(s.db, ReadOptions{Limit: size, KeysOnly: o.KeysOnly, Reserve: o.Reserve})
 		c.chunkBytes = maxChunk
 		start := time.Now()
 		err := s.read(r, main, c)

@@ -12,65 +12,108 @@ import (
 // Item is an item of a side table. A missing one has a nil Key.
 type Item struct{ Key, Value []byte }
 
+// Get returns a value of a side table, nil if it is missing.
+func (s *Store) Get(table byte, key []byte) ([]byte, error) { return s.db.Read(tableKey(table, key)) }
+
+// Scan calls fn in order for each key of a side table that has the prefix. The
+// slices are valid only during the call. An error from fn stops the scan.
+func (s *Store) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
+	return s.source().scan(table, prefix, fn)
+}
+
+func (src source) scan(table byte, prefix []byte, fn func(key, value []byte) error) (err error) {
+	lower := tableKey(table, prefix)
+	lower = lower[:len(lower)-1] // without the terminator, so that it is a prefix
+	it, err := src.newIter(&pebble.IterOptions{LowerBound: append(lower, 0), UpperBound: prefixEnd(lower)})
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	for ok := it.First(); ok; ok = it.Next() {
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return src.db.ReadFailed(err)
+		}
+		k := it.Key()
+		if err := fn(k[2:len(k)-1], v); err != nil {
+			return err
+		}
+	}
+	return it.err()
+}
+
+// prefixEnd returns the first key after all those with the prefix, in the form
+// that the comparer needs.
+func prefixEnd(prefix []byte) []byte {
+	end := append([]byte(nil), prefix...)
+	for i := len(end) - 1; i >= 0; i-- {
+		if end[i] != 0xff {
+			end[i]++
+			return append(end[:i+1], 0)
+		}
+	}
+	return nil
+}
+
 // Around returns the last item of a side table before key, and the first from key
 // on.
 func (s *Store) Around(table byte, key []byte) (before, from Item, err error) {
-	return s.around(s.db.NewReadIter, table, key)
+	return s.source().around(table, key)
 }
 
 // Around is [Store.Around] including the batch's own writes.
 func (b *Batch) Around(table byte, key []byte) (before, from Item, err error) {
 	b.store.batchSteps.Add(1)
-	before, from, err = b.store.around(b.tableReader().NewIter, table, key)
+	before, from, err = b.source().around(table, key)
 	return before, from, b.keepError(err)
 }
 
-func (s *Store) around(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, key []byte) (before, from Item, err error) {
-	it, err := open(&pebble.IterOptions{LowerBound: tableKey(table, nil), UpperBound: tableKey(table+1, nil)})
+func (src source) around(table byte, key []byte) (before, from Item, err error) {
+	it, err := src.newIter(&pebble.IterOptions{LowerBound: tableKey(table, nil), UpperBound: tableKey(table+1, nil)})
 	if err != nil {
-		return Item{}, Item{}, s.db.ReadFailed(err)
+		return Item{}, Item{}, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	if it.SeekLT(tableKey(table, key)) {
 		if before, err = itemAt(it); err != nil {
-			return Item{}, Item{}, s.db.ReadFailed(err)
+			return Item{}, Item{}, src.db.ReadFailed(err)
 		}
 	}
 	if it.Next() { // from before the first item, too
 		if from, err = itemAt(it); err != nil {
-			return Item{}, Item{}, s.db.ReadFailed(err)
+			return Item{}, Item{}, src.db.ReadFailed(err)
 		}
 	}
-	return before, from, s.iteratorError(it)
+	return before, from, it.err()
 }
 
 // First returns the first key of a side table from one key up to, not including,
 // another, or nil. Unlike [Store.Around] it skips no deleted items outside of them.
 func (s *Store) First(table byte, from, to []byte) ([]byte, error) {
-	return s.first(s.db.NewReadIter, table, from, to)
+	return s.source().first(table, from, to)
 }
 
 // First is [Store.First] including the batch's own writes.
 func (b *Batch) First(table byte, from, to []byte) ([]byte, error) {
 	b.store.batchSteps.Add(1)
-	key, err := b.store.first(b.tableReader().NewIter, table, from, to)
+	key, err := b.source().first(table, from, to)
 	return key, b.keepError(err)
 }
 
-func (s *Store) first(open func(*pebble.IterOptions) (*pebble.Iterator, error), table byte, from, to []byte) (_ []byte, err error) {
-	it, err := open(&pebble.IterOptions{LowerBound: tableKey(table, from), UpperBound: tableKey(table, to)})
+func (src source) first(table byte, from, to []byte) (_ []byte, err error) {
+	it, err := src.newIter(&pebble.IterOptions{LowerBound: tableKey(table, from), UpperBound: tableKey(table, to)})
 	if err != nil {
-		return nil, s.db.ReadFailed(err)
+		return nil, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	if !it.First() {
-		return nil, s.iteratorError(it)
+		return nil, it.err()
 	}
 	k := it.Key()
 	return bytes.Clone(k[2 : len(k)-1]), nil
 }
 
-func itemAt(it *pebble.Iterator) (Item, error) {
+func itemAt(it diskIter) (Item, error) {
 	value, err := it.ValueAndErr()
 	k := it.Key()
 	return Item{Key: bytes.Clone(k[2 : len(k)-1]), Value: bytes.Clone(value)}, err

@@ -63,7 +63,7 @@ func (t *Txn) End() int64 {
 // Latest returns the newest record of a key, including the transaction's own
 // changes.
 func (t *Txn) Latest(key []byte) (Record, bool) {
-	r, err := t.batch.store.expand(t.latest(key, false))
+	r, err := expand(t.batch.store.db, t.latest(key, false))
 	_ = t.batch.keepError(err) // Commit returns it
 	return r, r != nil
 }
@@ -214,7 +214,7 @@ func (t *Txn) Range(r Range, o ReadOptions) (Result, error) {
 	if err != nil {
 		return Result{Revision: rev}, err
 	}
-	c := t.batch.store.newCollector(o)
+	c := newCollector(t.batch.store.db, o)
 	if len(r.End) == 0 && main == rev {
 		if record := t.latest(r.Key, false); record != nil {
 			err = c.add(record)

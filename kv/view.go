@@ -17,7 +17,7 @@ import (
 // block writers. One goroutine uses it at a time.
 type View struct {
 	store     *Store
-	it        *pebble.Iterator // only cloned, never moved, after View
+	it        diskIter // only cloned, never moved, after View
 	revision  int64
 	compacted int64
 	applied   uint64
@@ -29,20 +29,20 @@ func (s *Store) View() (*View, error) {
 	if err := s.db.Err(); err != nil {
 		return nil, err
 	}
-	it, err := s.db.NewReadIter(nil)
+	it, err := s.source().newIter(nil)
 	if err != nil {
-		return nil, s.db.ReadFailed(err)
+		return nil, err
 	}
 	v := &View{store: s, it: it}
-	v.revision, err = s.numberAt(it, metaRevision, 1)
+	v.revision, err = it.number(metaRevision, 1)
 	if err == nil {
-		v.compacted, err = s.numberAt(it, metaCompacted, -1)
+		v.compacted, err = it.number(metaCompacted, -1)
 	}
 	if err == nil {
-		v.saved, err = s.numberAt(it, metaSaved, 0)
+		v.saved, err = it.number(metaSaved, 0)
 	}
 	if err == nil {
-		v.applied, err = s.indexAt(it)
+		v.applied, err = it.appliedIndex()
 	}
 	if err != nil {
 		return nil, cmp.Or(err, it.Close())
@@ -64,7 +64,7 @@ func (v *View) Close() error { return v.it.Close() }
 
 // Scan is [Store.Scan] on the view.
 func (v *View) Scan(table byte, prefix []byte, fn func(key, value []byte) error) error {
-	return v.store.scan(v.clone, table, prefix, fn)
+	return v.source().scan(table, prefix, fn)
 }
 
 // Range is [Store.Range] on the view, without caches. No later compaction affects
@@ -74,21 +74,19 @@ func (v *View) Range(r Range, o ReadOptions) (_ Result, err error) {
 	if err != nil {
 		return Result{Revision: v.revision}, err
 	}
-	it, err := v.store.keysIter(v.clone, r)
+	it, err := v.source().keysIter(r)
 	if err != nil {
 		return Result{Revision: v.revision}, err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	c := v.store.newCollector(o)
-	if err := v.store.collect(it, r, main, c); err != nil {
+	c := newCollector(v.store.db, o)
+	if err := c.collect(it, r, main); err != nil {
 		return Result{Revision: v.revision}, err
 	}
 	return c.result(v.revision), nil
 }
 
-func (v *View) clone(o *pebble.IterOptions) (*pebble.Iterator, error) {
-	return v.it.Clone(pebble.CloneOptions{IterOptions: o})
-}
+func (v *View) source() source { return source{db: v.store.db, view: v.it.Iterator} }
 
 // MaxSize returns an upper bound for the bytes of all keys and values, from
 // Pebble's statistics. It includes compacted versions that are not deleted yet.
@@ -129,7 +127,7 @@ type Change struct {
 func (v *View) Changes(fn func(Change) error) error {
 	var buffer []byte
 	return v.PackedChanges(func(c Change, r PackedRecord) (err error) {
-		if c.Record, err = v.store.expandIn(&buffer, codec.Stored(r)); err != nil {
+		if c.Record, err = expandIn(v.store.db, &buffer, codec.Stored(r)); err != nil {
 			return err
 		}
 		return fn(c)
@@ -157,9 +155,9 @@ func (p PackedRecord) AppendTo(dst []byte) ([]byte, error) {
 // PackedChanges is [View.Changes] with a packed record instead of the change's own.
 func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 	s := v.store
-	it, err := v.clone(&pebble.IterOptions{LowerBound: []byte{spaceKeys, 0}, UpperBound: []byte{spaceKeys + 1, 0}})
+	it, err := v.source().spaceIter(spaceKeys)
 	if err != nil {
-		return s.db.ReadFailed(err)
+		return err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	var last []byte
@@ -190,7 +188,7 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 			return s.db.ReadFailed(err)
 		}
 		if _, value := stored.Split(); value != nil && !value.Intact() {
-			if _, err := s.expand(stored); err != nil { // otherwise only that checksum is wrong
+			if _, err := expand(s.db, stored); err != nil { // otherwise only that checksum is wrong
 				return err
 			}
 		}
@@ -198,5 +196,5 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 			return err
 		}
 	}
-	return s.iteratorError(it)
+	return it.err()
 }

@@ -5,8 +5,6 @@ package kv
 import (
 	"cmp"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
@@ -20,8 +18,7 @@ type Visited struct {
 	Exists bool
 
 	record codec.Stored // nil: the record is under the iterator
-	store  *Store
-	it     *pebble.Iterator
+	it     diskIter
 }
 
 // Record reads the record of a key that exists. It copies only a compressed one.
@@ -30,7 +27,7 @@ func (v Visited) Record() (Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	return v.store.expand(record)
+	return expand(v.it.db, record)
 }
 
 // Head is Record for callers who do not need the value, which the result may lack. size is
@@ -42,7 +39,7 @@ func (v Visited) Head() (head Record, size int, err error) {
 
 // lease returns the lease ID of an existing key.
 func (v Visited) lease() (int64, error) {
-	if v.record == nil && hasAttribute(v.it, withoutLease) {
+	if v.record == nil && hasAttribute(v.it.Iterator, withoutLease) {
 		return 0, nil
 	}
 	record, err := v.stored()
@@ -53,7 +50,7 @@ func (v Visited) stored() (codec.Stored, error) {
 	if v.record != nil {
 		return v.record, nil
 	}
-	return v.store.recordViewAt(v.it)
+	return v.it.record()
 }
 
 // Visit calls fn for the keys of r at a revision, in key order and including the
@@ -73,36 +70,36 @@ func (t *Txn) Visit(r Range, rev int64, fn func(Visited) error) error {
 // Visit is [Txn.Visit] for the committed keys.
 func (s *Store) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
 	current := s.Revision()
-	it, err := s.readIter(r)
+	it, err := s.source().keysIter(r)
 	if err != nil {
 		return err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
 	// A compaction may have happened before the iterator was created.
-	return s.visit(it, r, rev, current, s.Compacted(), fn)
+	return it.visit(r, rev, current, s.Compacted(), fn)
 }
 
 // Visit is [Store.Visit] on the view. No later compaction affects it.
 func (v *View) Visit(r Range, rev int64, fn func(Visited) error) (err error) {
-	it, err := v.store.keysIter(v.clone, r)
+	it, err := v.source().keysIter(r)
 	if err != nil {
 		return err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	return v.store.visit(it, r, rev, v.revision, v.compacted, fn)
+	return it.visit(r, rev, v.revision, v.compacted, fn)
 }
 
-func (s *Store) visit(it *pebble.Iterator, r Range, rev, current, compacted int64, fn func(Visited) error) error {
+func (it diskIter) visit(r Range, rev, current, compacted int64, fn func(Visited) error) error {
 	if rev <= 0 {
 		rev = current
 	}
 	if _, err := (ReadOptions{Revision: rev}).readRevision(current, compacted); err != nil {
 		return err
 	}
-	return s.walkVersions(it, r, rev, nil, func(key []byte, newest int64, exists bool) error {
+	return it.walkVersions(r, rev, nil, func(key []byte, newest int64, exists bool) error {
 		if !exists && newest < compacted {
 			return nil
 		}
-		return fn(Visited{Key: key, Exists: exists, store: s, it: it})
+		return fn(Visited{Key: key, Exists: exists, it: it})
 	})
 }
