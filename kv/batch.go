@@ -4,7 +4,6 @@ package kv
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -46,7 +45,6 @@ func (b *Batch) Size() int { return b.batch.Len() + b.largeBytes }
 
 // NewBatch starts a batch.
 func (s *Store) NewBatch() *Batch {
-	s.batchReader.begin()
 	return &Batch{
 		store: s, batch: s.db.NewBatch(), history: s.db.NewBatch(),
 		revision: s.Revision(), compacted: s.Compacted(), upgraded: s.upgraded.Load(), saved: s.saved.Load(),
@@ -257,10 +255,7 @@ func countCommit(steps *atomic.Uint64, entries uint32) (done func()) {
 }
 
 func (b *Batch) setMeta(name string, n uint64) {
-	var v [9]byte
-	v[0] = format
-	binary.BigEndian.PutUint64(v[1:], n)
-	_ = b.keepError(b.batch.Set(metaKey(name), v[:], nil)) // Commit checks it
+	_ = b.keepError(b.batch.Set(metaKey(name), encodeNumber(n), nil)) // Commit checks it
 }
 
 // Close releases the batch and discards it if it was not committed.

@@ -57,7 +57,7 @@ const (
 )
 
 func newBatchReader(s *Store) *batchReader {
-	return &batchReader{store: s, quit: make(chan struct{})}
+	return &batchReader{store: s, quit: make(chan struct{}), pending: make(map[string]codec.Versions)}
 }
 
 // run closes the iterator when Pebble has replaced files, and updates what
@@ -87,14 +87,6 @@ func (b *batchReader) stop() {
 	close(b.quit)
 	b.running.Wait()
 	b.closeIter()
-}
-
-func (b *batchReader) begin() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.pending == nil {
-		b.pending = make(map[string]codec.Versions)
-	}
 }
 
 // reset drops everything after the store's content was replaced.

@@ -131,14 +131,14 @@ var errCompactorStopped = errors.New("kv: compactor stopped")
 // compact deletes, step by step, the versions that a compaction discarded.
 func (c *compactor) compact(next *compaction) error {
 	rev := next.rev
-	removed, _, err := c.store.metaNumber(metaRemoved)
+	removed, err := c.store.metaNumber(metaRemoved, 0)
 	if err != nil {
 		return err
 	}
-	if err := c.hashBeforeDeleting(next, int64(removed)); err != nil {
+	if err := c.hashBeforeDeleting(next, removed); err != nil {
 		return err
 	}
-	from := revision{main: int64(removed)} // the last compaction kept the tombstones at its own revision
+	from := revision{main: removed} // the last compaction kept the tombstones at its own revision
 	for from.main <= rev {
 		select {
 		case <-c.quit:
@@ -149,12 +149,12 @@ func (c *compactor) compact(next *compaction) error {
 			return err
 		}
 	}
-	_, pending, err := c.store.metaNumber(metaReclaim)
+	pending, err := c.store.metaNumber(metaReclaim, 0)
 	switch {
 	case err != nil:
 		return err
-	case !pending:
-		return c.awaitMerges() // the compaction before this one may have left that to it
+	case pending == 0:
+		return c.awaitMerges() // an earlier compaction skips this wait if another one is queued
 	}
 	return c.reclaimSpace()
 }

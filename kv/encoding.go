@@ -187,7 +187,7 @@ func metaKey(name string) []byte { return append(append([]byte{spaceMeta}, name.
 
 // encodeNumber is the value of every meta key.
 func encodeNumber(n uint64) []byte {
-	return binary.BigEndian.AppendUint64([]byte{format}, n)
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 1+8), format), n)
 }
 
 func decodeNumber(v []byte) (uint64, error) {

@@ -5,6 +5,7 @@ package kv
 import (
 	"encoding/binary"
 	"errors"
+	"sort"
 	"time"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
@@ -123,12 +124,12 @@ func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
 // at compacted and newer ones keep it. It returns where the next chunk starts.
 func (l changeLog) hashChunk(sum *codec.Checksum, from, rev, compacted, keep int64) (next int64, err error) {
 	return l.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
-		old, recent := splitAtRevision(changes, compacted)
-		kept, err := l.newestAt(old, keep)
+		old := sort.Search(len(changes), func(i int) bool { return changes[i].main > compacted })
+		kept, err := l.newestAt(changes[:old], keep)
 		if err != nil {
 			return err
 		}
-		return l.hashRecords(sum, append(kept, recent...))
+		return l.hashRecords(sum, append(kept, changes[old:]...))
 	})
 }
 
@@ -167,15 +168,6 @@ var everything = Range{Key: []byte{0}, End: []byte{0}}
 // everythingAndEmptyKey also covers the empty key, which clients cannot use.
 // Its record marks a revision that a restore skipped to.
 var everythingAndEmptyKey = Range{End: []byte{0}}
-
-func splitAtRevision(changes []change, main int64) (old, recent []change) {
-	for i, c := range changes {
-		if c.main > main {
-			return changes[:i], changes[i:]
-		}
-	}
-	return changes, nil
-}
 
 // newestAt returns the changes that are the newest of their key at revision main
 // and are not deletions.

@@ -123,22 +123,14 @@ func Open(o Options) (*Store, error) {
 	if o.Fatal == nil {
 		o.Fatal = func(error) {}
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.EventCacheBytes == 0 {
-		o.EventCacheBytes = 16 << 20
-	}
-	if o.FS == nil {
-		o.FS = vfs.Default
-	}
+	o.Logger, o.FS = cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), cmp.Or(o.FS, vfs.Default)
 	s := &Store{revisionChanged: make(chan struct{}), recordCache: recordcache.New(recordcache.LimitsFor(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)))}
 	if err := s.open(o); err != nil {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
 	}
 	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.db.Options.MemTableSize/8))
 	s.batchReader = newBatchReader(s)
-	s.events = eventcache.New(o.EventCacheBytes, s.revision.Load()+1)
+	s.events = eventcache.New(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
 	s.rangeCounts = countcache.New(s.events)
 	s.metrics = newMetrics(o.Registerer, s)
 	s.batchReader.running.Go(s.batchReader.run)
@@ -177,39 +169,29 @@ func (s *Store) open(o Options) error {
 
 // loadMeta reads revisions and indexes. It writes the format of a new store.
 func (s *Store) loadMeta() error {
-	have, _, err := s.metaNumber(metaFormat)
+	have, err := s.metaNumber(metaFormat, 0)
+	switch {
+	case err != nil:
+		return err
+	case uint64(have) > upgradedFormat:
+		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, uint64(have), upgradedFormat)
+	case have == 0:
+		err = s.db.Set(metaKey(metaFormat), encodeNumber(format), pebble.NoSync)
+	}
+	number := func(name string, missing int64) (n int64) { // it keeps the first error
+		if err == nil {
+			n, err = s.metaNumber(name, missing)
+		}
+		return n
+	}
+	saved, revision, compacted := number(metaSaved, 0), number(metaRevision, 1), number(metaCompacted, -1)
+	applied, previous := number(metaApplied, 0), number(metaPrevious, unknownRevision)
 	if err != nil {
 		return err
-	}
-	if have > upgradedFormat {
-		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, have, upgradedFormat)
 	}
 	s.upgraded.Store(have == upgradedFormat)
-	saved, err := s.metaNumberOr(metaSaved, 0)
-	if err != nil {
-		return err
-	}
 	s.saved.Store(saved)
-	if have == 0 {
-		if err := s.db.Set(metaKey(metaFormat), encodeNumber(format), pebble.NoSync); err != nil {
-			return err
-		}
-	}
-	revision, err := s.metaNumberOr(metaRevision, 1)
-	if err != nil {
-		return err
-	}
-	compacted, err := s.metaNumberOr(metaCompacted, -1)
-	if err != nil {
-		return err
-	}
-	applied, err := s.metaNumberOr(metaApplied, 0)
-	if err != nil {
-		return err
-	}
-	if s.previousCompacted, err = s.metaNumberOr(metaPrevious, unknownRevision); err != nil {
-		return err
-	}
+	s.previousCompacted = previous
 	s.compacted.Store(compacted)
 	s.revision.Store(revision)
 	s.applied.Store(uint64(applied))
@@ -217,21 +199,14 @@ func (s *Store) loadMeta() error {
 	return nil
 }
 
-func (s *Store) metaNumberOr(name string, missing int64) (int64, error) {
-	n, found, err := s.metaNumber(name)
-	if !found {
-		return missing, err
-	}
-	return int64(n), err
-}
-
-func (s *Store) metaNumber(name string) (n uint64, found bool, err error) {
+// metaNumber returns the number under a meta key, or missing if there is none.
+func (s *Store) metaNumber(name string, missing int64) (int64, error) {
 	v, err := s.db.Read(metaKey(name))
 	if err != nil || v == nil {
-		return 0, false, err
+		return missing, err
 	}
-	n, err = decodeNumber(v)
-	return n, err == nil, err
+	n, err := decodeNumber(v)
+	return int64(n), err
 }
 
 func (s *Store) source() source { return source{db: s.db} }

@@ -319,14 +319,14 @@ func TestFormat_NewerRecordIsRefused(t *testing.T) {
 // An older program must see from the directory alone that it cannot read it.
 // The format determines Pebble's format, whatever the library's version.
 func TestFormat_IsStoredInANewDirectory(t *testing.T) {
-	pebbles := map[uint64]pebble.FormatMajorVersion{1: pebble.FormatValueSeparation}
+	pebbles := map[int64]pebble.FormatMajorVersion{1: pebble.FormatValueSeparation}
 	fs := vfs.NewMem()
 	if err := open(t, fs).Close(); err != nil {
 		t.Fatal(err)
 	}
 	s := open(t, fs)
 	defer s.Close()
-	ours, _, err := s.metaNumber(metaFormat)
+	ours, err := s.metaNumber(metaFormat, 0)
 	if err != nil || ours != format {
 		t.Errorf("format %d, %v: want %d", ours, err, format)
 	}

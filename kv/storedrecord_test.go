@@ -180,10 +180,10 @@ func TestMaxSize_CountsCompressedValuesInFull(t *testing.T) {
 func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, fs)
-	want := func(wantFormat uint64, wantKind byte) {
+	want := func(wantFormat int64, wantKind byte) {
 		t.Helper()
 		put(t, s, s.AppliedIndex()+1, "k", "v")
-		got, _, err := s.metaNumber(metaFormat)
+		got, err := s.metaNumber(metaFormat, 0)
 		entry, _ := s.db.Read(historyKey(revision{main: s.Revision()}))
 		if err != nil || got != wantFormat || entry[1] != wantKind {
 			t.Errorf("format %d, history entry %x, %v; want %d and kind %d", got, entry, err, wantFormat, wantKind)

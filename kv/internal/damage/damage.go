@@ -23,11 +23,14 @@ var (
 )
 
 // damagedError is an ErrDamaged whose text is only the wrapped error's.
-type damagedError struct{ error }
+type damagedError struct {
+	error
+	kind error // ErrDamaged, or the more specific ErrCorruptFile
+}
 
 func (d damagedError) Unwrap() error { return d.error }
 
-func (damagedError) Is(target error) bool { return target == ErrDamaged }
+func (d damagedError) Is(target error) bool { return target == ErrDamaged || target == d.kind }
 
 // Mark turns an error of reading the files into an ErrDamaged, unless the
 // disk failed or a newer version wrote them.
@@ -36,16 +39,7 @@ func Mark(err error) error {
 	if err == nil || errors.As(err, &errno) && errno != syscall.ENOENT || errors.Is(err, ErrFormat) {
 		return err
 	}
-	return damagedError{err}
-}
-
-// corruptFileError is an ErrCorruptFile whose text is only the wrapped error's.
-type corruptFileError struct{ error }
-
-func (c corruptFileError) Unwrap() error { return c.error }
-
-func (corruptFileError) Is(target error) bool {
-	return target == ErrCorruptFile || target == ErrDamaged
+	return damagedError{err, ErrDamaged}
 }
 
 // MarkFile turns an error of reading a table or blob file into an
@@ -54,5 +48,5 @@ func MarkFile(err error) error {
 	if !errors.Is(Mark(err), ErrDamaged) {
 		return err
 	}
-	return corruptFileError{err}
+	return damagedError{err, ErrCorruptFile}
 }

@@ -51,7 +51,7 @@ func (n *Note) Check() error {
 		if n.Salvaging = name == SalvageFile; n.Salvaging {
 			return nil
 		}
-		return corruptFileError{fmt.Errorf("%s records corruption: %s", path, strings.TrimSpace(cause))}
+		return damagedError{fmt.Errorf("%s records corruption: %s", path, strings.TrimSpace(cause)), ErrCorruptFile}
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func NewEvent(key []byte, main int64, deleted bool, record codec.Stored) Event {
 type Cache struct {
 	limit       int
 	retained    atomic.Int64 // the first retained revision; zero: none
-	uncountable atomic.Int64 // the newest revision of an uncountable batch; visit begins above it
+	uncountable atomic.Int64 // see MarkUncountable
 
 	mu        sync.RWMutex
 	first     int64            // the oldest revision from which all events are here
@@ -151,34 +151,23 @@ func (c *Cache) Read(r keyset.Range, from, to int64, maxBytes int) (events []Eve
 // revisions, minus those that were deleted. ok is false if the cache does not have
 // all revisions.
 func (c *Cache) CountDelta(r keyset.Range, from, to int64) (keys int64, ok bool) {
-	ok = c.visit(r, from, to, func(e Event) bool {
-		if e.Deleted {
-			keys--
-		} else if e.Record.Head().Version() == 1 {
-			keys++
-		}
-		return true
-	})
-	return keys, ok
-}
-
-// visit calls fn with the events of r in [from, to]. It returns false if fn does,
-// or if the cache does not have all revisions.
-func (c *Cache) visit(r keyset.Range, from, to int64, fn func(Event) bool) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if from < c.first || from <= c.uncountable.Load() || to >= c.next { // the store's content may have been replaced
-		return false
+		return 0, false
 	}
-	i := c.searchLocked(from)
-	for ; i < len(c.revisions) && c.revisions[i].main <= to; i++ {
+	for i := c.searchLocked(from); i < len(c.revisions) && c.revisions[i].main <= to; i++ {
 		for _, e := range c.revisions[i].events {
-			if r.Contains(e.Record.Head().Key()) && !fn(e) {
-				return false
+			switch head := e.Record.Head(); {
+			case !r.Contains(head.Key()):
+			case e.Deleted:
+				keys--
+			case head.Version() == 1:
+				keys++
 			}
 		}
 	}
-	return true
+	return keys, true
 }
 
 // LargeRevision returns the events of a cached revision that has a large delete, and
