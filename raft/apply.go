@@ -13,7 +13,6 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/internal/pace"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -21,34 +20,24 @@ import (
 // ApplyBatch, Snapshot and Restore on one goroutine, the apply goroutine, and
 // Persist on another.
 type applier struct {
-	machine  Machine
-	queue    *proposalQueue
-	failed   func() error // why the node has failed, or nil
-	fail     func(error)
-	progress *progress
-	commits  *pace.Latency
+	*core
+	forwarder *forwarder
 
 	// skipTo is the index that the machine had when it was opened, or got with
 	// a checkpoint: it has applied the entries up to there.
 	skipTo atomic.Uint64
-	// install installs the checkpoint that another member has sent.
-	install func() (*hraft.SnapshotMeta, error)
 
-	awaitSynced func(first, last uint64) (uint64, error) // storage.Log.AwaitSynced
-	onCommit    func(storage.Position)                   // if set, called before entries are applied
-	onResults   func(Entry, [][]byte)                    // called with the results of each entry
-	unawaited   func(command []byte) bool                // Entry.Unawaited for entries that this member did not submit
+	unawaited   func(command []byte) bool                // forwarder.unawaited; as a method value it would be allocated for each entry
+	awaitSynced func(first, last uint64) (uint64, error) // storage.Log.AwaitSynced, or a test's function
 
-	mu            sync.Mutex       // held while entries are applied; protects what follows
-	last          storage.Position // of the last applied entry
-	configuration hraft.Configuration
+	mu      sync.Mutex          // held while entries are applied; protects what follows
+	last    storage.Position    // of the last applied entry
+	members hraft.Configuration // the newest committed configuration
 
 	lastApplied atomic.Pointer[storage.Position] // a copy of last that needs no lock
 
 	configurationIndex atomic.Uint64 // of the newest committed configuration
-	id                 hraft.ServerID
-	wasMember          bool   // a committed configuration contained this member
-	onRemoved          func() // called when a later one does not
+	wasMember          bool          // a committed configuration contained this member
 
 	// The buffers of ApplyBatch are reused.
 	entries     []Entry
@@ -64,8 +53,8 @@ type localGroup struct {
 	term        uint64
 }
 
-// locate reads term and configuration up to the machine's index from the log, at
-// start. A leader may need them for a checkpoint before it can commit anything.
+// locate reads the term and the configuration at the machine's index from the log, when the
+// member starts. A leader may need both for a checkpoint before it can commit anything.
 func (a *applier) locate(log *storage.Log, applied uint64) error {
 	for a.last.Index < applied {
 		var l hraft.Log
@@ -74,7 +63,7 @@ func (a *applier) locate(log *storage.Log, applied uint64) error {
 		}
 		if l.Type == hraft.LogConfiguration {
 			a.configurationIndex.Store(l.Index)
-			a.configuration = hraft.DecodeConfiguration(l.Data)
+			a.members = hraft.DecodeConfiguration(l.Data)
 		}
 		a.last = storage.Position{Index: l.Index, Term: l.Term}
 	}
@@ -114,9 +103,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 		return false
 	}
 	newest := storage.Position{Index: logs[len(logs)-1].Index, Term: logs[len(logs)-1].Term}
-	if a.onCommit != nil {
-		a.onCommit(newest)
-	}
+	a.broadcastCommit(newest)
 	var results [][]byte
 	if len(a.entries) > 0 {
 		results = a.machine.Apply(a.entries)
@@ -131,7 +118,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 	}
 	first := 0
 	for _, e := range a.entries {
-		a.onResults(e, results[first:first+len(e.Commands)])
+		a.forwarder.keepResults(e, results[first:first+len(e.Commands)])
 		first += len(e.Commands)
 	}
 	if newest.Index >= a.last.Index { // hraft applies entries from before the start again
@@ -141,7 +128,7 @@ func (a *applier) apply(logs []*hraft.Log) bool {
 	a.progress.advance(newest.Index)
 	for _, g := range a.localGroups {
 		a.queue.complete(g.group, results[g.first:g.last], g.term)
-		a.commits.Observe(time.Since(g.group.created))
+		a.load.Commits.Observe(time.Since(g.group.created))
 	}
 	return true
 }
@@ -181,16 +168,12 @@ func (a *applier) decode(logs []*hraft.Log) error {
 func (a *applier) setConfiguration(c hraft.Configuration, index uint64) {
 	if index >= a.configurationIndex.Load() {
 		a.configurationIndex.Store(index)
-		a.configuration = c
+		a.members = c
 	}
-	for _, s := range c.Servers {
-		if s.ID == a.id {
-			a.wasMember = true
-			return
-		}
-	}
-	if a.wasMember {
-		a.onRemoved()
+	if _, listed := findServer(c.Servers, a.id); listed {
+		a.wasMember = true
+	} else if a.wasMember {
+		a.notifyRemoved()
 	}
 }
 

@@ -82,18 +82,32 @@ func TestApply_AcknowledgesNothingAfterAFailure(t *testing.T) {
 	release()
 }
 
-func allSynced(_, last uint64) (uint64, error) { return last, nil }
+// newTestApplier returns the applier of a node without stores, whose entries are all synced.
+func newTestApplier(m Machine) *applier {
+	a := newNode(Config{}, m).applier
+	a.awaitSynced = func(_, last uint64) (uint64, error) { return last, nil }
+	return a
+}
+
+// hookedMachine calls during in each Apply.
+type hookedMachine struct {
+	Machine
+	during func()
+}
+
+func (m hookedMachine) Apply(entries []Entry) [][]byte {
+	m.during()
+	return m.Machine.Apply(entries)
+}
 
 // On a slow disk the next write may take long.
 func TestApply_DoesNotWaitForLaterWrites(t *testing.T) {
 	b := &testMachine{seen: map[string]bool{}}
 	var atWait []int // commands applied
-	a := &applier{
-		machine: b, queue: newProposalQueue(), progress: &progress{}, onResults: func(Entry, [][]byte) {}, failed: noError,
-		awaitSynced: func(first, last uint64) (uint64, error) {
-			atWait = append(atWait, len(b.commands()))
-			return min(first+1, last), nil // two in each write
-		},
+	a := newTestApplier(b)
+	a.awaitSynced = func(first, last uint64) (uint64, error) {
+		atWait = append(atWait, len(b.commands()))
+		return min(first+1, last), nil // two in each write
 	}
 	a.ApplyBatch([]*hraft.Log{entry(1, "a"), entry(2, "b"), entry(3, "c")})
 	if !slices.Equal(atWait, []int{0, 2}) || len(b.commands()) != 3 || a.progress.applied.Load() != 3 {
@@ -105,17 +119,13 @@ func TestApply_DoesNotWaitForLaterWrites(t *testing.T) {
 // after the failure.
 func TestApply_StopsAfterAFailure(t *testing.T) {
 	b := &testMachine{seen: map[string]bool{}}
-	a := &applier{machine: b, queue: newProposalQueue(), progress: &progress{}, awaitSynced: allSynced, failed: func() error { return errDisk }}
+	a := newTestApplier(b)
+	a.fail(errDisk)
 	a.ApplyBatch([]*hraft.Log{entry(1, "x")})
 	if len(b.commands()) != 0 || a.progress.applied.Load() != 0 {
 		t.Errorf("applied %q after the failure, progress %d", b.commands(), a.progress.applied.Load())
 	}
-	a.failed = func() error { // fails during Apply
-		if len(b.commands()) > 0 {
-			return errDisk
-		}
-		return nil
-	}
+	a = newTestApplier(hookedMachine{b, func() { a.fail(errDisk) }})
 	a.ApplyBatch([]*hraft.Log{entry(1, "x")})
 	if len(b.commands()) != 1 || a.progress.applied.Load() != 0 {
 		t.Errorf("progress %d with %q, which failed", a.progress.applied.Load(), b.commands())
@@ -124,7 +134,8 @@ func TestApply_StopsAfterAFailure(t *testing.T) {
 
 // hraft does not apply entries before a snapshot again.
 func TestSnapshot_IsRefusedAfterAFailure(t *testing.T) {
-	a := &applier{failed: func() error { return errDisk }}
+	a := newTestApplier(nil)
+	a.fail(errDisk)
 	if _, err := a.Snapshot(); !errors.Is(err, errDisk) {
 		t.Errorf("snapshot: %v, want %v", err, errDisk)
 	}

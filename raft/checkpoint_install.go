@@ -108,17 +108,18 @@ func abortable(from io.Reader) (_ io.Reader, abort func()) {
 	return r, func() { _ = w.CloseWithError(errSuperseded) }
 }
 
-// install keeps the state of a member that has failed while the installation waited behind
-// its entries. It may be the last copy.
-func (n *Node) install() (*hraft.SnapshotMeta, error) {
-	if err := n.failed(); err != nil {
+// install installs the checkpoint that another member has sent. If this member has failed
+// while the installation waited behind its entries, it keeps its state, which may be the
+// last copy.
+func (a *applier) install() (*hraft.SnapshotMeta, error) {
+	if err := a.failed(); err != nil {
 		return nil, err
 	}
-	meta, err := n.store.Install(n.machine.AppliedIndex())
+	meta, err := a.store.Install(a.machine.AppliedIndex())
 	if err != nil {
 		return nil, err
 	}
-	n.metrics.installed.Inc()
-	n.config.Logger.Info("checkpoint installed", "index", meta.Index, "term", meta.Term)
+	a.metrics.installed.Inc()
+	a.config.Logger.Info("checkpoint installed", "index", meta.Index, "term", meta.Term)
 	return meta, nil
 }

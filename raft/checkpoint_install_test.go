@@ -239,7 +239,7 @@ func TestInstallation_RefusesAnOldCheckpoint(t *testing.T) {
 	if err := m.store.Installation.Start(storage.NewSnapshotMeta(1, 1, hraftConfiguration(7), 1)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.install(); err == nil || !strings.Contains(err.Error(), "the state is at entry") {
+	if _, err := m.applier.install(); err == nil || !strings.Contains(err.Error(), "the state is at entry") {
 		t.Errorf("install: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(m.config.Dir, installingFile)); err == nil {

@@ -93,7 +93,7 @@ func (a *applier) checkpoint() (Checkpoint, *hraft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("take a checkpoint at entry %d: %w", a.last.Index, err)
 	}
-	return c, storage.NewSnapshotMeta(a.last.Index, a.last.Term, a.configuration, a.configurationIndex.Load()), nil
+	return c, storage.NewSnapshotMeta(a.last.Index, a.last.Term, a.members, a.configurationIndex.Load()), nil
 }
 
 // sendCheckpoint sends a checkpoint to a member, which installs it when it gets

@@ -124,7 +124,7 @@ type Config struct {
 // faults replace what lies between the node and its disk or network in tests.
 type faults struct {
 	log           func(logstore.Store) logstore.Store
-	soleVoter     func() bool   // in place of core.soleVoter
+	soleVoter     func() bool   // in place of core.isSoleVoter
 	commitTimeout time.Duration // in place of the constant
 	leaderTimeout time.Duration // in place of ElectionTimeout, for vote requests
 	transport     func(*transport.Config)

@@ -17,8 +17,9 @@ import (
 	"github.com/cleatd/cleat/raft/internal/transport"
 )
 
-// core is what the parts of a member share: its view of the cluster, the waits for a leader
-// or an index, and the calls to other members (calls.go). It refers to none of the parts.
+// core is what the parts of a member share: its view of the cluster, the proposal queue,
+// the waits for a leader or an index, and the calls to other members (calls.go). It refers to
+// none of the parts.
 // Open sets store, transport and raft, which do not change afterwards.
 type core struct {
 	*lifecycle
@@ -31,24 +32,20 @@ type core struct {
 	transport *transport.Transport // nil without a network
 	raft      *hraft.Raft
 
+	queue       *proposalQueue
 	progress    *progress
 	leadership  *leadershipTracker
 	addresses   announcedAddresses
-	isSoleVoter func() bool // soleVoter, or a test's function
+	opened      bool // Open has checked the files: from now on Config.Fatal gets failures
 	removedOnce sync.Once
 	load        pace.Load
 }
 
 func newCore(config Config, machine Machine, m *metrics) *core {
-	c := &core{
+	return &core{
 		lifecycle: newLifecycle(), config: config, id: serverID(config.Member), machine: machine, metrics: m,
-		progress: &progress{}, leadership: newLeadershipTracker(),
+		queue: newProposalQueue(), progress: &progress{}, leadership: newLeadershipTracker(),
 	}
-	c.isSoleVoter = c.soleVoter
-	if config.faults.soleVoter != nil {
-		c.isSoleVoter = config.faults.soleVoter
-	}
-	return c
 }
 
 // NewPacer returns a throttle for bulk work that could slow down this member's clients.
@@ -65,10 +62,18 @@ func (c *core) configuration() hraft.Configuration {
 // servers returns a copy of the newest configuration.
 func (c *core) servers() []hraft.Server { return slices.Clone(c.configuration().Servers) }
 
+// voters returns the voters of the newest configuration.
+func (c *core) voters() []hraft.Server {
+	return slices.DeleteFunc(c.servers(), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
+}
+
 // server finds a member in the newest configuration.
 func (c *core) server(member uint64) (hraft.Server, bool) {
-	id := serverID(member)
-	for _, s := range c.servers() {
+	return findServer(c.configuration().Servers, serverID(member))
+}
+
+func findServer(servers []hraft.Server, id hraft.ServerID) (hraft.Server, bool) {
+	for _, s := range servers {
 		if s.ID == id {
 			return s, true
 		}
@@ -76,18 +81,13 @@ func (c *core) server(member uint64) (hraft.Server, bool) {
 	return hraft.Server{}, false
 }
 
-// soleVoter reports whether this member is the only voter. In raft the newest
+// isSoleVoter reports whether this member is the only voter. In raft the newest
 // configuration in the log counts, committed or not.
-func (c *core) soleVoter() bool {
-	voters, self := 0, false
-	for _, s := range c.configuration().Servers {
-		if s.Suffrage != hraft.Voter {
-			continue
-		}
-		voters++
-		self = self || s.ID == c.id
+func (c *core) isSoleVoter() bool {
+	if fault := c.config.faults.soleVoter; fault != nil {
+		return fault()
 	}
-	return voters == 1 && self
+	return storage.IsSoleVoter(c.configuration().Servers, c.id)
 }
 
 // leader returns the leader that this member knows, or zero.
@@ -199,4 +199,21 @@ func (c *core) notifyRemoved() {
 		c.config.Logger.Info("raft: this member was removed from the cluster", "member", c.id)
 		c.work.Go(c.config.Removed)
 	})
+}
+
+// fail stops this member: it acknowledges nothing from now on. The first error
+// is the one that is reported.
+func (c *core) fail(err error) {
+	if !c.failure.CompareAndSwap(nil, &err) {
+		return
+	}
+	c.halt()
+	c.queue.abort(c.stoppedError())
+	if !c.opened {
+		return // Open returns it
+	}
+	c.config.Logger.Error("raft: member stops", "err", err)
+	// Nobody waits for this goroutine: Fatal may call Shutdown, which waits for
+	// the others.
+	go c.config.Fatal(err)
 }

@@ -40,7 +40,6 @@ const comparisonInterval = 10
 // digestChecks is what a member knows about its own digest.
 type digestChecks struct {
 	*core
-	fail func(error)
 
 	batches   *readBatches  // of callers that wait for a comparison at wanted
 	wanted    atomic.Uint64 // the highest index that a caller needed confirmed

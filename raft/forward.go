@@ -30,8 +30,7 @@ const (
 // again.
 type forwarder struct {
 	*core
-	wake  chan struct{} // holds one: forwardQueued may have a batch to send
-	large int           // as proposalQueue.large
+	wake chan struct{} // holds one: forwardQueued may have a batch to send
 
 	mu     sync.Mutex
 	queued []*proposal
@@ -53,8 +52,8 @@ type leaderRoute struct {
 	expiry *time.Timer // cancels ctx; nil while the member leads
 }
 
-func newForwarder(c *core, large int) *forwarder {
-	return &forwarder{core: c, wake: make(chan struct{}, 1), large: large, sent: map[*sentBatch]bool{}}
+func newForwarder(c *core) *forwarder {
+	return &forwarder{core: c, wake: make(chan struct{}, 1), sent: map[*sentBatch]bool{}}
 }
 
 func (f *forwarder) enqueue(p *proposal) error {

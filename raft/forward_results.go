@@ -110,7 +110,7 @@ func (f *forwarder) unawaited(command []byte) bool {
 // and may be those of forwarded commands. Another version's results may differ a
 // little in size.
 func (f *forwarder) keepResults(e Entry, results [][]byte) {
-	large := sizeOf(results) > f.large/2
+	large := sizeOf(results) > f.queue.large/2
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for s := range f.sent {

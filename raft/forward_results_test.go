@@ -126,7 +126,7 @@ func TestForwardResults_MarkIsReadByOlderLeaders(t *testing.T) {
 // The leader finds the entry's results large because of one that the follower has
 // left out.
 func TestForwardResults_AreKeptBesideUnawaitedOnes(t *testing.T) {
-	f := newForwarder(nil, largeResults)
+	f := newForwarder(&core{queue: newProposalQueue()})
 	own, other := []byte("own"), []byte("other")
 	sent := f.noteSent(encodeGroup([]*proposal{{command: own}}))
 	if f.unawaited(own) || !f.unawaited(other) {

@@ -164,7 +164,7 @@ func TestForward_CallsOutliveAMomentWithoutALeader(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newForwarder(nil, largeResults)
+				f := newForwarder(&core{queue: newProposalQueue()})
 				if err := f.enqueue(&proposal{}); err != nil {
 					t.Fatal(err)
 				}

@@ -12,8 +12,8 @@ import (
 
 // lifecycle tells the parts of a member that it is stopping, and why.
 type lifecycle struct {
-	failure  atomic.Pointer[error] // why the member acknowledges nothing any more; set by Node.fail
-	stopping chan struct{}         // closed by the first of Node.fail and Shutdown
+	failure  atomic.Pointer[error] // why the member acknowledges nothing any more; set by core.fail
+	stopping chan struct{}         // closed by the first of core.fail and Shutdown
 	stopOnce sync.Once
 
 	callCtx     context.Context // of all calls to other members; canceled with stopping

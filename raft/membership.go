@@ -64,7 +64,6 @@ func (n *Node) SetAddress(ctx context.Context, member uint64, address string) er
 // does one of these at a time.
 type membership struct {
 	*core
-	queue   *proposalQueue
 	applier *applier
 
 	changeSlot chan struct{} // holds one: a configuration change or a transfer is in progress

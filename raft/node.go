@@ -20,7 +20,6 @@ type Node struct {
 	*core
 
 	// Each part owns its state. newNode shows which others it uses.
-	queue      *proposalQueue
 	forwarder  *forwarder
 	applier    *applier
 	digests    *digestChecks
@@ -38,7 +37,6 @@ type Node struct {
 	elections     <-chan bool            // from hraft, only its newest report: this member became the leader, or lost leadership
 	leaderChanges chan hraft.Observation // from hraft: the leader that this member knows has changed
 
-	opened       bool                       // Open has checked the files: from now on Config.Fatal gets failures
 	started      atomic.Pointer[hraft.Raft] // raft, for the transport, whose goroutines start earlier
 	asyncWrites  atomic.Bool                // storage.Log.WriteAsync runs
 	raftStopped  chan struct{}              // closed by Shutdown when hraft has stopped
@@ -89,24 +87,22 @@ func Open(config Config, machine Machine) (_ *Node, err error) {
 
 func newNode(config Config, machine Machine) *Node {
 	n := &Node{
-		queue: newProposalQueue(), submitted: make(chan submission, maxUnchecked), leaderChanges: make(chan hraft.Observation, 16),
+		submitted: make(chan submission, maxUnchecked), leaderChanges: make(chan hraft.Observation, 16),
 		raftStopped: make(chan struct{}),
 	}
 	n.core = newCore(config, machine, newMetrics(n.gauges()))
 	n.queue.large = config.ReplyBytes * largeResults / maxProposeReply
-	n.forwarder = newForwarder(n.core, n.queue.large)
+	n.forwarder = newForwarder(n.core)
 	n.applier = &applier{
-		machine: machine, queue: n.queue, progress: n.progress, commits: &n.load.Commits, install: n.install,
-		failed: n.failed, fail: n.fail, id: n.id, onRemoved: n.notifyRemoved,
+		core: n.core, forwarder: n.forwarder, unawaited: n.forwarder.unawaited,
 		awaitSynced: func(first, last uint64) (uint64, error) { return n.store.Log.AwaitSynced(first, last) },
-		onResults:   n.forwarder.keepResults, unawaited: n.forwarder.unawaited, onCommit: n.broadcastCommit,
 	}
-	n.digests = &digestChecks{core: n.core, fail: n.fail, batches: newReadBatches()}
-	n.reads = &reader{core: n.core, digests: n.digests, queue: n.queue, localReads: newReadBatches(), remoteReads: newReadBatches()}
-	n.membership = &membership{core: n.core, queue: n.queue, applier: n.applier, changeSlot: make(chan struct{}, 1)}
+	n.digests = &digestChecks{core: n.core, batches: newReadBatches()}
+	n.reads = &reader{core: n.core, digests: n.digests, localReads: newReadBatches(), remoteReads: newReadBatches()}
+	n.membership = &membership{core: n.core, applier: n.applier, changeSlot: make(chan struct{}, 1)}
 	n.discovery = &discovery{core: n.core, membership: n.membership}
 	n.snapshots = &snapshotter{
-		core: n.core, applier: n.applier, digests: n.digests, fail: n.fail,
+		core: n.core, applier: n.applier, digests: n.digests,
 		snapshotDue: make(chan struct{}, 1), snapshotSlot: make(chan struct{}, 1), receiveSlot: make(chan struct{}, 1),
 	}
 	n.replay = &replay{core: n.core}
@@ -175,10 +171,8 @@ func (n *Node) checkMembership() error {
 	if len(servers) == 0 || n.config.Network != nil {
 		return nil // a new member's log may not yet contain the entry that added it
 	}
-	for _, s := range servers {
-		if s.ID == n.id {
-			return nil
-		}
+	if _, listed := findServer(servers, n.id); listed {
+		return nil
 	}
 	return errors.Join(
 		fmt.Errorf("%w: the log in %s belongs to a cluster without member %s", ErrWrongMember, n.config.Dir, n.id),
@@ -236,23 +230,6 @@ func (n *Node) electSoleVoter() {
 // send to during a write.
 func (n *Node) writesAsync() bool {
 	return n.asyncWrites.Load() && n.raft.State() == hraft.Leader && !n.isSoleVoter()
-}
-
-// fail stops this member: it acknowledges nothing from now on. The first error
-// is the one that is reported.
-func (n *Node) fail(err error) {
-	if !n.failure.CompareAndSwap(nil, &err) {
-		return
-	}
-	n.halt()
-	n.queue.abort(n.stoppedError())
-	if !n.opened {
-		return // Open returns it
-	}
-	n.config.Logger.Error("raft: member stops", "err", err)
-	// Nobody waits for this goroutine: Fatal may call Shutdown, which waits for
-	// the others.
-	go n.config.Fatal(err)
 }
 
 func (n *Node) closeNetwork() error {

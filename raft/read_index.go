@@ -74,7 +74,6 @@ func (n *Node) ConfirmLeadership(ctx context.Context, term uint64) error {
 type reader struct {
 	*core
 	digests *digestChecks
-	queue   *proposalQueue
 
 	localReads    *readBatches
 	remoteReads   *readBatches  // that ask another member, the leader

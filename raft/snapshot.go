@@ -16,7 +16,6 @@ type snapshotter struct {
 	*core
 	applier *applier
 	digests *digestChecks
-	fail    func(error)
 
 	snapshotDue  chan struct{}         // holds one: the log has grown by SnapshotBytes
 	trimTo       atomic.Pointer[int64] // bytes that the next snapshot keeps; nil: no TrimLog is pending

@@ -177,7 +177,7 @@ func TestSnapshotSink_WritesAfterPersist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &applier{machine: b, fail: func(error) {}}
+	a := newTestApplier(b)
 	if err := (*snapshot)(a).Persist(to); err != nil {
 		t.Fatal(err)
 	}

@@ -44,17 +44,17 @@ func (n *Node) openTransport() hraft.Transport {
 	return n.transport
 }
 
-// broadcastCommit is called for each commit, before it is applied.
-func (n *Node) broadcastCommit(committed storage.Position) {
-	if n.transport == nil {
+// broadcastCommit tells the followers of a leader about a commit, before the leader applies it.
+func (a *applier) broadcastCommit(committed storage.Position) {
+	if a.transport == nil {
 		return
 	}
-	if l, _ := n.leadership.current(); l == nil {
+	if l, _ := a.leadership.current(); l == nil {
 		return
 	}
-	n.transport.NoteCommitted(committed)
-	if !n.queue.hasQueued() {
-		n.transport.BroadcastCommit(time.Now())
+	a.transport.NoteCommitted(committed)
+	if !a.queue.hasQueued() {
+		a.transport.BroadcastCommit(time.Now())
 		runtime.Gosched() // the message goes first: applying takes longer
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"log/slog"
 	"math"
 	"math/rand/v2"
 	"sync"
@@ -35,8 +36,8 @@ type Log struct {
 	path  string
 	fail  func(error)
 
-	snapshot     func() Position // the newest one; nil: there is none
-	onUnreadable func(error)     // called for an entry that the snapshot covers
+	snapshots *SnapshotStore // nil: no entry counts as covered by a snapshot
+	logger    *slog.Logger
 
 	KeepFrom atomic.Uint64 // the first entry that a snapshot must not truncate; zero: none
 
@@ -233,7 +234,7 @@ func (r *Log) handleUnreadable(index uint64, err error) error {
 	case err == nil:
 		return nil
 	case r.isSnapshotted(index):
-		r.onUnreadable(err)
+		r.logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
 		return hraft.ErrLogNotFound
 	}
 	err = Damaged(err)
@@ -242,7 +243,7 @@ func (r *Log) handleUnreadable(index uint64, err error) error {
 }
 
 func (r *Log) isSnapshotted(index uint64) bool {
-	return r.snapshot != nil && index <= r.snapshot().Index
+	return r.snapshots != nil && index <= r.snapshots.Newest().Index
 }
 
 func (r *Log) verify(index uint64, l *hraft.Log, sum []byte) error {

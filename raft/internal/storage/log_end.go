@@ -103,6 +103,7 @@ func logEnd(log *Log, snapshots *SnapshotStore) (end Position, err error) {
 
 // IsSoleVoter reports whether id is the only voter among servers.
 func IsSoleVoter(servers []hraft.Server, id hraft.ServerID) bool {
-	voters := slices.DeleteFunc(slices.Clone(servers), func(s hraft.Server) bool { return s.Suffrage != hraft.Voter })
-	return len(voters) == 1 && voters[0].ID == id
+	self := func(s hraft.Server) bool { return s.Suffrage == hraft.Voter && s.ID == id }
+	other := func(s hraft.Server) bool { return s.Suffrage == hraft.Voter && s.ID != id }
+	return slices.ContainsFunc(servers, self) && !slices.ContainsFunc(servers, other)
 }

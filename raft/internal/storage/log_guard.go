@@ -17,8 +17,7 @@ import (
 //   - An applied entry is not overwritten.
 type GuardedLog struct {
 	*Log
-	snapshots *SnapshotStore
-	applied   func() uint64
+	applied func() uint64
 
 	tail      Position    // the last entry that StoreLogs stored; only hraft's main loop uses it
 	rewinding atomic.Bool // see SetRewinding

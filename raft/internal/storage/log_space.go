@@ -100,7 +100,7 @@ func (r *Log) CheckRoom(request *hraft.AppendEntriesRequest) error {
 	if m == nil || !m.Measured || len(request.Entries) == 0 {
 		return nil
 	}
-	if last, err := r.LastIndex(); err == nil && request.PrevLogEntry > max(last, r.snapshot().Index) {
+	if last, err := r.LastIndex(); err == nil && request.PrevLogEntry > max(last, r.snapshots.Newest().Index) {
 		return nil // hraft stores nothing, and tells a new leader where the log ends
 	}
 	var bytes int64

@@ -49,7 +49,7 @@ func TestCheckRoom_RefusesEntriesThatDoNotFit(t *testing.T) {
 		"deletes on a full disk":        {bytes: maxOverdraft * 2 / 5, accepted: 2},
 		"deletes that others commit":    {dispensable: true, bytes: 1},
 	} {
-		log := &Log{store: hraft.NewInmemStore(), snapshot: func() Position { return Position{} }}
+		log := &Log{store: hraft.NewInmemStore(), snapshots: new(SnapshotStore)}
 		log.sizes.add(1, 100*mib)
 		log.sizes.add(2, c.unflushed*mib)
 		log.SetSpace(Space{Measured: true, Room: c.room * mib, Margin: 8 * mib, Dispensable: c.dispensable}, 1)

@@ -123,12 +123,10 @@ func (s *Store) open(applied uint64, h Hooks) error {
 	s.Log = &Log{
 		store: log, path: logPath(c), fail: s.fail, onWrite: h.Wrote, onFirstWrite: s.noteFirstWrite,
 		newest: newestEntries{wake: make(chan struct{}, 1)}, async: h.WritesAsync,
-		snapshot: s.Snapshots.Newest, onUnreadable: func(err error) {
-			c.Logger.Error("raft: an old entry is unreadable; nothing is lost, but check the disk", "err", err)
-		},
+		snapshots: s.Snapshots, logger: c.Logger,
 	}
 	s.Log.first.reload(log)
-	s.Guarded = &GuardedLog{Log: s.Log, snapshots: s.Snapshots, applied: h.Applied}
+	s.Guarded = &GuardedLog{Log: s.Log, applied: h.Applied}
 	if err := s.Resume(applied); err != nil {
 		return Damaged(fmt.Errorf("raft: %w", err))
 	}
