@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -161,39 +162,26 @@ func (c *core) callLeader(ctx context.Context, kind byte, body []byte) (uint64, 
 	return index, err
 }
 
-// lastIndexes asks all voters for the last index of their logs. Voters that do
-// not respond are missing from the result.
-func (c *core) lastIndexes(ctx context.Context) map[hraft.ServerID]uint64 {
+// respondingVoters calls the other voters at once, and returns those that respond.
+func (c *core) respondingVoters(ctx context.Context) (responding []hraft.ServerID) {
 	ctx, cancel := context.WithTimeout(ctx, 2*c.config.ElectionTimeout)
 	defer cancel()
-	type response struct {
-		id   hraft.ServerID
-		last uint64
-		err  error
-	}
-	responses := make(chan response)
-	asked := 0
-	for _, s := range c.servers() {
-		if s.Suffrage != hraft.Voter {
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for _, s := range c.voters() {
+		if s.ID == c.id {
 			continue
 		}
-		asked++
-		go func() {
-			if s.ID == c.id {
-				responses <- response{s.ID, c.raft.LastIndex(), nil}
-				return
+		calls.Go(func() {
+			if _, err := c.callNumber(ctx, memberOf(s.ID), callLastIndex, nil); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				responding = append(responding, s.ID)
 			}
-			last, err := c.callNumber(ctx, memberOf(s.ID), callLastIndex, nil)
-			responses <- response{s.ID, last, err}
-		}()
+		})
 	}
-	found := map[hraft.ServerID]uint64{}
-	for range asked {
-		if a := <-responses; a.err == nil {
-			found[a.id] = a.last
-		}
-	}
-	return found
+	calls.Wait()
+	return responding
 }
 
 // HandleCall carries out a request that another member, from, has sent with

@@ -131,25 +131,15 @@ type faults struct {
 }
 
 func (c *Config) complete() error {
-	if c.LogStore == "" {
-		c.LogStore = logstore.WAL
-	}
+	c.LogStore = cmp.Or(c.LogStore, logstore.WAL)
 	if c.Disk == nil {
 		c.Disk = new(logstore.OS)
 		c.fitDisk()
 	}
-	if c.ElectionTimeout == 0 {
-		c.ElectionTimeout = defaultElectionTimeout
-	}
-	if c.SnapshotBytes == 0 {
-		c.SnapshotBytes = defaultSnapshotBytes
-	}
-	if c.TrailingBytes == 0 {
-		c.TrailingBytes = defaultTrailingBytes
-	}
-	if c.ReplyBytes == 0 {
-		c.ReplyBytes = maxProposeReply
-	}
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, defaultElectionTimeout)
+	c.SnapshotBytes = cmp.Or(c.SnapshotBytes, defaultSnapshotBytes)
+	c.TrailingBytes = cmp.Or(c.TrailingBytes, defaultTrailingBytes)
+	c.ReplyBytes = cmp.Or(c.ReplyBytes, maxProposeReply)
 	if c.Fatal == nil {
 		c.Fatal = func(error) {}
 	}

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	hraft "github.com/hashicorp/raft"
-
 	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
@@ -146,13 +144,10 @@ func (d *digestChecks) compareDigests(atLeast uint64) error {
 // It returns the number of voters, how many of them are this member, and a channel with
 // one result for each of the others: a zero value if it gave none.
 func (d *digestChecks) askDigests(ctx context.Context, atLeast uint64, newest indexedDigest) (voters, self int, others <-chan indexedDigest) {
-	servers := d.servers()
+	servers := d.voters()
 	results := make(chan indexedDigest, len(servers))
 	for _, s := range servers {
-		if s.Suffrage != hraft.Voter {
-			continue
-		}
-		if voters++; s.ID == d.id {
+		if s.ID == d.id {
 			self++
 			continue
 		}
@@ -166,7 +161,7 @@ func (d *digestChecks) askDigests(ctx context.Context, atLeast uint64, newest in
 			results <- indexedDigest{}
 		})
 	}
-	return voters, self, results
+	return len(servers), self, results
 }
 
 func (d *digestChecks) handleDigest(ctx context.Context, body []byte) ([]byte, error) {

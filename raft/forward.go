@@ -83,12 +83,7 @@ func (f *forwarder) withdraw(p *proposal, cause error) outcome {
 		return outcome{err: fmt.Errorf("%w: %w", ErrNoLeader, cause)}
 	}
 	f.mu.Unlock()
-	select {
-	case out := <-p.done:
-		return out
-	default:
-		return outcome{err: fmt.Errorf("%w: %w", ErrUnknown, cause)}
-	}
+	return p.abandon(cause)
 }
 
 // nextBatch returns the oldest proposals, if another call to the leader is allowed.

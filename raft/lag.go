@@ -60,12 +60,7 @@ func (c *core) lagTimeout() time.Duration { return transport.LagTimeouts * c.con
 // must respond to a call, and have this leader's whole log. It waits up to lagTimeout for
 // want of them. Only those for which eligible returns true count.
 func (c *core) ableVoters(ctx context.Context, want int, eligible func(hraft.ServerID) bool) (able []hraft.ServerID, responding int) {
-	var candidates []hraft.ServerID
-	for id := range c.lastIndexes(ctx) {
-		if id != c.id && eligible(id) {
-			candidates = append(candidates, id)
-		}
-	}
+	candidates := slices.DeleteFunc(c.respondingVoters(ctx), func(id hraft.ServerID) bool { return !eligible(id) })
 	if len(candidates) < max(want, 1) {
 		return nil, len(candidates)
 	}

@@ -157,10 +157,7 @@ func (n *Node) watchLeaderChanges() {
 
 func (n *Node) logLeaderChange(o hraft.Observation) {
 	n.leadership.notify()
-	l, ok := o.Data.(hraft.LeaderObservation)
-	if !ok {
-		return
-	}
+	l := o.Data.(hraft.LeaderObservation) // the observer passes no others
 	if l.LeaderID == "" {
 		n.config.Logger.Info("no leader", "term", n.raft.CurrentTerm())
 		return

@@ -251,8 +251,8 @@ func (m *membership) checkCaughtUp(ctx context.Context, s hraft.Server) error {
 // checkQuorumWithout returns nil if a majority of the other voters can commit now.
 func (m *membership) checkQuorumWithout(ctx context.Context, id hraft.ServerID) error {
 	voters, self := 0, 0
-	for _, s := range m.servers() {
-		if s.Suffrage != hraft.Voter || s.ID == id {
+	for _, s := range m.voters() {
+		if s.ID == id {
 			continue
 		}
 		if voters++; s.ID == m.id {

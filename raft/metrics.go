@@ -32,11 +32,7 @@ type metrics struct {
 
 func newMetrics(gauges []prometheus.Collector) *metrics {
 	m := &metrics{
-		fsync: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "etcd_disk_wal_fsync_duration_seconds",
-			Help:    "Time of a write to the raft log, with its fsync.",
-			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17),
-		}),
+		fsync:           histogram("etcd_disk_wal_fsync_duration_seconds", "Time of a write to the raft log, with its fsync.", 0.0001, 17),
 		written:         counter("etcd_disk_wal_write_bytes_total", "Bytes written to the raft log."),
 		leaderChanges:   counter("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen."),
 		proposalsFailed: counter("etcd_server_proposals_failed_total", "Proposals that failed."),
@@ -50,17 +46,9 @@ func newMetrics(gauges []prometheus.Collector) *metrics {
 		delivered: counter("cleat_raft_checkpoints_delivered_total", "Checkpoints sent to other members."),
 		installed: counter("cleat_raft_checkpoints_installed_total", "Checkpoints received from other members and installed."),
 
-		groups: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "cleat_raft_group_commands",
-			Help:    "Commands in one entry of the raft log.",
-			Buckets: prometheus.ExponentialBuckets(1, 2, 12),
-		}),
+		groups:  histogram("cleat_raft_group_commands", "Commands in one entry of the raft log.", 1, 12),
+		batches: histogram("cleat_raft_batch_commands", "Commands in one forwarding call to the leader.", 1, 12),
 	}
-	m.batches = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name:    "cleat_raft_batch_commands",
-		Help:    "Commands in one forwarding call to the leader.",
-		Buckets: prometheus.ExponentialBuckets(1, 2, 12),
-	})
 	m.all = append([]prometheus.Collector{
 		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots, m.labels,
 		m.delivered, m.installed, m.hung, m.evacuated, m.groups, m.batches,
@@ -97,6 +85,11 @@ func (n *Node) gauges() []prometheus.Collector {
 
 func counter(name, help string) prometheus.Counter {
 	return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+}
+
+// histogram returns one whose buckets double from the first on.
+func histogram(name, help string, first float64, buckets int) prometheus.Histogram {
+	return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(first, 2, buckets)})
 }
 
 func gauge(name, help string, value func() float64) prometheus.Collector {

@@ -165,6 +165,11 @@ func (q *proposalQueue) withdraw(p *proposal, cause error) outcome {
 		return outcome{err: fmt.Errorf("raft: propose: %w", cause)}
 	}
 	q.mu.Unlock()
+	return p.abandon(cause)
+}
+
+// abandon returns the outcome of a proposal that has left its queue, without waiting for it.
+func (p *proposal) abandon(cause error) outcome {
 	select {
 	case out := <-p.done:
 		return out

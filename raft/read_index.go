@@ -189,10 +189,7 @@ func (r *reader) confirmTerm(ctx context.Context, term uint64) error {
 // it leads, and the caller of a request. The others are returned in the order
 // in which to ask them.
 func (r *reader) countVoters(term, caller uint64) (voters, inTerm int, others []uint64) {
-	for _, s := range r.servers() {
-		if s.Suffrage != hraft.Voter {
-			continue
-		}
+	for _, s := range r.voters() {
 		voters++
 		switch member := memberOf(s.ID); {
 		case s.ID == r.id:

@@ -90,8 +90,8 @@ func (n *Node) evacuate() {
 	defer cancel()
 	own := n.store.Log.MeanWriteLatency()
 	lagging, _ := n.Lagging() // the transfer checks again
-	for id := range n.lastIndexes(ctx) {
-		if id == n.id || slices.ContainsFunc(lagging, func(l Lag) bool { return l.Member == memberOf(id) }) {
+	for _, id := range n.respondingVoters(ctx) {
+		if slices.ContainsFunc(lagging, func(l Lag) bool { return l.Member == memberOf(id) }) {
 			continue
 		}
 		latency, err := n.callNumber(ctx, memberOf(id), callWriteLatency, nil)

@@ -17,14 +17,14 @@ type Status struct {
 	Learner         bool   // has no vote, or none yet
 
 	// Replaying: the machine may lack entries that this member had applied before
-	// it was started. It ends, for good, when they are applied again or
-	// AwaitReadIndex succeeds. Both need a leader.
+	// it was started. It becomes false, and stays so, once the member has applied those
+	// entries again or AwaitReadIndex has succeeded. Neither happens without a leader.
 	Replaying bool
 	// CheckpointBytes is how much of the last checkpoint has arrived at this member.
 	CheckpointBytes int64
 }
 
-// Status never waits.
+// Status returns this member's view of the cluster. It never waits.
 func (n *Node) Status() Status {
 	s := n.status()
 	s.Replaying, s.CheckpointBytes = n.replay.replaying(), n.snapshots.received.Load()
@@ -33,9 +33,8 @@ func (n *Node) Status() Status {
 
 // status returns every field except the last two.
 func (c *core) status() Status {
-	_, leader := c.raft.LeaderWithID()
 	s := Status{
-		Member: c.config.Member, Leader: memberOf(leader), Term: c.raft.CurrentTerm(),
+		Member: c.config.Member, Leader: c.leader(), Term: c.raft.CurrentTerm(),
 		Commit: c.commitIndex(), Applied: c.progress.applied.Load(),
 		First: c.store.Log.CachedFirstIndex(), Last: c.raft.LastIndex(),
 	}
@@ -52,9 +51,10 @@ type Member struct {
 	Learner bool   // takes part without a vote
 }
 
-// Members never waits. The configuration that it reads may not be committed
-// yet, and an address that a member has announced overrides the one in it. After
-// AwaitReadIndex it has every change that was committed before that call.
+// Members returns the members, and never waits. The configuration that it reads may not
+// be committed yet, and an address that a member has announced overrides the
+// configured one. After AwaitReadIndex the result has every change that was committed
+// before that call.
 func (n *Node) Members() []Member {
 	var members []Member
 	for _, s := range n.servers() {

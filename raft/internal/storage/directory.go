@@ -97,7 +97,7 @@ type storedState struct {
 func checkConsistency(c *Config, log *Log, stable *VoteStore, snapshots *SnapshotStore, applied uint64) error {
 	t := storedState{applied: applied, votePath: stable.path, installed: snapshots.installation.emptyLogExpected}
 	var err error
-	if t.term, err = currentTerm(stable); err != nil {
+	if t.term, err = readNumber(stable, keyTerm); err != nil {
 		return fmt.Errorf("raft: read %s: %w", stable.path, err)
 	}
 	if t.member, err = readNumber(stable, keyMember); err != nil {
@@ -171,7 +171,7 @@ func verifyEntries(log *Log, t storedState) error {
 // first.
 func (s *Store) Bootstrap(h *hraft.Config, t hraft.Transport, address hraft.ServerAddress) error {
 	stable := s.Votes
-	term, err := currentTerm(stable)
+	term, err := readNumber(stable, keyTerm)
 	if err != nil {
 		return fmt.Errorf("raft: bootstrap: %w", err)
 	}

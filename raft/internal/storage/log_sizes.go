@@ -37,7 +37,7 @@ func (s *entrySizes) remove(first, last uint64) {
 		return
 	}
 	n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index >= last })
-	s.marks = append(s.marks[:0], s.marks[min(n, len(s.marks)):]...)
+	s.marks = append(s.marks[:0], s.marks[n:]...)
 }
 
 // countNewest counts the entries after the oldest mark from which on there are

@@ -76,7 +76,11 @@ func (s *SnapshotStore) List() ([]*hraft.SnapshotMeta, error) {
 	if err != nil || len(names) == 0 {
 		return nil, err
 	}
-	m, err := s.read(names[len(names)-1])
+	name := names[len(names)-1]
+	m, err := readSnapshot(s.disk, filepath.Join(s.dir, name))
+	if err == nil && m == nil {
+		err = fmt.Errorf("snapshot %s is missing", name)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -109,14 +113,6 @@ func (s *SnapshotStore) names(suffix string) ([]string, error) {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
 	return slices.DeleteFunc(all, func(name string) bool { return !strings.HasSuffix(name, suffix) }), nil
-}
-
-func (s *SnapshotStore) read(name string) (*hraft.SnapshotMeta, error) {
-	m, err := readSnapshot(s.disk, filepath.Join(s.dir, name))
-	if err == nil && m == nil {
-		err = fmt.Errorf("snapshot %s is missing", name)
-	}
-	return m, err
 }
 
 func (s *SnapshotStore) writeIfNewer(m *hraft.SnapshotMeta) error {

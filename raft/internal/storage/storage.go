@@ -148,11 +148,11 @@ func (s *Store) noteFirstWrite() error {
 // Wrap replaces the underlying log and vote stores with the results of wrap. It must be
 // called before hraft starts.
 func (s *Store) Wrap(wrap func(logstore.Store, logstore.StableStore) (logstore.Store, logstore.StableStore)) {
-	s.Log.store, s.Votes.StableStore = wrap(s.Log.store.(logstore.Store), s.Votes.StableStore.(stableStore))
+	s.Log.store, s.Votes.StableStore = wrap(s.Log.store.(logstore.Store), s.Votes.StableStore.(logstore.StableStore))
 }
 
 // Term returns the stored current term.
-func (s *Store) Term() (uint64, error) { return currentTerm(s.Votes) }
+func (s *Store) Term() (uint64, error) { return readNumber(s.Votes, keyTerm) }
 
 // Close closes the files in the reverse order of opening.
 func (s *Store) Close() error {

@@ -25,10 +25,7 @@ var (
 // entry yet, is not taken for one that has lost its log.
 var keyMember = []byte("Member")
 
-// stableStore is hraft's store for the term and the vote.
-type stableStore = logstore.StableStore
-
-func openStable(c *Config) (stableStore, error) {
+func openStable(c *Config) (logstore.StableStore, error) {
 	s, err := c.Disk.OpenStable(stablePath(c))
 	if err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
@@ -75,10 +72,6 @@ func (v *VoteStore) check(err error) error {
 	err = fmt.Errorf("write %s: %w", v.path, err)
 	v.fail(err)
 	return err
-}
-
-func currentTerm(stable hraft.StableStore) (uint64, error) {
-	return readNumber(stable, keyTerm)
 }
 
 // readNumber returns 0 for a missing key.

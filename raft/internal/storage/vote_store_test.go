@@ -11,6 +11,8 @@ import (
 	"time"
 
 	hraft "github.com/hashicorp/raft"
+
+	"github.com/cleatd/cleat/raft/logstore"
 )
 
 func TestVoteStore_StopsTheMemberAfterAFailedWrite(t *testing.T) {
@@ -137,14 +139,14 @@ func (p *crasher) around(write func() error) error {
 
 // crashingVotes is a stable store that crashes.
 type crashingVotes struct {
-	stableStore
+	logstore.StableStore
 	crasher *crasher
 }
 
 func (s *crashingVotes) Set(key, value []byte) error {
-	return s.crasher.around(func() error { return s.stableStore.Set(key, value) })
+	return s.crasher.around(func() error { return s.StableStore.Set(key, value) })
 }
 
 func (s *crashingVotes) SetUint64(key []byte, value uint64) error {
-	return s.crasher.around(func() error { return s.stableStore.SetUint64(key, value) })
+	return s.crasher.around(func() error { return s.StableStore.SetUint64(key, value) })
 }
