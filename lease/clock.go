@@ -111,11 +111,10 @@ func (s *clocks) applyChanges(clock func() moment) {
 	}
 	now := clock()
 	for _, ch := range changes {
-		switch ch.kind {
-		case granted:
-			s.start(now, ch.lease)
-		case revoked:
+		if ch.revoked {
 			s.stop(ch.lease.ID)
+		} else {
+			s.start(now, ch.lease)
 		}
 	}
 }

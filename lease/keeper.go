@@ -75,10 +75,7 @@ type Keeper struct {
 // NewKeeper returns a keeper for the table's leases. It does nothing before
 // Run.
 func NewKeeper(t *Table, o KeeperOptions) *Keeper {
-	log := o.Logger
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log := cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	return &Keeper{table: t, options: o, log: log, metrics: newKeeperMetrics(o.Registerer), epoch: time.Now()}
 }
 

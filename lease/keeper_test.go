@@ -48,7 +48,7 @@ func TestKeeper_StartsNoLeaseBeforeItsGrant(t *testing.T) {
 				runtime.Gosched()
 			}
 			grantedAt := k.now()
-			s.changes.changes = []change{{granted, Lease{ID: 1, TTL: 10, Remaining: 10}}}
+			s.changes.changes = []change{{lease: Lease{ID: 1, TTL: 10, Remaining: 10}}}
 			s.changes.mu.Unlock()
 			calling.Wait()
 

@@ -68,7 +68,7 @@ func (t *Table) Grant(w Writer, id, ttl int64, index uint64) error {
 		return ErrExists
 	}
 	l := Lease{ID: id, TTL: ttl, Remaining: ttl, Granted: index}
-	t.put(w, l, granted)
+	t.put(w, l).push(change{lease: l})
 	t.metrics.granted.Inc()
 	t.metrics.ttl.Observe(float64(ttl))
 	return nil
@@ -85,7 +85,7 @@ func (t *Table) Replace(w Writer, l Lease) error {
 		return ErrTTLTooLarge
 	}
 	l.Remaining = min(max(l.Remaining, 1), l.TTL)
-	t.put(w, l, checkpointed)
+	t.put(w, l)
 	return nil
 }
 
@@ -106,7 +106,7 @@ func (t *Table) Revoke(rw ReadWriter, id int64) ([][]byte, error) {
 	l, changes := t.leases[id], t.changes
 	delete(t.leases, id)
 	t.mu.Unlock()
-	changes.push(change{revoked, l})
+	changes.push(change{revoked: true, lease: l})
 	t.metrics.revoked.Inc()
 	return keys, nil
 }
@@ -138,17 +138,17 @@ func (t *Table) Checkpoint(w Writer, r Ref, remaining int64) error {
 		remaining = l.TTL
 	}
 	l.Remaining = remaining
-	t.put(w, l, checkpointed)
+	t.put(w, l)
 	return nil
 }
 
-func (t *Table) put(w Writer, l Lease, kind changeKind) {
+// put stores a lease. It returns the queue of the keeper that began before, or nil.
+func (t *Table) put(w Writer, l Lease) *changeQueue {
 	w.Set(leaseKey(l.ID), encode(l))
 	t.mu.Lock()
-	changes := t.changes
+	defer t.mu.Unlock()
 	t.leases[l.ID] = l
-	t.mu.Unlock()
-	changes.push(change{kind, l})
+	return t.changes
 }
 
 // Lookup returns a lease and whether there is one.
@@ -232,17 +232,10 @@ type changeQueue struct {
 	changes []change
 }
 
-type changeKind byte
-
-const (
-	granted changeKind = iota
-	revoked
-	checkpointed // by the keeper itself, which knows it already
-)
-
+// change is a grant or a revocation. The keeper makes checkpoints itself, so it needs none.
 type change struct {
-	kind  changeKind
-	lease Lease
+	revoked bool
+	lease   Lease
 }
 
 // subscribe returns the leases and a queue of all later changes. It replaces
@@ -263,7 +256,7 @@ func (t *Table) unsubscribe() {
 
 // push does nothing on a nil queue, because without a keeper nobody drains it.
 func (q *changeQueue) push(c change) {
-	if q == nil || c.kind == checkpointed {
+	if q == nil {
 		return
 	}
 	q.mu.Lock()

@@ -88,9 +88,7 @@ func confirmed(c net.Conn) bool {
 // Only the old cluster asks, and only at the addresses where it looks for its members.
 // So a copy that is recovered elsewhere, to read its data, stops nobody.
 func (t *Transport) ConfirmsRecovery(ctx context.Context, address string, config *tls.Config) bool {
-	select {
-	case <-t.started:
-	default:
+	if t.checkStarted() != nil {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)

@@ -44,19 +44,12 @@ func (e *Event) Previous() (kv.Record, error) {
 	if found := e.previous.Value(); found != nil {
 		return *found, nil
 	}
-	r, err := e.fetchPrevious()
-	if err == nil {
-		e.previous = weak.Make(&r)
-	}
-	return r, err
-}
-
-func (e *Event) fetchPrevious() (kv.Record, error) {
-	record, err := e.readPrevious()
+	r, err := e.readPrevious()
 	if err != nil && !errors.Is(err, kv.ErrCompacted) {
 		return nil, fmt.Errorf("read what revision %d replaced: %w", e.Revision, err)
 	}
-	return record, nil
+	e.previous = weak.Make(&r)
+	return r, nil
 }
 
 // previousSource is a Source that finds previous records faster than by Range.

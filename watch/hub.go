@@ -3,6 +3,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,7 +50,7 @@ func NewHub(source Source, o Options) *Hub {
 	h := &Hub{
 		source:          source,
 		recent:          noRecentEvents{},
-		log:             o.Logger,
+		log:             cmp.Or(o.Logger, slog.New(slog.DiscardHandler)),
 		limits:          o.limits(),
 		next:            source.Revision() + 1,
 		index:           index{keys: make(map[string]*cursorSet)},
@@ -57,9 +58,6 @@ func NewHub(source Source, o Options) *Hub {
 		progressWaiters: make(map[*Group]struct{}),
 
 		minWanted: math.MaxInt64,
-	}
-	if h.log == nil {
-		h.log = slog.New(slog.DiscardHandler)
 	}
 	if recent, ok := source.(recentSource); ok {
 		h.recent = recent
