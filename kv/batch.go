@@ -33,7 +33,8 @@ type Batch struct {
 	saved       int64    // see metaSaved
 	committed   bool
 
-	// About what Txn.DeleteKeys writes, and the part of that which is not in batch.
+	// deletedBytes estimates what Txn.DeleteKeys writes. largeBytes is the share of large
+	// deletes, which are not in batch.
 	deletedBytes, largeBytes int
 }
 
@@ -205,9 +206,10 @@ func (b *Batch) write() error {
 }
 
 // cacheEvents keeps the batch's events for watchers, unless some are missing.
-// Cached counts do not rely on replayed changes, because a compacted
-// history does not begin with the creation of its keys, nor on a transaction that
-// has changed a key twice, nor on a large delete.
+//
+// Three kinds of events cannot update the cached counts of ranges: a large delete, a
+// transaction that has changed a key twice, and replayed changes. A replayed history may be
+// compacted, and then does not begin with the creation of its keys.
 func (b *Batch) cacheEvents() {
 	s := b.store
 	if b.incomplete {

@@ -7,9 +7,9 @@ import (
 	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
-// Files in the store's directory, so that they are deleted with it. Pebble and older
-// versions ignore them. The first line names the corrupt file, if that is known and
-// exists; the second has the error.
+// These files record corruption. They are in the store's directory, so that they are deleted
+// with it; Pebble and older versions ignore them. The first line of each names the corrupt
+// file, if that is known and exists. The second line has the error.
 const (
 	// CorruptFile is written when a table or blob file turns out to be corrupt.
 	// Blocks are verified only when they are read, so without it the next Open would

@@ -80,7 +80,8 @@ func (s *Store) RecentEvents(r Range, from, to int64, maxBytes int) (events []Ev
 // size for them by the newest batch and a constant factor at most.
 func (s *Store) RetainEvents(from int64) { s.events.Retain(from) }
 
-// expandEvents takes only the keys of r from a large delete.
+// expandEvents decompresses the records of events. It replaces a large delete by one event
+// for each of its keys within r.
 func expandEvents(db *engine.DB, stored []eventcache.Event, r Range) ([]Event, error) {
 	events := slices.Grow([]Event(nil), len(stored))
 	for _, e := range stored {

@@ -10,8 +10,9 @@ import (
 	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
-// rangeNewest is Range for the newest version of one key. A cached record is shared unless
-// it is compressed. A large copy is in the result's frames, and reserved.
+// rangeNewest is Range for the newest version of one key. The result shares the memory of a
+// cached record, unless that is compressed. A large record that has to be copied goes into the
+// result's frames, and reserve is called for it.
 func (s *Store) rangeNewest(key []byte, reserve func(bytes int) error) (Result, error) {
 	for {
 		res := Result{Revision: s.Revision()}
@@ -78,7 +79,7 @@ func (s *Store) readNewestVersion(key []byte, res *Result, reserve func(bytes in
 	return codec.Version{Main: rev}, last, it.err()
 }
 
-// copyRecord returns an expanded copy. Above recordcache.MaxSmallRead that is in the result's frames.
+// copyRecord returns an expanded copy. It allocates a large one in the result's frames.
 func (s *Store) copyRecord(r codec.Stored, res *Result, reserve func(bytes int) error) (codec.Stored, error) {
 	if size := r.Size(); size <= recordcache.MaxSmallRead {
 		copied, err := r.AppendTo(make([]byte, 0, size))

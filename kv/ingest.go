@@ -21,8 +21,9 @@ import (
 // ingestDir is the directory below the store's own in which a commit builds tables.
 const ingestDir = "ingest"
 
-// ingest commits a batch with large deletes. All that it writes goes into tables, which
-// Pebble adds in one durable step. So earlier batches are flushed before.
+// ingest commits a batch with large deletes. It writes the whole batch into tables, which
+// Pebble makes durable at once. Earlier batches are flushed first, or a crash could keep this
+// one without them.
 func (b *Batch) ingest() (err error) {
 	s := b.store
 	if err := s.Flush(); err != nil {
@@ -64,7 +65,8 @@ func (b *Batch) writeTables(w *engine.TableWriter) error {
 			return err
 		}
 	}
-	// They delete nothing of their own table, which has all writes to side tables.
+	// The last table has all writes to side tables. A range deletion there deletes only older
+	// data, and none of that table's own keys.
 	for _, start := range slices.Sorted(maps.Keys(ranges)) {
 		if err := w.DeleteRange([]byte(start), ranges[start]); err != nil {
 			return err
@@ -82,7 +84,8 @@ type pointWrite struct {
 func comparePoints(a, b pointWrite) int { return cockroachkvs.Compare(a.key, b.key) }
 
 // sortedWrites returns the last write to each key of a batch, and the ends of its range
-// deletions by their starts. Those come from [Batch.DeleteBefore], so others do not overlap.
+// deletions by their starts. All of them come from [Batch.DeleteBefore], so ranges with
+// different starts do not overlap.
 func sortedWrites(b *pebble.Batch) (points []pointWrite, ranges map[string][]byte, _ error) {
 	points, ranges = make([]pointWrite, 0, b.Count()), map[string][]byte{}
 	for r := b.Reader(); len(r) > 0; {

@@ -12,7 +12,7 @@ import (
 
 // largeDelete is a deletion of so many keys that it has one entry, instead of one for each
 // key, in the batch, in its reader and in the event cache. Commit writes its tombstones
-// straight to tables (see ingest.go). Nothing that is read or stored tells it from others.
+// straight to tables (see ingest.go). Reads and stored data are the same as after a small one.
 type largeDelete struct {
 	first revision // of the first key; the others have the next sub-revisions
 	keys  keyset.List
@@ -59,7 +59,8 @@ func (t *Txn) DeleteKeys(r Range, detach func(key []byte, lease int64)) (deleted
 	return d.keys.Len()
 }
 
-// isLarge leaves out a store that is salvaged, because an ingestion reads its tables.
+// isLarge reports whether a delete of this size bypasses the memtable. None does while the
+// store is salvaged, because an ingestion reads the existing tables, which may be corrupt.
 func (t *Txn) isLarge(size int) bool {
 	s := t.batch.store
 	return t.batch.deletedBytes >= s.largeDeleteBytes && size > s.largeDeleteBytes/leastLargeDeleteShare && t.changed == nil && !s.Salvaging()

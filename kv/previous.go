@@ -11,7 +11,8 @@ import (
 // Previous returns the record that the change of a key at a revision has replaced, nil if
 // there was none. It fails with ErrCompacted if the revision before is compacted.
 //
-// From the first call on, recent events carry that record if their put had it at hand.
+// After the first call, a put that finds the replaced record in memory attaches it to its
+// event, so that later calls need no read from Pebble.
 func (s *Store) Previous(key []byte, rev int64) (Record, error) {
 	s.recordCache.WantPrevious()
 	if rev-1 < s.Compacted() {
@@ -28,7 +29,8 @@ func (s *Store) Previous(key []byte, rev int64) (Record, error) {
 }
 
 // carried returns the record that the next event replaces, if the event should carry it.
-// A record without a value may be only a head, and one of this revision is never stored.
+// It carries none without a value, because that may be only the head of a record. Nor does it
+// carry one that the same transaction has written, because that record is never stored.
 func (t *Txn) carried(previous codec.Stored) codec.Stored {
 	wanted := t.batch.store.recordCache.PreviousWanted() && t.sub < eventcache.MaxCarrying
 	if !wanted || len(previous) > recordcache.MaxPrevious || previous.ValueLen() == 0 || previous.Head().ModRevision() > t.base {

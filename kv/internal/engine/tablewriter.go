@@ -108,9 +108,10 @@ func (w *TableWriter) Ingest() error {
 	d := w.db
 	defer d.noteFilesChanged()
 	return d.addTables(func() error {
-		// A new iterator takes Pebble's files first, and then its sequence number. One that
-		// has the new tables but the old number needs what they replace. One that has the
-		// old files must get its number before the next batch.
+		// A new iterator takes Pebble's files first, and then its sequence number. An iterator
+		// with the new tables and the old number needs the data that they replace, so a
+		// snapshot keeps it. An iterator with the old files must get its number before the
+		// next batch is committed, so the ingestion waits for it.
 		replaced := d.NewSnapshot()
 		err := d.Ingest(context.Background(), w.paths)
 		d.awaitNewIterators()
@@ -134,7 +135,7 @@ func (w *TableWriter) Replace() error {
 	return err
 }
 
-// awaitNewIterators waits for those that are being created.
+// awaitNewIterators waits for the iterators that are being created.
 func (d *DB) awaitNewIterators() {
 	d.installing.Lock()
 	defer d.installing.Unlock()

@@ -28,7 +28,7 @@ type SpaceGuard struct {
 	mu          sync.Mutex // protects what follows, and is held to change floor
 	running     int
 	checkpoints int  // open ones
-	halved      bool // a compaction was allowed into the margin while one was open, and none was closed since
+	halved      bool // the floor was lowered while a checkpoint was open, and no checkpoint was closed since
 }
 
 // spaceCheckBytes is how much a compaction writes between two checks of the disk.
@@ -63,10 +63,12 @@ func (g *SpaceGuard) Short() bool { return g.short.Load() }
 // BecameShort returns a channel that has a token after Short has become true.
 func (g *SpaceGuard) BecameShort() <-chan struct{} { return g.becameShort }
 
-// Begin is called when a compaction starts. It may always use half of the free space,
-// because a small output may free a full disk. It does not lower the floor of others that
-// run: a large one could fill the disk by halves, while small ones start beside it.
-// Neither does it lower the floor twice while a checkpoint keeps the inputs on the disk.
+// Begin is called when a compaction starts. A compaction may always use half of the free
+// space, because a small output may free a full disk.
+//
+// Begin does not lower the floor while another compaction runs: a large one could fill the
+// disk by halves, while small ones start beside it. Nor does it lower the floor twice while
+// an open checkpoint keeps the inputs of compactions on the disk.
 func (g *SpaceGuard) Begin() {
 	margin := g.margin.Load()
 	floor := margin
