@@ -27,12 +27,15 @@ func ReadFolder(dir string) ([]File, error) {
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, fmt.Errorf("%s is not a directory: create it, and in it a file NAME.toml for each file to render", dir)
 	}
-	names, err := fs.Glob(os.DirFS(filepath.Clean(dir)), "*.toml")
+	entries, err := os.ReadDir(dir) // a glob would hide its error
 	failed := []error{err}
 	var files []File
 	from := map[string]string{} // settings by the file that they describe
-	for _, name := range names {
-		path := filepath.Join(dir, name)
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		if filepath.Ext(path) != ".toml" {
+			continue
+		}
 		f, err := ReadSettings(path)
 		if err == nil && from[f.Path] != "" {
 			err = fmt.Errorf("%s: %s writes %s already: remove one of them", path, from[f.Path], f.Path)
