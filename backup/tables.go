@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/protofield"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/state"
 )
@@ -133,29 +134,20 @@ func encodeLease(l lease.Lease) (key, value []byte) {
 
 func decodeLease(key, value []byte) (lease.Lease, error) {
 	l := lease.Lease{}
-	for rest := value; len(rest) > 0; {
-		field, kind, n := protowire.ConsumeTag(rest)
-		if n < 0 {
-			return l, fmt.Errorf("%w: lease %x: %w", file.ErrDamaged, key, protowire.ParseError(n))
+	for f, err := range protofield.All(value) {
+		if err != nil {
+			return l, fmt.Errorf("%w: lease %x: %w", file.ErrDamaged, key, err)
 		}
-		rest = rest[n:]
-		number := uint64(0)
-		if kind == protowire.VarintType {
-			number, n = protowire.ConsumeVarint(rest)
-		} else {
-			n = protowire.ConsumeFieldValue(field, kind, rest)
+		if f.Type != protowire.VarintType {
+			f.Integer = 0
 		}
-		if n < 0 {
-			return l, fmt.Errorf("%w: lease %x: %w", file.ErrDamaged, key, protowire.ParseError(n))
-		}
-		rest = rest[n:]
-		switch field {
+		switch f.Number {
 		case leaseID:
-			l.ID = int64(number)
+			l.ID = int64(f.Integer)
 		case leaseTTL:
-			l.TTL = int64(number)
+			l.TTL = int64(f.Integer)
 		case leaseRemaining:
-			l.Remaining = int64(number)
+			l.Remaining = int64(f.Integer)
 		}
 	}
 	if len(key) != 8 || binary.BigEndian.Uint64(key) != uint64(l.ID) || l.ID == 0 || l.TTL <= 0 || l.TTL > lease.MaxTTL {
