@@ -8,8 +8,8 @@
 # shellcheck disable=SC2317 # lane calls the functions by name
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit 1
-# The tests of test/compat that need programs which are not written in Go.
-external='^TestExternal_'
+# The comparisons with etcd that make test runs: those of keys, leases and watches.
+core='^Test(Put|Range|Delete|Txn|Compact|Lease|Watch)'
 
 # The race detector makes these dependencies up to a hundred times slower, so they are not
 # instrumented: the arithmetic of TLS and passwords, regexp, and Pebble's loops that
@@ -31,7 +31,7 @@ run() {
 
 quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./api ./...; }
 
-quick_programs() { run -parallel $((2 * $(nproc))) -skip "$external" ./test/compat; }
+quick_programs() { run -parallel $((2 * $(nproc))) -run "$core" ./test/compat; }
 
 quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4; }
 
@@ -62,8 +62,8 @@ rest_packages() {
 # The race detector cannot check the built programs that these test.
 rest_programs() {
 	local code=0
+	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
 	run ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model)$') || code=1
-	run -run "$external" ./test/compat || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	return $code
 }

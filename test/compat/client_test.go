@@ -202,7 +202,7 @@ func compareScript(t *testing.T, env []string, command ...string) {
 	compareWithCertificates(t, scenario)
 }
 
-func TestExternal_NodeClient(t *testing.T) {
+func TestNodeClient(t *testing.T) {
 	modules, err := filepath.Abs(repositoryFile(nodeModules))
 	if err == nil {
 		_, err = os.Stat(filepath.Join(modules, "etcd3"))
@@ -213,7 +213,7 @@ func TestExternal_NodeClient(t *testing.T) {
 	compareScript(t, []string{"NODE_PATH=" + modules}, "node", "testdata/client.js")
 }
 
-func TestExternal_PythonClient(t *testing.T) {
+func TestPythonClient(t *testing.T) {
 	const python = "/usr/bin/python3" // not one from a version manager
 	if err := exec.Command(python, "-c", "import etcd3").Run(); err != nil {
 		t.Skip("the Python module etcd3 is missing: apt-get install python3-etcd3") // make setup installs it for root

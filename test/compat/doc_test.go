@@ -16,8 +16,9 @@
 // scenarios follow one another on two clusters of three members, at the leader or at
 // a follower.
 //
-// The programs come from make build and make peers. Tests named TestExternal_ also need
-// tools from make setup, so make test leaves them to make test-all. One test runs with
+// The tests of keys, leases and watches are part of make test, and must need only the
+// programs from make build and make peers. The others are part of make test-all, and may
+// use the tools from make setup. One test runs with
 //
 //	go test -tags integration ./test/compat -run TestTxnNested
 package compat

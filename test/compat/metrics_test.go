@@ -184,7 +184,7 @@ const (
 func repositoryFile(name string) string { return filepath.Join("..", "..", name) }
 
 // promtool checks the alerts and runs their tests.
-func TestExternal_PromtoolAcceptsTheAlertRules(t *testing.T) {
+func TestAlertRules(t *testing.T) {
 	t.Parallel()
 	tool, err := filepath.Abs(repositoryFile(promtool))
 	if err == nil {
