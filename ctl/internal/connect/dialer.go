@@ -213,7 +213,7 @@ func WaitReady(ctx context.Context, conn *grpc.ClientConn, socket string) error 
 }
 
 func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
-	user, err := d.Identify(c)
+	user, err := d.identify(c)
 	if err != nil {
 		return clientv3.Config{}, err
 	}
@@ -251,8 +251,8 @@ func (d Dialer) config(c *cli.Context) (clientv3.Config, error) {
 	return config, nil
 }
 
-// Identify returns who the dialer authenticates as. It may prompt for a password.
-func (d Dialer) Identify(c *cli.Context) (Identity, error) {
+// identify returns who the dialer authenticates as. It may prompt for a password.
+func (d Dialer) identify(c *cli.Context) (Identity, error) {
 	if d.Identity != nil {
 		return *d.Identity, nil
 	}

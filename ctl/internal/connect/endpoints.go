@@ -44,15 +44,10 @@ type IndirectMember struct {
 	Through Dialer
 }
 
-// Endpoints returns the given endpoints, or with --cluster those in the
+// Endpoints returns the dialer's endpoints, or with --cluster those in the
 // member list. The connected member is asked through the existing connection, so
 // that a single member needs no certificate.
-func Endpoints(ctx context.Context, c *cli.Context) ([]Endpoint, error) {
-	d, err := Choose(c)
-	if err != nil {
-		return nil, err
-	}
-	d.Remember(c)
+func Endpoints(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, error) {
 	if c.Bool("cluster") {
 		return clusterMembers(ctx, c, d)
 	}
@@ -86,7 +81,7 @@ func clusterMembers(ctx context.Context, c *cli.Context, d Dialer) ([]Endpoint, 
 		for _, url := range member.ClientURLs {
 			each := Endpoint{URL: url, Dialer: d}
 			if d.Socket == "" || member.ID != reply.Header.MemberId {
-				each.Dialer = Dialer{Endpoints: []string{url}, Files: d.Files, Verify: d.Verify}
+				each.Dialer = Dialer{Endpoints: []string{url}, Files: d.Files, Verify: d.Verify, Identity: d.Identity}
 				if m := cluster.Member(known, member.ID); m != nil {
 					each.Indirect = &IndirectMember{m, d}
 				}

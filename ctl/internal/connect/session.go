@@ -29,6 +29,7 @@ import (
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/internal/terminal"
 )
 
 // Session is a command's connection, with its printer and its command line.
@@ -117,17 +118,32 @@ func WithConnection(c *cli.Context, forms []string, choose Chooser, call Func) e
 }
 
 // Prepare does what precedes connecting. It checks the output format first, so that no
-// change is made whose result cannot be printed. Then it chooses and remembers the member.
+// change is made whose result cannot be printed. Then it calls Select.
 func Prepare(c *cli.Context, forms []string, choose Chooser) (*output.Printer, Dialer, error) {
 	out, err := output.NewPrinter(c, forms)
 	if err != nil {
 		return nil, Dialer{}, err
 	}
-	d, err := choose(c)
-	if err == nil {
-		d.Remember(c)
-	}
+	d, err := Select(c, choose)
 	return out, d, err
+}
+
+// Select chooses and remembers the member. On a terminal it also prompts for a missing
+// password, so that the user types it once for all connections, and before a timeout starts.
+func Select(c *cli.Context, choose Chooser) (Dialer, error) {
+	d, err := choose(c)
+	if err != nil {
+		return Dialer{}, err
+	}
+	if terminal.IsTerminal(c.App.Reader) {
+		user, err := d.identify(c)
+		if err != nil {
+			return Dialer{}, err
+		}
+		d.Identity = &user
+	}
+	d.Remember(c)
+	return d, nil
 }
 
 // ReceiveAll opens a stream and passes each response to handle, until the member closes it.

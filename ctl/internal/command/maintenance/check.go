@@ -60,11 +60,6 @@ func runLoadTest(c *cli.Context, n int, check func(context.Context, *loadTest) e
 	}
 	ctx, stop := connect.Interruptible(c)
 	defer stop()
-	user, err := d.Identify(c) // prompts once, not for each connection
-	if err != nil {
-		return err
-	}
-	d.Identity = &user
 	t := &loadTest{c: c, d: d, out: out, prefix: c.String("prefix")}
 	for range n {
 		connected, err := d.Connect(c)

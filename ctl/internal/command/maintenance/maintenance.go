@@ -150,9 +150,13 @@ type defragmented struct {
 }
 
 func defrag(c *cli.Context, out *output.Printer) error {
+	d, err := connect.Select(c, connect.Choose)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := connect.WithTimeout(c.Context, c)
 	defer cancel()
-	all, err := connect.Endpoints(ctx, c)
+	all, err := connect.Endpoints(ctx, c, d)
 	if err != nil {
 		return err
 	}

@@ -36,9 +36,13 @@ func endpointCommand() *cli.Command {
 // askMembers sends a request to all members at the same time. It returns the responses
 // in the order of the endpoints, and the joined errors.
 func askMembers[T any](c *cli.Context, what string, ask func(context.Context, connect.Endpoint) (T, error)) ([]T, error) {
+	d, err := connect.Select(c, connect.Choose)
+	if err != nil {
+		return nil, err
+	}
 	ctx, cancel := connect.WithTimeout(c.Context, c)
 	defer cancel()
-	all, err := connect.Endpoints(ctx, c)
+	all, err := connect.Endpoints(ctx, c, d)
 	if err != nil {
 		return nil, err
 	}
