@@ -23,6 +23,7 @@ import (
 	"github.com/cleatd/cleat/ctl/internal/cmdline"
 	"github.com/cleatd/cleat/ctl/internal/connect"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 func makeMirrorCommand() *cli.Command {
@@ -206,7 +207,7 @@ func (m *mirrorJob) copy(ctx context.Context) (revision int64, err error) {
 // commit writes operations in one transaction, or in halves if the destination refuses its size.
 func (m *mirrorJob) commit(ctx context.Context, ops []clientv3.Op) error {
 	_, err := m.do(ctx, m.to, clientv3.OpTxn(nil, ops, nil))
-	if half := len(ops) / 2; half > 0 && exceedsRequestLimit(err) {
+	if half := len(ops) / 2; half > 0 && (errors.Is(err, rpctypes.ErrRequestTooLarge) || rpcerror.TooLarge(err)) {
 		if err := m.commit(ctx, ops[:half]); err != nil {
 			return err
 		}
@@ -217,11 +218,6 @@ func (m *mirrorJob) commit(ctx context.Context, ops []clientv3.Op) error {
 	}
 	m.total.Add(int64(len(ops)))
 	return nil
-}
-
-// exceedsRequestLimit needs the text to tell gRPC's limit from a member's load shedding.
-func exceedsRequestLimit(err error) bool {
-	return errors.Is(err, rpctypes.ErrRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 // apply writes the changes of each revision in one transaction, or in several
