@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package proxyenv names HTTPS_PROXY in connection errors. gRPC and net/http
-// use it, and neither says so. Packages ctl and client call it.
+// use it, and neither says so. Packages connect and client call it.
 package proxyenv
 
 import (

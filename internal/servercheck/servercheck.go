@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package servercheck adds a check of the server's certificate to gRPC credentials, for
-// packages client and ctl. A refused server receives no request.
+// packages client and connect. A refused server receives no request.
 package servercheck
 
 import (

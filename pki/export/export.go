@@ -8,7 +8,7 @@
 // The invariant: without the passphrase nobody can read the file, or change it
 // unnoticed.
 //
-// Package ctl writes such files; ctl and daemon read them. Package pki parses the
+// cleatctl writes such files; cleatctl and cleatd read them. Package pki parses the
 // decrypted text.
 //
 // This is an implementation package. The supported Go API is client, cleattest

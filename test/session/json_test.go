@@ -139,7 +139,7 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 }
 
 // testedSeparately are commands that need more than the table has:
-// TestJSON_EveryCommand runs them itself, or tests of package ctl and
+// TestJSON_EveryCommand runs them itself, or the tests below ctl and
 // packaging/lab do.
 var testedSeparately = map[string]bool{"join": true, "member promote": true, "recover": true, "ca key seal": true, "cert secret": true,
 	"member leave": true, "agent list": true, "agent remove": true}
