@@ -32,7 +32,7 @@ type userKey struct{}
 // withUser notes the user for the access log before a call runs: by its end the token may
 // have expired, or authentication may be off. Before the replay, the rules cannot be trusted
 // to identify the user.
-func (rec *recorder) withUser(ctx context.Context, from *admission.Caller) context.Context {
+func (rec *recorder) withUser(ctx context.Context, from *admission.Peer) context.Context {
 	if rec.accessLog.Load() == nil || from == nil || rec.replaying() {
 		return ctx
 	}
@@ -43,7 +43,7 @@ func (rec *recorder) withUser(ctx context.Context, from *admission.Caller) conte
 	return context.WithValue(ctx, userKey{}, id.Name)
 }
 
-func (rec *recorder) recordAccess(ctx context.Context, from *admission.Caller, start time.Time, call string, request any, err error) {
+func (rec *recorder) recordAccess(ctx context.Context, from *admission.Peer, start time.Time, call string, request any, err error) {
 	if _, isWatch := request.(*pb.WatchCreateRequest); isWatch { // each watch of a stream is authorized by itself
 		ctx = rec.withUser(ctx, from)
 	}
@@ -53,7 +53,7 @@ func (rec *recorder) recordAccess(ctx context.Context, from *admission.Caller, s
 	}
 }
 
-func (rec *recorder) record(ctx context.Context, from *admission.Caller, a *accesslog.Access, err error) {
+func (rec *recorder) record(ctx context.Context, from *admission.Peer, a *accesslog.Access, err error) {
 	l := rec.accessLog.Load()
 	if l == nil || from == nil {
 		return

@@ -269,7 +269,7 @@ func TestActivity_SortsLeasesOnceForAllPages(t *testing.T) {
 // BenchmarkMeter measures all that counting adds to a put. Compare it with BenchmarkPut.
 func BenchmarkMeter(b *testing.B) {
 	s := startServer(b, nil)
-	from, reply := s.admission.NetworkCaller(state.Identity{Name: "kube-apiserver"}, "127.0.0.1:1"), any(make(wire.Message, 30))
+	from, reply := s.admission.NetworkPeer(state.Identity{Name: "kube-apiserver"}, "127.0.0.1:1"), any(make(wire.Message, 30))
 	for _, prefixes := range []int{10, 10_000} {
 		b.Run(fmt.Sprint("prefixes=", prefixes), func(b *testing.B) {
 			puts := make([]pb.PutRequest, prefixes)

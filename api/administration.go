@@ -68,7 +68,7 @@ func (rec *recorder) loggedStream(handle func(*rpcStream) error) func(*rpcStream
 
 // userName returns the user of a request, or that of its connection if its token is
 // invalid.
-func (a *authorizer) userName(ctx context.Context, from *admission.Caller) string {
+func (a *authorizer) userName(ctx context.Context, from *admission.Peer) string {
 	if id, err := a.identifyLocally(ctx, from); err == nil {
 		return id.Name
 	}
@@ -91,7 +91,7 @@ func (d *denialLimiter) allow(err error) bool {
 // maxSubjectBytes limits the part of a log line that the caller chooses.
 const maxSubjectBytes = 256
 
-func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Caller, user, subject string, grant accesslog.Grant, result string) {
+func logAdministration(ctx context.Context, log *slog.Logger, from *admission.Peer, user, subject string, grant accesslog.Grant, result string) {
 	method, _ := grpc.Method(ctx)
 	call, own := strings.CutPrefix(method, "/cleat.admin.v1.")
 	if !own {
@@ -208,7 +208,7 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
-	if from, refusal := admission.CallerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
+	if from, refusal := admission.PeerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
 		logAdministration(ctx, r.log, from, from.Identity.Name, "", accesslog.Grant{}, resultCode(err).String())
 	}
 }

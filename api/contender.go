@@ -121,7 +121,7 @@ func (s *recipeServer) runTxnAs(ctx context.Context, c call, id state.Identity, 
 
 // readPermitted runs a read-only transaction for the holder of a permit, whose
 // token may have expired.
-func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Caller, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (s *recipeServer) readPermitted(ctx context.Context, from *admission.Peer, p *permit, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
 		response, err := s.runTxnAs(ctx, call{caller: from}.restarted(), p.identity(s.machine.Rules()), r)
 		if !errors.Is(err, auth.ErrOldRevision) {
@@ -160,7 +160,7 @@ func (s *recipeServer) awaitOwnership(ctx context.Context, c call, own contender
 	return revision, err
 }
 
-func (s *recipeServer) awaitOlderKeys(ctx context.Context, from *admission.Caller, p *permit, own contender) (revision int64, err error) {
+func (s *recipeServer) awaitOlderKeys(ctx context.Context, from *admission.Peer, p *permit, own contender) (revision int64, err error) {
 	nextOlder := &pb.RangeRequest{
 		Key: []byte(own.prefix), RangeEnd: prefixEnd(own.prefix), Limit: 1, MaxCreateRevision: own.createRevision - 1,
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND,

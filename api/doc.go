@@ -11,7 +11,7 @@
 // internal/listener accepts connections, and internal/gateway turns JSON into gRPC
 // calls. The dispatcher checks a call, counts it and asks internal/admission for its
 // memory. A service applies etcd's checks (validate.go), asks the authorizer
-// (identity.go), and proposes a command or reads the state through the replica. A
+// (caller.go), and proposes a command or reads the state through the replica. A
 // writer admits writes that read or delete, and a recorder logs accesses. internal/wire
 // encodes the response, and one table translates errors (errors.go).
 //

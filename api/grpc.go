@@ -87,8 +87,8 @@ func (d *dispatcher) interceptStream(srv any, ss grpc.ServerStream, info *grpc.S
 	return clientError(d.log, info.FullMethod, d.streams.intercept(srv, ss, info, handle))
 }
 
-func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Caller, error) {
-	from, err := admission.CallerOf(ctx)
+func authorizeIntercepted(ctx context.Context, rpc string) (*admission.Peer, error) {
+	from, err := admission.PeerOf(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -380,7 +380,7 @@ func (s *testServer) addUsers(b *testing.B, n int) {
 	b.Helper()
 	root := state.Identity{Root: true}
 	r := &pb.AuthUserAddRequest{Password: "word"}
-	if err := s.services.auth.hashPassword(b.Context(), call{caller: &admission.Caller{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
+	if err := s.services.auth.hashPassword(b.Context(), call{caller: &admission.Peer{Identity: root}}, &r.Password, &r.HashedPassword); err != nil {
 		b.Fatal(err)
 	}
 	for i := range n {

@@ -280,7 +280,7 @@ func TestCompact_OnlyPhysicalWaitsForDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	compact := func(ctx context.Context, r *pb.CompactionRequest) error {
-		_, err := s.services.kv.compact(ctx, call{caller: &admission.Caller{}, start: time.Now()}, r)
+		_, err := s.services.kv.compact(ctx, call{caller: &admission.Peer{}, start: time.Now()}, r)
 		return err
 	}
 

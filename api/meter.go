@@ -28,7 +28,7 @@ type meter struct {
 type meterKey struct{}
 
 // start returns the context for the call's handler.
-func (m *meter) start(ctx context.Context, t *activity.Tracker, from *admission.Caller, mayUseToken bool) context.Context {
+func (m *meter) start(ctx context.Context, t *activity.Tracker, from *admission.Peer, mayUseToken bool) context.Context {
 	if from == nil {
 		return ctx
 	}

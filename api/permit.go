@@ -142,7 +142,7 @@ func samePermissions(a, b *auth.Rules, user string) bool {
 
 // permitFor returns a permit for a caller that may read a range now. The caller
 // must remove it.
-func (a *authorizer) permitFor(ctx context.Context, from *admission.Caller, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
+func (a *authorizer) permitFor(ctx context.Context, from *admission.Peer, reads kv.Range, writes []byte, onRevoke func()) (*permit, error) {
 	id, err := a.identify(ctx, from)
 	if err != nil {
 		return nil, err
@@ -158,7 +158,7 @@ func (a *authorizer) permitFor(ctx context.Context, from *admission.Caller, read
 
 // whilePermitted calls wait with a permit for the keys under a prefix. If that is
 // revoked, wait's context is canceled and the result is auth.ErrDenied.
-func (a *authorizer) whilePermitted(ctx context.Context, from *admission.Caller, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
+func (a *authorizer) whilePermitted(ctx context.Context, from *admission.Peer, prefix string, writes []byte, wait func(context.Context, *permit) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	p, err := a.permitFor(ctx, from, kv.Range{Key: []byte(prefix), End: prefixEnd(prefix)}, writes, func() { cancel(auth.ErrDenied) })

@@ -63,7 +63,7 @@ type sizedRequest[R any, P request[R]] struct {
 
 	// A transaction reserves memory before it is decoded.
 	admission *admission.Controller
-	txnFrom   *admission.Caller // nil for other requests
+	txnFrom   *admission.Peer // nil for other requests
 	reserved  int64
 	refusal   error // the message is empty
 }
@@ -153,7 +153,7 @@ func (d *dispatcher) admitRequest(c call, bytes int, handle func() (any, error))
 }
 
 type call struct {
-	caller *admission.Caller
+	caller *admission.Peer
 	start  time.Time
 }
 
@@ -223,7 +223,7 @@ func (d *description) serveStream(ss grpc.ServerStream, name string, m *rpcMetri
 type rpcStream struct {
 	ss       grpc.ServerStream
 	ctx      context.Context // canceled with the stream; has a cause if the server cancels it
-	caller   *admission.Caller
+	caller   *admission.Peer
 	method   *rpcMetrics
 	meter    *streamMeter
 	failures *prometheus.CounterVec
@@ -286,8 +286,8 @@ func (r *rpcStream) countFailure(act, name string, err error) error {
 
 // checkCall starts every call: it finds the caller and checks the request's
 // metadata.
-func (d *dispatcher) checkCall(ctx context.Context, count *clientVersions) (*admission.Caller, error) {
-	from, err := admission.CallerOf(ctx)
+func (d *dispatcher) checkCall(ctx context.Context, count *clientVersions) (*admission.Peer, error) {
+	from, err := admission.PeerOf(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ func TestRPC_ChecksMetadata(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	// gRPC's client refuses to send this.
-	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &admission.Caller{}})
+	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: &admission.Peer{}})
 	ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, "\xff\xfe"))
 	if _, err := s.dispatcher.checkCall(ctx, &s.dispatcher.metrics.unaryClients); err != rpctypes.ErrGRPCInvalidClientAPIVersion {
 		t.Errorf("got %v", err)

@@ -97,16 +97,16 @@ func (a *Controller) newUsage(listener *quota, copies int64) *connUsage {
 // AddConn counts a connection until it is closed. gRPC servers call it themselves. It closes a
 // connection that there is no memory for, unless it is the local administrator's.
 func (a *Controller) AddConn(c *Conn) {
-	c.Caller.usage.conn.Store(c)
-	held := &Holding{quota: &a.connections, from: c.Caller}
-	if !c.Caller.Identity.Root && !c.Caller.gateway && !held.tryGrow(connBytes) {
+	c.Peer.usage.conn.Store(c)
+	held := &Holding{quota: &a.connections, from: c.Peer}
+	if !c.Peer.Identity.Root && !c.Peer.gateway && !held.tryGrow(connBytes) {
 		a.shed.count(shedConns)
 		_ = c.Close() // nothing was read from it
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.conns[c.Caller.usage] = held
+	a.conns[c.Peer.usage] = held
 }
 
 func (a *Controller) removeConn(u *connUsage) {
@@ -121,12 +121,12 @@ func (a *Controller) removeConn(u *connUsage) {
 // Admit reserves the memory of a request until Release, and returns how
 // much that is. Once half of the listener's quota is used, no connection may
 // have more than an eighth of it.
-func (a *Controller) Admit(from *Caller, bytes int) (int64, error) {
+func (a *Controller) Admit(from *Peer, bytes int) (int64, error) {
 	return a.admitCost(from.usage, int64(requestOverheadBytes+requestCopies*bytes))
 }
 
 // Release returns what Admit or AdmitTxn has reserved.
-func (a *Controller) Release(from *Caller, cost int64) { from.usage.requests.release(cost) }
+func (a *Controller) Release(from *Peer, cost int64) { from.usage.requests.release(cost) }
 
 func (a *Controller) admitCost(u *connUsage, cost int64) (int64, error) {
 	listener := u.requests.shared

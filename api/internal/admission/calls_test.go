@@ -140,7 +140,7 @@ func TestCallTable_RefusedRequestStaysCounted(t *testing.T) {
 	a := newController()
 	a.calls.limit.Store(0)
 	table := newTestTable(1)
-	table.held = &Holding{quota: &a.calls, from: &Caller{usage: a.newUsage(&a.network, 1)}}
+	table.held = &Holding{quota: &a.calls, from: &Peer{usage: a.newUsage(&a.network, 1)}}
 	call := table.calls[1]
 	call.kind = unaryCall
 	request := grpcMessage(1<<20, 1<<20)
@@ -154,7 +154,7 @@ func TestCallTable_RefusedRequestStaysCounted(t *testing.T) {
 func TestCallTable_SmallResponsesCount(t *testing.T) {
 	a := newController()
 	a.calls.limit.Store(1 << 20)
-	table := &callTable{held: &Holding{quota: &a.calls, from: &Caller{usage: a.newUsage(&a.network, 1)}}}
+	table := &callTable{held: &Holding{quota: &a.calls, from: &Peer{usage: a.newUsage(&a.network, 1)}}}
 	for range 100 {
 		(&Call{table: table}).Respond(wire.Pooled(15_000, func(b []byte) []byte { return b }))
 	}

@@ -21,7 +21,7 @@ import (
 // requests had reserved.
 type Conn struct {
 	net.Conn
-	Caller     *Caller
+	Peer       *Peer
 	grpcReader io.Reader // nil until a gRPC server has the connection
 	OnServed   func()    // called when a server accepts it or it is closed; may be called twice; may be nil
 	OnClose    func()    // called when it is closed; may be called twice; may be nil
@@ -33,7 +33,7 @@ const progressBytes = 32 << 10
 
 // Write records the progress of a connection that has large events to send.
 func (c *Conn) Write(b []byte) (written int, err error) {
-	events := &c.Caller.usage.events
+	events := &c.Peer.usage.events
 	if events.held.Load() == 0 {
 		return c.write(b)
 	}
@@ -55,10 +55,10 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 // take as much of it as reading does.
 func (c *Conn) write(b []byte) (int, error) {
 	if c.grpcReader != nil {
-		c.Caller.usage.calls.scanSent(b)
+		c.Peer.usage.calls.scanSent(b)
 	}
 	n, err := c.Conn.Write(b)
-	if c.Caller.usage.large.held.Load() > 0 {
+	if c.Peer.usage.large.held.Load() > 0 {
 		runtime.Gosched()
 	}
 	return n, err
@@ -72,7 +72,7 @@ func (c *Conn) Close() error {
 	if c.OnClose != nil {
 		c.OnClose()
 	}
-	c.Caller.usage.close()
+	c.Peer.usage.close()
 	return err
 }
 
@@ -83,7 +83,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 		return c.Conn.Read(b)
 	}
 	n, err := c.grpcReader.Read(b)
-	a, t := c.Caller.usage.admission, &c.Caller.usage.calls
+	a, t := c.Peer.usage.admission, &c.Peer.usage.calls
 	t.scan(b[:n], a.maxMessageBytes.Load())
 	if t.backlog.held.Load() > 0 {
 		if excess := a.backlog.used.Load() - a.backlog.limit.Load(); excess > 0 {
@@ -128,13 +128,13 @@ func (a acceptedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	}
 	a.admission.AddConn(c)
 	c.grpcReader = c.Conn
-	if c.Caller.usage.requests.shared == &a.admission.socket { // TLS has a buffer of its own
+	if c.Peer.usage.requests.shared == &a.admission.socket { // TLS has a buffer of its own
 		c.grpcReader = bufio.NewReaderSize(c.Conn, socketReadBytes)
 	}
 	if c.OnServed != nil {
 		c.OnServed()
 	}
-	return c, c.Caller, nil
+	return c, c.Peer, nil
 }
 
 func (acceptedCredentials) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {

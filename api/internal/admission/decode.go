@@ -29,7 +29,7 @@ var ErrTooManyTxnParts = status.Error(codes.ResourceExhausted,
 
 // AdmitTxn reserves the memory that decoding a transaction takes beyond its size,
 // and returns how much that is.
-func (a *Controller) AdmitTxn(from *Caller, encoded []byte) (int64, error) {
+func (a *Controller) AdmitTxn(from *Peer, encoded []byte) (int64, error) {
 	u := from.usage
 	parts := countTxnParts(encoded, 0)
 	if parts <= freeTxnParts {
@@ -93,7 +93,7 @@ type meteredBodyKey struct{}
 
 // MeterBody returns the request with a metered body. The caller calls end after
 // the request.
-func MeterBody(r *http.Request, from *Caller) (_ *http.Request, end func()) {
+func MeterBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
 	body := &Body{ReadCloser: r.Body, held: from.usage.admission.newHolding(from), most: freeBodyBytes}
 	r = r.WithContext(context.WithValue(r.Context(), meteredBodyKey{}, body))
 	r.Body = body
@@ -101,7 +101,7 @@ func MeterBody(r *http.Request, from *Caller) (_ *http.Request, end func()) {
 }
 
 // MeterGRPCBody is MeterBody for a gRPC call.
-func MeterGRPCBody(r *http.Request, from *Caller) (_ *http.Request, end func()) {
+func MeterGRPCBody(r *http.Request, from *Peer) (_ *http.Request, end func()) {
 	r, end = MeterBody(r, from)
 	BodyOf(r.Context()).messages = new(messageScanner)
 	return r, end

@@ -3,7 +3,7 @@
 // Package admission keeps one client from taking the memory or the CPU time of the
 // others. A [Controller] decides whether a request starts now, waits or is refused.
 //
-// The invariant: memory is reserved in the name of a [Caller], which belongs to one
+// The invariant: memory is reserved in the name of a [Peer], which belongs to one
 // [Conn], and closing that connection releases whatever gRPC did not return.
 //
 // Neighbours: listener and gateway create the callers and connections; api's handlers

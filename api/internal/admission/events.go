@@ -45,20 +45,20 @@ type connEvents struct {
 // Claim is the memory of one response.
 type Claim struct {
 	quota   *eventQuota
-	from    *Caller
+	from    *Peer
 	bytes   int64
 	granted chan struct{} // closed when the memory is reserved
 	held    bool          // under quota.mu
 }
 
 // newClaim counts at most an eighth of the quota, so that any revision fits.
-func (q *eventQuota) newClaim(from *Caller, bytes int64) *Claim {
+func (q *eventQuota) newClaim(from *Peer, bytes int64) *Claim {
 	return &Claim{quota: q, from: from, bytes: min(bytes, q.limit.Load()/8), granted: make(chan struct{})}
 }
 
 // Claim reserves the memory of a response of that size, or queues for it. It
 // replaces an earlier claim, which may be nil. The caller releases the result.
-func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, granted bool) {
+func (a *Controller) Claim(from *Peer, size int, earlier *Claim) (_ *Claim, granted bool) {
 	q := &a.events
 	c := q.newClaim(from, int64(wire.Capacity(size))*from.usage.copies)
 	q.mu.Lock()
@@ -77,7 +77,7 @@ func (a *Controller) Claim(from *Caller, size int, earlier *Claim) (_ *Claim, gr
 }
 
 // force counts memory that is in use already, even beyond the limit.
-func (q *eventQuota) force(from *Caller, bytes int64) *Claim {
+func (q *eventQuota) force(from *Peer, bytes int64) *Claim {
 	c := q.newClaim(from, bytes)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -200,7 +200,7 @@ func (a *Controller) CloseStalledWatchers(timeout time.Duration) {
 		return
 	}
 	a.closeLargest(a.events.used.Load()-a.events.limit.Load()/2, shedStalled, func(u *connUsage) int64 {
-		if u.conn.Load().Caller.gateway || time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
+		if u.conn.Load().Peer.gateway || time.Since(time.Unix(0, u.events.progress.Load())) < timeout {
 			return 0
 		}
 		return u.events.held.Load()

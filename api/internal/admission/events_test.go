@@ -13,7 +13,7 @@ import (
 func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
 	a := newController()
 	claim := func(user string) bool {
-		_, granted := a.Claim(&Caller{Identity: state.Identity{Name: user}, usage: a.newUsage(&a.network, 1)}, 2<<20, nil)
+		_, granted := a.Claim(&Peer{Identity: state.Identity{Name: user}, usage: a.newUsage(&a.network, 1)}, 2<<20, nil)
 		return granted
 	}
 	for claim("alice") {
@@ -26,19 +26,19 @@ func TestEventQuota_KeepsRoomForOtherUsers(t *testing.T) {
 func TestCloseStalledWatchers_SparesReadersAndTheGateway(t *testing.T) {
 	a := newController()
 	connect := func(gateway bool) *Conn {
-		c := &Conn{Conn: new(fakeConn), Caller: &Caller{usage: a.newUsage(&a.network, 1), gateway: gateway}}
+		c := &Conn{Conn: new(fakeConn), Peer: &Peer{usage: a.newUsage(&a.network, 1), gateway: gateway}}
 		a.AddConn(c)
 		for range 3 {
-			a.events.force(c.Caller, 1<<30)
+			a.events.force(c.Peer, 1<<30)
 		}
-		c.Caller.usage.events.progress.Store(0)
+		c.Peer.usage.events.progress.Store(0)
 		return c
 	}
 	reader, gateway, stalled := connect(false), connect(true), connect(false)
 	if _, err := reader.Write([]byte{0}); err != nil {
 		t.Fatal(err)
 	}
-	a.Claim(&Caller{usage: a.newUsage(&a.network, 1)}, 1<<20, nil)
+	a.Claim(&Peer{usage: a.newUsage(&a.network, 1)}, 1<<20, nil)
 	a.CloseStalledWatchers(time.Hour)
 	for _, c := range []*Conn{reader, gateway, stalled} {
 		if closed := c.Conn.(*fakeConn).closed; closed != (c == stalled) {

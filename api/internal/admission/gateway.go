@@ -16,13 +16,13 @@ const gatewayCopies = 5
 // are converted to JSON. That memory is in use already, so counting it never waits,
 // but other requests will.
 type GatewayResponse struct {
-	from     *Caller
+	from     *Peer
 	bytes    atomic.Int64
 	streamed *Claim // the current response of a stream; only the request's own goroutine uses it
 }
 
 // NewGatewayResponse returns one that counts nothing yet. The caller releases it.
-func NewGatewayResponse(from *Caller) *GatewayResponse { return &GatewayResponse{from: from} }
+func NewGatewayResponse(from *Peer) *GatewayResponse { return &GatewayResponse{from: from} }
 
 // Count counts the response of a unary call until Release.
 func (r *GatewayResponse) Count(size int) {

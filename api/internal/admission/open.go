@@ -58,13 +58,13 @@ func (q *fairQuota) heldBy(u *connUsage) int64 {
 	return q.byConn[u]
 }
 
-func (q *fairQuota) hasRoomLocked(from *Caller, n int64) bool {
+func (q *fairQuota) hasRoomLocked(from *Peer, n int64) bool {
 	limit := q.limit.Load()
 	little, free := limit/64, limit-q.used-n
 	return free >= 0 && (free >= limit/8 || q.byUser[from.Identity]+n <= little) && (free >= limit/4 || q.byConn[from.usage]+n <= little)
 }
 
-func (q *fairQuota) addLocked(from *Caller, n int64) {
+func (q *fairQuota) addLocked(from *Peer, n int64) {
 	if q.byUser == nil {
 		q.byUser, q.byConn = make(map[state.Identity]int64), make(map[*connUsage]int64)
 	}
@@ -81,7 +81,7 @@ func (q *fairQuota) addLocked(from *Caller, n int64) {
 // may be called concurrently, and after close.
 type Holding struct {
 	quota *fairQuota
-	from  *Caller
+	from  *Peer
 
 	bytes  int64 // under quota.mu
 	closed bool  // under quota.mu
@@ -89,7 +89,7 @@ type Holding struct {
 
 // newHolding returns an empty holding of the quota for open calls. The caller
 // closes it.
-func (a *Controller) newHolding(from *Caller) *Holding { return &Holding{quota: &a.open, from: from} }
+func (a *Controller) newHolding(from *Peer) *Holding { return &Holding{quota: &a.open, from: from} }
 
 func (h *Holding) tryGrow(n int64) bool {
 	h.quota.mu.Lock()
@@ -133,7 +133,7 @@ func (h *Holding) Close() {
 
 // OpenCall reserves the memory of a stream or of a call that waits for other
 // clients. The caller closes the holding.
-func (a *Controller) OpenCall(ctx context.Context, from *Caller, requestBytes int) (*Holding, error) {
+func (a *Controller) OpenCall(ctx context.Context, from *Peer, requestBytes int) (*Holding, error) {
 	h := a.newHolding(from)
 	return h, h.Grow(openCallBytes(ctx, from) + int64(openRequestCopies*requestBytes))
 }
@@ -144,7 +144,7 @@ func (h *Holding) HoldRequest(bytes int) error { return h.Grow(int64(openRequest
 // OpenKeepAlive is OpenCall for a stream that renews leases. Leases must not expire
 // because watchers have used up the quota, so then a few streams count as a part of
 // their connection.
-func (a *Controller) OpenKeepAlive(ctx context.Context, from *Caller) (*Holding, error) {
+func (a *Controller) OpenKeepAlive(ctx context.Context, from *Peer) (*Holding, error) {
 	bytes := openCallBytes(ctx, from)
 	if h := a.newHolding(from); h.tryGrow(bytes) {
 		return h, nil
@@ -156,7 +156,7 @@ func (a *Controller) OpenKeepAlive(ctx context.Context, from *Caller) (*Holding,
 	return h, h.Grow(bytes)
 }
 
-func openCallBytes(ctx context.Context, from *Caller) int64 {
+func openCallBytes(ctx context.Context, from *Peer) int64 {
 	md, _ := metadata.FromIncomingContext(ctx)
 	bytes := int64(openStreamBytes + metadataBytes(md))
 	if from.gateway {

@@ -13,7 +13,7 @@ func TestFairQuota_KeepsRoomForOtherConnectionsAndUsers(t *testing.T) {
 	q := new(fairQuota)
 	q.limit.Store(6400)
 	fill := func(user string) *Holding {
-		h := &Holding{quota: q, from: &Caller{Identity: state.Identity{Name: user}, usage: new(connUsage)}}
+		h := &Holding{quota: q, from: &Peer{Identity: state.Identity{Name: user}, usage: new(connUsage)}}
 		for h.tryGrow(1) {
 		}
 		return h
@@ -39,7 +39,7 @@ func TestOpenCalls_LargeInstallationsFitTheDefaults(t *testing.T) {
 	a := newController()
 	a.SetLimits(LimitsFor(2<<30/10*9, 2))
 	const watchers, streams, keyBytes = 100_000, 5000, 100
-	h := a.newHolding(&Caller{usage: a.newUsage(&a.network, 1)})
+	h := a.newHolding(&Peer{usage: a.newUsage(&a.network, 1)})
 	if err := h.Grow(watchers*(WatcherBytes+WatcherSlotBytes+3*keyBytes) + streams*(openStreamBytes+1<<10)); err != nil {
 		t.Error(err)
 	}
@@ -54,7 +54,7 @@ func TestConnections_BeyondTheQuotaAreClosed(t *testing.T) {
 	connect := func(id state.Identity) *Conn {
 		near, far := net.Pipe()
 		t.Cleanup(func() { _ = far.Close() })
-		c := &Conn{Conn: near, Caller: &Caller{Identity: id, usage: a.newUsage(&a.network, 1)}}
+		c := &Conn{Conn: near, Peer: &Peer{Identity: id, usage: a.newUsage(&a.network, 1)}}
 		a.AddConn(c)
 		return c
 	}

@@ -100,7 +100,7 @@ func writeError(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler,
 
 // ServeHTTP serves the paths below /v3/.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	from, err := admission.HTTPCallerOf(r.Context())
+	from, err := admission.HTTPPeerOf(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
 		return
@@ -120,7 +120,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // forward calls the gRPC method of an HTTP request. The caller's connection
 // must be acquired.
-func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
+func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, from *admission.Peer) {
 	switch r.URL.Path {
 	case "/v3/watch", "/v3/lease/keepalive":
 		// The client may still be sending when the response starts, so only the
@@ -184,7 +184,7 @@ func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 }
 
 // acquire returns the caller's connection. It stays open until release.
-func (g *Gateway) acquire(from *admission.Caller) (*identityConn, error) {
+func (g *Gateway) acquire(from *admission.Peer) (*identityConn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
@@ -197,7 +197,7 @@ func (g *Gateway) acquire(from *admission.Caller) (*identityConn, error) {
 	c, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			near, far := net.Pipe()
-			g.handOff(&admission.Conn{Conn: far, Caller: g.admission.GatewayCaller(from.Identity)})
+			g.handOff(&admission.Conn{Conn: far, Peer: g.admission.GatewayPeer(from.Identity)})
 			return near, nil
 		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -294,7 +294,7 @@ func (g *Gateway) NewStream(ctx context.Context, desc *grpc.StreamDesc, method s
 
 // connOf returns the connection for a request, and the request's context there.
 func (g *Gateway) connOf(ctx context.Context) (context.Context, *identityConn, error) {
-	from, err := admission.HTTPCallerOf(ctx)
+	from, err := admission.HTTPPeerOf(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

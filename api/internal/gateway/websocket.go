@@ -34,7 +34,7 @@ var upgrader = websocket.Upgrader{Subprotocols: []string{"Bearer"}}
 
 // serveWebsocket serves one request over a websocket. The only header it passes
 // on is the token.
-func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Caller) {
+func (g *Gateway) serveWebsocket(w http.ResponseWriter, r *http.Request, from *admission.Peer) {
 	if !g.beginWebsocket() {
 		http.Error(w, admission.ErrStopping.Error(), http.StatusServiceUnavailable)
 		return

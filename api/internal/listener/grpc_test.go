@@ -22,8 +22,8 @@ func TestStop_AbandonsASilentClient(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
 		g := NewGRPC("test", grpc.NewServer(ServerOptions()...), log)
 		g.Start()
-		from := admission.New(admission.Limits{}, 1<<20, prometheus.NewRegistry(), log).RefusedCaller(net.ErrClosed)
-		g.HandOff(&admission.Conn{Conn: accepted, Caller: from})
+		from := admission.New(admission.Limits{}, 1<<20, prometheus.NewRegistry(), log).RefusedPeer(net.ErrClosed)
+		g.HandOff(&admission.Conn{Conn: accepted, Peer: from})
 		synctest.Wait()
 		stopped := false
 		go func() {

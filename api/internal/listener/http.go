@@ -47,7 +47,7 @@ func NewHTTP(g *grpc.Server, handler http.Handler, log *slog.Logger) *HTTP {
 		Handler:           refuseUnauthorized(ownSite.Handler(dispatchGRPC(h.grpc.Load, handler))),
 		Protocols:         plainProtocols(),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
-		ConnContext:       admission.WithCaller,
+		ConnContext:       admission.WithPeer,
 		ConnState:         h.requests.track,
 		ReadHeaderTimeout: handshakeTimeout,
 		MaxHeaderBytes:    MaxHeaderBytes,
@@ -126,7 +126,7 @@ func plainProtocols() *http.Protocols {
 // for this.
 func refuseUnauthorized(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from, err := admission.HTTPCallerOf(r.Context()); err != nil {
+		if from, err := admission.HTTPPeerOf(r.Context()); err != nil {
 			text := err.Error()
 			if from != nil {
 				text = status.Convert(err).Message()
@@ -143,7 +143,7 @@ func refuseUnauthorized(next http.Handler) http.Handler {
 func dispatchGRPC(current func() *grpc.Server, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-			if from, err := admission.HTTPCallerOf(r.Context()); err == nil {
+			if from, err := admission.HTTPPeerOf(r.Context()); err == nil {
 				var end func()
 				r, end = admission.MeterGRPCBody(r, from) // gRPC reads the body whether or not its handler does
 				defer end()

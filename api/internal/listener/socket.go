@@ -24,7 +24,7 @@ func (g *Group) ServeSocket(l net.Listener) error {
 // have the same identity.
 func (g *Group) ServeTrusted(l net.Listener, identity state.Identity) error {
 	return g.serve(l, func(c net.Conn) {
-		g.acceptPlaintext(c, g.config.Admission.SocketCaller(identity, -1))
+		g.acceptPlaintext(c, g.config.Admission.SocketPeer(identity, -1))
 	})
 }
 
@@ -42,13 +42,13 @@ func (g *Group) acceptSocket(c net.Conn) {
 		refusal := status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)
 		g.socketRefused.Inc()
 		g.config.Logger.Warn("socket: caller refused", "err", refusal)
-		g.acceptPlaintext(c, g.config.Admission.RefusedCaller(refusal))
+		g.acceptPlaintext(c, g.config.Admission.RefusedPeer(refusal))
 		return
 	}
-	g.acceptPlaintext(c, g.config.Admission.SocketCaller(identity, int64(p.UID)))
+	g.acceptPlaintext(c, g.config.Admission.SocketPeer(identity, int64(p.UID)))
 }
 
-func (g *Group) acceptPlaintext(c net.Conn, from *admission.Caller) {
+func (g *Group) acceptPlaintext(c net.Conn, from *admission.Peer) {
 	_ = c.SetReadDeadline(time.Now().Add(handshakeTimeout)) // if this fails, so does the read
 	unhook := context.AfterFunc(g.silent, func() { _ = c.Close() })
 	http2, replayed, err := accept.DetectHTTP2(c)
@@ -59,10 +59,10 @@ func (g *Group) acceptPlaintext(c net.Conn, from *admission.Caller) {
 	}
 	_ = c.SetReadDeadline(time.Time{}) // as above
 	if http2 {
-		g.config.SocketGRPC.HandOff(&admission.Conn{Conn: replayed, Caller: from})
+		g.config.SocketGRPC.HandOff(&admission.Conn{Conn: replayed, Peer: from})
 		return
 	}
-	accepted := &admission.Conn{Conn: replayed, Caller: from}
+	accepted := &admission.Conn{Conn: replayed, Peer: from}
 	g.config.Admission.AddConn(accepted)
 	g.config.HTTP.handOff(accepted)
 }

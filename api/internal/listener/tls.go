@@ -92,8 +92,8 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 		return
 	}
 	certificate := handshake.PeerCertificates[0]
-	from := g.config.Admission.NetworkCaller(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
-	accepted := &admission.Conn{Conn: c, Caller: from}
+	from := g.config.Admission.NetworkPeer(state.Identity{Name: certificate.Subject.CommonName}, raw.RemoteAddr().String())
+	accepted := &admission.Conn{Conn: c, Peer: from}
 	if !g.trackTLS(accepted, raw, certificate) {
 		g.refuseTLS(raw, revokedError{})
 		_ = accepted.Close()

@@ -15,9 +15,9 @@ import (
 	"github.com/cleatd/cleat/state"
 )
 
-// Caller is who opened a connection. The listener that accepted it decides this
+// Peer is who opened a connection. The listener that accepted it decides this
 // before it reads a request. A caller is immutable.
-type Caller struct {
+type Peer struct {
 	Identity state.Identity
 	// refusal is the response to every request of this caller. The listener
 	// accepts a refused caller so that the refusal arrives in the protocol that
@@ -33,57 +33,57 @@ type Caller struct {
 	host    string // see Host
 }
 
-// NetworkCaller returns the caller of a new TLS connection.
-func (a *Controller) NetworkCaller(id state.Identity, remote string) *Caller {
-	return &Caller{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1, host: hostOf(remote, -1)}
+// NetworkPeer returns the caller of a new TLS connection.
+func (a *Controller) NetworkPeer(id state.Identity, remote string) *Peer {
+	return &Peer{Identity: id, usage: a.newUsage(&a.network, 1), remote: remote, uid: -1, host: hostOf(remote, -1)}
 }
 
-// SocketCaller returns the caller of a new connection to the Unix socket. uid is -1
+// SocketPeer returns the caller of a new connection to the Unix socket. uid is -1
 // for a caller in this process.
-func (a *Controller) SocketCaller(id state.Identity, uid int64) *Caller {
-	return &Caller{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid, host: hostOf("", uid)}
+func (a *Controller) SocketPeer(id state.Identity, uid int64) *Peer {
+	return &Peer{Identity: id, usage: a.newUsage(&a.socket, 1), uid: uid, host: hostOf("", uid)}
 }
 
-// RefusedCaller returns a caller at the Unix socket whose requests all fail with refusal.
-func (a *Controller) RefusedCaller(refusal error) *Caller {
-	return &Caller{usage: a.newUsage(&a.socket, 1), refusal: refusal}
+// RefusedPeer returns a caller at the Unix socket whose requests all fail with refusal.
+func (a *Controller) RefusedPeer(refusal error) *Peer {
+	return &Peer{usage: a.newUsage(&a.socket, 1), refusal: refusal}
 }
 
-// GatewayCaller returns the caller of a new connection over which the gateway sends
+// GatewayPeer returns the caller of a new connection over which the gateway sends
 // the HTTP requests of one identity.
-func (a *Controller) GatewayCaller(id state.Identity) *Caller {
-	return &Caller{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
+func (a *Controller) GatewayPeer(id state.Identity) *Peer {
+	return &Peer{Identity: id, usage: a.newUsage(&a.network, gatewayCopies), gateway: true}
 }
 
 // AuthType makes a caller gRPC's AuthInfo of a connection.
-func (*Caller) AuthType() string { return "cleat" }
+func (*Peer) AuthType() string { return "cleat" }
 
 var errNoCaller = status.Error(codes.Unauthenticated, "cleat: this connection has no caller")
 
-// CallerOf returns who sent the request of this context, or the refusal.
-func CallerOf(ctx context.Context) (*Caller, error) {
+// PeerOf returns who sent the request of this context, or the refusal.
+func PeerOf(ctx context.Context) (*Peer, error) {
 	if p, known := peer.FromContext(ctx); known {
-		if from, known := p.AuthInfo.(*Caller); known {
+		if from, known := p.AuthInfo.(*Peer); known {
 			return from, from.refusal
 		}
 	}
-	return HTTPCallerOf(ctx) // a gRPC request that came through net/http
+	return HTTPPeerOf(ctx) // a gRPC request that came through net/http
 }
 
 type callerKey struct{}
 
-// WithCaller is the HTTP server's ConnContext hook: it puts a connection's
+// WithPeer is the HTTP server's ConnContext hook: it puts a connection's
 // caller in the context of its requests.
-func WithCaller(ctx context.Context, c net.Conn) context.Context {
+func WithPeer(ctx context.Context, c net.Conn) context.Context {
 	if admitted, ok := c.(*Conn); ok {
-		return context.WithValue(ctx, callerKey{}, admitted.Caller)
+		return context.WithValue(ctx, callerKey{}, admitted.Peer)
 	}
 	return ctx
 }
 
-// HTTPCallerOf is CallerOf for requests that came through net/http.
-func HTTPCallerOf(ctx context.Context) (*Caller, error) {
-	from, known := ctx.Value(callerKey{}).(*Caller)
+// HTTPPeerOf is PeerOf for requests that came through net/http.
+func HTTPPeerOf(ctx context.Context) (*Peer, error) {
+	from, known := ctx.Value(callerKey{}).(*Peer)
 	if !known {
 		return nil, errNoCaller
 	}
@@ -98,12 +98,12 @@ const (
 )
 
 // WithForwardedPeer adds the origin of an HTTP request to its gRPC call.
-func WithForwardedPeer(ctx context.Context, from *Caller) context.Context {
+func WithForwardedPeer(ctx context.Context, from *Peer) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, forwardedRemote, from.remote, forwardedUID, strconv.FormatInt(from.uid, 10))
 }
 
 // Origin returns the address or the user ID from which a request came.
-func (c *Caller) Origin(ctx context.Context) (remote string, uid int64) {
+func (c *Peer) Origin(ctx context.Context) (remote string, uid int64) {
 	if !c.gateway {
 		return c.remote, c.uid
 	}
@@ -122,7 +122,7 @@ func (c *Caller) Origin(ctx context.Context) (remote string, uid int64) {
 
 // Host returns the origin without what changes from one connection to the next: an IP
 // address, or "uid N". It is empty for a caller in this process.
-func (c *Caller) Host(ctx context.Context) string {
+func (c *Peer) Host(ctx context.Context) string {
 	if c.gateway {
 		return hostOf(c.Origin(ctx))
 	}

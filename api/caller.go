@@ -41,7 +41,7 @@ type authorizer struct {
 // grant permissions that this member had already withdrawn, so it waits for the replay
 // as long as a write waits for a leader. It fails with auth.ErrToken, or with an
 // error of sync.
-func (a *authorizer) identify(ctx context.Context, from *admission.Caller) (state.Identity, error) {
+func (a *authorizer) identify(ctx context.Context, from *admission.Peer) (state.Identity, error) {
 	if a.replaying() && !isLocalAdmin(ctx, from) {
 		if err := a.sync(ctx, time.Now()); err != nil {
 			return state.Identity{}, err
@@ -51,7 +51,7 @@ func (a *authorizer) identify(ctx context.Context, from *admission.Caller) (stat
 }
 
 // isLocalAdmin reports whether a request has all permissions, whatever the rules are.
-func isLocalAdmin(ctx context.Context, from *admission.Caller) bool {
+func isLocalAdmin(ctx context.Context, from *admission.Peer) bool {
 	if !from.Identity.Root {
 		return false
 	}
@@ -61,7 +61,7 @@ func isLocalAdmin(ctx context.Context, from *admission.Caller) bool {
 
 // identifyLocally is identify with rules that may be older than the replay. It
 // syncs only if the token is newer than this member's state.
-func (a *authorizer) identifyLocally(ctx context.Context, from *admission.Caller) (state.Identity, error) {
+func (a *authorizer) identifyLocally(ctx context.Context, from *admission.Peer) (state.Identity, error) {
 	rules := a.machine.Rules()
 	if !rules.Enabled {
 		return from.Identity, nil
@@ -82,7 +82,7 @@ func (a *authorizer) identifyLocally(ctx context.Context, from *admission.Caller
 
 // requireUser is identify for requests that every user may send, but nobody
 // else.
-func (a *authorizer) requireUser(ctx context.Context, from *admission.Caller) (state.Identity, error) {
+func (a *authorizer) requireUser(ctx context.Context, from *admission.Peer) (state.Identity, error) {
 	id, err := a.identify(ctx, from)
 	if err != nil {
 		return id, err
@@ -92,7 +92,7 @@ func (a *authorizer) requireUser(ctx context.Context, from *admission.Caller) (s
 
 // requireUserLocally is requireUser for requests that must work without a quorum,
 // and before the replay.
-func (a *authorizer) requireUserLocally(ctx context.Context, from *admission.Caller) error {
+func (a *authorizer) requireUserLocally(ctx context.Context, from *admission.Peer) error {
 	id, err := a.identifyLocally(ctx, from)
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (a *authorizer) requireUserLocally(ctx context.Context, from *admission.Cal
 }
 
 // identifyAdmin is identify for administrative requests.
-func (a *authorizer) identifyAdmin(ctx context.Context, from *admission.Caller) (state.Identity, error) {
+func (a *authorizer) identifyAdmin(ctx context.Context, from *admission.Peer) (state.Identity, error) {
 	id, err := a.identify(ctx, from)
 	if err != nil {
 		return id, err
@@ -125,7 +125,7 @@ func (a *authorizer) confirmAdmin(ctx context.Context, c call, waitError func(co
 
 // awaitRules is awaitReplay for requests that need no quorum otherwise. They
 // fail early and with the reason, where identify would time out.
-func (a *authorizer) awaitRules(ctx context.Context, from *admission.Caller) error {
+func (a *authorizer) awaitRules(ctx context.Context, from *admission.Peer) error {
 	if isLocalAdmin(ctx, from) {
 		return nil
 	}
